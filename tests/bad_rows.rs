@@ -74,7 +74,8 @@ fn the_error_table_gets_each_bad_row_with_file_line_and_reason() {
     for (path, parallelism) in [("sensor.ndjson", "1"), ("sensor.ndjson", "4"), ("sensor.ndjson.gz", "2")] {
         let what = format!("EDGEFLOW_SEED={seed}, {path} at parallelism {parallelism}");
         let sql = job(path, ", 'error.table' = 'dead'");
-        let done = EfctlRun::sql(work, &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done().success();
+        let done =
+            EfctlRun::sql(work, &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done().success();
         assert_same(&what, ndjson(&done.stdout, &columns()), good.clone(), 0.0);
         let dead = objects(&directory(&work.join("dead")));
         assert_eq!(dead.len(), bad.len(), "{what}");

@@ -39,7 +39,9 @@ fn site() -> MockHttpServer {
     MockHttpServer::start(|_, request| {
         Some(match request.target.split('?').next() {
             // Close the connection, so that the page's later requests to the same host name open a new one.
-            Some("/") => MockHttpResponse::new(200, PAGE).header("content-type", "text/html").header("connection", "close"),
+            Some("/") => {
+                MockHttpResponse::new(200, PAGE).header("content-type", "text/html").header("connection", "close")
+            }
             Some("/findings") => MockHttpResponse::new(200, ""),
             _ => MockHttpResponse::new(404, ""),
         })

@@ -1,7 +1,7 @@
 //! A job keeps its aggregation state when its SQL changes, even if processes are killed between two revisions or a site
 //! is offline. Only the parts that a revision adds start counting at the change.
 
-use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId};
+use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions};
 use ef_tests::events::{BASE_MS, timestamp};
 use ef_tests::fleet::TestFleet;
 use ef_tests::fleet::jobs::{FOLLOW, await_rows, await_site, input, submit};

@@ -121,7 +121,8 @@ fn select_distinct_gives_each_row_once() {
     let readings = readings(seed, ROWS, 50, 1, 500);
     let distinct: BTreeSet<(String, i64)> =
         readings.iter().map(|r| (format!("dev-{}", r.device), (r.value / 100.0).floor() as i64)).collect();
-    let expected: Vec<StringRow> = distinct.into_iter().map(|(device, hundred)| vec![device, hundred.to_string()]).collect();
+    let expected: Vec<StringRow> =
+        distinct.into_iter().map(|(device, hundred)| vec![device, hundred.to_string()]).collect();
     let query = "SELECT DISTINCT device_id, CAST(FLOOR(`value` / 100) AS BIGINT) AS hundred FROM sensor;";
     check(query, seed, &readings, &["device_id", "hundred"], &expected);
 }

@@ -2,7 +2,7 @@
 //! version; `EDGEFLOW_SEED` reproduces a failure. Further tests each enable one deliberate bug, which the checker must
 //! detect.
 
-use ef_tests::faults::{FaultRunFailure, FaultKind, FaultPlan, FaultRunReport, run, run_over};
+use ef_tests::faults::{FaultKind, FaultPlan, FaultRunFailure, FaultRunReport, run, run_over};
 use ef_tests::seed::seed;
 use ef_tests::servers::kafka::{self, KafkaServer};
 use ef_tests::shared::say;
@@ -235,7 +235,8 @@ fn unknown_commit_outcomes_treated_as_failures_are_caught() {
         // Time between the starts of two faults: long enough for commits to complete in between.
         plan.pause_ms = 5000..=8000;
     };
-    caught_over_kafka(BugSymptom::InTheOutput, &[FaultKind::FreezeBroker], change).unwrap_or_else(|told| panic!("{told}"));
+    caught_over_kafka(BugSymptom::InTheOutput, &[FaultKind::FreezeBroker], change)
+        .unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]
@@ -245,8 +246,12 @@ fn slots_left_unfenced_after_scaling_in_are_caught() {
         // Short pauses leave rows that their subtask has not yet been able to send.
         plan.pause_ms = 200..=600;
     };
-    caught_over_kafka(BugSymptom::InTheOutput, &[FaultKind::FreezeBroker, FaultKind::Rescale, FaultKind::KillWorker], change)
-        .unwrap_or_else(|told| panic!("{told}"));
+    caught_over_kafka(
+        BugSymptom::InTheOutput,
+        &[FaultKind::FreezeBroker, FaultKind::Rescale, FaultKind::KillWorker],
+        change,
+    )
+    .unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]

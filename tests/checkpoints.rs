@@ -3,7 +3,7 @@
 
 use ef_tests::events::{readings, readings_ndjson};
 use ef_tests::rows::directory;
-use ef_tests::{FinishedRun, EfctlRun};
+use ef_tests::{EfctlRun, FinishedRun};
 use std::path::{Path, PathBuf};
 
 const JOB: &str = "
@@ -39,7 +39,8 @@ fn lines(path: &Path) -> usize {
 
 /// Runs the job, which monitors a directory, until `enough` returns true, then interrupts it.
 fn follow(work: &Path, args: &[&str], enough: impl Fn() -> bool) -> FinishedRun {
-    let mut running = EfctlRun::sql(work, JOB).args(&["--state-dir", "state"]).args(args).start().expect("efctl starts");
+    let mut running =
+        EfctlRun::sql(work, JOB).args(&["--state-dir", "state"]).args(args).start().expect("efctl starts");
     running.until(enough).expect("the job gets that far");
     running.signal(libc::SIGINT);
     running.wait().expect("it stops")

@@ -3,12 +3,12 @@
 //! change nothing, and exit codes report the outcome.
 
 use ef_tests::checker::CheckedCounts;
-use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId, WorkerOptions};
-use ef_tests::workload_fixture::{WorkloadFixture, placement};
+use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions, WorkerOptions};
 use ef_tests::rows::{assert_same, csv, directory, ndjson};
 use ef_tests::seed::seed;
 use ef_tests::shared;
 use ef_tests::wait::{self, PATIENCE};
+use ef_tests::workload_fixture::{WorkloadFixture, placement};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -68,7 +68,8 @@ fn hot_items_on_two_workers_match_recorded_output() {
 #[test]
 fn undisturbed_job_over_two_workers_counts_every_row_once_and_leaves_nothing_behind() {
     let seed = seed();
-    let mut following = WorkloadFixture::start_with(seed, TestClusterOptions::patient(2), 4, |job| job.backend = "rocksdb".into());
+    let mut following =
+        WorkloadFixture::start_with(seed, TestClusterOptions::patient(2), 4, |job| job.backend = "rocksdb".into());
     following.feed(10);
     assert_eq!(workers_of(&following.placement()).len(), 2);
     let rows = following.feeder.fed.len() + 2 * 200;

@@ -10,7 +10,7 @@ use ef_tests::proxy::LinkProxy;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::wait::{self, PATIENCE};
-use ef_tests::workload::{WorkloadFeeder, WorkloadJob, WorkloadGenerator};
+use ef_tests::workload::{WorkloadFeeder, WorkloadGenerator, WorkloadJob};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -89,7 +89,8 @@ fn devices_lose_no_row_across_outages_kills_and_upgrades() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
     let cloud = ServeProcess::start(&work.join("cloud"), &[]);
-    let mut place = ServeProcess::start(&work.join("gateway"), &["--tls", "--site", "hall", "--parent", cloud.ctl.url()]);
+    let mut place =
+        ServeProcess::start(&work.join("gateway"), &["--tls", "--site", "hall", "--parent", cloud.ctl.url()]);
     let gateway = EfctlClient::owner(&work.join("owner"), &work.join("gateway/data"));
     let token = ["token", "create", "--role", "site", "--site", "hall/*", "--tier", "device", "--uses", "3"];
     let token = gateway.efctl(&token).success().stdout;
@@ -100,8 +101,10 @@ fn devices_lose_no_row_across_outages_kills_and_upgrades() {
     let mut devices = [1, 2, 3].map(|number| {
         let (name, directory) = (format!("hall/pump-{number}"), work.join(number.to_string()));
         std::fs::create_dir_all(directory.join("in")).expect("writable");
-        let workload = WorkloadGenerator { source: format!("pump-{number}"), ..WorkloadGenerator::new(seed.wrapping_add(number)) };
-        let (link, feeder) = (LinkProxy::start(place.address, seed), WorkloadFeeder::new(workload, &WorkloadJob::new(&directory)));
+        let workload =
+            WorkloadGenerator { source: format!("pump-{number}"), ..WorkloadGenerator::new(seed.wrapping_add(number)) };
+        let (link, feeder) =
+            (LinkProxy::start(place.address, seed), WorkloadFeeder::new(workload, &WorkloadJob::new(&directory)));
         let parent = link.address().to_string();
         let mut device = Device { name: name.clone(), directory, link, feeder, process: None, expected: Vec::new() };
         device.start(&first, &["--parent", &parent, "--join", token.trim(), "--site", &name]);

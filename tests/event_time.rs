@@ -1,12 +1,12 @@
 //! Event time in real-world conditions: a clock in 2036, readings that stop, days of 23 and 25 hours, unknown options;
 //! and a coordinator whose jobs have their checkpoints in another location.
 
-use ef_tests::cluster::{TestCluster, TestClusterOptions, StateLocation, ClusterProcessId};
+use ef_tests::cluster::{ClusterProcessId, StateLocation, TestCluster, TestClusterOptions};
 use ef_tests::events::{BASE_MS, timestamp};
 use ef_tests::rows::directory;
 use ef_tests::table::{json, objects};
 use ef_tests::wait::PATIENCE;
-use ef_tests::{FinishedRun, EfctlRun};
+use ef_tests::{EfctlRun, FinishedRun};
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::Write;

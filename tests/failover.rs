@@ -1,12 +1,12 @@
 //! Every row counts exactly once when a worker or the coordinator is lost, or the parallelism or the SQL changes, while
 //! a job runs.
 
-use ef_tests::cluster::{TestClusterOptions, ClusterProcessId};
-use ef_tests::workload_fixture::WorkloadFixture;
+use ef_tests::cluster::{ClusterProcessId, TestClusterOptions};
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::table::objects;
 use ef_tests::wait::PATIENCE;
+use ef_tests::workload_fixture::WorkloadFixture;
 use std::collections::BTreeMap;
 
 /// The index of a worker that runs tasks of the job.
@@ -18,7 +18,8 @@ fn busy_worker(following: &WorkloadFixture) -> usize {
 fn job_of_killed_worker_resumes_from_last_checkpoint() {
     let seed = seed();
     for backend in ["memory", "rocksdb"] {
-        let mut following = WorkloadFixture::start_with(seed, TestClusterOptions::workers(2), 2, |job| job.backend = backend.into());
+        let mut following =
+            WorkloadFixture::start_with(seed, TestClusterOptions::workers(2), 2, |job| job.backend = backend.into());
         following.feed(4);
         let killed = busy_worker(&following);
         // Kill the worker while it has rows that are not checkpointed yet.

@@ -223,7 +223,8 @@ fn a_large_file_gives_the_same_rows_to_any_number_of_subtasks() {
     let work = tempfile::tempdir().expect("a temporary directory");
     write(&work.path().join("in.ndjson"), ndjson_text.trim_end().as_bytes());
     write(&work.path().join("in.csv"), csv_text.as_bytes());
-    let expected: Vec<StringRow> = lengths.iter().enumerate().map(|(id, n)| vec![id.to_string(), n.to_string()]).collect();
+    let expected: Vec<StringRow> =
+        lengths.iter().enumerate().map(|(id, n)| vec![id.to_string(), n.to_string()]).collect();
     let csv = "'csv', 'csv.field-delimiter' = ';', 'csv.disable-quote-character' = 'true'";
     for (file, format) in [("in.ndjson", "'json'"), ("in.csv", csv)] {
         for (parallelism, split) in [("1", "16mb"), ("1", "5kb"), ("4", "100kb"), ("4", "5kb")] {
@@ -234,7 +235,8 @@ fn a_large_file_gives_the_same_rows_to_any_number_of_subtasks() {
                  INSERT INTO result SELECT id, CHAR_LENGTH(text) FROM t;"
             );
             let what = format!("EDGEFLOW_SEED={seed}, {file} at parallelism {parallelism} with splits of {split}");
-            let done = EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done();
+            let done =
+                EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done();
             assert_eq!(done.code, Some(0), "{what}: {}", done.stderr);
             let found = directory(&work.path().join(format!("result-{parallelism}-{split}-{file}")));
             assert_same(&what, ndjson(&found, &["id".into(), "n".into()]), expected.clone(), 0.0);

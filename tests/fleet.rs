@@ -4,7 +4,7 @@
 use ef_tests::EfctlRun;
 use ef_tests::events::{BASE_MS, timestamp};
 use ef_tests::fleet::jobs::*;
-use ef_tests::fleet::{TestFleet, ServeProcess};
+use ef_tests::fleet::{ServeProcess, TestFleet};
 use ef_tests::missing::missing;
 use ef_tests::netns::NamespaceNetwork;
 use ef_tests::process::{TestProcess, binary};
@@ -448,8 +448,9 @@ fn one_command_joins_a_site_over_a_network() {
     let coordinator = format!("{}:7070", hosts[0].ip);
     let _cloud = serve(0, "data", &["--listen", &coordinator, "--http", &format!("{}:7071", hosts[0].ip)]);
     let owner = homes[0].path().join("data").display().to_string();
-    let efctl =
-        |host: usize, args: &[&str]| EfctlRun::on(&hosts[host], homes[host].path(), args).env("HOME", homes[host].path());
+    let efctl = |host: usize, args: &[&str]| {
+        EfctlRun::on(&hosts[host], homes[host].path(), args).env("HOME", homes[host].path())
+    };
     let above = |args: &[&str]| efctl(0, args).env("EFCTL_COORDINATOR", &owner).done().success().stdout;
     let token =
         above(&["token", "create", "--role", "site", "--site", "plant-a/*", "--tier", "gateway", "--uses", "2"]);

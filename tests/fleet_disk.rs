@@ -3,11 +3,11 @@
 use crate::mqtt::{start_broker, subscribed, url};
 use ef_tests::disk::TmpfsDisk;
 use ef_tests::fleet::jobs::{await_site, await_sites};
-use ef_tests::fleet::{TestFleet, ServeProcess};
+use ef_tests::fleet::{ServeProcess, TestFleet};
 use ef_tests::missing::missing;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
-use ef_tests::servers::mosquitto::{TestMqttLogin, MosquittoServer, MosquittoOptions};
+use ef_tests::servers::mosquitto::{MosquittoOptions, MosquittoServer, TestMqttLogin};
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 use rand::rngs::SmallRng;
@@ -66,7 +66,13 @@ fn ids(place: &ServeProcess, table: &str) -> BTreeMap<u64, usize> {
 
 /// Waits until each expected id is in the table exactly once, or panics with the ids that are not.
 #[track_caller]
-fn await_once(what: &str, fleet: &TestFleet, place: &ServeProcess, table: &str, expected: impl Iterator<Item = u64> + Clone) {
+fn await_once(
+    what: &str,
+    fleet: &TestFleet,
+    place: &ServeProcess,
+    table: &str,
+    expected: impl Iterator<Item = u64> + Clone,
+) {
     let count = expected.clone().count();
     let came = wait::until(PATIENCE, || rows(place, table) >= count as u64);
     assert!(came, "{what}: {} of {count} rows are in `{table}`\n{}", rows(place, table), fleet.tails());

@@ -9,7 +9,7 @@ use ef_tests::seed::seed;
 use ef_tests::shared::say;
 use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
-use ef_tests::workload::{WorkloadRow, WINDOW_MS, key_text};
+use ef_tests::workload::{WINDOW_MS, WorkloadRow, key_text};
 use serde_json::Value;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,7 +4,7 @@
 use ef_tests::disk::TmpfsDisk;
 use ef_tests::fleet::ServeProcess;
 use ef_tests::fleet::factories::{FactoryFleet, text};
-use ef_tests::fleet::resource_usage::{ResourceUsageHistory, ResourceSample};
+use ef_tests::fleet::resource_usage::{ResourceSample, ResourceUsageHistory};
 use ef_tests::missing::missing;
 use ef_tests::seed::seed;
 use ef_tests::shared::say;

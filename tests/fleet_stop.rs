@@ -4,7 +4,7 @@
 
 use ef_tests::EfctlRun;
 use ef_tests::fleet::jobs::{FOLLOW, assert_same, await_kept, await_rows, await_site, input, sorted, submit, totals};
-use ef_tests::fleet::{TestFleet, ServeProcess};
+use ef_tests::fleet::{ServeProcess, TestFleet};
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::table::objects;

@@ -1,7 +1,7 @@
 //! Effects of operator actions on a fleet that are not faults, including restoring from a backup.
 
 use ef_tests::EfctlRun;
-use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId, WorkerOptions};
+use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions, WorkerOptions};
 use ef_tests::ctl::newest_savepoint;
 use ef_tests::fleet::TestFleet;
 use ef_tests::fleet::factories::put;

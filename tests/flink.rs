@@ -180,7 +180,8 @@ fn random_queries_match_flink_results() {
 }
 
 fn leaves(work: &Path, case: &RecordedQuery, parallelism: &str, backend: &str) -> Result<(), String> {
-    let run = EfctlRun::sql(work, &format!("SET 'state.backend' = '{backend}';\n{}", case.sql)).args(&["-p", parallelism]);
+    let run =
+        EfctlRun::sql(work, &format!("SET 'state.backend' = '{backend}';\n{}", case.sql)).args(&["-p", parallelism]);
     let done = run.arg("-D").arg(format!("dir={}", case.folder.display())).done();
     if done.code != Some(0) {
         return Err(format!("ended with {:?}: {}", done.code, done.stderr));

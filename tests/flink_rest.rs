@@ -15,7 +15,8 @@ const SQL: &str = "SET 'execution.checkpointing.interval' = '1 s';
 
 #[test]
 fn dashboard_shows_jobs_and_command_line_saves_stops_and_cancels_them() {
-    let (Some(scenes), Some(flink)) = (UiSceneRunner::find("Flink's dashboard"), FlinkClients::find("Flink's dashboard"))
+    let (Some(scenes), Some(flink)) =
+        (UiSceneRunner::find("Flink's dashboard"), FlinkClients::find("Flink's dashboard"))
     else {
         return;
     };

@@ -70,11 +70,12 @@ fn service_that_is_busy_with_the_first_attempt_gets_its_rows_once() {
     let work = tempfile::tempdir().expect("a temporary directory");
     // For each key, the first request gets no response and the retry gets 409 (still in progress). Treating 409 as a
     // rejection would drop the rows.
-    let hook = MockHttpServer::start(|before, request| match before.iter().filter(|one| key(one) == key(request)).count() {
-        0 => None,
-        1 => Some(MockHttpResponse::new(409, "the first one is being processed")),
-        _ => Some(MockHttpResponse::new(200, "")),
-    });
+    let hook =
+        MockHttpServer::start(|before, request| match before.iter().filter(|one| key(one) == key(request)).count() {
+            0 => None,
+            1 => Some(MockHttpResponse::new(409, "the first one is being processed")),
+            _ => Some(MockHttpResponse::new(200, "")),
+        });
     let options = ", 'sink.batch.max-rows' = '50', 'sink.on-client-error' = 'drop'";
     run(work.path(), &job(&format!("{}/rows", hook.url()), 200, None, options)).success();
     assert_eq!(kept(&hook), (1..=200).collect::<Vec<_>>());
@@ -88,7 +89,8 @@ fn every_row_arrives_though_the_job_is_killed() {
     let sql = job(&url, 3_000, Some(1_000), ", 'sink.batch.interval' = '20 ms'");
     let mut kills = 0;
     loop {
-        let mut running = EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
+        let mut running =
+            EfctlRun::sql(work.path(), &sql).args(&["--state-dir", "state"]).start().expect("efctl starts");
         let before = hook.requests().len();
         // Kill the job when some requests have arrived and more are pending.
         running.until(|| kills < 4 && hook.requests().len() >= before + 10).expect("it runs");
@@ -129,7 +131,8 @@ fn secrets_go_to_the_service_and_nowhere_else() {
     let (url, hook) = service(|_, _| 401);
     let options = ", 'headers.Authorization' = 'Bearer ${secret:hook}'";
     let sql = job(&format!("{url}/${{secret:hook}}"), 5, None, options);
-    let done = EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_HOOK", "t0p-secret").env("RUST_LOG", "debug").done();
+    let done =
+        EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_HOOK", "t0p-secret").env("RUST_LOG", "debug").done();
     assert_ne!(done.code, Some(0));
     assert_eq!(hook.requests().len(), 1, "a refusal is not tried again");
     assert!(done.stderr.contains("401 Unauthorized"), "{}", done.stderr);

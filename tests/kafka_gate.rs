@@ -1,7 +1,10 @@
 //! Verifies against a real Apache Kafka what the exactly-once sink relies on: transactions, the epoch marker in them,
 //! fencing, and what consumers see; also after kill -9 of the broker, and for users with restricted permissions.
 
-use ef_tests::servers::kafka::{ADMIN, ConsumerIsolation, KafkaServer, KafkaServerOptions, AclResource, AclPermission, TestProducerRecord, TestTransactionalProducer, unique};
+use ef_tests::servers::kafka::{
+    ADMIN, AclPermission, AclResource, ConsumerIsolation, KafkaServer, KafkaServerOptions, TestProducerRecord,
+    TestTransactionalProducer, unique,
+};
 use ef_tests::wait;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use std::time::Duration;
@@ -104,7 +107,9 @@ fn rows_come_back_as_they_were_written() {
     let full = TestProducerRecord::new("v").key("k").partition(2).timestamp(1_773_446_400_123).header("trace", "7f");
     let tombstone = TestProducerRecord::tombstone("k").partition(0).timestamp(5);
     client.produce(&topic, &[full.clone(), tombstone.clone()]).expect("rows are written");
-    client.produce_committed(&unique("tx"), &topic, &[TestProducerRecord::new("w").key("q").partition(1)]).expect("it commits");
+    client
+        .produce_committed(&unique("tx"), &topic, &[TestProducerRecord::new("w").key("q").partition(1)])
+        .expect("it commits");
     let found = client.read_all(&topic, ConsumerIsolation::Committed).expect("the topic is read");
     let back: Vec<TestProducerRecord> = found
         .into_iter()
@@ -124,7 +129,12 @@ fn rows_come_back_as_they_were_written() {
 #[test]
 fn broker_kill_loses_no_committed_rows_and_acls_are_enforced() {
     let user = ("ef", "ef-pw-77");
-    let options = KafkaServerOptions { users: vec![user], tls: true, message_bytes_max: Some(20_000), ..KafkaServerOptions::default() };
+    let options = KafkaServerOptions {
+        users: vec![user],
+        tls: true,
+        message_bytes_max: Some(20_000),
+        ..KafkaServerOptions::default()
+    };
     let Some(mut kafka) = KafkaServer::start("a broker that is killed, with users and TLS", options) else { return };
     let (topic, id) = ("orders", "slot-0");
     kafka.client().create_topic(topic, 2, &[]).expect("a topic is made");

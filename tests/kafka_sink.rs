@@ -1,8 +1,11 @@
 //! `'connector' = 'kafka'` and `'upsert-kafka'` as sinks, against a real Apache Kafka: a `read_committed` consumer sees
 //! every row once and in order, despite kill -9 of the job or the broker, rescaling, and broker outages.
 
-use ef_tests::servers::kafka::{TestKafkaClient, ConsumerIsolation, KafkaServer, KafkaServerOptions, TestConsumerRecord, AclResource, AclPermission, TestProducerRecord, unique};
-use ef_tests::{FinishedRun, EfctlRun, wait};
+use ef_tests::servers::kafka::{
+    AclPermission, AclResource, ConsumerIsolation, KafkaServer, KafkaServerOptions, TestConsumerRecord,
+    TestKafkaClient, TestProducerRecord, unique,
+};
+use ef_tests::{EfctlRun, FinishedRun, wait};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde_json::Value;
@@ -133,7 +136,8 @@ fn rows_of_a_bounded_job_are_all_committed_at_any_parallelism() {
         assert_exact(client, &topics.output, 0..5000);
         // The sink must choose the same partition for a key as other Kafka clients.
         let murmur = client.clone().set("partitioner", "murmur2_random");
-        let keys: Vec<TestProducerRecord> = (0..KEYS).map(|key| TestProducerRecord::new("{}").key(format!("key-{key}"))).collect();
+        let keys: Vec<TestProducerRecord> =
+            (0..KEYS).map(|key| TestProducerRecord::new("{}").key(format!("key-{key}"))).collect();
         let records = client.read_all(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
         murmur.produce(&topics.output, &keys).expect("rows are written");
         let after = client.read_all(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
@@ -187,7 +191,9 @@ fn checkpointed_rows_uncommitted_at_crash_arrive_once_after_restart() {
 
 #[test]
 fn checkpoints_continue_during_broker_outage_until_spool_is_full() {
-    let Some(mut kafka) = KafkaServer::start("a broker that is away from a sink", KafkaServerOptions::default()) else { return };
+    let Some(mut kafka) = KafkaServer::start("a broker that is away from a sink", KafkaServerOptions::default()) else {
+        return;
+    };
     let (client, topics, work) = (kafka.client().clone(), topics(kafka.client()), work());
     // Warm up: the broker's first transaction takes seconds, which must not delay the rows under test.
     let warm_up = self::topics(&client);

@@ -2,15 +2,21 @@
 //! despite transactions, kill -9, rescaling and new partitions; and errors have clear messages.
 
 use ef_tests::rows::directory;
-use ef_tests::servers::kafka::{GroupOffset, KafkaServer, KafkaServerOptions, AclResource, AclPermission, TestProducerRecord, unique};
+use ef_tests::servers::kafka::{
+    AclPermission, AclResource, GroupOffset, KafkaServer, KafkaServerOptions, TestProducerRecord, unique,
+};
 use ef_tests::table::{json, objects};
-use ef_tests::{FinishedRun, EfctlRun, wait};
+use ef_tests::{EfctlRun, FinishedRun, wait};
 use std::path::Path;
 use tempfile::TempDir;
 
 fn numbers(numbers: std::ops::Range<i64>, partitions: i32) -> Vec<TestProducerRecord> {
     numbers
-        .map(|n| TestProducerRecord::new(format!("{{\"n\": {n}}}")).key(format!("k{n}")).partition((n % partitions as i64) as i32))
+        .map(|n| {
+            TestProducerRecord::new(format!("{{\"n\": {n}}}"))
+                .key(format!("k{n}"))
+                .partition((n % partitions as i64) as i32)
+        })
         .collect()
 }
 
@@ -103,7 +109,10 @@ fn after_kill_and_rescale_every_record_counts_once_new_partitions_included() {
     let mut feed = |rows: i64, partitions: std::ops::Range<i32>| {
         let there = all..all + rows;
         all = there.end;
-        let placed = |row: TestProducerRecord| TestProducerRecord { partition: row.partition.map(|p| p + partitions.start), ..row };
+        let placed = |row: TestProducerRecord| TestProducerRecord {
+            partition: row.partition.map(|p| p + partitions.start),
+            ..row
+        };
         let rows: Vec<TestProducerRecord> = numbers(there, partitions.len() as i32).into_iter().map(placed).collect();
         kafka.client().produce(&topic, &rows).expect("rows are written");
     };
@@ -138,7 +147,10 @@ fn pretty_json_tombstones_and_bad_records_are_handled() {
     kafka.client().create_topic(&topic, 1, &[]).expect("a topic is made");
     let rows = ["{\n  \"n\": 0\n}\n", "{\"n\": 1}", "{\"n\": 1}{\"n\": 9}", "{\"n\": \"x\"}", "{\"n\": 2}"];
     kafka.client().produce(&topic, &rows.map(TestProducerRecord::new)).expect("rows are written");
-    kafka.client().produce(&topic, &[TestProducerRecord::tombstone("gone"), TestProducerRecord::new("{\"n\": 3}")]).expect("rows are written");
+    kafka
+        .client()
+        .produce(&topic, &[TestProducerRecord::tombstone("gone"), TestProducerRecord::new("{\"n\": 3}")])
+        .expect("rows are written");
     let work = work();
     let dead = "CREATE TABLE dead (`table` STRING, file STRING, line BIGINT, raw STRING, error STRING)
                 WITH ('connector' = 'filesystem', 'path' = 'dead', 'format' = 'json');";
@@ -164,7 +176,10 @@ fn columns_of_a_key_come_in_the_order_of_key_fields() {
     let Some(kafka) = KafkaServer::shared("keys of several columns in Kafka") else { return };
     let topic = unique("keys");
     kafka.client().create_topic(&topic, 1, &[]).expect("a topic is made");
-    kafka.client().produce(&topic, &[TestProducerRecord::new("{\"n\": 7}").key("second,first")]).expect("a row is written");
+    kafka
+        .client()
+        .produce(&topic, &[TestProducerRecord::new("{\"n\": 7}").key("second,first")])
+        .expect("a row is written");
     let work = work();
     let sql = format!(
         "CREATE TABLE source (a STRING, b STRING, n BIGINT) WITH ('connector' = 'kafka', 'topic' = '{topic}',
@@ -343,7 +358,10 @@ fn a_rule_whose_record_was_deleted_is_no_longer_in_force_also_after_a_restart() 
     // Publishes readings until the rule `id` matches one, and returns that reading's number.
     let mut found_by = |id: i32| loop {
         n += 1;
-        kafka.client().produce(&readings, &[TestProducerRecord::new(format!("{{\"n\":{n}}}"))]).expect("rows are written");
+        kafka
+            .client()
+            .produce(&readings, &[TestProducerRecord::new(format!("{{\"n\":{n}}}"))])
+            .expect("rows are written");
         if wait::until(std::time::Duration::from_millis(300), || has_alarm(n, id)) {
             return n;
         }

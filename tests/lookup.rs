@@ -16,7 +16,10 @@ const PASSWORD: &str = "pa55-of-the-test";
 /// Starts Redis. If it is not installed, reports that and returns None.
 #[track_caller]
 fn redis() -> Option<TestRedisServer> {
-    TestRedisServer::start("lookups in Redis", TestRedisOptions { password: Some(PASSWORD), ..TestRedisOptions::default() })
+    TestRedisServer::start(
+        "lookups in Redis",
+        TestRedisOptions { password: Some(PASSWORD), ..TestRedisOptions::default() },
+    )
 }
 
 /// Runs each of `commands` on the server.

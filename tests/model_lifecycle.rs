@@ -1,7 +1,7 @@
 //! The life cycle of a model: sites send rows, the cloud trains the model and rolls its versions out to the sites, and
 //! labels that arrive days later evaluate them.
 
-use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId};
+use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions};
 use ef_tests::ctl::EfctlClient;
 use ef_tests::fleet::TestFleet;
 use ef_tests::rows::directory;
@@ -83,8 +83,8 @@ impl Plant {
             let heat = self.rng.random_range(0.0..10.0) + if is_hot { 90.0 } else { 50.0 };
             let fails = self.rng.random_bool(if is_hot { 0.9 } else { 0.02 });
             // The failure is at the last moment of the horizon, the first moment after it, or a random time within it.
-            let after = [7 * DAY_MS, 7 * DAY_MS + 1, self.rng.random_range(0..7 * DAY_MS)]
-                [self.rng.random_range(0..9).min(2)];
+            let after =
+                [7 * DAY_MS, 7 * DAY_MS + 1, self.rng.random_range(0..7 * DAY_MS)][self.rng.random_range(0..9).min(2)];
             readings.push(json!({"machine": machine, "heat": heat, "ms": timestamp(at)}));
             failures.extend(fails.then(|| json!({"machine": machine, "ms": timestamp(at + after)})));
             self.truth.push((is_hot, fails && after <= 7 * DAY_MS));
@@ -122,7 +122,12 @@ fn delayed_labels_match_recomputation_despite_kills() {
         (TestCluster::start(work.path(), TestClusterOptions::patient(2)), Plant::new("a", work.path(), seed()));
     register(&cluster, &onnx::logistic(&[1.0], -75.0));
     let id = cluster.submit("judge", &judged("", "'provider' = 'registry'", work.path()), &["-p", "1"]);
-    for who in [ClusterProcessId::Worker(0), ClusterProcessId::Coordinator, ClusterProcessId::Worker(1), ClusterProcessId::Worker(0)] {
+    for who in [
+        ClusterProcessId::Worker(0),
+        ClusterProcessId::Coordinator,
+        ClusterProcessId::Worker(1),
+        ClusterProcessId::Worker(0),
+    ] {
         cluster.wait_state(&id, "RUNNING", PATIENCE);
         for _ in 0..10 {
             plant.feed();

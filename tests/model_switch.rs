@@ -3,7 +3,7 @@
 //!
 //! `EDGEFLOW_KILLS` sets the number of kills.
 
-use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId};
+use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions};
 use ef_tests::ctl::EfctlClient;
 use ef_tests::onnx::{self, OnnxGraphBuilder};
 use ef_tests::seed::seed;
@@ -111,7 +111,8 @@ fn versions_switch_at_barriers_despite_kills_during_rollouts() {
         change(&cluster, &mut rng);
         // A switch takes some tens of milliseconds, and a rollout causes three more within a second.
         wait::nap(Duration::from_secs_f64(0.6 * rng.random::<f64>().powi(4)));
-        let who = [ClusterProcessId::Coordinator, ClusterProcessId::Worker(0), ClusterProcessId::Worker(1)][rng.random_range(0..3)];
+        let who = [ClusterProcessId::Coordinator, ClusterProcessId::Worker(0), ClusterProcessId::Worker(1)]
+            [rng.random_range(0..3)];
         cluster.kill(who);
         cluster.restart(who);
         cluster.await_ready(who);
@@ -146,8 +147,10 @@ fn files_that_cannot_be_loaded_are_refused_and_the_job_scores_on() {
     let (mut cluster, id) = start(work.path(), workers(&[]));
     let good = onnx::linear(&[1.0], 0.0);
     // This model would allocate terabytes for one row.
-    let greedy =
-        OnnxGraphBuilder::default().integers("shape", &[100_000, 100_000, 100, 1]).node("Expand", &["x", "shape"], "y").file(1);
+    let greedy = OnnxGraphBuilder::default()
+        .integers("shape", &[100_000, 100_000, 100, 1])
+        .node("Expand", &["x", "shape"], "y")
+        .file(1);
     for (file, says) in [(&b"no model"[..], "ONNX"), (&good[..good.len() / 2], "ONNX"), (&greedy, "m.onnx")] {
         std::fs::write(cluster.directory().join("m.onnx"), file).expect("writable");
         let done = cluster.efctl(&["model", "register", "m", "m.onnx"]);

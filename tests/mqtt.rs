@@ -8,7 +8,7 @@ mod sessions;
 use ef_tests::proxy::LinkProxy;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
-use ef_tests::servers::mosquitto::{TestMqttLogin, MosquittoServer, MosquittoOptions, MosquittoTls};
+use ef_tests::servers::mosquitto::{MosquittoOptions, MosquittoServer, MosquittoTls, TestMqttLogin};
 use ef_tests::shared::say;
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::{EfctlRun, RunningEfctl};
@@ -235,7 +235,10 @@ fn what_a_sink_writes_is_taken_by_the_broker_before_the_job_ends() {
 
 #[test]
 fn tls_broker_is_trusted_only_by_its_certificate() {
-    let Some(broker) = start_broker(MosquittoOptions { tls: MosquittoTls::OfServer, ..MosquittoOptions::default() }) else { return };
+    let Some(broker) = start_broker(MosquittoOptions { tls: MosquittoTls::OfServer, ..MosquittoOptions::default() })
+    else {
+        return;
+    };
     let url = format!("mqtts://127.0.0.1:{}", broker.tls_port());
     let work = tempfile::tempdir().expect("a temporary directory");
     let done = EfctlRun::sql(work.path(), &job(&url, ", 'topic' = 'a'")).done();

@@ -2,7 +2,7 @@
 //! loses no rows; an unsafe or unreachable store is refused at the start, without printing the secret.
 
 use ef_tests::events::{readings, readings_ndjson};
-use ef_tests::proxy::{ProxyDirection, LinkConditions, LinkProxy};
+use ef_tests::proxy::{LinkConditions, LinkProxy, ProxyDirection};
 use ef_tests::rows::directory;
 use ef_tests::s3::{BUCKET, SECRET_KEY, TestS3Server};
 use ef_tests::seed::seed;

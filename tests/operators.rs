@@ -2,13 +2,13 @@
 //! one run over the whole input.
 
 use ef_tests::EfctlRun;
-use ef_tests::cluster::{TestClusterOptions, ClusterProcessId};
-use ef_tests::workload_fixture::WorkloadFixture;
+use ef_tests::cluster::{ClusterProcessId, TestClusterOptions};
 use ef_tests::modules::of_c;
 use ef_tests::rows::directory;
 use ef_tests::seed::seed;
 use ef_tests::table::objects;
 use ef_tests::workload::WorkloadJob;
+use ef_tests::workload_fixture::WorkloadFixture;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;

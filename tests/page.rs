@@ -2,7 +2,7 @@
 //! `EDGEFLOW_SCREENSHOTS=DIR` they save a screenshot of each view.
 
 use ef_tests::EfctlRun;
-use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId};
+use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions};
 use ef_tests::fleet::TestFleet;
 use ef_tests::fleet::jobs::await_sites;
 use ef_tests::onnx;

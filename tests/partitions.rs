@@ -1,12 +1,12 @@
 //! A cluster on separate hosts (network namespaces): despite any network fault, every row counts once and the job
 //! resumes when the network is healed.
 
-use ef_tests::cluster::{TestClusterOptions, ClusterProcessId};
-use ef_tests::workload_fixture::WorkloadFixture;
+use ef_tests::cluster::{ClusterProcessId, TestClusterOptions};
 use ef_tests::missing::missing;
 use ef_tests::netns::NamespaceNetwork;
 use ef_tests::seed::seed;
 use ef_tests::wait::{self, PATIENCE};
+use ef_tests::workload_fixture::WorkloadFixture;
 use std::time::Duration;
 
 /// Host indexes, named after the process on each host.

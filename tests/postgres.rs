@@ -252,7 +252,8 @@ fn value_that_does_not_fit_is_reported_with_table_and_column() {
         (table(postgres, "absent", "id INT, v STRING", ""), "id, v", vec!["\"absent\" does not exist"]),
     ] {
         let name = table.split(' ').nth(2).expect("a name").to_owned();
-        let done = EfctlRun::sql(work.path(), &format!("{table} INSERT INTO {name} SELECT {select} FROM {rows};")).done();
+        let done =
+            EfctlRun::sql(work.path(), &format!("{table} INSERT INTO {name} SELECT {select} FROM {rows};")).done();
         assert_ne!(done.code, Some(0), "{name}");
         for part in expected {
             assert!(done.stderr.contains(part), "{name}: expected {part} in {}", done.stderr);

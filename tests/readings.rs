@@ -5,7 +5,7 @@ mod edges;
 
 use ef_tests::EfctlRun;
 use ef_tests::fleet::jobs::{FOLLOW, await_sites};
-use ef_tests::fleet::{TestFleet, ServeProcess};
+use ef_tests::fleet::{ServeProcess, TestFleet};
 use ef_tests::missing::missing;
 use ef_tests::seed::seed;
 use ef_tests::servers::executables;

@@ -4,7 +4,7 @@
 use ef_tests::EfctlRun;
 use ef_tests::events::{SensorReading, readings, readings_ndjson};
 use ef_tests::seed::seed;
-use ef_tests::servers::redis::{TestRedisOptions, TestRedisServer, RespReply};
+use ef_tests::servers::redis::{RespReply, TestRedisOptions, TestRedisServer};
 use ef_tests::wait;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -15,7 +15,10 @@ use std::time::{Duration, Instant};
 /// Starts a Redis that syncs every write before replying. If it is not installed, reports that and returns None.
 #[track_caller]
 fn start(password: Option<&'static str>) -> Option<TestRedisServer> {
-    TestRedisServer::start("tables in Redis", TestRedisOptions { password, durable: true, ..TestRedisOptions::default() })
+    TestRedisServer::start(
+        "tables in Redis",
+        TestRedisOptions { password, durable: true, ..TestRedisOptions::default() },
+    )
 }
 
 /// Runs one command; the server must be up.
@@ -166,7 +169,8 @@ fn job_waits_for_server_that_is_down_at_start() {
     let readings = readings(seed(), 2_000, 20, 1, 500);
     let work = tempfile::tempdir().expect("a temporary directory");
     input(work.path(), &readings);
-    let mut running = EfctlRun::sql(work.path(), &totals(&redis)).env("RUST_LOG", "warn").start().expect("efctl starts");
+    let mut running =
+        EfctlRun::sql(work.path(), &totals(&redis)).env("RUST_LOG", "warn").start().expect("efctl starts");
     let said = || std::fs::read_to_string(work.path().join(".stderr")).unwrap_or_default();
     running.until(|| said().contains("attempts have failed")).expect("it says that it waits");
     assert!(!running.ended(), "a server that is away is no failure: {}", said());

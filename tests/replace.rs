@@ -6,7 +6,7 @@ use super::mqtt::{self, publisher::SequencePublisher};
 use ef_tests::checker::{FileOutput, SinkOutput};
 use ef_tests::cluster::{TestCluster, TestClusterOptions};
 use ef_tests::servers::http::MockHttpServer;
-use ef_tests::servers::kafka::{TestKafkaClient, ConsumerIsolation, KafkaServer};
+use ef_tests::servers::kafka::{ConsumerIsolation, KafkaServer, TestKafkaClient};
 use ef_tests::servers::mosquitto;
 use ef_tests::wait::{self, PATIENCE};
 use std::ops::RangeInclusive;
@@ -31,7 +31,10 @@ enum ExpectedReplaceOutcome {
 
 /// Builds the sequence of revisions. `text` generates SQL from one number for its projection and one for its source.
 /// `wrong`: sinks with which the job cannot start, each with a fragment of the expected error.
-fn revisions(text: impl Fn(usize, usize) -> String, wrong: [(String, &'static str); 3]) -> Vec<(String, ExpectedReplaceOutcome)> {
+fn revisions(
+    text: impl Fn(usize, usize) -> String,
+    wrong: [(String, &'static str); 3],
+) -> Vec<(String, ExpectedReplaceOutcome)> {
     let (mut projection, mut source, mut wrong) = (0, 0, wrong.into_iter());
     let revision = |number| {
         match number {

@@ -5,7 +5,7 @@ use ef_tests::events::{SensorReading, readings, readings_ndjson, timestamp};
 use ef_tests::rows::{StringRow, assert_same, directory, ndjson};
 use ef_tests::seed::seed;
 use ef_tests::table::{json, objects};
-use ef_tests::{FinishedRun, EfctlRun};
+use ef_tests::{EfctlRun, FinishedRun};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;

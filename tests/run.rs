@@ -9,7 +9,7 @@ use ef_tests::seed::seed;
 use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::web::{page, page_of};
-use ef_tests::workload::{WorkloadFeeder, FailingWebhook, WorkloadJob, WorkloadGenerator};
+use ef_tests::workload::{FailingWebhook, WorkloadFeeder, WorkloadGenerator, WorkloadJob};
 use ef_tests::{EfctlRun, RunningEfctl};
 use std::path::Path;
 
@@ -32,7 +32,11 @@ fn lead_at(work: &Path, sql: &str, args: &[&str]) -> RunWithApi {
     let said = || std::fs::read_to_string(work.join(".stderr")).unwrap_or_default();
     running.until(|| ready_line(&said()).is_some()).expect("it is ready");
     let ready = ready_line(&said()).unwrap_or_else(|| panic!("it ended before it was ready: {}", said()));
-    RunWithApi { running, ctl: EfctlClient::new(work, TestHost::loopback(), &ready["grpc"]), http: ready["http"].clone() }
+    RunWithApi {
+        running,
+        ctl: EfctlClient::new(work, TestHost::loopback(), &ready["grpc"]),
+        http: ready["http"].clone(),
+    }
 }
 
 #[test]

@@ -2,14 +2,14 @@
 //! for a long time rejoins by itself, but a revoked one does not; and no secret is stored where it does not belong.
 
 use ef_tests::EfctlRun;
-use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId, WorkerOptions};
+use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions, WorkerOptions};
 use ef_tests::ctl::EfctlClient;
-use ef_tests::workload_fixture::WorkloadFixture;
 use ef_tests::missing::missing;
 use ef_tests::netns::NamespaceNetwork;
 use ef_tests::process::{TestHost, TestProcess, binary};
 use ef_tests::seed::seed;
 use ef_tests::wait::{self, PATIENCE};
+use ef_tests::workload_fixture::WorkloadFixture;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -49,7 +49,8 @@ fn two_commands_make_a_worker_of_a_bare_machine() {
     let http = format!("{}:7071", hosts[0].ip);
     let args = ["--data-dir", "data", "--state", "state", "--listen", &coordinator, "--http", &http];
     let (_coordinator, _) = started(&hosts[0], home(0), "ef-coordinator", &args);
-    let efctl = |host: usize, args: &[&str]| EfctlRun::on(&hosts[host], home(host), args).env("HOME", home(host)).done();
+    let efctl =
+        |host: usize, args: &[&str]| EfctlRun::on(&hosts[host], home(host), args).env("HOME", home(host)).done();
     let owner = home(0).join("data").display().to_string();
     // The first command runs on the coordinator's machine, the second on each new machine.
     let created = efctl(0, &["--coordinator", &owner, "token", "create", "--role", "worker", "--uses", "2"]).success();
@@ -63,7 +64,8 @@ fn two_commands_make_a_worker_of_a_bare_machine() {
     let _again =
         [1, 2].map(|host| started(&hosts[host], home(host), "ef-worker", &["--data-dir", "data", "--slots", "2"]));
     let late =
-        EfctlRun::program("ef-worker", &hosts[1], home(1), &["--join", token, &coordinator, "--data-dir", "other"]).done();
+        EfctlRun::program("ef-worker", &hosts[1], home(1), &["--join", token, &coordinator, "--data-dir", "other"])
+            .done();
     assert!(late.code != Some(0) && late.stderr.contains("used up"), "{}", late.stderr);
     // This job exchanges rows between the workers, over TLS.
     let sql = "CREATE TABLE n (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '1000',

@@ -2,11 +2,10 @@
 //! once whatever stops it, including a full disk; and it uses little memory when idle.
 
 use ef_tests::EfctlRun;
-use ef_tests::cluster::{TestClusterOptions, ClusterProcessId};
+use ef_tests::cluster::{ClusterProcessId, TestClusterOptions};
 use ef_tests::ctl::EfctlClient;
 use ef_tests::disk::TmpfsDisk;
-use ef_tests::faults::{FaultRunFailure, FaultKind, FaultPlan, UnreliableStateStore, run};
-use ef_tests::workload_fixture::WorkloadFixture;
+use ef_tests::faults::{FaultKind, FaultPlan, FaultRunFailure, UnreliableStateStore, run};
 use ef_tests::missing::missing;
 use ef_tests::process::{TestHost, TestProcess, binary};
 use ef_tests::rows::directory;
@@ -16,6 +15,7 @@ use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::web::page;
 use ef_tests::workload::FailingWebhook;
+use ef_tests::workload_fixture::WorkloadFixture;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
@@ -179,7 +179,10 @@ fn serve_waits_for_free_space_on_full_disk_and_loses_nothing() {
         disk.fill();
         following.feeder.feed(4);
         wait::lasting(Duration::from_secs(3));
-        assert!(following.cluster.is_up(ClusterProcessId::Coordinator), "EDGEFLOW_SEED={seed}: it ended on a full disk");
+        assert!(
+            following.cluster.is_up(ClusterProcessId::Coordinator),
+            "EDGEFLOW_SEED={seed}: it ended on a full disk"
+        );
         disk.free();
         following.feed(2);
     }
@@ -216,8 +219,13 @@ fn failed_job_resumes_from_checkpoint_and_source_that_does_not_is_caught() {
 #[test]
 fn sink_that_publishes_before_completion_is_caught() {
     let (seed, mut store) = (seed(), None);
-    let options = TestClusterOptions { flags: vec!["--test-commit-before-completion".into()], ..TestClusterOptions::one_process() };
-    let mut following = WorkloadFixture::start_with(seed, options, 2, |job| store = Some(UnreliableStateStore::directory(&job.directory)));
+    let options = TestClusterOptions {
+        flags: vec!["--test-commit-before-completion".into()],
+        ..TestClusterOptions::one_process()
+    };
+    let mut following = WorkloadFixture::start_with(seed, options, 2, |job| {
+        store = Some(UnreliableStateStore::directory(&job.directory))
+    });
     let mut store = store.expect("made before the start");
     following.feed(4);
     // Now no checkpoint completes, but the deliberate bug publishes rows anyway.

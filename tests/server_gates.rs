@@ -1,8 +1,8 @@
 //! Verifies against a real Mosquitto and a real Redis what the MQTT and Redis connectors rely on: acknowledged data
 //! survives kill -9, and clients without the password are rejected.
 
-use ef_tests::servers::mosquitto::{self, TestMqttLogin, MosquittoServer};
-use ef_tests::servers::redis::{self, TestRedisServer, RespReply};
+use ef_tests::servers::mosquitto::{self, MosquittoServer, TestMqttLogin};
+use ef_tests::servers::redis::{self, RespReply, TestRedisServer};
 use ef_tests::wait;
 
 #[test]
@@ -41,10 +41,15 @@ fn session_of_mosquitto_and_its_messages_survive_kill_9() {
 
 #[test]
 fn mosquitto_lets_in_who_has_the_password() {
-    let options = mosquitto::MosquittoOptions { users: vec![("pump", "pump-pw-1")], ..mosquitto::MosquittoOptions::default() };
+    let options =
+        mosquitto::MosquittoOptions { users: vec![("pump", "pump-pw-1")], ..mosquitto::MosquittoOptions::default() };
     let Some(broker) = MosquittoServer::start("MQTT passwords", options) else { return };
     assert!(broker.session(&TestMqttLogin::new("a").user("pump", "pump-pw-1")).is_ok());
-    for login in [TestMqttLogin::new("b"), TestMqttLogin::new("c").user("pump", "guessed"), TestMqttLogin::new("d").user("x", "pump-pw-1")] {
+    for login in [
+        TestMqttLogin::new("b"),
+        TestMqttLogin::new("c").user("pump", "guessed"),
+        TestMqttLogin::new("d").user("x", "pump-pw-1"),
+    ] {
         let error = broker.session(&login).err().expect("it is refused");
         assert!(format!("{error:#}").contains("NotAuthorized"), "{error:#}");
     }
@@ -52,7 +57,8 @@ fn mosquitto_lets_in_who_has_the_password() {
 
 #[test]
 fn redis_keeps_what_it_acknowledged_over_kill_9() {
-    let options = redis::TestRedisOptions { password: Some("redis-pw-9"), durable: true, ..redis::TestRedisOptions::default() };
+    let options =
+        redis::TestRedisOptions { password: Some("redis-pw-9"), durable: true, ..redis::TestRedisOptions::default() };
     let Some(mut store) = TestRedisServer::start("Redis over kill -9", options) else { return };
     let mut connection = store.connect().expect("the password is right");
     assert_eq!(connection.ask(&["SET", "pump-1", "71.5 °C"]).expect("it is set"), RespReply::Status("OK".into()));

@@ -4,7 +4,7 @@ use ef_tests::ctl::submitted_job;
 use ef_tests::fleet::TestFleet;
 use ef_tests::fleet::jobs::{assert_same, await_rows, await_site, await_sites, listed, sorted};
 use ef_tests::seed::seed;
-use ef_tests::servers::mosquitto::{TestMqttLogin, MosquittoServer, MosquittoOptions};
+use ef_tests::servers::mosquitto::{MosquittoOptions, MosquittoServer, TestMqttLogin};
 use ef_tests::wait::{self, PATIENCE};
 use std::path::PathBuf;
 
@@ -16,7 +16,10 @@ CREATE TABLE kept (id BIGINT, site STRING) WITH ('connector' = 'filesystem', 'pa
 INSERT INTO kept SELECT id, site FROM message;";
 
 fn broker() -> Option<MosquittoServer> {
-    MosquittoServer::start("values of a site", MosquittoOptions { stores_at_end_only: true, ..MosquittoOptions::default() })
+    MosquittoServer::start(
+        "values of a site",
+        MosquittoOptions { stores_at_end_only: true, ..MosquittoOptions::default() },
+    )
 }
 
 /// Restarts the site with labels for this broker and area.

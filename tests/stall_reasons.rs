@@ -3,7 +3,7 @@
 
 use crate::mqtt::{start_broker, subscribed, url};
 use ef_tests::fleet::jobs::{await_sites, submit};
-use ef_tests::fleet::{TestFleet, ServeProcess};
+use ef_tests::fleet::{ServeProcess, TestFleet};
 use ef_tests::seed::seed;
 use ef_tests::servers::mosquitto::MosquittoOptions;
 use ef_tests::wait::{self, PATIENCE};

@@ -7,7 +7,7 @@ use ef_tests::missing::missing;
 use ef_tests::process::{TestHost, binary};
 use ef_tests::program::{build, run, try_build};
 use ef_tests::seed::seed;
-use ef_tests::{FinishedRun, EfctlRun, wait};
+use ef_tests::{EfctlRun, FinishedRun, wait};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::fs;
@@ -237,8 +237,9 @@ fn efctl_is_the_coordinator_and_the_worker_under_their_names() {
     for name in ["ef-coordinator", "ef-worker"] {
         let link = work.path().join(name);
         std::os::unix::fs::symlink(binary("efctl"), &link).expect("writable");
-        let help =
-            |program: &Path| EfctlRun::file(program, &TestHost::loopback(), work.path(), &["--help"]).done().success().stdout;
+        let help = |program: &Path| {
+            EfctlRun::file(program, &TestHost::loopback(), work.path(), &["--help"]).done().success().stdout
+        };
         assert_eq!(help(&link), help(&binary(name)));
     }
 }

@@ -38,7 +38,8 @@ fn trace(collector: &MockHttpServer, kind: &str, step: &str) -> Vec<Value> {
 #[test]
 fn request_id_is_in_answer_audit_log_and_trace() {
     // The collector fails the first request, so its traces must be sent again.
-    let collector = MockHttpServer::start(|before, _| Some(MockHttpResponse::new(if before.is_empty() { 503 } else { 200 }, "{}")));
+    let collector =
+        MockHttpServer::start(|before, _| Some(MockHttpResponse::new(if before.is_empty() { 503 } else { 200 }, "{}")));
     let work = tempfile::tempdir().expect("a temporary directory");
     let mut place = ServeProcess::start(work.path(), &["--log-format", "json"]);
     place.environment.push(("OTEL_EXPORTER_OTLP_ENDPOINT".into(), collector.url()));

@@ -41,7 +41,8 @@ impl Service {
             "128mb",
         ]);
         command.args(flags).current_dir(self.ctl.directory());
-        let mut process = TestProcess::start("serve", command, self.ctl.directory()).unwrap_or_else(|e| panic!("{e:#}"));
+        let mut process =
+            TestProcess::start("serve", command, self.ctl.directory()).unwrap_or_else(|e| panic!("{e:#}"));
         process.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
         self.process = Some(process);
     }

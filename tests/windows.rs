@@ -79,8 +79,10 @@ fn check(query: &str, seed: u64, inputs: [&[Event]; 2], columns: &[&str], expect
     for (parallelism, backend) in SETTINGS {
         let what = format!("EDGEFLOW_SEED={seed} at parallelism {parallelism} on {backend}: {query}");
         let sql = format!("SET 'state.backend' = '{backend}';{}{query}", ddl());
-        let done =
-            EfctlRun::sql(work.path(), &sql).args(&["-p", parallelism, "--summary-json", "summary.json"]).done().success();
+        let done = EfctlRun::sql(work.path(), &sql)
+            .args(&["-p", parallelism, "--summary-json", "summary.json"])
+            .done()
+            .success();
         assert_same(&what, ndjson(&done.stdout, &columns), expected.to_vec(), 1e-9);
         assert_eq!(json(&work.path().join("summary.json"))["late_rows"], 0, "{what}");
     }

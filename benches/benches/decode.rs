@@ -4,12 +4,14 @@ use arrow_array::RecordBatch;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use ef_benches::stage::{OperatorHarness, count, deliver};
 use ef_benches::{sensor, sql};
-use ef_proto::connector::{AvroOptions, CsvOptions, DebeziumJsonOptions, TableFormat, OnError, ProtobufOptions, protobuf};
+use ef_proto::connector::{
+    AvroOptions, CsvOptions, DebeziumJsonOptions, OnError, ProtobufOptions, TableFormat, protobuf,
+};
 use ef_proto::plan::Source;
 use ef_proto::schema::Schema;
 use ef_worker::format::decode::HEAD_BYTES;
 use ef_worker::format::encode::encoder;
-use ef_worker::format::{RowDecoder, FileHead, NulledFieldErrors, DecodeStartPosition, DecodeStopReason, decoder};
+use ef_worker::format::{DecodeStartPosition, DecodeStopReason, FileHead, NulledFieldErrors, RowDecoder, decoder};
 use ef_worker::frame::BATCH_ROWS;
 use std::hint::black_box;
 use std::sync::Arc;

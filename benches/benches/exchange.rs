@@ -5,7 +5,7 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use ef_benches::stage::{OperatorHarness, count, deliver};
 use ef_benches::{sensor, sql};
 use ef_worker::config::CHANNEL_CREDIT_BYTES;
-use ef_worker::exchange::{InputGate, KeyGroupPartitioner, GateInput, gate};
+use ef_worker::exchange::{GateInput, InputGate, KeyGroupPartitioner, gate};
 use ef_worker::frame::StreamElement;
 use std::time::Duration;
 
@@ -26,12 +26,17 @@ fn drain(gate: &InputGate<()>, channels: usize) -> usize {
 }
 
 /// Calls `send` for every batch on one thread and receives the output on another.
-fn travel(batches: &[RecordBatch], channels: usize, mut send: impl FnMut(&RecordBatch, &InputGate<()>) + Send) -> usize {
+fn travel(
+    batches: &[RecordBatch],
+    channels: usize,
+    mut send: impl FnMut(&RecordBatch, &InputGate<()>) + Send,
+) -> usize {
     let gate = gate::<()>(channels, CHANNEL_CREDIT_BYTES);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             batches.iter().for_each(|batch| send(batch, &gate));
-            (0..channels).for_each(|channel| gate.sender(channel).send(StreamElement::End).expect("the receiver is there"));
+            (0..channels)
+                .for_each(|channel| gate.sender(channel).send(StreamElement::End).expect("the receiver is there"));
         });
         drain(&gate, channels)
     })
@@ -60,7 +65,9 @@ fn benches(c: &mut Criterion) {
         })
     });
     group.bench_function("forward", |b| {
-        b.iter(|| travel(&batches, 1, |batch, gate| gate.sender(0).send(StreamElement::Data(batch.clone())).expect("open")))
+        b.iter(|| {
+            travel(&batches, 1, |batch, gate| gate.sender(0).send(StreamElement::Data(batch.clone())).expect("open"))
+        })
     });
     group.bench_function("hash to 4 channels", |b| {
         b.iter(|| {

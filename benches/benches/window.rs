@@ -36,7 +36,12 @@ fn windows(c: &mut Criterion) {
 }
 
 /// Feeds the next [`BATCHES`] batches of `rows` to the operator, wrapping around at the end.
-fn feed(operator: &mut dyn StreamOperator, rows: &[RecordBatch], next: &mut usize, store: &mut dyn KeyedStateStore) -> usize {
+fn feed(
+    operator: &mut dyn StreamOperator,
+    rows: &[RecordBatch],
+    next: &mut usize,
+    store: &mut dyn KeyedStateStore,
+) -> usize {
     let mut out = CountingEmitter::default();
     for _ in 0..BATCHES {
         let batch = rows[*next % rows.len()].clone();
@@ -66,8 +71,9 @@ fn groups(c: &mut Criterion) {
         ("1 M keys, rocksdb, spills", 1_000_000, StateBackendKind::RocksDb, Between::Spill),
     ] {
         let folder = tempfile::tempdir().expect("a temporary directory");
-        let stage =
-            OperatorHarness::new(&sql::keys(2 * keys.max(200_000), keys), |kind| matches!(kind, OperatorKind::GroupAggregate(_)));
+        let stage = OperatorHarness::new(&sql::keys(2 * keys.max(200_000), keys), |kind| {
+            matches!(kind, OperatorKind::GroupAggregate(_))
+        });
         let rows = stage.rows();
         let mut store = store(backend, &folder.path().join("db"));
         let mut operator = stage.operator();

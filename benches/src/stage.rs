@@ -6,15 +6,15 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMillisecondType;
 use ef_client::embedded;
 use ef_proto::ids::{Incarnation, SubtaskId};
-use ef_proto::plan::{self, OperatorKind, EdgeOutput, Plan};
+use ef_proto::plan::{self, EdgeOutput, OperatorKind, Plan};
 use ef_proto::schema::Schema;
 use ef_worker::config::StateBackendKind;
-use ef_worker::connector::{self, SubtaskContext, PollResult};
+use ef_worker::connector::{self, PollResult, SubtaskContext};
 use ef_worker::error::Result;
 use ef_worker::expr::{CompiledCalc, EvalContext};
 use ef_worker::frame::END_OF_TIME;
 use ef_worker::module::LoadedModules;
-use ef_worker::operator::{self, OutputCollector, StreamOperator, OperatorContext};
+use ef_worker::operator::{self, OperatorContext, OutputCollector, StreamOperator};
 use ef_worker::state::{KeyedStateStore, StateStoreFactory};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -52,7 +52,10 @@ pub struct OperatorHarness {
 impl OperatorHarness {
     /// Plans `sql` and selects the first operator that matches `wanted`. Panics if there is none, since benchmark SQL is fixed.
     pub fn new(sql: &str, wanted: fn(&OperatorKind) -> bool) -> OperatorHarness {
-        OperatorHarness::of(embedded::plan(sql, &BTreeMap::new(), "bench", Some(1)).unwrap_or_else(|e| panic!("{e}")), wanted)
+        OperatorHarness::of(
+            embedded::plan(sql, &BTreeMap::new(), "bench", Some(1)).unwrap_or_else(|e| panic!("{e}")),
+            wanted,
+        )
     }
 
     pub fn of(plan: Plan, wanted: fn(&OperatorKind) -> bool) -> OperatorHarness {

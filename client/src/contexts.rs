@@ -1,7 +1,7 @@
 //! The coordinators that the user has logged in to. The file contains tokens, so only its owner may read it.
 
-use ef_proto::error::{ErrorCode, Error};
-use ef_tls::{Fingerprint, AccessToken};
+use ef_proto::error::{Error, ErrorCode};
+use ef_tls::{AccessToken, Fingerprint};
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, File};
 use std::io::ErrorKind;

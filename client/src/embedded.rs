@@ -26,7 +26,9 @@ use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::WorkerHello;
 use ef_proto::wire::generated::control::JobRequest;
-use ef_worker::agent::{InProcessSession, CoordinatorEndpoint, WorkerDataDir, WorkerHost, LogBufferLayer, SharedTaskMetrics};
+use ef_worker::agent::{
+    CoordinatorEndpoint, InProcessSession, LogBufferLayer, SharedTaskMetrics, WorkerDataDir, WorkerHost,
+};
 use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::config::{self, PlantedWorkerBugs};
 use ef_worker::connector::BridgeRegistry;
@@ -148,7 +150,8 @@ pub(crate) fn run_version(
     version: Version,
     show: &mut dyn FnMut(&View),
 ) -> Result<Ended, String> {
-    let running = run_async(options, labels, async |_, _, _| Ok(()), ("", Some(version)), SharedTaskMetrics::default(), show);
+    let running =
+        run_async(options, labels, async |_, _, _| Ok(()), ("", Some(version)), SharedTaskMetrics::default(), show);
     block_on(&mut Builder::new_current_thread(), running)
 }
 
@@ -237,7 +240,8 @@ async fn run_async(
     #[expect(clippy::disallowed_methods, reason = "elapsed time for the person who runs the job")]
     let started = Instant::now();
     let mut screen = Screen::new(plan, seen, clock);
-    let mut job = RunningEmbeddedJob { id, handle, progress, leading, requests: requests_rx, last: FinalCheckpoint::default() };
+    let mut job =
+        RunningEmbeddedJob { id, handle, progress, leading, requests: requests_rx, last: FinalCheckpoint::default() };
     let outcome = job.watch(&mut |progress| show(&screen.look(progress))).await;
     drop(leave);
     match working.await {

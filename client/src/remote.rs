@@ -25,7 +25,7 @@ pub use peer::{Options, SOCKET};
 pub use wait::Waited;
 
 use address::CoordinatorAddress;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::job_state::JobState;
 use ef_proto::wire::generated::access::access_client::AccessClient;
 use ef_proto::wire::generated::control::control_client::ControlClient;
@@ -34,7 +34,7 @@ use ef_proto::wire::generated::{access, control::*};
 use ef_tls::Fingerprint;
 use fault::CallFailure;
 use models::service as models;
-use peer::{Connection, ServerVerification, CoordinatorPeer};
+use peer::{Connection, CoordinatorPeer, ServerVerification};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,7 +1,7 @@
 //! The summary of a run, for `--summary-json` and the table printed at its end.
 
 use crate::show::counters::{amount, shown};
-use ef_proto::counters::{Counter, CounterValues, CounterKind};
+use ef_proto::counters::{Counter, CounterKind, CounterValues};
 use serde::{Serialize, Serializer};
 use std::fmt;
 

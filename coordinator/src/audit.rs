@@ -5,7 +5,7 @@
 //! altered, removed or inserted line is detected. Lines are derived only from the replicated log, so lines lost since
 //! the last snapshot are written again.
 
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_tls::fingerprint;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -139,7 +139,12 @@ impl AuditLog {
 
 /// Reads the lines after line number `after` and verifies each against the hash chain; the last one must match `head`.
 /// Stops when `take` returns false.
-pub fn read(path: &Path, after: u64, head: &AuditChainHead, mut take: impl FnMut(String, String) -> bool) -> Result<(), Error> {
+pub fn read(
+    path: &Path,
+    after: u64,
+    head: &AuditChainHead,
+    mut take: impl FnMut(String, String) -> bool,
+) -> Result<(), Error> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound && head.index == 0 => return Ok(()),

@@ -2,7 +2,7 @@
 
 use crate::flags::{SiteFlags, TlsFlags};
 use crate::leader::LeaderConfig;
-use crate::process::{RunningCoordinator, CoordinatorOptions, state_place};
+use crate::process::{CoordinatorOptions, RunningCoordinator, state_place};
 use anyhow::{Context, bail};
 use clap::Parser;
 use ef_logs::LogFlags;

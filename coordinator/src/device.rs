@@ -4,9 +4,9 @@
 use crate::file_log::FileLog;
 use crate::leader::{LeaderConfig, LeaderHandle, LeaderLoop, LeaderOptions};
 use crate::models::{ModelCoordinator, ModelServiceSettings};
-use crate::uplink::{self, UplinkConfig, BridgeRelay};
+use crate::uplink::{self, BridgeRelay, UplinkConfig};
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::Feature;
 use ef_proto::wire::generated::bridge::bridge_server::BridgeServer;
 use ef_tls::InProcessListener;
@@ -49,7 +49,12 @@ impl DeviceCoordinator {
         let bridges = BridgeServer::new(relay).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         tokio::spawn(Server::builder().serve_with_incoming(bridges, inside));
         let uplink = uplink::start(parent, &handle, clocks, up);
-        Ok(DeviceCoordinator { handle, leading: tokio::spawn(leader.run(std::future::pending())), _uplink: uplink, _models })
+        Ok(DeviceCoordinator {
+            handle,
+            leading: tokio::spawn(leader.run(std::future::pending())),
+            _uplink: uplink,
+            _models,
+        })
     }
 
     /// Waits until the leader ends, which is always a failure, and returns the error.

@@ -6,7 +6,7 @@
 
 use crate::log::{DecisionLog, LogOutput};
 use bytes::Bytes;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;

@@ -3,7 +3,7 @@
 use crate::security::CertificateLifetimes;
 use crate::uplink::ParentFlags;
 use ef_proto::connector::parse_duration_ms;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{self, Tier};
 use ef_tls::TlsFiles;
 use std::collections::BTreeMap;
@@ -106,7 +106,8 @@ pub fn state_place(given: &Path) -> Result<String, Error> {
     if let Some(url) = given.to_str().filter(|given| given.contains("://")) {
         return Ok(url.into());
     }
-    let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot use the state directory {}: {e}", given.display()));
+    let failed =
+        |e| Error::new(ErrorCode::Unavailable, format!("cannot use the state directory {}: {e}", given.display()));
     std::fs::create_dir_all(given).map_err(failed)?;
     let path = std::fs::canonicalize(given).map_err(failed)?;
     path.into_os_string().into_string().map_err(|path| Error::invalid(format!("{} is not UTF-8", path.display())))

@@ -4,6 +4,8 @@
 pub mod access;
 pub mod api;
 mod audit;
+#[cfg(feature = "cluster")]
+pub mod cli;
 pub mod device;
 mod file_log;
 pub mod flags;
@@ -15,8 +17,6 @@ pub mod meta;
 pub mod models;
 #[cfg(feature = "cluster")]
 pub mod process;
-#[cfg(feature = "cluster")]
-pub mod cli;
 #[cfg(feature = "cluster")]
 pub mod raft;
 pub mod scheduler;

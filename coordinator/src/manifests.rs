@@ -6,20 +6,20 @@
 
 use bytes::Bytes;
 use ef_proto::checkpoint::{Manifest, path};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{Epoch, Incarnation, JobId};
 use ef_store::{CreateOutcome, FileLock, StoreRoot};
 use std::path::Path;
 use tokio::sync::Mutex;
 
 mod describe;
-mod state_mapping;
 pub mod gc;
 pub mod job;
 pub mod replacement;
 mod restore;
 pub mod savepoint;
 mod shared;
+mod state_mapping;
 #[cfg(test)]
 mod tests;
 

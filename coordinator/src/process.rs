@@ -7,13 +7,13 @@ pub use crate::flags::state_place;
 use crate::leader::{LeaderClock, LeaderConfig, LeaderHandle, LeaderLoop, LeaderOptions as Leading};
 use crate::models::{ModelCoordinator, ModelServiceSettings};
 use crate::security::{CertificateLifetimes, CoordinatorCertificates, guards_loopback, had_login, machine_names};
-use crate::uplink::{self, UplinkConfig, BridgeRelay};
+use crate::uplink::{self, BridgeRelay, UplinkConfig};
 use crate::{api, raft};
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::bridge::bridge_server::BridgeServer;
 use ef_tls::member::RenewalClocks;
-use ef_tls::{TlsFiles, ClientTransport, InProcessListener};
+use ef_tls::{ClientTransport, InProcessListener, TlsFiles};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
@@ -125,7 +125,8 @@ impl RunningCoordinator {
         }
         let hosts = (!insecure).then_some(names);
         let (up, connected) = watch::channel(None);
-        let settings = ModelServiceSettings::of(registry, clocks.wall.clone(), parent.as_ref().map(|parent| (parent, &connected)));
+        let settings =
+            ModelServiceSettings::of(registry, clocks.wall.clone(), parent.as_ref().map(|parent| (parent, &connected)));
         let (models, _models) = ModelCoordinator::start(settings, handle.clone());
         let relay = BridgeRelay::new(handle.clone(), local, security.clone(), connected);
         let bridges = BridgeServer::new(relay).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
@@ -135,8 +136,17 @@ impl RunningCoordinator {
         let uplink = parent.map(|parent| uplink::start(parent, &handle, clocks, up));
         let (bridges, models) = (Some(Routes::new(bridges)), Some(models));
         let (audit, data_dir, log_writes) = (Some(record), Some(data_dir), Some(log_writes));
-        let api_config =
-            api::ApiConfig { security, always, hosts, audit, bridges, models, data_dir, log_writes, ..api::ApiConfig::default() };
+        let api_config = api::ApiConfig {
+            security,
+            always,
+            hosts,
+            audit,
+            bridges,
+            models,
+            data_dir,
+            log_writes,
+            ..api::ApiConfig::default()
+        };
         let (stop, stopped) = watch::channel(false);
         let until = |mut stopped: watch::Receiver<bool>| async move {
             // The sender lives as long as the coordinator.

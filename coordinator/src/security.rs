@@ -3,9 +3,12 @@
 
 use crate::leader::LeaderClock;
 use crate::meta::access::MemberRecord;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::access::Enrolled;
-use ef_tls::{CertificateAuthority, TlsCredentials, ReloadableCredentials, TlsFiles, Fingerprint, MemberIdentity, MemberKeyPair, MemberRole, write_private};
+use ef_tls::{
+    CertificateAuthority, Fingerprint, MemberIdentity, MemberKeyPair, MemberRole, ReloadableCredentials,
+    TlsCredentials, TlsFiles, write_private,
+};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -91,7 +94,12 @@ enum CertificateSource {
 
 impl CoordinatorCertificates {
     /// Uses the built-in authority in the data directory, which is created at the first start.
-    pub fn own(directory: &Path, hosts: Vec<String>, lives: CertificateLifetimes, clock: LeaderClock) -> Result<CoordinatorCertificates, Error> {
+    pub fn own(
+        directory: &Path,
+        hosts: Vec<String>,
+        lives: CertificateLifetimes,
+        clock: LeaderClock,
+    ) -> Result<CoordinatorCertificates, Error> {
         let path = directory.join(AUTHORITY);
         let authority = match std::fs::read_to_string(&path) {
             Ok(text) => serde_json::from_str(&text)
@@ -181,7 +189,8 @@ impl CoordinatorCertificates {
     /// Issues the certificate for an enrolment that the log has committed.
     pub fn issue(&self, member: &MemberRecord, public_key: &[u8]) -> Result<Enrolled, Error> {
         let authority = self.authority()?;
-        let identity = MemberIdentity { cluster: authority.cluster.clone(), role: member.role, name: member.name.clone() };
+        let identity =
+            MemberIdentity { cluster: authority.cluster.clone(), role: member.role, name: member.name.clone() };
         let life = Duration::from_millis(member.expires_at_ms - member.issued_at_ms);
         let issued = authority.issue(&identity, public_key, &[], member.issued_at_ms, life)?;
         Ok(Enrolled {
@@ -255,7 +264,8 @@ fn credentials(
     lives: CertificateLifetimes,
     now: u64,
 ) -> Result<TlsCredentials, Error> {
-    let identity = MemberIdentity { cluster: authority.cluster.clone(), role: MemberRole::Coordinator, name: "1".into() };
+    let identity =
+        MemberIdentity { cluster: authority.cluster.clone(), role: MemberRole::Coordinator, name: "1".into() };
     let now = authority.time_ms(now);
     let issued = authority.issue(&identity, &key.public(), hosts, now, lives.coordinator)?;
     Ok(TlsCredentials {
@@ -300,7 +310,10 @@ mod tests {
         let time = Arc::new(AtomicU64::new(made_ms));
         let clock = time.clone();
         let clock: LeaderClock = Arc::new(move || clock.load(Ordering::Relaxed));
-        let open = || CoordinatorCertificates::own(directory.path(), Vec::new(), CertificateLifetimes::default(), clock.clone()).expect("usable");
+        let open = || {
+            CoordinatorCertificates::own(directory.path(), Vec::new(), CertificateLifetimes::default(), clock.clone())
+                .expect("usable")
+        };
         drop(open());
         time.store(wrong_ms, Ordering::Relaxed);
         let security = open();

@@ -6,9 +6,9 @@
 use crate::error::Error;
 use crate::ids::{Epoch, Incarnation, JobId, OperatorId};
 use crate::model::ModelAssignment;
-use crate::plan::{StateInheritance, Plan};
+use crate::plan::{Plan, StateInheritance};
 use crate::wire::generated::checkpoint as wire;
-use crate::wire::{WireError, MessageFraming};
+use crate::wire::{MessageFraming, WireError};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 

@@ -12,24 +12,24 @@ mod common;
 mod crossing;
 mod csv;
 mod datagen;
+mod deferred;
 mod described;
 mod filesystem;
 mod format;
-mod deferred;
+mod guarantees;
 mod http;
 mod http_sink;
 mod json;
 pub mod kafka;
 pub mod kafka_sink;
 pub mod kafka_source;
-pub mod option_lists;
 pub mod lookup;
 mod mqtt;
 mod nexmark;
 mod option;
+pub mod option_lists;
 mod options;
 mod parse;
-mod guarantees;
 pub mod protobuf;
 mod records;
 mod redis;
@@ -38,25 +38,30 @@ mod time_parsing;
 mod units;
 pub use bridge::{BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeSinkOptions, BridgeSourceOptions, UplinkOptions};
 pub use charset::TextCharset;
-pub use common::{DataResidency, CommonTableOptions};
+pub use common::{CommonTableOptions, DataResidency};
 pub use crossing::{crossing, crossing_name, sent_as};
 pub use csv::{CsvOptions, CsvReadOptions, DecimalMark};
+pub use deferred::{DeferredOptions, ReferenceResolver};
 pub use described::{ConnectorSpec, LookupSpec, SinkSpec, SourceSpec};
 pub use filesystem::{FileCompression, FilesystemSinkOptions, FilesystemSourceOptions};
-pub use deferred::{DeferredOptions, ReferenceResolver};
+pub use guarantees::{SinkChangelogMode, SinkGuarantee};
 pub use http_sink::{HttpBody, HttpMethod, HttpSinkOptions, OnClientError};
 pub use json::{JsonOptions, NonFinitePolicy, TimestampFormat};
 pub use kafka::KafkaClientOptions;
 pub use kafka_sink::{DeliveryGuarantee, KafkaSinkOptions, MarkerLostPolicy, SinkPartitioner};
-pub use kafka_source::{KafkaBoundedMode, KafkaKeyOptions, KafkaOffsetReset, KafkaSourceOptions, KafkaStartupMode, KafkaTopics};
+pub use kafka_source::{
+    KafkaBoundedMode, KafkaKeyOptions, KafkaOffsetReset, KafkaSourceOptions, KafkaStartupMode, KafkaTopics,
+};
 pub use mqtt::KEYS_PART as MQTT_KEYS_PART;
 pub use mqtt::{
-    MqttAckMode, MqttBroker, MqttConnectionOptions, MqttDedup, MqttGapPolicy, MqttDedupKey, MqttSinkOptions, MqttSourceOptions, MqttVersion, TopicPiece,
+    MqttAckMode, MqttBroker, MqttConnectionOptions, MqttDedup, MqttDedupKey, MqttGapPolicy, MqttSinkOptions,
+    MqttSourceOptions, MqttVersion, TopicPiece,
 };
 pub use option::OptionSpec;
 pub use options::{OptionError, TableOptions};
-pub use guarantees::{SinkChangelogMode, SinkGuarantee};
-pub use records::{AvroOptions, AvroConfluentOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions, SchemaRegistryAuth};
+pub use records::{
+    AvroConfluentOptions, AvroOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions, SchemaRegistryAuth,
+};
 pub use redis::RedisServerOptions;
 pub use redis_sink::{RedisMode, RedisSinkOptions};
 pub use time_parsing::{DateOrder, EpochUnit, TimeParseOptions};

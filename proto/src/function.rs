@@ -59,7 +59,7 @@ macro_rules! functions {
             pub const ALL: &'static [Builtin] = &[$($(Builtin::$id,)*)*];
         }
 
-        pub(super) static ROWS: &[super::Row] = &[$($(super::Row {
+        pub(super) static ROWS: &[super::FunctionRow] = &[$($(super::FunctionRow {
             stored: $stored,
             sql: &[$($sql),*],
             family: Family::$family,

@@ -17,7 +17,6 @@ pub mod ids;
 pub mod job_config;
 pub mod job_state;
 pub mod keys;
-pub mod state_loss;
 pub mod losses;
 pub mod machine;
 pub mod model;
@@ -27,6 +26,7 @@ pub mod rpc;
 pub mod schema;
 pub mod secret;
 pub mod stall;
+pub mod state_loss;
 #[cfg(test)]
 mod testing;
 pub mod wire;

@@ -3,7 +3,7 @@
 
 use crate::counters::Counter;
 use crate::ids::OperatorId;
-use crate::plan::{OperatorKind, AggregationPhase, Plan};
+use crate::plan::{AggregationPhase, OperatorKind, Plan};
 use crate::rpc::SubtaskLoad;
 use chrono::DateTime;
 use std::collections::BTreeSet;
@@ -41,7 +41,8 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
         let buffer_full =
             " were deleted before they were sent, because the buffer was full; 'offline.max-size' sets its size";
         let gone = " were gone before they could be read";
-        for (what, count, why) in [("dropped rows", dropped, buffer_full), ("lost rows", sum(Counter::LostRows), gone)] {
+        for (what, count, why) in [("dropped rows", dropped, buffer_full), ("lost rows", sum(Counter::LostRows), gone)]
+        {
             if count > 0 {
                 let key = format!("{what} of table {}", tables.join(", "));
                 let message = format!("{key}: {count}{why}");
@@ -49,7 +50,8 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
             }
         }
         // For a source of partial results, the number of underlying rows is unknown.
-        let is_global = matches!(&op.kind, OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global);
+        let is_global =
+            matches!(&op.kind, OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global);
         let merges = is_global && plan.inputs_of(op.id).any(|edge| sources.iter().any(|(id, _)| *id == edge.from));
         let mut notice = |what: &str, count: u64, rest: String| {
             let (seen, of) = if merges { (count * SHARE, String::new()) } else { (rows, format!(" of {rows}")) };
@@ -115,7 +117,7 @@ mod tests {
     use super::*;
     use crate::connector::SourceConnector;
     use crate::plan::{Calc, Over, TimeDomain};
-    use crate::rpc::{SinkBacklog, LateRow};
+    use crate::rpc::{LateRow, SinkBacklog};
     use crate::testing;
 
     /// Two sources feed one window, and one of them also feeds a second window.

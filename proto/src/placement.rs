@@ -261,6 +261,10 @@ mod tests {
         let matches = |text: &str| SiteSelector::parse(text).expect("well formed").matches("plant-a/line-3", &labels);
         assert!(matches("") && matches("plant=a") && matches("line=*, plant=a") && matches("site=plant-a/*"));
         assert!(!matches("plant=b") && !matches("shop=*") && !matches("site=plant-b/*"));
-        assert!(SiteSelector::parse("plant").is_err() && SiteSelector::parse("=a").is_err() && SiteSelector::parse("a=").is_err());
+        assert!(
+            SiteSelector::parse("plant").is_err()
+                && SiteSelector::parse("=a").is_err()
+                && SiteSelector::parse("a=").is_err()
+        );
     }
 }

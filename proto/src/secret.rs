@@ -34,7 +34,9 @@ pub fn pieces(text: &str) -> Result<Vec<TemplatePiece<'_>>, TemplateError> {
         let (name, after) = inside.split_once('}').ok_or_else(|| TemplateError::Open(text.to_owned(), open))?;
         let reference = if open == SITE { TemplateReference::Site(name) } else { TemplateReference::Secret(name) };
         match reference {
-            TemplateReference::Site(_) if check_name(name).is_err() => return Err(TemplateError::Label(name.to_owned())),
+            TemplateReference::Site(_) if check_name(name).is_err() => {
+                return Err(TemplateError::Label(name.to_owned()));
+            }
             _ => check_name(name)?,
         }
         pieces.extend((at > 0).then(|| TemplatePiece::Plain(&rest[..at])));
@@ -187,15 +189,24 @@ mod tests {
 
     #[test]
     fn text_is_taken_apart_at_secrets_and_labels() {
-        let (secret, site) =
-            (|name| TemplatePiece::Reference(TemplateReference::Secret(name)), |name| TemplatePiece::Reference(TemplateReference::Site(name)));
+        let (secret, site) = (
+            |name| TemplatePiece::Reference(TemplateReference::Secret(name)),
+            |name| TemplatePiece::Reference(TemplateReference::Site(name)),
+        );
         for (text, expected) in [
             ("", vec![]),
             ("${a} {b}", vec![TemplatePiece::Plain("${a} {b}")]),
             ("${site:a}", vec![site("a")]),
             (
                 "x${site:a}${secret:a}/${site:b.c}y",
-                vec![TemplatePiece::Plain("x"), site("a"), secret("a"), TemplatePiece::Plain("/"), site("b.c"), TemplatePiece::Plain("y")],
+                vec![
+                    TemplatePiece::Plain("x"),
+                    site("a"),
+                    secret("a"),
+                    TemplatePiece::Plain("/"),
+                    site("b.c"),
+                    TemplatePiece::Plain("y"),
+                ],
             ),
         ] {
             assert_eq!(pieces(text), Ok(expected), "{text}");

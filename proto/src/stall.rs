@@ -5,21 +5,21 @@
 //! rather than its duration, so it changes only when the cause does, and a site that reports it causes no extra
 //! traffic.
 
-mod watermarks;
 mod reporter;
+mod watermarks;
 
 use crate::connector::{SinkConnector, SourceConnector};
 use crate::error::ErrorKind;
 use crate::ids::OperatorId;
 use crate::losses::shown;
 use crate::placement::is_within;
-use crate::plan::{PlanEdge, PlanOperator, OperatorKind, Plan, TimeDomain};
-use crate::rpc::{SubtaskStallKind, SubtaskLoad, LaggingSite};
+use crate::plan::{OperatorKind, Plan, PlanEdge, PlanOperator, TimeDomain};
+use crate::rpc::{LaggingSite, SubtaskLoad, SubtaskStallKind};
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use reporter::JobStallTracker;
 pub use watermarks::SourceWatermarks;
 use watermarks::{is_of_sites, of};
-pub use reporter::JobStallTracker;
 
 /// Shorter interruptions, such as a broker restart or a site reconnect, do not count as a stall.
 const LASTS_MS: u64 = 3_000;

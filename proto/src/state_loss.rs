@@ -47,7 +47,13 @@ pub fn left(mapping: &[StateMapping]) -> StateLoss {
             (group.name, group.gone, group.fresh, group.is_lost) == (name, gone, fresh, is_lost)
         };
         let at = groups.iter().position(same).unwrap_or_else(|| {
-            groups.push(OperatorGroup { name: &one.name, gone: &one.gone, fresh: &one.fresh, is_lost, ..OperatorGroup::default() });
+            groups.push(OperatorGroup {
+                name: &one.name,
+                gone: &one.gone,
+                fresh: &one.fresh,
+                is_lost,
+                ..OperatorGroup::default()
+            });
             groups.len() - 1
         });
         let group = &mut groups[at];

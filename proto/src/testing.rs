@@ -3,7 +3,8 @@
 use crate::connector::{NexmarkOptions, SourceConnector};
 use crate::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId};
 use crate::plan::{
-    PlanEdge, ExchangeStrategy, PlanOperator, OperatorKind, EdgeOutput, AggregationPhase, Plan, Source, TimeDomain, WatermarkSpec, WindowKind, WindowAggregate,
+    AggregationPhase, EdgeOutput, ExchangeStrategy, OperatorKind, Plan, PlanEdge, PlanOperator, Source, TimeDomain,
+    WatermarkSpec, WindowAggregate, WindowKind,
 };
 use crate::rpc::SubtaskLoad;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Alerts for faults of jobs, of the servers that they connect to, and of the state store.
 
-use super::watch::{AlertWatcher, await_fixed, apply_fix, says};
+use super::watch::{AlertWatcher, apply_fix, await_fixed, says};
 use ef_tests::fleet::ServeProcess;
 use ef_tests::s3::{self, BUCKET};
 use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};

@@ -1,11 +1,11 @@
 //! Alerts for faults of workers, sites, certificates, tokens and disks.
 
-use super::watch::{AlertWatcher, await_fixed, apply_fix, says};
+use super::watch::{AlertWatcher, apply_fix, await_fixed, says};
 use ef_tests::EfctlRun;
-use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId};
+use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions};
 use ef_tests::disk::TmpfsDisk;
 use ef_tests::fleet::jobs::await_sites;
-use ef_tests::fleet::{TestFleet, ServeProcess};
+use ef_tests::fleet::{ServeProcess, TestFleet};
 use ef_tests::missing::missing;
 use ef_tests::process::TestHost;
 use ef_tests::seed::seed;
@@ -14,7 +14,8 @@ use serde_json::json;
 #[test]
 fn member_faults_fire_alerts_and_fixes_resolve_them() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let mut options = TestClusterOptions { tls: true, certificate_life: Some("20s".into()), ..TestClusterOptions::patient(2) };
+    let mut options =
+        TestClusterOptions { tls: true, certificate_life: Some("20s".into()), ..TestClusterOptions::patient(2) };
     options.workers[1].flags = vec!["--test-version".into(), "0.0.9".into()];
     let mut cluster = TestCluster::start(work.path(), options);
     let token = cluster.efctl(&["token", "create", "--role", "viewer", "--name", "prometheus"]).success().stdout;
@@ -63,9 +64,9 @@ fn member_faults_fire_alerts_and_fixes_resolve_them() {
 #[test]
 fn disconnected_site_fires_alerts_until_link_is_restored() {
     let fleet = TestFleet::start(seed(), &["plant-a"]);
-    let Some(watch) =
-        AlertWatcher::start(json!([{ "job_name": "edgeflow", "static_configs": [{ "targets": [fleet.cloud.http()] }] }]))
-    else {
+    let Some(watch) = AlertWatcher::start(
+        json!([{ "job_name": "edgeflow", "static_configs": [{ "targets": [fleet.cloud.http()] }] }]),
+    ) else {
         return;
     };
     let sql = "SET 'execution.checkpointing.interval' = '1 s';

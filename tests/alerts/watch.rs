@@ -52,7 +52,8 @@ impl AlertWatcher {
     #[track_caller]
     pub fn answers(&self, dashboard: &str, job: &str, is_wanted: impl Fn(&str) -> bool) {
         let dashboard: Value =
-            serde_json::from_slice(&std::fs::read(deploy("grafana").join(dashboard)).expect("it is there")).expect("JSON");
+            serde_json::from_slice(&std::fs::read(deploy("grafana").join(dashboard)).expect("it is there"))
+                .expect("JSON");
         let targets = dashboard["panels"]
             .as_array()
             .expect("panels")

@@ -13,11 +13,11 @@ mod tests;
 mod topic;
 
 pub use findings::CheckFindings;
-pub use output::{FileOutput, SinkOutput, OutputPart};
+pub use output::{FileOutput, OutputPart, SinkOutput};
 pub use topic::check_markers;
 
 use crate::events::timestamp;
-use crate::workload::{WorkloadJob, WorkloadConnector, WorkloadRow, key_text};
+use crate::workload::{WorkloadConnector, WorkloadJob, WorkloadRow, key_text};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 
@@ -44,7 +44,11 @@ impl WorkloadOutputs {
             WorkloadConnector::Files => SinkOutput::Files(FileOutput::at(directory)),
             WorkloadConnector::Kafka(topics) => SinkOutput::Topic(topic::TopicOutput::of(topics, table)),
         };
-        WorkloadOutputs { echo: of("echo", job.echo()), sums: of("sums", job.sums()), windows: of("windows", job.windows()) }
+        WorkloadOutputs {
+            echo: of("echo", job.echo()),
+            sums: of("sums", job.sums()),
+            windows: of("windows", job.windows()),
+        }
     }
 
     fn all_mut(&mut self) -> [&mut SinkOutput; 3] {

@@ -5,14 +5,14 @@
 //! test's directory, so that relative paths in SQL mean the same to each. When the test fails, the end of their logs is
 //! printed.
 
-use crate::ctl::EfctlClient;
-use crate::workload_fixture::placement;
 use crate::cluster_limit::ClusterPermit;
+use crate::ctl::EfctlClient;
 use crate::process::{TestHost, TestProcess, binary};
 use crate::proxy::LinkProxy;
 use crate::s3::{BUCKET, TestS3Server};
 use crate::servers::ports;
 use crate::wait::PATIENCE;
+use crate::workload_fixture::placement;
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -300,7 +300,8 @@ impl TestCluster {
             ClusterProcessId::Coordinator => ("coordinator", self.coordinator_command()),
             ClusterProcessId::Worker(n) => (self.workers[n].options.id.as_str(), self.worker_command(n)),
         };
-        let process = TestProcess::start(name, command, &self.directory.join("logs")).unwrap_or_else(|e| panic!("{e:#}"));
+        let process =
+            TestProcess::start(name, command, &self.directory.join("logs")).unwrap_or_else(|e| panic!("{e:#}"));
         match who {
             ClusterProcessId::Coordinator => self.coordinator = Some(process),
             ClusterProcessId::Worker(n) => self.workers[n].process = Some(process),

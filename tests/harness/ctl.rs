@@ -2,7 +2,7 @@
 
 use crate::process::TestHost;
 use crate::wait::{self, PATIENCE};
-use crate::{FinishedRun, EfctlRun, RunningEfctl};
+use crate::{EfctlRun, FinishedRun, RunningEfctl};
 use serde_json::Value;
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -38,7 +38,10 @@ impl EfctlClient {
 
     /// Connects as the owner of a coordinator's data directory, through the Unix socket in that directory.
     pub fn owner(directory: &Path, data_dir: &Path) -> EfctlClient {
-        EfctlClient { coordinator: data_dir.display().to_string(), ..EfctlClient::new(directory, TestHost::loopback(), "") }
+        EfctlClient {
+            coordinator: data_dir.display().to_string(),
+            ..EfctlClient::new(directory, TestHost::loopback(), "")
+        }
     }
 
     pub fn directory(&self) -> &Path {

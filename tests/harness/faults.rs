@@ -13,6 +13,6 @@ mod schedule;
 mod store;
 
 pub use driver::apply;
-pub use plan::{FaultRunFailure, FaultPlan, FaultRunReport, run, run_over};
-pub use schedule::{LinkCut, ClusterFault, FaultKind, FaultScheduleOptions, ScheduledFault, schedule};
+pub use plan::{FaultPlan, FaultRunFailure, FaultRunReport, run, run_over};
+pub use schedule::{ClusterFault, FaultKind, FaultScheduleOptions, LinkCut, ScheduledFault, schedule};
 pub use store::UnreliableStateStore;

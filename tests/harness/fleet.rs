@@ -4,9 +4,9 @@
 pub mod clock;
 pub mod factories;
 pub mod faults;
-pub mod resource_usage;
 mod image;
 pub mod jobs;
+pub mod resource_usage;
 
 use crate::ctl::EfctlClient;
 use crate::disk::TmpfsDisk;
@@ -14,7 +14,7 @@ use crate::process::{TestHost, TestProcess, binary, ready_line};
 use crate::proxy::LinkProxy;
 use crate::servers::ports;
 use crate::wait::PATIENCE;
-use crate::workload::{WorkloadFeeder, WorkloadJob, WorkloadGenerator};
+use crate::workload::{WorkloadFeeder, WorkloadGenerator, WorkloadJob};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;

@@ -8,13 +8,12 @@
 pub mod checker;
 pub mod chromium;
 pub mod cluster;
+pub mod cluster_limit;
 pub mod ctl;
 pub mod disk;
 pub mod events;
 pub mod faults;
 pub mod fleet;
-pub mod workload_fixture;
-pub mod cluster_limit;
 pub mod missing;
 pub mod modules;
 pub mod netns;
@@ -35,6 +34,7 @@ pub mod table;
 pub mod wait;
 pub mod web;
 pub mod workload;
+pub mod workload_fixture;
 
 use anyhow::{Context, Result, bail};
 use process::TestHost;

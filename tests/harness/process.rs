@@ -213,7 +213,8 @@ mod tests {
     #[test]
     fn exit_before_ready_is_reported_with_the_output() {
         let logs = tempfile::tempdir().expect("a temporary directory");
-        let mut process = TestProcess::start("p", shell("echo no such flag >&2; exit 2"), logs.path()).expect("sh starts");
+        let mut process =
+            TestProcess::start("p", shell("echo no such flag >&2; exit 2"), logs.path()).expect("sh starts");
         let error = process.ready(wait::PATIENCE).expect_err("it ended").to_string();
         assert!(error.contains("no such flag") && error.contains("exit status: 2"), "{error}");
     }

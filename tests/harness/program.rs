@@ -2,7 +2,7 @@
 //! `EDGEFLOW_RUNTIME` names.
 
 use crate::process::{TestHost, binary};
-use crate::{FinishedRun, EfctlRun};
+use crate::{EfctlRun, FinishedRun};
 use std::path::{Path, PathBuf};
 
 pub fn runtime() -> PathBuf {

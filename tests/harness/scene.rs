@@ -38,7 +38,10 @@ impl UiSceneRunner {
     pub fn find(what: &str) -> Option<UiSceneRunner> {
         static BUNDLED: OnceLock<Result<PathBuf, String>> = OnceLock::new();
         let chromium = HeadlessChromium::find(what)?;
-        Some(UiSceneRunner { node: BUNDLED.get_or_init(bundle).clone().map_err(|lack| missing(what, &lack)).ok()?, chromium })
+        Some(UiSceneRunner {
+            node: BUNDLED.get_or_init(bundle).clone().map_err(|lack| missing(what, &lack)).ok()?,
+            chromium,
+        })
     }
 
     /// Runs a scene to its end and returns its notes. `given` must contain `url`. `act` performs the actions that the

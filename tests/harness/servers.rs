@@ -4,21 +4,21 @@
 
 pub mod certificates;
 pub mod duckdb;
+pub mod executables;
 pub mod flink;
 pub mod http;
 pub mod influxdb;
 pub mod kafka;
-mod spawner;
 mod maven;
 pub mod mosquitto;
 pub mod opensearch;
 pub mod ports;
 pub mod postgres;
-pub mod executables;
 pub mod prometheus;
 pub mod questdb;
 pub mod redis;
 mod server;
+mod spawner;
 pub mod victoriametrics;
 
 pub use certificates::TestCertificates;

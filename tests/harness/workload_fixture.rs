@@ -1,9 +1,9 @@
 //! Fixture for tests that disturb a running job: the `workload` job on its own cluster, with its input and output.
 
-use crate::checker::{CheckedCounts, CheckFindings, WorkloadOutputs, store};
+use crate::checker::{CheckFindings, CheckedCounts, WorkloadOutputs, store};
 use crate::cluster::{TestCluster, TestClusterOptions};
 use crate::wait::{self, PATIENCE};
-use crate::workload::{WorkloadFeeder, WorkloadJob, WorkloadGenerator};
+use crate::workload::{WorkloadFeeder, WorkloadGenerator, WorkloadJob};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -28,7 +28,12 @@ impl WorkloadFixture {
 
     /// Like `start`, but `change` modifies the job first.
     #[track_caller]
-    pub fn start_with(seed: u64, options: TestClusterOptions, parallelism: u32, change: impl FnOnce(&mut WorkloadJob)) -> WorkloadFixture {
+    pub fn start_with(
+        seed: u64,
+        options: TestClusterOptions,
+        parallelism: u32,
+        change: impl FnOnce(&mut WorkloadJob),
+    ) -> WorkloadFixture {
         let work = tempfile::tempdir().expect("a temporary directory");
         let mut job = WorkloadJob::new(work.path());
         change(&mut job);

@@ -64,7 +64,9 @@ fn broker_with_limits_of_its_own_drops_nothing_for_want_of_a_checkpoint() {
         (", 'client.id' = 'me'", 5_000),
         (", 'client.id' = 'me', 'protocol.version' = '3.1.1'", 400),
     ] {
-        let Some(broker) = start_broker(MosquittoOptions { drops: true, ..MosquittoOptions::default() }) else { return };
+        let Some(broker) = start_broker(MosquittoOptions { drops: true, ..MosquittoOptions::default() }) else {
+            return;
+        };
         let work = tempfile::tempdir().expect("a temporary directory");
         let sql = printing(&url(&broker), &format!(", 'topic' = 'sensors/#'{options}"));
         let running = EfctlRun::sql(work.path(), &sql).start().expect("efctl starts");

@@ -2,14 +2,14 @@
 
 use super::{assert_fields, assert_has};
 use ef_tests::EfctlRun;
-use ef_tests::cluster::{TestCluster, TestClusterOptions, ClusterProcessId};
-use ef_tests::ctl::EfctlClient;
-use ef_tests::workload_fixture::placement;
+use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions};
 use ef_tests::cluster_limit::ClusterPermit;
+use ef_tests::ctl::EfctlClient;
 use ef_tests::process::{TestHost, TestProcess, binary};
 use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::web::page;
+use ef_tests::workload_fixture::placement;
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
@@ -310,7 +310,8 @@ fn local_cluster_starts_with_one_command_and_resumes_from_its_directory() {
         running.until(|| greeting().contains("Ctrl-C")).expect("it is ready");
         let greeting = greeting();
         let address = greeting.split_whitespace().find_map(|word| word.strip_prefix("http://"));
-        let ctl = EfctlClient::new(work, TestHost::loopback(), address.unwrap_or_else(|| panic!("no address in {greeting}")));
+        let ctl =
+            EfctlClient::new(work, TestHost::loopback(), address.unwrap_or_else(|| panic!("no address in {greeting}")));
         let mut workers = ctl.workers_listed().expect("it answers");
         workers.sort_by_key(|row| row["tier"].to_string());
         for (row, place) in workers.iter().zip([("cloud", ""), ("gateway", "hall-1")]) {

@@ -4,12 +4,15 @@
 use super::jobs::{SimPlan, decode};
 use super::models::{SimLoadedAssignment, refusal};
 use super::state::SimStagedSnapshot;
-use super::store::{SimStoreResponse, SimStoreResult, SimStoreRequester, SimStateFileEntries, SimStoreObject, SimStoreRequest, SimStoreError, root};
-use super::task::{SimTaskCommand, SimFrame, SimOperatorSnapshot, SimTask, SimTaskEvent};
+use super::store::{
+    SimStateFileEntries, SimStoreError, SimStoreObject, SimStoreRequest, SimStoreRequester, SimStoreResponse,
+    SimStoreResult, root,
+};
+use super::task::{SimFrame, SimOperatorSnapshot, SimTask, SimTaskCommand, SimTaskEvent};
 use super::world::SimCluster;
 use crate::note;
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile, SubtaskState, path};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
 use ef_proto::keys::range_of;
 use ef_proto::rpc::{self, AgentCommand, DeployRequest};
@@ -231,7 +234,9 @@ impl SimCluster {
     }
 
     fn has_read(&mut self, worker: usize, number: u64, file: String, tries: u32, answered: SimStoreResult) {
-        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage == SimAgentStage::Restoring) else { return };
+        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage == SimAgentStage::Restoring) else {
+            return;
+        };
         let id = agent.id.clone();
         match answered {
             Ok(SimStoreResponse::Object(SimStoreObject::State(entries))) => {
@@ -240,7 +245,12 @@ impl SimCluster {
             }
             Err(SimStoreError::Unavailable) if tries < PATIENCE => {
                 let path = format!("{}{file}", root(&agent.deploy.state, &agent.id.job));
-                self.ask_for(worker, number, SimStoreRequest::Get { path }, AgentStoreRequest::Read { file, tries: tries + 1 });
+                self.ask_for(
+                    worker,
+                    number,
+                    SimStoreRequest::Get { path },
+                    AgentStoreRequest::Read { file, tries: tries + 1 },
+                );
             }
             Err(SimStoreError::Missing(path)) => {
                 if self.is_current(&id) {
@@ -302,7 +312,9 @@ impl SimCluster {
             }
             AgentCommand::Stop { drain } => SimTaskCommand::Stop { drain },
         };
-        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage == SimAgentStage::Running) else { return };
+        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage == SimAgentStage::Running) else {
+            return;
+        };
         let tasks = agent.tasks.len();
         for task in agent.tasks.iter_mut().flatten() {
             task.controls.push_back(control.clone());
@@ -318,7 +330,9 @@ impl SimCluster {
 
     /// Cancels all tasks; each exits when it notices.
     pub fn leave(&mut self, worker: usize, number: u64) {
-        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage != SimAgentStage::Leaving) else { return };
+        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage != SimAgentStage::Leaving) else {
+            return;
+        };
         let was = std::mem::replace(&mut agent.stage, SimAgentStage::Leaving);
         agent.works.clear();
         let tasks = agent.tasks.len();
@@ -338,7 +352,9 @@ impl SimCluster {
     }
 
     pub fn fail_agent(&mut self, worker: usize, number: u64, why: String) {
-        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage != SimAgentStage::Leaving) else { return };
+        let Some(agent) = self.agent(worker, number).filter(|agent| agent.stage != SimAgentStage::Leaving) else {
+            return;
+        };
         // A broken channel is not attributed to any operator.
         let operator = if why.contains("channel") { OperatorId(0) } else { agent.planned.plan.operators[0].id };
         let id = agent.id.clone();
@@ -355,11 +371,14 @@ impl SimCluster {
         if leaving {
             return;
         }
-        let mut say = |event: rpc::DeploymentReport| self.step_session(worker, Step::Agent { deployment: id.clone(), event });
+        let mut say =
+            |event: rpc::DeploymentReport| self.step_session(worker, Step::Agent { deployment: id.clone(), event });
         match event {
             SimTaskEvent::Failed(why) => self.fail_agent(worker, number, why),
             SimTaskEvent::Committed { epoch, subtask } => say(rpc::DeploymentReport::Committed { epoch, subtask }),
-            SimTaskEvent::Ended(subtasks) => subtasks.into_iter().for_each(|subtask| say(rpc::DeploymentReport::Ended { subtask })),
+            SimTaskEvent::Ended(subtasks) => {
+                subtasks.into_iter().for_each(|subtask| say(rpc::DeploymentReport::Ended { subtask }))
+            }
             SimTaskEvent::Snapshot { epoch, nodes } => {
                 for node in nodes {
                     self.acknowledge(worker, number, task, epoch, node);
@@ -407,7 +426,12 @@ impl SimCluster {
 
     fn put_next(&mut self, worker: usize, number: u64, upload: Upload) {
         if let Some((path, object)) = upload.files.front().cloned() {
-            return self.ask_for(worker, number, SimStoreRequest::Put { path, object }, AgentStoreRequest::Upload(Box::new(upload)));
+            return self.ask_for(
+                worker,
+                number,
+                SimStoreRequest::Put { path, object },
+                AgentStoreRequest::Upload(Box::new(upload)),
+            );
         }
         let Upload { task, subtask, epoch, sequence, state, .. } = upload;
         let Some(agent) = self.agent(worker, number) else { return };
@@ -417,7 +441,10 @@ impl SimCluster {
             task.controls.push_back(SimTaskCommand::Uploaded { subtask, sequence, files: state.keyed.clone() });
         }
         self.wake_task(worker, number, task);
-        self.step_session(worker, Step::Agent { deployment: id, event: rpc::DeploymentReport::Acked { epoch, subtask, state } });
+        self.step_session(
+            worker,
+            Step::Agent { deployment: id, event: rpc::DeploymentReport::Acked { epoch, subtask, state } },
+        );
     }
 
     fn has_put(&mut self, worker: usize, number: u64, mut upload: Upload, answered: SimStoreResult) {
@@ -435,7 +462,8 @@ impl SimCluster {
             Err(store_error) => {
                 let Some(agent) = self.agent(worker, number) else { return };
                 let (id, Upload { subtask, epoch, .. }) = (agent.id.clone(), upload);
-                let event = rpc::DeploymentReport::Declined { epoch, subtask, reason: format!("{store_error:?}"), kind: None };
+                let event =
+                    rpc::DeploymentReport::Declined { epoch, subtask, reason: format!("{store_error:?}"), kind: None };
                 self.step_session(worker, Step::Agent { deployment: id, event });
             }
         }

@@ -1,8 +1,8 @@
 //! Invariants of the simulation, checked at every step and at the end.
 
-use super::jobs::{PARTS, SimRow, SPLITS, decode, expected, plan};
-use super::users::{SimJobOutcome, lineage_of};
+use super::jobs::{PARTS, SPLITS, SimRow, decode, expected, plan};
 use super::store::{SimStoreObject, root};
+use super::users::{SimJobOutcome, lineage_of};
 use super::world::SimCluster;
 use ef_coordinator::manifests::gc;
 use ef_coordinator::meta::MetaCommand;

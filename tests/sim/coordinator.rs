@@ -4,11 +4,11 @@
 
 use super::net::worker_number;
 use super::store::SimStoreResult;
-use super::world::{SimEvent, HEARTBEAT_MS, TIMEOUT_MS, SimCluster};
+use super::world::{HEARTBEAT_MS, SimCluster, SimEvent, TIMEOUT_MS};
 use crate::note;
 use ef_coordinator::leader::rules::{self, LeaderConfig, LeaderCore, LeaderEffect, ProposalId, RequestId};
 use ef_coordinator::leader::{LeaderRequest, SessionId};
-use ef_coordinator::meta::{MetaCommand, ClusterMetadata};
+use ef_coordinator::meta::{ClusterMetadata, MetaCommand};
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::rpc::{self, CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
 use rand::SeedableRng;
@@ -278,7 +278,10 @@ impl SimCluster {
             | LeaderEffect::Replan { .. }
             | LeaderEffect::Replace { .. } => self.begin_work(effect),
             // The simulated users never request these effects.
-            LeaderEffect::Dispose { .. } | LeaderEffect::Explain { .. } | LeaderEffect::Describe { .. } | LeaderEffect::Tell { .. } => {}
+            LeaderEffect::Dispose { .. }
+            | LeaderEffect::Explain { .. }
+            | LeaderEffect::Describe { .. }
+            | LeaderEffect::Tell { .. } => {}
         }
     }
 
@@ -291,7 +294,9 @@ impl SimCluster {
 
     /// Checks that each epoch is assigned once, by one leader, in ascending order.
     fn check_order(&mut self, order: &CoordinatorMessage) {
-        let CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Trigger { epoch, .. } } = &order.body else {
+        let CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Trigger { epoch, .. } } =
+            &order.body
+        else {
             return;
         };
         if self.options.outside_only {

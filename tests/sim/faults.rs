@@ -2,7 +2,7 @@
 //! combination occurs.
 
 use super::net::COORDINATOR;
-use super::world::{SimEvent, TIMEOUT_MS, SimCluster};
+use super::world::{SimCluster, SimEvent, TIMEOUT_MS};
 use crate::note;
 use rand::Rng;
 use rand::rngs::SmallRng;

@@ -13,18 +13,18 @@ mod jobs;
 mod models;
 mod net;
 mod nodes;
-mod users;
 mod sink;
 mod state;
 mod store;
 mod task;
+mod users;
 mod work;
 mod worker;
 mod world;
 mod year;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use world::{SimInjectedBugs, SimOptions, SimStats, SimCluster, trace};
+use world::{SimCluster, SimInjectedBugs, SimOptions, SimStats, trace};
 
 /// Default number of seeds: about half a minute on one core.
 const SEEDS: u64 = 1_500;
@@ -127,7 +127,12 @@ const GONE: &[&str] = &["is gone", "not there", "needs it"];
 
 #[test]
 fn sinks_that_publish_at_the_barrier_are_found() {
-    is_found("publish at the barrier", SimInjectedBugs { publish_at_barrier: true, ..SimInjectedBugs::default() }, true, WRONG_ROWS);
+    is_found(
+        "publish at the barrier",
+        SimInjectedBugs { publish_at_barrier: true, ..SimInjectedBugs::default() },
+        true,
+        WRONG_ROWS,
+    );
 }
 
 #[test]
@@ -137,32 +142,62 @@ fn sources_that_do_not_rewind_are_found() {
 
 #[test]
 fn stores_that_reuse_what_is_not_confirmed_are_found() {
-    is_found("reuse of unconfirmed files", SimInjectedBugs { reuse_unconfirmed: true, ..SimInjectedBugs::default() }, false, GONE);
+    is_found(
+        "reuse of unconfirmed files",
+        SimInjectedBugs { reuse_unconfirmed: true, ..SimInjectedBugs::default() },
+        false,
+        GONE,
+    );
 }
 
 #[test]
 fn sweeps_that_forget_the_checkpoint_in_flight_are_found() {
-    is_found("sweep of files in flight", SimInjectedBugs { gc_ignores_in_flight: true, ..SimInjectedBugs::default() }, false, GONE);
+    is_found(
+        "sweep of files in flight",
+        SimInjectedBugs { gc_ignores_in_flight: true, ..SimInjectedBugs::default() },
+        false,
+        GONE,
+    );
 }
 
 #[test]
 fn trial_revision_without_rollback_checkpoint_is_found() {
-    is_found("no way back", SimInjectedBugs { retire_the_way_back: true, ..SimInjectedBugs::default() }, true, WRONG_ROWS);
+    is_found(
+        "no way back",
+        SimInjectedBugs { retire_the_way_back: true, ..SimInjectedBugs::default() },
+        true,
+        WRONG_ROWS,
+    );
 }
 
 #[test]
 fn acks_that_come_before_the_upload_are_found() {
-    is_found("ack before the upload", SimInjectedBugs { ack_before_upload: true, ..SimInjectedBugs::default() }, false, GONE);
+    is_found(
+        "ack before the upload",
+        SimInjectedBugs { ack_before_upload: true, ..SimInjectedBugs::default() },
+        false,
+        GONE,
+    );
 }
 
 #[test]
 fn disk_that_lies_to_the_log_is_found() {
-    is_found("lying log", SimInjectedBugs { lying_log: true, ..SimInjectedBugs::default() }, false, &["second time", "are missing", "knows"]);
+    is_found(
+        "lying log",
+        SimInjectedBugs { lying_log: true, ..SimInjectedBugs::default() },
+        false,
+        &["second time", "are missing", "knows"],
+    );
 }
 
 #[test]
 fn event_time_that_passes_a_stopped_source_is_found() {
-    is_found("stopped channels", SimInjectedBugs { stopped_channels_close: true, ..SimInjectedBugs::default() }, true, WRONG_ROWS);
+    is_found(
+        "stopped channels",
+        SimInjectedBugs { stopped_channels_close: true, ..SimInjectedBugs::default() },
+        true,
+        WRONG_ROWS,
+    );
 }
 
 /// A worker cancels an older deployment of a region by itself when it receives a newer one, so only a task whose

@@ -6,7 +6,7 @@ use super::jobs::SimRow;
 use super::world::SimCluster;
 use ef_coordinator::leader::LeaderRequest;
 use ef_coordinator::leader::rules::RequestId;
-use ef_coordinator::meta::{ModelAssignmentChange, MetaCommand};
+use ef_coordinator::meta::{MetaCommand, ModelAssignmentChange};
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::keys::hash_u64;
 use ef_proto::model::{ModelAssignment, PinnedVersion, ServedModel, bucket};
@@ -73,8 +73,11 @@ impl SimCluster {
             models.versions += 1;
             Some(PinnedVersion { number: models.versions, sha256: String::new() })
         };
-        let first =
-            |models: &mut SimModelRegistry| ServedModel { reference: REFERENCE.into(), champion: next(models), ..ServedModel::default() };
+        let first = |models: &mut SimModelRegistry| ServedModel {
+            reference: REFERENCE.into(),
+            champion: next(models),
+            ..ServedModel::default()
+        };
         let mut served = self.models.desired.take().unwrap_or_else(|| first(&mut self.models));
         let is_stuck = refusal(&ModelAssignment { generation: 0, models: vec![served.clone()] }).is_some();
         match if self.calm_at_ms.is_none() { self.between(0, 9) } else { u64::from(!is_stuck) * 9 } {
@@ -97,7 +100,8 @@ impl SimCluster {
 
     /// Records the assignment that a log entry makes current for its job.
     pub fn note_models(&mut self, command: &MetaCommand) {
-        let (MetaCommand::Complete { job, .. } | MetaCommand::Assign { job, assigned: ModelAssignmentChange::Start(_), .. }) = command
+        let (MetaCommand::Complete { job, .. }
+        | MetaCommand::Assign { job, assigned: ModelAssignmentChange::Start(_), .. }) = command
         else {
             return;
         };

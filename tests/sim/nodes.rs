@@ -1,18 +1,18 @@
 //! The simulated operators: sources of numbered rows, filters, counters by key and by window, sinks. Each snapshots what
 //! its real counterpart would.
 
-use super::jobs::{END_OF_TIME, SimRow, SPLITS, WINDOW_MS, group_of, keeps, row};
+use super::jobs::{END_OF_TIME, SPLITS, SimRow, WINDOW_MS, group_of, keeps, row};
 use super::net::address;
-use super::users::lineage_of;
 use super::sink::SimSink;
 use super::state::SimKeyedState;
 use super::store::SimStateFileEntries;
-use super::task::{SimTaskCommand, SimFrame, SimOperatorSnapshot, SimTask, channels};
+use super::task::{SimFrame, SimOperatorSnapshot, SimTask, SimTaskCommand, channels};
+use super::users::lineage_of;
 use super::world::SimCluster;
 use ef_proto::checkpoint::StateFile;
 use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
 use ef_proto::keys::{owner_of, range_of};
-use ef_proto::plan::{ExchangeStrategy, OperatorKind, AggregationPhase};
+use ef_proto::plan::{AggregationPhase, ExchangeStrategy, OperatorKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -131,7 +131,11 @@ pub fn positions(blob: &[u8]) -> Vec<(u32, u32)> {
 
 impl SimOperator {
     /// Processes one frame and returns the output frames; for a barrier, also the node's snapshot.
-    pub fn process(&mut self, frame: SimFrame, world: &mut SimCluster) -> Result<(Vec<SimFrame>, Option<SimOperatorSnapshot>), String> {
+    pub fn process(
+        &mut self,
+        frame: SimFrame,
+        world: &mut SimCluster,
+    ) -> Result<(Vec<SimFrame>, Option<SimOperatorSnapshot>), String> {
         let mut out = Vec::new();
         match &frame {
             SimFrame::Rows(rows) => return Ok((self.rows(rows, world.options.bugs.switch_at_once), None)),
@@ -218,7 +222,9 @@ impl SimOperator {
                 let over = |window: i64| mark == END_OF_TIME || mark >= (window + 1) * WINDOW_MS - 1;
                 keyed.iter().filter(|((.., window), _)| over(*window)).map(|(key, row)| (*key, *row)).collect()
             }
-            SimOperatorKind::Count(keyed) if mark == END_OF_TIME => keyed.iter().map(|(key, row)| (*key, *row)).collect(),
+            SimOperatorKind::Count(keyed) if mark == END_OF_TIME => {
+                keyed.iter().map(|(key, row)| (*key, *row)).collect()
+            }
             _ => return,
         };
         let mut rows = Vec::new();
@@ -245,8 +251,14 @@ impl SimOperator {
         match &mut self.body {
             SimOperatorKind::Source(source) => blob = source.position(),
             SimOperatorKind::Sink(sink) => blob = world.prepare(sink, epoch)?,
-            SimOperatorKind::Count(keyed) | SimOperatorKind::Window(_, keyed) if !self.over => staged = Some(keyed.snapshot(epoch)),
-            SimOperatorKind::Count(_) | SimOperatorKind::Window(..) | SimOperatorKind::Filter(_) | SimOperatorKind::Score(_) | SimOperatorKind::Local(_) => {}
+            SimOperatorKind::Count(keyed) | SimOperatorKind::Window(_, keyed) if !self.over => {
+                staged = Some(keyed.snapshot(epoch))
+            }
+            SimOperatorKind::Count(_)
+            | SimOperatorKind::Window(..)
+            | SimOperatorKind::Filter(_)
+            | SimOperatorKind::Score(_)
+            | SimOperatorKind::Local(_) => {}
         }
         Ok(SimOperatorSnapshot { subtask: self.subtask, blob, staged })
     }
@@ -265,8 +277,12 @@ impl SimOperator {
                 world.commit(sink, epoch)?;
                 return Ok(true);
             }
-            SimOperatorKind::Source(_) | SimOperatorKind::Filter(_) | SimOperatorKind::Score(_) | SimOperatorKind::Local(_) | SimOperatorKind::Count(_) | SimOperatorKind::Window(..) => {
-            }
+            SimOperatorKind::Source(_)
+            | SimOperatorKind::Filter(_)
+            | SimOperatorKind::Score(_)
+            | SimOperatorKind::Local(_)
+            | SimOperatorKind::Count(_)
+            | SimOperatorKind::Window(..) => {}
         }
         Ok(false)
     }
@@ -345,7 +361,12 @@ impl SimCluster {
                     }
                     Split { number, next, at: None }
                 };
-                SimOperatorKind::Source(SimSource { lineage, operator: op.id, splits: mine.map(split).collect(), marked: None })
+                SimOperatorKind::Source(SimSource {
+                    lineage,
+                    operator: op.id,
+                    splits: mine.map(split).collect(),
+                    marked: None,
+                })
             }
             OperatorKind::Calc(calc) => SimOperatorKind::Filter(calc.filter.is_some()),
             OperatorKind::GroupAggregate(_) => SimOperatorKind::Count(keyed()),
@@ -363,7 +384,13 @@ impl SimCluster {
         })
     }
 
-    fn build_route(&mut self, worker: usize, number: u64, position: usize, index: u32) -> Result<SimExchangeRouter, String> {
+    fn build_route(
+        &mut self,
+        worker: usize,
+        number: u64,
+        position: usize,
+        index: u32,
+    ) -> Result<SimExchangeRouter, String> {
         let agent = self.workers[worker].agents.get(&number).ok_or("the agent has gone")?;
         let (planned, id) = (agent.planned.clone(), agent.id.clone());
         let edge = &planned.plan.edges[position];

@@ -113,7 +113,12 @@ impl SimKeyedState {
             .iter()
             .map(|(name, entries)| (name.clone(), self.confirmed.get(name).cloned().ok_or_else(|| entries.clone())));
         let files = files.collect();
-        SimStagedSnapshot { sequence: self.sequence, db_uid: self.db_uid.clone(), key_groups: self.key_groups.clone(), files }
+        SimStagedSnapshot {
+            sequence: self.sequence,
+            db_uid: self.db_uid.clone(),
+            key_groups: self.key_groups.clone(),
+            files,
+        }
     }
 
     fn add(&mut self, entries: SimStateFileEntries) {

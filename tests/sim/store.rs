@@ -2,7 +2,7 @@
 //! not be executed after the requesting process has died.
 
 use super::jobs::SimRow;
-use super::world::{SimEvent, SimCluster};
+use super::world::{SimCluster, SimEvent};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::ids::{Epoch, JobId};
 use std::collections::{BTreeMap, BTreeSet};

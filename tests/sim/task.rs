@@ -2,15 +2,15 @@
 //! barriers and `WatermarkMerger` for watermarks, and mirrors the worker's loop around them.
 
 use super::jobs::{END_OF_TIME, SimRow};
-use super::nodes::{SimOperatorKind, SimOperator, SimOperatorOutput, SimExchangeTarget};
+use super::nodes::{SimExchangeTarget, SimOperator, SimOperatorKind, SimOperatorOutput};
 use super::state::SimStagedSnapshot;
 use super::store::SimStateFileEntries;
 use super::world::SimCluster;
 use crate::note;
 use ef_proto::checkpoint::StateFile;
 use ef_proto::ids::{Epoch, SubtaskId};
-use ef_proto::plan::{PlanEdge, ExchangeStrategy, Plan};
-use ef_worker::barrier::{BarrierAlignment, AlignmentStep};
+use ef_proto::plan::{ExchangeStrategy, Plan, PlanEdge};
+use ef_worker::barrier::{AlignmentStep, BarrierAlignment};
 use ef_worker::time::{WatermarkChange, WatermarkMerger};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -83,7 +83,10 @@ pub fn channels(plan: &Plan, to: SubtaskId) -> Vec<(usize, u32)> {
         let range = match edge.exchange {
             ExchangeStrategy::Forward => to.index..to.index + 1,
             ExchangeStrategy::Gather if to.index > 0 => 0..0,
-            ExchangeStrategy::Gather | ExchangeStrategy::Hash(_) | ExchangeStrategy::Rebalance | ExchangeStrategy::Broadcast => 0..senders,
+            ExchangeStrategy::Gather
+            | ExchangeStrategy::Hash(_)
+            | ExchangeStrategy::Rebalance
+            | ExchangeStrategy::Broadcast => 0..senders,
         };
         range.map(move |sender| (position, sender)).collect::<Vec<_>>()
     };
@@ -208,7 +211,9 @@ impl SimTask {
         }
         let pace = place.world.weather.pace_ms;
         self.next_batch_ms = place.world.now + place.world.between(pace / 2, pace * 3 / 2);
-        let Some(SimOperatorKind::Source(source)) = self.nodes.first_mut().map(|node| &mut node.body) else { return Ok(()) };
+        let Some(SimOperatorKind::Source(source)) = self.nodes.first_mut().map(|node| &mut node.body) else {
+            return Ok(());
+        };
         let (rows, mark) = source.poll(place.world);
         if !rows.is_empty() {
             self.flow(0, SimFrame::Rows(rows), place, &mut Vec::new())?;
@@ -281,7 +286,13 @@ impl SimTask {
     }
 
     /// Passes a frame through a node, and the node's output to its downstream nodes.
-    fn flow(&mut self, at: usize, frame: SimFrame, place: &mut SimTaskContext<'_>, snapshots: &mut Vec<SimOperatorSnapshot>) -> SimStepResult {
+    fn flow(
+        &mut self,
+        at: usize,
+        frame: SimFrame,
+        place: &mut SimTaskContext<'_>,
+        snapshots: &mut Vec<SimOperatorSnapshot>,
+    ) -> SimStepResult {
         let (frames, snapshot) = self.nodes[at].process(frame, place.world)?;
         snapshots.extend(snapshot);
         for frame in frames {

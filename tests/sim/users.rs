@@ -4,13 +4,13 @@
 
 use super::coordinator::SimCoordinatorEvent;
 use super::jobs::{BAD, PARTS, PIPELINES, SETTINGS, scored, sql};
-use super::world::{SimEvent, SimCluster};
+use super::world::{SimCluster, SimEvent};
 use crate::note;
 use ef_coordinator::leader::rules::RequestId;
 use ef_coordinator::leader::{LeaderRequest, LeaderResponse};
 use ef_coordinator::meta::{JobRecord, JobState, SavepointState};
 use ef_proto::checkpoint::path;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::*;
@@ -220,18 +220,32 @@ impl SimCluster {
             3 => LeaderRequest::CreateSavepoint(CreateSavepointRequest { job: id, directory: "sp".into(), dry_run }),
             4 if self.users.lineages[number].generation < 3 => {
                 let savepoint = self.chance(0.7).then(|| "sp".to_string());
-                LeaderRequest::StopJob(StopJobRequest { job: id, savepoint, drain: self.chance(0.2), dry_run, force: false })
+                LeaderRequest::StopJob(StopJobRequest {
+                    job: id,
+                    savepoint,
+                    drain: self.chance(0.2),
+                    dry_run,
+                    force: false,
+                })
             }
             5 => LeaderRequest::DrainWorker(DrainWorkerRequest { worker: worker.0, dry_run }),
             6 => return self.cordon(worker, false),
-            7 if self.users.lineages[number].to_cancel => LeaderRequest::CancelJob(CancelJobRequest { job: id, dry_run }),
+            7 if self.users.lineages[number].to_cancel => {
+                LeaderRequest::CancelJob(CancelJobRequest { job: id, dry_run })
+            }
             8 => LeaderRequest::TriggerCheckpoint(TriggerCheckpointRequest { job: id, dry_run }),
             9..=11 => {
                 let sql = scored(&self.other_text(number, &scored(&job.sql, false)), self.options.models);
                 let parallelism = self.chance(0.5).then_some(parallelism);
                 let allow_non_restored_state = self.chance(0.9);
                 let others = SubmitRequest::default();
-                LeaderRequest::Submit(SubmitRequest { sql, replace: id, parallelism, allow_non_restored_state, ..others })
+                LeaderRequest::Submit(SubmitRequest {
+                    sql,
+                    replace: id,
+                    parallelism,
+                    allow_non_restored_state,
+                    ..others
+                })
             }
             _ => {
                 // Send read-only requests, which must have no effect.

@@ -3,15 +3,17 @@
 
 use super::coordinator::SimCoordinatorEvent;
 use super::jobs::{SimPlan, decode, plan};
-use super::store::{SimStoreResponse, SimStoreResult, SimStoreRequester, SimStoreObject, SimStoreRequest, SimStoreError, root};
+use super::store::{
+    SimStoreError, SimStoreObject, SimStoreRequest, SimStoreRequester, SimStoreResponse, SimStoreResult, root,
+};
 use super::world::SimCluster;
 use crate::note;
 use ef_coordinator::leader::LeaderResponse;
 use ef_coordinator::leader::rules::{self, LeaderEffect, RequestId};
 use ef_coordinator::manifests::{gc, replacement};
-use ef_coordinator::meta::{PlanChange, CheckpointRecord, SubmittedJob, JobRevision};
+use ef_coordinator::meta::{CheckpointRecord, JobRevision, PlanChange, SubmittedJob};
 use ef_proto::checkpoint::{Manifest, path};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::wire::generated::control::{RescaleJobRequest, SubmitRequest, SubmitResponse};
 use std::collections::{BTreeMap, VecDeque};
@@ -85,7 +87,9 @@ impl SimCluster {
             })),
             LeaderEffect::Plan { id, request, job, from, .. } => return self.plan(id, request, job, from),
             LeaderEffect::Replan { id, job, request, .. } => return self.replan(id, job, request),
-            LeaderEffect::Replace { id, job, request, manifest, .. } => return self.replace(id, job, request, manifest),
+            LeaderEffect::Replace { id, job, request, manifest, .. } => {
+                return self.replace(id, job, request, manifest);
+            }
             other => unreachable!("no work for {other:?}"),
         };
         self.next_request(SimBackgroundWork { what, tries: 0 });
@@ -98,9 +102,13 @@ impl SimCluster {
                 path: format!("{}{}", root("state", job), path::manifest(manifest.epoch)),
                 object: SimStoreObject::Manifest(manifest.encode()),
             },
-            SimWorkKind::Load { job, epoch } => SimStoreRequest::Get { path: format!("{}{}", root("state", job), path::manifest(*epoch)) },
+            SimWorkKind::Load { job, epoch } => {
+                SimStoreRequest::Get { path: format!("{}{}", root("state", job), path::manifest(*epoch)) }
+            }
             SimWorkKind::Sweep { job, to_read, garbage, deleted, .. } => match (to_read.front(), garbage) {
-                (Some(epoch), _) => SimStoreRequest::Get { path: format!("{}{}", root("state", job), path::manifest(*epoch)) },
+                (Some(epoch), _) => {
+                    SimStoreRequest::Get { path: format!("{}{}", root("state", job), path::manifest(*epoch)) }
+                }
                 (None, None) => SimStoreRequest::List { prefix: root("state", job) },
                 (None, Some(garbage)) => match garbage.front() {
                     Some(name) => SimStoreRequest::Delete { path: format!("{}{name}", root("state", job)) },
@@ -113,7 +121,9 @@ impl SimCluster {
             },
             SimWorkKind::Copy(copy) => match (&copy.manifest, copy.epoch, copy.files.front()) {
                 (None, None, _) => SimStoreRequest::List { prefix: format!("{}chk/", copy.from) },
-                (None, Some(epoch), _) => SimStoreRequest::Get { path: format!("{}{}", copy.from, path::manifest(epoch)) },
+                (None, Some(epoch), _) => {
+                    SimStoreRequest::Get { path: format!("{}{}", copy.from, path::manifest(epoch)) }
+                }
                 (Some(_), _, Some(file)) => {
                     SimStoreRequest::Copy { from: format!("{}{file}", copy.from), to: format!("{}{file}", copy.to) }
                 }
@@ -139,7 +149,9 @@ impl SimCluster {
         let error = |store_error: &SimStoreError| match store_error {
             SimStoreError::Unavailable => Error::new(ErrorCode::Unavailable, "the store does not answer"),
             SimStoreError::Missing(path) => Error::new(ErrorCode::NotFound, format!("`{path}` is gone")),
-            SimStoreError::Conflict(path) => Error::new(ErrorCode::Conflict, format!("`{path}` is there with another content")),
+            SimStoreError::Conflict(path) => {
+                Error::new(ErrorCode::Conflict, format!("`{path}` is there with another content"))
+            }
         };
         match work.what {
             SimWorkKind::Put { job, manifest } => {
@@ -168,7 +180,9 @@ impl SimCluster {
                     }
                 }
             }
-            SimWorkKind::Copy(copy) => self.copied(*copy, answered.map_err(|store_error| (error(&store_error), store_error))),
+            SimWorkKind::Copy(copy) => {
+                self.copied(*copy, answered.map_err(|store_error| (error(&store_error), store_error)))
+            }
         }
     }
 

@@ -4,12 +4,12 @@
 use super::agent::{SimAgent, SimAgentEvent};
 use super::net;
 use super::task::SimFrame;
-use super::world::{SimEvent, HEARTBEAT_MS, SimCluster};
+use super::world::{HEARTBEAT_MS, SimCluster, SimEvent};
 use crate::note;
 use ef_proto::ids::{DeploymentId, WorkerId};
 use ef_proto::placement::Tier;
-use ef_proto::rpc::{self, WorkerHello, WorkerLoad, CoordinatorMessage, WorkerMessage};
-use ef_worker::agent::rules::{Action, Event as Step, CoordinatorSession};
+use ef_proto::rpc::{self, CoordinatorMessage, WorkerHello, WorkerLoad, WorkerMessage};
+use ef_worker::agent::rules::{Action, CoordinatorSession, Event as Step};
 use std::collections::{BTreeMap, VecDeque};
 
 pub enum SimWorkerEvent {

@@ -7,10 +7,10 @@ use super::agent::SimAgentEvent;
 use super::coordinator::{SimCoordinator, SimCoordinatorEvent};
 use super::faults::{SimFault, SimFaultProfile};
 use super::net::{SimControlStream, SimDataChannel};
-use super::users::SimUsers;
 use super::sink::SimExternalSystem;
-use super::store::{SimStoreResult, SimStoreRequester, SimStoreRequest, SimObjectStore};
-use super::worker::{SimWorkerEvent, SimWorker};
+use super::store::{SimObjectStore, SimStoreRequest, SimStoreRequester, SimStoreResult};
+use super::users::SimUsers;
+use super::worker::{SimWorker, SimWorkerEvent};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::cell::RefCell;
@@ -302,7 +302,12 @@ impl SimCluster {
                     self.handle(SimEvent::Coordinator { life, what: SimCoordinatorEvent::Answer { work, answered } });
                 }
                 SimStoreRequester::Agent { worker, boot, agent, work } => {
-                    self.handle(SimEvent::Agent { worker, boot, agent, what: SimAgentEvent::Answer { work, answered } });
+                    self.handle(SimEvent::Agent {
+                        worker,
+                        boot,
+                        agent,
+                        what: SimAgentEvent::Answer { work, answered },
+                    });
                 }
             },
             SimEvent::Fault => self.fault(),
@@ -340,7 +345,9 @@ impl SimCluster {
     pub fn is_there(&self, asker: SimStoreRequester) -> bool {
         match asker {
             SimStoreRequester::Coordinator { life, .. } => self.coordinator.life == life,
-            SimStoreRequester::Agent { worker, boot, .. } => self.workers[worker].up && self.workers[worker].boot == boot,
+            SimStoreRequester::Agent { worker, boot, .. } => {
+                self.workers[worker].up && self.workers[worker].boot == boot
+            }
         }
     }
 

@@ -17,7 +17,11 @@ impl ForwardOnlyClock {
         let started_ns = wall_ns();
         #[expect(clippy::disallowed_methods, reason = "the driver's clock, handed to everything below as an argument")]
         let started = Instant::now();
-        ForwardOnlyClock { started, started_ns, forward: Mutex::new(ForwardOnlyState { elapsed_ns: 0, now_ns: started_ns }) }
+        ForwardOnlyClock {
+            started,
+            started_ns,
+            forward: Mutex::new(ForwardOnlyState { elapsed_ns: 0, now_ns: started_ns }),
+        }
     }
 
     /// Milliseconds since the Unix epoch.

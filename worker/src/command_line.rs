@@ -2,9 +2,11 @@
 //! assembles the worker, and prints one line to standard output when the coordinator has accepted it.
 
 use crate::agent::identity::TlsFiles;
-use crate::agent::{CoordinatorEndpoint, WorkerStartFlags, WorkerHost, LogBufferLayer, ResolvedWorkerSetup, check_id, nonce};
+use crate::agent::{
+    CoordinatorEndpoint, LogBufferLayer, ResolvedWorkerSetup, WorkerHost, WorkerStartFlags, check_id, nonce,
+};
 use crate::clock::ForwardOnlyClock;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::faults::FaultFlags;
 use crate::secrets::SecretResolver;
 use crate::{config, resources};
@@ -129,8 +131,8 @@ pub fn main() -> ExitCode {
 fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result<usize> {
     let memory_bytes = config::memory_bytes(args.memory.as_deref(), resources::machine_memory_bytes())?;
     let file = args.label_file.as_deref().map(|path| (path, std::fs::read_to_string(path)));
-    let labels =
-        placement::labels(file, std::env::var(placement::LABELS).ok().as_deref(), &args.label).map_err(Error::invalid)?;
+    let labels = placement::labels(file, std::env::var(placement::LABELS).ok().as_deref(), &args.label)
+        .map_err(Error::invalid)?;
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

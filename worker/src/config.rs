@@ -2,7 +2,7 @@
 
 use crate::disk_budget::DiskBudget;
 use crate::secrets::SecretResolver;
-pub use ef_connectors::bugs::{PlantedWorkerBugs, KafkaBugs, ReachedPositions};
+pub use ef_connectors::bugs::{KafkaBugs, PlantedWorkerBugs, ReachedPositions};
 use ef_proto::connector::{MEMORY_ACCEPTED, parse_state_memory};
 use ef_proto::error::Error;
 pub use ef_proto::placement::{label, tier};

@@ -1,7 +1,7 @@
 //! Hidden flags with which tests plant bugs in a worker, to prove that their checks find them. Only a build with the cargo
 //! feature `failpoints` has these flags.
 
-use crate::config::{PlantedWorkerBugs, KafkaBugs, ReachedPositions};
+use crate::config::{KafkaBugs, PlantedWorkerBugs, ReachedPositions};
 
 #[derive(Default)]
 #[cfg_attr(feature = "failpoints", derive(clap::Args))]

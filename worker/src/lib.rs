@@ -4,6 +4,8 @@
 pub mod agent;
 pub mod barrier;
 pub mod clock;
+#[cfg(feature = "program")]
+pub mod command_line;
 pub mod config;
 pub mod exchange;
 #[cfg(feature = "program")]
@@ -11,8 +13,6 @@ mod faults;
 pub mod learn;
 pub mod model;
 pub mod operator;
-#[cfg(feature = "program")]
-pub mod command_line;
 pub mod state;
 pub mod task;
 #[cfg(test)]
@@ -20,4 +20,4 @@ mod testing;
 
 pub use ef_columns::{error, expr, frame, keys, module, time};
 pub use ef_connectors as connector;
-pub use ef_connectors::{codec, format, journal, lookup, metrics, resources, disk_budget, secrets};
+pub use ef_connectors::{codec, disk_budget, format, journal, lookup, metrics, resources, secrets};

@@ -14,10 +14,12 @@ use ef_benches::{sensor, sql};
 use ef_client::resources::usage;
 use ef_proto::ids::Epoch;
 use ef_proto::plan::{OperatorKind, Plan};
-use ef_tests::proxy::{ProxyDirection, LinkConditions, LinkProxy};
+use ef_tests::proxy::{LinkConditions, LinkProxy, ProxyDirection};
 use ef_tests::servers::ports;
 use ef_worker::config::PlantedWorkerBugs;
-use ef_worker::connector::{self, CommitPermit, SinkRequirements, SubtaskContext, PollResult, PublishProgress, SinkRestore};
+use ef_worker::connector::{
+    self, CommitPermit, PollResult, PublishProgress, SinkRequirements, SinkRestore, SubtaskContext,
+};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Lines};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -73,7 +75,10 @@ fn both(args: &Args) -> Result<()> {
     let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free(1)[0]));
     let link = args.link.map(|mbit| {
         let link = LinkProxy::start(listen, 0);
-        link.set(ProxyDirection::ToServer, LinkConditions { bytes_per_second: Some(mbit * 125_000), ..LinkConditions::default() });
+        link.set(
+            ProxyDirection::ToServer,
+            LinkConditions { bytes_per_second: Some(mbit * 125_000), ..LinkConditions::default() },
+        );
         link
     });
     let address = link.as_ref().map_or(listen, LinkProxy::address);
@@ -134,8 +139,16 @@ fn below(args: &Args, plan: &Path) -> Result<()> {
     let OperatorKind::Sink(spec) = stage.kind() else { bail!("no sink") };
     let pool = stage.rows();
     let durable = args.directory.as_ref().map(|directory| directory.join("site"));
-    let (place, restore) = (SubtaskContext { durable, ..place() }, SinkRestore { blobs: &[], permit: None, files: Vec::new() });
-    let mut sink = connector::sink(spec, stage.input(), &place, restore, SinkRequirements::default(), &PlantedWorkerBugs::default())?;
+    let (place, restore) =
+        (SubtaskContext { durable, ..place() }, SinkRestore { blobs: &[], permit: None, files: Vec::new() });
+    let mut sink = connector::sink(
+        spec,
+        stage.input(),
+        &place,
+        restore,
+        SinkRequirements::default(),
+        &PlantedWorkerBugs::default(),
+    )?;
     let (began, before) = (now(), usage());
     let (mut epoch, mut synced) = (Epoch(0), now());
     let mut checkpoint = |sink: &mut dyn connector::Sink| -> Result<()> {
@@ -176,7 +189,8 @@ fn later(batch: &RecordBatch, by_ms: i64) -> Result<RecordBatch> {
 
 fn above(args: &Args, plan: &Path) -> Result<()> {
     pin(1);
-    let stage = OperatorHarness::of(Plan::decode(&std::fs::read(plan)?)?, |kind| matches!(kind, OperatorKind::Source(_)));
+    let stage =
+        OperatorHarness::of(Plan::decode(&std::fs::read(plan)?)?, |kind| matches!(kind, OperatorKind::Source(_)));
     let OperatorKind::Source(spec) = stage.kind() else { bail!("no source") };
     let mut source = connector::source(spec, &place(), &[], Box::new(|| 0))?;
     let (mut began, mut before) = (now(), usage());

@@ -15,7 +15,10 @@ use ef_proto::counters::Counter;
 use ef_proto::ids::{DeploymentId, SubtaskId, WorkerId};
 use ef_proto::placement::Tier;
 use ef_proto::plan::{OperatorKind, Plan};
-use ef_proto::rpc::{AgentCommand, DeploymentReport, WorkerHello, WorkerLoad, CoordinatorMessage, CoordinatorMessageBody, WorkerMessage, SubtaskLoad};
+use ef_proto::rpc::{
+    AgentCommand, CoordinatorMessage, CoordinatorMessageBody, DeploymentReport, SubtaskLoad, WorkerHello, WorkerLoad,
+    WorkerMessage,
+};
 use ef_proto::wire::generated::agent::agents_client::AgentsClient;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
 use ef_proto::wire::generated::control::{
@@ -269,7 +272,10 @@ fn load(held: &BTreeMap<DeploymentId, SimulatedDeployment>, rows: u64) -> Worker
     WorkerLoad { cpu_millis: 100, resident_bytes: 64 << 20, subtasks: held.iter().flat_map(of).collect() }
 }
 
-fn obey(order: CoordinatorMessage, held: &mut BTreeMap<DeploymentId, SimulatedDeployment>) -> Result<Vec<WorkerMessage>> {
+fn obey(
+    order: CoordinatorMessage,
+    held: &mut BTreeMap<DeploymentId, SimulatedDeployment>,
+) -> Result<Vec<WorkerMessage>> {
     let CoordinatorMessageBody::Command { deployment, command } = order.body else { return Ok(Vec::new()) };
     let say = |event| WorkerMessage::Event { deployment: deployment.clone(), event };
     Ok(match command {
@@ -305,6 +311,9 @@ fn obey(order: CoordinatorMessage, held: &mut BTreeMap<DeploymentId, SimulatedDe
             held.remove(&deployment);
             vec![say(DeploymentReport::Stopped)]
         }
-        AgentCommand::Abort { .. } | AgentCommand::Prepare(_) | AgentCommand::Sample { .. } | AgentCommand::Stop { .. } => Vec::new(),
+        AgentCommand::Abort { .. }
+        | AgentCommand::Prepare(_)
+        | AgentCommand::Sample { .. }
+        | AgentCommand::Stop { .. } => Vec::new(),
     })
 }

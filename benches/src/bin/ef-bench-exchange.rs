@@ -8,12 +8,12 @@ use arrow_array::{ArrayRef, Float64Array, RecordBatch, StringArray, TimestampMil
 use clap::Parser;
 use ef_client::resources::usage;
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
-use ef_tls::{CertificateAuthority, TlsCredentials, ReloadableCredentials, MemberIdentity, MemberKeyPair, MemberRole};
+use ef_tls::{CertificateAuthority, MemberIdentity, MemberKeyPair, MemberRole, ReloadableCredentials, TlsCredentials};
 use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::config::CHANNEL_CREDIT_BYTES;
 use ef_worker::exchange::{
-    OutputChannel, BatchCompression, RemoteChannelTarget, IpcBatchEncoder, NetworkExchange, InputGate, InboundGate, RemoteInputChannel, KeyGroupPartitioner, GateInput, SendError, ExchangeTimeouts,
-    gate,
+    BatchCompression, ExchangeTimeouts, GateInput, InboundGate, InputGate, IpcBatchEncoder, KeyGroupPartitioner,
+    NetworkExchange, OutputChannel, RemoteChannelTarget, RemoteInputChannel, SendError, gate,
 };
 use ef_worker::frame::{BATCH_ROWS, StreamElement};
 use rand::rngs::SmallRng;
@@ -87,8 +87,10 @@ fn credentials() -> Result<[TlsCredentials; 2]> {
     let issued_at_ms = ForwardOnlyClock::new().now_ms() as u64;
     let authority = CertificateAuthority::new("bench".into(), issued_at_ms)?;
     let member = |name: &str| -> Result<TlsCredentials> {
-        let (key, identity) =
-            (MemberKeyPair::new()?, MemberIdentity { cluster: "bench".into(), role: MemberRole::Worker, name: name.into() });
+        let (key, identity) = (
+            MemberKeyPair::new()?,
+            MemberIdentity { cluster: "bench".into(), role: MemberRole::Worker, name: name.into() },
+        );
         let issued = authority.issue(&identity, &key.public(), &[], issued_at_ms, Duration::from_secs(24 * 3600))?;
         Ok(TlsCredentials {
             certificate: issued.certificate,
@@ -123,7 +125,8 @@ fn readings(rng: &mut SmallRng) -> RecordBatch {
 /// The receiving process: prints its listen address, receives all rows, then prints the row count and its CPU time.
 fn receive(args: &Args, exchange: &NetworkExchange) -> Result<()> {
     let schema = readings(&mut SmallRng::seed_from_u64(0)).schema();
-    let gates: Vec<InputGate<()>> = (0..args.receivers).map(|_| gate(args.senders as usize, CHANNEL_CREDIT_BYTES)).collect();
+    let gates: Vec<InputGate<()>> =
+        (0..args.receivers).map(|_| gate(args.senders as usize, CHANNEL_CREDIT_BYTES)).collect();
     let incoming = Some(RemoteInputChannel { schema, worker: WorkerId(SENDER.into()), from: "the sender".into() });
     let inbound = (0..).zip(&gates).map(|(index, gate)| {
         (task(index), InboundGate { inlet: gate.inlet(), channels: vec![incoming.clone(); args.senders as usize] })

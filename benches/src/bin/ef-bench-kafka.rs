@@ -11,7 +11,9 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use ef_benches::flink;
 use ef_benches::process::{self, JobResourceUsage};
-use ef_tests::servers::kafka::{TestKafkaClient, ConsumerIsolation, KafkaServer, KafkaServerOptions, TestProducerRecord, unique};
+use ef_tests::servers::kafka::{
+    ConsumerIsolation, KafkaServer, KafkaServerOptions, TestKafkaClient, TestProducerRecord, unique,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -48,8 +50,8 @@ const CHUNK: u64 = 200_000;
 fn main() -> Result<()> {
     let args = Args::parse();
     let java = vec!["-Xms1g", "-Xmx1g", "-XX:TieredStopAtLevel=4", "-XX:-UseSerialGC", "-XX:+UseParallelGC"];
-    let kafka =
-        KafkaServer::start("ef-bench-kafka", KafkaServerOptions { java, ..KafkaServerOptions::default() }).context("no Kafka can be started")?;
+    let kafka = KafkaServer::start("ef-bench-kafka", KafkaServerOptions { java, ..KafkaServerOptions::default() })
+        .context("no Kafka can be started")?;
     let client = kafka.client();
     if let Some(seconds) = args.latency {
         println!("{}", latency(client, Duration::from_secs(seconds), args.rate)?);
@@ -123,7 +125,8 @@ fn start(client: &TestKafkaClient, work: &Path, sql: &str, input: &str, output: 
 fn edgeflow(client: &TestKafkaClient, input: &str, output: &str, rows: u64) -> Result<Value> {
     let work = tempfile::tempdir()?;
     let sql = format!("SET 'execution.checkpointing.interval' = '1 s';\n{}", sql()?);
-    let JobResourceUsage { cpu, elapsed, rss_mb, .. } = process::wait(start(client, work.path(), &sql, input, output)?)?;
+    let JobResourceUsage { cpu, elapsed, rss_mb, .. } =
+        process::wait(start(client, work.path(), &sql, input, output)?)?;
     Ok(line("edgeflow", rows, cpu, elapsed, rss_mb))
 }
 

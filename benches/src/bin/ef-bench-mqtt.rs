@@ -12,7 +12,7 @@ use ef_benches::process::pin;
 use ef_benches::stage::{OperatorHarness, place};
 use ef_client::resources::usage;
 use ef_proto::ids::Epoch;
-use ef_worker::connector::{self, SubtaskContext, PollResult};
+use ef_worker::connector::{self, PollResult, SubtaskContext};
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

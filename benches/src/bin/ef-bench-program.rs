@@ -289,7 +289,8 @@ struct LiveMeasurement {
 impl LiveMeasurement {
     fn measure(args: &Args, broker: &MosquittoProcess, pid: u32) -> Result<LiveMeasurement> {
         std::thread::sleep(SETTLES);
-        let (mut idle, mut messages, count) = (MemorySamples::default(), SensorMessages::new(args.rate), args.seconds * args.rate);
+        let (mut idle, mut messages, count) =
+            (MemorySamples::default(), SensorMessages::new(args.rate), args.seconds * args.rate);
         idle.sample(pid)?;
         let (started, before) = (Instant::now(), cpu_seconds(pid)?);
         let busy = sampled(pid, || {
@@ -303,7 +304,13 @@ impl LiveMeasurement {
                 }
             }
         })?;
-        Ok(LiveMeasurement { messages: count, idle, busy, cpu_seconds: cpu_seconds(pid)? - before, elapsed: started.elapsed() })
+        Ok(LiveMeasurement {
+            messages: count,
+            idle,
+            busy,
+            cpu_seconds: cpu_seconds(pid)? - before,
+            elapsed: started.elapsed(),
+        })
     }
 
     fn figures(&self, program_bytes: u64, (read, written): (u64, u64)) -> Result<ResultColumn> {

@@ -24,7 +24,7 @@ use ef_proto::wire::generated::control::site_report::Body as Report;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
 use ef_proto::wire::generated::control::{ListJobsRequest, SiteHello, SiteJob, SiteReport, SiteState, SubmitRequest};
 use ef_worker::config::PlantedWorkerBugs;
-use ef_worker::connector::{self, CommitPermit, SinkRequirements, SubtaskContext, SinkRestore};
+use ef_worker::connector::{self, CommitPermit, SinkRequirements, SinkRestore, SubtaskContext};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -247,7 +247,14 @@ fn send(sites: usize, rate: u64, heard: &ReceivedBySites, address: &str, directo
         let sink = plan::Sink { connector: SinkConnector::Bridge(bridge), ..sink };
         let place = SubtaskContext { durable: Some(directory.join(number.to_string())), ..place() };
         let restore = SinkRestore { blobs: &[], permit: None, files: Vec::new() };
-        sinks.push(connector::sink(&sink, stage.input(), &place, restore, SinkRequirements::default(), &PlantedWorkerBugs::default())?);
+        sinks.push(connector::sink(
+            &sink,
+            stage.input(),
+            &place,
+            restore,
+            SinkRequirements::default(),
+            &PlantedWorkerBugs::default(),
+        )?);
     }
     let began = now();
     let (mut sent, mut epoch) = (0, Epoch(0));

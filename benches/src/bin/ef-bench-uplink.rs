@@ -10,7 +10,7 @@ use ef_benches::idle;
 use ef_benches::serve::{serve, submit};
 use ef_client::remote::Client;
 use ef_proto::wire::generated::control::ListJobsRequest;
-use ef_tests::proxy::{ProxyDirection, LinkProxy};
+use ef_tests::proxy::{LinkProxy, ProxyDirection};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;

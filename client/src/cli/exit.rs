@@ -3,7 +3,7 @@
 
 use crate::remote::{SOCKET, URL_DEFAULT};
 use crate::{output, remote};
-use ef_proto::error::{ErrorCode, Error, ErrorSubject};
+use ef_proto::error::{Error, ErrorCode, ErrorSubject};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -76,9 +76,12 @@ impl From<Error> for Exit {
         match error.code {
             ErrorCode::Invalid => Exit::Usage(error.message),
             ErrorCode::NotFound => Exit::NotFound(error.message),
-            ErrorCode::Conflict | ErrorCode::NotLeader | ErrorCode::Denied | ErrorCode::Unavailable | ErrorCode::Corrupt | ErrorCode::Internal => {
-                Exit::Failed(error.message)
-            }
+            ErrorCode::Conflict
+            | ErrorCode::NotLeader
+            | ErrorCode::Denied
+            | ErrorCode::Unavailable
+            | ErrorCode::Corrupt
+            | ErrorCode::Internal => Exit::Failed(error.message),
         }
     }
 }
@@ -90,8 +93,9 @@ mod tests {
     #[test]
     fn coordinator_of_this_machine_is_named_if_its_socket_may_be_opened() {
         let data = tempfile::tempdir().expect("a temporary directory");
-        let at =
-            |url: &str| Error::new(ErrorCode::Unavailable, "refused").about(ErrorSubject::Coordinators(vec![url.into()]));
+        let at = |url: &str| {
+            Error::new(ErrorCode::Unavailable, "refused").about(ErrorSubject::Coordinators(vec![url.into()]))
+        };
         let error = &at("http://127.0.0.1:7070");
         assert_eq!(local_socket(error, data.path()), None);
         let path = data.path().join(SOCKET);

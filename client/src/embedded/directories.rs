@@ -2,7 +2,7 @@
 
 use ef_coordinator::manifests;
 use ef_proto::ids::JobId;
-use ef_store::{StoreLocation, FileLock, StoreRoot};
+use ef_store::{FileLock, StoreLocation, StoreRoot};
 use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 

@@ -1,6 +1,6 @@
 //! Planning on the machine that has the job's files: its models, modules and descriptors.
 
-use ef_coordinator::planner::{self, PlannerEdition, PlanOptions, PlannedJob};
+use ef_coordinator::planner::{self, PlanOptions, PlannedJob, PlannerEdition};
 use ef_proto::connector::protobuf;
 use ef_proto::function::module::MODULE_BYTES_MAX;
 use ef_proto::plan::{ModelSpec, Plan};

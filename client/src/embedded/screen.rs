@@ -4,7 +4,7 @@ use super::View;
 use crate::output::tell_meanwhile;
 use crate::summary::{Checkpoints, Late, Summary, Table};
 use ef_coordinator::leader::JobProgress;
-use ef_proto::counters::{Counter, CounterValues, CounterKind};
+use ef_proto::counters::{Counter, CounterKind, CounterValues};
 use ef_proto::ids::{DeploymentId, Incarnation, JobId};
 use ef_proto::losses;
 use ef_proto::plan::Plan;

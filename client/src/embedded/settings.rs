@@ -5,7 +5,7 @@ use ef_proto::connector::{DeliveryGuarantee, SinkConnector, SourceConnector};
 use ef_proto::error::Error;
 use ef_proto::ids::Epoch;
 use ef_proto::model::REGISTRY;
-use ef_proto::plan::{SinkGuarantee, OperatorKind, Plan};
+use ef_proto::plan::{OperatorKind, Plan, SinkGuarantee};
 use ef_store::StoreOptions;
 use ef_worker::clock::ForwardOnlyClock;
 use std::sync::Arc;
@@ -38,8 +38,14 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
 /// Settings of the job's model registry: the location from `--registry`, or the state directory with the job's storage options.
 pub fn registry(plan: &Plan, state: &str, clock: Arc<ForwardOnlyClock>) -> Result<ModelServiceSettings, Error> {
     let registry = plan.config.get(REGISTRY).map_or(state, String::as_str);
-    let options = if registry.starts_with(state) { StoreOptions::parse(&plan.config)? } else { StoreOptions::default() };
-    Ok(ModelServiceSettings { registry: registry.into(), options, clock: Arc::new(move || clock.now_ms() as u64), parent: None })
+    let options =
+        if registry.starts_with(state) { StoreOptions::parse(&plan.config)? } else { StoreOptions::default() };
+    Ok(ModelServiceSettings {
+        registry: registry.into(),
+        options,
+        clock: Arc::new(move || clock.now_ms() as u64),
+        parent: None,
+    })
 }
 
 /// Rejects a restore from an older checkpoint if rows committed to Kafka since then would be written again. Must run

@@ -10,7 +10,7 @@ use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, Incarnation};
 use ef_proto::plan::Plan;
-use ef_store::{StoreOptions, RetryBudget, StoreRoot};
+use ef_store::{RetryBudget, StoreOptions, StoreRoot};
 use std::sync::Arc;
 
 pub struct Start {

@@ -29,8 +29,9 @@ fn raise_all(seen: &SharedTaskMetrics) -> bool {
     let mut known = 0;
     for of in metered.filter(|of| !matches!(of.role, OperatorRole::Sink { .. })) {
         let is_source = matches!(of.role, OperatorRole::Source { .. });
-        let mine =
-            |counter: &Counter| matches!(counter.kind(), CounterKind::Flow | CounterKind::Time | CounterKind::Checkpoint) == is_source;
+        let mine = |counter: &Counter| {
+            matches!(counter.kind(), CounterKind::Flow | CounterKind::Time | CounterKind::Checkpoint) == is_source
+        };
         Counter::ALL.into_iter().filter(mine).for_each(|counter| of.metrics.set(counter, raised(counter)));
         known += 1;
     }

@@ -8,8 +8,8 @@ use ef_coordinator::planner::{self, PlannedJob};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
 use ef_proto::keys::hash_bytes;
-use ef_proto::state_loss::{left, summary};
 use ef_proto::plan::Plan;
+use ef_proto::state_loss::{left, summary};
 use ef_store::StoreRoot;
 use prost::Message;
 
@@ -71,7 +71,11 @@ fn fits(manifest: &Manifest, plan: &Plan) -> bool {
 }
 
 /// Finds the stored version that has operators for all state in the checkpoint.
-async fn writer_of(manifest: &Manifest, state: &StoreRoot, names: &[String]) -> Result<Option<(String, PlannedJob)>, Error> {
+async fn writer_of(
+    manifest: &Manifest,
+    state: &StoreRoot,
+    names: &[String],
+) -> Result<Option<(String, PlannedJob)>, Error> {
     for name in names {
         let wire = Message::decode(state.read(name).await?).map_err(|error| Error::corrupt(error.to_string()));
         match wire.and_then(PlannedJob::from_wire) {

@@ -29,7 +29,12 @@ pub(super) struct ClusterProcess {
 
 impl ClusterProcess {
     /// Must be called on a thread that lives as long as the process should: see `PR_SET_PDEATHSIG` in prctl(2).
-    pub(super) fn start(name: &str, program: &Path, args: &[(&str, String)], logs: &Path) -> Result<ClusterProcess, String> {
+    pub(super) fn start(
+        name: &str,
+        program: &Path,
+        args: &[(&str, String)],
+        logs: &Path,
+    ) -> Result<ClusterProcess, String> {
         let (log, out) = (logs.join(format!("{name}.log")), logs.join(format!("{name}.out")));
         let (log_file, log_before) = append(&log)?;
         let (out_file, out_before) = append(&out)?;

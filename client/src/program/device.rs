@@ -9,7 +9,7 @@ use crate::service::{self, Budget, Service};
 use ef_coordinator::device::DeviceCoordinator;
 use ef_coordinator::flags::state_place;
 use ef_coordinator::leader::LeaderConfig;
-use ef_coordinator::uplink::{ParentFlags, DeviceEmbeddedJob};
+use ef_coordinator::uplink::{DeviceEmbeddedJob, ParentFlags};
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::SubmitRequest;
@@ -96,7 +96,8 @@ async fn serve(
     // The worker's bridges and the coordinator exchange rows in process, without a port.
     let (relay, within) = inside();
     let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));
-    let mut device = DeviceCoordinator::start(directory, config.clone(), parent, service.clocks(), service.nonce, within)?;
+    let mut device =
+        DeviceCoordinator::start(directory, config.clone(), parent, service.clocks(), service.nonce, within)?;
     // Ignore write errors: the parent process may have closed the pipe, and the device must keep running.
     let mut ready = move || drop(print(&line));
     service.work((&config, device.handle.clone()), bridges, run.secrets_dir, &mut ready, device.ended()).await

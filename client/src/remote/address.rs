@@ -18,7 +18,11 @@ pub(super) enum CoordinatorAddress {
 impl CoordinatorAddress {
     /// Parses comma-separated addresses. Without a scheme, connections to other machines use TLS unless `insecure`.
     /// `exists` checks whether a path exists.
-    pub(super) fn parse_all(text: &str, insecure: bool, exists: &dyn Fn(&Path) -> bool) -> Result<Vec<CoordinatorAddress>, Error> {
+    pub(super) fn parse_all(
+        text: &str,
+        insecure: bool,
+        exists: &dyn Fn(&Path) -> bool,
+    ) -> Result<Vec<CoordinatorAddress>, Error> {
         let text = text.trim();
         // Detect paths before splitting: no host name starts like this, and a path may contain commas.
         let is_path = text.contains('/') && !text.contains("://") && exists(Path::new(text));
@@ -26,7 +30,8 @@ impl CoordinatorAddress {
             return Ok(vec![CoordinatorAddress::Path(text.into())]);
         }
         let each = text.split(',').map(str::trim).filter(|text| !text.is_empty());
-        let found: Vec<CoordinatorAddress> = each.map(|text| CoordinatorAddress::parse(text, insecure)).collect::<Result<_, _>>()?;
+        let found: Vec<CoordinatorAddress> =
+            each.map(|text| CoordinatorAddress::parse(text, insecure)).collect::<Result<_, _>>()?;
         if found.is_empty() {
             let accepted = super::URL_DEFAULT;
             return Err(Error::invalid(format!("no URL of a coordinator; one such as {accepted} would be accepted")));
@@ -91,7 +96,9 @@ impl CoordinatorAddress {
     /// The URL of the same host and port, with or without TLS.
     pub(super) fn with_tls(&self, tls: bool) -> String {
         match self {
-            CoordinatorAddress::Network { host, port, .. } => format!("{}://{host}:{port}", if tls { "https" } else { "http" }),
+            CoordinatorAddress::Network { host, port, .. } => {
+                format!("{}://{host}:{port}", if tls { "https" } else { "http" })
+            }
             CoordinatorAddress::Path(path) => path.display().to_string(),
         }
     }
@@ -138,8 +145,13 @@ mod tests {
             (" a:1 , localhost:2,", false, "https://a:1,http://localhost:2"),
         ];
         for (text, insecure, expected) in cases {
-            let found = CoordinatorAddress::parse_all(text, insecure, &is_data).unwrap_or_else(|e| panic!("{text}: {e}"));
-            assert_eq!(found.iter().map(CoordinatorAddress::to_string).collect::<Vec<_>>().join(","), expected, "{text}");
+            let found =
+                CoordinatorAddress::parse_all(text, insecure, &is_data).unwrap_or_else(|e| panic!("{text}: {e}"));
+            assert_eq!(
+                found.iter().map(CoordinatorAddress::to_string).collect::<Vec<_>>().join(","),
+                expected,
+                "{text}"
+            );
         }
     }
 

@@ -10,7 +10,7 @@ pub mod access;
 use ef_proto::wire::generated::access::access_server::AccessServer;
 use ef_proto::wire::generated::control::control_server::{Control, ControlServer};
 use ef_proto::wire::generated::control::*;
-use ef_tls::{ReloadableCredentials, AlpnProtocol, AcceptedStream};
+use ef_tls::{AcceptedStream, AlpnProtocol, ReloadableCredentials};
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
@@ -192,7 +192,11 @@ impl Fake {
         Fake::start_with(None, None, set_up)
     }
 
-    pub fn start_with(tls: Option<ReloadableCredentials>, socket: Option<PathBuf>, set_up: impl FnOnce(&mut World)) -> Fake {
+    pub fn start_with(
+        tls: Option<ReloadableCredentials>,
+        socket: Option<PathBuf>,
+        set_up: impl FnOnce(&mut World),
+    ) -> Fake {
         let mut world = World::default();
         set_up(&mut world);
         let shared = Arc::new(Shared { world: Mutex::new(world), changed: watch::Sender::new(0) });

@@ -1,7 +1,7 @@
 //! Classifies a failed call: an error from the coordinator, a connection that was never established, or one that broke
 //! during the call. No I/O.
 
-use ef_proto::error::{ErrorCode, Error, ErrorKind, ErrorSubject};
+use ef_proto::error::{Error, ErrorCode, ErrorKind, ErrorSubject};
 use tonic::{ConnectError, Status};
 
 #[derive(Debug, PartialEq, Eq)]
@@ -59,7 +59,10 @@ pub fn error_of(status: &Status) -> Error {
 pub(super) fn all_failed(faults: &[(&str, CallFailure)]) -> Error {
     let each = |(url, fault): &(&str, CallFailure)| match fault {
         CallFailure::Answer(error) => format!("{url}: {error}"),
-        CallFailure::NotLeader(reason) | CallFailure::Unreached(reason) | CallFailure::Misdirected(reason) | CallFailure::Lost(reason) => {
+        CallFailure::NotLeader(reason)
+        | CallFailure::Unreached(reason)
+        | CallFailure::Misdirected(reason)
+        | CallFailure::Lost(reason) => {
             format!("{url}: {reason}")
         }
     };
@@ -128,7 +131,10 @@ mod tests {
         assert_eq!(error.message, "cannot reach the coordinator at http://a:1: refused; http://b:1: cut");
         assert!(is_unreachable(&error));
         assert!(!is_unreachable(&Error::new(ErrorCode::Unavailable, "no slots")));
-        let error = all_failed(&[("a", CallFailure::NotLeader("b leads".into())), ("b", CallFailure::Unreached("refused".into()))]);
+        let error = all_failed(&[
+            ("a", CallFailure::NotLeader("b leads".into())),
+            ("b", CallFailure::Unreached("refused".into())),
+        ]);
         assert_eq!(error.code, ErrorCode::NotLeader);
     }
 }

@@ -5,8 +5,8 @@
 use super::fault::{CallFailure, fault};
 use super::peer::Connection;
 use super::seen::ReplayFilter;
-use super::{Client, CallKind, PAUSE_MIN, access, control, longer, wait};
-use ef_proto::error::{ErrorCode, Error};
+use super::{CallKind, Client, PAUSE_MIN, access, control, longer, wait};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::access::{AuditLine, AuditRequest};
 use ef_proto::wire::generated::control::{JobEvent, LogLine, LogsRequest, WatchEventsRequest};
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,11 +1,11 @@
 //! Access to a model registry, either through a coordinator or directly in a directory or bucket.
 
-use super::{Client, CallKind, MESSAGE_BYTES_MAX, error_of};
+use super::{CallKind, Client, MESSAGE_BYTES_MAX, error_of};
 use crate::remote::peer::Connection;
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::models_client::ModelsClient;
 use ef_proto::wire::generated::control::*;
-use ef_registry::{PART_BYTES, ModelRegistry, sha256};
+use ef_registry::{ModelRegistry, PART_BYTES, sha256};
 use std::sync::Arc;
 
 pub enum Models {
@@ -42,7 +42,8 @@ impl Models {
             let parts = std::iter::once(first).chain(data.map(|data| RegisterPart { request: None, data }));
             async move { service(connection).register(tokio_stream::iter(parts)).await }
         };
-        let answer = client.call(CallKind::Change, upload).await?.message().await.map_err(|status| error_of(&status))?;
+        let answer =
+            client.call(CallKind::Change, upload).await?.message().await.map_err(|status| error_of(&status))?;
         answer.ok_or_else(|| Error::corrupt("the coordinator did not return the version of the file"))
     }
 

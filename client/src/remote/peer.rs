@@ -3,8 +3,8 @@
 use super::address::CoordinatorAddress;
 use super::fault::{CallFailure, fault};
 use super::{CONNECT_TIMEOUT, KEEP_ALIVE};
-use ef_proto::error::{ErrorCode, Error};
-use ef_tls::{Fingerprint, OTHER_ROOT, RootPin, PinnedTransport, AccessToken, ClientTransport, speaks_tls};
+use ef_proto::error::{Error, ErrorCode};
+use ef_tls::{AccessToken, ClientTransport, Fingerprint, OTHER_ROOT, PinnedTransport, RootPin, speaks_tls};
 use std::path::Path;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -154,8 +154,12 @@ impl CoordinatorPeer {
                     }
                 })
             }
-            CallFailure::Unreached(reason) => self.misdirected().await.map_or(CallFailure::Unreached(reason), CallFailure::Misdirected),
-            CallFailure::Lost(reason) => self.misdirected().await.map_or(CallFailure::Lost(reason), CallFailure::Misdirected),
+            CallFailure::Unreached(reason) => {
+                self.misdirected().await.map_or(CallFailure::Unreached(reason), CallFailure::Misdirected)
+            }
+            CallFailure::Lost(reason) => {
+                self.misdirected().await.map_or(CallFailure::Lost(reason), CallFailure::Misdirected)
+            }
             fault => fault,
         }
     }

@@ -63,7 +63,10 @@ async fn errors_of_the_coordinator_arrive_as_they_were_made() {
 #[tokio::test]
 async fn a_coordinator_that_is_not_there_is_named() {
     let error = Client::connect(UNUSED_URL, false).expect("a URL").submit(submit()).await.expect_err("nobody listens");
-    assert!(is_unreachable(&error) && error.message.contains(UNUSED_URL) && error.message.contains("refused"), "{error}");
+    assert!(
+        is_unreachable(&error) && error.message.contains(UNUSED_URL) && error.message.contains("refused"),
+        "{error}"
+    );
 }
 
 #[tokio::test]

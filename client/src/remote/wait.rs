@@ -2,7 +2,7 @@
 //! changes, and costs two small calls per second.
 
 use super::{Client, PAUSE_MIN, longer};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::{Job, JobRequest, Savepoint, SavepointRequest};
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;

@@ -4,8 +4,8 @@
 use crate::show::human::age;
 use crate::summary;
 use ef_proto::connector::{BridgeSinkOptions, parse_state_memory};
-use ef_proto::error::{ErrorCode, Error};
-use ef_worker::disk_budget::{DiskUse, DiskBudget};
+use ef_proto::error::{Error, ErrorCode};
+use ef_worker::disk_budget::{DiskBudget, DiskUse};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io;

@@ -9,10 +9,10 @@ use crate::embedded::here;
 use disk::Disk;
 use ef_coordinator::leader::{LeaderConfig, LeaderHandle};
 use ef_coordinator::uplink::UplinkConfig;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::rpc::WorkerHello;
 use ef_tls::member::RenewalClocks;
-use ef_worker::agent::{WorkerDataDir, WorkerHost, LogBufferLayer, nonce};
+use ef_worker::agent::{LogBufferLayer, WorkerDataDir, WorkerHost, nonce};
 use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::config::{self, PlantedWorkerBugs, ReachedPositions};
 use ef_worker::connector::BridgeRegistry;
@@ -79,7 +79,12 @@ pub struct Service {
 
 impl Service {
     /// Opens and locks the data directory, and installs the signal handlers.
-    pub fn open(data_dir: &Path, budget: Budget<'_>, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result<Service, Error> {
+    pub fn open(
+        data_dir: &Path,
+        budget: Budget<'_>,
+        clock: Arc<ForwardOnlyClock>,
+        logs: LogBufferLayer,
+    ) -> Result<Service, Error> {
         let handler =
             |kind| signal(kind).map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot handle signals: {e}")));
         let signals = [handler(SignalKind::terminate())?, handler(SignalKind::interrupt())?];
@@ -105,7 +110,10 @@ impl Service {
 
     pub fn clocks(&self) -> RenewalClocks {
         let (time, wall) = (self.clock.clone(), self.clock.clone());
-        RenewalClocks { steady: Arc::new(move || time.steady_ms()), wall: Arc::new(move || wall.now_ms().max(0) as u64) }
+        RenewalClocks {
+            steady: Arc::new(move || time.steady_ms()),
+            wall: Arc::new(move || wall.now_ms().max(0) as u64),
+        }
     }
 
     /// Runs the worker in the coordinator's tier and site until a signal arrives or `fails` reports that the

@@ -1,7 +1,7 @@
 //! Formats counters, so that each has the same name and unit in every view.
 
 use super::human::{count, duration, size};
-use ef_proto::counters::{Counter, CounterValues, CounterUnit};
+use ef_proto::counters::{Counter, CounterUnit, CounterValues};
 
 /// Formats the non-zero counters that `wanted` accepts, such as `late rows 12, lost bytes 3.4kB`.
 pub fn shown(counts: &CounterValues, wanted: impl Fn(Counter) -> bool) -> String {

@@ -4,7 +4,7 @@ use super::counters::shown;
 use super::human::{age, duration, or_nothing, size, timestamp};
 use super::table::{Table, fixed};
 use super::{sites, views};
-use ef_proto::counters::{Counter, CounterValues, CounterKind};
+use ef_proto::counters::{Counter, CounterKind, CounterValues};
 use ef_proto::wire::generated::control::{
     Job, JobDescription, JobEvent, Losses, Savepoint, SlowestTask, StateDescription, WorkerDescription,
 };
@@ -122,7 +122,8 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
     page.table("Operators", &views::operators(operators, now_ms));
     // List the counters that have no column in the table.
     let others = |counter: Counter| !matches!(counter.kind(), CounterKind::Time) && !COLUMNS.contains(&counter);
-    let counted = operators.iter().map(|operator| (&operator.name, shown(&CounterValues::from(&operator.counters), others)));
+    let counted =
+        operators.iter().map(|operator| (&operator.name, shown(&CounterValues::from(&operator.counters), others)));
     let counted = counted.filter(|(_, counted)| !counted.is_empty());
     let counted: Vec<String> = counted.map(|(name, counted)| format!("{name}: {counted}")).collect();
     if !counted.is_empty() {

@@ -4,7 +4,7 @@ use super::counters::shown;
 use super::human::{count, or_nothing, since, size};
 use super::table::{Table, fixed};
 use super::views::why;
-use ef_proto::counters::{Counter, CounterValues, CounterKind};
+use ef_proto::counters::{Counter, CounterKind, CounterValues};
 use ef_proto::wire::generated::control::{Job, TaskTime};
 
 /// Lists the jobs that have not ended, busiest first. Stall reasons and counters without a column follow the table on

@@ -31,7 +31,9 @@ pub use contract::inspector::{ModelInspector, descriptor_key, module_key};
 pub use contract::options::{JobPartSpec, PlanOptions};
 pub use contract::planned::{PlannedJob, heirs};
 #[cfg(feature = "sql")]
-pub use logical::catalog::{SqlCatalog, CatalogColumn, ColumnKind, PlannerTable, CatalogTable, CatalogView, WatermarkClause};
+pub use logical::catalog::{
+    CatalogColumn, CatalogTable, CatalogView, ColumnKind, PlannerTable, SqlCatalog, WatermarkClause,
+};
 #[cfg(feature = "sql")]
 pub use logical::nodes::{TimeAttribute, WindowTvf};
 pub use replace::bridges::{self, PlannedBridges};

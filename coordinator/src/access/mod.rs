@@ -5,7 +5,7 @@ mod table;
 
 pub use table::needs;
 
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::fits;
 use ef_tls::MemberRole;
 use serde::{Deserialize, Serialize};
@@ -78,7 +78,13 @@ pub enum RequiredPermission {
 
 impl ApiCaller {
     pub fn local(name: &str) -> ApiCaller {
-        ApiCaller { name: name.into(), right: CallerRole::Local, jobs: Vec::new(), proof: String::new(), call: String::new() }
+        ApiCaller {
+            name: name.into(),
+            right: CallerRole::Local,
+            jobs: Vec::new(),
+            proof: String::new(),
+            call: String::new(),
+        }
     }
 
     /// The name of the caller's role. None if the caller is not authenticated.
@@ -100,10 +106,13 @@ impl ApiCaller {
         let allowed = match (self.right, needs) {
             (_, RequiredPermission::Nothing) | (CallerRole::Local, _) => true,
             (CallerRole::Person(level), RequiredPermission::Level(least)) => level >= least,
-            (CallerRole::Person(level), RequiredPermission::EveryJob) => level >= UserRole::Operator && self.jobs.is_empty(),
+            (CallerRole::Person(level), RequiredPermission::EveryJob) => {
+                level >= UserRole::Operator && self.jobs.is_empty()
+            }
             (CallerRole::Member(role), RequiredPermission::Member(needed)) => role == needed,
             (CallerRole::Member(role), RequiredPermission::Machine) => role != MemberRole::Coordinator,
-            (CallerRole::Nobody | CallerRole::Member(_), _) | (CallerRole::Person(_), RequiredPermission::Member(_) | RequiredPermission::Machine) => false,
+            (CallerRole::Nobody | CallerRole::Member(_), _)
+            | (CallerRole::Person(_), RequiredPermission::Member(_) | RequiredPermission::Machine) => false,
         };
         if allowed {
             return Ok(());

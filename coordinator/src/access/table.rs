@@ -1,15 +1,21 @@
 //! The permission that each gRPC method requires. A method that is not listed is refused. HTTP routes list their
 //! permission next to their path, in `api/http/routes.rs`.
 
-use super::{UserRole, RequiredPermission};
+use super::{RequiredPermission, UserRole};
 use ef_tls::MemberRole;
 
 pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
     // These methods check the token, certificate or key themselves.
     (RequiredPermission::Nothing, &["/edgeflow.access.v1.Access/Enrol", "/edgeflow.access.v1.Access/WhoAmI"]),
     (RequiredPermission::Member(MemberRole::Worker), &["/edgeflow.agent.v1.Agents/Session"]),
-    (RequiredPermission::Member(MemberRole::Site), &["/edgeflow.control.v1.Sites/Link", "/edgeflow.control.v1.Sites/Plan"]),
-    (RequiredPermission::Member(MemberRole::Site), &["/edgeflow.control.v1.SiteModels/Follow", "/edgeflow.control.v1.SiteModels/Fetch"]),
+    (
+        RequiredPermission::Member(MemberRole::Site),
+        &["/edgeflow.control.v1.Sites/Link", "/edgeflow.control.v1.Sites/Plan"],
+    ),
+    (
+        RequiredPermission::Member(MemberRole::Site),
+        &["/edgeflow.control.v1.SiteModels/Follow", "/edgeflow.control.v1.SiteModels/Fetch"],
+    ),
     // Carries rows from sites and from local workers to the next tier.
     (RequiredPermission::Machine, &["/edgeflow.bridge.v1.Bridge/Link"]),
     (
@@ -51,9 +57,15 @@ pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
             "/edgeflow.control.v1.Models/Pull",
         ],
     ),
-    (RequiredPermission::EveryJob, &["/edgeflow.control.v1.Control/CordonWorker", "/edgeflow.control.v1.Control/DrainWorker"]),
+    (
+        RequiredPermission::EveryJob,
+        &["/edgeflow.control.v1.Control/CordonWorker", "/edgeflow.control.v1.Control/DrainWorker"],
+    ),
     // Any job may use a model, so changing one affects all jobs.
-    (RequiredPermission::EveryJob, &["/edgeflow.control.v1.Models/Register", "/edgeflow.control.v1.Models/ChangeModel"]),
+    (
+        RequiredPermission::EveryJob,
+        &["/edgeflow.control.v1.Models/Register", "/edgeflow.control.v1.Models/ChangeModel"],
+    ),
     (
         RequiredPermission::Level(UserRole::Admin),
         &[

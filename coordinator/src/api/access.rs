@@ -2,17 +2,17 @@
 
 use super::ask::ask;
 use super::{guard, limits};
-use crate::access::{UserRole, CallerRole, UNKNOWN};
+use crate::access::{CallerRole, UNKNOWN, UserRole};
 use crate::audit;
 use crate::leader::{LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer};
-use crate::meta::access::{TokenGrant, MemberRecord};
+use crate::meta::access::{MemberRecord, TokenGrant};
 use crate::security::CoordinatorCertificates;
 use crate::workers::check_name;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{Tier, check_site};
 use ef_proto::wire::generated::access::access_server;
 use ef_proto::wire::generated::access::{self as wire, *};
-use ef_tls::{MemberRole, TokenSecret, AccessToken as Text, check_public_key, fingerprint};
+use ef_tls::{AccessToken as Text, MemberRole, TokenSecret, check_public_key, fingerprint};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -76,7 +76,10 @@ fn check_member(role: MemberRole, name: &str) -> std::result::Result<(), Error> 
 }
 
 /// Describes the caller of a request. Fails if the caller is not authenticated.
-pub(super) fn who(handle: &LeaderHandle, security: Option<&CoordinatorCertificates>) -> std::result::Result<Caller, Error> {
+pub(super) fn who(
+    handle: &LeaderHandle,
+    security: Option<&CoordinatorCertificates>,
+) -> std::result::Result<Caller, Error> {
     let caller = handle.caller();
     let role = caller.role().ok_or_else(|| Error::new(ErrorCode::Denied, UNKNOWN))?.into();
     let cluster = security.map(CoordinatorCertificates::cluster).unwrap_or_default();
@@ -228,7 +231,8 @@ impl access_server::Access for AccessService {
         if let Some(oldest) = self.security()?.oldest_root()?.filter(|_| !ends && !force) {
             let at_ms = self.security()?.now_ms();
             let members = ask!(handle, Ask::ListMembers { at_ms }, Answer::Members(members) => members)?;
-            let offline = members.iter().filter(|member| member.root == oldest.to_string() && member.state != "REVOKED");
+            let offline =
+                members.iter().filter(|member| member.root == oldest.to_string() && member.state != "REVOKED");
             let offline: Vec<&str> = offline.map(|member| member.name.as_str()).collect();
             if !offline.is_empty() {
                 let message = format!(

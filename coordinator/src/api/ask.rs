@@ -1,7 +1,7 @@
 //! Sends a request to the leader and checks that the response is of the matching kind. Used by both services.
 
 use crate::leader::LeaderResponse;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 
 /// `ask!(handle, Request::ListJobs, Response::Jobs(jobs) => jobs)` calls the leader and returns a `Result` of the
 /// expression after the arrow.

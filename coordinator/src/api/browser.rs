@@ -3,7 +3,7 @@
 //! here. No I/O.
 
 use axum::http::{HeaderMap, HeaderValue, Method, Uri};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use std::net::Ipv6Addr;
 
 /// Header required on every mutating request. A browser sends a custom header cross-origin only if the target allows it

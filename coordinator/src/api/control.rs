@@ -34,7 +34,9 @@ impl ControlService {
     async fn job_id(handle: &LeaderHandle, job: String) -> std::result::Result<String, Error> {
         let request = Ask::DescribeJob(JobRequest { job });
         let id = ask!(handle, request, Answer::Job(description) => description.job.map(|job| job.id))?;
-        id.ok_or_else(|| Error::new(ef_proto::error::ErrorCode::Internal, "the coordinator described a job without its id"))
+        id.ok_or_else(|| {
+            Error::new(ef_proto::error::ErrorCode::Internal, "the coordinator described a job without its id")
+        })
     }
 }
 

@@ -7,7 +7,7 @@
 use super::ask::ask;
 use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
 use crate::workers::closed;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::{JobEvent, LogLine};
 use std::future::Future;
 use std::time::Duration;
@@ -31,7 +31,12 @@ struct ItemPage<T> {
     ended: bool,
 }
 
-pub(super) fn events(handle: LeaderHandle, job: String, follow: bool, closing: watch::Receiver<bool>) -> Items<JobEvent> {
+pub(super) fn events(
+    handle: LeaderHandle,
+    job: String,
+    follow: bool,
+    closing: watch::Receiver<bool>,
+) -> Items<JobEvent> {
     stream(follow, closing, move |after| {
         let (handle, job) = (handle.clone(), job.clone());
         async move {

@@ -2,12 +2,12 @@
 //! not allow. Every request that passes carries its [`ApiCaller`].
 
 use super::calls::{CallTracker, ID_HEADER};
-use crate::access::{ApiCaller, RequiredPermission, CallerRole, needs};
+use crate::access::{ApiCaller, CallerRole, RequiredPermission, needs};
 use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
 use crate::meta::access::member_id;
 use crate::security::CoordinatorCertificates;
-use ef_proto::error::{ErrorCode, Error};
-use ef_tls::{Fingerprint, PeerTransport, MemberIdentity, PeerInfo, AccessToken};
+use ef_proto::error::{Error, ErrorCode};
+use ef_tls::{AccessToken, Fingerprint, MemberIdentity, PeerInfo, PeerTransport};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,12 +42,21 @@ impl From<AuthRejection> for Status {
 }
 
 impl AuthGuard {
-    pub fn new(handle: LeaderHandle, security: Option<Arc<CoordinatorCertificates>>, calls: Arc<CallTracker>) -> AuthGuard {
+    pub fn new(
+        handle: LeaderHandle,
+        security: Option<Arc<CoordinatorCertificates>>,
+        calls: Arc<CallTracker>,
+    ) -> AuthGuard {
         AuthGuard { handle, security, last_logged_second: Arc::default(), calls }
     }
 
     /// Identifies the caller and returns it if it has the required permission.
-    pub async fn admit(&self, peer: Option<&PeerInfo>, headers: &HeaderMap, needs: RequiredPermission) -> Result<ApiCaller, AuthRejection> {
+    pub async fn admit(
+        &self,
+        peer: Option<&PeerInfo>,
+        headers: &HeaderMap,
+        needs: RequiredPermission,
+    ) -> Result<ApiCaller, AuthRejection> {
         let admitted = match self.identify(peer, headers, needs).await {
             Ok(caller) => match caller.may(needs) {
                 Ok(()) => Ok(caller),
@@ -66,7 +75,8 @@ impl AuthGuard {
             Err(refused) => {
                 let error = &refused.error;
                 let second = self.security.as_ref().map_or(0, |security| security.now_ms() / 1000);
-                if error.code == ErrorCode::Denied && self.last_logged_second.swap(second, Ordering::Relaxed) != second {
+                if error.code == ErrorCode::Denied && self.last_logged_second.swap(second, Ordering::Relaxed) != second
+                {
                     let from = peer.and_then(|peer| peer.address).map(|address| address.ip().to_string());
                     tracing::warn!(from, %error, "a call was refused");
                 }
@@ -75,10 +85,17 @@ impl AuthGuard {
         }
     }
 
-    async fn identify(&self, peer: Option<&PeerInfo>, headers: &HeaderMap, needs: RequiredPermission) -> Result<ApiCaller, Error> {
+    async fn identify(
+        &self,
+        peer: Option<&PeerInfo>,
+        headers: &HeaderMap,
+        needs: RequiredPermission,
+    ) -> Result<ApiCaller, Error> {
         match peer.map(|peer| &peer.how) {
             Some(PeerTransport::Socket) => return Ok(ApiCaller::local("the owner of the data directory")),
-            None | Some(PeerTransport::Plain) if self.security.is_none() => return Ok(ApiCaller::local("a local user")),
+            None | Some(PeerTransport::Plain) if self.security.is_none() => {
+                return Ok(ApiCaller::local("a local user"));
+            }
             _ => {}
         }
         if let Some(token) = headers.get(header::AUTHORIZATION) {
@@ -91,10 +108,13 @@ impl AuthGuard {
             return super::ask::ask!(self.handle, request, LeaderResponse::Caller(caller) => caller);
         }
         let address = peer.and_then(|peer| peer.address).map(|address| address.ip().to_string());
-        let unknown = ApiCaller { name: address.unwrap_or_default(), right: CallerRole::Nobody, ..ApiCaller::local("") };
+        let unknown =
+            ApiCaller { name: address.unwrap_or_default(), right: CallerRole::Nobody, ..ApiCaller::local("") };
         let Some(PeerInfo { how: PeerTransport::Tls(Some(member)), key, .. }) = peer else { return Ok(unknown) };
         match self.recognise(member, *key).await {
-            Ok(proof) => Ok(ApiCaller { right: CallerRole::Member(member.role), proof, ..ApiCaller::local(&member.name) }),
+            Ok(proof) => {
+                Ok(ApiCaller { right: CallerRole::Member(member.role), proof, ..ApiCaller::local(&member.name) })
+            }
             // An invalid certificate must not prevent a machine from joining with a token.
             Err(_) if needs == RequiredPermission::Nothing => Ok(unknown),
             Err(error) => Err(error),
@@ -157,7 +177,9 @@ where
                 let path = parts.uri.path();
                 // Only browsers send an Origin header, and web pages may not call gRPC methods.
                 if parts.headers.contains_key(header::ORIGIN) {
-                    return Err(Error::new(ErrorCode::Denied, "a browser may not call this; there is an HTTP API").into());
+                    return Err(
+                        Error::new(ErrorCode::Denied, "a browser may not call this; there is an HTTP API").into()
+                    );
                 }
                 // This status code lets newer clients detect that the method does not exist yet.
                 let needs = needs(path).ok_or_else(|| Status::unimplemented(format!("there is no method `{path}`")))?;

@@ -1,16 +1,16 @@
 //! The HTTP listener: the web UI, `/api/v1`, Prometheus metrics, Flink's routes and health checks. Each route has a
 //! guard that checks the permission it requires.
 
-pub(super) mod responses;
 mod control;
-mod http_listener;
 mod feeds;
-mod metrics_route;
+mod http_listener;
 mod insight_routes;
-mod web_ui;
+mod metrics_route;
 mod patch;
+pub(super) mod responses;
 mod routes;
 mod stream;
+mod web_ui;
 
 pub use http_listener::{HttpListener, HttpPeer};
 pub use stream::ApiShutdownSignal;
@@ -20,17 +20,17 @@ use super::calls::ID_HEADER;
 use super::guard::AuthGuard;
 use super::insight::ApiContext;
 use super::{ApiConfig, browser, flink};
-use crate::access::{UserRole, RequiredPermission, CallerRole};
+use crate::access::{CallerRole, RequiredPermission, UserRole};
 use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
-use responses::{ApiResult, CallerHandle, ApiError, within};
 use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response as Page};
 use axum::routing::{MethodRouter, get};
 use axum::{Extension, Json, Router};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::ClusterResponse;
+use responses::{ApiError, ApiResult, CallerHandle, within};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,7 +95,8 @@ fn login(error: Error, has_token: bool) -> Page {
 }
 
 pub fn router(gate: AuthGuard, api_config: &ApiConfig) -> Router {
-    let (hosts, context) = (api_config.hosts.as_ref().map(|hosts| hosts.clone().into()), ApiContext::new(&gate, api_config));
+    let (hosts, context) =
+        (api_config.hosts.as_ref().map(|hosts| hosts.clone().into()), ApiContext::new(&gate, api_config));
     let guarded = |routes: Vec<HttpRoute>| -> Router {
         let router = routes.into_iter().fold(Router::new(), |router, (path, needs, method)| {
             let guard = Guard { gate: gate.clone(), hosts: Option::clone(&hosts), needs };

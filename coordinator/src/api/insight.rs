@@ -6,7 +6,7 @@ use super::guard::{self, AuthGuard};
 use super::{ApiConfig, limits, now_ms};
 use crate::insight::cluster;
 use crate::insight::finding::{self, FindingSubject};
-use crate::leader::{LeaderHandle, InsightQuery, LeaderRequest, LeaderResponse, InsightResponse};
+use crate::leader::{InsightQuery, InsightResponse, LeaderHandle, LeaderRequest, LeaderResponse};
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::{Finding, Findings, JobGraph, Overview, WhyRequest, insight_server};
 use std::sync::Arc;
@@ -51,11 +51,17 @@ impl ApiContext {
         let mut overview = look!(handle, InsightQuery::Overview, InsightResponse::Overview)?;
         let (mut findings, now_ms) = (overview.findings.take().unwrap_or_default().findings, now_ms());
         let sees_all = handle.caller().jobs.is_empty();
-        let directory = self.api_config.data_dir.as_deref().filter(|_| sees_all).and_then(|it| std::path::absolute(it).ok());
+        let directory =
+            self.api_config.data_dir.as_deref().filter(|_| sees_all).and_then(|it| std::path::absolute(it).ok());
         findings.extend(self.disk().and_then(|disk| cluster::disk(directory.as_deref(), disk.free, disk.total)));
         if let Some(security) = &self.api_config.security {
             let own = &security.current.get().credentials;
-            findings.extend(cluster::certificate(FindingSubject::COORDINATOR, own.issued_at_ms, own.expires_at_ms, now_ms));
+            findings.extend(cluster::certificate(
+                FindingSubject::COORDINATOR,
+                own.issued_at_ms,
+                own.expires_at_ms,
+                now_ms,
+            ));
         }
         // The refusal reason may mention any job, so only callers who see all jobs get it.
         findings.extend(cluster::refused(&self.calls.refused(), now_ms).filter(|_| sees_all));

@@ -8,12 +8,12 @@ mod flink;
 mod health;
 mod models;
 
-pub(super) use flink::{JOBS as FLINK_JOBS, SUBTASKS as FLINK_SUBTASKS, WORKERS as FLINK_WORKERS};
 pub use flink::{FlinkTaskMetrics, render_as_flink};
+pub(super) use flink::{JOBS as FLINK_JOBS, SUBTASKS as FLINK_SUBTASKS, WORKERS as FLINK_WORKERS};
 pub use health::HealthMetrics;
 
 use super::process::ProcessMetrics;
-use ef_proto::counters::{Counter, CounterValues, CounterKind, CounterUnit};
+use ef_proto::counters::{Counter, CounterKind, CounterUnit, CounterValues};
 use ef_proto::stall;
 use ef_proto::wire::generated::control::{
     Backlog, Checkpoint, CheckpointCounts, ClusterResponse, Job, OperatorStatus, Site, SlowestTask, Worker,
@@ -217,7 +217,9 @@ fn operators(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
             }
         }
     };
-    for counter in Counter::of(CounterKind::Flow).chain(Counter::of(CounterKind::Level)).chain(Counter::of(CounterKind::Time)) {
+    for counter in
+        Counter::of(CounterKind::Flow).chain(Counter::of(CounterKind::Level)).chain(Counter::of(CounterKind::Time))
+    {
         let kind = if counter.kind() == CounterKind::Level { "gauge" } else { "counter" };
         // An operator that is chained into another operator's task has no time metrics of its own.
         let has = |operator: &OperatorStatus| counter.kind() != CounterKind::Time || operator.time.is_some();

@@ -30,14 +30,14 @@ use crate::models::ModelCoordinator;
 use crate::security::CoordinatorCertificates;
 use crate::workers::{AgentsService, REPORT_BYTES_MAX, closed};
 use access::AccessService;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::access::access_server::AccessServer;
 use ef_proto::wire::generated::agent::agents_server::AgentsServer;
 use ef_proto::wire::generated::control::control_server::ControlServer;
 use ef_proto::wire::generated::control::insight_server::InsightServer;
 use ef_proto::wire::generated::control::models_server::ModelsServer;
 use ef_proto::wire::generated::control::site_models_server::SiteModelsServer;
-use ef_tls::{AlpnProtocol, AcceptedStream, accept};
+use ef_tls::{AcceptedStream, AlpnProtocol, accept};
 use guard::AuthGuard;
 use http::router;
 use std::future::{Future, IntoFuture};
@@ -168,8 +168,9 @@ pub async fn bind(grpc: SocketAddr, http: Option<SocketAddr>) -> Result<ApiListe
     let bind = |address: SocketAddr, whom: &str, flag: &str| {
         let listener = listen(address).and_then(|listener| Ok((listener.local_addr()?, listener)));
         let hint = format!("{flag} chooses another address, and port 0 a free one");
-        listener
-            .map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot listen for {whom} at {address}: {e}; {hint}")))
+        listener.map_err(|e| {
+            Error::new(ErrorCode::Unavailable, format!("cannot listen for {whom} at {address}: {e}; {hint}"))
+        })
     };
     let (grpc_at, grpc) = bind(grpc, "workers and efctl", "--listen")?;
     let (http_at, http) = match bind(http.unwrap_or(HTTP_USUAL), "HTTP", "--http") {
@@ -243,14 +244,25 @@ pub async fn serve(
     result
 }
 
-fn grpc(gate: AuthGuard, api_config: &ApiConfig, closing: watch::Receiver<bool>, keepalive: Keepalive) -> Router<Stack<AuthGuard, Identity>> {
+fn grpc(
+    gate: AuthGuard,
+    api_config: &ApiConfig,
+    closing: watch::Receiver<bool>,
+    keepalive: Keepalive,
+) -> Router<Stack<AuthGuard, Identity>> {
     let handle = gate.handle.clone();
     let control = ControlService::new(handle.clone(), closing.clone());
-    let access = AccessService { handle: handle.clone(), security: api_config.security.clone(), audit: api_config.audit.clone() };
+    let access = AccessService {
+        handle: handle.clone(),
+        security: api_config.security.clone(),
+        audit: api_config.audit.clone(),
+    };
     let signs = api_config.security.as_ref().map_or_else(|| watch::channel(None).1, |security| security.signs());
     let sites = sites::SitesService { handle: handle.clone(), closing: closing.clone(), signs: signs.clone() };
-    let models = models::ModelsService { handle: handle.clone(), models: api_config.models.clone(), closing: closing.clone() };
-    let insight = insight::InsightService { handle: handle.clone(), context: insight::ApiContext::new(&gate, api_config) };
+    let models =
+        models::ModelsService { handle: handle.clone(), models: api_config.models.clone(), closing: closing.clone() };
+    let insight =
+        insight::InsightService { handle: handle.clone(), context: insight::ApiContext::new(&gate, api_config) };
     let agents = AgentsService::new(handle, closing, signs, keepalive.worker);
     Server::builder()
         .concurrency_limit_per_connection(REQUESTS_AT_ONCE)

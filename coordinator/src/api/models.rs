@@ -6,10 +6,10 @@ use crate::leader::LeaderHandle;
 use crate::models::ModelCoordinator;
 use crate::workers::closed;
 use bytes::Bytes;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::model::{ModelReference, check_name};
 use ef_proto::wire::generated::control::*;
-use ef_registry::{FILE_BYTES_MAX, PART_BYTES, ModelRegistry};
+use ef_registry::{FILE_BYTES_MAX, ModelRegistry, PART_BYTES};
 use ef_tls::MemberRole;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -73,7 +73,10 @@ impl ModelsService {
 }
 
 /// Reads from the local registry. At a site, falls back to the mirror of the parent's registry if the item is not found.
-async fn read<'a, T, F>(models: &'a ModelCoordinator, read: impl Fn(&'a ModelRegistry) -> F) -> std::result::Result<T, Error>
+async fn read<'a, T, F>(
+    models: &'a ModelCoordinator,
+    read: impl Fn(&'a ModelRegistry) -> F,
+) -> std::result::Result<T, Error>
 where
     F: Future<Output = std::result::Result<T, Error>>,
 {
@@ -96,7 +99,10 @@ pub(super) fn present(models: &Option<ModelCoordinator>) -> std::result::Result<
     models.as_ref().ok_or_else(|| Error::invalid("this process has no registry of models"))
 }
 
-pub(super) async fn list(models: &ModelCoordinator, caller: &ApiCaller) -> std::result::Result<ListModelsResponse, Error> {
+pub(super) async fn list(
+    models: &ModelCoordinator,
+    caller: &ApiCaller,
+) -> std::result::Result<ListModelsResponse, Error> {
     let mut all = models.registry()?.list().await?;
     if let Some(mirror) = models.mirror()? {
         let mut mirrored = mirror.list().await?;
@@ -115,7 +121,11 @@ pub(super) async fn describe(
     Ok(with_uses(models, caller, read(models, |registry| registry.describe(model)).await?))
 }
 
-pub(super) async fn history(models: &ModelCoordinator, model: &str, most: u32) -> std::result::Result<HistoryResponse, Error> {
+pub(super) async fn history(
+    models: &ModelCoordinator,
+    model: &str,
+    most: u32,
+) -> std::result::Result<HistoryResponse, Error> {
     Ok(HistoryResponse { changes: read(models, |registry| registry.history(model, most)).await? })
 }
 

@@ -3,7 +3,7 @@
 
 use super::insight::look;
 use super::now_ms;
-use crate::leader::{LeaderHandle, InsightQuery, InsightResponse};
+use crate::leader::{InsightQuery, InsightResponse, LeaderHandle};
 use ef_proto::error::{Error, causes};
 use ef_proto::wire::generated::control::{Span, Trace};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
@@ -51,7 +51,11 @@ impl OtlpExporter {
         let client = reqwest::Client::builder().default_headers(headers).timeout(PATIENCE).build();
         let client = client
             .map_err(|error| Error::invalid(format!("cannot create the HTTP client for traces: {}", causes(&error))))?;
-        Ok(Some(OtlpExporter { client, url, service: variable("OTEL_SERVICE_NAME").unwrap_or_else(|| "edgeflow".into()) }))
+        Ok(Some(OtlpExporter {
+            client,
+            url,
+            service: variable("OTEL_SERVICE_NAME").unwrap_or_else(|| "edgeflow".into()),
+        }))
     }
 
     /// Exports traces periodically. Traces that the collector does not accept are retried as long as the leader retains them.
@@ -60,7 +64,9 @@ impl OtlpExporter {
         loop {
             tokio::time::sleep(EVERY).await;
             let to_ms = now_ms().saturating_sub(SETTLED_MS);
-            let Ok(ended) = look!(handle, InsightQuery::EndedTraces(from_ms..to_ms), InsightResponse::Traces) else { continue };
+            let Ok(ended) = look!(handle, InsightQuery::EndedTraces(from_ms..to_ms), InsightResponse::Traces) else {
+                continue;
+            };
             match self.send(&ended.traces).await {
                 Ok(()) => (from_ms, has_failed) = (to_ms, has_failed && ended.traces.is_empty()),
                 Err(error) if !std::mem::replace(&mut has_failed, true) => {

@@ -6,7 +6,7 @@
 use super::insight::look;
 use super::{lock, now_ms};
 use crate::insight::history::{MetricHistory, STEP_MS, write_line};
-use crate::leader::{LeaderHandle, InsightQuery, InsightResponse};
+use crate::leader::{InsightQuery, InsightResponse, LeaderHandle};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -21,7 +21,8 @@ const FILE: &str = "charts.tsv";
 const SMALL_BYTES: usize = 64 << 10;
 
 pub async fn record(handle: LeaderHandle, history: Arc<Mutex<MetricHistory>>, data_dir: Option<PathBuf>) {
-    let mut file = data_dir.map(|directory| ChartFile { path: directory.join(FILE), append_budget: 0, has_failed: false });
+    let mut file =
+        data_dir.map(|directory| ChartFile { path: directory.join(FILE), append_budget: 0, has_failed: false });
     if let Some(path) = file.as_ref().map(|file| file.path.clone()) {
         let read = spawn_blocking(move || read(&path)).await;
         *lock(&history) = read.unwrap_or_default();

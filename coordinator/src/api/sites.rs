@@ -6,14 +6,16 @@
 
 use super::{guard, limits};
 use crate::access::CallerRole;
-use crate::leader::{LeaderHandle, SiteChannel, LeaderRequest as Ask, LeaderResponse as Answer, SiteJobListUpdate, plan_here};
+use crate::leader::{
+    LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, SiteChannel, SiteJobListUpdate, plan_here,
+};
 use crate::workers::closed;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::site_order::Body as Order;
 use ef_proto::wire::generated::control::site_report::Body as Report;
 use ef_proto::wire::generated::control::sites_server::SitesServer;
 use ef_proto::wire::generated::control::*;
-use ef_tls::{Fingerprint, PeerInfo, ROOT_KEY, MemberRole};
+use ef_tls::{Fingerprint, MemberRole, PeerInfo, ROOT_KEY};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -93,7 +95,8 @@ impl sites_server::Sites for SitesService {
             let _turn = turn;
             plan_here(request).await
         });
-        let planned = planning.await.map_err(|error| Error::new(ErrorCode::Internal, format!("planning: {error}")))??;
+        let planned =
+            planning.await.map_err(|error| Error::new(ErrorCode::Internal, format!("planning: {error}")))??;
         Ok(Response::new(planned.to_wire()))
     }
 }
@@ -181,14 +184,21 @@ impl Session {
     }
 
     /// Sends the site its job list whenever that changes. `has` holds the revision of each job that the site already has.
-    async fn outbound(&self, mut wanted_updates: watch::Receiver<SiteJobListUpdate>, mut has: BTreeMap<String, u32>) -> Result<(), Error> {
+    async fn outbound(
+        &self,
+        mut wanted_updates: watch::Receiver<SiteJobListUpdate>,
+        mut has: BTreeMap<String, u32>,
+    ) -> Result<(), Error> {
         loop {
             let wanted = wanted_updates.borrow_and_update().clone()?;
             if self.send_texts(&wanted, &mut has).await? {
                 has.retain(|job, _| wanted.jobs.iter().any(|wanted| wanted.job == *job));
                 self.send(Order::Wanted(wanted)).await?;
             }
-            wanted_updates.changed().await.map_err(|_| Error::new(ErrorCode::Unavailable, "the coordinator is going down"))?;
+            wanted_updates
+                .changed()
+                .await
+                .map_err(|_| Error::new(ErrorCode::Unavailable, "the coordinator is going down"))?;
         }
     }
 

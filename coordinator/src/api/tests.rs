@@ -3,7 +3,7 @@
 mod links;
 
 use super::*;
-use crate::leader::{InsightQuery, LeaderMessage, LeaderRequest, LeaderResponse, InsightResponse};
+use crate::leader::{InsightQuery, InsightResponse, LeaderMessage, LeaderRequest, LeaderResponse};
 use axum::body::Body;
 use axum::http::StatusCode;
 use ef_proto::wire::generated::control::control_client::ControlClient;
@@ -18,7 +18,9 @@ use tower::ServiceExt;
 pub(super) type RecordedRequests = Arc<Mutex<Vec<LeaderRequest>>>;
 
 /// A fake leader that responds immediately and records the requests.
-pub(super) fn leader(answer: impl Fn(LeaderRequest) -> Result<LeaderResponse, Error> + Send + 'static) -> (LeaderHandle, RecordedRequests) {
+pub(super) fn leader(
+    answer: impl Fn(LeaderRequest) -> Result<LeaderResponse, Error> + Send + 'static,
+) -> (LeaderHandle, RecordedRequests) {
     let (sender, mut mailbox) = mpsc::channel(4);
     let asked = RecordedRequests::default();
     let kept = asked.clone();
@@ -75,16 +77,24 @@ pub(super) fn echo(request: LeaderRequest) -> Result<LeaderResponse, Error> {
     let job = |id: String| Job { id, ..Job::default() };
     let worker = |id: String| Worker { id, ..Worker::default() };
     Ok(match request {
-        LeaderRequest::Submit(r) => LeaderResponse::Submit(SubmitResponse { name: r.name, ..SubmitResponse::default() }),
+        LeaderRequest::Submit(r) => {
+            LeaderResponse::Submit(SubmitResponse { name: r.name, ..SubmitResponse::default() })
+        }
         LeaderRequest::Explain(r) => LeaderResponse::Explain(ExplainResponse { text: r.sql }),
         LeaderRequest::ListJobs => LeaderResponse::Jobs(ListJobsResponse { jobs: vec![job("a".into())] }),
         LeaderRequest::DescribeJob(r) => {
             LeaderResponse::Job(Box::new(JobDescription { job: Some(job(r.job)), ..JobDescription::default() }))
         }
         LeaderRequest::StopJob(r) => LeaderResponse::StopJob(StopJobResponse { job: r.job, savepoint: "s".into() }),
-        LeaderRequest::CancelJob(r) => LeaderResponse::CancelJob(CancelJobResponse { job: r.job, ..Default::default() }),
-        LeaderRequest::RescaleJob(r) => LeaderResponse::RescaleJob(RescaleJobResponse { job: r.job, ..Default::default() }),
-        LeaderRequest::TriggerCheckpoint(r) => LeaderResponse::TriggerCheckpoint(TriggerCheckpointResponse { job: r.job }),
+        LeaderRequest::CancelJob(r) => {
+            LeaderResponse::CancelJob(CancelJobResponse { job: r.job, ..Default::default() })
+        }
+        LeaderRequest::RescaleJob(r) => {
+            LeaderResponse::RescaleJob(RescaleJobResponse { job: r.job, ..Default::default() })
+        }
+        LeaderRequest::TriggerCheckpoint(r) => {
+            LeaderResponse::TriggerCheckpoint(TriggerCheckpointResponse { job: r.job })
+        }
         LeaderRequest::Suspend(r) => LeaderResponse::TriggerCheckpoint(TriggerCheckpointResponse { job: r.job }),
         LeaderRequest::ListCheckpoints(r) => {
             let checkpoint = Checkpoint { path: r.job, ..Checkpoint::default() };
@@ -99,7 +109,9 @@ pub(super) fn echo(request: LeaderRequest) -> Result<LeaderResponse, Error> {
             LeaderResponse::Savepoints(ListSavepointsResponse { savepoints: vec![savepoint] })
         }
         LeaderRequest::DescribeSavepoint(r) => state(r.savepoint),
-        LeaderRequest::ListWorkers => LeaderResponse::Workers(ListWorkersResponse { workers: vec![worker("w".into())] }),
+        LeaderRequest::ListWorkers => {
+            LeaderResponse::Workers(ListWorkersResponse { workers: vec![worker("w".into())] })
+        }
         LeaderRequest::DescribeWorker(r) => {
             LeaderResponse::WorkerDescription(WorkerDescription { worker: Some(worker(r.worker)), tasks: Vec::new() })
         }
@@ -113,7 +125,9 @@ pub(super) fn echo(request: LeaderRequest) -> Result<LeaderResponse, Error> {
             sites: vec![Site { name: "s".into(), ..Site::default() }],
             ..ListSitesResponse::default()
         }),
-        LeaderRequest::Look(InsightQuery::Overview) => LeaderResponse::Seen(Box::new(InsightResponse::Overview(Overview::default()))),
+        LeaderRequest::Look(InsightQuery::Overview) => {
+            LeaderResponse::Seen(Box::new(InsightResponse::Overview(Overview::default())))
+        }
         request @ (LeaderRequest::Authenticate { .. }
         | LeaderRequest::Recognise { .. }
         | LeaderRequest::CreateToken { .. }
@@ -367,7 +381,11 @@ async fn http_shows_the_control_messages_as_json() {
     for (path, request, at) in [
         ("/api/v1/jobs", LeaderRequest::ListJobs, "/jobs/0/id"),
         ("/api/v1/jobs/pumps%201", LeaderRequest::DescribeJob(JobRequest { job: "pumps 1".into() }), "/job/id"),
-        ("/api/v1/jobs/j/checkpoints", LeaderRequest::ListCheckpoints(JobRequest { job: "j".into() }), "/checkpoints/0/path"),
+        (
+            "/api/v1/jobs/j/checkpoints",
+            LeaderRequest::ListCheckpoints(JobRequest { job: "j".into() }),
+            "/checkpoints/0/path",
+        ),
         ("/api/v1/workers", LeaderRequest::ListWorkers, "/workers/0/id"),
         ("/api/v1/sites", LeaderRequest::ListSites, "/sites/0/name"),
         ("/api/v1/savepoints", LeaderRequest::ListSavepoints(ListSavepointsRequest::default()), "/savepoints/0/id"),

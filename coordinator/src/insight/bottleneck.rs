@@ -2,10 +2,10 @@
 //! task downstream, and within that task the operator that takes most of the time.
 
 use super::finding::{FindingSeverity, FindingSubject};
-use super::subtask_rates::{RecentRates, SubtaskRates};
 use super::formatting::{counted, percent, quoted};
+use super::subtask_rates::{RecentRates, SubtaskRates};
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{PlanEdge, ExchangeStrategy, PlanOperator, OperatorKind, Plan, PlanTask, TaskGraph};
+use ef_proto::plan::{ExchangeStrategy, OperatorKind, Plan, PlanEdge, PlanOperator, PlanTask, TaskGraph};
 use ef_proto::wire::generated::control::Finding;
 use std::collections::BTreeSet;
 
@@ -151,8 +151,9 @@ impl<'a> JobLoad<'a> {
             1 => format!("`{}` is the bottleneck: it is busy {} of the time", op.name, percent(load.pace.busy)),
             _ => format!("`{}` is the bottleneck: it takes {} of the time of its task", op.name, percent(share)),
         };
-        let waits =
-            |other: &&TaskLoad<'_>| other.pace.blocked >= BLOCKED && self.downstream(other.task).contains(&load.task.root);
+        let waits = |other: &&TaskLoad<'_>| {
+            other.pace.blocked >= BLOCKED && self.downstream(other.task).contains(&load.task.root)
+        };
         text += &match self.loads.iter().filter(waits).count() {
             0 => ".".into(),
             1 => ", and a task upstream waits for it.".into(),
@@ -198,7 +199,10 @@ impl<'a> JobLoad<'a> {
                 "Check the network between the workers, and whether checkpoint alignment takes long.",
             ),
         };
-        Some(Finding { operator: op.id.to_string(), ..job.finds(FindingSeverity::Warning, "bottleneck", text, mend, &[]) })
+        Some(Finding {
+            operator: op.id.to_string(),
+            ..job.finds(FindingSeverity::Warning, "bottleneck", text, mend, &[])
+        })
     }
 
     /// The head operators of all tasks downstream of this one.

@@ -16,7 +16,8 @@ pub enum FindingSeverity {
 }
 
 impl FindingSeverity {
-    const ALL: [FindingSeverity; 4] = [FindingSeverity::Critical, FindingSeverity::Warning, FindingSeverity::Notice, FindingSeverity::Ok];
+    const ALL: [FindingSeverity; 4] =
+        [FindingSeverity::Critical, FindingSeverity::Warning, FindingSeverity::Notice, FindingSeverity::Ok];
 
     pub const fn name(self) -> &'static str {
         match self {
@@ -44,7 +45,14 @@ impl<'a> FindingSubject<'a> {
         FindingSubject { about, id: name, name }
     }
 
-    pub fn finds(self, severity: FindingSeverity, kind: &str, text: String, mend: &str, commands: &[String]) -> Finding {
+    pub fn finds(
+        self,
+        severity: FindingSeverity,
+        kind: &str,
+        text: String,
+        mend: &str,
+        commands: &[String],
+    ) -> Finding {
         Finding {
             kind: kind.into(),
             severity: severity.name().into(),
@@ -61,7 +69,8 @@ impl<'a> FindingSubject<'a> {
 
 /// Sorts by severity, worst first. The sort is stable.
 pub fn sort(findings: &mut [Finding]) {
-    findings.sort_by_key(|finding| FindingSeverity::ALL.iter().position(|severity| severity.name() == finding.severity));
+    findings
+        .sort_by_key(|finding| FindingSeverity::ALL.iter().position(|severity| severity.name() == finding.severity));
 }
 
 pub fn needs_attention(finding: &Finding) -> bool {

@@ -61,11 +61,18 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
 
 fn failed(facts: &JobDiagnosisInput<'_>) -> Option<Finding> {
     (facts.state == JobState::Failed).then(|| {
-        let from = facts.checkpoint.as_ref().map(|path| format!(" --from-savepoint {}", super::formatting::quoted(path)));
+        let from =
+            facts.checkpoint.as_ref().map(|path| format!(" --from-savepoint {}", super::formatting::quoted(path)));
         let commands =
             [format!("efctl logs {}", facts.job.id), format!("efctl submit FILE{}", from.unwrap_or_default())];
         let mend = format!("{} Then submit the job again.", failure_remedy(facts.cause));
-        facts.job.finds(FindingSeverity::Critical, "failed", format!("The job has failed: {}", facts.reason), &mend, &commands)
+        facts.job.finds(
+            FindingSeverity::Critical,
+            "failed",
+            format!("The job has failed: {}", facts.reason),
+            &mend,
+            &commands,
+        )
     })
 }
 
@@ -153,8 +160,11 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
             &["efctl get sites -o wide"],
         ),
     };
-    let severity =
-        if is_slow || matches!(kind, StallKind::EventTime | StallKind::Site) { FindingSeverity::Warning } else { FindingSeverity::Critical };
+    let severity = if is_slow || matches!(kind, StallKind::EventTime | StallKind::Site) {
+        FindingSeverity::Warning
+    } else {
+        FindingSeverity::Critical
+    };
     let commands: Vec<String> = commands.iter().map(|command| with_job(command)).collect();
     job.finds(severity, kind.name(), format!("The job {lead}: {reason}"), mend, &commands)
 }

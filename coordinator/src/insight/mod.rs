@@ -6,12 +6,12 @@ pub mod bottleneck;
 pub mod cluster;
 pub mod failures;
 pub mod finding;
+mod formatting;
 pub mod history;
 pub mod job;
-pub mod subtask_rates;
 pub mod rows;
 pub mod sites;
+pub mod subtask_rates;
 #[cfg(test)]
 mod tests;
 pub mod traces;
-mod formatting;

@@ -66,8 +66,10 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     if let Some(left_ms) = full_in_ms(site, jobs, now_ms).filter(|ms| *ms < SOON_MS) {
         let when = if left_ms == 0 { "by now".into() } else { format!("in {}", span(left_ms)) };
         let waiting = size(by_now(site, jobs, now_ms).0.bytes);
-        let text =
-            format!("{}, and its disk fills: about {waiting} wait there, and it is out of space {when}.", offline_for());
+        let text = format!(
+            "{}, and its disk fills: about {waiting} wait there, and it is out of space {when}.",
+            offline_for()
+        );
         return Some(subject.finds(
             FindingSeverity::Critical,
             "site_disk",
@@ -90,7 +92,13 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     }
     if (1..FREE_BYTES_MIN).contains(&site.free_bytes) {
         let text = format!("The disk of site `{name}` fills: {} are free.", size(site.free_bytes));
-        return Some(subject.finds(FindingSeverity::Warning, "site_disk", text, "Free up space on its disk.", &[describe()]));
+        return Some(subject.finds(
+            FindingSeverity::Warning,
+            "site_disk",
+            text,
+            "Free up space on its disk.",
+            &[describe()],
+        ));
     }
     (site.state == "CLONED").then(|| {
         let text = format!("Two machines dial as site `{name}`.");

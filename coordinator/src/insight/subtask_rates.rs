@@ -55,7 +55,10 @@ impl RateTracker {
         let counted = [rows_in, rows_out, busy, blocked, load.work_us as f64 / 1000.0];
         let incarnation = load.deployment.incarnation;
         let Some(track) = self.0.get_mut(&load.subtask).filter(|track| track.incarnation == incarnation) else {
-            self.0.insert(load.subtask, MovingAverages { incarnation, at_ms: now_ms, counted, sums: [0.0; 5], elapsed_ms: 0.0 });
+            self.0.insert(
+                load.subtask,
+                MovingAverages { incarnation, at_ms: now_ms, counted, sums: [0.0; 5], elapsed_ms: 0.0 },
+            );
             return;
         };
         let elapsed_ms = now_ms.saturating_sub(track.at_ms) as f64;

@@ -4,13 +4,13 @@ use super::bottleneck::JobLoad;
 use super::failures::failures;
 use super::finding::FindingSubject;
 use super::history::{MetricHistory, STEP_MS, values};
-use super::subtask_rates::RateTracker;
 use super::rows::{ROWS_MAX, SampledRows};
-use super::{sites, formatting};
+use super::subtask_rates::RateTracker;
+use super::{formatting, sites};
 use ef_proto::connector::SinkConnector;
 use ef_proto::counters::Counter;
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId};
-use ef_proto::plan::{Calc, PlanEdge, ExchangeStrategy, PlanOperator, OperatorKind, EdgeOutput, Plan, Sink};
+use ef_proto::plan::{Calc, EdgeOutput, ExchangeStrategy, OperatorKind, Plan, PlanEdge, PlanOperator, Sink};
 use ef_proto::rpc::{RowSample, SubtaskLoad};
 use ef_proto::wire::generated::control::{Backlog, Finding, JobEvent, Site, SiteJob};
 

@@ -70,7 +70,13 @@ pub struct RecordedTrace {
 impl RecordedTrace {
     /// Starts the trace of a job change that has just been planned.
     pub fn change(kind: &'static str, request: String, start_ms: u64, planned_ms: u64) -> RecordedTrace {
-        RecordedTrace { kind, request, start_ms, ended: vec![(TraceStep::Plan, planned_ms)], ..RecordedTrace::default() }
+        RecordedTrace {
+            kind,
+            request,
+            start_ms,
+            ended: vec![(TraceStep::Plan, planned_ms)],
+            ..RecordedTrace::default()
+        }
     }
 
     fn last(&self) -> Option<TraceStep> {
@@ -129,7 +135,12 @@ pub struct JobTraces {
 impl JobTraces {
     pub fn trigger(&mut self, epoch: Epoch, now_ms: u64) {
         self.checkpoints.drain(..self.checkpoints.len().saturating_sub(CHECKPOINTS_MAX - 1));
-        self.checkpoints.push_back(RecordedTrace { kind: "checkpoint", epoch: epoch.0, start_ms: now_ms, ..RecordedTrace::default() });
+        self.checkpoints.push_back(RecordedTrace {
+            kind: "checkpoint",
+            epoch: epoch.0,
+            start_ms: now_ms,
+            ..RecordedTrace::default()
+        });
     }
 
     fn checkpoint(&mut self, epoch: u64) -> Option<&mut RecordedTrace> {

@@ -7,25 +7,25 @@ use super::planning::PlannerBackend;
 use super::stores::{CheckpointLocation, CheckpointStores};
 use crate::access::ApiCaller;
 use crate::manifests::{replacement, savepoint};
-use crate::meta::{PlanChange, CheckpointRecord, JobRecord, TierSplit, SubmittedJob, JobRevision, hex};
-use crate::planner::{PlannedBridges, JobPartSpec, PlannerEdition, PlanOptions, PlannedJob, bridges};
+use crate::meta::{CheckpointRecord, JobRecord, JobRevision, PlanChange, SubmittedJob, TierSplit, hex};
+use crate::planner::{JobPartSpec, PlanOptions, PlannedBridges, PlannedJob, PlannerEdition, bridges};
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::{ErrorCode, Error, ErrorKind};
+use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::job_config::JobConfig;
+use ef_proto::plan::{Plan, PlanOperator};
 use ef_proto::state_loss::{left, summary};
-use ef_proto::plan::{PlanOperator, Plan};
 use ef_proto::wire::generated::control::*;
 use ef_store::StoreOptions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-mod state_transfer;
-mod tier_split;
 mod preview;
+mod state_transfer;
 #[cfg(test)]
 mod tests;
+mod tier_split;
 
 pub use tier_split::TierSplitContext;
 
@@ -52,7 +52,13 @@ impl PlanInput {
         let damaged = || Error::corrupt("a model in the coordinator's state cannot be decoded");
         let read = |(path, model): (&String, &String)| Ok((path.clone(), hex::decode(model).ok_or_else(damaged)?));
         let models = job.models.iter().map(read).collect::<Result<_>>()?;
-        Ok(PlanInput { sql: job.sql.clone(), vars: job.vars.clone(), models, edition: PlannerEdition::default(), planner })
+        Ok(PlanInput {
+            sql: job.sql.clone(),
+            vars: job.vars.clone(),
+            models,
+            edition: PlannerEdition::default(),
+            planner,
+        })
     }
 
     /// A job's planning input, with the planner edition that reproduces the job's current operators and streams.
@@ -130,7 +136,9 @@ pub async fn submit(
         _ => {}
     }
     let waiting = match (&mut division, &old) {
-        (Some(TierSplitContext { cut, .. }), Some(old)) if cut.is_top() => tier_split::inherit_state(old, &text, cut).await?,
+        (Some(TierSplitContext { cut, .. }), Some(old)) if cut.is_top() => {
+            tier_split::inherit_state(old, &text, cut).await?
+        }
         _ => PlannedBridges::new(),
     };
     options.cut = division.as_ref().map(|division| division.cut.clone());
@@ -173,12 +181,14 @@ pub async fn submit(
     if let Some((_, manifest)) = &restored {
         lost.mapping = savepoint::mapping(manifest, &planned);
     }
-    if let (Some(old), Some(division @ TierSplitContext { before: Some(JobRecord { part: Some(part), .. }), .. })) = (&old, &division)
+    if let (Some(old), Some(division @ TierSplitContext { before: Some(JobRecord { part: Some(part), .. }), .. })) =
+        (&old, &division)
     {
         lost.look_at_sites(old, &text, part, division).await?;
     }
     if let Some((_, manifest)) = &restored {
-        savepoint::check(manifest, &planned, allow_non_restored_state).map_err(|error| lost.with_loss_details(error))?;
+        savepoint::check(manifest, &planned, allow_non_restored_state)
+            .map_err(|error| lost.with_loss_details(error))?;
         notices.extend(savepoint::half_read(manifest, &planned));
     }
     if let (Some(_), Some(TierSplitContext { before: Some(before), .. })) = (&old, &division) {
@@ -234,7 +244,13 @@ struct StateLossReport {
 }
 
 impl StateLossReport {
-    async fn look_at_sites(&mut self, old: &PlanInput, new: &PlanInput, part: &TierSplit, division: &TierSplitContext) -> Result<()> {
+    async fn look_at_sites(
+        &mut self,
+        old: &PlanInput,
+        new: &PlanInput,
+        part: &TierSplit,
+        division: &TierSplitContext,
+    ) -> Result<()> {
         self.left = tier_split::left(old, new, part, &division.cut).await?;
         self.at_sites = tier_split::at_sites(&self.left, division);
         Ok(())
@@ -281,7 +297,12 @@ fn record(manifest: &Manifest, now: u64) -> CheckpointRecord {
 }
 
 /// Plans a job's current SQL with a new parallelism.
-pub async fn replan(id: RequestId, job: JobRecord, request: RescaleJobRequest, cut: Option<JobPartSpec>) -> Result<LeaderEvent> {
+pub async fn replan(
+    id: RequestId,
+    job: JobRecord,
+    request: RescaleJobRequest,
+    cut: Option<JobPartSpec>,
+) -> Result<LeaderEvent> {
     let mut overrides = job.overrides.clone();
     if request.parallelism.is_some() {
         overrides.clear(); // the new parallelism applies to all operators except those named
@@ -326,10 +347,13 @@ pub async fn replace(
     check_length("SQL", sql.len(), SQL_BYTES_MAX)?;
     let parallelism = request.parallelism.or(job.parallelism);
     let planner = planner_of(division.as_ref());
-    let before = PlanInput::dated(&job, division.as_ref().map(|division| division.cut.clone()), planner.clone()).await?;
+    let before =
+        PlanInput::dated(&job, division.as_ref().map(|division| division.cut.clone()), planner.clone()).await?;
     let text = PlanInput { sql, vars, models, edition: before.edition, planner };
     let waiting = match &mut division {
-        Some(TierSplitContext { cut, .. }) if cut.is_top() && job.part.is_some() => tier_split::inherit_state(&before, &text, cut).await?,
+        Some(TierSplitContext { cut, .. }) if cut.is_top() && job.part.is_some() => {
+            tier_split::inherit_state(&before, &text, cut).await?
+        }
         Some(TierSplitContext { cut, planner: PlannerBackend::Above(_), .. }) => {
             tier_split::keep_streams(&before, &text, (job.part.as_ref(), request.part.as_mut()), cut).await?
         }
@@ -397,7 +421,8 @@ pub async fn explain(request: ExplainRequest, division: Option<TierSplitContext>
     let ExplainRequest { sql, name, vars, parallelism, format, models } = request;
     let cut = division.as_ref().map(|division| division.cut.clone());
     let options = PlanOptions { name, parallelism, cut, ..PlanOptions::default() };
-    let source = PlanInput { sql, vars, models, edition: PlannerEdition::default(), planner: planner_of(division.as_ref()) };
+    let source =
+        PlanInput { sql, vars, models, edition: PlannerEdition::default(), planner: planner_of(division.as_ref()) };
     let mut made = source.plan(options.clone()).await?;
     let part = tier_split::part(&source, division.as_ref(), None, &mut made).await?;
     let text = tier_split::show(&source, &options, &made.plan, part.as_ref(), division.as_ref(), &format).await?;

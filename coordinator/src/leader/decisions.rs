@@ -2,8 +2,8 @@
 
 use crate::audit::AuditAuthor;
 use crate::log::{DecisionLog, LogOutput};
-use crate::meta::{MetaCommand, ClusterMetadata};
-use ef_proto::error::{ErrorCode, Error};
+use crate::meta::{ClusterMetadata, MetaCommand};
+use ef_proto::error::{Error, ErrorCode};
 use serde::{Deserialize, Serialize};
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
@@ -62,7 +62,9 @@ fn decode(output: LogOutput) -> Result<DecisionLogOutput, Error> {
         LogOutput::Leader { term } => LogOutput::Leader { term },
         LogOutput::Follower { term } => LogOutput::Follower { term },
         LogOutput::Full(is_full) => LogOutput::Full(is_full),
-        LogOutput::Restored { index, data } => LogOutput::Restored { index, data: Box::new(ClusterMetadata::decode(&data)?) },
+        LogOutput::Restored { index, data } => {
+            LogOutput::Restored { index, data: Box::new(ClusterMetadata::decode(&data)?) }
+        }
         LogOutput::Applied { index, term, data } => {
             let data = serde_json::from_slice(&data)
                 .map_err(|e| Error::corrupt(format!("log entry {index} cannot be decoded: {e}")))?;

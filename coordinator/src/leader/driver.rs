@@ -1,19 +1,19 @@
 //! The leader's event loop: feeds events one at a time into [`LeaderCore`], and executes its effects on the log, the workers,
 //! the store and the callers. Slow work runs in background tasks and returns its result as an event.
 
-use super::core::{LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, JobProgress, ProposalId, RequestId};
-use super::decisions::{TypedDecisionLog, DecisionEntry, DecisionLogOutput, JsonDecisionLog};
+use super::background::{self, TierSplitContext};
+use super::core::{JobProgress, LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, ProposalId, RequestId};
+use super::decisions::{DecisionEntry, DecisionLogOutput, JsonDecisionLog, TypedDecisionLog};
 use super::mailbox::{LeaderHandle, LeaderMessage, LeaderResponse, SessionId};
 use super::planning::PlannerBackend;
-use super::background::{self, TierSplitContext};
 use super::stores::{CheckpointLocation, CheckpointStores};
 use crate::access::ApiCaller;
-use crate::audit::{self, AuditLog, AuditAuthor};
+use crate::audit::{self, AuditAuthor, AuditLog};
 use crate::log::{DecisionLog, LogOutput};
 use crate::manifests::savepoint::SavepointMetadata;
 use crate::meta::MetaCommand;
 use crate::planner::JobPartSpec;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::JobId;
 use ef_proto::rpc::CoordinatorMessage;
@@ -83,7 +83,11 @@ pub struct LeaderLoop {
 }
 
 impl LeaderLoop {
-    pub fn new(log: impl DecisionLog + 'static, outputs: mpsc::Receiver<LogOutput>, options: LeaderOptions) -> (LeaderLoop, LeaderHandle) {
+    pub fn new(
+        log: impl DecisionLog + 'static,
+        outputs: mpsc::Receiver<LogOutput>,
+        options: LeaderOptions,
+    ) -> (LeaderLoop, LeaderHandle) {
         LeaderLoop::over(Box::new(JsonDecisionLog { log, outputs }), options)
     }
 
@@ -256,8 +260,10 @@ impl LeaderLoop {
         match effect {
             LeaderEffect::Propose { id, command } => {
                 // The presence of a site or a worker is not a change by a user, so it is not audited.
-                let is_seen =
-                    matches!(command, MetaCommand::Site { .. } | MetaCommand::TermsAbove(_) | MetaCommand::WorkerTiers(_));
+                let is_seen = matches!(
+                    command,
+                    MetaCommand::Site { .. } | MetaCommand::TermsAbove(_) | MetaCommand::WorkerTiers(_)
+                );
                 let author = author.filter(|_| !is_seen).map(|author| author_of(author, &command));
                 self.propose(id, command, author);
             }
@@ -405,7 +411,9 @@ impl LeaderLoop {
         let elsewhere = self.core.meta().jobs.values().filter(|job| job.state_root != *state);
         for job in elsewhere {
             let Some(newest) = job.newest() else { continue };
-            let (Ok(then), Ok(now)) = (CheckpointLocation::of(&job.state_root, &job.plan), CheckpointLocation::of(state, &job.plan)) else {
+            let (Ok(then), Ok(now)) =
+                (CheckpointLocation::of(&job.state_root, &job.plan), CheckpointLocation::of(state, &job.plan))
+            else {
                 continue;
             };
             if then.moves_to(&now, &job.id, newest.epoch) {

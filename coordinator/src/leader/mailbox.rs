@@ -4,11 +4,11 @@
 use crate::access::ApiCaller;
 use crate::audit::AuditChainHead;
 use crate::meta::JobModelVersions;
-use crate::meta::access::{TokenGrant, MemberRecord};
-use ef_proto::error::{ErrorCode, Error};
+use crate::meta::access::{MemberRecord, TokenGrant};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::model::{ModelReference, ServedModel};
-use ef_proto::rpc::{SinkBacklog, WorkerHello, CoordinatorMessage, WorkerMessage};
+use ef_proto::rpc::{CoordinatorMessage, SinkBacklog, WorkerHello, WorkerMessage};
 use ef_proto::wire::generated::access::{self, Token};
 use ef_proto::wire::generated::control::*;
 use ef_tls::MemberRole;

@@ -1,19 +1,20 @@
 //! The leader, an actor with a single mailbox: messages from workers, users and the log go in, and effects come out.
 //! `core` is the state machine; [`LeaderLoop`] delivers messages to it and executes its effects.
 
-pub mod single_job;
+mod background;
 mod core;
 mod decisions;
 mod driver;
 mod mailbox;
 mod planning;
-mod background;
+pub mod single_job;
 mod stores;
 
-pub use self::core::{LeaderConfig, JobProgress};
+pub use self::core::{JobProgress, LeaderConfig};
 pub use driver::{LeaderClock, LeaderLoop, LeaderOptions};
 pub use mailbox::{
-    DesiredModelVersions, LeaderHandle, SiteChannel, InsightQuery, LeaderMessage, ModelJob, RejectedModelVersions, LeaderRequest, LeaderResponse, InsightResponse, SessionId, StreamSourceLocation, SiteJobListUpdate,
+    DesiredModelVersions, InsightQuery, InsightResponse, LeaderHandle, LeaderMessage, LeaderRequest, LeaderResponse,
+    ModelJob, RejectedModelVersions, SessionId, SiteChannel, SiteJobListUpdate, StreamSourceLocation,
 };
 pub use planning::{PlannerBackend, plan_here};
 

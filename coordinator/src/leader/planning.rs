@@ -15,7 +15,8 @@ pub use in_process::plan_here;
 
 /// Asks the parent to plan SQL, waiting while the parent is unreachable. An error must come from the planner, because
 /// the leader treats it as a fault of the SQL.
-pub type RemotePlanFn = Arc<dyn Fn(PlanRequest) -> Pin<Box<dyn Future<Output = Result<PlannedJob, Error>> + Send>> + Send + Sync>;
+pub type RemotePlanFn =
+    Arc<dyn Fn(PlanRequest) -> Pin<Box<dyn Future<Output = Result<PlannedJob, Error>> + Send>> + Send + Sync>;
 
 #[derive(Clone, Default)]
 pub enum PlannerBackend {

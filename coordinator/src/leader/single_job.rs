@@ -5,14 +5,14 @@
 //! that ran the job earlier learns that it has been replaced. The end of the job is recorded, so that the next start
 //! has nothing to do.
 
-use super::core::{LeaderConfig, JobProgress};
-use super::decisions::{TypedDecisionLog, DecisionEntry, DecisionLogOutput};
+use super::core::{JobProgress, LeaderConfig};
+use super::decisions::{DecisionEntry, DecisionLogOutput, TypedDecisionLog};
 use super::driver::{LeaderClock, LeaderLoop, LeaderOptions};
 use super::mailbox::LeaderHandle;
-use super::stores::{SingleJobStart, CheckpointStores};
+use super::stores::{CheckpointStores, SingleJobStart};
 use crate::log::LogOutput;
 use crate::manifests::ManifestStore;
-use crate::meta::{CheckpointRecord, MetaCommand, JobState, ClusterMetadata, SubmittedJob};
+use crate::meta::{CheckpointRecord, ClusterMetadata, JobState, MetaCommand, SubmittedJob};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::failure::JobFailure;
@@ -50,7 +50,12 @@ pub struct SingleJob {
 }
 
 /// Creates the leader for a single job. Returns it with its handle and a receiver of the job's progress.
-pub fn lead(job: SingleJob, config: LeaderConfig, clock: LeaderClock, nonce: u64) -> (LeaderLoop, LeaderHandle, watch::Receiver<JobProgress>) {
+pub fn lead(
+    job: SingleJob,
+    config: LeaderConfig,
+    clock: LeaderClock,
+    nonce: u64,
+) -> (LeaderLoop, LeaderHandle, watch::Receiver<JobProgress>) {
     let SingleJob { submitted, manifests, incarnation, start, completed, last_epoch } = job;
     let id = submitted.job.clone();
     let epoch = start.as_ref().map(|start| start.epoch);

@@ -3,10 +3,10 @@
 use crate::manifests::ManifestStore;
 use crate::manifests::savepoint::{self, SavepointMetadata};
 use ef_proto::checkpoint::{Manifest, path};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::plan::Plan;
-use ef_store::{StoreLocation, StoreOptions, RetryBudget, StoreRoot};
+use ef_store::{RetryBudget, StoreLocation, StoreOptions, StoreRoot};
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -193,7 +193,8 @@ impl CheckpointStores {
         let to = StoreRoot::open(&StoreLocation::parse(path)?, &place.options, RetryBudget::Full)?;
         let manifests = self.job(job, place).await?;
         let manifest = manifests.get(epoch).await?;
-        let about = about.unwrap_or(SavepointMetadata { job_name: String::new(), sql: String::new(), created_at_ms: 0 });
+        let about =
+            about.unwrap_or(SavepointMetadata { job_name: String::new(), sql: String::new(), created_at_ms: 0 });
         savepoint::copy(manifests.root(), &manifest, &about, &to).await
     }
 

@@ -1,6 +1,6 @@
 //! Describes a manifest for users: operators, sizes, files and key groups.
 
-use ef_proto::checkpoint::{StateSummary, Manifest, OperatorState, SubtaskState};
+use ef_proto::checkpoint::{Manifest, OperatorState, StateSummary, SubtaskState};
 use ef_proto::wire::generated::control::{OperatorStateDescription, StateDescription};
 
 /// Describes a manifest. The caller must fill in `path` and `job_name`, which the manifest does not contain. It has no

@@ -37,7 +37,8 @@ pub fn check_plans(old: &Plan, new: &Plan) -> Result<Vec<String>> {
     for operator in &new.operators {
         match (old.operator(operator.id).map(|old| &old.kind), &operator.kind) {
             (Some(OperatorKind::Source(old)), OperatorKind::Source(new)) => {
-                let source_notices = source(&old.connector, &new.connector).map_err(|what| other_table(&new.table, &what))?;
+                let source_notices =
+                    source(&old.connector, &new.connector).map_err(|what| other_table(&new.table, &what))?;
                 notices.extend(source_notices.into_iter().map(|what| format!("table `{}`: {what}", new.table)));
             }
             (Some(OperatorKind::Sink(old)), OperatorKind::Sink(new)) => {
@@ -214,10 +215,15 @@ mod tests {
         let print = "'connector' = 'print'";
         let kafka = |topic: &str| format!("{KAFKA}'properties.bootstrap.servers' = 'h:1', 'topic' = '{topic}'");
         let mqtt = |url: &str, topic: &str| format!("{MQTT}'topic' = '{topic}', 'url' = 'mqtt://{url}'");
-        let source_notices = |old: &str, new: &str| check_plans(&plan(old, print), &plan(new, print)).expect("it goes on");
+        let source_notices =
+            |old: &str, new: &str| check_plans(&plan(old, print), &plan(new, print)).expect("it goes on");
         let [notice] = &source_notices(&kafka("x"), &kafka("y"))[..] else { panic!("one line") };
         assert!(notice.starts_with("table `a`: reads `y`, and no longer `x`;"), "{notice}");
-        assert_eq!(source_notices(&mqtt("h", "x"), &mqtt("h", "y")), Vec::<String>::new(), "the session has both for a while");
+        assert_eq!(
+            source_notices(&mqtt("h", "x"), &mqtt("h", "y")),
+            Vec::<String>::new(),
+            "the session has both for a while"
+        );
         assert!(source_notices(&mqtt("h", "x"), &mqtt("i", "x"))[0].contains("another 'url'"));
     }
 }

@@ -2,9 +2,9 @@
 
 use super::{ManifestStore, Result, decode};
 use ef_proto::checkpoint::{Manifest, path};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::Epoch;
-use ef_store::{StoreLocation, StoreOptions, RetryBudget, StoreRoot};
+use ef_store::{RetryBudget, StoreLocation, StoreOptions, StoreRoot};
 use std::path::Path;
 
 impl ManifestStore {

@@ -10,9 +10,9 @@ pub use super::state_mapping::{check, half_read, mapping, places};
 use super::restore::split;
 use super::{ManifestStore, Result, decode, describe};
 use ef_proto::checkpoint::{Manifest, path};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::Epoch;
-use ef_store::{StoreLocation, StoreOptions, RetryBudget, StoreRoot};
+use ef_store::{RetryBudget, StoreLocation, StoreOptions, StoreRoot};
 use serde_json::json;
 use std::path::Path;
 
@@ -151,11 +151,14 @@ mod tests {
     }
 
     fn directory(path: &Path) -> StoreRoot {
-        StoreRoot::open(&StoreLocation::Directory(path.into()), &StoreOptions::default(), RetryBudget::Full).expect("usable")
+        StoreRoot::open(&StoreLocation::Directory(path.into()), &StoreOptions::default(), RetryBudget::Full)
+            .expect("usable")
     }
 
     fn memory() -> StoreRoot {
-        StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), RetryBudget::Full).expect("memory only").below("some/where")
+        StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), RetryBudget::Full)
+            .expect("memory only")
+            .below("some/where")
     }
 
     /// Counts how many of a manifest's files exist in a job's root.

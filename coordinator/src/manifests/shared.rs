@@ -50,7 +50,7 @@ mod tests {
     use super::*;
     use crate::manifests::tests::{file, job, manifest, upload};
     use ef_proto::error::ErrorCode;
-    use ef_store::{StoreLocation, StoreOptions, RetryBudget};
+    use ef_store::{RetryBudget, StoreLocation, StoreOptions};
 
     async fn state(location: &StoreLocation) -> StoreRoot {
         StoreRoot::open(location, &StoreOptions::default(), RetryBudget::Full).expect("usable")

@@ -4,7 +4,7 @@ use super::{Result, describe};
 use ef_proto::checkpoint::{Manifest, OperatorState};
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{StateInheritance, PlanOperator, OperatorKind, Plan};
+use ef_proto::plan::{OperatorKind, Plan, PlanOperator, StateInheritance};
 use ef_proto::wire::generated::control::StateMapping;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,8 @@ pub fn mapping(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
             continue;
         }
         let went = |heir: &&StateInheritance| heir.new == operator.id && old.is_some_and(|old| old.id == heir.old);
-        let StateInheritance { gone, fresh, refiltered, .. } = plan.heirs.iter().find(went).cloned().unwrap_or_default();
+        let StateInheritance { gone, fresh, refiltered, .. } =
+            plan.heirs.iter().find(went).cloned().unwrap_or_default();
         mapping.push(StateMapping {
             operator: operator.id.to_string(),
             name: operator.name.clone(),
@@ -147,8 +148,8 @@ mod tests {
     use super::*;
     use crate::manifests::tests::{file, manifest};
     use ef_proto::checkpoint::{StateSummary, SubtaskState};
-    use ef_proto::state_loss::left;
     use ef_proto::plan::{Calc, GroupAggregate};
+    use ef_proto::state_loss::left;
 
     fn plan(operators: &[(u64, OperatorKind, u32)]) -> Plan {
         let operator = |(id, kind, parallelism): &(u64, OperatorKind, u32)| PlanOperator {
@@ -213,7 +214,12 @@ mod tests {
     fn mapping_reports_counts_of_dropped_and_partly_transferred_state() {
         let mut held = manifest(5, 1, [file(1, 5, "a")]);
         let with_heir = || {
-            let heir = StateInheritance { old: OperatorId(7), new: OperatorId(8), gone: vec!["MIN(t)".into()], ..StateInheritance::default() };
+            let heir = StateInheritance {
+                old: OperatorId(7),
+                new: OperatorId(8),
+                gone: vec!["MIN(t)".into()],
+                ..StateInheritance::default()
+            };
             Plan { heirs: vec![heir], ..plan(&[(8, aggregate(), 2)]) }
         };
         let lost = |held: &Manifest, plan: &Plan| left(&mapping(held, plan)).lost;

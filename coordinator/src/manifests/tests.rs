@@ -95,7 +95,8 @@ async fn two_processes_do_not_use_one_directory() {
 
 #[tokio::test]
 async fn two_claims_never_get_one_incarnation() {
-    let state = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), ef_store::RetryBudget::Full).expect("memory only");
+    let state = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), ef_store::RetryBudget::Full)
+        .expect("memory only");
     let [one, two] = [(); 2].map(|()| ManifestStore::open(&state, job()).expect("no lock in memory"));
     let (a, b) = tokio::join!(one.next_incarnation(1), two.next_incarnation(2));
     assert_ne!(a.expect("claims"), b.expect("claims"));
@@ -105,7 +106,8 @@ async fn two_claims_never_get_one_incarnation() {
 
 #[tokio::test]
 async fn process_that_has_lost_its_job_writes_and_deletes_nothing_more() {
-    let state = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), ef_store::RetryBudget::Full).expect("memory only");
+    let state = StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), ef_store::RetryBudget::Full)
+        .expect("memory only");
     let [old, new] = [(); 2].map(|()| ManifestStore::open(&state, job()).expect("no lock in memory"));
     old.next_incarnation(1).await.expect("claims");
     for epoch in [1, 2] {

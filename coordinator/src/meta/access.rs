@@ -3,7 +3,7 @@
 //! the commands are applied.
 
 use crate::access::UserRole;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{Tier, fits};
 use ef_tls::MemberRole;
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,8 @@
 
 use super::job::{EventDetail, JobRecord, PendingJobChange};
 use super::{
-    PlanChange, MetaCommand, ENDED_MAX, ENDED_PREVIEWS_MAX, JobState, ClusterMetadata, SitePartsMode, SavepointRecord, SavepointState, SubmittedJob,
+    ClusterMetadata, ENDED_MAX, ENDED_PREVIEWS_MAX, JobState, MetaCommand, PlanChange, SavepointRecord, SavepointState,
+    SitePartsMode, SubmittedJob,
 };
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::features::Feature;
@@ -71,7 +72,9 @@ impl ClusterMetadata {
             }
             MetaCommand::Note { job, at_ms, kind, message } => self.event(&job, at_ms, &kind, message),
             MetaCommand::Relocate { job, at_ms, state } => self.relocate(&job, at_ms, state),
-            MetaCommand::State { job, at_ms, state, reason, detail } => self.set_state(&job, at_ms, state, reason, detail),
+            MetaCommand::State { job, at_ms, state, reason, detail } => {
+                self.set_state(&job, at_ms, state, reason, detail)
+            }
             MetaCommand::Restart { job, at_ms, regions, cause, detail, delay_ms, back } => {
                 let Some(job) = self.running(&job) else { return };
                 for region in &regions {
@@ -193,7 +196,8 @@ impl ClusterMetadata {
     }
 
     fn submit(&mut self, submitted: SubmittedJob) {
-        let SubmittedJob { job: id, at_ms, name, sql, vars, models, parallelism, plan, state, restore, part } = submitted;
+        let SubmittedJob { job: id, at_ms, name, sql, vars, models, parallelism, plan, state, restore, part } =
+            submitted;
         let inherited = part.as_ref().filter(|part| part.is_inherited(&id));
         let (incarnation, reserved, revision) = match (self.jobs.get(&id), inherited) {
             (Some(job), _) if !job.state.has_ended() => return,
@@ -254,7 +258,8 @@ impl ClusterMetadata {
         let from = if job.restored_from.is_empty() { String::new() } else { format!(" from {}", job.restored_from) };
         job.event(at_ms, "STATE", format!("submitted{from}"));
         // A job without operators here completes no checkpoint, so it takes over the site parts immediately.
-        let takes_over = job.parts == SitePartsMode::Claimed && Plan::decode(&job.plan).is_ok_and(|p| p.operators.is_empty());
+        let takes_over =
+            job.parts == SitePartsMode::Claimed && Plan::decode(&job.plan).is_ok_and(|p| p.operators.is_empty());
         let line = job.part.as_ref().filter(|_| takes_over).map(|part| part.job.clone());
         self.jobs.insert(id, job);
         line.iter().for_each(|line| self.release(line));

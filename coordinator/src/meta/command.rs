@@ -3,7 +3,7 @@
 use super::access;
 use super::change::JobRevision;
 use super::job::{CheckpointRecord, DeployedRegion, StopParameters};
-use super::{ModelAssignmentChange, JobState, TierSplit, SiteRecord, hex};
+use super::{JobState, ModelAssignmentChange, SiteRecord, TierSplit, hex};
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::ids::{Epoch, JobId, OperatorId, WorkerId};
 use ef_proto::placement::Tier;

@@ -1,7 +1,7 @@
 //! The replicated record of one job.
 
 use super::change::{PlanChange, ReplacementStatus};
-use super::{TierSplit, SitePartsMode, JobModelVersions, hex};
+use super::{JobModelVersions, SitePartsMode, TierSplit, hex};
 use ef_proto::error::ErrorKind;
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::ids::{Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};

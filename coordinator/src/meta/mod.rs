@@ -15,12 +15,14 @@ mod sites;
 #[cfg(test)]
 mod tests;
 
-pub use change::{PlanChange, ReplacementStatus, ReplacementStage, JobRevision};
+pub use change::{JobRevision, PlanChange, ReplacementStage, ReplacementStatus};
 pub use command::{MetaCommand, SubmittedJob};
 pub use ef_proto::job_state::JobState;
-pub use job::{CheckpointRecord, DeployedRegion, EventDetail, JobRecord, JobEventRecord, PendingJobChange, StopParameters};
-pub use scoring::{ModelAssignmentChange, JobModelVersions};
-pub use sites::{DescendantSite, TierSplit, SitePartsMode, SiteRecord, everywhere};
+pub use job::{
+    CheckpointRecord, DeployedRegion, EventDetail, JobEventRecord, JobRecord, PendingJobChange, StopParameters,
+};
+pub use scoring::{JobModelVersions, ModelAssignmentChange};
+pub use sites::{DescendantSite, SitePartsMode, SiteRecord, TierSplit, everywhere};
 
 use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, JobId, WorkerId};
@@ -138,7 +140,8 @@ impl ClusterMetadata {
 
     /// Checkpoints of a job that a savepoint is being copied from.
     pub fn copied_from(&self, job: &JobId) -> impl Iterator<Item = Epoch> {
-        let copying = |savepoint: &&SavepointRecord| savepoint.job == *job && savepoint.state == SavepointState::InProgress;
+        let copying =
+            |savepoint: &&SavepointRecord| savepoint.job == *job && savepoint.state == SavepointState::InProgress;
         self.savepoints.values().filter(copying).filter_map(|savepoint| savepoint.epoch)
     }
 }

@@ -1,7 +1,7 @@
 //! This coordinator's child sites, and which of them run parts of a job. No I/O.
 
 use super::access::member_id;
-use super::{JobRecord, ClusterMetadata, JobRevision};
+use super::{ClusterMetadata, JobRecord, JobRevision};
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::placement::{PlacementConstraint, Tier, is_within};
 use ef_proto::wire::generated::control::{SiteJob, SiteRevision, SiteWanted};
@@ -217,7 +217,10 @@ impl ClusterMetadata {
     /// The jobs that a site should run.
     pub fn wanted(&self, name: &str, site: &SiteRecord) -> SiteWanted {
         let concerned = |job: &&JobRecord| job.offered().is_some_and(|(_, part)| part.concerns(name, site));
-        SiteWanted { jobs: self.jobs.values().filter(concerned).filter_map(JobRecord::told).collect(), ended: Vec::new() }
+        SiteWanted {
+            jobs: self.jobs.values().filter(concerned).filter_map(JobRecord::told).collect(),
+            ended: Vec::new(),
+        }
     }
 
     /// The job whose site parts are waiting for a successor from its savepoint. None if another job has taken them over
@@ -282,7 +285,9 @@ impl ClusterMetadata {
 }
 
 /// All known sites, including the descendants of direct child sites.
-pub fn everywhere(sites: &BTreeMap<String, SiteRecord>) -> impl Iterator<Item = (&String, Tier, &BTreeMap<String, String>)> {
+pub fn everywhere(
+    sites: &BTreeMap<String, SiteRecord>,
+) -> impl Iterator<Item = (&String, Tier, &BTreeMap<String, String>)> {
     let below = sites.values().flat_map(|site| &site.sites);
     let below = below.map(|(name, site)| (name, site.tier, &site.labels));
     sites.iter().map(|(name, site)| (name, site.tier, &site.labels)).chain(below)
@@ -290,6 +295,7 @@ pub fn everywhere(sites: &BTreeMap<String, SiteRecord>) -> impl Iterator<Item = 
 
 /// Whether a site matches one of the placement constraints, or may have descendants that do.
 fn reach(places: &[PlacementConstraint], name: &str, at: Tier, labels: &BTreeMap<String, String>) -> bool {
-    let reaches = |place: &PlacementConstraint| place.tier.is_some_and(|tier| tier < at) || place.matches(at, name, labels);
+    let reaches =
+        |place: &PlacementConstraint| place.tier.is_some_and(|tier| tier < at) || place.matches(at, name, labels);
     places.iter().any(reaches)
 }

@@ -2,9 +2,9 @@
 //! stores what the parent sends. A change is appended to the mirror's log only after the files that it names, so the
 //! mirror is always consistent.
 
-use super::{ModelCoordinator, RegistryKind, ParentReport};
+use super::{ModelCoordinator, ParentReport, RegistryKind};
 use crate::uplink::ParentConnection;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::model::ModelReference;
 use ef_proto::wire::generated::control::site_models_client::SiteModelsClient;
 use ef_proto::wire::generated::control::{MirroredModel, ModelReport, ModelState, ModelVersion, PullRequest};
@@ -110,7 +110,8 @@ impl Mirror {
         let (change, registry) = (change.unwrap_or_default(), self.models.open(RegistryKind::Mirror)?.clone());
         let state = change.state.clone().unwrap_or_default();
         let reference_strings = self.models.0.upward.borrow().report.references.clone();
-        let references: Vec<ModelReference> = reference_strings.iter().filter_map(|text| ModelReference::parse(text)).collect();
+        let references: Vec<ModelReference> =
+            reference_strings.iter().filter_map(|text| ModelReference::parse(text)).collect();
         let of_model = references.iter().filter(|reference| reference.model == model);
         let needed: BTreeSet<u32> = of_model.flat_map(|it| ServingVersions::of(it, &state, None).versions()).collect();
         for version in versions.iter().filter(|version| version.model == model && needed.contains(&version.number)) {

@@ -89,7 +89,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl ModelServiceSettings {
     /// The settings for a coordinator. The store's endpoint and credentials come from the environment.
-    pub fn of(registry: String, clock: LeaderClock, parent: Option<(&UplinkConfig, &watch::Receiver<Option<ParentConnection>>)>) -> ModelServiceSettings {
+    pub fn of(
+        registry: String,
+        clock: LeaderClock,
+        parent: Option<(&UplinkConfig, &watch::Receiver<Option<ParentConnection>>)>,
+    ) -> ModelServiceSettings {
         let place = |parent: &UplinkConfig| ServingSite { site: parent.site.clone(), labels: parent.labels.clone() };
         ModelServiceSettings {
             registry,
@@ -116,13 +120,16 @@ impl ModelCoordinator {
     }
 
     fn open(&self, origin: RegistryKind) -> Result<&ModelRegistry, Error> {
-        let (ModelServiceSettings { registry, options, .. }, opened) = (&self.0.settings, &self.0.registries[origin as usize]);
+        let (ModelServiceSettings { registry, options, .. }, opened) =
+            (&self.0.settings, &self.0.registries[origin as usize]);
         if let Some(opened) = opened.get() {
             return Ok(opened);
         }
         let registry = match origin {
             RegistryKind::Own => ModelRegistry::open(registry, options)?,
-            RegistryKind::Mirror => ModelRegistry::open(&format!("{}/{PARENT_MIRROR}", registry.trim_end_matches('/')), options)?,
+            RegistryKind::Mirror => {
+                ModelRegistry::open(&format!("{}/{PARENT_MIRROR}", registry.trim_end_matches('/')), options)?
+            }
         };
         Ok(opened.get_or_init(|| registry))
     }

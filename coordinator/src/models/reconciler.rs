@@ -1,9 +1,9 @@
 //! The model reconciler: the task that examines the registry, the leader's jobs and the sites' reports whenever one of
 //! them may have changed.
 
-use super::{ModelCoordinator, RegistryKind, ParentReport, ModelUsageSnapshot, lock, uses};
-use crate::leader::{DesiredModelVersions, LeaderHandle, ModelJob, LeaderRequest, LeaderResponse};
-use ef_proto::error::{ErrorCode, Error};
+use super::{ModelCoordinator, ModelUsageSnapshot, ParentReport, RegistryKind, lock, uses};
+use crate::leader::{DesiredModelVersions, LeaderHandle, LeaderRequest, LeaderResponse, ModelJob};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::model::{ModelReference, ServedModel};
 use ef_proto::wire::generated::control::{MirroredModel, ModelChange, ModelState, ModelUse, ModelVersion, Tally};
 use ef_registry::changes::{ModelChangeBuilder, champion};
@@ -115,7 +115,8 @@ impl ModelReconciler {
         }
         let users = self.users(jobs, &mut read).await;
         self.known.retain(|key, _| read.contains(key));
-        let (mut view, mut offers, mut upward) = (ModelUsageSnapshot::default(), BTreeMap::new(), ParentReport::default());
+        let (mut view, mut offers, mut upward) =
+            (ModelUsageSnapshot::default(), BTreeMap::new(), ParentReport::default());
         for (key, mut users) in users {
             users.tallies = guard::sum(&users.tallies);
             let evidence = RolloutEvidence { tallies: &users.tallies, uses: &users.uses };
@@ -131,7 +132,8 @@ impl ModelReconciler {
         view.tallies = guard::sum(view.tallies.iter().filter(|tally| tally.rows != 0));
         for scoring in jobs.iter().filter(|job| job.is_from_above).map(|job| &job.scoring) {
             for served in scoring.next.iter().chain([&scoring.current]).flat_map(|assignment| &assignment.models) {
-                let model = ModelReference::parse(&served.reference).map(|reference| reference.model).unwrap_or_default();
+                let model =
+                    ModelReference::parse(&served.reference).map(|reference| reference.model).unwrap_or_default();
                 upward
                     .in_use
                     .extend(served.champion.iter().chain(&served.candidate).map(|it| (model.clone(), it.number)));
@@ -263,7 +265,8 @@ impl ModelReconciler {
             RegistryKind::Mirror if self.is_connected() => None,
             RegistryKind::Mirror => withdrawal(next, evidence),
         };
-        match step(ModelChangeBuilder { model: model.clone(), number: change.number + 1, at_ms, state: state(change) }) {
+        match step(ModelChangeBuilder { model: model.clone(), number: change.number + 1, at_ms, state: state(change) })
+        {
             None => return Ok(None),
             Some(RolloutStep::Wait(waits)) => return Ok(Some(waits)),
             Some(RolloutStep::Append(_)) => {}
@@ -302,7 +305,8 @@ impl ModelReconciler {
                 (used.refused_rollout, used.reason) = (withdrawn, "the site has stopped it by its own counts".into());
             }
         }
-        let references: BTreeSet<String> = users.references.union(&users.below).map(ModelReference::to_string).collect();
+        let references: BTreeSet<String> =
+            users.references.union(&users.below).map(ModelReference::to_string).collect();
         upward.report.references.extend(references);
         upward.report.uses.extend(users.uses.iter().cloned());
         upward.report.tallies.extend(users.tallies.iter().cloned());

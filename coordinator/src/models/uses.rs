@@ -1,7 +1,7 @@
 //! Describes how jobs use their models, for users and for rollouts. No I/O.
 
 use crate::leader::ModelJob;
-use ef_proto::model::{PinnedVersion, ModelReference};
+use ef_proto::model::{ModelReference, PinnedVersion};
 use ef_proto::wire::generated::control::{ModelReport, ModelUse};
 
 pub fn of_job(job: &ModelJob, reference: &ModelReference, scores: bool) -> ModelUse {

@@ -18,11 +18,11 @@
 use super::LogOutput;
 use super::counts::RaftWriteCounters;
 use super::inbox::RaftInbox;
-use super::log::{RaftWrite, RaftStorage};
+use super::log::{RaftStorage, RaftWrite};
 use super::logger;
 use super::peers::RaftPeerTransport;
 use bytes::Bytes;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use raft::StateRole;
 use raft::prelude::{Entry, EntryType, RawNode, Snapshot};
 use std::convert::Infallible;

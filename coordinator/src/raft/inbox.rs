@@ -4,7 +4,7 @@
 //! is under the same lock, so a proposal accepted under one leadership is never appended under another.
 
 use bytes::Bytes;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;

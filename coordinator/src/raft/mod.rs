@@ -16,6 +16,6 @@ mod tests;
 
 pub use counts::RaftWriteStats;
 pub use inbox::PROPOSAL_BYTES_MAX;
-pub use node::{RaftNodeConfig, RaftNode};
+pub use node::{RaftNode, RaftNodeConfig};
 
 pub use crate::log::LogOutput;

@@ -10,7 +10,7 @@ use super::driver::RaftDriver;
 use super::inbox::RaftInbox;
 use super::log::RaftStorage;
 use bytes::Bytes;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::log::DecisionLog as _;
 use bytes::Bytes;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
@@ -48,7 +48,11 @@ async fn take(outputs: &mut Receiver<LogOutput>, count: usize) -> Vec<LogOutput>
 }
 
 /// Proposes each entry and waits until it is delivered.
-async fn append(node: &RaftNode, outputs: &mut Receiver<LogOutput>, data: impl IntoIterator<Item = String>) -> Vec<LogOutput> {
+async fn append(
+    node: &RaftNode,
+    outputs: &mut Receiver<LogOutput>,
+    data: impl IntoIterator<Item = String>,
+) -> Vec<LogOutput> {
     let mut applied = Vec::new();
     for data in data {
         node.propose(Bytes::from(data.clone())).expect("leads");
@@ -303,7 +307,10 @@ async fn damaged_log_is_refused_at_the_start() {
 #[tokio::test]
 async fn config_that_cannot_work_is_refused() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    for config in [RaftNodeConfig { id: 0, ..RaftNodeConfig::default() }, RaftNodeConfig { tick: Duration::ZERO, ..RaftNodeConfig::default() }] {
+    for config in [
+        RaftNodeConfig { id: 0, ..RaftNodeConfig::default() },
+        RaftNodeConfig { tick: Duration::ZERO, ..RaftNodeConfig::default() },
+    ] {
         assert_eq!(RaftNode::start(scratch.path(), config).expect_err("refused").code, ErrorCode::Invalid);
     }
 }

@@ -36,7 +36,11 @@ fn anywhere() -> PlacementConstraint {
     PlacementConstraint::default()
 }
 
-fn placed(tasks: &[PlanTask], workers: &[WorkerView], previous: &SchedulerPlacement) -> Result<SchedulerPlacement, PlacementError> {
+fn placed(
+    tasks: &[PlanTask],
+    workers: &[WorkerView],
+    previous: &SchedulerPlacement,
+) -> Result<SchedulerPlacement, PlacementError> {
     place(&tasks.iter().collect::<Vec<_>>(), workers, &previous.tasks)
 }
 

@@ -2,11 +2,13 @@
 
 use super::link::ParentLink;
 use super::parent::UplinkConfig;
+use super::reconciler::{
+    DesiredJobs, SiteActionResult, SiteReconciler, SiteReconcilerAction, SiteReconcilerEvent, SiteReportDetails,
+};
 use super::relay::ParentConnection;
-use super::reconciler::{SiteReconcilerAction, SiteActionResult, SiteReconcilerEvent, SiteReportDetails, SiteReconciler, DesiredJobs};
 use crate::access::{ApiCaller, PARENT};
 use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::{CancelJobRequest, Site, SiteBelow, StopJobRequest};
 use ef_tls::member::RenewalClocks;
@@ -27,7 +29,12 @@ const EVENTS: usize = 16;
 
 /// Runs the jobs that the parent requests until the returned tasks are dropped. `up` holds the connection to the parent
 /// while that is reachable.
-pub fn start(parent: UplinkConfig, handle: &LeaderHandle, clocks: RenewalClocks, up: watch::Sender<Option<ParentConnection>>) -> JoinSet<()> {
+pub fn start(
+    parent: UplinkConfig,
+    handle: &LeaderHandle,
+    clocks: RenewalClocks,
+    up: watch::Sender<Option<ParentConnection>>,
+) -> JoinSet<()> {
     let path = parent.directory.join(WANTED);
     let reconciler = SiteReconciler::new(&parent.site, load(&path));
     let program = parent.program.clone();
@@ -111,15 +118,22 @@ async fn ask(action: SiteReconcilerAction, handle: LeaderHandle, path: PathBuf) 
         }
         SiteReconcilerAction::ListJobs => {
             let LeaderResponse::Jobs(jobs) = handle.call(LeaderRequest::ListJobs).await? else { return Err(other()) };
-            let LeaderResponse::Backlogs(backlogs) = handle.call(LeaderRequest::Backlogs).await? else { return Err(other()) };
-            let LeaderResponse::Sites(sites) = handle.call(LeaderRequest::ListSites).await? else { return Err(other()) };
+            let LeaderResponse::Backlogs(backlogs) = handle.call(LeaderRequest::Backlogs).await? else {
+                return Err(other());
+            };
+            let LeaderResponse::Sites(sites) = handle.call(LeaderRequest::ListSites).await? else {
+                return Err(other());
+            };
             let deleted = sites.deleted;
             let (mut tiers, mut below) = (BTreeSet::new(), Vec::new());
             for Site { name, tier, labels, tiers: more, below: deeper, .. } in sites.sites {
                 tiers.extend(more.into_iter().chain([tier.clone()]));
                 below.extend([SiteBelow { name, tier, labels }].into_iter().chain(deeper));
             }
-            Ok(SiteActionResult::Jobs(jobs.jobs, SiteReportDetails { backlogs, tiers: tiers.into_iter().collect(), deleted, below }))
+            Ok(SiteActionResult::Jobs(
+                jobs.jobs,
+                SiteReportDetails { backlogs, tiers: tiers.into_iter().collect(), deleted, below },
+            ))
         }
         SiteReconcilerAction::Submit(request) => {
             let (name, submitted) = (request.name.clone(), handle.call(LeaderRequest::Submit(request)).await);

@@ -4,7 +4,7 @@
 //! replaces it, until the parent sends a new revision. Variable values that the binary is started with apply to every
 //! revision.
 
-use super::reconciler::{DesiredRevision, DesiredJobs};
+use super::reconciler::{DesiredJobs, DesiredRevision};
 use ef_proto::error::Error;
 use ef_proto::keys::hash_bytes;
 use ef_proto::wire::generated::control::SubmitRequest;
@@ -55,7 +55,8 @@ impl DeviceEmbeddedJob {
         change_wanted: impl FnOnce(&dyn Fn(&mut DesiredJobs)) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let path = directory.join(SEEN);
-        let before: Option<LastStartHashes> = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let before: Option<LastStartHashes> =
+            std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let now = self.seen();
         match before {
             Some(before) if before == now => return Ok(()),

@@ -5,17 +5,17 @@
 //! listens, and probes only if nothing arrives. Data in flight has a shorter timeout.
 
 use super::parent::UplinkConfig;
-use super::relay::ParentConnection;
 use super::reconciler::SiteReconcilerEvent;
-use ef_proto::error::{ErrorCode, Error, causes};
+use super::relay::ParentConnection;
+use ef_proto::error::{Error, ErrorCode, causes};
 use ef_proto::wire::generated::access::WhoAmIRequest;
 use ef_proto::wire::generated::access::access_client::AccessClient;
 use ef_proto::wire::generated::control::site_order::Body as Order;
 use ef_proto::wire::generated::control::site_report::Body;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
 use ef_proto::wire::generated::control::{SiteHello, SiteOrder, SiteReport, SiteState};
-use ef_tls::member::{RenewalClocks, MemberHandle};
-use ef_tls::{ReceivedBytes, ROOT_KEY, ClientTransport, speaks_tls};
+use ef_tls::member::{MemberHandle, RenewalClocks};
+use ef_tls::{ClientTransport, ROOT_KEY, ReceivedBytes, speaks_tls};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
@@ -114,7 +114,8 @@ impl ParentLink {
     async fn talk(&mut self, url: &str, member: Option<&MemberHandle>, welcomed: &mut bool) -> Result<(), Error> {
         let broken = |e: tonic::transport::Error| unavailable(&causes(&e));
         let endpoint = Endpoint::from_shared(url.to_string()).map_err(broken)?;
-        let (endpoint, way) = (endpoint.connect_timeout(CONNECT), member.map_or(ClientTransport::Plain, MemberHandle::way));
+        let (endpoint, way) =
+            (endpoint.connect_timeout(CONNECT), member.map_or(ClientTransport::Plain, MemberHandle::way));
         let connected = timeout(CONNECT, way.connect_heard(&endpoint, ARRIVAL)).await;
         let (channel, heard) = connected.map_err(|_| silent(CONNECT))?.map_err(broken)?;
         let (reports, sent) = mpsc::channel(REPORTS);
@@ -139,11 +140,17 @@ impl ParentLink {
         tracing::info!("connected with the parent at {url} as the site `{}`", self.parent.site);
         *welcomed = true;
         let stream_permits = Arc::new(Semaphore::new((welcome.streams as usize).min(Semaphore::MAX_PERMITS)));
-        self.up.send_replace(Some(ParentConnection { way, url: url.to_string(), channel: channel.clone(), stream_permits }));
+        self.up.send_replace(Some(ParentConnection {
+            way,
+            url: url.to_string(),
+            channel: channel.clone(),
+            stream_permits,
+        }));
         // Discard any report that was meant for an earlier connection.
         self.reports.mark_unchanged();
         let events = &self.events;
-        let send_event = |event| async { events.send(event).await.map_err(|_| unavailable("this site is shutting down")) };
+        let send_event =
+            |event| async { events.send(event).await.map_err(|_| unavailable("this site is shutting down")) };
         send_event(SiteReconcilerEvent::Connected { report_interval_ms: welcome.report_interval_ms }).await?;
         let down = async {
             while let Some(order) = next(&mut orders).await? {

@@ -3,17 +3,17 @@
 //! connection.
 
 mod driver;
+mod embedded_job;
 mod link;
 mod parent;
 mod planner;
-mod embedded_job;
-mod relay;
 mod reconciler;
+mod relay;
 #[cfg(test)]
 mod tests;
 
 pub use driver::start;
+pub use embedded_job::DeviceEmbeddedJob;
 pub use parent::{ParentFlags, UplinkConfig};
 pub use planner::planner;
-pub use embedded_job::DeviceEmbeddedJob;
-pub use relay::{ParentConnection, BridgeRelay};
+pub use relay::{BridgeRelay, ParentConnection};

@@ -3,10 +3,12 @@
 
 use super::driver::{change_wanted, has_jobs};
 use super::embedded_job::DeviceEmbeddedJob;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{Tier, check_site};
-use ef_tls::member::{self, RenewalClocks, CertificateRenewer, StoredIdentity, MemberHandle, Enrolment, CoordinatorFlags, passes};
-use ef_tls::{ReloadableCredentials, TlsFiles, MemberRole, AccessToken, write_private};
+use ef_tls::member::{
+    self, CertificateRenewer, CoordinatorFlags, Enrolment, MemberHandle, RenewalClocks, StoredIdentity, passes,
+};
+use ef_tls::{AccessToken, MemberRole, ReloadableCredentials, TlsFiles, write_private};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -183,8 +185,13 @@ impl UplinkConfig {
                 return Ok(Some(MemberHandle::new(current)));
             }
             SiteCredentials::Joining(mut kept, token) => {
-                let newcomer =
-                    Enrolment { directory: &directory, role: MemberRole::Site, name: &name, urls: &self.urls, token: &token };
+                let newcomer = Enrolment {
+                    directory: &directory,
+                    role: MemberRole::Site,
+                    name: &name,
+                    urls: &self.urls,
+                    token: &token,
+                };
                 newcomer.join(&mut kept, clocks).await?;
                 kept
             }

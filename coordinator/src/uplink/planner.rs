@@ -3,7 +3,7 @@
 use super::relay::ParentConnection;
 use crate::leader::PlannerBackend;
 use crate::planner::PlannedJob;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::PlanRequest;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
 use std::sync::Arc;

@@ -7,7 +7,7 @@
 //! has a new revision. Only a parent that knows a job can end it, and the job stays ended even if the parent later
 //! loses its state.
 
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::{
     Backlog, Job, Losses, Replacement, SiteBelow, SiteJob, SiteRevision, SiteState, SiteText, SiteWanted, SitesBelow,
@@ -223,7 +223,8 @@ impl SiteReconciler {
             }
             SiteReconcilerEvent::Text(text) => {
                 let SiteText { job, revision, request } = *text;
-                let text = DesiredRevision { revision, request: request.unwrap_or_default(), ..DesiredRevision::default() };
+                let text =
+                    DesiredRevision { revision, request: request.unwrap_or_default(), ..DesiredRevision::default() };
                 self.unlisted_revisions.insert(job, text);
             }
             SiteReconcilerEvent::Wanted(list) => self.want(list),
@@ -262,7 +263,11 @@ impl SiteReconciler {
         for job in &self.next.ended {
             // Keep the SQL: the parent may request the job again before it learns that the site has dropped it.
             if let Some(DesiredRevision { revision, request, .. }) = self.next.jobs.remove(job) {
-                self.unlisted_revisions.entry(job.clone()).or_insert(DesiredRevision { revision, request, ..DesiredRevision::default() });
+                self.unlisted_revisions.entry(job.clone()).or_insert(DesiredRevision {
+                    revision,
+                    request,
+                    ..DesiredRevision::default()
+                });
             }
         }
         let next = &self.next.jobs;
@@ -288,8 +293,10 @@ impl SiteReconciler {
             }
             (PendingAction::Submit { job, revision }, Err(error)) => {
                 // These errors are transient, such as another change of the job or a worker that has not reconnected yet.
-                let passes =
-                    matches!(error.code, ErrorCode::Unavailable | ErrorCode::NotLeader | ErrorCode::Conflict | ErrorCode::Internal);
+                let passes = matches!(
+                    error.code,
+                    ErrorCode::Unavailable | ErrorCode::NotLeader | ErrorCode::Conflict | ErrorCode::Internal
+                );
                 self.failure(&job, revision, error.message, passes, now_ms);
             }
             // The next job list shows the outcome.
@@ -345,7 +352,8 @@ impl SiteReconciler {
             return Some((SiteReconcilerAction::Cancel(job.id.clone()), PendingAction::Change));
         }
         let submitted = wanted.iter().find(|(job, text)| {
-            let waits = self.submit_failures.get(*job).is_some_and(|failure| failure.again_at_ms.is_none_or(|at| now_ms < at));
+            let waits =
+                self.submit_failures.get(*job).is_some_and(|failure| failure.again_at_ms.is_none_or(|at| now_ms < at));
             text.here.is_empty()
                 && !text.ends()
                 && !text.hold

@@ -10,12 +10,12 @@ use crate::leader::{LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer
 use crate::meta::access::member_id;
 use crate::security::CoordinatorCertificates;
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
-use ef_proto::error::{ErrorCode, Error, causes};
+use ef_proto::error::{Error, ErrorCode, causes};
 use ef_proto::placement::is_within;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::up::Body;
 use ef_proto::wire::generated::bridge::{Down, Hello, Up, bridge_server};
-use ef_tls::{MemberRole, ClientTransport};
+use ef_tls::{ClientTransport, MemberRole};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -150,7 +150,10 @@ impl BridgeRelay {
                 (self.local.clone().ok_or_else(none)?, "http://worker".into())
             }
             Answer::Source(StreamSourceLocation::Worker(address)) => {
-                let way = self.security.as_ref().map_or(ClientTransport::Plain, |security| security.current.way(MemberRole::Worker));
+                let way = self
+                    .security
+                    .as_ref()
+                    .map_or(ClientTransport::Plain, |security| security.current.way(MemberRole::Worker));
                 (way, format!("http://{address}"))
             }
             Answer::Source(StreamSourceLocation::Above) => return self.above().await,

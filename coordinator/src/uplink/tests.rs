@@ -6,8 +6,10 @@ mod join;
 
 use super::*;
 use crate::access::{ApiCaller, CallerRole};
-use crate::leader::{LeaderHandle, LeaderMessage, LeaderRequest as Ask, LeaderResponse as Answer, StreamSourceLocation};
-use ef_proto::error::{ErrorCode, Error};
+use crate::leader::{
+    LeaderHandle, LeaderMessage, LeaderRequest as Ask, LeaderResponse as Answer, StreamSourceLocation,
+};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
 use ef_proto::wire::generated::bridge::{self, Down, Up};
@@ -16,7 +18,7 @@ use ef_proto::wire::generated::control::site_report::Body as Report;
 use ef_proto::wire::generated::control::sites_server::{Sites, SitesServer};
 use ef_proto::wire::generated::control::*;
 use ef_tls::member::RenewalClocks;
-use ef_tls::{MemberRole, ClientTransport, in_process};
+use ef_tls::{ClientTransport, MemberRole, in_process};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -68,7 +70,9 @@ fn leader(top: bool) -> (LeaderHandle, watch::Receiver<Vec<String>>) {
                     Some(("here", _)) => Ok(Answer::Source(StreamSourceLocation::Here)),
                     Some(("above", _)) if top => Ok(Answer::Source(StreamSourceLocation::Here)),
                     Some(("above", _)) => Ok(Answer::Source(StreamSourceLocation::Above)),
-                    Some((address, _)) if address.contains(':') => Ok(Answer::Source(StreamSourceLocation::Worker(address.into()))),
+                    Some((address, _)) if address.contains(':') => {
+                        Ok(Answer::Source(StreamSourceLocation::Worker(address.into())))
+                    }
                     _ => Err(Error::new(ErrorCode::NotFound, "nothing reads this stream")),
                 },
                 other => Err(Error::invalid(format!("{other:?}"))),
@@ -229,7 +233,11 @@ impl bridge_server::Bridge for Source {
 }
 
 /// A coordinator's relay, reached within this process.
-async fn relay(local: Option<ClientTransport>, up: Option<relay::ParentConnection>, caller: Option<ApiCaller>) -> BridgeClient<Channel> {
+async fn relay(
+    local: Option<ClientTransport>,
+    up: Option<relay::ParentConnection>,
+    caller: Option<ApiCaller>,
+) -> BridgeClient<Channel> {
     let (way, within) = inside();
     let (_, up) = watch::channel(up);
     let relay = BridgeRelay::new(leader(false).0, local, None, up);
@@ -302,7 +310,12 @@ async fn rows_pass_from_site_to_site_up_to_the_worker_that_reads_them() {
 async fn connected(address: SocketAddr, streams: usize) -> relay::ParentConnection {
     let url = format!("http://{address}");
     let channel = Endpoint::from_shared(url.clone()).expect("a URL").connect().await.expect("it is there");
-    relay::ParentConnection { way: ClientTransport::Plain, url, channel, stream_permits: Arc::new(Semaphore::new(streams)) }
+    relay::ParentConnection {
+        way: ClientTransport::Plain,
+        url,
+        channel,
+        stream_permits: Arc::new(Semaphore::new(streams)),
+    }
 }
 
 #[tokio::test]
@@ -354,7 +367,8 @@ async fn streams_share_the_connection_to_the_parent_and_end_with_it() {
     let (way, within) = inside();
     let relay = BridgeServer::new(BridgeRelay::new(leader(false).0, None, None, connected_up));
     tokio::spawn(Server::builder().add_service(relay).serve_with_incoming(within));
-    let channel = ClientTransport::Inside(way).connect(&Endpoint::from_static("http://relay")).await.expect("it is there");
+    let channel =
+        ClientTransport::Inside(way).connect(&Endpoint::from_static("http://relay")).await.expect("it is there");
     let mut site = BridgeClient::new(channel);
     let mut streams = Vec::new();
     // The third stream exceeds the shared connection's limit.

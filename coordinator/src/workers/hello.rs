@@ -80,7 +80,10 @@ mod tests {
         ];
         for (hello, named) in cases {
             let error = check(&hello).expect_err(named);
-            assert!(error.code == ef_proto::error::ErrorCode::Invalid && error.message.contains(named), "{named}: {error}");
+            assert!(
+                error.code == ef_proto::error::ErrorCode::Invalid && error.message.contains(named),
+                "{named}: {error}"
+            );
         }
     }
 }

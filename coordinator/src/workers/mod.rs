@@ -63,7 +63,8 @@ impl agents_server::Agents for AgentsService {
         let address = peer.and_then(|peer| peer.address);
         let from = address.map_or_else(|| "an unknown address".into(), |address| address.to_string());
         // A worker with a certificate may only use the name in that certificate.
-        let member = |caller: &Arc<ApiCaller>| matches!(caller.right, CallerRole::Member(_)).then(|| caller.name.clone());
+        let member =
+            |caller: &Arc<ApiCaller>| matches!(caller.right, CallerRole::Member(_)).then(|| caller.name.clone());
         let name = request.extensions().get().and_then(member);
         // Capacity 1: a command here has already left the session's queue, and HTTP/2 has its own buffers.
         let (out, orders) = mpsc::channel(1);
@@ -81,7 +82,12 @@ impl agents_server::Agents for AgentsService {
 }
 
 /// Runs a session of this process's own worker, like a control stream but over channels. `number` counts its sessions.
-pub async fn attach(handle: LeaderHandle, number: u64, mut reports: mpsc::Receiver<WorkerMessage>, orders: mpsc::Sender<CoordinatorMessage>) {
+pub async fn attach(
+    handle: LeaderHandle,
+    number: u64,
+    mut reports: mpsc::Receiver<WorkerMessage>,
+    orders: mpsc::Sender<CoordinatorMessage>,
+) {
     // Count down from the maximum, since the sessions of control streams count up.
     let session = SessionId(u64::MAX - number);
     let Some(WorkerMessage::Hello(hello)) = reports.recv().await else { return };

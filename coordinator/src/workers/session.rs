@@ -12,8 +12,8 @@
 
 use super::{closed, hello};
 use crate::leader::{LeaderHandle, LeaderMessage, SessionId};
-use ef_proto::error::{ErrorCode, Error};
-use ef_proto::rpc::{WorkerHello, CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
+use ef_proto::error::{Error, ErrorCode};
+use ef_proto::rpc::{CoordinatorMessage, CoordinatorMessageBody, WorkerHello, WorkerMessage};
 use ef_proto::wire::WireError;
 use ef_proto::wire::generated::agent as wire;
 use ef_tls::{Fingerprint, ReceivedBytes};
@@ -77,7 +77,8 @@ impl WorkerStreamSession {
         let worker = hello.worker.clone();
         let term = AtomicU64::new(hello.term);
         let own = self.name.as_ref().is_none_or(|name| *name == worker.0);
-        let mismatch = || Error::new(ErrorCode::Denied, format!("its certificate is for another worker than `{worker}`"));
+        let mismatch =
+            || Error::new(ErrorCode::Denied, format!("its certificate is for another worker than `{worker}`"));
         if let Err(error) = hello::check(&hello).and_then(|()| if own { Ok(()) } else { Err(mismatch()) }) {
             return self.farewell(SessionEnd::Refused(error), &format!("{:?}", worker.0), hello.term).await;
         }
@@ -86,7 +87,8 @@ impl WorkerStreamSession {
             return self.farewell(SessionEnd::Closing, &worker.0, term.into_inner()).await;
         }
         tracing::info!(%worker, session = self.id.0, from = self.from, "worker connected");
-        let forward = |report| self.handle.send(LeaderMessage::Report { worker: worker.clone(), session: self.id, report });
+        let forward =
+            |report| self.handle.send(LeaderMessage::Report { worker: worker.clone(), session: self.id, report });
         let end = tokio::select! {
             end = inbound(&mut reports, forward) => end,
             end = outbound(queue, &self.out, &term) => end,
@@ -113,7 +115,9 @@ impl WorkerStreamSession {
                 tracing::info!(worker, session, from, "worker dismissed");
                 return;
             }
-            SessionEnd::Replaced => Err(Error::new(ErrorCode::Unavailable, "the coordinator has a new root; dial again").into()),
+            SessionEnd::Replaced => {
+                Err(Error::new(ErrorCode::Unavailable, "the coordinator has a new root; dial again").into())
+            }
             SessionEnd::Closing => Err(Error::new(ErrorCode::Unavailable, "the coordinator is going down").into()),
             SessionEnd::Refused(error) => {
                 tracing::warn!(worker, session, from, %error, "worker refused");

@@ -2,10 +2,13 @@
 
 use super::*;
 use crate::leader::LeaderMessage;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, WorkerId};
 use ef_proto::placement::Tier;
-use ef_proto::rpc::{AgentCommand, DeployRequest, WorkerHello, WorkerLoad, CoordinatorMessage, CoordinatorMessageBody, RegionPlacement, WorkerMessage};
+use ef_proto::rpc::{
+    AgentCommand, CoordinatorMessage, CoordinatorMessageBody, DeployRequest, RegionPlacement, WorkerHello, WorkerLoad,
+    WorkerMessage,
+};
 use ef_proto::wire::generated::agent::agents_client::AgentsClient;
 use ef_proto::wire::generated::agent::agents_server::AgentsServer;
 use std::collections::BTreeMap;
@@ -42,8 +45,12 @@ impl Rig {
         let (close, closing) = watch::channel(false);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = format!("http://{}", listener.local_addr().expect("bound"));
-        let agents =
-            AgentsServer::new(AgentsService::new(LeaderHandle::new(sender), closing, watch::channel(None).1, Duration::MAX));
+        let agents = AgentsServer::new(AgentsService::new(
+            LeaderHandle::new(sender),
+            closing,
+            watch::channel(None).1,
+            Duration::MAX,
+        ));
         let server = Server::builder().add_service(agents.max_decoding_message_size(REPORT_BYTES_MAX));
         tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
         Rig { mailbox, close, address }
@@ -195,7 +202,8 @@ async fn undecodable_bytes_are_refused_too() {
     let mut orders = response.expect("the stream opens at once").into_inner();
     // This message's first field is a string, where a report has a nested message.
     jobs.send(Job { id: "\u{7f}".repeat(3), ..Job::default() }).await.expect("the stream is open");
-    let order: CoordinatorMessage = orders.message().await.expect("no status").expect("an order").try_into().expect("decodes");
+    let order: CoordinatorMessage =
+        orders.message().await.expect("no status").expect("an order").try_into().expect("decodes");
     match order.body {
         CoordinatorMessageBody::Refused(error) => assert!(error.message.contains("does not decode"), "{error}"),
         other => panic!("{other:?}"),
@@ -233,7 +241,9 @@ async fn leader_refuses_with_a_command_and_by_dropping_the_sender() {
     let mut rig = Rig::new().await;
     let (worker, orders, id) = rig.connect("w").await;
     let error = Error::new(ErrorCode::Conflict, "another live worker is called `w`");
-    orders.try_send(CoordinatorMessage { term: 5, body: CoordinatorMessageBody::Refused(error.clone()) }).expect("room");
+    orders
+        .try_send(CoordinatorMessage { term: 5, body: CoordinatorMessageBody::Refused(error.clone()) })
+        .expect("room");
     drop(orders);
     assert_eq!(worker.refusal().await, (5, error));
     rig.expect_disconnected("w", id).await;

@@ -1,9 +1,9 @@
 //! Changes to a model's state. Each function builds the next log entry from the previous state.
 
 use crate::{Result, rollout};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::model::{CHAMPION, check_name};
-use ef_proto::plan::{PublishPolicy, PublishAction};
+use ef_proto::plan::{PublishAction, PublishPolicy};
 use ef_proto::wire::generated::control::{ChangeModelRequest, ModelChange, ModelState, Rollout, RolloutPlan};
 
 /// `rollback` goes back through this many champions.

@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn extremes_have_a_verdict() {
-        let worse = |candidate, champion| is_worse(BadRowRate::new(100, candidate), BadRowRate::new(100, champion), 0.02, 3);
+        let worse =
+            |candidate, champion| is_worse(BadRowRate::new(100, candidate), BadRowRate::new(100, champion), 0.02, 3);
         assert!(worse(100, 0) && worse(1000, -5), "a candidate that always fails");
         assert!(!worse(0, 0) && !worse(100, 100) && !worse(0, 100) && !worse(1, 0));
         assert!(!is_worse(BadRowRate::new(3, 3), BadRowRate::new(1000, 0), 0.02, 1), "too few rows");

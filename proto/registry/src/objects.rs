@@ -6,11 +6,11 @@ mod tests;
 use crate::Result;
 use crate::changes::{ModelChangeBuilder, champion};
 use bytes::Bytes;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::model::{CHAMPION, check_name};
 use ef_proto::plan::PublishPolicy;
 use ef_proto::wire::generated::control::{ChangeModelRequest, ModelChange, ModelDescription, ModelVersion};
-use ef_store::{CreateOutcome, StoreLocation, StoreOptions, RetryBudget, StoreRoot};
+use ef_store::{CreateOutcome, RetryBudget, StoreLocation, StoreOptions, StoreRoot};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
@@ -186,7 +186,8 @@ impl ModelRegistry {
         self.put_file(&version, bytes).await?;
         loop {
             version.number = self.last(&version.model, VERSIONS).await? + 1;
-            if self.create(&numbered(&version.model, VERSIONS, version.number)?, &version).await? == CreateOutcome::Ours {
+            if self.create(&numbered(&version.model, VERSIONS, version.number)?, &version).await? == CreateOutcome::Ours
+            {
                 return Ok(version);
             }
         }
@@ -207,7 +208,13 @@ impl ModelRegistry {
     }
 
     /// Stores a learned version and applies its publish action exactly once, even if the checkpoint's commit is retried.
-    pub async fn publish(&self, version: ModelVersion, bytes: Bytes, publish: &PublishPolicy, now_ms: u64) -> Result<u32> {
+    pub async fn publish(
+        &self,
+        version: ModelVersion,
+        bytes: Bytes,
+        publish: &PublishPolicy,
+        now_ms: u64,
+    ) -> Result<u32> {
         let (model, last) = (version.model.clone(), self.last(&version.model, VERSIONS).await?);
         let mut found = None;
         for number in (last.saturating_sub(REPEATS_WITHIN) + 1..=last).rev() {

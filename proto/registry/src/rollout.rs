@@ -11,7 +11,7 @@ mod tests;
 pub use options::{OPTIONS, plan};
 
 use crate::changes::{ModelChangeBuilder, champion};
-use crate::guard::{ROWS_MIN, BadRowRate, is_worse};
+use crate::guard::{BadRowRate, ROWS_MIN, is_worse};
 use ef_proto::keys::hash_bytes;
 use ef_proto::model::{BUCKETS, CHAMPION, bucket, shown_share};
 use ef_proto::placement::SiteSelector;

@@ -19,7 +19,12 @@ fn subtask() -> impl Strategy<Value = SubtaskState> {
             keyed,
             blob,
             ended,
-            contents: ended.then_some(StateSummary { windows: index.into(), keys: from.into(), rows: 0, at_least: false }),
+            contents: ended.then_some(StateSummary {
+                windows: index.into(),
+                keys: from.into(),
+                rows: 0,
+                at_least: false,
+            }),
         })
 }
 

@@ -15,8 +15,10 @@ const RATE_MIN: u64 = 1 << 10;
 
 const STREAM: OptionSpec = OptionSpec::new("stream", NAME, "Name of the stream, the same at both ends.").required();
 const SITE: OptionSpec = OptionSpec::new("site", NAME, "At the site: the name of the site that sends the rows.");
-const SITE_ADDRESS: OptionSpec = OptionSpec::new("address", ADDRESS, "At the site: where the table in the cloud listens.");
-const LOG_SIZE: OptionSpec = OptionSpec::new("log.max-size", LOG, "At the site: disk space for buffered rows.").or("1 gb");
+const SITE_ADDRESS: OptionSpec =
+    OptionSpec::new("address", ADDRESS, "At the site: where the table in the cloud listens.");
+const LOG_SIZE: OptionSpec =
+    OptionSpec::new("log.max-size", LOG, "At the site: disk space for buffered rows.").or("1 gb");
 const LISTEN: OptionSpec = OptionSpec::new("listen", ADDRESS, "In the cloud: address and port for the sites.");
 const ON_GAP: OptionSpec = OptionSpec::new(
     "on-gap",
@@ -29,7 +31,8 @@ const ON_GAP: OptionSpec = OptionSpec::new(
 pub const OPTIONS: &[&OptionSpec] = &[&STREAM, &SITE, &SITE_ADDRESS, &LOG_SIZE, &LISTEN, &ON_GAP];
 
 pub(super) const OFFLINE_SIZE: OptionSpec =
-    OptionSpec::new("offline.max-size", LOG, "Disk space at a site for rows that are buffered for its parent.").or("1 gb");
+    OptionSpec::new("offline.max-size", LOG, "Disk space at a site for rows that are buffered for its parent.")
+        .or("1 gb");
 pub(super) const OFFLINE_ON_FULL: OptionSpec = OptionSpec::new(
     "offline.on-full",
     "'wait' or 'drop-oldest'",
@@ -42,7 +45,8 @@ pub(super) const RATE_LIMIT: OptionSpec = OptionSpec::new(
     "Maximum bytes per second that a site sends.",
 );
 pub(super) const PRIORITY: OptionSpec =
-    OptionSpec::new("link.priority", "'normal' or 'high'", "With high, a site sends these rows before others.").or("normal");
+    OptionSpec::new("link.priority", "'normal' or 'high'", "With high, a site sends these rows before others.")
+        .or("normal");
 
 /// Largest message of the bridge's protocol, for both ends and for the coordinators that relay it.
 pub const BRIDGE_MESSAGE_BYTES_MAX: usize = 128 << 20;
@@ -157,7 +161,8 @@ impl BridgeSinkOptions {
 
 impl BridgeSourceOptions {
     pub(super) fn parse(options: &mut TableOptions) -> Result<BridgeSourceOptions, OptionError> {
-        let on_gap = ON_GAP.choice(options, [("fail", BridgeGapPolicy::Fail), ("continue", BridgeGapPolicy::Continue)])?;
+        let on_gap =
+            ON_GAP.choice(options, [("fail", BridgeGapPolicy::Fail), ("continue", BridgeGapPolicy::Continue)])?;
         Ok(BridgeSourceOptions {
             stream: STREAM.get(options, name)?,
             listen: LISTEN.get(options, loopback)?,

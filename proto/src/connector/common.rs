@@ -36,8 +36,11 @@ const EMIT_GAP: OptionSpec = OptionSpec::new(
     OptionSpec::COUNT,
     "Accepted as in Flink, but has no effect: the watermark advances with each batch of rows.",
 );
-const PARALLELISM: OptionSpec =
-    OptionSpec::new("scan.parallelism", OptionSpec::COUNT, "Subtasks that read the table; without it, as many as the job has.");
+const PARALLELISM: OptionSpec = OptionSpec::new(
+    "scan.parallelism",
+    OptionSpec::COUNT,
+    "Subtasks that read the table; without it, as many as the job has.",
+);
 const TIER: OptionSpec =
     OptionSpec::new("tier", "'device', 'gateway', 'regional' or 'cloud'", "Tier of the machines that have the table.");
 const SELECTOR: OptionSpec = OptionSpec::new(

@@ -25,16 +25,22 @@ const DECIMAL: OptionSpec = OptionSpec::new(
     "'.' or ','",
     "Character before the fraction of a number; without it, it is detected.",
 );
-const SKIP_LINES: OptionSpec =
-    OptionSpec::new("skip-lines", "a number of lines like '2'", "Number of lines to skip at the beginning of each file.")
-        .or("0");
+const SKIP_LINES: OptionSpec = OptionSpec::new(
+    "skip-lines",
+    "a number of lines like '2'",
+    "Number of lines to skip at the beginning of each file.",
+)
+.or("0");
 const NULL_LITERAL: OptionSpec = OptionSpec::new("null-literal", OptionSpec::TEXT, "Text that stands for NULL.");
 const QUOTE: OptionSpec = OptionSpec::new("quote-character", CHARACTER, "Character around fields.").or("\"");
-const DISABLE_QUOTE: OptionSpec = OptionSpec::new("disable-quote-character", OptionSpec::FLAG, "Disables quoting of fields.").or("false");
+const DISABLE_QUOTE: OptionSpec =
+    OptionSpec::new("disable-quote-character", OptionSpec::FLAG, "Disables quoting of fields.").or("false");
 const ESCAPE: OptionSpec = OptionSpec::new("escape-character", CHARACTER, "Character that escapes the next one.");
 const ITEMS: OptionSpec =
-    OptionSpec::new("array-element-delimiter", CHARACTER, "Character between the items of an ARRAY or ROW column.").or(";");
-const COMMENTS: OptionSpec = OptionSpec::new("allow-comments", OptionSpec::FLAG, "Lines that begin with # are skipped.").or("false");
+    OptionSpec::new("array-element-delimiter", CHARACTER, "Character between the items of an ARRAY or ROW column.")
+        .or(";");
+const COMMENTS: OptionSpec =
+    OptionSpec::new("allow-comments", OptionSpec::FLAG, "Lines that begin with # are skipped.").or("false");
 
 /// All options of the format, without the format's prefix.
 pub const OPTIONS: &[&OptionSpec] = &[

@@ -1,22 +1,33 @@
 //! `'connector' = 'datagen'`: Flink's options, plus `seed`, `fields.X.distinct` and `fields.X.event-time.…`.
 
 use super::options::{OptionError, TableOptions};
-use super::{DatagenOptions, DatagenField, OptionSpec, units};
+use super::{DatagenField, DatagenOptions, OptionSpec, units};
 use crate::schema::{DataType, Field, Schema};
 
 pub(super) const ROWS_PER_SECOND: OptionSpec =
     OptionSpec::new("rows-per-second", OptionSpec::COUNT, "Rate of the rows; without it, as fast as possible.");
-const NUMBER_OF_ROWS: OptionSpec = OptionSpec::new("number-of-rows", OptionSpec::NUMBER, "The table ends after this many rows.");
-pub(super) const SEED: OptionSpec = OptionSpec::new("seed", OptionSpec::NUMBER, "The same seed generates the same rows.").or("0");
-const KIND: OptionSpec =
-    OptionSpec::new("fields.X.kind", "'random' or 'sequence'", "Whether column X has random values, or consecutive integers.")
-        .or("random");
+const NUMBER_OF_ROWS: OptionSpec =
+    OptionSpec::new("number-of-rows", OptionSpec::NUMBER, "The table ends after this many rows.");
+pub(super) const SEED: OptionSpec =
+    OptionSpec::new("seed", OptionSpec::NUMBER, "The same seed generates the same rows.").or("0");
+const KIND: OptionSpec = OptionSpec::new(
+    "fields.X.kind",
+    "'random' or 'sequence'",
+    "Whether column X has random values, or consecutive integers.",
+)
+.or("random");
 const START: OptionSpec = OptionSpec::new("fields.X.start", OptionSpec::NUMBER, "First number of a sequence.");
-const END: OptionSpec = OptionSpec::new("fields.X.end", OptionSpec::NUMBER, "Last number of a sequence, after which the table ends.");
-const MIN: OptionSpec = OptionSpec::new("fields.X.min", "a number", "Minimum random number; without it, the minimum of the type.");
-const MAX: OptionSpec = OptionSpec::new("fields.X.max", "a number", "Maximum random number; without it, the maximum of the type.");
-const DISTINCT: OptionSpec =
-    OptionSpec::new("fields.X.distinct", OptionSpec::COUNT, "How many different values there are; without it, any number.");
+const END: OptionSpec =
+    OptionSpec::new("fields.X.end", OptionSpec::NUMBER, "Last number of a sequence, after which the table ends.");
+const MIN: OptionSpec =
+    OptionSpec::new("fields.X.min", "a number", "Minimum random number; without it, the minimum of the type.");
+const MAX: OptionSpec =
+    OptionSpec::new("fields.X.max", "a number", "Maximum random number; without it, the maximum of the type.");
+const DISTINCT: OptionSpec = OptionSpec::new(
+    "fields.X.distinct",
+    OptionSpec::COUNT,
+    "How many different values there are; without it, any number.",
+);
 const LENGTH: OptionSpec = OptionSpec::new(
     "fields.X.length",
     "an integer from 1 to 1048576",
@@ -25,8 +36,12 @@ const LENGTH: OptionSpec = OptionSpec::new(
 .or("100");
 const COLLECTION_LENGTH: OptionSpec = LENGTH.or("3");
 const NULL_RATE: OptionSpec = OptionSpec::new("fields.X.null-rate", "a number from 0 to 1", "Share of NULLs.").or("0");
-const MAX_PAST: OptionSpec =
-    OptionSpec::new("fields.X.max-past", OptionSpec::DURATION, "Times are the current time minus at most this duration.").or("0 s");
+const MAX_PAST: OptionSpec = OptionSpec::new(
+    "fields.X.max-past",
+    OptionSpec::DURATION,
+    "Times are the current time minus at most this duration.",
+)
+.or("0 s");
 const TIME_START: OptionSpec = OptionSpec::new(
     "fields.X.event-time.start",
     "'now' or a time like '2026-03-14 00:00:00'",
@@ -40,7 +55,8 @@ const TIME_STEP: OptionSpec = OptionSpec::new(
 )
 .or("1 ms");
 const TIME_DISORDER: OptionSpec =
-    OptionSpec::new("fields.X.event-time.max-disorder", OptionSpec::DURATION, "Rows are out of order by up to this.").or("0 s");
+    OptionSpec::new("fields.X.event-time.max-disorder", OptionSpec::DURATION, "Rows are out of order by up to this.")
+        .or("0 s");
 
 /// All options of the connector.
 pub const OPTIONS: &[&OptionSpec] = &[
@@ -191,7 +207,12 @@ fn length(text: &str) -> Option<u32> {
     units::parse_number(text).filter(|length| (1..=LENGTH_MAX).contains(length))
 }
 
-fn ordered(options: &TableOptions, low: &OptionSpec<String>, high: &OptionSpec<String>, in_order: bool) -> Result<(), OptionError> {
+fn ordered(
+    options: &TableOptions,
+    low: &OptionSpec<String>,
+    high: &OptionSpec<String>,
+    in_order: bool,
+) -> Result<(), OptionError> {
     if in_order {
         return Ok(());
     }

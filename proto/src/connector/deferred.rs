@@ -7,7 +7,7 @@
 
 use super::lookup::{LookupConnector, LookupOptions};
 use super::options::{OptionError, TableOptions};
-use super::{TableFormat, SinkConnector, SourceConnector};
+use super::{SinkConnector, SourceConnector, TableFormat};
 use crate::ids::OperatorId;
 use crate::schema::Schema;
 use crate::secret::{TemplatePiece, TemplateReference, names_site, pieces};
@@ -46,7 +46,12 @@ pub struct DeferredOptions {
 }
 
 impl DeferredOptions {
-    pub fn new(table: &str, options: &BTreeMap<String, String>, physical: &Schema, primary_key: &[String]) -> DeferredOptions {
+    pub fn new(
+        table: &str,
+        options: &BTreeMap<String, String>,
+        physical: &Schema,
+        primary_key: &[String],
+    ) -> DeferredOptions {
         DeferredOptions {
             operator: OperatorId(0),
             table: table.to_owned(),
@@ -85,7 +90,10 @@ impl DeferredOptions {
         format!("{connector} {}", filled.join(", "))
     }
 
-    pub fn parse_source(&self, options: &mut TableOptions) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
+    pub fn parse_source(
+        &self,
+        options: &mut TableOptions,
+    ) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
         SourceConnector::parse_keyed(options, &self.physical, &self.primary_key)
     }
 
@@ -93,7 +101,10 @@ impl DeferredOptions {
         SinkConnector::parse(options, &self.physical, &self.primary_key, self.changelog)
     }
 
-    pub fn parse_lookup(&self, options: &mut TableOptions) -> Result<(LookupConnector, Option<TableFormat>), OptionError> {
+    pub fn parse_lookup(
+        &self,
+        options: &mut TableOptions,
+    ) -> Result<(LookupConnector, Option<TableFormat>), OptionError> {
         LookupConnector::parse(options, &self.physical)
     }
 
@@ -247,7 +258,8 @@ impl DeferredOptions {
 
     /// Whether an option references a secret that would not be substituted.
     fn hides_secret(&self, key: &str) -> bool {
-        let secret = |piece: &TemplatePiece<'_>| matches!(piece, TemplatePiece::Reference(TemplateReference::Secret(_)));
+        let secret =
+            |piece: &TemplatePiece<'_>| matches!(piece, TemplatePiece::Reference(TemplateReference::Secret(_)));
         let text = self.options.get(key).filter(|_| !self.is_revealed(key));
         text.is_some_and(|text| pieces(text).is_ok_and(|pieces| pieces.iter().any(secret)))
     }

@@ -24,11 +24,17 @@ const MONITOR_INTERVAL: OptionSpec = OptionSpec::new(
     "How often to look for new files and rows; without it, the table ends after the existing files.",
 );
 const SIZE: &str = "a size of at least 1 kb like '64 kb', '128 mb', '1 gb'";
-const SPLIT_SIZE: OptionSpec =
-    OptionSpec::new("source.split-size", SIZE, "Uncompressed files above this size are read in splits by several subtasks.")
-        .or("16 mb");
-const ON_TRUNCATED: OptionSpec =
-    OptionSpec::new("source.on-truncated-archive", "'fail' or 'keep-rows'", "What to do with a truncated compressed file.");
+const SPLIT_SIZE: OptionSpec = OptionSpec::new(
+    "source.split-size",
+    SIZE,
+    "Uncompressed files above this size are read in splits by several subtasks.",
+)
+.or("16 mb");
+const ON_TRUNCATED: OptionSpec = OptionSpec::new(
+    "source.on-truncated-archive",
+    "'fail' or 'keep-rows'",
+    "What to do with a truncated compressed file.",
+);
 const ROLLING_SIZE: OptionSpec =
     OptionSpec::new("sink.rolling-policy.file-size", SIZE, "A file is closed when it is this large.").or("128 mb");
 const ROLLING_INTERVAL: OptionSpec = OptionSpec::new(

@@ -3,7 +3,7 @@
 use super::csv::{self, csv};
 use super::json::{check_items, json};
 use super::options::{OptionError, TableOptions};
-use super::{TableFormat, JsonOptions, OnError, OptionSpec, records};
+use super::{JsonOptions, OnError, OptionSpec, TableFormat, records};
 use crate::schema::{DataType, Schema};
 
 pub(super) const FORMAT: OptionSpec = OptionSpec::new(
@@ -24,15 +24,16 @@ pub(super) const IGNORE_ERRORS: OptionSpec = OptionSpec::new(
 pub(super) fn source(options: &mut TableOptions, physical: &Schema) -> Result<TableFormat, OptionError> {
     let name = FORMAT.text(options)?;
     match name.as_str() {
-        "json" => {
-            json(options, "json").and_then(|json| check_items(options, &json, physical).map(|()| TableFormat::Json(json)))
-        }
+        "json" => json(options, "json")
+            .and_then(|json| check_items(options, &json, physical).map(|()| TableFormat::Json(json))),
         "csv" => csv(options, physical, csv::TableUsage::Read).map(TableFormat::Csv),
         "raw" => records::raw(options, "raw", physical).map(TableFormat::Raw),
         "debezium-json" => records::debezium(options, "debezium-json").map(TableFormat::DebeziumJson),
         "protobuf" => records::protobuf(options, "protobuf", physical).map(TableFormat::Protobuf),
         "avro" => records::avro(options, "avro", physical).map(TableFormat::Avro),
-        "avro-confluent" => records::confluent(options, "avro-confluent", physical, false).map(TableFormat::AvroConfluent),
+        "avro-confluent" => {
+            records::confluent(options, "avro-confluent", physical, false).map(TableFormat::AvroConfluent)
+        }
         other => Err(FORMAT.unaccepted(options, other)),
     }
 }
@@ -119,7 +120,10 @@ impl TableFormat {
     /// Checks that the format can store rows as the lines of a file.
     pub(super) fn check_lines(&self, options: &TableOptions, schema: &Schema) -> Result<(), OptionError> {
         let what = match self {
-            TableFormat::Json(_) | TableFormat::Csv(_) | TableFormat::ChangelogJson(_) | TableFormat::DebeziumJson(_) => return Ok(()),
+            TableFormat::Json(_)
+            | TableFormat::Csv(_)
+            | TableFormat::ChangelogJson(_)
+            | TableFormat::DebeziumJson(_) => return Ok(()),
             TableFormat::Raw(_) if matches!(schema.fields[0].ty, DataType::String | DataType::Bytes) => return Ok(()),
             TableFormat::Raw(_) => format!(
                 "option 'format': 'raw' in files has one value per line, and column `{}` is {}, expected \

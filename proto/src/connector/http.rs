@@ -5,12 +5,16 @@ use super::options::{OptionError, TableOptions};
 use super::{OptionSpec, format, http_sink as sink};
 use crate::secret::SecretTemplate;
 
-pub(super) const URL: OptionSpec =
-    OptionSpec::new("url", "an address like 'https://host/path'", "Address of the service, or a secret that holds one.")
-        .required();
+pub(super) const URL: OptionSpec = OptionSpec::new(
+    "url",
+    "an address like 'https://host/path'",
+    "Address of the service, or a secret that holds one.",
+)
+.required();
 pub(super) const HEADERS: OptionSpec = OptionSpec::new("headers.NAME", OptionSpec::TEXT, "A header of each request.");
 pub(super) const FORMAT: OptionSpec = format::FORMAT.accepting("'json'");
-pub(super) const CONNECT: OptionSpec = OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Timeout for connecting.").or("10 s");
+pub(super) const CONNECT: OptionSpec =
+    OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Timeout for connecting.").or("10 s");
 pub(super) const REQUEST: OptionSpec = OptionSpec::new(
     "request.timeout",
     OptionSpec::DURATION,

@@ -4,14 +4,15 @@
 
 use super::option::word_in_any_case;
 use super::options::{OptionError, TableOptions};
-use super::{TableFormat, OptionSpec, format, http, units};
+use super::{OptionSpec, TableFormat, format, http, units};
 use crate::schema::Schema;
 use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};
 
 const BATCH_BYTES_MAX: u64 = 64 << 20;
 
-pub(super) const METHOD: OptionSpec = OptionSpec::new("method", "'POST' or 'PUT'", "Method of the requests.").or("POST");
+pub(super) const METHOD: OptionSpec =
+    OptionSpec::new("method", "'POST' or 'PUT'", "Method of the requests.").or("POST");
 pub(super) const BATCH_FORMAT: OptionSpec = OptionSpec::new(
     "sink.batch.format",
     "'array' or 'lines'",
@@ -20,16 +21,20 @@ pub(super) const BATCH_FORMAT: OptionSpec = OptionSpec::new(
 )
 .or("array");
 pub(super) const BATCH_ROWS: OptionSpec =
-    OptionSpec::new("sink.batch.max-rows", OptionSpec::COUNT, "A request is sent when this many rows are buffered.").or("500");
+    OptionSpec::new("sink.batch.max-rows", OptionSpec::COUNT, "A request is sent when this many rows are buffered.")
+        .or("500");
 pub(super) const BATCH_BYTES: OptionSpec = OptionSpec::new(
     "sink.batch.max-bytes",
     "a size from 1 byte to 64 mb like '256 kb', '1 mb'",
     "A request is sent when the buffered rows reach this size.",
 )
 .or("1 mb");
-pub(super) const BATCH_INTERVAL: OptionSpec =
-    OptionSpec::new("sink.batch.interval", OptionSpec::DURATION, "A request is sent after this time; '0 s' disables the timer.")
-        .or("1 s");
+pub(super) const BATCH_INTERVAL: OptionSpec = OptionSpec::new(
+    "sink.batch.interval",
+    OptionSpec::DURATION,
+    "A request is sent after this time; '0 s' disables the timer.",
+)
+.or("1 s");
 pub(super) const MAX_RETRIES: OptionSpec = OptionSpec::new(
     "sink.max-retries",
     "an integer, or nothing to retry forever",
@@ -107,7 +112,10 @@ impl HttpMethod {
 }
 
 impl HttpSinkOptions {
-    pub(super) fn parse(options: &mut TableOptions, schema: &Schema) -> Result<(HttpSinkOptions, TableFormat), OptionError> {
+    pub(super) fn parse(
+        options: &mut TableOptions,
+        schema: &Schema,
+    ) -> Result<(HttpSinkOptions, TableFormat), OptionError> {
         let url = http::url(options, &http::URL)?;
         let method = METHOD.get(options, word_in_any_case([("POST", HttpMethod::Post), ("PUT", HttpMethod::Put)]))?;
         let format = json(options, schema)?;

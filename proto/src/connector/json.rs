@@ -15,7 +15,8 @@ pub(super) const TIMESTAMPS: OptionSpec = OptionSpec::new(
 )
 .or("SQL");
 pub(super) const FAIL_ON_MISSING: OptionSpec =
-    OptionSpec::new("fail-on-missing-field", OptionSpec::FLAG, "A record without one of the columns is an error.").or("false");
+    OptionSpec::new("fail-on-missing-field", OptionSpec::FLAG, "A record without one of the columns is an error.")
+        .or("false");
 const RECORDS: OptionSpec = OptionSpec::new(
     "records",
     "a path like '$.readings[*]'",
@@ -117,7 +118,9 @@ impl JsonOptions {
     /// Returns the name of an option that is set and only affects reading. A sink table rejects such an option.
     pub(super) fn only_read(&self) -> Option<&'static str> {
         match self {
-            JsonOptions { charset, .. } if !matches!(charset, TextCharset::Auto | TextCharset::Utf8) => Some(CHARSET.name),
+            JsonOptions { charset, .. } if !matches!(charset, TextCharset::Auto | TextCharset::Utf8) => {
+                Some(CHARSET.name)
+            }
             JsonOptions { records, .. } if !records.is_empty() => Some(RECORDS.name),
             JsonOptions { items, .. } if !items.is_empty() => Some(ITEMS.name),
             JsonOptions { senml: true, .. } => Some(SENML.name),

@@ -47,8 +47,11 @@ pub(super) const KEY_FIELDS: OptionSpec = OptionSpec::new(
     "names of columns like 'device;line'",
     "Columns of the key, in the order of the key's format.",
 );
-pub(super) const KEY_PREFIX: OptionSpec =
-    OptionSpec::new("key.fields-prefix", OptionSpec::TEXT, "Prefix that the key's columns have in the table, but not in the key.");
+pub(super) const KEY_PREFIX: OptionSpec = OptionSpec::new(
+    "key.fields-prefix",
+    OptionSpec::TEXT,
+    "Prefix that the key's columns have in the table, but not in the key.",
+);
 pub(super) const VALUE_FIELDS: OptionSpec =
     OptionSpec::new("value.fields-include", "'ALL' or 'EXCEPT_KEY'", "Whether the value has the key's columns, too.")
         .or("ALL");
@@ -162,7 +165,11 @@ const PROPERTIES: &[Property] = &[
         PropertyType::OneOf(&["use_all_dns_ips", "resolve_canonical_bootstrap_servers_only"]),
     ),
     same("broker.address.family", KafkaClientKind::Both, PropertyType::OneOf(&["any", "v4", "v6"])),
-    same("security.protocol", KafkaClientKind::Both, PropertyType::OneOf(&["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"])),
+    same(
+        "security.protocol",
+        KafkaClientKind::Both,
+        PropertyType::OneOf(&["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"]),
+    ),
     same("sasl.mechanism", KafkaClientKind::Both, PropertyType::OneOf(&["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])),
     property(
         "sasl.mechanisms",
@@ -215,7 +222,11 @@ const PROPERTIES: &[Property] = &[
     same("queued.max.messages.kbytes", KafkaClientKind::Consumer, PropertyType::Number),
     // Producer properties.
     same("acks", KafkaClientKind::Producer, PropertyType::OneOf(&["all", "-1", "0", "1"])),
-    same("compression.type", KafkaClientKind::Producer, PropertyType::OneOf(&["none", "gzip", "snappy", "lz4", "zstd"])),
+    same(
+        "compression.type",
+        KafkaClientKind::Producer,
+        PropertyType::OneOf(&["none", "gzip", "snappy", "lz4", "zstd"]),
+    ),
     same("compression.level", KafkaClientKind::Producer, PropertyType::Number),
     same("linger.ms", KafkaClientKind::Producer, PropertyType::Number),
     same("batch.size", KafkaClientKind::Producer, PropertyType::Number),
@@ -312,7 +323,10 @@ impl KafkaClientOptions {
     /// The librdkafka properties for a consumer or a producer.
     pub fn properties_for(&self, client: KafkaClientKind) -> impl Iterator<Item = (&str, &SecretTemplate)> {
         self.properties.iter().filter_map(move |(name, value)| {
-            let of = PROPERTIES.iter().find(|property| property.to == name).map_or(KafkaClientKind::Both, |property| property.of);
+            let of = PROPERTIES
+                .iter()
+                .find(|property| property.to == name)
+                .map_or(KafkaClientKind::Both, |property| property.of);
             (name != API_TIMEOUT && (of == KafkaClientKind::Both || of == client)).then_some((name.as_str(), value))
         })
     }
@@ -382,7 +396,8 @@ fn translate(options: &TableOptions, name: &str, text: &str) -> Result<Vec<(Stri
     let Some(property) = PROPERTIES.iter().find(|property| property.name == name) else {
         return Err(unknown(options, name, &key));
     };
-    let template = SecretTemplate::parse(text).map_err(|error| options.error(&key, format!("option '{key}': {error}")))?;
+    let template =
+        SecretTemplate::parse(text).map_err(|error| options.error(&key, format!("option '{key}': {error}")))?;
     let one = |text: &str| Ok(vec![(property.to.to_owned(), SecretTemplate::parse(text).expect("it names no secret"))]);
     match property.value {
         PropertyType::Secret if name == "sasl.jaas.config" => jaas_templates(options, &key, template),
@@ -416,7 +431,11 @@ fn translate(options: &TableOptions, name: &str, text: &str) -> Result<Vec<(Stri
     }
 }
 
-fn jaas_templates(options: &TableOptions, key: &str, template: SecretTemplate) -> Result<Vec<(String, SecretTemplate)>, OptionError> {
+fn jaas_templates(
+    options: &TableOptions,
+    key: &str,
+    template: SecretTemplate,
+) -> Result<Vec<(String, SecretTemplate)>, OptionError> {
     if template.is_only_reference() {
         // The whole value is a secret, which the worker parses.
         return Ok(vec![("sasl.jaas.config".into(), template)]);
@@ -424,8 +443,9 @@ fn jaas_templates(options: &TableOptions, key: &str, template: SecretTemplate) -
     let login = parse_jaas(template.as_str());
     // Do not echo the value in the error: it may contain a password.
     let (username, password) = login.map_err(|what| options.error(key, format!("option '{key}': {what}")))?;
-    let part =
-        |text: &str| SecretTemplate::parse(text).map_err(|error| options.error(key, format!("option '{key}': {error}")));
+    let part = |text: &str| {
+        SecretTemplate::parse(text).map_err(|error| options.error(key, format!("option '{key}': {error}")))
+    };
     let (username, password) = (part(&username)?, part(&password)?);
     if !password.is_reference() {
         let what = format!("option '{key}': found a password in plain text, expected password=\"${{secret:name}}\"");

@@ -6,7 +6,7 @@
 use super::kafka::{KEY_FIELDS, KEY_FORMAT, KEY_PREFIX, TOPIC, VALUE_FIELDS, VALUE_FORMAT};
 use super::option::word_in_any_case;
 use super::options::{OptionError, TableOptions};
-use super::{TableFormat, KafkaClientOptions, OptionSpec, format};
+use super::{KafkaClientOptions, OptionSpec, TableFormat, format};
 use crate::schema::Schema;
 use serde::{Deserialize, Serialize};
 
@@ -229,7 +229,12 @@ impl KafkaSinkOptions {
 }
 
 /// Parses the key or value format, whose options have this prefix.
-fn side(options: &mut TableOptions, prefix: &str, schema: &Schema, changelog: bool) -> Result<TableFormat, OptionError> {
+fn side(
+    options: &mut TableOptions,
+    prefix: &str,
+    schema: &Schema,
+    changelog: bool,
+) -> Result<TableFormat, OptionError> {
     let of_side = options.with_prefix(prefix).into_iter().collect();
     let mut of_side = TableOptions::new(options.table(), of_side);
     let parsed = format::sink(&mut of_side, schema, changelog);

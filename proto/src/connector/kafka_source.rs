@@ -5,15 +5,21 @@
 use super::common::ERROR_TABLE;
 use super::kafka::{FORMAT, KEY_FIELDS, KEY_FORMAT, KEY_PREFIX, TOPIC, VALUE_FIELDS, VALUE_FORMAT};
 use super::options::{OptionError, TableOptions};
-use super::{TableFormat, KafkaClientOptions, OptionSpec, format, units};
+use super::{KafkaClientOptions, OptionSpec, TableFormat, format, units};
 use crate::schema::{DataType, Field, Schema};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub(super) const PATTERN: OptionSpec =
-    OptionSpec::new("topic-pattern", "a regular expression", "Reads all topics whose whole names match, instead of topic.");
-pub(super) const GROUP: OptionSpec =
-    OptionSpec::new("properties.group.id", OptionSpec::TEXT, "Group to which the offsets of completed checkpoints are committed.");
+pub(super) const PATTERN: OptionSpec = OptionSpec::new(
+    "topic-pattern",
+    "a regular expression",
+    "Reads all topics whose whole names match, instead of topic.",
+);
+pub(super) const GROUP: OptionSpec = OptionSpec::new(
+    "properties.group.id",
+    OptionSpec::TEXT,
+    "Group to which the offsets of completed checkpoints are committed.",
+);
 pub(super) const RESET: OptionSpec = OptionSpec::new(
     "properties.auto.offset.reset",
     "'earliest', 'latest' or 'none'",
@@ -171,7 +177,11 @@ impl KafkaSourceOptions {
         let group = GROUP.take(options).filter(|group| !group.is_empty());
         let reset = RESET.choice(
             options,
-            [("earliest", Some(KafkaOffsetReset::Earliest)), ("latest", Some(KafkaOffsetReset::Latest)), ("none", None)],
+            [
+                ("earliest", Some(KafkaOffsetReset::Earliest)),
+                ("latest", Some(KafkaOffsetReset::Latest)),
+                ("none", None),
+            ],
         )?;
         let client = KafkaClientOptions::parse(options)?;
         let startup = match upsert {
@@ -208,7 +218,10 @@ impl KafkaSourceOptions {
         let (key, value_has_key, value) = formats(options, physical, upsert)?;
         // A table may be read and written. The sink's parser checks these options.
         options.with_prefix("sink.");
-        Ok((KafkaSourceOptions { client, topics, group, reset, startup, bounded, discovery_ms, key, value_has_key }, value))
+        Ok((
+            KafkaSourceOptions { client, topics, group, reset, startup, bounded, discovery_ms, key, value_has_key },
+            value,
+        ))
     }
 
     /// Whether the key of a tombstone contains the whole primary key, and so identifies the deleted row.
@@ -290,7 +303,13 @@ fn bounded(options: &mut TableOptions) -> Result<KafkaBoundedMode, OptionError> 
 
 impl OffsetOptionGroup {
     /// Checks that `option` is set exactly when the mode is `of`. Returns whether it is set.
-    fn belongs(&self, options: &mut TableOptions, option: &OptionSpec, mode: &str, of: &str) -> Result<bool, OptionError> {
+    fn belongs(
+        &self,
+        options: &mut TableOptions,
+        option: &OptionSpec,
+        mode: &str,
+        of: &str,
+    ) -> Result<bool, OptionError> {
         let (key, mode_key) = (option.name, self.mode.name);
         if mode == of {
             let what =

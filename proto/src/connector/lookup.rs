@@ -6,8 +6,8 @@
 use super::option::word_in_any_case;
 use super::options::{OptionError, TableOptions};
 use super::{
-    LookupSpec, TableFormat, JsonOptions, OnError, OptionSpec, RedisMode, RedisServerOptions, format, http, http_sink, redis, redis_sink,
-    units,
+    JsonOptions, LookupSpec, OnError, OptionSpec, RedisMode, RedisServerOptions, TableFormat, format, http, http_sink,
+    redis, redis_sink, units,
 };
 use crate::schema::Schema;
 use crate::secret::SecretTemplate;
@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 pub const CAPACITY_DEFAULT: u32 = 100;
 pub const TIMEOUT_MS_DEFAULT: u64 = 3 * 60 * 1_000;
 
-const CACHE: OptionSpec = OptionSpec::new("lookup.cache", "'NONE' or 'PARTIAL'", "With PARTIAL, responses are cached.").or("NONE");
+const CACHE: OptionSpec =
+    OptionSpec::new("lookup.cache", "'NONE' or 'PARTIAL'", "With PARTIAL, responses are cached.").or("NONE");
 const CACHE_ROWS: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.max-rows",
     OptionSpec::COUNT,
@@ -40,9 +41,11 @@ const EXPIRE_AFTER_ACCESS: OptionSpec = OptionSpec::new(
     "How long an unused response is cached; without it, until it is evicted.",
 );
 const CACHE_MISSING: OptionSpec =
-    OptionSpec::new("lookup.partial-cache.cache-missing-key", OptionSpec::FLAG, "Also cache that a key has no row.").or("true");
+    OptionSpec::new("lookup.partial-cache.cache-missing-key", OptionSpec::FLAG, "Also cache that a key has no row.")
+        .or("true");
 const MAX_RETRIES: OptionSpec =
-    OptionSpec::new("lookup.max-retries", "an integer of at least 0", "Attempts after the first one that failed.").or("3");
+    OptionSpec::new("lookup.max-retries", "an integer of at least 0", "Attempts after the first one that failed.")
+        .or("3");
 const CAPACITY: OptionSpec = OptionSpec::new(
     "lookup.async.buffer-capacity",
     "an integer from 1 to 100000",
@@ -59,9 +62,12 @@ const MISSING_RETRIES: OptionSpec = OptionSpec::new(
     "How often the lookup of a key that has no row yet is retried.",
 )
 .or("0");
-const MISSING_DELAY: OptionSpec =
-    OptionSpec::new("lookup.missing.retry-delay", OptionSpec::DURATION, "Delay before the lookup of a key without a row is retried.")
-        .or("1 s");
+const MISSING_DELAY: OptionSpec = OptionSpec::new(
+    "lookup.missing.retry-delay",
+    OptionSpec::DURATION,
+    "Delay before the lookup of a key without a row is retried.",
+)
+.or("1 s");
 
 /// Options of every lookup table.
 pub const OPTIONS: &[&OptionSpec] = &[
@@ -80,7 +86,8 @@ pub const OPTIONS: &[&OptionSpec] = &[
 
 const URL: OptionSpec = http::URL.accepting("an address like 'https://host/path/{column}'");
 pub(super) const RESPONSE_BYTES: OptionSpec =
-    OptionSpec::new("lookup.response.max-bytes", OptionSpec::SIZE, "Maximum size of a response to a lookup.").or("1 mb");
+    OptionSpec::new("lookup.response.max-bytes", OptionSpec::SIZE, "Maximum size of a response to a lookup.")
+        .or("1 mb");
 const FORMAT: OptionSpec = format::FORMAT.accepting("'json' (for a table that is looked up)");
 const MODE: OptionSpec = redis_sink::MODE.accepting("'string' or 'hash' (for a table that is looked up)").or("string");
 
@@ -169,7 +176,8 @@ impl LookupOptions {
         let expire_after_write_ms = EXPIRE_AFTER_WRITE.read(options, units::parse_duration_ms)?.filter(|ms| *ms > 0);
         let expire_after_access_ms = EXPIRE_AFTER_ACCESS.read(options, units::parse_duration_ms)?.filter(|ms| *ms > 0);
         let missing_keys = CACHE_MISSING.flag(options)?;
-        let cache = LookupCacheOptions { rows_max, bytes_max, expire_after_write_ms, expire_after_access_ms, missing_keys };
+        let cache =
+            LookupCacheOptions { rows_max, bytes_max, expire_after_write_ms, expire_after_access_ms, missing_keys };
         let max_retries = MAX_RETRIES.number(options)?;
         let own_capacity =
             CAPACITY.read(options, |text| units::parse_number(text).filter(|n| (1..=100_000).contains(n)))?;
@@ -198,7 +206,10 @@ impl LookupConnector {
     }
 
     /// Parses the connector and format of a lookup table. `physical` holds all its columns.
-    pub fn parse(options: &mut TableOptions, physical: &Schema) -> Result<(LookupConnector, Option<TableFormat>), OptionError> {
+    pub fn parse(
+        options: &mut TableOptions,
+        physical: &Schema,
+    ) -> Result<(LookupConnector, Option<TableFormat>), OptionError> {
         const EXPECTED: &str = "'redis' or 'http' (for a table that is looked up)";
         let connector = options.require("connector", EXPECTED)?;
         let parsed = match connector.as_str() {
@@ -216,7 +227,9 @@ impl LookupConnector {
                 };
                 (LookupConnector::Redis(redis), format)
             }
-            "http" => (LookupConnector::Http(HttpLookupOptions::parse(options, physical)?), Some(json(options, physical)?)),
+            "http" => {
+                (LookupConnector::Http(HttpLookupOptions::parse(options, physical)?), Some(json(options, physical)?))
+            }
             other => return Err(options.unaccepted("connector", other, EXPECTED)),
         };
         // Skip the sink options: they are checked when the table is written.

@@ -37,7 +37,8 @@ const TOPIC: OptionSpec = OptionSpec::new(
     "Filters of the topics that are read, or the topic that is written, in which {column} stands for a column's value.",
 )
 .required();
-const QOS: OptionSpec = OptionSpec::new("qos", "'0', '1' or '2'", "Quality of service, for reading and writing.").or("1");
+const QOS: OptionSpec =
+    OptionSpec::new("qos", "'0', '1' or '2'", "Quality of service, for reading and writing.").or("1");
 const VERSION: OptionSpec = OptionSpec::new("protocol.version", "'5' or '3.1.1'", "Version of MQTT.").or("5");
 const CLIENT_ID: OptionSpec = OptionSpec::new(
     "client.id",
@@ -52,7 +53,8 @@ const CA: OptionSpec = OptionSpec::new(
     "Certificate of the authority that signed the broker's; without it, the system's roots.",
 );
 const CERTIFICATE: OptionSpec = OptionSpec::new("tls.cert.pem", "PEM text", "Certificate of the client.");
-const KEY: OptionSpec = OptionSpec::new("tls.key.pem", OptionSpec::SECRET, "Key of the client's certificate, as a secret.");
+const KEY: OptionSpec =
+    OptionSpec::new("tls.key.pem", OptionSpec::SECRET, "Key of the client's certificate, as a secret.");
 const SESSION_EXPIRY: OptionSpec = OptionSpec::new(
     "session.expiry",
     "a duration of 1 s to 49710 d, like '7 d'",
@@ -62,9 +64,12 @@ const SESSION_EXPIRY: OptionSpec = OptionSpec::new(
 const KEEP_ALIVE: OptionSpec =
     OptionSpec::new("keep-alive", "a duration of 1 s to 18 h, like '30 s'", "How often an idle connection is checked.")
         .or("30 s");
-const INFLIGHT: OptionSpec =
-    OptionSpec::new("max.inflight", "an integer from 1 to 65535", "Maximum number of unacknowledged messages in flight.")
-        .or("4096");
+const INFLIGHT: OptionSpec = OptionSpec::new(
+    "max.inflight",
+    "an integer from 1 to 65535",
+    "Maximum number of unacknowledged messages in flight.",
+)
+.or("4096");
 const GROUP: OptionSpec = OptionSpec::new(
     "shared.group",
     "a name without '/', '+' and '#'",
@@ -96,10 +101,14 @@ const DEDUP_KEY: OptionSpec = OptionSpec::new(
 const DEDUP_WINDOW: OptionSpec =
     OptionSpec::new("mqtt.dedup.window", OptionSpec::DURATION, "How long these keys are kept at least.").or("10 min");
 const DEDUP_SIZE: OptionSpec =
-    OptionSpec::new("mqtt.dedup.max-size", "a size of at least 1 mb like '32 mb'", "Memory for these keys.").or("32 mb");
-const RETAIN: OptionSpec =
-    OptionSpec::new("sink.retain", OptionSpec::FLAG, "The broker keeps the last message of each topic for later subscribers.")
-        .or("false");
+    OptionSpec::new("mqtt.dedup.max-size", "a size of at least 1 mb like '32 mb'", "Memory for these keys.")
+        .or("32 mb");
+const RETAIN: OptionSpec = OptionSpec::new(
+    "sink.retain",
+    OptionSpec::FLAG,
+    "The broker keeps the last message of each topic for later subscribers.",
+)
+.or("false");
 const MESSAGE_EXPIRY: OptionSpec = OptionSpec::new(
     "sink.message-expiry",
     "a duration of whole seconds like '60 s'",
@@ -107,8 +116,11 @@ const MESSAGE_EXPIRY: OptionSpec = OptionSpec::new(
 );
 const CONTENT_TYPE: OptionSpec =
     OptionSpec::new("sink.content-type", "at most 65535 bytes of text", "Content type that is sent with each message.");
-const USER_PROPERTIES: OptionSpec =
-    OptionSpec::new("sink.user-properties", "a list like 'plant:a,line:7'", "Properties that are sent with each message.");
+const USER_PROPERTIES: OptionSpec = OptionSpec::new(
+    "sink.user-properties",
+    "a list like 'plant:a,line:7'",
+    "Properties that are sent with each message.",
+);
 const FLUSH_TIMEOUT: OptionSpec = OptionSpec::new(
     "sink.flush-timeout",
     "a duration of at least 1 s like '60 s'",
@@ -170,7 +182,8 @@ pub(super) fn metadata_refused(key: &str, field: &Field) -> Option<&'static str>
         "qos" => (matches!(ty, DataType::Int32 | DataType::Int64), "INT or BIGINT"),
         "retain" | "dup" => (*ty == DataType::Boolean, "BOOLEAN"),
         "received-time" => {
-            let fits = matches!(ty, DataType::Timestamp(TimestampUnit::Milli) | DataType::TimestampLtz(TimestampUnit::Milli));
+            let fits =
+                matches!(ty, DataType::Timestamp(TimestampUnit::Milli) | DataType::TimestampLtz(TimestampUnit::Milli));
             (fits, "TIMESTAMP_LTZ(3) or TIMESTAMP(3)")
         }
         "content-type" | "response-topic" => (nullable && *ty == DataType::String, "STRING that may be NULL"),

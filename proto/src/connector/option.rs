@@ -78,7 +78,11 @@ impl<N: AsRef<str>> OptionSpec<N> {
     }
 
     /// Parses the option, or else its default, with `parse`.
-    pub fn read<T>(&self, options: &mut TableOptions, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, OptionError> {
+    pub fn read<T>(
+        &self,
+        options: &mut TableOptions,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, OptionError> {
         let found = self.given(options, &parse)?;
         Ok(found.or_else(|| self.default.and_then(parse)))
     }

@@ -2,7 +2,7 @@
 //! reported as unknown, with similar names as suggestions.
 
 use crate::error::Error;
-use crate::secret::{TemplatePiece, SecretTemplate, pieces};
+use crate::secret::{SecretTemplate, TemplatePiece, pieces};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An invalid, missing or unknown table option.
@@ -164,7 +164,8 @@ impl TableOptions {
     }
 
     pub(super) fn is_known(&self, key: &str, text: &str) -> Result<(), OptionError> {
-        let names = |pieces: Vec<TemplatePiece<'_>>| pieces.iter().any(|piece| matches!(piece, TemplatePiece::Reference(_)));
+        let names =
+            |pieces: Vec<TemplatePiece<'_>>| pieces.iter().any(|piece| matches!(piece, TemplatePiece::Reference(_)));
         if !pieces(text).is_ok_and(names) {
             return Ok(());
         }

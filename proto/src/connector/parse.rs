@@ -8,22 +8,26 @@ use super::filesystem::FilesystemOptions;
 use super::mqtt::{self, MqttCommonOptions};
 use super::options::{OptionError, TableOptions};
 use super::{
-    BridgeSinkOptions, BridgeSourceOptions, SinkChangelogMode, DatagenOptions, HttpSinkOptions, KafkaBoundedMode, KafkaSinkOptions, KafkaSourceOptions, MqttDedupKey, NexmarkOptions,
-    RedisSinkOptions,
+    BridgeSinkOptions, BridgeSourceOptions, DatagenOptions, HttpSinkOptions, KafkaBoundedMode, KafkaSinkOptions,
+    KafkaSourceOptions, MqttDedupKey, NexmarkOptions, RedisSinkOptions, SinkChangelogMode,
 };
-use super::{TableFormat, OptionSpec, SinkConnector, SourceConnector, format};
+use super::{OptionSpec, SinkConnector, SourceConnector, TableFormat, format};
 use crate::schema::Schema;
 
 const PREFIX: OptionSpec = OptionSpec::new("print-identifier", OptionSpec::TEXT, "Text before each row.");
 /// The option of `model-guard`.
-const MODEL: OptionSpec = OptionSpec::new("model", OptionSpec::TEXT, "The registry name of the model that the guard evaluates.").required();
+const MODEL: OptionSpec =
+    OptionSpec::new("model", OptionSpec::TEXT, "The registry name of the model that the guard evaluates.").required();
 
 pub const GUARD_OPTIONS: &[&OptionSpec] = &[&MODEL];
 pub const PRINT_OPTIONS: &[&OptionSpec] = &[&PREFIX];
 
 impl SourceConnector {
     /// Like [`SourceConnector::parse_keyed`], for a table without a PRIMARY KEY.
-    pub fn parse(options: &mut TableOptions, physical: &Schema) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
+    pub fn parse(
+        options: &mut TableOptions,
+        physical: &Schema,
+    ) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
         SourceConnector::parse_keyed(options, physical, &[])
     }
 

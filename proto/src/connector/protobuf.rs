@@ -4,7 +4,7 @@
 //! the descriptor, reduced to the message and its dependencies ([`prune`]).
 
 use crate::schema::{DataType, Schema};
-use descriptor::{FieldDescriptor, DescriptorLabel, DescriptorIndex, ProtobufSyntax, DescriptorFieldType};
+use descriptor::{DescriptorFieldType, DescriptorIndex, DescriptorLabel, FieldDescriptor, ProtobufSyntax};
 use std::collections::HashMap;
 
 mod default;
@@ -12,7 +12,7 @@ mod descriptor;
 mod message;
 
 pub use descriptor::{prune, prune_text};
-pub use message::{ProtobufMessage, FieldTarget};
+pub use message::{FieldTarget, ProtobufMessage};
 
 /// Maximum size of a pruned descriptor. The coordinator stores plans, which have their own size limit.
 pub const DESCRIPTOR_BYTES_MAX: usize = 128 << 10;
@@ -158,7 +158,12 @@ fn compile_message(pool: &DescriptorIndex, name: &str, schema: &Schema) -> Resul
     Ok(ProtobufMessage::new(fields, rivals))
 }
 
-fn shape(pool: &DescriptorIndex, field: &FieldDescriptor, syntax: ProtobufSyntax, ty: &DataType) -> Result<ProtobufFieldShape, Mismatch> {
+fn shape(
+    pool: &DescriptorIndex,
+    field: &FieldDescriptor,
+    syntax: ProtobufSyntax,
+    ty: &DataType,
+) -> Result<ProtobufFieldShape, Mismatch> {
     let number = field.number();
     if !(1..=(1 << 29) - 1).contains(&number) {
         return Err(format!("{number} is not a valid field number").into());
@@ -179,7 +184,9 @@ fn shape(pool: &DescriptorIndex, field: &FieldDescriptor, syntax: ProtobufSyntax
     let default = match field.default_value.as_deref() {
         Some(text) => default::parse(&kind, text).ok_or_else(|| format!("its default '{text}' cannot be read"))?,
         None => match &kind {
-            ProtobufType::Enum(values) => ProtobufDefault::Int(values.declared.first().map_or(0, |(number, _)| i64::from(*number))),
+            ProtobufType::Enum(values) => {
+                ProtobufDefault::Int(values.declared.first().map_or(0, |(number, _)| i64::from(*number)))
+            }
             _ => ProtobufDefault::Zero,
         },
     };
@@ -212,11 +219,16 @@ fn kind(pool: &DescriptorIndex, field: &FieldDescriptor, ty: &DataType) -> Resul
         DescriptorFieldType::Bool => (ProtobufType::Bool, *ty == T::Boolean, "a bool", "BOOLEAN"),
         DescriptorFieldType::String => (ProtobufType::String, *ty == T::String, "a string", "STRING"),
         DescriptorFieldType::Bytes => (ProtobufType::Bytes, *ty == T::Bytes, "bytes", "BYTES"),
-        DescriptorFieldType::Enum => {
-            (ProtobufType::Enum(ProtobufEnum::new(pool.enumeration(name)?)), *ty == T::String || integer, "an enum", "STRING or INT")
-        }
+        DescriptorFieldType::Enum => (
+            ProtobufType::Enum(ProtobufEnum::new(pool.enumeration(name)?)),
+            *ty == T::String || integer,
+            "an enum",
+            "STRING or INT",
+        ),
         DescriptorFieldType::Group => return Err("the field is a group, which is not supported".into()),
-        DescriptorFieldType::Message if name == "google.protobuf.Timestamp" && ty.is_timestamp() => (ProtobufType::Timestamp, true, "", ""),
+        DescriptorFieldType::Message if name == "google.protobuf.Timestamp" && ty.is_timestamp() => {
+            (ProtobufType::Timestamp, true, "", "")
+        }
         DescriptorFieldType::Message => match ty {
             T::Row(fields) => {
                 return compile_message(pool, name, &Schema::new(fields.clone())).map(ProtobufType::Message);

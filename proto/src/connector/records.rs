@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 
 const RAW_CHARSET: OptionSpec = OptionSpec::new("charset", "'UTF-8'", "Encoding of text, which is UTF-8.").or("UTF-8");
 const ENDIANNESS: OptionSpec =
-    OptionSpec::new("endianness", "'big-endian' or 'little-endian'", "Order of the bytes of binary numbers.").or("big-endian");
+    OptionSpec::new("endianness", "'big-endian' or 'little-endian'", "Order of the bytes of binary numbers.")
+        .or("big-endian");
 const ENCODING: OptionSpec = OptionSpec::new(
     "encoding",
     "'text' or 'binary'",
@@ -31,9 +32,12 @@ const SCHEMA_INCLUDE: OptionSpec =
 pub const DEBEZIUM_OPTIONS: &[&OptionSpec] =
     &[&SCHEMA_INCLUDE, &IGNORE_ERRORS, &FAIL_ON_MISSING, &CHARSET, &DATE_ORDER, &EPOCH_UNIT, &TIMESTAMPS];
 
-const MESSAGE: OptionSpec =
-    OptionSpec::new("message-class-name", "the full name of a message like 'shop.v1.Order'", "Full name of the message.")
-        .required();
+const MESSAGE: OptionSpec = OptionSpec::new(
+    "message-class-name",
+    "the full name of a message like 'shop.v1.Order'",
+    "Full name of the message.",
+)
+.required();
 const DESCRIPTOR_FILE: OptionSpec = OptionSpec::new(
     "descriptor-file",
     "a file made by protoc --include_imports --descriptor_set_out=FILE",
@@ -49,10 +53,13 @@ const READ_DEFAULTS: OptionSpec = OptionSpec::new(
 )
 .or("false");
 const NULL_STRING: OptionSpec =
-    OptionSpec::new("write-null-string-literal", OptionSpec::TEXT, "Text for NULL in arrays and maps of strings.").or("");
-pub const PROTOBUF_OPTIONS: &[&OptionSpec] = &[&MESSAGE, &DESCRIPTOR_FILE, &READ_DEFAULTS, &NULL_STRING, &IGNORE_ERRORS];
+    OptionSpec::new("write-null-string-literal", OptionSpec::TEXT, "Text for NULL in arrays and maps of strings.")
+        .or("");
+pub const PROTOBUF_OPTIONS: &[&OptionSpec] =
+    &[&MESSAGE, &DESCRIPTOR_FILE, &READ_DEFAULTS, &NULL_STRING, &IGNORE_ERRORS];
 
-const AVRO_ENCODING: OptionSpec = OptionSpec::new("encoding", "'binary'", "Encoding of datums, which is binary.").or("binary");
+const AVRO_ENCODING: OptionSpec =
+    OptionSpec::new("encoding", "'binary'", "Encoding of datums, which is binary.").or("binary");
 const LEGACY_TIMESTAMPS: OptionSpec = OptionSpec::new(
     "timestamp_mapping.legacy",
     OptionSpec::FLAG,
@@ -62,7 +69,8 @@ const LEGACY_TIMESTAMPS: OptionSpec = OptionSpec::new(
 pub const AVRO_OPTIONS: &[&OptionSpec] = &[&LEGACY_TIMESTAMPS, &AVRO_ENCODING];
 
 const REGISTRY: OptionSpec =
-    OptionSpec::new("url", "the registry's address like 'http://registry:8081'", "Address of the schema registry.").required();
+    OptionSpec::new("url", "the registry's address like 'http://registry:8081'", "Address of the schema registry.")
+        .required();
 const SUBJECT: OptionSpec = OptionSpec::new(
     "subject",
     "the subject to register the schema under, like 'topic-value'",
@@ -70,7 +78,8 @@ const SUBJECT: OptionSpec = OptionSpec::new(
 );
 const BASIC_SOURCE: OptionSpec =
     OptionSpec::new("basic-auth.credentials-source", "'USER_INFO'", "Where user and password are.").or("USER_INFO");
-const BASIC: OptionSpec = OptionSpec::new("basic-auth.user-info", OptionSpec::SECRET, "A secret of the form user:password.");
+const BASIC: OptionSpec =
+    OptionSpec::new("basic-auth.user-info", OptionSpec::SECRET, "A secret of the form user:password.");
 const BEARER_SOURCE: OptionSpec =
     OptionSpec::new("bearer-auth.credentials-source", "'STATIC_TOKEN'", "Where the token is.").or("STATIC_TOKEN");
 const BEARER: OptionSpec = OptionSpec::new("bearer-auth.token", OptionSpec::SECRET, "A token, as a secret.");
@@ -187,7 +196,11 @@ pub(super) fn debezium(options: &mut TableOptions, prefix: &str) -> Result<Debez
     Ok(DebeziumJsonOptions { json: json(options, prefix)?, schema_include })
 }
 
-pub(super) fn protobuf(options: &mut TableOptions, prefix: &str, schema: &Schema) -> Result<ProtobufOptions, OptionError> {
+pub(super) fn protobuf(
+    options: &mut TableOptions,
+    prefix: &str,
+    schema: &Schema,
+) -> Result<ProtobufOptions, OptionError> {
     let on_error = on_error(options, prefix)?;
     let class = MESSAGE.of_format(prefix);
     let message = class.text(options)?;

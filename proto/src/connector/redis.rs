@@ -14,11 +14,14 @@ const URL: OptionSpec = OptionSpec::new(
 .required();
 const USERNAME: OptionSpec = OptionSpec::new("username", OptionSpec::TEXT, "Name of the user at the server.");
 const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "The user's password, as a secret.");
-const CONNECT: OptionSpec = OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Timeout for connecting.").or("10 s");
-const COMMAND: OptionSpec = OptionSpec::new("command.timeout", OptionSpec::DURATION, "Timeout for a response.").or("10 s");
+const CONNECT: OptionSpec =
+    OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Timeout for connecting.").or("10 s");
+const COMMAND: OptionSpec =
+    OptionSpec::new("command.timeout", OptionSpec::DURATION, "Timeout for a response.").or("10 s");
 /// The HTTP connector's name for the timeout is accepted too.
 const REQUEST: OptionSpec = OptionSpec { name: "request.timeout", help: "The same as command.timeout.", ..COMMAND };
-const KEY_PREFIX: OptionSpec = OptionSpec::new("key.prefix", OptionSpec::TEXT, "Text before the values of the PRIMARY KEY in a key.").or("");
+const KEY_PREFIX: OptionSpec =
+    OptionSpec::new("key.prefix", OptionSpec::TEXT, "Text before the values of the PRIMARY KEY in a key.").or("");
 const KEY_SEPARATOR: OptionSpec =
     OptionSpec::new("key.separator", OptionSpec::TEXT, "Text between the values of the PRIMARY KEY in a key.").or(":");
 const FORMAT: OptionSpec = OptionSpec {

@@ -5,7 +5,7 @@
 
 use super::options::{OptionError, TableOptions};
 use super::redis::RedisServerOptions;
-use super::{TableFormat, OptionSpec, format, http_sink, redis, units};
+use super::{OptionSpec, TableFormat, format, http_sink, redis, units};
 use crate::schema::Schema;
 use serde::{Deserialize, Serialize};
 
@@ -15,8 +15,11 @@ pub(super) const MODE: OptionSpec = OptionSpec::new(
     "How a row is stored; for a table that is only looked up, the default is string.",
 )
 .required();
-pub(super) const KEY: OptionSpec =
-    OptionSpec::new("key", "a name", "The one stream or channel that all rows go to, instead of one for each PRIMARY KEY.");
+pub(super) const KEY: OptionSpec = OptionSpec::new(
+    "key",
+    "a name",
+    "The one stream or channel that all rows go to, instead of one for each PRIMARY KEY.",
+);
 pub(super) const TTL: OptionSpec = OptionSpec::new(
     "ttl",
     "a duration of at least 1 ms like '10 min', '7 d'",
@@ -24,11 +27,18 @@ pub(super) const TTL: OptionSpec = OptionSpec::new(
 );
 pub(super) const STREAM_MAXLEN: OptionSpec =
     OptionSpec::new("stream.maxlen", OptionSpec::COUNT, "About how many entries of a stream are kept.");
-pub(super) const FLUSH_ROWS: OptionSpec =
-    OptionSpec::new("sink.buffer-flush.max-rows", OptionSpec::COUNT, "A batch is sent when this many rows are buffered.").or("1000");
-pub(super) const FLUSH_INTERVAL: OptionSpec =
-    OptionSpec::new("sink.buffer-flush.interval", OptionSpec::DURATION, "A batch is sent after this time; '0 s' disables the timer.")
-        .or("1 s");
+pub(super) const FLUSH_ROWS: OptionSpec = OptionSpec::new(
+    "sink.buffer-flush.max-rows",
+    OptionSpec::COUNT,
+    "A batch is sent when this many rows are buffered.",
+)
+.or("1000");
+pub(super) const FLUSH_INTERVAL: OptionSpec = OptionSpec::new(
+    "sink.buffer-flush.interval",
+    OptionSpec::DURATION,
+    "A batch is sent after this time; '0 s' disables the timer.",
+)
+.or("1 s");
 pub(super) const GUARANTEE: OptionSpec = OptionSpec::new(
     "sink.delivery-guarantee",
     "'at-least-once' or 'exactly-once'",

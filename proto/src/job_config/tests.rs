@@ -42,8 +42,13 @@ fn all_checkpoint_options_reach_the_machine() {
         ("state.backend", "rocksdb"),
     ])
     .expect("known options");
-    let expected =
-        CheckpointConfig { interval_ms: Some(500), timeout_ms: 120_000, min_pause_ms: 1_000, tolerable_failures: 3, retained: 5 };
+    let expected = CheckpointConfig {
+        interval_ms: Some(500),
+        timeout_ms: 120_000,
+        min_pause_ms: 1_000,
+        tolerable_failures: 3,
+        retained: 5,
+    };
     assert_eq!(config.checkpoints.config(Some(10_000)), expected);
     assert_eq!(config.checkpoints.dir.as_deref(), Some("s3://b/chk"));
     assert_eq!(config.checkpoints.savepoint_dir.as_deref(), Some("/data/savepoints"));

@@ -295,7 +295,10 @@ impl CheckpointMachine {
             (_, Event::Tick) => {}
 
             // The terminal checkpoint already satisfies any request.
-            (Phase::Terminal(_) | Phase::Publishing { cause: CheckpointCause::Terminal, .. }, stale @ Event::Request) => {
+            (
+                Phase::Terminal(_) | Phase::Publishing { cause: CheckpointCause::Terminal, .. },
+                stale @ Event::Request,
+            ) => {
                 actions.push(Action::Ignore(stale));
             }
             (_, Event::Request) => self.requested = true,

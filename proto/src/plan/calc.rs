@@ -36,7 +36,10 @@ impl DescribeOperator for Calc {
     fn facts(&self) -> OperatorProperties {
         // A Calc may also convert insert-only rows to a changelog, for a union with one, or convert a changelog without
         // retractions to insert-only rows.
-        OperatorProperties { changes: OutputChangelogMode::AsInputs, ..OperatorProperties::new(vec![InputRequirement { rows: InputDistribution::Any, changelog: None }]) }
+        OperatorProperties {
+            changes: OutputChangelogMode::AsInputs,
+            ..OperatorProperties::new(vec![InputRequirement { rows: InputDistribution::Any, changelog: None }])
+        }
     }
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {

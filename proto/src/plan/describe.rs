@@ -129,7 +129,9 @@ impl OutputColumn {
 
     /// Selects columns of the first input. `what` names them in the error if one does not exist.
     pub fn picked(input: &Schema, columns: &[usize], what: &str) -> Result<Vec<OutputColumn>, String> {
-        let pick = |at: &usize| Ok(OutputColumn { ty: column(input, *at, what)?.clone(), origin: ColumnOrigin::Input(0, *at) });
+        let pick = |at: &usize| {
+            Ok(OutputColumn { ty: column(input, *at, what)?.clone(), origin: ColumnOrigin::Input(0, *at) })
+        };
         columns.iter().map(pick).collect()
     }
 

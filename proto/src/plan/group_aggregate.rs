@@ -19,7 +19,8 @@ pub struct GroupAggregate {
 impl DescribeOperator for GroupAggregate {
     fn facts(&self) -> OperatorProperties {
         // SELECT DISTINCT
-        let changes = if self.aggregates.is_empty() { OutputChangelogMode::AsInputs } else { OutputChangelogMode::Updates };
+        let changes =
+            if self.aggregates.is_empty() { OutputChangelogMode::AsInputs } else { OutputChangelogMode::Updates };
         let inputs = vec![InputRequirement::by_key(self.keys.clone(), self.retracting)];
         OperatorProperties { changes, sql: "a GROUP BY without a window", ..OperatorProperties::new(inputs) }
     }

@@ -4,7 +4,7 @@
 //! in the first release, and stay the same when one is renamed or a field is added. Variants without fields are printed
 //! under their current names, which the test `names_in_ids_of_operators_never_change` pins.
 
-use super::{AggregateCall, OverFrame, LookupKeyValue, SortColumn, OverCall};
+use super::{AggregateCall, LookupKeyValue, OverCall, OverFrame, SortColumn};
 use crate::expr::{Expr, ExprKind, LiteralValue};
 use crate::schema::{DataType, Field};
 

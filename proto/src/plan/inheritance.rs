@@ -1,6 +1,6 @@
 //! State inheritance: an operator of a new revision resumes with the state that an operator of the previous revision wrote.
 
-use super::{AggregateCall, OperatorKind, AggregationPhase, Plan};
+use super::{AggregateCall, AggregationPhase, OperatorKind, Plan};
 use crate::ids::OperatorId;
 use serde::{Deserialize, Serialize};
 
@@ -79,7 +79,13 @@ mod tests {
     fn composed_mappings_keep_what_both_keep() {
         let ids = [1, 2, 3].map(OperatorId);
         let first = StateInheritance { old: ids[0], new: ids[1], from: vec![2, 0, 1], ..StateInheritance::default() };
-        let second = StateInheritance { old: ids[1], new: ids[2], from: vec![3, 2, 0, 1], refiltered: true, ..StateInheritance::default() };
+        let second = StateInheritance {
+            old: ids[1],
+            new: ids[2],
+            from: vec![3, 2, 0, 1],
+            refiltered: true,
+            ..StateInheritance::default()
+        };
         let both = first.then(&second).expect("one after the other");
         assert_eq!((both.old, both.new, both.refiltered), (ids[0], ids[2], true));
         assert_eq!(both.from, [1, 0, 0, 2]);

@@ -135,7 +135,10 @@ impl OperatorKind {
 
 impl DescribeOperator for Learn {
     fn facts(&self) -> OperatorProperties {
-        OperatorProperties { sql: "an ML_LEARN", ..OperatorProperties::new(vec![InputRequirement::by_key(self.keys.iter().copied(), false)]) }
+        OperatorProperties {
+            sql: "an ML_LEARN",
+            ..OperatorProperties::new(vec![InputRequirement::by_key(self.keys.iter().copied(), false)])
+        }
     }
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
@@ -175,7 +178,10 @@ impl DescribeOperator for Learn {
 
 impl DescribeOperator for Change {
     fn facts(&self) -> OperatorProperties {
-        OperatorProperties { sql: "an ML_CHANGE", ..OperatorProperties::new(vec![InputRequirement::by_key(self.keys.iter().copied(), false)]) }
+        OperatorProperties {
+            sql: "an ML_CHANGE",
+            ..OperatorProperties::new(vec![InputRequirement::by_key(self.keys.iter().copied(), false)])
+        }
     }
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {

@@ -76,7 +76,9 @@ impl PatternItem {
     /// The item's type. `None` if the input has no such column.
     pub fn ty(&self, input: &Schema) -> Option<DataType> {
         match &self.kind {
-            PatternItemKind::First(picked) | PatternItemKind::Last(picked) => Some(input.fields.get(picked.column)?.ty.clone()),
+            PatternItemKind::First(picked) | PatternItemKind::Last(picked) => {
+                Some(input.fields.get(picked.column)?.ty.clone())
+            }
             PatternItemKind::Aggregate(aggregate) => Some(aggregate.ty.clone()),
         }
     }
@@ -114,7 +116,9 @@ impl PatternVariable {
 
 impl PatternItem {
     fn identity(&self) -> String {
-        let picked = |NavigationColumn { column, offset }: &NavigationColumn| format!("Picked {{ column: {column}, offset: {offset} }}");
+        let picked = |NavigationColumn { column, offset }: &NavigationColumn| {
+            format!("Picked {{ column: {column}, offset: {offset} }}")
+        };
         let kind = match &self.kind {
             PatternItemKind::First(first) => format!("First({})", picked(first)),
             PatternItemKind::Last(last) => format!("Last({})", picked(last)),
@@ -172,7 +176,8 @@ impl DescribeOperator for Match {
     }
 
     fn identity(&self) -> String {
-        let (variables, items) = (list(&self.variables, PatternVariable::identity), list(&self.items, PatternItem::identity));
+        let (variables, items) =
+            (list(&self.variables, PatternVariable::identity), list(&self.items, PatternItem::identity));
         let measures = list(&self.measures, identity::expression);
         // Add nothing for arrival order, so that the ids of older plans stay the same.
         let ties = if self.ties.is_empty() { String::new() } else { format!(" order {}", identity::order(&self.ties)) };

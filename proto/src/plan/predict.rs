@@ -46,7 +46,8 @@ impl ModelSpec {
         if self.bindings.iter().collect::<HashSet<_>>().len() > self.outputs.len() {
             return Err("more bindings than outputs".into());
         }
-        let scored = |field: &Field| OutputColumn::made(field.ty.clone(), args.to_vec(), format!("{}({{}})", self.name));
+        let scored =
+            |field: &Field| OutputColumn::made(field.ty.clone(), args.to_vec(), format!("{}({{}})", self.name));
         Ok(self.outputs.fields.iter().map(scored).collect())
     }
 

@@ -35,7 +35,11 @@ impl Resample {
 impl DescribeOperator for Resample {
     fn facts(&self) -> OperatorProperties {
         let time = Some(TimeDomain::Event { column: self.time });
-        OperatorProperties { time, sql: "a RESAMPLE", ..OperatorProperties::new(vec![InputRequirement::by_key(self.keys.clone(), false)]) }
+        OperatorProperties {
+            time,
+            sql: "a RESAMPLE",
+            ..OperatorProperties::new(vec![InputRequirement::by_key(self.keys.clone(), false)])
+        }
     }
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {

@@ -3,7 +3,7 @@
 use super::explain::{column_names, field_names};
 use super::validate::column;
 use super::*;
-use crate::connector::{DeliveryGuarantee, TableFormat, SinkGuarantee, SinkConnector};
+use crate::connector::{DeliveryGuarantee, SinkConnector, SinkGuarantee, TableFormat};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sink {
@@ -76,7 +76,9 @@ impl SinkConnector {
                 DeliveryGuarantee::AtLeastOnce => SinkGuarantee::AtLeastOnce,
                 DeliveryGuarantee::None => SinkGuarantee::None,
             },
-            SinkConnector::Print { .. } | SinkConnector::Stdout | SinkConnector::Blackhole => SinkGuarantee::AtLeastOnce,
+            SinkConnector::Print { .. } | SinkConnector::Stdout | SinkConnector::Blackhole => {
+                SinkGuarantee::AtLeastOnce
+            }
             SinkConnector::Redis(redis) if redis.exactly_once => SinkGuarantee::ExactlyOnce,
             SinkConnector::Redis(redis) if redis.mode.upserts() => SinkGuarantee::Idempotent,
             SinkConnector::Redis(_) | SinkConnector::Http(_) => SinkGuarantee::AtLeastOnce,

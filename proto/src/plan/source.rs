@@ -4,7 +4,7 @@ use super::calc::passes;
 use super::explain::{duration, field_names, in_names, projection};
 use super::validate::{carries_op, columns, expression, nesting};
 use super::*;
-use crate::connector::{TableFormat, KafkaBoundedMode, KafkaTopics, SourceConnector};
+use crate::connector::{KafkaBoundedMode, KafkaTopics, SourceConnector, TableFormat};
 use crate::schema::OP_COLUMN;
 use std::fmt::Write;
 

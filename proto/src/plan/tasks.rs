@@ -4,7 +4,7 @@
 //! A task is a tree of operators chained by direct calls, identified by its root; its subtask i runs subtask i of each
 //! operator. A region is a set of tasks that exchange rows, directly or indirectly, and restart together.
 
-use super::{PlanEdge, ExchangeStrategy, Plan};
+use super::{ExchangeStrategy, Plan, PlanEdge};
 use crate::ids::{OperatorId, SubtaskId};
 use crate::placement::PlacementConstraint;
 use std::collections::BTreeMap;
@@ -51,7 +51,10 @@ impl Plan {
         let (Some(from), Some(to)) = (self.operator(edge.from), self.operator(edge.to)) else { return false };
         let same_subtask = match edge.exchange {
             ExchangeStrategy::Forward => true,
-            ExchangeStrategy::Hash(_) | ExchangeStrategy::Rebalance | ExchangeStrategy::Gather | ExchangeStrategy::Broadcast => from.parallelism == 1,
+            ExchangeStrategy::Hash(_)
+            | ExchangeStrategy::Rebalance
+            | ExchangeStrategy::Gather
+            | ExchangeStrategy::Broadcast => from.parallelism == 1,
         };
         same_subtask
             && from.parallelism == to.parallelism

@@ -29,10 +29,16 @@ pub struct TemporalJoin {
 impl DescribeOperator for TemporalJoin {
     fn facts(&self) -> OperatorProperties {
         if self.shared.is_some() {
-            let inputs = vec![InputRequirement::any(false), InputRequirement { rows: InputDistribution::All, changelog: Some(true) }];
+            let inputs = vec![
+                InputRequirement::any(false),
+                InputRequirement { rows: InputDistribution::All, changelog: Some(true) },
+            ];
             return OperatorProperties { sql: "a join", ..OperatorProperties::new(inputs) };
         }
-        OperatorProperties { time: Some(TimeDomain::Event { column: self.left_time }), ..meet(&self.keys, [false, true]) }
+        OperatorProperties {
+            time: Some(TimeDomain::Event { column: self.left_time }),
+            ..meet(&self.keys, [false, true])
+        }
     }
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {

@@ -33,8 +33,14 @@ pub enum TimeSeriesPart {
 }
 
 impl TimeSeriesFunction {
-    pub const ALL: [TimeSeriesFunction; 6] =
-        [TimeSeriesFunction::Increase, TimeSeriesFunction::Rate, TimeSeriesFunction::Mean, TimeSeriesFunction::Integral, TimeSeriesFunction::InState, TimeSeriesFunction::Changes];
+    pub const ALL: [TimeSeriesFunction; 6] = [
+        TimeSeriesFunction::Increase,
+        TimeSeriesFunction::Rate,
+        TimeSeriesFunction::Mean,
+        TimeSeriesFunction::Integral,
+        TimeSeriesFunction::InState,
+        TimeSeriesFunction::Changes,
+    ];
 
     pub const fn sql(self) -> &'static str {
         match self {
@@ -104,7 +110,11 @@ pub struct Figures {
 impl DescribeOperator for Figures {
     fn facts(&self) -> OperatorProperties {
         let time = Some(TimeDomain::Event { column: self.time });
-        OperatorProperties { time, sql: "a GROUP BY", ..OperatorProperties::new(vec![InputRequirement::by_key(self.keys.clone(), false)]) }
+        OperatorProperties {
+            time,
+            sql: "a GROUP BY",
+            ..OperatorProperties::new(vec![InputRequirement::by_key(self.keys.clone(), false)])
+        }
     }
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {

@@ -76,7 +76,8 @@ impl DescribeOperator for TopN {
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
-        let mut made: Vec<OutputColumn> = OutputColumn::passed(0, input, input.len() - usize::from(self.retracting)).collect();
+        let mut made: Vec<OutputColumn> =
+            OutputColumn::passed(0, input, input.len() - usize::from(self.retracting)).collect();
         let orders = self.order.iter().map(|order| order.column);
         match self.keys.iter().copied().chain(orders).find(|column| *column >= made.len()) {
             Some(column) => return Err(format!("column {column} of {}", made.len())),

@@ -1,7 +1,7 @@
 //! Dependencies caused by retractions. An operator that receives an update must have seen the row that it replaces, so
 //! the updating operator and its consumer are either both restored from a checkpoint or both start from scratch.
 
-use super::{PlanEdge, OperatorKind, Plan, TimeDomain};
+use super::{OperatorKind, Plan, PlanEdge, TimeDomain};
 use crate::ids::OperatorId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,9 @@ impl Plan {
         let has_state = |id: OperatorId| self.operator(id).is_some_and(|op| op.kind.has_state());
         let pairs: Vec<_> = self.updates().into_iter().filter(|(from, _)| has_state(*from)).collect();
         let mut restorable = held.clone();
-        while let Some((from, to)) = pairs.iter().find(|(from, to)| restorable.contains(from) != restorable.contains(to)) {
+        while let Some((from, to)) =
+            pairs.iter().find(|(from, to)| restorable.contains(from) != restorable.contains(to))
+        {
             restorable.remove(from);
             restorable.remove(to);
         }

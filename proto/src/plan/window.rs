@@ -166,7 +166,9 @@ pub fn zone_identity(zone: Option<&str>) -> String {
 
 /// The types of window_start, window_end and window_time. `local`: the windows are aligned to a time zone.
 pub fn bound_types(ltz: bool, local: bool) -> [DataType; 3] {
-    let of = |ltz| if ltz { DataType::TimestampLtz(TimestampUnit::Milli) } else { DataType::Timestamp(TimestampUnit::Milli) };
+    let of = |ltz| {
+        if ltz { DataType::TimestampLtz(TimestampUnit::Milli) } else { DataType::Timestamp(TimestampUnit::Milli) }
+    };
     [of(ltz && !local), of(ltz && !local), of(ltz)]
 }
 

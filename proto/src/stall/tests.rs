@@ -5,7 +5,7 @@ use super::*;
 use crate::connector::{BridgeGapPolicy, BridgeSourceOptions, NexmarkOptions};
 use crate::counters::Counter;
 use crate::expr::Expr;
-use crate::plan::{WatermarkProgress, Sink, WatermarkSpec};
+use crate::plan::{Sink, WatermarkProgress, WatermarkSpec};
 use crate::rpc::SubtaskStall;
 use crate::schema::DataType;
 use crate::testing::{self, load, nexmark, source, window};
@@ -22,7 +22,8 @@ const INTERVAL: u64 = 10 * SECOND;
 
 fn table(name: &str, connector: SourceConnector, progress: Option<WatermarkProgress>) -> OperatorKind {
     let expr = Expr::column(0, DataType::Int64);
-    let watermark = progress.map(|progress| WatermarkSpec { expr, idle_timeout_ms: None, max_ahead_ms: None, progress });
+    let watermark =
+        progress.map(|progress| WatermarkSpec { expr, idle_timeout_ms: None, max_ahead_ms: None, progress });
     source(name, connector, watermark)
 }
 

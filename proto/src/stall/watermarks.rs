@@ -4,7 +4,7 @@ use super::{LONGER_MS, SILENT_MS};
 use crate::connector::SourceConnector;
 use crate::counters::Counter;
 use crate::ids::OperatorId;
-use crate::plan::{PlanOperator, OperatorKind, Plan, WatermarkProgress, Source};
+use crate::plan::{OperatorKind, Plan, PlanOperator, Source, WatermarkProgress};
 use crate::rpc::SubtaskLoad;
 use std::collections::BTreeMap;
 
@@ -70,7 +70,8 @@ impl SourceWatermarks {
             let rows = of(loads, op.id).map(|load| load.counts[Counter::RowsIn]).sum();
             let hand = SourceProgress::next(self.0.get(&op.id), at, rows, now_ms);
             // Restart the timer while the site is offline, so that it has time to send its backlog after reconnecting.
-            let is_offline = |load: &SubtaskLoad| load.waits_for.as_ref().is_some_and(|site| site.away_since_ms.is_some());
+            let is_offline =
+                |load: &SubtaskLoad| load.waits_for.as_ref().is_some_and(|site| site.away_since_ms.is_some());
             let since_ms = if of(loads, op.id).any(is_offline) { now_ms } else { hand.since_ms };
             (op.id, SourceProgress { since_ms, ..hand })
         };

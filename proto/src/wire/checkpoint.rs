@@ -4,7 +4,7 @@ use super::enumeration::{enumeration, known};
 use super::fault::{list, narrow, nested};
 use super::generated::{checkpoint as wire, control};
 use super::message::message;
-use crate::checkpoint::{StateSummary, KeyedStateLayout, Manifest, OperatorState, StateFile, SubtaskState};
+use crate::checkpoint::{KeyedStateLayout, Manifest, OperatorState, StateFile, StateSummary, SubtaskState};
 use crate::ids::{Epoch, Incarnation, JobId, OperatorId};
 use std::ops::Range;
 

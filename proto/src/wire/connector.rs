@@ -7,9 +7,9 @@ use super::generated::plan::{datagen_field, sink_connector};
 use super::message::{frozen, message, oneof};
 use super::newer_options;
 use crate::connector::{
-    SinkChangelogMode, FileCompression, DatagenOptions, DatagenField, DateOrder, ConnectorSpec, LookupSpec, SinkSpec,
-    SourceSpec, EpochUnit, FilesystemSinkOptions, FilesystemSourceOptions, TableFormat, SinkGuarantee, NexmarkOptions, NexmarkTable, NonFinitePolicy,
-    OnError, SinkConnector, SourceConnector, TimestampFormat,
+    ConnectorSpec, DatagenField, DatagenOptions, DateOrder, EpochUnit, FileCompression, FilesystemSinkOptions,
+    FilesystemSourceOptions, LookupSpec, NexmarkOptions, NexmarkTable, NonFinitePolicy, OnError, SinkChangelogMode,
+    SinkConnector, SinkGuarantee, SinkSpec, SourceConnector, SourceSpec, TableFormat, TimestampFormat,
 };
 
 enumeration!(SinkChangelogMode as Changelog: Refused, Raw, Upsert);

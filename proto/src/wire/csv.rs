@@ -4,7 +4,7 @@ use super::enumeration::{enumeration, known};
 use super::fault::{narrow, nested};
 use super::generated::plan as wire;
 use super::message::message;
-use crate::connector::{TextCharset, CsvOptions, CsvReadOptions, DecimalMark, TimeParseOptions};
+use crate::connector::{CsvOptions, CsvReadOptions, DecimalMark, TextCharset, TimeParseOptions};
 
 enumeration!(TextCharset as Charset: Auto, Utf8, Utf16, Utf16Le, Utf16Be, Windows1252);
 enumeration!(DecimalMark: Point, Comma);

@@ -5,7 +5,10 @@ use super::fault::{WireError, chosen, columns, list, nested, required, template}
 use super::generated::plan as wire;
 use super::generated::plan::{kafka_bounded, kafka_startup, kafka_topics};
 use super::message::{frozen, message};
-use crate::connector::{KafkaBoundedMode, KafkaClientOptions, KafkaKeyOptions, KafkaOffsetReset, KafkaSourceOptions, KafkaStartupMode, KafkaTopics};
+use crate::connector::{
+    KafkaBoundedMode, KafkaClientOptions, KafkaKeyOptions, KafkaOffsetReset, KafkaSourceOptions, KafkaStartupMode,
+    KafkaTopics,
+};
 use crate::secret::SecretTemplate;
 
 enumeration!(KafkaOffsetReset as KafkaReset: Earliest, Latest);

@@ -6,7 +6,9 @@ use super::generated::plan as wire;
 use super::generated::plan::lookup_key;
 use super::message::{frozen, message, oneof};
 use super::newer_options;
-use crate::connector::lookup::{HttpLookupOptions, LookupCacheOptions, LookupConnector, LookupOptions, RedisLookupOptions, RedisLookupMode};
+use crate::connector::lookup::{
+    HttpLookupOptions, LookupCacheOptions, LookupConnector, LookupOptions, RedisLookupMode, RedisLookupOptions,
+};
 use crate::plan::{LookupJoin, LookupKey, LookupKeyValue};
 
 enumeration!(RedisLookupMode: String, Hash);

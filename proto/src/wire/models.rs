@@ -3,8 +3,11 @@
 use super::enumeration::{enumeration, known};
 use super::fault::{columns, list, narrow, nested, required};
 use super::message::message;
-use crate::model::{ModelAssignment, PinnedVersion, ModelReference, ServedModel};
-use crate::plan::{LearningAlgorithm, Bins, Change, ChangeDetectorKind, Guard, Learn, LearnerConfig, PublishPolicy, PublishAction, Score};
+use crate::model::{ModelAssignment, ModelReference, PinnedVersion, ServedModel};
+use crate::plan::{
+    Bins, Change, ChangeDetectorKind, Guard, Learn, LearnerConfig, LearningAlgorithm, PublishAction, PublishPolicy,
+    Score,
+};
 
 mod wire {
     pub use crate::wire::generated::checkpoint::{Assignment, Pinned, Served};

@@ -6,7 +6,8 @@ use super::generated::plan as wire;
 use super::generated::plan::mqtt_dedup::Key;
 use super::message::{frozen, message};
 use crate::connector::{
-    MqttAckMode, MqttBroker, MqttConnectionOptions, MqttDedup, MqttGapPolicy, MqttDedupKey, MqttSinkOptions, MqttSourceOptions, MqttVersion,
+    MqttAckMode, MqttBroker, MqttConnectionOptions, MqttDedup, MqttDedupKey, MqttGapPolicy, MqttSinkOptions,
+    MqttSourceOptions, MqttVersion,
 };
 
 enumeration!(MqttVersion: V5, V311);

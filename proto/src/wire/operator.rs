@@ -8,9 +8,10 @@ use crate::error::Error;
 use crate::ids::OperatorId;
 use crate::placement::{PlacementConstraint, SiteSelector, Tier};
 use crate::plan::{
-    Calc, OverFrame, FrameUnit, FramedAggregate, PatternItem, Join, JoinInterval, JoinKind, LagCall, Match, ModelSpec, PlanOperator, OperatorKind,
-    SortColumn, Over, OverCall, PatternItemKind, NavigationColumn, Predict, WatermarkProgress, Sink, MatchSkipStrategy, Source, TemporalJoin, TopN, Unnest, PatternVariable,
-    WatermarkSpec, WindowJoin,
+    Calc, FrameUnit, FramedAggregate, Join, JoinInterval, JoinKind, LagCall, Match, MatchSkipStrategy, ModelSpec,
+    NavigationColumn, OperatorKind, Over, OverCall, OverFrame, PatternItem, PatternItemKind, PatternVariable,
+    PlanOperator, Predict, Sink, SortColumn, Source, TemporalJoin, TopN, Unnest, WatermarkProgress, WatermarkSpec,
+    WindowJoin,
 };
 
 enumeration!(FrameUnit: Rows, Range);
@@ -83,7 +84,11 @@ impl TryFrom<wire::Watermark> for WatermarkSpec {
             expr: required(watermark.expr, "expr")?,
             idle_timeout_ms: watermark.idle_timeout_ms,
             max_ahead_ms: watermark.max_ahead_ms,
-            progress: if watermark.progress == 0 { WatermarkProgress::ByRow } else { known(watermark.progress, "progress")? },
+            progress: if watermark.progress == 0 {
+                WatermarkProgress::ByRow
+            } else {
+                known(watermark.progress, "progress")?
+            },
         })
     }
 }

@@ -13,7 +13,7 @@ use super::message::message;
 use crate::connector::DeferredOptions;
 use crate::error::Error;
 use crate::ids::OperatorId;
-use crate::plan::{PlanEdge, ExchangeStrategy, StateInheritance, EdgeOutput, Plan};
+use crate::plan::{EdgeOutput, ExchangeStrategy, Plan, PlanEdge, StateInheritance};
 
 pub(super) const FRAME: MessageFraming = MessageFraming { what: "plan", magic: "EFPL", version: 1 };
 

@@ -4,7 +4,7 @@ use super::enumeration::{enumeration, known};
 use super::fault::{columns, list, narrow, nested};
 use super::generated::plan as wire;
 use super::message::message;
-use crate::plan::{TimeSeriesCall, Figures, TimeSeriesFunction, Resample, SetEventTime};
+use crate::plan::{Figures, Resample, SetEventTime, TimeSeriesCall, TimeSeriesFunction};
 
 enumeration!(TimeSeriesFunction as Measure: Increase, Rate, Mean, Integral, InState, Changes);
 

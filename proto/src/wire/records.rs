@@ -4,7 +4,9 @@ use super::enumeration::known;
 use super::fault::{WireError, required, template};
 use super::generated::plan as wire;
 use super::message::message;
-use crate::connector::{AvroOptions, AvroConfluentOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions, SchemaRegistryAuth};
+use crate::connector::{
+    AvroConfluentOptions, AvroOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions, SchemaRegistryAuth,
+};
 
 message!(RawOptions as Raw { on_error: known, big_endian, text });
 message!(DebeziumJsonOptions as DebeziumJson { json: required, schema_include });

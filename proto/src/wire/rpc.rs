@@ -6,7 +6,7 @@ use super::generated::agent as wire;
 use super::generated::agent::{deployment_command, deployment_event, order, report};
 use super::message::message;
 use crate::counters::{Counter, CounterValues};
-use crate::error::{ErrorCode, Error, ErrorKind, ErrorSubject};
+use crate::error::{Error, ErrorCode, ErrorKind, ErrorSubject};
 use crate::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use crate::rpc::*;
 
@@ -185,7 +185,8 @@ message!(SinkBacklog as Backlog { rows, bytes, since_ms, limit_bytes, free_bytes
 /// Converts to the API's message.
 impl From<&SinkBacklog> for super::generated::control::Backlog {
     fn from(backlog: &SinkBacklog) -> super::generated::control::Backlog {
-        let SinkBacklog { rows, bytes, since_ms, limit_bytes, dropped_rows, rows_per_hour, bytes_per_hour, .. } = *backlog;
+        let SinkBacklog { rows, bytes, since_ms, limit_bytes, dropped_rows, rows_per_hour, bytes_per_hour, .. } =
+            *backlog;
         super::generated::control::Backlog {
             rows,
             bytes,
@@ -273,9 +274,10 @@ impl TryFrom<deployment_event::Event> for DeploymentReport {
                 subtask: required(committed.subtask, "committed.subtask")?,
             },
             Wire::Ended(subtask) => DeploymentReport::Ended { subtask: subtask.try_into()? },
-            Wire::Failed(failed) => {
-                DeploymentReport::Failed { operator: OperatorId(failed.operator), error: required(failed.error, "failed.error")? }
-            }
+            Wire::Failed(failed) => DeploymentReport::Failed {
+                operator: OperatorId(failed.operator),
+                error: required(failed.error, "failed.error")?,
+            },
             Wire::Stopped(_) => DeploymentReport::Stopped,
             Wire::CheckpointWanted(_) => DeploymentReport::CheckpointWanted,
             Wire::Prepared(wire::Prepared { generation, refusal }) => DeploymentReport::Prepared {
@@ -351,7 +353,9 @@ impl From<&AgentCommand> for deployment_command::Command {
             AgentCommand::Prepare(assignment) => Wire::Prepare(assignment.into()),
             AgentCommand::Complete { epoch } => Wire::Complete(epoch.0),
             AgentCommand::Abort { epoch } => Wire::Abort(epoch.0),
-            AgentCommand::Sample { operator, rows } => Wire::Sample(wire::SampleRows { operator: operator.0, rows: *rows }),
+            AgentCommand::Sample { operator, rows } => {
+                Wire::Sample(wire::SampleRows { operator: operator.0, rows: *rows })
+            }
             AgentCommand::Stop { drain } => Wire::Stop(wire::Stop { drain: *drain }),
             AgentCommand::Cancel => Wire::Cancel(wire::Cancel { end: false }),
             AgentCommand::End => Wire::Cancel(wire::Cancel { end: true }),

@@ -5,8 +5,8 @@ use super::fault::{list, narrow, required, template};
 use super::generated::plan as wire;
 use super::message::{frozen, message};
 use crate::connector::{
-    BridgeGapPolicy, BridgeSinkOptions, BridgeSourceOptions, HttpBody, HttpMethod, HttpSinkOptions, OnClientError, RedisMode, RedisServerOptions,
-    RedisSinkOptions,
+    BridgeGapPolicy, BridgeSinkOptions, BridgeSourceOptions, HttpBody, HttpMethod, HttpSinkOptions, OnClientError,
+    RedisMode, RedisServerOptions, RedisSinkOptions,
 };
 use crate::secret::SecretTemplate;
 

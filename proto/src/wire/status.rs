@@ -2,7 +2,7 @@
 //! same gRPC code. A status created by a library or proxy has only the gRPC code.
 
 use super::enumeration::WireEnum;
-use crate::error::{ErrorCode, Error};
+use crate::error::{Error, ErrorCode};
 use std::error::Error as _;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
@@ -83,7 +83,9 @@ fn foreign(status: &Status) -> ErrorCode {
         Grpc::PermissionDenied | Grpc::Unauthenticated => ErrorCode::Denied,
         Grpc::NotFound => ErrorCode::NotFound,
         Grpc::FailedPrecondition | Grpc::AlreadyExists | Grpc::Aborted => ErrorCode::Conflict,
-        Grpc::Unavailable | Grpc::DeadlineExceeded | Grpc::ResourceExhausted | Grpc::Cancelled => ErrorCode::Unavailable,
+        Grpc::Unavailable | Grpc::DeadlineExceeded | Grpc::ResourceExhausted | Grpc::Cancelled => {
+            ErrorCode::Unavailable
+        }
         Grpc::DataLoss => ErrorCode::Corrupt,
         // A status with a cause was created locally: the connection broke.
         Grpc::Unknown | Grpc::Internal if status.source().is_some() => ErrorCode::Unavailable,

@@ -11,7 +11,7 @@ use crate::expr::{self, Expr, ExprKind, UnaryOp};
 use crate::function::Builtin;
 use crate::plan::{AggregateFunction, Calc, OperatorKind, Plan};
 use crate::schema::{self, DataType, Field, Schema};
-use generate::{RandomPlanGenerator, NAMES};
+use generate::{NAMES, RandomPlanGenerator};
 use proptest::prelude::*;
 use prost::Message;
 use std::collections::BTreeSet;
@@ -134,7 +134,7 @@ fn numbers_of_aggregates_never_change() {
 #[test]
 fn names_in_ids_of_operators_never_change() {
     use crate::expr::BinaryOp;
-    use crate::plan::{FrameUnit, JoinKind, EdgeOutput, MatchSkipStrategy};
+    use crate::plan::{EdgeOutput, FrameUnit, JoinKind, MatchSkipStrategy};
     use DataType as T;
     fn names<T: std::fmt::Debug>(values: &[T]) -> String {
         values.iter().map(|value| format!("{value:?}")).collect::<Vec<_>>().join(" ")

@@ -5,7 +5,10 @@ use super::fault::{WireError, chosen, columns, list, narrow, nested, required};
 use super::generated::plan as wire;
 use super::generated::plan::{time, window};
 use super::message::message;
-use crate::plan::{AggregateCall, AggregateFunction, GroupAggregate, AggregationPhase, TimeDomain, WindowKind, WindowAggregate, WindowAssign};
+use crate::plan::{
+    AggregateCall, AggregateFunction, AggregationPhase, GroupAggregate, TimeDomain, WindowAggregate, WindowAssign,
+    WindowKind,
+};
 
 enumeration!(AggregationPhase as Phase: Single, Local, Global, Slices);
 

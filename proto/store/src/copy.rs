@@ -7,7 +7,7 @@
 use crate::source::ContentOrigin;
 use crate::{CreateOutcome, Result, StoreRoot, transfer};
 use ef_proto::checkpoint::{StateFile, path};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use tokio::task::JoinSet;
 
 /// Files copied concurrently: enough to keep a link busy with small files.
@@ -75,7 +75,7 @@ async fn copy_one(from: &StoreRoot, to: &StoreRoot, file: &StateFile) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{StoreLocation, StoreOptions, PART_BYTES, RetryBudget};
+    use crate::{PART_BYTES, RetryBudget, StoreLocation, StoreOptions};
     use bytes::Bytes;
 
     fn directory(scratch: &tempfile::TempDir, name: &str) -> StoreRoot {
@@ -84,7 +84,9 @@ mod tests {
     }
 
     fn memory() -> StoreRoot {
-        StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), RetryBudget::Full).expect("memory only").below("jobs/x")
+        StoreRoot::open(&StoreLocation::Memory, &StoreOptions::default(), RetryBudget::Full)
+            .expect("memory only")
+            .below("jobs/x")
     }
 
     fn content(bytes: usize) -> Bytes {

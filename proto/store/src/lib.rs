@@ -8,6 +8,7 @@ mod copy;
 mod describe;
 mod descriptors;
 mod flight;
+mod last_error;
 pub mod location;
 mod lock;
 pub mod options;
@@ -20,7 +21,6 @@ mod sync;
 #[cfg(test)]
 mod tests;
 mod transfer;
-mod last_error;
 
 pub use copy::copy;
 pub use describe::describe;
@@ -34,8 +34,9 @@ pub use transfer::{fetch, send};
 
 use bytes::Bytes;
 use ef_proto::checkpoint::StateFile;
-use ef_proto::error::{ErrorCode, Error, ErrorKind};
+use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use futures::TryStreamExt;
+use last_error::LastStoreError;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, path::Path as ObjectPath};
@@ -46,7 +47,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
-use last_error::LastStoreError;
 
 type Result<T> = std::result::Result<T, Error>;
 
@@ -154,7 +154,8 @@ impl StoreRoot {
             #[cfg(feature = "remote-stores")]
             StoreLocation::Remote(remote) => {
                 let last_error = LastStoreError::default();
-                let root = StoreRoot::new(remote::client(remote, options, patience, &last_error)?, remote.prefix.clone());
+                let root =
+                    StoreRoot::new(remote::client(remote, options, patience, &last_error)?, remote.prefix.clone());
                 // Azure has real directories with a hierarchical namespace; without one, listings simply find none.
                 let keeps_directories = remote.cloud == location::CloudProvider::Azure;
                 Ok(StoreRoot { keeps_directories, retry_timeout: patience.retry_timeout(options), last_error, ..root })
@@ -297,7 +298,9 @@ impl StoreRoot {
     pub async fn read(&self, path: &str) -> Result<Bytes> {
         let object = self.object(path);
         let failed = |e| match e {
-            object_store::Error::NotFound { .. } => Error::new(ErrorCode::NotFound, format!("`{object}` does not exist")),
+            object_store::Error::NotFound { .. } => {
+                Error::new(ErrorCode::NotFound, format!("`{object}` does not exist"))
+            }
             e => unavailable(&format!("cannot read `{object}`"), &e),
         };
         self.store.get(&object).await.map_err(failed)?.bytes().await.map_err(failed)

@@ -2,7 +2,7 @@
 //! `env:NAME` or `file:PATH`, and are read when a client is created.
 
 use ef_proto::connector::parse_duration_ms;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,12 +1,12 @@
 //! Creates clients for S3, Google Cloud Storage and Azure. They read each cloud's standard environment variables,
 //! overridden by the job's options, and have bounded timeouts and retries.
 
-mod timeouts;
 mod single_delete;
+mod timeouts;
 
+use crate::last_error::LastStoreError;
 use crate::location::{CloudProvider, RemoteLocation};
 use crate::options::{self, StoreOptions};
-use crate::last_error::LastStoreError;
 use crate::{BRIEF, RetryBudget, describe};
 use ef_proto::error::Error;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
@@ -14,10 +14,10 @@ use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::client::HttpConnector;
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::{ClientOptions, ObjectStore, RetryConfig, StaticCredentialProvider};
-use timeouts::IdleTimeoutConnector;
 use single_delete::SingleDeleteS3;
 use std::sync::Arc;
 use std::time::Duration;
+use timeouts::IdleTimeoutConnector;
 use url::{Host, Url};
 
 /// Timeout of one connection attempt.

@@ -4,7 +4,7 @@
 use crate::{PART_BYTES, Result, StoreRoot, blocking, unavailable};
 use bytes::{Bytes, BytesMut};
 use ef_proto::checkpoint::StateFile;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use object_store::path::Path as ObjectPath;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
 use std::fs::File;

@@ -229,7 +229,8 @@ async fn key_that_may_not_list_is_refused_at_the_start() {
 #[tokio::test]
 async fn partial_files_of_killed_puts_can_be_listed_and_deleted() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
-    let root = StoreRoot::open(&StoreLocation::Directory(scratch.path().into()), &StoreOptions::default(), RetryBudget::Full);
+    let root =
+        StoreRoot::open(&StoreLocation::Directory(scratch.path().into()), &StoreOptions::default(), RetryBudget::Full);
     let root = root.expect("usable").below("jobs/a");
     root.create("x/y", "1".into()).await.expect("creates");
     for name in ["x/y#1", "x/z#27", "x/no#", "x/none#1a"] {

@@ -4,11 +4,11 @@
 //! multipart uploads, so those objects must have unique names. After a failed request the object is read back, because
 //! only the response may have been lost.
 
-use crate::publish::{self, SyncedDisk, PartialFile};
+use crate::publish::{self, PartialFile, SyncedDisk};
 use crate::source::{ContentOrigin, StateFileReader};
 use crate::{ATTEMPTS, CreateOutcome, PART_BYTES, Result, StoreRoot, blocking, flight, unavailable};
 use ef_proto::checkpoint::StateFile;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use object_store::ObjectStoreExt;
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -58,7 +58,12 @@ pub async fn put(origin: ContentOrigin, to: &StoreRoot, file: &StateFile) -> Res
     to.put_whole(&file.path, content).await
 }
 
-async fn put_in_directory(source: StateFileReader, to: &StoreRoot, file: &StateFile, top: PathBuf) -> Result<CreateOutcome> {
+async fn put_in_directory(
+    source: StateFileReader,
+    to: &StoreRoot,
+    file: &StateFile,
+    top: PathBuf,
+) -> Result<CreateOutcome> {
     let target = top.join(to.object(&file.path).as_ref());
     let failed = |e| crate::write_failed(to.show(&file.path), &e);
     let path = target.clone();

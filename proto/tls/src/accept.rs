@@ -1,7 +1,7 @@
 //! Accepts connections for a server. TLS handshakes run concurrently, and the server gets a connection only after a
 //! successful handshake, so a stalled handshake blocks no other.
 
-use crate::{ReloadableCredentials, AlpnProtocol, AcceptedStream};
+use crate::{AcceptedStream, AlpnProtocol, ReloadableCredentials};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -29,7 +29,11 @@ pub fn accept(incoming: TcpIncoming, tls: Option<(ReloadableCredentials, AlpnPro
     ReceiverStream::new(accepted)
 }
 
-async fn run(mut incoming: TcpIncoming, tls: Option<(ReloadableCredentials, AlpnProtocol)>, ready: mpsc::Sender<io::Result<AcceptedStream>>) {
+async fn run(
+    mut incoming: TcpIncoming,
+    tls: Option<(ReloadableCredentials, AlpnProtocol)>,
+    ready: mpsc::Sender<io::Result<AcceptedStream>>,
+) {
     let mut handshakes = JoinSet::new();
     loop {
         let taken = tokio::select! {

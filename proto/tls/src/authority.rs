@@ -6,7 +6,7 @@
 //! longer trusted, but its cross-signature remains for members that have been offline.
 
 use crate::{Fingerprint, MemberIdentity, MemberKeyPair, fingerprint};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SerialNumber, SignatureAlgorithm,
@@ -124,7 +124,8 @@ impl CertificateAuthority {
         // certificate. Use `now` if it is earlier, because the clock may have been ahead when the root was created.
         let begins_at_ms = self.signing().made_at_ms.min(now_ms);
         (params.not_before, params.not_after) = (earlier(begins_at_ms), time(expires_at_ms));
-        let leaf = params.signed_by(&MemberPublicKey(public_key), &self.signing().issuer(&self.cluster)?).map_err(failed)?;
+        let leaf =
+            params.signed_by(&MemberPublicKey(public_key), &self.signing().issuer(&self.cluster)?).map_err(failed)?;
         // The signing root comes last: see `pin`.
         let vouched = self.roots.iter().rev().filter_map(|root| root.vouched.as_ref());
         let rest = vouched.chain(self.roots.iter().map(|root| &root.certificate));
@@ -159,7 +160,12 @@ impl CertificateAuthority {
 }
 
 impl RootCertificate {
-    fn new(cluster: &str, number: u32, now_ms: u64, before: Option<&RootCertificate>) -> Result<RootCertificate, Error> {
+    fn new(
+        cluster: &str,
+        number: u32,
+        now_ms: u64,
+        before: Option<&RootCertificate>,
+    ) -> Result<RootCertificate, Error> {
         let failed = |e: rcgen::Error| Error::new(ErrorCode::Internal, format!("cannot make a root: {e}"));
         let key = MemberKeyPair::new()?.pem();
         let pair = KeyPair::from_pem(&key).map_err(failed)?;

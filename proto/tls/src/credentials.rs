@@ -2,7 +2,7 @@
 //! they are sent and stored.
 
 use crate::Fingerprint;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use rcgen::PublicKeyData;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -107,7 +107,8 @@ impl MemberKeyPair {
 
 /// Atomically replaces a file that only its owner may read.
 pub fn write_private(path: &Path, text: &str) -> Result<(), Error> {
-    let failed = |e: std::io::Error| Error::new(ErrorCode::Unavailable, format!("cannot write {}: {e}", path.display()));
+    let failed =
+        |e: std::io::Error| Error::new(ErrorCode::Unavailable, format!("cannot write {}: {e}", path.display()));
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
     let new = Path::new(&name);

@@ -2,8 +2,8 @@
 //! use the new certificate and roots. Unusable credentials are rejected.
 
 use crate::role::RoleVerifier;
-use crate::{TlsCredentials, MemberIdentity, MemberRole, ClientTransport};
-use ef_proto::error::{ErrorCode, Error};
+use crate::{ClientTransport, MemberIdentity, MemberRole, TlsCredentials};
+use ef_proto::error::{Error, ErrorCode};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;

@@ -1,7 +1,7 @@
 //! Connects gRPC clients over plain TCP, TLS, a Unix socket, or in-process pipes.
 
-use super::clock;
 use super::activity::{CountingStream, ReceivedBytes};
+use super::clock;
 use super::in_process::InProcessConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
@@ -40,7 +40,9 @@ impl ClientTransport {
     pub async fn connect(&self, endpoint: &Endpoint) -> Result<Channel, Error> {
         match self {
             ClientTransport::Plain => endpoint.connect().await,
-            ClientTransport::Tls { config, name } => endpoint.connect_with_connector(tls(config, name, TcpDialer::default())).await,
+            ClientTransport::Tls { config, name } => {
+                endpoint.connect_with_connector(tls(config, name, TcpDialer::default())).await
+            }
             ClientTransport::Socket(path) => endpoint.connect_with_connector(socket(path)).await,
             ClientTransport::Inside(inside) => endpoint.connect_with_connector(within(inside)).await,
         }
@@ -48,7 +50,11 @@ impl ClientTransport {
 
     /// Connects over TCP, and also returns a counter of received bytes. The connection breaks if sent data stays
     /// unacknowledged for `answer`; this adds no traffic while idle.
-    pub async fn connect_heard(&self, endpoint: &Endpoint, answer: Duration) -> Result<(Channel, ReceivedBytes), Error> {
+    pub async fn connect_heard(
+        &self,
+        endpoint: &Endpoint,
+        answer: Duration,
+    ) -> Result<(Channel, ReceivedBytes), Error> {
         let link = TcpDialer { answer: Some(answer), heard: ReceivedBytes::default() };
         let heard = link.heard.clone();
         let channel = match self {
@@ -62,7 +68,9 @@ impl ClientTransport {
     pub fn connect_lazy(&self, endpoint: &Endpoint) -> Channel {
         match self {
             ClientTransport::Plain => endpoint.connect_lazy(),
-            ClientTransport::Tls { config, name } => endpoint.connect_with_connector_lazy(tls(config, name, TcpDialer::default())),
+            ClientTransport::Tls { config, name } => {
+                endpoint.connect_with_connector_lazy(tls(config, name, TcpDialer::default()))
+            }
             ClientTransport::Socket(path) => endpoint.connect_with_connector_lazy(socket(path)),
             ClientTransport::Inside(inside) => endpoint.connect_with_connector_lazy(within(inside)),
         }
@@ -96,8 +104,12 @@ impl TcpDialer {
 
 fn plain(
     link: TcpDialer,
-) -> impl Service<Uri, Response = TokioIo<CountingStream<TcpStream>>, Error = io::Error, Future = Connecting<CountingStream<TcpStream>>>
-+ Send
+) -> impl Service<
+    Uri,
+    Response = TokioIo<CountingStream<TcpStream>>,
+    Error = io::Error,
+    Future = Connecting<CountingStream<TcpStream>>,
+> + Send
 + 'static {
     service_fn(move |uri: Uri| -> Connecting<CountingStream<TcpStream>> {
         let link = link.clone();
@@ -109,8 +121,12 @@ fn tls(
     config: &Arc<ClientConfig>,
     name: &Option<ServerName<'static>>,
     link: TcpDialer,
-) -> impl Service<Uri, Response = TokioIo<CountingStream<ClientTlsStream>>, Error = io::Error, Future = Connecting<CountingStream<ClientTlsStream>>>
-+ Send
+) -> impl Service<
+    Uri,
+    Response = TokioIo<CountingStream<ClientTlsStream>>,
+    Error = io::Error,
+    Future = Connecting<CountingStream<ClientTlsStream>>,
+> + Send
 + 'static {
     let (connector, name) = (TlsConnector::from(config.clone()), name.clone());
     service_fn(move |uri: Uri| -> Connecting<CountingStream<ClientTlsStream>> {

@@ -1,6 +1,6 @@
 //! Loads and reloads externally managed certificates, written by cert-manager, Vault or a user.
 
-use crate::{TlsCredentials, ReloadableCredentials, ActiveTlsConfig};
+use crate::{ActiveTlsConfig, ReloadableCredentials, TlsCredentials};
 use ef_proto::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -47,7 +47,12 @@ impl TlsFiles {
 
     /// Reloads the files once, and returns whether the credentials changed. `last` is the previous read, so that
     /// unusable contents are reported only once.
-    pub fn look(&self, current: &ReloadableCredentials, fits: ReplacementCheck, last: &mut Result<TlsCredentials, Error>) -> Result<bool, Error> {
+    pub fn look(
+        &self,
+        current: &ReloadableCredentials,
+        fits: ReplacementCheck,
+        last: &mut Result<TlsCredentials, Error>,
+    ) -> Result<bool, Error> {
         let read = self.read();
         if read == *last {
             return Ok(false);

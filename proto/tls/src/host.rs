@@ -1,7 +1,7 @@
 //! TLS that verifies servers by host name, as browsers do. The client presents no certificate.
 
 use crate::current::{ClampedClock, internal, provider};
-use crate::{TlsCredentials, ClientTransport};
+use crate::{ClientTransport, TlsCredentials};
 use ef_proto::error::Error;
 use rustls::{ClientConfig, RootCertStore};
 use std::sync::Arc;

@@ -9,20 +9,20 @@
 extern crate self as ef_tls;
 
 mod accept;
+mod activity;
 mod authority;
 mod clock;
 mod credentials;
 mod current;
 mod dial;
 mod files;
-mod activity;
 mod host;
 mod identity;
 mod in_process;
 pub mod member;
 mod pin;
-mod role;
 mod probe;
+mod role;
 mod stream;
 #[cfg(test)]
 mod testing;
@@ -31,18 +31,18 @@ mod tests;
 mod token;
 
 pub use accept::{AcceptedConnections, accept};
-pub use authority::{CertificateAuthority, IssuedCertificate, check_public_key};
-pub use credentials::{TlsCredentials, MemberKeyPair, write_private};
-pub use current::{ReloadableCredentials, ActiveTlsConfig, AlpnProtocol};
-pub use dial::ClientTransport;
-pub use files::{TlsFiles, ReplacementCheck};
 pub use activity::ReceivedBytes;
+pub use authority::{CertificateAuthority, IssuedCertificate, check_public_key};
+pub use credentials::{MemberKeyPair, TlsCredentials, write_private};
+pub use current::{ActiveTlsConfig, AlpnProtocol, ReloadableCredentials};
+pub use dial::ClientTransport;
+pub use files::{ReplacementCheck, TlsFiles};
 pub use identity::{MemberIdentity, MemberRole};
 pub use in_process::{InProcessConnector, InProcessListener, inside};
-pub use pin::{OTHER_ROOT, RootPin, PinnedTransport};
+pub use pin::{OTHER_ROOT, PinnedTransport, RootPin};
 pub use probe::speaks_tls;
-pub use stream::{PeerTransport, PeerInfo, AcceptedStream};
+pub use stream::{AcceptedStream, PeerInfo, PeerTransport};
 /// The metadata key under which a coordinator's response to a worker names the signing root.
 pub const ROOT_KEY: &str = "ef-root";
 
-pub use token::{Fingerprint, TokenSecret, AccessToken, fingerprint};
+pub use token::{AccessToken, Fingerprint, TokenSecret, fingerprint};

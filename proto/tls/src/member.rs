@@ -11,10 +11,12 @@ mod tests;
 pub use crate::TlsFiles;
 pub use enrol::{Enrolment, passes};
 pub use flags::CoordinatorFlags;
-pub use renew::{RenewalClocks, RenewalAction, CertificateRenewer, RenewalSignals, due};
+pub use renew::{CertificateRenewer, RenewalAction, RenewalClocks, RenewalSignals, due};
 
-use crate::{TlsCredentials, ReloadableCredentials, MemberIdentity, ActiveTlsConfig, MemberRole, ClientTransport, write_private};
-use ef_proto::error::{ErrorCode, Error};
+use crate::{
+    ActiveTlsConfig, ClientTransport, MemberIdentity, MemberRole, ReloadableCredentials, TlsCredentials, write_private,
+};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::access::Enrolled;
 use serde::{Deserialize, Serialize};
 use std::io::ErrorKind;

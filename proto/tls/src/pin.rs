@@ -3,7 +3,7 @@
 //! alone.
 
 use crate::current::{ClampedClock, internal, provider};
-use crate::{Fingerprint, MemberRole, ClientTransport, fingerprint};
+use crate::{ClientTransport, Fingerprint, MemberRole, fingerprint};
 use ef_proto::error::Error;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

@@ -2,7 +2,7 @@
 
 use crate::activity::CountingStream;
 use crate::identity::public_key;
-use crate::{Fingerprint, ReceivedBytes, MemberIdentity};
+use crate::{Fingerprint, MemberIdentity, ReceivedBytes};
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;

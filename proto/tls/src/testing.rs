@@ -1,10 +1,13 @@
 //! Test support for this and other crates: an authority, certificates that are valid for a day, and a mock coordinator
 //! that only enrols members, over real connections.
 
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::access::access_server::{Access, AccessServer};
 use ef_proto::wire::generated::access::*;
-use ef_tls::{TlsCredentials, ReloadableCredentials, PeerTransport, MemberIdentity, MemberKeyPair, PeerInfo, AlpnProtocol, MemberRole, TokenSecret, AccessToken, accept};
+use ef_tls::{
+    AccessToken, AlpnProtocol, MemberIdentity, MemberKeyPair, MemberRole, PeerInfo, PeerTransport,
+    ReloadableCredentials, TlsCredentials, TokenSecret, accept,
+};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -21,7 +21,13 @@ fn member(authority: &CertificateAuthority, role: MemberRole, name: &str) -> Tls
     member_until(authority, role, name, now_ms(), DAY)
 }
 
-fn member_until(authority: &CertificateAuthority, role: MemberRole, name: &str, from_ms: u64, life: Duration) -> TlsCredentials {
+fn member_until(
+    authority: &CertificateAuthority,
+    role: MemberRole,
+    name: &str,
+    from_ms: u64,
+    life: Duration,
+) -> TlsCredentials {
     let key = MemberKeyPair::new().expect("a key");
     let hosts = ["localhost".to_string(), "127.0.0.1".to_string()];
     let issued = authority.issue(&identity(role, name), &key.public(), &hosts, from_ms, life).expect("issued");
@@ -68,8 +74,10 @@ async fn meet(server: &ReloadableCredentials, way: &ClientTransport) -> Result<P
 
 #[tokio::test]
 async fn members_accept_each_other_and_reject_other_clusters() {
-    let (own, foreign) =
-        (CertificateAuthority::new("c1".into(), now_ms()).expect("made"), CertificateAuthority::new("c2".into(), now_ms()).expect("made"));
+    let (own, foreign) = (
+        CertificateAuthority::new("c1".into(), now_ms()).expect("made"),
+        CertificateAuthority::new("c2".into(), now_ms()).expect("made"),
+    );
     let coordinator = ReloadableCredentials::new(member(&own, MemberRole::Coordinator, "1")).expect("usable");
     let worker = ReloadableCredentials::new(member(&own, MemberRole::Worker, "w1")).expect("usable");
     let stranger = ReloadableCredentials::new(member(&foreign, MemberRole::Worker, "w1")).expect("usable");
@@ -129,7 +137,9 @@ async fn wrong_clock_at_issue_time_locks_no_member_out() {
     // The authority's clock when the root was created and when the certificate was issued.
     for (made, issued) in [(now, 0), (0, now), (now + year_ms, now), (now + year_ms, 0)] {
         let authority = CertificateAuthority::new("c1".into(), made).expect("made");
-        let coordinator = ReloadableCredentials::new(member_until(&authority, MemberRole::Coordinator, "1", issued, DAY)).expect("usable");
+        let coordinator =
+            ReloadableCredentials::new(member_until(&authority, MemberRole::Coordinator, "1", issued, DAY))
+                .expect("usable");
         let worker = ReloadableCredentials::new(member(&authority, MemberRole::Worker, "w1")).expect("usable");
         let met = meet(&coordinator, &worker.way(MemberRole::Coordinator)).await;
         met.unwrap_or_else(|error| panic!("the root of {made}, the certificate of {issued}: {error}"));
@@ -157,7 +167,8 @@ async fn root_is_replaced_while_each_member_knows_one_of_both() {
     assert!(authority.begin_replacement(now_ms()).is_err(), "one at a time");
     let after = member(&authority, MemberRole::Worker, "after");
     let coordinator = ReloadableCredentials::new(member(&authority, MemberRole::Coordinator, "1")).expect("usable");
-    let (before, after) = (ReloadableCredentials::new(before).expect("usable"), ReloadableCredentials::new(after).expect("usable"));
+    let (before, after) =
+        (ReloadableCredentials::new(before).expect("usable"), ReloadableCredentials::new(after).expect("usable"));
     for (server, client, role) in [
         (&coordinator, &before, MemberRole::Coordinator),
         (&coordinator, &after, MemberRole::Coordinator),
@@ -190,9 +201,13 @@ async fn root_is_replaced_while_each_member_knows_one_of_both() {
     assert_eq!(authority.oldest_root(), Ok(Some(first)));
     authority.begin_replacement(now_ms()).expect("the last one has ended");
     let coordinator = ReloadableCredentials::new(member(&authority, MemberRole::Coordinator, "1")).expect("usable");
-    let error = meet(&coordinator, &PinnedTransport::new(first).expect("made").way).await.expect_err("it was away for too long");
+    let error = meet(&coordinator, &PinnedTransport::new(first).expect("made").way)
+        .await
+        .expect_err("it was away for too long");
     assert!(error.contains("root was replaced"), "{error}");
-    meet(&coordinator, &PinnedTransport::new(late.pin.newest()).expect("made").way).await.expect("the pin has followed");
+    meet(&coordinator, &PinnedTransport::new(late.pin.newest()).expect("made").way)
+        .await
+        .expect("the pin has followed");
 }
 
 #[tokio::test]
@@ -230,8 +245,11 @@ async fn site_is_known_by_its_name_whatever_characters_it_has() {
 
 #[test]
 fn token_reads_back_and_shows_no_secret() {
-    let token =
-        AccessToken { root: Some(fingerprint(b"root")), id: "3f9a12cc".into(), secret: TokenSecret::new().expect("random") };
+    let token = AccessToken {
+        root: Some(fingerprint(b"root")),
+        id: "3f9a12cc".into(),
+        secret: TokenSecret::new().expect("random"),
+    };
     let text = token.reveal();
     assert_eq!(AccessToken::parse(&format!(" {text}\n")), Ok(token.clone()));
     assert!(!format!("{token:?}").contains(&token.secret.reveal()));

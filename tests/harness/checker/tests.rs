@@ -291,8 +291,12 @@ impl StoreModel {
             bytes: file.len() as u64,
             crc32: crc32fast::hash(file.as_bytes()),
         });
-        let subtask =
-            SubtaskState { key_groups: 0..128, layout: KeyedStateLayout::RocksDb, keyed: keyed.collect(), ..Default::default() };
+        let subtask = SubtaskState {
+            key_groups: 0..128,
+            layout: KeyedStateLayout::RocksDb,
+            keyed: keyed.collect(),
+            ..Default::default()
+        };
         let operator =
             OperatorState { id: OperatorId(1), name: "count".into(), parallelism: 1, subtasks: vec![subtask] };
         let manifest = Manifest {

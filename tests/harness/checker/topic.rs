@@ -2,7 +2,7 @@
 
 use super::CheckFindings;
 use super::output::OutputPart;
-use crate::servers::kafka::{TopicRecordCounter, ConsumerIsolation};
+use crate::servers::kafka::{ConsumerIsolation, TopicRecordCounter};
 use crate::workload::WorkloadTopics;
 use std::collections::BTreeMap;
 
@@ -17,7 +17,8 @@ impl TopicOutput {
     /// Opens the topic of `table`. The broker must be running.
     pub fn of(topics: &WorkloadTopics, table: &str) -> TopicOutput {
         let name = topics.of(table);
-        let counter = topics.client().counter(&name, ConsumerIsolation::Committed).expect("the topic was made for this test");
+        let counter =
+            topics.client().counter(&name, ConsumerIsolation::Committed).expect("the topic was made for this test");
         TopicOutput { topics: topics.clone(), name, counter }
     }
 

@@ -1,22 +1,22 @@
 //! Injects and heals the faults of a schedule while feeding the job. The loop blocks only on the clock, because it is
 //! also what restores the cluster.
 
-mod injection;
 mod finish;
+mod injection;
 
 pub use injection::apply;
 
 use super::broker::RestartableBroker;
-use super::plan::{FaultRunFailure, FaultPlan, FaultRunReport};
-use super::schedule::{ClusterFault, FaultKind, FaultScheduleOptions, ScheduledFault, FaultTarget, schedule};
+use super::plan::{FaultPlan, FaultRunFailure, FaultRunReport};
+use super::schedule::{ClusterFault, FaultKind, FaultScheduleOptions, FaultTarget, ScheduledFault, schedule};
 use super::store::UnreliableStateStore;
 use crate::checker::{CheckedCounts, WorkloadOutputs};
-use crate::cluster::{TestCluster, TestClusterOptions, ClusterProcessId, WorkerOptions};
+use crate::cluster::{ClusterProcessId, TestCluster, TestClusterOptions, WorkerOptions};
 use crate::disk::TmpfsDisk;
 use crate::missing::missing;
 use crate::servers::kafka::KafkaServer;
 use crate::wait::{self, PATIENCE};
-use crate::workload::{WorkloadFeeder, WorkloadJob, WorkloadConnector, WorkloadTopics, WorkloadGenerator};
+use crate::workload::{WorkloadConnector, WorkloadFeeder, WorkloadGenerator, WorkloadJob, WorkloadTopics};
 use injection::ActiveFault;
 use std::fmt::Write;
 use std::path::Path;
@@ -33,7 +33,11 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// The job counts as stuck if no new output appears for this long after all faults are healed.
 const STUCK_AFTER: Duration = PATIENCE;
 
-pub fn run_on(directory: &Path, plan: &FaultPlan, kafka: Option<KafkaServer>) -> Result<FaultRunReport, FaultRunFailure> {
+pub fn run_on(
+    directory: &Path,
+    plan: &FaultPlan,
+    kafka: Option<KafkaServer>,
+) -> Result<FaultRunReport, FaultRunFailure> {
     let mut driver = FaultDriver::start(directory, plan, kafka);
     let ended = driver.run();
     // Collect the logs before the processes are dropped.
@@ -42,7 +46,9 @@ pub fn run_on(directory: &Path, plan: &FaultPlan, kafka: Option<KafkaServer>) ->
     match ended {
         Ok((checked, restarts)) => Ok(FaultRunReport { checked, faults: plan.faults, restarts, log }),
         Err(FaultRunFailure::Output(what)) => Err(FaultRunFailure::Output(told(what))),
-        Err(FaultRunFailure::Job(what)) => Err(FaultRunFailure::Job(told(format!("EDGEFLOW_SEED={}: {what}", plan.seed)))),
+        Err(FaultRunFailure::Job(what)) => {
+            Err(FaultRunFailure::Job(told(format!("EDGEFLOW_SEED={}: {what}", plan.seed))))
+        }
     }
 }
 
@@ -96,7 +102,8 @@ impl FaultDriver<'_> {
         job.checkpoint_interval = plan.checkpoint_interval.clone();
         job.settings = store.settings();
         if let Some(kafka) = &kafka {
-            job.medium = WorkloadConnector::Kafka(WorkloadTopics::create(kafka.client()).expect("the broker makes topics"));
+            job.medium =
+                WorkloadConnector::Kafka(WorkloadTopics::create(kafka.client()).expect("the broker makes topics"));
         }
         let feeder = WorkloadFeeder::new(WorkloadGenerator::new(plan.seed), &job);
         let base = if plan.workers == 0 { TestClusterOptions::one_process() } else { TestClusterOptions::workers(0) };
@@ -157,7 +164,11 @@ impl FaultDriver<'_> {
         if self.kinds.contains(&FaultKind::KillWorker) {
             // Earlier faults may have hit only idle workers, so kill one that runs tasks.
             let busy = self.busy_worker()?;
-            let step = ScheduledFault { pause: Duration::ZERO, fault: ClusterFault::KillWorker(busy), lasts: Duration::from_secs(1) };
+            let step = ScheduledFault {
+                pause: Duration::ZERO,
+                fault: ClusterFault::KillWorker(busy),
+                lasts: Duration::from_secs(1),
+            };
             self.begin(step, Instant::now())?;
             self.outlast()?;
         }

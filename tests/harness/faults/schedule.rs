@@ -244,7 +244,10 @@ mod tests {
             assert_eq!(count(|f| matches!(f, ClusterFault::KillWorker(_))), 1);
             assert_eq!(count(|f| matches!(f, ClusterFault::KillCoordinator | ClusterFault::FreezeCoordinator)), 2);
             assert_eq!(count(|f| matches!(f, ClusterFault::CutData(..) | ClusterFault::CutControl(..))), 2);
-            assert_eq!(count(|f| matches!(f, ClusterFault::Upgrade(_) | ClusterFault::Rescale(_) | ClusterFault::StoreDown)), 3);
+            assert_eq!(
+                count(|f| matches!(f, ClusterFault::Upgrade(_) | ClusterFault::Rescale(_) | ClusterFault::StoreDown)),
+                3
+            );
         }
     }
 

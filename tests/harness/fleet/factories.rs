@@ -8,7 +8,7 @@ use crate::disk::TmpfsDisk;
 use crate::events::{BASE_MS, timestamp};
 use crate::proxy::LinkProxy;
 use crate::rows::directory;
-use crate::servers::mosquitto::{TestMqttLogin, MosquittoServer, MosquittoOptions};
+use crate::servers::mosquitto::{MosquittoOptions, MosquittoServer, TestMqttLogin};
 use crate::table::{JsonRow, objects};
 use crate::wait::{self, PATIENCE};
 use rand::rngs::SmallRng;
@@ -122,7 +122,8 @@ impl SimulatedFactory {
     #[track_caller]
     fn publish_until(&mut self, until_s: u64) {
         let numbers = READINGS_PER_SECOND * self.published_s..READINGS_PER_SECOND * until_s;
-        let readings: Vec<PressReading> = numbers.map(|seq| PressReading::new(&self.name, seq, self.picture_bytes > 0)).collect();
+        let readings: Vec<PressReading> =
+            numbers.map(|seq| PressReading::new(&self.name, seq, self.picture_bytes > 0)).collect();
         let mut session = self.broker.session(&TestMqttLogin::new("presses")).expect("the broker answers");
         // Publish in chunks: the pictures take up memory here, too.
         for readings in readings.chunks(100) {
@@ -195,7 +196,10 @@ impl FactoryFleet {
     /// that and returns None.
     #[track_caller]
     pub fn join(&mut self, name: &str, disk: impl FnOnce(&Path) -> Option<TmpfsDisk>) -> Option<()> {
-        let broker = MosquittoServer::start("factories", MosquittoOptions { stores_at_end_only: true, ..MosquittoOptions::default() })?;
+        let broker = MosquittoServer::start(
+            "factories",
+            MosquittoOptions { stores_at_end_only: true, ..MosquittoOptions::default() },
+        )?;
         let link = LinkProxy::start(self.cloud.address, self.seed.wrapping_add(self.all.len() as u64));
         let directory = self.work.path().join(name);
         let disk = disk(&directory.join("data"));
@@ -245,7 +249,8 @@ impl FactoryFleet {
         let mut found = BTreeMap::new();
         for row in objects(&directory(&self.cloud.ctl.directory().join("totals"))) {
             let text = |name: &str| row[name].as_str().expect("a text").to_string();
-            let total = PressTotals { n: number(&row, "n"), parts: number(&row, "parts"), highest: number(&row, "highest") };
+            let total =
+                PressTotals { n: number(&row, "n"), parts: number(&row, "parts"), highest: number(&row, "highest") };
             let before = found.insert((text("press"), text("window_start")), total);
             assert_eq!(before, None, "{what}: a window came twice: {row:?}");
         }

@@ -8,7 +8,7 @@ use crate::faults::{LinkCut, apply};
 use crate::missing::missing;
 use crate::proxy::ProxyDirection;
 use crate::wait::{self, PATIENCE};
-use crate::workload::{WorkloadRow, WINDOW_MS};
+use crate::workload::{WINDOW_MS, WorkloadRow};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};

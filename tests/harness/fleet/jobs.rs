@@ -1,6 +1,6 @@
 //! SQL of jobs that run on a fleet, and functions that wait for their results.
 
-use super::{TestFleet, ServeProcess};
+use super::{ServeProcess, TestFleet};
 use crate::EfctlRun;
 use crate::events::{BASE_MS, timestamp};
 use crate::rows::directory;

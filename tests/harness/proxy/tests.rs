@@ -84,8 +84,13 @@ fn bytes_and_their_end_get_through_both_ways() {
 
 #[test]
 fn delay_counts_per_piece_and_not_per_byte() {
-    let line = LinkConditions { delay: Duration::from_millis(1500), jitter: Duration::from_millis(50), ..LinkConditions::default() };
-    let ProxiedConnection { proxy: _link, mut client, mut server, .. } = pair(|proxy| proxy.set(ProxyDirection::ToServer, line));
+    let line = LinkConditions {
+        delay: Duration::from_millis(1500),
+        jitter: Duration::from_millis(50),
+        ..LinkConditions::default()
+    };
+    let ProxiedConnection { proxy: _link, mut client, mut server, .. } =
+        pair(|proxy| proxy.set(ProxyDirection::ToServer, line));
     let began = Instant::now();
     let sent = pattern(200 << 10);
     let sending = send(&client, sent.clone());
@@ -119,7 +124,8 @@ fn jitter_is_the_same_for_the_same_seed() {
 #[test]
 fn bandwidth_is_shared_by_what_is_sent() {
     let line = LinkConditions { bytes_per_second: Some(200 << 10), ..LinkConditions::default() };
-    let ProxiedConnection { proxy: _link, client, mut server, .. } = pair(|proxy| proxy.set(ProxyDirection::ToServer, line));
+    let ProxiedConnection { proxy: _link, client, mut server, .. } =
+        pair(|proxy| proxy.set(ProxyDirection::ToServer, line));
     let began = Instant::now();
     let sending = send(&client, pattern(100 << 10));
     receive(&mut server, 100 << 10);

@@ -1,6 +1,6 @@
 //! Flink's own REST clients: the dashboard and the command line. They are downloaded for the tests, and never shipped.
 
-use super::{maven, executables};
+use super::{executables, maven};
 use crate::missing::missing;
 use crate::process::dies_with_us;
 use std::path::{Path, PathBuf};

@@ -63,7 +63,9 @@ pub struct MockHttpServer {
 impl MockHttpServer {
     /// Starts the server. `answer` is called for one request at a time, with all earlier requests and the current one,
     /// which has no status yet. If it returns None, the server closes the connection.
-    pub fn start(answer: impl Fn(&[RecordedHttpRequest], &RecordedHttpRequest) -> Option<MockHttpResponse> + Send + Sync + 'static) -> MockHttpServer {
+    pub fn start(
+        answer: impl Fn(&[RecordedHttpRequest], &RecordedHttpRequest) -> Option<MockHttpResponse> + Send + Sync + 'static,
+    ) -> MockHttpServer {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let address = listener.local_addr().expect("it is bound");
         let service: Arc<MockHandler> = Arc::new(answer);

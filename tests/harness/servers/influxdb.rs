@@ -1,7 +1,7 @@
 //! A real InfluxDB 1, with the database `test`.
 
 use super::executables;
-use super::server::{ServerBinary, ExternalServer};
+use super::server::{ExternalServer, ServerBinary};
 use crate::missing::missing;
 use crate::process::TestProcess;
 use crate::web::{ask, encoded};

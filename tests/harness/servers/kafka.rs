@@ -10,13 +10,15 @@ mod properties;
 mod transactions;
 mod writer;
 
-pub use acl::{AclResource, AclPermission};
-pub use client::{TestKafkaClient, GroupOffset, TopicRecordCounter, ConsumerIsolation, TestConsumerRecord, TestProducerRecord};
+pub use acl::{AclPermission, AclResource};
+pub use client::{
+    ConsumerIsolation, GroupOffset, TestConsumerRecord, TestKafkaClient, TestProducerRecord, TopicRecordCounter,
+};
 pub use properties::{ADMIN, ADMIN_PASSWORD, KafkaServerOptions};
 pub use transactions::TestTransactionalProducer;
 pub use writer::IdempotentTopicWriter;
 
-use super::server::{ServerBinary, ExternalServer};
+use super::server::{ExternalServer, ServerBinary};
 use super::{TestCertificates, maven};
 use crate::missing::missing;
 use crate::process::{TestProcess, dies_with_us};
@@ -79,7 +81,8 @@ impl KafkaServer {
             (true, Some(lack)) => return Err(lack),
             (true, None) => Some(TestCertificates::make().expect("openssl makes certificates")),
         };
-        let server = ExternalServer::start(Broker { installation, options, certificates }).map_err(|e| format!("{e:#}"));
+        let server =
+            ExternalServer::start(Broker { installation, options, certificates }).map_err(|e| format!("{e:#}"));
         let server = match server {
             Err(e) if e.contains("UnsupportedClassVersionError") => {
                 return Err(format!("Java is too old, Kafka 4 needs 17: {e}"));

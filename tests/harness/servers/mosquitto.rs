@@ -6,9 +6,9 @@ mod client;
 mod listener;
 
 pub use client::{TestMqttLogin, TestMqttSession};
-pub use listener::{TestMqttSubscriber, ReceivedMqttMessage};
+pub use listener::{ReceivedMqttMessage, TestMqttSubscriber};
 
-use super::server::{ServerBinary, ExternalServer};
+use super::server::{ExternalServer, ServerBinary};
 use super::{TestCertificates, executables};
 use crate::missing::missing;
 use crate::process::{TestProcess, dies_with_us};

@@ -1,7 +1,7 @@
 //! A real OpenSearch: one node in a process of its own.
 
-use super::server::{ServerBinary, ExternalServer};
-use super::{maven, executables};
+use super::server::{ExternalServer, ServerBinary};
+use super::{executables, maven};
 use crate::missing::missing;
 use crate::process::TestProcess;
 use crate::web::{TestHttpResponse, ask};

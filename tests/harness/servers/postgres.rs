@@ -1,6 +1,6 @@
 //! A real PostgreSQL server, queried with `psql` as a user would.
 
-use super::server::{ServerBinary, ExternalServer};
+use super::server::{ExternalServer, ServerBinary};
 use super::{TestCertificates, executables};
 use crate::missing::{is_root, missing};
 use crate::process::TestProcess;

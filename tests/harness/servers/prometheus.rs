@@ -1,7 +1,7 @@
 //! A real Prometheus that scrapes coordinators every second and evaluates rules.
 
 use super::executables;
-use super::server::{ServerBinary, ExternalServer};
+use super::server::{ExternalServer, ServerBinary};
 use crate::missing::missing;
 use crate::process::TestProcess;
 use crate::web::{encoded, page};

@@ -1,7 +1,7 @@
 //! A real QuestDB, which accepts the line protocol over HTTP and can be queried with SQL.
 
 use super::maven;
-use super::server::{ServerBinary, ExternalServer};
+use super::server::{ExternalServer, ServerBinary};
 use crate::missing::missing;
 use crate::process::TestProcess;
 use crate::web::{ask, encoded};

@@ -1,6 +1,6 @@
 //! A real Redis, and a minimal client for checks.
 
-use super::server::{ServerBinary, ExternalServer};
+use super::server::{ExternalServer, ServerBinary};
 use super::{TestCertificates, executables};
 use crate::missing::missing;
 use crate::process::TestProcess;

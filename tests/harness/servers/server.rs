@@ -1,7 +1,7 @@
 //! A generic server process: started on free ports with its own data directory, it can be killed, stopped, frozen, and
 //! restarted with the same ports and data. It is killed on drop, or when the tests end.
 
-use super::{spawner, ports};
+use super::{ports, spawner};
 use crate::process::TestProcess;
 use crate::wait;
 use anyhow::{Context, Result, bail, ensure};

@@ -1,7 +1,7 @@
 //! A real VictoriaMetrics that stores one sample per series and timestamp.
 
 use super::executables;
-use super::server::{ServerBinary, ExternalServer};
+use super::server::{ExternalServer, ServerBinary};
 use crate::missing::missing;
 use crate::process::TestProcess;
 use crate::table::{JsonRow, objects};

@@ -16,7 +16,10 @@ impl Default for FailingWebhook {
         let refuses = Arc::new(AtomicBool::new(false));
         let asked = refuses.clone();
         let status = move || if asked.load(Ordering::Relaxed) { 503 } else { 200 };
-        FailingWebhook { service: MockHttpServer::start(move |_, _| Some(MockHttpResponse::new(status(), ""))), refuses }
+        FailingWebhook {
+            service: MockHttpServer::start(move |_, _| Some(MockHttpResponse::new(status(), ""))),
+            refuses,
+        }
     }
 }
 

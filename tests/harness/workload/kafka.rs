@@ -1,7 +1,7 @@
 //! The topics of the exactly-once tests: one with three partitions for the input, and one for each output, partitioned
 //! by the rows' keys. Input rows are written once and in order, even if the broker fails.
 
-use crate::servers::kafka::{TestKafkaClient, TestProducerRecord, IdempotentTopicWriter, unique};
+use crate::servers::kafka::{IdempotentTopicWriter, TestKafkaClient, TestProducerRecord, unique};
 use anyhow::Result;
 
 /// Number of partitions of each topic.

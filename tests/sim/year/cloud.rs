@@ -3,12 +3,12 @@
 use super::revisions;
 use ef_coordinator::leader::rules::{LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, RequestId};
 use ef_coordinator::leader::{LeaderRequest, LeaderResponse, SessionId};
-use ef_coordinator::meta::{JobRecord, ClusterMetadata};
+use ef_coordinator::meta::{ClusterMetadata, JobRecord};
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{DeploymentId, Epoch, WorkerId};
 use ef_proto::placement::Tier;
-use ef_proto::rpc::{self, WorkerHello, CoordinatorMessageBody, WorkerMessage};
+use ef_proto::rpc::{self, CoordinatorMessageBody, WorkerHello, WorkerMessage};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -6,10 +6,12 @@ use super::world::YearInjectedBug;
 use ef_proto::connector::SourceConnector;
 use ef_proto::counters::Counter;
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
-use ef_proto::plan::{OperatorKind, AggregationPhase, Plan};
-use ef_proto::rpc::{self, DeployRequest, WorkerLoad, SubtaskLoad};
+use ef_proto::plan::{AggregationPhase, OperatorKind, Plan};
+use ef_proto::rpc::{self, DeployRequest, SubtaskLoad, WorkerLoad};
 use ef_worker::connector::PollResult;
-use ef_worker::connector::bridge_rules::above::{SiteCursor, Event, SiteTimeSnapshot, SiteWatermarks, SiteLinkStatus, BridgeReceiver, next};
+use ef_worker::connector::bridge_rules::above::{
+    BridgeReceiver, Event, SiteCursor, SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks, next,
+};
 use ef_worker::connector::bridge_rules::below::SiteEventTime;
 use ef_worker::time::{WatermarkChange, WatermarkMerger};
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,8 +103,7 @@ impl SimCloudDeployment {
             let state = restore.as_ref()?.operators.iter().find(|state| state.id == id)?;
             read(&state.subtasks.first()?.blob)
         };
-        let merges =
-            |kind: &OperatorKind| matches!(kind, OperatorKind::WindowAggregate(of) if of.phase != AggregationPhase::Local);
+        let merges = |kind: &OperatorKind| matches!(kind, OperatorKind::WindowAggregate(of) if of.phase != AggregationPhase::Local);
         let windows = plan.operators.iter().find(|op| merges(&op.kind));
         let windows = windows.map(|op| op.id);
         let mut sources = Vec::new();
@@ -115,7 +116,8 @@ impl SimCloudDeployment {
                 None => Default::default(),
             };
             let receiver = BridgeReceiver::new(cursors, options.on_gap, deployment.incarnation.0);
-            let mut lanes = SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, kept, &options.sites, now);
+            let mut lanes =
+                SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, kept, &options.sites, now);
             if let Some(settles_ms) = settles_ms {
                 lanes.settle_at(settles_ms, now);
             }
@@ -205,7 +207,14 @@ impl SimCloudDeployment {
     }
 
     /// Records that rows of a site were read, and the event time that the site reported after them.
-    pub fn hear(&mut self, at: usize, site: &str, (rows, time): (u64, SiteEventTime), now: i64, totals: &mut SimWindowTotals) {
+    pub fn hear(
+        &mut self,
+        at: usize,
+        site: &str,
+        (rows, time): (u64, SiteEventTime),
+        now: i64,
+        totals: &mut SimWindowTotals,
+    ) {
         let others_ms = self.others_ms(at);
         let source = &mut self.sources[at];
         let has_backlog = source.receiver.has_backlog(site);

@@ -1,10 +1,10 @@
 //! Applies the start and the end of each fault to the simulated fleet.
 
-use super::cloud_worker::CloudSnapshotsByEpoch;
 use super::cloud::SimCoordinatorBackup;
+use super::cloud_worker::CloudSnapshotsByEpoch;
 use super::faults::{DAY_MS, YearFault, YearFaultKind};
 use super::machine::SimSiteMachine;
-use super::world::{CHANGES, YearCheckResult, SITES, START_MS, SimFleet};
+use super::world::{CHANGES, SITES, START_MS, SimFleet, YearCheckResult};
 use ef_coordinator::leader::{LeaderRequest, LeaderResponse};
 use ef_proto::wire::generated::control::DeleteSiteRequest;
 
@@ -163,7 +163,9 @@ impl SimFleet {
 
     /// Restores the cloud from a backup.
     fn restore(&mut self, number: usize) -> YearCheckResult {
-        let Some(SimCloudBackup { at_ms, cloud, snapshots, text }) = self.backups.remove(&number) else { return Ok(()) };
+        let Some(SimCloudBackup { at_ms, cloud, snapshots, text }) = self.backups.remove(&number) else {
+            return Ok(());
+        };
         // Discard later backups: they belong to the history that the restore undoes.
         self.backups.retain(|_, other| other.at_ms <= at_ms);
         self.end_calls();

@@ -84,7 +84,9 @@ pub fn draw(seed: u64) -> YearScenario {
     for (what, most, days) in kinds {
         for _ in 0..chance.random_range(most / 2..=most) {
             let what = match what {
-                YearFaultKind::WrongClock(_) => YearFaultKind::WrongClock(chance.random_range(-(DAY_MS as i64)..DAY_MS as i64 / 2)),
+                YearFaultKind::WrongClock(_) => {
+                    YearFaultKind::WrongClock(chance.random_range(-(DAY_MS as i64)..DAY_MS as i64 / 2))
+                }
                 what => what,
             };
             let (at_ms, site) = (chance.random_range(DAY_MS..YEAR_DAYS * DAY_MS), chance.random_range(0..SITES));

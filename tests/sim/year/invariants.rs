@@ -1,7 +1,7 @@
 //! Invariants checked after each scene: nothing waits for a site that is gone, and a stalled job names the site that it
 //! waits for.
 
-use super::world::{YearCheckResult, SimSite, SimFleet};
+use super::world::{SimFleet, SimSite, YearCheckResult};
 use ef_coordinator::leader::{LeaderRequest, LeaderResponse};
 use ef_coordinator::meta::JobState;
 use std::collections::BTreeMap;
@@ -74,7 +74,9 @@ impl SimFleet {
     /// The job's `reason`, as users see it in the job list.
     fn reason(&mut self) -> Result<String, String> {
         match self.cloud.ask(LeaderRequest::ListJobs, self.now) {
-            Ok(LeaderResponse::Jobs(jobs)) => Ok(jobs.jobs.into_iter().next().map(|job| job.reason).unwrap_or_default()),
+            Ok(LeaderResponse::Jobs(jobs)) => {
+                Ok(jobs.jobs.into_iter().next().map(|job| job.reason).unwrap_or_default())
+            }
             other => Err(format!("no list of jobs: {other:?}")),
         }
     }

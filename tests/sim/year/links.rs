@@ -2,10 +2,10 @@
 //! worker's real state machines; messages between them are delivered immediately.
 
 use super::revisions;
-use super::world::{YearCheckResult, SITES, SimFleet};
-use ef_coordinator::leader::{SiteChannel, LeaderRequest, SiteJobListUpdate};
+use super::world::{SITES, SimFleet, YearCheckResult};
+use ef_coordinator::leader::{LeaderRequest, SiteChannel, SiteJobListUpdate};
 use ef_proto::ids::SubtaskId;
-use ef_proto::rpc::{SubtaskStall, SubtaskStallKind, SubtaskLoad};
+use ef_proto::rpc::{SubtaskLoad, SubtaskStall, SubtaskStallKind};
 use ef_proto::stall;
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::control::*;
@@ -172,7 +172,8 @@ impl SimFleet {
                 match (action, call) {
                     (below::Action::Say(mut hello), Some((source, session))) => {
                         hello.silent = machine.silent_spans();
-                        self.mail.push_back(SimBridgeMessage::Up { source, event: above::Event::Hello { session, hello } });
+                        self.mail
+                            .push_back(SimBridgeMessage::Up { source, event: above::Event::Hello { session, hello } });
                     }
                     (below::Action::Send(next), Some((source, session))) => {
                         let Some(record) = machine.log.get(next as usize).filter(|_| next >= machine.first()) else {
@@ -181,7 +182,8 @@ impl SimFleet {
                         let bytes = (*record as u64).to_le_bytes().to_vec();
                         events.push_back(below::Event::Sent { end: next + 1, bytes: bytes.len() as u64 });
                         let chunk = ReceivedChunk { first: next, end: next + 1, bytes: bytes.into() };
-                        self.mail.push_back(SimBridgeMessage::Up { source, event: above::Event::Chunk { session, chunk } });
+                        self.mail
+                            .push_back(SimBridgeMessage::Up { source, event: above::Event::Chunk { session, chunk } });
                     }
                     (below::Action::Keep { generation, starts }, _) => {
                         (machine.generation, machine.starts) = (generation, starts);
@@ -223,7 +225,9 @@ impl SimFleet {
     pub fn answer(&mut self, actions: impl IntoIterator<Item = Action>) -> YearCheckResult {
         for action in actions {
             match action {
-                Action::Say { session, answer } => self.mail.push_back(SimBridgeMessage::Down { call: session, answer }),
+                Action::Say { session, answer } => {
+                    self.mail.push_back(SimBridgeMessage::Down { call: session, answer })
+                }
                 Action::Close { session, .. } => {
                     if let Some(site) = self.calls.get(&session).copied() {
                         self.end_call(site);

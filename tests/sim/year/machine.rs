@@ -3,10 +3,10 @@
 
 use super::world::YearInjectedBug;
 use ef_proto::wire::generated::bridge::{Span, Start};
-use ef_worker::connector::bridge_rules::below::{ExhaustedSpace, ShortageRemedy, BridgeSender, LogShortage, begin};
-use ef_worker::journal::rules::{Action, SegmentIndex, Event};
+use ef_worker::connector::bridge_rules::below::{BridgeSender, ExhaustedSpace, LogShortage, ShortageRemedy, begin};
+use ef_worker::disk_budget::{DiskBudget, DiskSpace, DiskUse};
+use ef_worker::journal::rules::{Action, Event, SegmentIndex};
 use ef_worker::journal::{JournalLimits, JournalSyncMode};
-use ef_worker::disk_budget::{DiskUse, DiskBudget, DiskSpace};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -8,22 +8,22 @@
 //! `EDGEFLOW_SIM_YEARS` years are run, starting at `EDGEFLOW_SIM_FROM`; `EDGEFLOW_YEAR` runs one year to its end and
 //! prints its whole trace. A failing year is shrunk to a few faults, and the trace of the shrunk year is printed.
 
-mod cloud_worker;
 mod cloud;
+mod cloud_worker;
 mod events;
 mod faults;
 mod invariants;
 mod links;
 mod machine;
-mod site_work;
 mod revisions;
+mod site_work;
 mod totals;
 mod world;
 
 use super::number;
 use faults::{DAY_MS, YearFault, YearFaultKind, YearScenario, draw};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use world::{YearInjectedBug, YearTraceLine, YearStats, SimFleet};
+use world::{SimFleet, YearInjectedBug, YearStats, YearTraceLine};
 
 /// Default number of years: one in which the watermark waits for every site, and one in which it does not.
 const YEARS: u64 = 2;
@@ -142,7 +142,8 @@ fn is_found(bug: YearInjectedBug, faults: &[(u64, usize, YearFaultKind, u64)], e
 
 #[test]
 fn table_without_sites_that_holds_back_the_others_is_found() {
-    let region_is_closed = [(2, 196, YearFaultKind::Gone, 1), (2, 197, YearFaultKind::Gone, 1), (2, 198, YearFaultKind::Gone, 1)];
+    let region_is_closed =
+        [(2, 196, YearFaultKind::Gone, 1), (2, 197, YearFaultKind::Gone, 1), (2, 198, YearFaultKind::Gone, 1)];
     is_found(YearInjectedBug::EmptyTableHolds, &region_is_closed, "and nobody is away");
 }
 
@@ -169,5 +170,9 @@ fn logs_that_fill_a_small_disk_are_found() {
 /// Each copy of the disk has deleted the rows that the cloud already had.
 #[test]
 fn rows_of_copied_disks_that_are_asked_for_again_are_found() {
-    is_found(YearInjectedBug::ForgetsCopies, &[(3, 0, YearFaultKind::TwoDisks, 10)], "rows that have come are declared lost");
+    is_found(
+        YearInjectedBug::ForgetsCopies,
+        &[(3, 0, YearFaultKind::TwoDisks, 10)],
+        "rows that have come are declared lost",
+    );
 }

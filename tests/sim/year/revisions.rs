@@ -3,11 +3,11 @@
 use super::cloud::STATE;
 use ef_coordinator::access::ApiCaller;
 use ef_coordinator::leader::rules::{LeaderEvent, RequestId};
-use ef_coordinator::leader::texts::{self, TierSplitContext, CheckpointLocation, CheckpointStores};
+use ef_coordinator::leader::texts::{self, CheckpointLocation, CheckpointStores, TierSplitContext};
 use ef_coordinator::meta::ClusterMetadata;
 use ef_coordinator::planner::JobPartSpec;
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::SubmitRequest;
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 use super::machine::{SimSiteInput, SimSiteMachine};
 use super::revisions::WINDOW_MS;
-use super::world::{YearInjectedBug, YearCheckResult, SimSiteRecord, SITES, SimFleet};
+use super::world::{SITES, SimFleet, SimSiteRecord, YearCheckResult, YearInjectedBug};
 use ef_worker::connector::bridge_rules::below::{self, SiteEventTime};
 use rand::Rng;
 use std::collections::VecDeque;

@@ -1,11 +1,11 @@
 //! Simulates two hundred sites and a cloud for a year. Each day is one scene: faults begin and end, some sites get
 //! rows, links carry them, and the cloud runs for half a minute. Nothing happens between two scenes.
 
-use super::cloud_worker::{SimCloudDeployment, CloudSnapshotsByEpoch, SimBridgeSource};
 use super::cloud::SimCloudCoordinator;
+use super::cloud_worker::{CloudSnapshotsByEpoch, SimBridgeSource, SimCloudDeployment};
 use super::events::SimCloudBackup;
 use super::faults::{DAY_MS, YearScenario};
-use super::links::{SimSiteConnection, SimBridgeMessage};
+use super::links::{SimBridgeMessage, SimSiteConnection};
 use super::machine::{SimSiteInput, SimSiteMachine};
 use super::revisions::{self, REGIONS, region_of};
 use super::totals::{SimRowOutcome, SimWindowTotals};
@@ -237,7 +237,8 @@ impl SimFleet {
     pub fn run(&mut self) -> YearCheckResult {
         (0..SITES).try_for_each(|site| self.dial(site))?;
         let (name, sql) = ("totals".to_string(), revisions::sql(0, self.holds));
-        let submitted = self.cloud.ask(LeaderRequest::Submit(SubmitRequest { name, sql, ..Default::default() }), self.now);
+        let submitted =
+            self.cloud.ask(LeaderRequest::Submit(SubmitRequest { name, sql, ..Default::default() }), self.now);
         submitted.map_err(|error| format!("the text is refused: {error}"))?;
         self.serve()?;
         let mut next = 0;
@@ -321,9 +322,10 @@ impl SimFleet {
                 }
                 AgentCommand::Sample { .. } => return Err("rows are sampled, and nobody has asked for that".into()),
                 AgentCommand::Stop { .. } => return Err("the job is stopped, and nobody has asked for that".into()),
-                AgentCommand::Trigger { .. } | AgentCommand::Complete { .. } | AgentCommand::Abort { .. } | AgentCommand::Prepare(_) => {
-                    Vec::new()
-                }
+                AgentCommand::Trigger { .. }
+                | AgentCommand::Complete { .. }
+                | AgentCommand::Abort { .. }
+                | AgentCommand::Prepare(_) => Vec::new(),
             };
             for event in said {
                 self.cloud.report(WorkerMessage::Event { deployment: deployment.clone(), event }, self.now);
@@ -342,7 +344,8 @@ impl SimFleet {
 
     fn deploy(&mut self, deployment: &DeploymentId, deploy: &DeployRequest) -> Result<Vec<DeploymentReport>, String> {
         self.end_calls();
-        let (above, started) = SimCloudDeployment::deploy((deployment.clone(), deploy), &self.snapshots, self.now as i64, self.bug);
+        let (above, started) =
+            SimCloudDeployment::deploy((deployment.clone(), deploy), &self.snapshots, self.now as i64, self.bug);
         let length = match started.from {
             Some(epoch) => self.snapshots.get(&epoch).ok_or_else(|| format!("checkpoint {epoch} is gone"))?.totals,
             None => 0,
@@ -440,12 +443,19 @@ impl SimFleet {
         Ok(())
     }
 
-    fn check_fate(&mut self, site: &str, record: &SimSiteRecord, fate: Result<SimRowOutcome, SimRowOutcome>) -> YearCheckResult {
+    fn check_fate(
+        &mut self,
+        site: &str,
+        record: &SimSiteRecord,
+        fate: Result<SimRowOutcome, SimRowOutcome>,
+    ) -> YearCheckResult {
         self.stats.rows += 1;
         let waits = self.holds && !record.may_be_late && record.time_ms > self.ahead_ms;
         let what = match fate {
             Err(before) => format!("{site}: a row comes again, which was {before:?}"),
-            Ok(SimRowOutcome::Late) if waits => format!("{site}: a row is late, though event time waits for every site"),
+            Ok(SimRowOutcome::Late) if waits => {
+                format!("{site}: a row is late, though event time waits for every site")
+            }
             Ok(fate) => {
                 self.stats.late += u64::from(fate == SimRowOutcome::Late);
                 return Ok(());

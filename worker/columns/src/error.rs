@@ -1,7 +1,7 @@
 //! The worker's error: a code that indicates who has to act, and a human-readable message. Context is added once, where
 //! the affected object's name is known. Tasks do not log errors, but propagate them.
 
-pub use ef_proto::error::{ErrorCode, Error, ErrorKind, ErrorSubject, causes};
+pub use ef_proto::error::{Error, ErrorCode, ErrorKind, ErrorSubject, causes};
 use std::any::Any;
 use std::fmt::Display;
 
@@ -27,7 +27,9 @@ fn wrap<E: Display + 'static>(code: ErrorCode, what: String, cause: E) -> Error 
         (Some(error), _) => ErrorKind::of(error),
         (_, Some(error)) => error.kind,
         // RocksDB and Arrow pass the operating system's error on only as a string.
-        _ => (code == ErrorCode::Unavailable && cause.contains("No space left on device")).then_some(ErrorKind::DiskFull),
+        _ => {
+            (code == ErrorCode::Unavailable && cause.contains("No space left on device")).then_some(ErrorKind::DiskFull)
+        }
     };
     Error { kind, ..Error::new(code, format!("{what}: {cause}")) }
 }

@@ -5,7 +5,7 @@
 //! Hashing and interning are a few nanoseconds a row: one loop per type, no allocation per row, prefetches when a
 //! table is larger than the cache.
 
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use arrow_array::{Array, ArrayRef};
 use arrow_row::{RowConverter, Rows, SortField};
 use ef_proto::keys::{HASH_NULL, hash_bytes, hash_u64};
@@ -75,7 +75,12 @@ impl KeyTable {
                 let fields = types.iter().map(|ty| SortField::new(ty.to_arrow())).collect();
                 let converter = RowConverter::new(fields).invalid(|| "these columns cannot be a key".into())?;
                 let rows = converter.empty_rows(0, 0);
-                KeyStorage::Rows { arena: KeyArena::default(), converter: Arc::new(converter), rows, hashes: Vec::new() }
+                KeyStorage::Rows {
+                    arena: KeyArena::default(),
+                    converter: Arc::new(converter),
+                    rows,
+                    hashes: Vec::new(),
+                }
             }
         };
         Ok(KeyTable {

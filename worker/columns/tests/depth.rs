@@ -3,7 +3,7 @@
 //! This is an integration test so that it runs the optimized library: unoptimized code needs many times the stack.
 
 use arrow_array::{ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray};
-use ef_columns::expr::{EvalContext, CompiledExpr};
+use ef_columns::expr::{CompiledExpr, EvalContext};
 use ef_proto::expr::{BinaryOp, DEPTH_MAX, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::function::Builtin;
 use ef_proto::schema::{DataType, Field, Schema};

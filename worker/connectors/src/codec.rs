@@ -3,7 +3,7 @@
 //! Encoding copies each batch once, into its body. Decoding copies only unaligned buffers, and trusts nothing: counts,
 //! lengths and sizes are checked before Arrow sees them, since Arrow asserts some of them.
 
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::RecordBatchDecoder;
@@ -212,8 +212,13 @@ impl IpcMessageValidator<'_> {
             batch.nodes().into_iter().flatten().map(|node| (node.length(), node.null_count())).collect();
         let buffers: Vec<_> = batch.buffers().into_iter().flatten().map(|b| (b.offset(), b.length())).collect();
         let compressed = batch.compression().is_some();
-        let mut shape =
-            IpcMessageValidator { nodes: nodes.into_iter(), buffers: buffers.into_iter(), body, compressed, decoded_bytes: 0 };
+        let mut shape = IpcMessageValidator {
+            nodes: nodes.into_iter(),
+            buffers: buffers.into_iter(),
+            body,
+            compressed,
+            decoded_bytes: 0,
+        };
         fields.iter().try_for_each(|field| shape.column(field.data_type()))
     }
 

@@ -4,8 +4,10 @@
 
 use crate::error::{self, Error};
 use crate::lookup::LookupChannels;
-use crate::{ProcessingClock, SubtaskContext, Sink, SinkRestore, Source};
-use ef_proto::connector::{SinkChangelogMode, ConnectorSpec, TableFormat, SinkGuarantee, OptionSpec, OptionError, TableOptions};
+use crate::{ProcessingClock, Sink, SinkRestore, Source, SubtaskContext};
+use ef_proto::connector::{
+    ConnectorSpec, OptionError, OptionSpec, SinkChangelogMode, SinkGuarantee, TableFormat, TableOptions,
+};
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 
@@ -83,7 +85,12 @@ pub struct OpenContext<'a> {
 }
 
 impl<'a> OpenContext<'a> {
-    pub(crate) fn new(table: &'a str, connector: &'a ConnectorSpec, changelog: bool, place: &'a SubtaskContext) -> OpenContext<'a> {
+    pub(crate) fn new(
+        table: &'a str,
+        connector: &'a ConnectorSpec,
+        changelog: bool,
+        place: &'a SubtaskContext,
+    ) -> OpenContext<'a> {
         let ConnectorSpec { options, columns, primary_key, .. } = connector;
         let options = TableOptions::new(table, options.clone());
         OpenContext { table: TableDeclaration { name: table, columns, primary_key, changelog }, options, place }
@@ -106,7 +113,11 @@ pub trait Connector: Sync {
         Err(self.refused(table, options))
     }
 
-    fn looks_up(&self, table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<LookupProperties, OptionError> {
+    fn looks_up(
+        &self,
+        table: &TableDeclaration<'_>,
+        options: &mut TableOptions,
+    ) -> Result<LookupProperties, OptionError> {
         Err(self.refused(table, options))
     }
 

@@ -1,9 +1,9 @@
 //! `'connector' = 'datagen'`: generates rows column by column. A value depends only on the seed, the column's name and the
 //! row number, except for times that are relative to the clock (`DatagenField::Past`).
 
-use super::generate::{ProcessingClock, GeneratorSource, RowGenerator, below, random, unit};
-use super::{SubtaskContext, Source};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use super::generate::{GeneratorSource, ProcessingClock, RowGenerator, below, random, unit};
+use super::{Source, SubtaskContext};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use arrow_array::builder::{BinaryBuilder, BooleanBuilder, StringBuilder};
 use arrow_array::types::*;
 use arrow_array::{
@@ -12,7 +12,7 @@ use arrow_array::{
 };
 use arrow_buffer::{BooleanBuffer, NullBuffer, OffsetBuffer};
 use arrow_schema::{DataType as Arrow, SchemaRef};
-use ef_proto::connector::{DatagenOptions, DatagenField};
+use ef_proto::connector::{DatagenField, DatagenOptions};
 use ef_proto::keys::hash_bytes;
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use std::ops::Range;
@@ -234,7 +234,9 @@ fn times(ty: &DataType, micros: impl Iterator<Item = i128>, nulls: Option<NullBu
             let zone = matches!(ty, DataType::TimestampLtz(_));
             match unit {
                 TimestampUnit::Milli => stamps::<TimestampMillisecondType>(micros.map(millis).collect(), nulls, zone),
-                TimestampUnit::Micro => stamps::<TimestampMicrosecondType>(micros.map(|us| us as i64).collect(), nulls, zone),
+                TimestampUnit::Micro => {
+                    stamps::<TimestampMicrosecondType>(micros.map(|us| us as i64).collect(), nulls, zone)
+                }
                 TimestampUnit::Nano => {
                     stamps::<TimestampNanosecondType>(micros.map(|us| (us * 1000) as i64).collect(), nulls, zone)
                 }

@@ -90,7 +90,11 @@ impl DiskBudget {
         DiskBudget::of(None, Box::new(disk), limit)
     }
 
-    fn of(directory: Option<PathBuf>, disk: Box<dyn Fn() -> Option<DiskSpace> + Send + Sync>, limit: Option<u64>) -> DiskBudget {
+    fn of(
+        directory: Option<PathBuf>,
+        disk: Box<dyn Fn() -> Option<DiskSpace> + Send + Sync>,
+        limit: Option<u64>,
+    ) -> DiskBudget {
         let (taken, checkpoints, uplink) = Default::default();
         let log_lasts_ms = AtomicU64::new(u64::MAX);
         DiskBudget(Some(Arc::new(Shared { directory, disk, limit, taken, checkpoints, uplink, log_lasts_ms })))

@@ -23,7 +23,12 @@ pub fn decoder(format: &TableFormat, schema: &Schema, place: &SubtaskContext) ->
 }
 
 /// The encoder of a sink's subtask. For `avro-confluent` it registers the schema first. `schema` is without `_op`.
-pub fn encoder(format: &TableFormat, schema: &Schema, changelog: bool, place: &SubtaskContext) -> Result<Box<dyn RowEncoder>> {
+pub fn encoder(
+    format: &TableFormat,
+    schema: &Schema,
+    changelog: bool,
+    place: &SubtaskContext,
+) -> Result<Box<dyn RowEncoder>> {
     let TableFormat::AvroConfluent(options) = format else { return encode::encoder(format, schema, changelog) };
     if !Feature::Avro.is_built() {
         return Err(Feature::Avro.missing());

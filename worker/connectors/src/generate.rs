@@ -4,8 +4,8 @@
 //! parallelism. A position holds the assigned rows that a subtask has not generated yet. On restore, each new subtask
 //! computes the same list of remaining rows from the positions of all old subtasks, and takes its share.
 
-use super::{SubtaskContext, PollResult, Source, SourceBatch};
-use crate::error::{ErrorContext, Error, Result};
+use super::{PollResult, Source, SourceBatch, SubtaskContext};
+use crate::error::{Error, ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use arrow_array::RecordBatch;
 use ef_proto::keys::hash_u64;
@@ -78,7 +78,8 @@ impl AssignedRows {
             serde_json::from_slice(blob)
                 .corrupt(|| format!("the position of source `{}` cannot be decoded", place.table))
         };
-        let mut old: Vec<AssignedRows> = blobs.iter().filter(|blob| !blob.is_empty()).map(decode).collect::<Result<_>>()?;
+        let mut old: Vec<AssignedRows> =
+            blobs.iter().filter(|blob| !blob.is_empty()).map(decode).collect::<Result<_>>()?;
         old.sort_by_key(|share| share.index);
         let Some(first) = old.first() else { return Ok(AssignedRows::fresh(place)) };
         let complete = old.len() == first.parallelism as usize
@@ -181,7 +182,14 @@ impl<R: RowGenerator> Source for GeneratorSource<R> {
         };
         self.paced += range.end - range.start;
         let batch = self.rows.make(range, self.share.started_ms, now_ms)?;
-        Ok(PollResult::Batch(SourceBatch { lane: 0, batch, errors: None, field_errors: 0, field_error: None, bytes: 0 }))
+        Ok(PollResult::Batch(SourceBatch {
+            lane: 0,
+            batch,
+            errors: None,
+            field_errors: 0,
+            field_error: None,
+            bytes: 0,
+        }))
     }
 
     fn position(&self) -> Result<Vec<u8>> {

@@ -18,18 +18,19 @@ pub mod codec;
 pub mod connector;
 pub mod datagen;
 mod delivery;
+pub mod disk_budget;
 mod elasticsearch;
 pub mod filesystem;
 pub mod format;
 pub mod format_factory;
 mod generate;
-mod log_takeover;
 #[cfg(feature = "http")]
 mod http;
 mod influxdb;
 pub mod journal;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod log_takeover;
 pub mod lookup;
 pub mod metrics;
 #[cfg(feature = "mqtt")]
@@ -38,36 +39,35 @@ pub mod mqtt;
 mod net;
 pub mod nexmark;
 mod not_null;
+mod open_sink;
+mod open_source;
 mod parse;
-mod subtask_context;
 mod postgres;
 mod print;
 #[cfg(feature = "redis")]
 mod redis;
-mod open_source;
 pub mod resources;
-pub mod disk_budget;
 pub mod secrets;
 mod sink_trait;
-mod open_sink;
 mod source_trait;
 pub mod staged;
 mod stdout;
+mod subtask_context;
 pub mod sync;
 #[cfg(test)]
 mod testing;
 pub mod typed;
 
 pub use bridge::{BridgeRegistry, rules as bridge_rules};
-pub use connector::{ConnectorInfo, Connector, TableUse};
+pub use connector::{Connector, ConnectorInfo, TableUse};
 pub use generate::ProcessingClock;
 pub use lookup::lookup;
-pub use parse::{all, metadata_keys, names, parse_lookup, parse_sink, parse_source};
-pub use subtask_context::SubtaskContext;
-pub use open_source::source;
-pub use sink_trait::{CommitPermit, PublishProgress, Sink, SinkRestore};
 pub use open_sink::{SinkRequirements, sink};
-pub use source_trait::{PartitionTimes, PollResult, Source, SourceBatch, EventTimeExtractor};
+pub use open_source::source;
+pub use parse::{all, metadata_keys, names, parse_lookup, parse_sink, parse_source};
+pub use sink_trait::{CommitPermit, PublishProgress, Sink, SinkRestore};
+pub use source_trait::{EventTimeExtractor, PartitionTimes, PollResult, Source, SourceBatch};
+pub use subtask_context::SubtaskContext;
 
 use ef_columns::{error, expr, frame, time};
 use source_trait::check_version;

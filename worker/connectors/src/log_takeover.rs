@@ -5,7 +5,7 @@
 //! job's directory, where the job finds it at later starts. A locked log belongs to a job that still runs, and is not
 //! moved.
 
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::journal::id_of;
 use ef_store::{FileLock, sync_directory};
 use std::io::ErrorKind;
@@ -41,7 +41,9 @@ pub fn adopt(own: &Path, id: u64) -> Result<LogTakeover> {
     }
     let Some(Found { directory, job, operator }) = find(own, id)? else { return Ok(LogTakeover::Missing) };
     let failed = || format!("log `{}`", directory.display());
-    let Some(lock) = FileLock::take(&directory.join("lock")).unavailable(failed)? else { return Ok(LogTakeover::InUse(job)) };
+    let Some(lock) = FileLock::take(&directory.join("lock")).unavailable(failed)? else {
+        return Ok(LogTakeover::InUse(job));
+    };
     let parent = own.parent().ok_or_else(|| Error::new(ErrorCode::Internal, "a log lies in a directory"))?;
     ef_store::create_directory(parent).unavailable(failed)?;
     if own.exists() {
@@ -92,7 +94,7 @@ fn directories(directory: &Path) -> Result<Vec<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::journal::{JournalDirectory, DurableLog, JournalWriteResult, seal};
+    use crate::journal::{DurableLog, JournalDirectory, JournalWriteResult, seal};
 
     /// Writes a log with one record.
     fn write(directory: &Path, id: u64) -> DurableLog<JournalDirectory> {

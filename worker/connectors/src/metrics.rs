@@ -8,13 +8,13 @@ mod work;
 
 pub use stall_reasons::{StallReasons, StallReporter};
 pub use tap::SampleTap;
-pub use task::{TaskThreadGuard, TaskClock, checkpoint_passed, runs_task, waits};
+pub use task::{TaskClock, TaskThreadGuard, checkpoint_passed, runs_task, waits};
 pub use work::WorkClock;
 
 use crate::sync::lock;
 use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::ids::{DeploymentId, SubtaskId};
-use ef_proto::rpc::{SiteAbsence, SinkBacklog, LateRow, SubtaskLoad, LaggingSite};
+use ef_proto::rpc::{LaggingSite, LateRow, SinkBacklog, SiteAbsence, SubtaskLoad};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 

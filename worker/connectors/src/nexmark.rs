@@ -5,9 +5,9 @@
 //! 100,000,000. Event n follows from the seed and n alone. Measured on a busy machine: 64 ns an event for the nested
 //! columns of q0, 24 ns for those of q5.
 
-use super::generate::{ProcessingClock, GeneratorSource, RowGenerator, below, random, unit};
-use super::{SubtaskContext, Source};
-use crate::error::{ErrorContext, Error, Result};
+use super::generate::{GeneratorSource, ProcessingClock, RowGenerator, below, random, unit};
+use super::{Source, SubtaskContext};
+use crate::error::{Error, ErrorContext, Result};
 use arrow_array::{ArrayRef, Int32Array, Int64Array, RecordBatch, StringArray, StructArray, TimestampMillisecondArray};
 use arrow_buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_schema::SchemaRef;
@@ -179,7 +179,13 @@ impl NexmarkModel {
         }
     }
 
-    fn column(&mut self, kind: NexmarkTable, field: &Field, events: &[u64], part: NestedValidity<'_>) -> Result<ArrayRef> {
+    fn column(
+        &mut self,
+        kind: NexmarkTable,
+        field: &Field,
+        events: &[u64],
+        part: NestedValidity<'_>,
+    ) -> Result<ArrayRef> {
         use NexmarkTable::{Auction, Bid, Person};
         if (kind, field.name.as_str()) == (Bid, "url") && self.urls.is_empty() {
             self.urls = (0..CHANNELS + HOT_CHANNELS.len() as u64).map(url).collect();
@@ -361,7 +367,12 @@ fn times(events: &[u64], part: NestedValidity<'_>, value: impl Fn(u64) -> i64) -
 
 /// Builds a string column. `about`: the expected length of a value in bytes.
 #[inline(always)]
-fn texts(events: &[u64], part: NestedValidity<'_>, about: usize, mut append: impl FnMut(u64, &mut Vec<u8>)) -> ArrayRef {
+fn texts(
+    events: &[u64],
+    part: NestedValidity<'_>,
+    about: usize,
+    mut append: impl FnMut(u64, &mut Vec<u8>),
+) -> ArrayRef {
     let mut bytes: Vec<u8> = Vec::with_capacity(events.len() * (about + 4));
     let mut offsets: Vec<i32> = Vec::with_capacity(events.len() + 1);
     offsets.push(0);

@@ -2,7 +2,7 @@
 //! `SET 'table.exec.sink.not-null-enforcer'`. This is the same for all sinks, so it wraps them.
 
 use super::{CommitPermit, PublishProgress, Sink};
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::metrics::OperatorMetrics;
 use crate::staged::StagedSnapshot;
 use arrow_array::{Array, BooleanArray, RecordBatch};
@@ -53,7 +53,8 @@ impl Sink for NotNullSink {
             return Err(Error::new(ErrorCode::Invalid, message));
         }
         let whole = missing.fold(None, |all, (_, nulls)| NullBuffer::union(all.as_ref(), Some(&nulls)));
-        let whole = whole.map(NullBuffer::into_inner).ok_or_else(|| Error::new(ErrorCode::Internal, "no row is missing"))?;
+        let whole =
+            whole.map(NullBuffer::into_inner).ok_or_else(|| Error::new(ErrorCode::Internal, "no row is missing"))?;
         let kept = arrow_select::filter::filter_record_batch(batch, &BooleanArray::new(whole, None));
         let kept = kept.map_err(|e| Error::new(ErrorCode::Internal, format!("rows without NULL: {e}")))?;
         self.dropped += (batch.num_rows() - kept.num_rows()) as u64;

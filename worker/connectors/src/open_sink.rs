@@ -10,12 +10,12 @@ use super::print::PrintEncoder;
 #[cfg(feature = "redis")]
 use super::redis::RedisSinkWriter;
 use super::stdout::StdoutSink;
-use super::{SubtaskContext, Sink, SinkRestore};
+use super::{Sink, SinkRestore, SubtaskContext};
 use crate::bugs::PlantedWorkerBugs;
 use crate::connector::OpenContext;
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::parse::connector;
-use ef_proto::connector::{SinkSpec, SinkConnector};
+use ef_proto::connector::{SinkConnector, SinkSpec};
 use ef_proto::features::Feature;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
@@ -39,7 +39,10 @@ impl SinkRequirements {
     pub fn of(config: &BTreeMap<String, String>) -> SinkRequirements {
         let nulls = config.get("table.exec.sink.not-null-enforcer");
         let drops = nulls.is_some_and(|value| value.eq_ignore_ascii_case("DROP"));
-        SinkRequirements { nulls: if drops { NotNullAction::Drop } else { NotNullAction::Fail }, answers: config.contains_key(plan::ON_TRIAL) }
+        SinkRequirements {
+            nulls: if drops { NotNullAction::Drop } else { NotNullAction::Fail },
+            answers: config.contains_key(plan::ON_TRIAL),
+        }
     }
 }
 
@@ -54,10 +57,9 @@ pub fn sink(
 ) -> Result<Box<dyn Sink>> {
     let mut sink: Box<dyn Sink> = match &spec.connector {
         SinkConnector::Filesystem(options) => {
-            let format = spec
-                .format
-                .as_ref()
-                .ok_or_else(|| Error::new(ErrorCode::Internal, format!("the plan's sink `{}` has no format", spec.table)))?;
+            let format = spec.format.as_ref().ok_or_else(|| {
+                Error::new(ErrorCode::Internal, format!("the plan's sink `{}` has no format", spec.table))
+            })?;
             let SinkRestore { blobs, permit, .. } = restore;
             let permit = permit.as_ref();
             Box::new(FileSink::open(options, format, schema, spec.changelog, place, blobs, permit, bugs.commit_early)?)

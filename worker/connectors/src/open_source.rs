@@ -2,17 +2,22 @@
 
 use super::bridge::BridgeSource;
 use super::filesystem::FilesystemSource;
-use super::{ProcessingClock, SubtaskContext, Source, datagen, nexmark};
+use super::{ProcessingClock, Source, SubtaskContext, datagen, nexmark};
 use crate::connector::OpenContext;
 use crate::error::Result;
 use crate::parse::connector;
-use ef_proto::connector::{SourceSpec, SourceConnector};
+use ef_proto::connector::{SourceConnector, SourceSpec};
 use ef_proto::features::Feature;
 use ef_proto::plan;
 
 /// Opens one subtask of a source. `restored`: the positions of all old subtasks; empty at a fresh start. `clock`: for
 /// pacing and for polling for new files; no row value depends on it except the CURRENT times of generators.
-pub fn source(source: &plan::Source, place: &SubtaskContext, restored: &[Vec<u8>], clock: ProcessingClock) -> Result<Box<dyn Source>> {
+pub fn source(
+    source: &plan::Source,
+    place: &SubtaskContext,
+    restored: &[Vec<u8>],
+    clock: ProcessingClock,
+) -> Result<Box<dyn Source>> {
     match &source.connector {
         SourceConnector::Filesystem(options) => {
             Ok(Box::new(FilesystemSource::new(source, options, place, restored, clock)?))

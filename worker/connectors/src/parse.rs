@@ -1,13 +1,15 @@
 //! Parses a table's options into the connector settings that a plan carries.
 
 use crate::CONNECTORS;
-use crate::connector::{ConnectorInfo, Connector, LookupProperties, SourceProperties, TableDeclaration, TableUse, SinkProperties};
+use crate::connector::{
+    Connector, ConnectorInfo, LookupProperties, SinkProperties, SourceProperties, TableDeclaration, TableUse,
+};
 use crate::error::{self, Error};
 use crate::typed::TYPED;
 use ef_proto::connector::lookup::LookupConnector;
 use ef_proto::connector::{
-    ConnectorSpec, LookupSpec, SinkSpec, SourceSpec, TableFormat, DeferredOptions, OptionError, TableOptions, SinkConnector,
-    SourceConnector,
+    ConnectorSpec, DeferredOptions, LookupSpec, OptionError, SinkConnector, SinkSpec, SourceConnector, SourceSpec,
+    TableFormat, TableOptions,
 };
 
 /// The user-facing descriptions of all connectors.
@@ -26,7 +28,10 @@ pub fn names(wanted: TableUse) -> impl Iterator<Item = &'static str> {
 }
 
 /// The connector and format of a table that is read.
-pub fn parse_source(given: &DeferredOptions, options: &mut TableOptions) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
+pub fn parse_source(
+    given: &DeferredOptions,
+    options: &mut TableOptions,
+) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
     let Some(connector) = find(options, TableUse::Read)? else { return given.parse_source(options) };
     let before = options.clone();
     let SourceProperties { text, identity, bounded, format } = connector.reads(&table(given), options)?;
@@ -35,7 +40,10 @@ pub fn parse_source(given: &DeferredOptions, options: &mut TableOptions) -> Resu
 }
 
 /// The connector and format of a table that is written.
-pub fn parse_sink(given: &DeferredOptions, options: &mut TableOptions) -> Result<(SinkConnector, Option<TableFormat>), OptionError> {
+pub fn parse_sink(
+    given: &DeferredOptions,
+    options: &mut TableOptions,
+) -> Result<(SinkConnector, Option<TableFormat>), OptionError> {
     let Some(connector) = find(options, TableUse::Written)? else { return given.parse_sink(options) };
     let before = options.clone();
     let SinkProperties { text, identity, changelog, guarantee, format } = connector.writes(&table(given), options)?;
@@ -44,7 +52,10 @@ pub fn parse_sink(given: &DeferredOptions, options: &mut TableOptions) -> Result
 }
 
 /// The connector and format of a table that is looked up.
-pub fn parse_lookup(given: &DeferredOptions, options: &mut TableOptions) -> Result<(LookupConnector, Option<TableFormat>), OptionError> {
+pub fn parse_lookup(
+    given: &DeferredOptions,
+    options: &mut TableOptions,
+) -> Result<(LookupConnector, Option<TableFormat>), OptionError> {
     let Some(connector) = find(options, TableUse::LookedUp)? else { return given.parse_lookup(options) };
     let before = options.clone();
     let LookupProperties { text, keys, format } = connector.looks_up(&table(given), options)?;

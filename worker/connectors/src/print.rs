@@ -4,7 +4,7 @@
 
 use super::SubtaskContext;
 use crate::error::Result;
-use crate::format::encode::view::{self, TypedValuesView, TypedColumnView};
+use crate::format::encode::view::{self, TypedColumnView, TypedValuesView};
 use crate::format::encode::{RowEncoder, row_kinds};
 use crate::time::civil::{FractionDigits, write_date, write_time, write_timestamp};
 use arrow_array::RecordBatch;

@@ -2,7 +2,7 @@
 //! then environment variables (`EDGEFLOW_SECRET_<NAME>`). A secret is read whenever a connection is opened, so that
 //! the next connection uses a changed one, and it is not stored.
 
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use ef_proto::secret::{SecretString, SecretTemplate, check_name};
 use std::io::{ErrorKind, Read};
 use std::path::PathBuf;

@@ -1,10 +1,10 @@
 //! The `Source` trait and its types. All calls are made on the task's thread.
 
 use crate::error::{Error, Result};
-use crate::metrics::{SourceNotice, OperatorMetrics};
+use crate::metrics::{OperatorMetrics, SourceNotice};
 use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
-use ef_proto::rpc::{SiteAbsence, LaggingSite};
+use ef_proto::rpc::{LaggingSite, SiteAbsence};
 use std::sync::Arc;
 
 /// An event that a source returns when its task polls it.

@@ -1,7 +1,7 @@
 //! Snapshots that are uploaded to or downloaded from the checkpoint store: those of keyed state, and of sinks that
 //! store rows in files.
 
-use ef_columns::error::{ErrorCode, Error, Result};
+use ef_columns::error::{Error, ErrorCode, Result};
 use ef_proto::checkpoint::KeyedStateLayout;
 use std::ops::Range;
 use std::path::PathBuf;

@@ -3,7 +3,7 @@
 
 use super::Sink;
 use super::print::write_value;
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::format::encode::view::TypedColumnView;
 use crate::format::encode::{RowEncoder, lines, row_kinds};
 use arrow_array::RecordBatch;

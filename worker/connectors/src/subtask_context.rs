@@ -1,8 +1,8 @@
 //! The context that a connector's subtask is given.
 
 use crate::BridgeRegistry;
-use crate::metrics::StallReasons;
 use crate::disk_budget::DiskBudget;
+use crate::metrics::StallReasons;
 use crate::secrets::SecretResolver;
 use ef_proto::ids::OperatorId;
 use std::path::PathBuf;

@@ -108,11 +108,16 @@ mod tests {
     }
 
     /// Resolves a source's options on a worker at site `plant-oslo`.
-    fn filled(options: &[(&str, &str)], labels: &[(&str, &str)], secrets: &SecretResolver) -> (Result<Source>, HiddenSecrets) {
+    fn filled(
+        options: &[(&str, &str)],
+        labels: &[(&str, &str)],
+        secrets: &SecretResolver,
+    ) -> (Result<Source>, HiddenSecrets) {
         let (source, given) = planned(options);
         let labels = labels.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
         let revealed = RefCell::default();
-        let values = ConnectorOptionResolver { site: "plant-oslo", labels: &labels, secrets, given: &[given], revealed };
+        let values =
+            ConnectorOptionResolver { site: "plant-oslo", labels: &labels, secrets, given: &[given], revealed };
         (values.source(ID, &source).map(Cow::into_owned), values.hidden())
     }
 

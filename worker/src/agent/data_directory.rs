@@ -1,8 +1,8 @@
 //! A worker's data directory, locked by one process. It stores the worker's id and the highest term the worker has
 //! seen, and has a work directory for live databases that is wiped at every start.
 
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
 use crate::disk_budget::DiskBudget;
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use ef_proto::ids::WorkerId;
 use ef_store::{FileLock, create_directory};
 use std::fs::File;

@@ -1,24 +1,25 @@
 //! Turns a plan into the running tasks that are placed on this worker: fuses operators, restores state, starts threads.
 
+use super::connector_options::ConnectorOptionResolver;
 use super::full_disk_notice;
 use super::models::DeploymentModels;
 use super::run::panicked;
 use super::scratch::{self, scratch};
-use super::connector_options::ConnectorOptionResolver;
 use super::wiring::{TaskControlHandle, TaskWiring, input_schemas, operator};
 use crate::config::{self, WorkerConfig};
 use crate::connector::sync::lock;
-use crate::connector::{self, BridgeRegistry, CommitPermit, SubtaskContext, SinkRestore};
-use crate::error::{ErrorCode, Error, ErrorKind, Result};
-use crate::exchange::{OutputChannel, NetworkExchange, RemoteSendQueue, KeyGroupPartitioner, GateRegistration};
+use crate::connector::{self, BridgeRegistry, CommitPermit, SinkRestore, SubtaskContext};
+use crate::error::{Error, ErrorCode, ErrorKind, Result};
+use crate::exchange::{GateRegistration, KeyGroupPartitioner, NetworkExchange, OutputChannel, RemoteSendQueue};
 use crate::expr::CompiledCalc;
-use crate::metrics::{LabelledMetrics, StallReasons, OperatorMetrics, OperatorRole, runs_task};
+use crate::metrics::{LabelledMetrics, OperatorMetrics, OperatorRole, StallReasons, runs_task};
 use crate::module::LoadedModules;
 use crate::operator::{self, StateMigration, lookup_join::LookupJoinOperator};
-use crate::state::{DownloadedState, StoreRoot, KeyedStateStore, StateStoreFactory, download, rewrite, tempdir};
+use crate::state::{DownloadedState, KeyedStateStore, StateStoreFactory, StoreRoot, download, rewrite, tempdir};
 use crate::task::{
-    OperatorOrSink, ProcessingTimeClock, TaskControlMessage, SourceEventTime, TaskEventSender, ExchangeOutput, TaskExit, InputGateTask, TaskNode, OutputEdge, OperatorOutputs, ParkedLateRows, SourceTask,
-    OutputTarget, TaskToAgentEvent,
+    ExchangeOutput, InputGateTask, OperatorOrSink, OperatorOutputs, OutputEdge, OutputTarget, ParkedLateRows,
+    ProcessingTimeClock, SourceEventTime, SourceTask, TaskControlMessage, TaskEventSender, TaskExit, TaskNode,
+    TaskToAgentEvent,
 };
 use crate::time::IdleEventTime;
 use ef_proto::checkpoint::{Manifest, OperatorState, SubtaskState};
@@ -27,7 +28,7 @@ use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, OperatorId, SubtaskId};
 use ef_proto::job_config::JobConfig;
 use ef_proto::keys::range_of;
-use ef_proto::plan::{self, Calc, StateInheritance, PlanOperator, OperatorKind, EdgeOutput, Plan, Source};
+use ef_proto::plan::{self, Calc, EdgeOutput, OperatorKind, Plan, PlanOperator, Source, StateInheritance};
 use ef_proto::rpc::DeployRequest;
 use std::collections::HashMap;
 use std::ops::Range;
@@ -90,13 +91,19 @@ pub(super) async fn deploy(
     let scratch = scratch(&with.config.work_dir, &with.id);
     let models = match plan.operators.iter().find(|op| op.kind.uses_registry()) {
         Some(op) if !Feature::Learning.is_built() => return Err((op.id, Feature::Learning.missing())),
-        Some(op) => {
-            Some(DeploymentModels::start(&command, &plan, |subtask| wiring.is_here(subtask)).await.map_err(|e| (op.id, e))?)
-        }
+        Some(op) => Some(
+            DeploymentModels::start(&command, &plan, |subtask| wiring.is_here(subtask))
+                .await
+                .map_err(|e| (op.id, e))?,
+        ),
         None => None,
     };
-    let held =
-        DeploymentResources { scratch, _registration: registration, _modules: modules.map_err(nowhere)?, models: models.clone() };
+    let held = DeploymentResources {
+        scratch,
+        _registration: registration,
+        _modules: modules.map_err(nowhere)?,
+        models: models.clone(),
+    };
     let held = Arc::new(held);
     let heirs = command.restore.as_mut().map(|manifest| manifest.inherit(&plan)).unwrap_or_default();
     let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
@@ -111,7 +118,8 @@ pub(super) async fn deploy(
     // Opening stores and reading model files blocks, so keep it off the async runtime's threads.
     let build = move || Builder::new(&with, &command, &plan, wiring, held, restored, heirs)?.build();
     let built = tokio::task::spawn_blocking(build).await;
-    let (started, metered) = built.map_err(|e| nowhere(Error::new(ErrorCode::Internal, format!("deployment: {e}"))))??;
+    let (started, metered) =
+        built.map_err(|e| nowhere(Error::new(ErrorCode::Internal, format!("deployment: {e}"))))??;
     Ok((started, metered, models))
 }
 
@@ -228,8 +236,9 @@ impl<'a> Builder<'a> {
         }
         for (root, _, task, _) in &mut tasks {
             if let Task::Source(task) = task {
-                let is_other =
-                    |of: &&LabelledMetrics| of.subtask.operator != root.operator && matches!(of.role, OperatorRole::Source { .. });
+                let is_other = |of: &&LabelledMetrics| {
+                    of.subtask.operator != root.operator && matches!(of.role, OperatorRole::Source { .. })
+                };
                 task.source.beside(self.metered.iter().filter(is_other).map(|of| of.metrics.clone()).collect());
             }
         }
@@ -425,7 +434,8 @@ impl<'a> Builder<'a> {
                     let clock = self.with.clock.clone();
                     let lookup =
                         connector::lookup(spec, &self.place(&spec.table, op, index), Box::new(move || clock()));
-                    let input = inputs.first().ok_or_else(|| Error::new(ErrorCode::Internal, "a lookup join without input"));
+                    let input =
+                        inputs.first().ok_or_else(|| Error::new(ErrorCode::Internal, "a lookup join without input"));
                     let join = |lookup| LookupJoinOperator::new(spec, input?, &op.schema, lookup);
                     lookup.and_then(join).map(|join| -> Box<dyn operator::StreamOperator> { Box::new(join) })
                 }
@@ -479,7 +489,12 @@ impl<'a> Builder<'a> {
         restored.into_iter().map(rewritten).collect()
     }
 
-    fn outputs(&mut self, op: &'a PlanOperator, subtask: SubtaskId, subtasks: &mut Vec<SubtaskId>) -> Result<OperatorOutputs> {
+    fn outputs(
+        &mut self,
+        op: &'a PlanOperator,
+        subtask: SubtaskId,
+        subtasks: &mut Vec<SubtaskId>,
+    ) -> Result<OperatorOutputs> {
         let metrics = self.meter(op, subtask);
         let mut outs = Vec::new();
         for (position, edge) in self.plan.edges.iter().enumerate().filter(|(_, edge)| edge.from == op.id) {

@@ -10,21 +10,21 @@ mod tests;
 use super::data_directory::WorkerDataDir;
 use super::link::{self, CoordinatorEndpoint, ReportStream};
 use super::logs::LogBufferLayer;
-use super::run::{DeploymentAgent, AgentContext};
+use super::run::{AgentContext, DeploymentAgent};
 use super::scratch::job_name;
 use super::session::{self, Action, CoordinatorSession};
 use crate::clock::ForwardOnlyClock;
 use crate::config::{PlantedWorkerBugs, WorkerConfig};
 use crate::connector::BridgeRegistry;
 use crate::connector::sync::lock;
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::exchange::NetworkExchange;
 use crate::metrics::LabelledMetrics;
 use crate::secrets::SecretResolver;
 use crate::{resources, task};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{DeploymentId, JobId};
-use ef_proto::rpc::{self, AgentCommand, DeployRequest, WorkerHello, WorkerLoad, WorkerMessage, SubtaskLoad};
+use ef_proto::rpc::{self, AgentCommand, DeployRequest, SubtaskLoad, WorkerHello, WorkerLoad, WorkerMessage};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -201,7 +201,12 @@ impl<'a> HostLoop<'a> {
         };
         let run = HostLoop {
             home: Arc::new(host.home),
-            agent_context: AgentContext { config, clock: host.task_clock, exchange: host.exchange, bridges: host.bridges },
+            agent_context: AgentContext {
+                config,
+                clock: host.task_clock,
+                exchange: host.exchange,
+                bridges: host.bridges,
+            },
             session: CoordinatorSession::new(host.identity),
             used: (resources::usage().cpu_seconds, host.clock.steady_ms()),
             clock: host.clock,

@@ -7,13 +7,13 @@
 //! grows each round, from 50 ms to 2 s, until a coordinator has welcomed the worker.
 
 use crate::error::causes;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::CLUSTER;
 use ef_proto::rpc::{CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
 use ef_proto::wire::generated::agent as wire;
 use ef_proto::wire::generated::agent::agents_client::AgentsClient;
 use ef_tls::member::MemberHandle;
-use ef_tls::{ActiveTlsConfig, ROOT_KEY, ClientTransport};
+use ef_tls::{ActiveTlsConfig, ClientTransport, ROOT_KEY};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
@@ -112,7 +112,10 @@ async fn here(connections: mpsc::Sender<InProcessSession>, events: mpsc::Sender<
         let (orders, mut orders_rx) = mpsc::channel(ORDERS_HERE);
         let (hangup, mut hung_up) = oneshot::channel();
         if connections.send(InProcessSession { reports: reports_rx, orders }).await.is_err()
-            || events.send(CoordinatorLinkEvent::Open(ReportStream { reports, welcomed: Arc::default(), hangup })).await.is_err()
+            || events
+                .send(CoordinatorLinkEvent::Open(ReportStream { reports, welcomed: Arc::default(), hangup }))
+                .await
+                .is_err()
         {
             return;
         }
@@ -122,7 +125,10 @@ async fn here(connections: mpsc::Sender<InProcessSession>, events: mpsc::Sender<
                 _ = &mut hung_up => None,
             };
             let ends = event.is_none();
-            let down = || CoordinatorLinkEvent::Down { url: "in this process".into(), reason: "the session was closed".into() };
+            let down = || CoordinatorLinkEvent::Down {
+                url: "in this process".into(),
+                reason: "the session was closed".into(),
+            };
             if events.send(event.unwrap_or_else(down)).await.is_err() {
                 return;
             }
@@ -134,7 +140,12 @@ async fn here(connections: mpsc::Sender<InProcessSession>, events: mpsc::Sender<
     }
 }
 
-async fn run(urls: Vec<String>, member: Option<MemberHandle>, mut random: SmallRng, events: mpsc::Sender<CoordinatorLinkEvent>) {
+async fn run(
+    urls: Vec<String>,
+    member: Option<MemberHandle>,
+    mut random: SmallRng,
+    events: mpsc::Sender<CoordinatorLinkEvent>,
+) {
     let mut backoff = Backoff::default();
     for url in urls.iter().cycle() {
         let welcomed = Arc::new(AtomicBool::new(false));
@@ -167,7 +178,11 @@ enum StreamEndReason {
 impl From<Status> for StreamEndReason {
     fn from(status: Status) -> StreamEndReason {
         let message = status.message();
-        StreamEndReason::Broken(if message.is_empty() { status.code().description().to_string() } else { message.to_string() })
+        StreamEndReason::Broken(if message.is_empty() {
+            status.code().description().to_string()
+        } else {
+            message.to_string()
+        })
     }
 }
 

@@ -3,9 +3,10 @@
 //! decides. In a cluster, one host (`host`) manages a worker's agents as its session with the coordinator (`session`)
 //! directs.
 
+mod connector_options;
+mod data_directory;
 mod deploy;
 mod full_disk_notice;
-mod data_directory;
 mod host;
 mod link;
 mod logs;
@@ -16,17 +17,16 @@ mod session;
 mod start;
 #[cfg(test)]
 mod testing;
-mod connector_options;
 mod wiring;
 
 /// The session state machine, exported for the simulator.
 pub mod rules {
-    pub use super::session::{Action, Event, LEAVE_MS, CoordinatorSession};
+    pub use super::session::{Action, CoordinatorSession, Event, LEAVE_MS};
 }
 
-pub use ef_tls::member as identity;
 pub use data_directory::{WorkerDataDir, check_id, nonce};
-pub use host::{WorkerHost, SharedTaskMetrics};
-pub use link::{InProcessSession, CoordinatorEndpoint};
+pub use ef_tls::member as identity;
+pub use host::{SharedTaskMetrics, WorkerHost};
+pub use link::{CoordinatorEndpoint, InProcessSession};
 pub use logs::LogBufferLayer;
-pub use start::{WorkerStartFlags, ResolvedWorkerSetup};
+pub use start::{ResolvedWorkerSetup, WorkerStartFlags};

@@ -1,10 +1,13 @@
 //! A deployment's use of the model registry: loads the initial generation of models and those that the leader prepares
 //! later, and builds the operators that use them.
 
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::metrics::StallReporter;
 use crate::model::{ModelGeneration, OfferedGeneration};
-use crate::operator::{StreamOperator, bins::DriftBinsOperator, guard::ModelGuardOperator, learn::LearnOperator, learn::ModelVersionPublisher, score::RegistryPredictOperator};
+use crate::operator::{
+    StreamOperator, bins::DriftBinsOperator, guard::ModelGuardOperator, learn::LearnOperator,
+    learn::ModelVersionPublisher, score::RegistryPredictOperator,
+};
 use ef_proto::ids::{JobId, OperatorId, SubtaskId};
 use ef_proto::model::ModelAssignment;
 use ef_proto::plan::{self, OperatorKind, Plan};
@@ -28,7 +31,11 @@ type Loading<T> = Pin<Box<dyn Future<Output = Result<T>> + Send>>;
 
 impl DeploymentModels {
     /// Opens the registry and loads the initial model versions.
-    pub fn start(command: &DeployRequest, plan: &Plan, is_here: impl Fn(SubtaskId) -> bool) -> Loading<DeploymentModels> {
+    pub fn start(
+        command: &DeployRequest,
+        plan: &Plan,
+        is_here: impl Fn(SubtaskId) -> bool,
+    ) -> Loading<DeploymentModels> {
         let runs_here =
             |op: &&plan::PlanOperator| (0..op.parallelism).any(|index| is_here(SubtaskId { operator: op.id, index }));
         let operators = plan.operators.iter().filter(|op| op.kind.about().reference().is_some()).filter(runs_here);
@@ -40,8 +47,11 @@ impl DeploymentModels {
         };
         let (location, assignment) = (command.registry.clone(), command.models.clone());
         Box::pin(async move {
-            let models =
-                DeploymentModels { registry: ModelRegistry::open(&location, &options?)?, operators, offered: OfferedGeneration::default() };
+            let models = DeploymentModels {
+                registry: ModelRegistry::open(&location, &options?)?,
+                operators,
+                offered: OfferedGeneration::default(),
+            };
             models.offer(models.load(assignment).await?);
             Ok(models)
         })
@@ -67,11 +77,14 @@ impl DeploymentModels {
     ) -> Result<Box<dyn StreamOperator>> {
         let versions = || self.offered.versions(op.id);
         Ok(match &op.kind {
-            OperatorKind::Score(spec) => Box::new(RegistryPredictOperator::new(spec, versions()?, index, &op.schema, switches_at_once)),
+            OperatorKind::Score(spec) => {
+                Box::new(RegistryPredictOperator::new(spec, versions()?, index, &op.schema, switches_at_once))
+            }
             OperatorKind::Bins(spec) => Box::new(DriftBinsOperator::new(spec, versions()?, &op.schema)),
             OperatorKind::Guard(spec) => Box::new(ModelGuardOperator::new(spec, versions()?, index)),
             OperatorKind::Learn(spec @ plan::Learn { publish: Some(publish), .. }) => {
-                let publisher = ModelVersionPublisher::new(self.registry.clone(), publish, (&plan.name, job, op.id), server);
+                let publisher =
+                    ModelVersionPublisher::new(self.registry.clone(), publish, (&plan.name, job, op.id), server);
                 Box::new(LearnOperator::new(spec, Some(publisher), (input, &op.schema), plan.max_parallelism)?)
             }
             _ => return Err(Error::new(ErrorCode::Internal, "the operator does not use the registry")),

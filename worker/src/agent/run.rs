@@ -12,12 +12,12 @@ use super::models::DeploymentModels;
 use crate::config::WorkerConfig;
 use crate::connector::BridgeRegistry;
 use crate::connector::sync::lock;
-use crate::error::{ErrorCode, Error, ErrorKind, Result};
+use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::exchange::NetworkExchange;
 use crate::metrics::{LabelledMetrics, StallReporter};
 use crate::model::ModelGeneration;
-use crate::state::{UploadOrigin, StoreRoot, StagedSnapshot, upload};
-use crate::task::{ProcessingTimeClock, TaskControlMessage, SubtaskSnapshot, TaskToAgentEvent};
+use crate::state::{StagedSnapshot, StoreRoot, UploadOrigin, upload};
+use crate::task::{ProcessingTimeClock, SubtaskSnapshot, TaskControlMessage, TaskToAgentEvent};
 use ef_proto::checkpoint::SubtaskState;
 use ef_proto::counters::Counter;
 use ef_proto::features::{CLUSTER, Feature};
@@ -25,7 +25,7 @@ use ef_proto::ids::{DeploymentId, Epoch, OperatorId};
 use ef_proto::model::ModelAssignment;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport, SubtaskStallKind};
-use ef_store::{StoreLocation, StoreOptions, RetryBudget};
+use ef_store::{RetryBudget, StoreLocation, StoreOptions};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -104,7 +104,17 @@ impl DeploymentAgent {
         let counters = metered.clone();
         let last = Arc::new(AtomicBool::new(!agent_context.config.resumable));
         let (tasks, stage, leaving) = (Some(tasks), AgentStage::Idle, false);
-        let agent = DeploymentAgent { id, agent_context, events, tasks, metered: counters, last, stage, preparing: None, leaving };
+        let agent = DeploymentAgent {
+            id,
+            agent_context,
+            events,
+            tasks,
+            metered: counters,
+            last,
+            stage,
+            preparing: None,
+            leaving,
+        };
         tokio::spawn(agent.run(commands_rx, tasks_rx).instrument(span));
         AgentHandle { commands, events: events_rx, metered }
     }
@@ -192,7 +202,9 @@ impl DeploymentAgent {
 
     fn prepared(&mut self, generation: u32, loaded: Result<ModelGeneration>) -> Vec<DeploymentReport> {
         self.preparing = None;
-        let AgentStage::Deployed { job: DeployedTasks { models: Some(models), .. }, .. } = &self.stage else { return Vec::new() };
+        let AgentStage::Deployed { job: DeployedTasks { models: Some(models), .. }, .. } = &self.stage else {
+            return Vec::new();
+        };
         vec![DeploymentReport::Prepared { generation, refusal: loaded.map(|loaded| models.offer(loaded)).err() }]
     }
 
@@ -230,7 +242,8 @@ impl DeploymentAgent {
         self.stage = AgentStage::Starting(tokio::spawn(async move {
             let root =
                 open(&command, &id).await.map_err(|error| (OperatorId(0), error.or_kind(ErrorKind::StateStore)))?;
-            let with = DeploymentContext { id, config, clock, root: root.clone(), exchange, bridges, events: tasks, last };
+            let with =
+                DeploymentContext { id, config, clock, root: root.clone(), exchange, bridges, events: tasks, last };
             let (started, metered, models) = deploy(with, command).await?;
             Ok(DeployedTasks { root, started, metered, models: models.map(Box::new) })
         }));
@@ -270,7 +283,9 @@ impl DeploymentAgent {
             }
             TaskToAgentEvent::Committed { epoch, subtask } => vec![DeploymentReport::Committed { epoch, subtask }],
             TaskToAgentEvent::CheckpointWanted => vec![DeploymentReport::CheckpointWanted],
-            TaskToAgentEvent::Ended { subtasks } => subtasks.into_iter().map(|subtask| DeploymentReport::Ended { subtask }).collect(),
+            TaskToAgentEvent::Ended { subtasks } => {
+                subtasks.into_iter().map(|subtask| DeploymentReport::Ended { subtask }).collect()
+            }
         }
     }
 
@@ -287,8 +302,12 @@ impl DeploymentAgent {
         let metrics = job.metered.iter().find(|of| of.subtask == subtask).map(|of| of.metrics.clone());
         let server = metrics.map(|metrics| metrics.stall_reasons.state_store_reporter()).unwrap_or_default();
         let (root, events) = (job.root.clone(), self.events.clone());
-        let origin =
-            UploadOrigin { operator: subtask.operator, subtask: subtask.index, incarnation: self.id.incarnation, epoch };
+        let origin = UploadOrigin {
+            operator: subtask.operator,
+            subtask: subtask.index,
+            incarnation: self.id.incarnation,
+            epoch,
+        };
         let upload = tokio::spawn(async move {
             let sequence = staged.sequence;
             let upload = upload_boxed(root.clone(), staged, origin);
@@ -354,15 +373,18 @@ impl Drop for StartedTask {
 const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Awaits a store operation, and meanwhile reports the store's errors to `server` as a stall reason.
-async fn reporting_stalls<T>(work: impl Future<Output = T>, last_error: impl Fn() -> Option<String>, server: &StallReporter) -> T {
+async fn reporting_stalls<T>(
+    work: impl Future<Output = T>,
+    last_error: impl Fn() -> Option<String>,
+    server: &StallReporter,
+) -> T {
     let mut work = pin!(work);
     loop {
         match tokio::time::timeout(STORE_CHECK_INTERVAL, &mut work).await {
             Ok(done) => return done,
             Err(_) => match last_error() {
-                Some(why) => {
-                    server.meets(SubtaskStallKind::Server, format!("the state store does not accept the checkpoint: {why}"))
-                }
+                Some(why) => server
+                    .meets(SubtaskStallKind::Server, format!("the state store does not accept the checkpoint: {why}")),
                 None => server.clear(),
             },
         }

@@ -16,10 +16,13 @@ mod deployment;
 #[cfg(test)]
 mod tests;
 
-use deployment::{TrackedDeployment, DeploymentStage};
-use ef_proto::error::{ErrorCode, Error};
+use deployment::{DeploymentStage, TrackedDeployment};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId};
-use ef_proto::rpc::{self, AgentCommand, DeployRequest, HeldDeployment, WorkerHello, CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
+use ef_proto::rpc::{
+    self, AgentCommand, CoordinatorMessage, CoordinatorMessageBody, DeployRequest, HeldDeployment, WorkerHello,
+    WorkerMessage,
+};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How long tasks may take to exit after they are cancelled.
@@ -200,8 +203,15 @@ impl CoordinatorSession {
     }
 
     fn hello(&self) -> WorkerHello {
-        let held = |(id, held): (&DeploymentId, &TrackedDeployment)| HeldDeployment { deployment: id.clone(), phase: held.phase() };
-        WorkerHello { term: self.term, deployments: self.deployments.iter().map(held).collect(), ..self.identity.clone() }
+        let held = |(id, held): (&DeploymentId, &TrackedDeployment)| HeldDeployment {
+            deployment: id.clone(),
+            phase: held.phase(),
+        };
+        WorkerHello {
+            term: self.term,
+            deployments: self.deployments.iter().map(held).collect(),
+            ..self.identity.clone()
+        }
     }
 
     fn report(&self, item: QueuedReport) -> Option<WorkerMessage> {
@@ -262,7 +272,9 @@ impl CoordinatorSession {
             let message = format!("a command of term {} is refused: term {} was seen", order.term, self.term);
             return out.push(match order.body {
                 CoordinatorMessageBody::Welcome { .. } => Action::Hangup(message),
-                CoordinatorMessageBody::Command { deployment, .. } => Action::Warn { job: Some(deployment.job), message },
+                CoordinatorMessageBody::Command { deployment, .. } => {
+                    Action::Warn { job: Some(deployment.job), message }
+                }
                 CoordinatorMessageBody::Refused(_) => unreachable!("handled above"),
             });
         }
@@ -287,7 +299,13 @@ impl CoordinatorSession {
 
     fn obey(&mut self, body: CoordinatorMessageBody, now_ms: u64, out: &mut Vec<Action>) {
         match body {
-            CoordinatorMessageBody::Welcome { heartbeat_interval_ms, deleted_sites, mut ended_jobs, site_connected, .. } => {
+            CoordinatorMessageBody::Welcome {
+                heartbeat_interval_ms,
+                deleted_sites,
+                mut ended_jobs,
+                site_connected,
+                ..
+            } => {
                 self.stream = HandshakeState::Welcomed;
                 self.queue_all_reports();
                 out.push(Action::Welcomed { heartbeat_interval_ms });
@@ -358,7 +376,9 @@ impl CoordinatorSession {
     }
 
     fn cancel_by(&mut self, command: AgentCommand, id: &DeploymentId, now_ms: u64, out: &mut Vec<Action>) {
-        let Some(held) = self.deployments.get_mut(id) else { return self.queue_report(QueuedReport::Stopped(id.clone())) };
+        let Some(held) = self.deployments.get_mut(id) else {
+            return self.queue_report(QueuedReport::Stopped(id.clone()));
+        };
         let running = matches!(held.stage, DeploymentStage::Starting | DeploymentStage::Running);
         held.cancel(now_ms);
         if running {

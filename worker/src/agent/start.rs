@@ -7,13 +7,15 @@ mod tests;
 use super::data_directory::{WorkerDataDir, check_id};
 use super::link::CoordinatorEndpoint;
 use crate::clock::ForwardOnlyClock;
-use crate::error::{ErrorCode, Error, Result};
-use crate::exchange::{NetworkExchange, ExchangeTimeouts};
+use crate::error::{Error, ErrorCode, Result};
+use crate::exchange::{ExchangeTimeouts, NetworkExchange};
 use crate::{config, resources};
 use ef_proto::ids::WorkerId;
 use ef_proto::placement::{Tier, fits};
-use ef_tls::member::{self, RenewalClocks, TlsFiles, CertificateRenewer, StoredIdentity, MemberHandle, Enrolment, CoordinatorFlags};
-use ef_tls::{ReloadableCredentials, MemberRole, AccessToken};
+use ef_tls::member::{
+    self, CertificateRenewer, CoordinatorFlags, Enrolment, MemberHandle, RenewalClocks, StoredIdentity, TlsFiles,
+};
+use ef_tls::{AccessToken, MemberRole, ReloadableCredentials};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -81,7 +83,15 @@ impl WorkerStartFlags {
             let exchange = NetworkExchange::start(listen)?;
             let worker = self.id.clone().map_or_else(|| home.id(), |id| Ok(WorkerId(id)))?;
             let (tier, site) = (self.tier.unwrap_or(Tier::Cloud), self.site.unwrap_or_default());
-            return Ok(ResolvedWorkerSetup { home, worker, tier, site, coordinator: CoordinatorEndpoint::At(urls.clone()), urls, exchange });
+            return Ok(ResolvedWorkerSetup {
+                home,
+                worker,
+                tier,
+                site,
+                coordinator: CoordinatorEndpoint::At(urls.clone()),
+                urls,
+                exchange,
+            });
         }
         let home = WorkerDataDir::open(&directory)?;
         let (wall, steady) = (clock.clone(), clock.clone());
@@ -111,7 +121,8 @@ impl WorkerStartFlags {
                 let (role, name) = (MemberRole::Worker, member::identity(member.current(), MemberRole::Worker)?.name);
                 self.check_name(&name)?;
                 tokio::spawn(
-                    CertificateRenewer { directory, kept: kept.clone(), role, name, member: member.clone(), clocks }.run(),
+                    CertificateRenewer { directory, kept: kept.clone(), role, name, member: member.clone(), clocks }
+                        .run(),
                 );
                 member
             }
@@ -121,9 +132,18 @@ impl WorkerStartFlags {
             Some(listen) => listen,
             None => SocketAddr::new(own_address(&urls).await, 0),
         };
-        let exchange = NetworkExchange::start_with(listen, ExchangeTimeouts::default(), Some(member.current().clone()))?;
+        let exchange =
+            NetworkExchange::start_with(listen, ExchangeTimeouts::default(), Some(member.current().clone()))?;
         let worker = WorkerId(member::identity(member.current(), MemberRole::Worker)?.name);
-        Ok(ResolvedWorkerSetup { home, worker, tier, site, coordinator: CoordinatorEndpoint::Known(urls.clone(), member), urls, exchange })
+        Ok(ResolvedWorkerSetup {
+            home,
+            worker,
+            tier,
+            site,
+            coordinator: CoordinatorEndpoint::Known(urls.clone(), member),
+            urls,
+            exchange,
+        })
     }
 
     async fn join(

@@ -1,10 +1,10 @@
 //! Helpers shared by the agent and host tests.
 
 use ef_proto::connector::SourceConnector;
-use ef_proto::connector::{DatagenOptions, DatagenField, TableFormat, JsonOptions, SinkConnector};
+use ef_proto::connector::{DatagenField, DatagenOptions, JsonOptions, SinkConnector, TableFormat};
 use ef_proto::expr::Expr;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{PlanEdge, ExchangeStrategy, PlanOperator, OperatorKind, EdgeOutput, Plan, Sink, Source};
+use ef_proto::plan::{EdgeOutput, ExchangeStrategy, OperatorKind, Plan, PlanEdge, PlanOperator, Sink, Source};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeMap;
 

@@ -5,14 +5,15 @@
 
 use super::deploy::DeploymentContext;
 use crate::config::CHANNEL_CREDIT_BYTES;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::exchange::{
-    self, OutputChannel, BatchCompression, RemoteChannelTarget, IpcBatchEncoder, InputGate, InboundGate, RemoteInputChannel, RemoteSendQueue, GateRegistration, GateSender, gate,
+    self, BatchCompression, GateRegistration, GateSender, InboundGate, InputGate, IpcBatchEncoder, OutputChannel,
+    RemoteChannelTarget, RemoteInputChannel, RemoteSendQueue, gate,
 };
 use crate::task::TaskControlMessage;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{OperatorId, SubtaskId, WorkerId};
-use ef_proto::plan::{self, PlanEdge, PlanOperator, EdgeOutput, Plan, TaskGraph};
+use ef_proto::plan::{self, EdgeOutput, Plan, PlanEdge, PlanOperator, TaskGraph};
 use ef_proto::rpc::RegionPlacement;
 use ef_proto::schema::Schema;
 use std::collections::{BTreeMap, HashMap};
@@ -53,7 +54,11 @@ impl TaskControlHandle {
 
 impl TaskWiring {
     /// Creates the gates, and registers them with the exchange if other workers may send to them.
-    pub fn new(with: &DeploymentContext, plan: &Plan, placement: RegionPlacement) -> Result<(TaskWiring, Option<GateRegistration>)> {
+    pub fn new(
+        with: &DeploymentContext,
+        plan: &Plan,
+        placement: RegionPlacement,
+    ) -> Result<(TaskWiring, Option<GateRegistration>)> {
         let mut wiring = TaskWiring { tasks: plan.tasks(), placement, gates: BTreeMap::new(), senders: HashMap::new() };
         let mut inbound = HashMap::new();
         let roots: Vec<SubtaskId> = wiring.tasks.tasks.iter().flat_map(plan::PlanTask::subtasks).collect();
@@ -112,7 +117,13 @@ impl TaskWiring {
         Ok((inputs, channels))
     }
 
-    fn incoming(&self, plan: &Plan, edge: &PlanEdge, from: &PlanOperator, index: u32) -> Result<Option<RemoteInputChannel>> {
+    fn incoming(
+        &self,
+        plan: &Plan,
+        edge: &PlanEdge,
+        from: &PlanOperator,
+        index: u32,
+    ) -> Result<Option<RemoteInputChannel>> {
         let root = self.tasks.of(from.id).map_or(from.id, |task| task.root);
         let worker = self.worker_of(SubtaskId { operator: root, index })?;
         if *worker == self.placement.here {
@@ -196,9 +207,10 @@ fn senders_of(edge: &PlanEdge, from: &PlanOperator, index: u32) -> Range<u32> {
         plan::ExchangeStrategy::Forward => index..index + 1,
         // No channels: the task would wait forever for the end of a channel that has no sender.
         plan::ExchangeStrategy::Gather if index > 0 => 0..0,
-        plan::ExchangeStrategy::Hash(_) | plan::ExchangeStrategy::Rebalance | plan::ExchangeStrategy::Gather | plan::ExchangeStrategy::Broadcast => {
-            0..from.parallelism
-        }
+        plan::ExchangeStrategy::Hash(_)
+        | plan::ExchangeStrategy::Rebalance
+        | plan::ExchangeStrategy::Gather
+        | plan::ExchangeStrategy::Broadcast => 0..from.parallelism,
     }
 }
 

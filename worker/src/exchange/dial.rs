@@ -3,7 +3,7 @@
 use super::outlet::RemoteSendQueue;
 use super::peers::WorkerConnection;
 use super::service::TASK_LEFT;
-use crate::error::{ErrorCode, Error, ErrorKind, causes};
+use crate::error::{Error, ErrorCode, ErrorKind, causes};
 use ef_proto::wire::generated::exchange::exchange_client::ExchangeClient;
 use ef_proto::wire::generated::exchange::frame::Body;
 use ef_proto::wire::generated::exchange::{Frame, Open};
@@ -64,7 +64,11 @@ enum ChannelCallError {
     Refused(Status),
 }
 
-async fn talk(outlet: &Arc<RemoteSendQueue>, connection: tonic::transport::Channel, open: Open) -> Result<(), ChannelCallError> {
+async fn talk(
+    outlet: &Arc<RemoteSendQueue>,
+    connection: tonic::transport::Channel,
+    open: Open,
+) -> Result<(), ChannelCallError> {
     let frames = OutgoingFrames { open: Some(open), outlet: outlet.clone() };
     let answer = ExchangeClient::new(connection).channel(frames).await.map_err(ChannelCallError::Refused)?;
     outlet.accept();

@@ -79,8 +79,10 @@ impl<C: Send> GateInlet for SharedGate<C> {
         if bytes > 0 && queue.bytes > 0 && queue.bytes.saturating_add(bytes) > 2 * self.credit_bytes {
             return Err(GatePushError::Overrun);
         }
-        if let (StreamElement::Watermark(_) | StreamElement::Settled(_), Some((last @ (StreamElement::Watermark(_) | StreamElement::Settled(_)), _))) =
-            (&frame, queue.frames.back_mut())
+        if let (
+            StreamElement::Watermark(_) | StreamElement::Settled(_),
+            Some((last @ (StreamElement::Watermark(_) | StreamElement::Settled(_)), _)),
+        ) = (&frame, queue.frames.back_mut())
         {
             *last = frame;
             return Ok(());

@@ -383,7 +383,11 @@ mod tests {
         let control = gate.sender(0);
         control.control(1);
         control.cancel(2);
-        assert_eq!(waiting.join().expect("no panic"), Err(GateClosed), "the gate is still there, and nobody reads from it");
+        assert_eq!(
+            waiting.join().expect("no panic"),
+            Err(GateClosed),
+            "the gate is still there, and nobody reads from it"
+        );
         calls.recv().expect("the interrupt was called");
         assert!(gate.cancelled().load(Ordering::Relaxed));
         let next = || gate.receive(&|_| false, NOW);

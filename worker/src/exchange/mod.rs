@@ -5,9 +5,9 @@
 //! network path is `outlet` → `dial` … `service` → `inlet`.
 
 mod channel;
+mod compression_choice;
 mod dial;
 mod inlet;
-mod compression_choice;
 mod local;
 mod outlet;
 mod partition;
@@ -16,13 +16,13 @@ mod registry;
 mod remote;
 mod service;
 
-pub use crate::codec::{BatchCompression, IpcBatchEncoder, EncodedBatch, decode};
+pub use crate::codec::{BatchCompression, EncodedBatch, IpcBatchEncoder, decode};
 pub use channel::{OutputChannel, SendError};
-pub use inlet::GateInlet;
 pub use compression_choice::compression;
-pub use local::{GateClosed, InputGate, GateInput, GateSender, gate};
+pub use inlet::GateInlet;
+pub use local::{GateClosed, GateInput, GateSender, InputGate, gate};
 pub use outlet::{RemoteSendQueue, RemoteSender};
 pub use partition::KeyGroupPartitioner;
-pub use registry::{InboundGate, RemoteInputChannel, GateRegistration};
-pub use remote::{RemoteChannelTarget, NetworkExchange};
+pub use registry::{GateRegistration, InboundGate, RemoteInputChannel};
+pub use remote::{NetworkExchange, RemoteChannelTarget};
 pub use service::ExchangeTimeouts;

@@ -7,7 +7,7 @@
 
 use super::channel::SendError;
 use super::local::frame_bytes;
-use crate::codec::{IpcBatchEncoder, EncodedBatch};
+use crate::codec::{EncodedBatch, IpcBatchEncoder};
 use crate::connector::sync::{lock, unpoisoned};
 use crate::error::Error;
 use crate::frame::{CheckpointBarrier, StreamElement};

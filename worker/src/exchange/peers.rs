@@ -2,8 +2,8 @@
 
 use super::service::ExchangeTimeouts;
 use crate::connector::sync::lock;
-use crate::error::{ErrorCode, ErrorContext, Error, Result, causes};
-use ef_tls::{ReloadableCredentials, MemberRole, ClientTransport};
+use crate::error::{Error, ErrorCode, ErrorContext, Result, causes};
+use ef_tls::{ClientTransport, MemberRole, ReloadableCredentials};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};

@@ -5,7 +5,7 @@
 
 use super::inlet::GateInlet;
 use crate::connector::sync::lock;
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use arrow_schema::SchemaRef;
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use ef_proto::wire::generated::exchange::Open;
@@ -67,7 +67,11 @@ impl GateRegistry {
         lock(&self.deployments)
     }
 
-    pub fn register(self: &Arc<Self>, id: &DeploymentId, gates: HashMap<SubtaskId, InboundGate>) -> Result<GateRegistration> {
+    pub fn register(
+        self: &Arc<Self>,
+        id: &DeploymentId,
+        gates: HashMap<SubtaskId, InboundGate>,
+    ) -> Result<GateRegistration> {
         let mut deployments = self.lock();
         if let Some(newest) = newest(&deployments, id)
             && newest >= id.incarnation

@@ -7,7 +7,7 @@
 use super::dial;
 use super::outlet::{MESSAGE_BYTES_MAX, RemoteSendQueue, RemoteSender};
 use super::peers::WorkerConnectionPool;
-use super::registry::{InboundGate, GateRegistration, GateRegistry};
+use super::registry::{GateRegistration, GateRegistry, InboundGate};
 use super::service::{ExchangeService, ExchangeTimeouts, caller};
 use crate::codec::IpcBatchEncoder;
 use crate::config::CHANNEL_CREDIT_BYTES;
@@ -16,7 +16,7 @@ use crate::error::{ErrorContext, Result, causes};
 use ef_proto::ids::{DeploymentId, SubtaskId};
 use ef_proto::wire::generated::exchange::Open;
 use ef_proto::wire::generated::exchange::exchange_server::ExchangeServer;
-use ef_tls::{ReloadableCredentials, AlpnProtocol, MemberRole, accept};
+use ef_tls::{AlpnProtocol, MemberRole, ReloadableCredentials, accept};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -65,7 +65,11 @@ impl NetworkExchange {
     }
 
     /// Like `start`, with custom timeouts and optional TLS credentials.
-    pub fn start_with(listen: SocketAddr, timing: ExchangeTimeouts, own: Option<ReloadableCredentials>) -> Result<Arc<NetworkExchange>> {
+    pub fn start_with(
+        listen: SocketAddr,
+        timing: ExchangeTimeouts,
+        own: Option<ReloadableCredentials>,
+    ) -> Result<Arc<NetworkExchange>> {
         let what = || format!("cannot listen on {listen} for other workers");
         let incoming = TcpIncoming::bind(listen).unavailable(what)?.with_nodelay(Some(true));
         let address = incoming.local_addr().unavailable(what)?;
@@ -97,7 +101,14 @@ impl NetworkExchange {
                 tracing::error!("the exchange at {address} has ended: {}", causes(&e));
             }
         });
-        Ok(Arc::new(NetworkExchange { address, registry, bridges, peers: WorkerConnectionPool::new(timing, own), runtime, stop }))
+        Ok(Arc::new(NetworkExchange {
+            address,
+            registry,
+            bridges,
+            peers: WorkerConnectionPool::new(timing, own),
+            runtime,
+            stop,
+        }))
     }
 
     /// The bound address, with the port that the system has chosen if none was given.

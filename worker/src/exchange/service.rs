@@ -3,16 +3,16 @@
 //! Reading never waits for a task, so HTTP/2 flow control never lets one channel block another on the same connection.
 //! Only credit bounds the queues; a sender that exceeds it ends the call and fails the task.
 
-use super::inlet::{GateInlet, GatePushError, CreditFeedback};
+use super::inlet::{CreditFeedback, GateInlet, GatePushError};
 use super::registry::{ClaimedChannel, GateRegistry};
 use crate::codec::{EncodedBatch, decode};
-use crate::error::{ErrorCode, Error, ErrorKind};
+use crate::error::{Error, ErrorCode, ErrorKind};
 use crate::frame::{CheckpointBarrier, StreamElement};
 use ef_proto::ids::{Epoch, WorkerId};
 use ef_proto::wire::generated::exchange as wire;
 use ef_proto::wire::generated::exchange::exchange_server;
 use ef_proto::wire::generated::exchange::frame::Body;
-use ef_tls::{ReloadableCredentials, PeerTransport, MemberIdentity, PeerInfo, MemberRole};
+use ef_tls::{MemberIdentity, MemberRole, PeerInfo, PeerTransport, ReloadableCredentials};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -55,7 +55,11 @@ pub(super) struct ExchangeService {
 }
 
 /// Returns the name of the calling cluster member, which must have this role. None if connections are not authenticated.
-pub(super) fn caller(own: Option<&ReloadableCredentials>, role: MemberRole, peer: Option<&PeerInfo>) -> Result<Option<String>, Status> {
+pub(super) fn caller(
+    own: Option<&ReloadableCredentials>,
+    role: MemberRole,
+    peer: Option<&PeerInfo>,
+) -> Result<Option<String>, Status> {
     let Some(own) = own else { return Ok(None) };
     let own = own.get().identity.as_ref().map(|own| own.cluster.clone());
     match peer.map(|peer| &peer.how) {
@@ -157,7 +161,11 @@ impl RemoteChannelReader {
             Some(Body::WatermarkMs(at)) if frame.settled => StreamElement::Settled(at),
             Some(Body::WatermarkMs(at)) => StreamElement::Watermark(at),
             Some(Body::Barrier(wire::Barrier { epoch, completed, generation })) => {
-                StreamElement::Barrier(CheckpointBarrier { epoch: Epoch(epoch), completed: Epoch(completed), generation })
+                StreamElement::Barrier(CheckpointBarrier {
+                    epoch: Epoch(epoch),
+                    completed: Epoch(completed),
+                    generation,
+                })
             }
             Some(Body::Idle(wire::Idle { silent_ms })) => StreamElement::Idle(silent_ms),
             Some(Body::End(_)) => {

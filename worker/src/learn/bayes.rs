@@ -2,7 +2,7 @@
 //! result does not depend on the order of the rows.
 
 use super::{NEVER, add_moments, softmax};
-use crate::model::{TensorValues, OnnxGraphWriter};
+use crate::model::{OnnxGraphWriter, TensorValues};
 use std::f64::consts::TAU;
 
 /// Added to each density, so that a single outlying input does not rule out a class.

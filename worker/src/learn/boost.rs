@@ -2,7 +2,7 @@
 
 use super::labels;
 use crate::error::{Error, Result};
-use crate::model::{ModelRunner, Tensor, TreeNode, TensorValues, OnnxGraphWriter};
+use crate::model::{ModelRunner, OnnxGraphWriter, Tensor, TensorValues, TreeNode};
 use ef_proto::plan::LearnerConfig;
 
 /// With `only_better`, the newest `1 / HELD_OUT` of the rows are held out to compare the old and new trees.
@@ -85,7 +85,9 @@ pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize, old: Option<&Mo
         false => writer.classes(&[0.0, 1.0], &[0.0, 0.0], &labels(learner), true),
     };
     let is_worse = match old.filter(|_| held_out > 0) {
-        Some(old) => mean_loss(&ModelRunner::of_learner(&file, inputs)?, newest, inputs)? >= mean_loss(old, newest, inputs)?,
+        Some(old) => {
+            mean_loss(&ModelRunner::of_learner(&file, inputs)?, newest, inputs)? >= mean_loss(old, newest, inputs)?
+        }
         None => false,
     };
     Ok((!is_worse).then_some(file))

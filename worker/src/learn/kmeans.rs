@@ -5,7 +5,7 @@
 //! centres replaces one of the two centres that are closest to each other.
 
 use super::{NEVER, dot, winner};
-use crate::model::{TensorValues, OnnxGraphWriter};
+use crate::model::{OnnxGraphWriter, TensorValues};
 
 /// A row starts a cluster if its squared distance from all centres is this many times that of the two closest ones.
 const FAR: f64 = 9.0;
@@ -41,7 +41,8 @@ fn merge_closest(clusters: &mut [f64], length: usize, row_distance: f64) -> Opti
     let centre = |at: usize| &clusters[at * length + 1..][..length - 1];
     let pairs = (1..clusters.len() / length).flat_map(|second| (0..second).map(move |first| (first, second)));
     let apart = pairs.map(|(first, second)| (distance(centre(first), centre(second)), first, second));
-    let (_, first, second) = apart.min_by(|a, b| a.0.total_cmp(&b.0)).filter(|(apart, ..)| row_distance > FAR * apart)?;
+    let (_, first, second) =
+        apart.min_by(|a, b| a.0.total_cmp(&b.0)).filter(|(apart, ..)| row_distance > FAR * apart)?;
     let (before, freed) = clusters.split_at_mut(second * length);
     let (kept, freed) = (&mut before[first * length..][..length], &mut freed[..length]);
     kept[0] += freed[0];

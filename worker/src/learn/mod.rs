@@ -8,13 +8,13 @@ mod bayes;
 pub mod boost;
 pub mod detect;
 mod kmeans;
+pub mod publish_trigger;
 mod sgd;
 #[cfg(test)]
 mod tests;
-pub mod publish_trigger;
 
-use crate::model::{TensorValues, OnnxGraphWriter};
-use ef_proto::plan::{LearningAlgorithm, LearnerConfig};
+use crate::model::{OnnxGraphWriter, TensorValues};
+use ef_proto::plan::{LearnerConfig, LearningAlgorithm};
 
 /// An online learning algorithm for a fixed number of inputs. It holds no model state, so one instance serves all keys.
 pub struct OnlineLearner {

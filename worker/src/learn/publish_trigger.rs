@@ -125,7 +125,13 @@ impl PublishTrigger {
         let profile: Vec<_> = names.iter().enumerate().map(|(input, name)| profile::of(name, values(input))).collect();
         let loss = (self.losses > 0).then(|| self.loss_sum / self.losses as f64);
         let (rows, adwin) = (self.rows, std::mem::take(&mut self.adwin));
-        *self = PublishTrigger { rows, adwin, made_ms: now_ms.max(1), profile: profile.clone(), ..PublishTrigger::default() };
+        *self = PublishTrigger {
+            rows,
+            adwin,
+            made_ms: now_ms.max(1),
+            profile: profile.clone(),
+            ..PublishTrigger::default()
+        };
         VersionStatistics { profile, rows, loss }
     }
 

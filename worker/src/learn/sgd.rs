@@ -2,7 +2,7 @@
 //! weight per input. Softmax regression stores a row count and a `line` for each class.
 
 use super::{NEVER, dot, softmax, weight};
-use crate::model::{TensorValues, OnnxGraphWriter};
+use crate::model::{OnnxGraphWriter, TensorValues};
 use ef_proto::plan::LearnerConfig;
 
 pub fn score(line: &[f64], row: &[f64]) -> f64 {

@@ -48,7 +48,8 @@ fn published_graph_predicts_like_its_learner() {
         let (mut scores, mut pairs) = (vec![0.0; width(&learner)], std::collections::BTreeMap::new());
         for (row, label) in (3000..3200).map(|at| sample(at, kinds)) {
             assert!(online.predict(&parameters, &row, &mut scores));
-            let outputs = graph.run(Tensor::new(vec![1, 3], TensorValues::Float32(row.map(|it| it as f32).into()))).unwrap();
+            let outputs =
+                graph.run(Tensor::new(vec![1, 3], TensorValues::Float32(row.map(|it| it as f32).into()))).unwrap();
             let said = if classes == 0 { scores[0].round() as usize } else { winner(&scores) };
             assert!(classes == 0 || outputs[0].values.int64().unwrap()[0] == said as i64, "{algorithm:?}");
             let theirs = outputs.last().unwrap().values.float64().unwrap();
@@ -73,9 +74,13 @@ fn naive_bayes_is_the_same_for_parts_in_any_order() {
 #[test]
 fn detectors_find_one_change_soon_after_it() {
     let (mut adwin, mut page_hinkley) = (detect::AdwinDetector::default(), detect::PageHinkley::default());
-    let value = |at: usize| if at < 1000 { (2.0 * pseudo_random(at)).floor() } else { 4.0 + (4.0 * pseudo_random(at)).floor() };
+    let value =
+        |at: usize| if at < 1000 { (2.0 * pseudo_random(at)).floor() } else { 4.0 + (4.0 * pseudo_random(at)).floor() };
     // ADWIN checks only every 32 values.
-    assert_eq!((0..2000).filter(|at| adwin.update(value(*at), detect::AdwinDetector::DELTA)).collect::<Vec<_>>(), [1023]);
+    assert_eq!(
+        (0..2000).filter(|at| adwin.update(value(*at), detect::AdwinDetector::DELTA)).collect::<Vec<_>>(),
+        [1023]
+    );
     assert!(matches!((0..2000).find(|at| page_hinkley.update(value(*at), 0.005, 50.0)), Some(1000..1020)));
 }
 
@@ -116,7 +121,7 @@ fn published_trees_predict_like_the_library_for_every_row() {
 
 #[test]
 fn version_is_due_after_min_rows_and_an_interval_drift_or_loss_change() {
-    use ef_proto::plan::{PublishPolicy, PublishAction};
+    use ef_proto::plan::{PublishAction, PublishPolicy};
     let (action, rollout) = (PublishAction::Promote, Default::default());
     let publish = PublishPolicy { interval_ms: 100, on_loss: true, on_drift: true, min_rows: 1000, action, rollout };
     let (mut watch, mut rows) = (publish_trigger::PublishTrigger::default(), 0..);

@@ -7,7 +7,7 @@
 use super::runner::ModelRunner;
 use super::{shared, trial};
 use crate::connector::sync::lock;
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use ef_proto::error::ErrorSubject;
 use ef_proto::ids::OperatorId;
 use ef_proto::model::{ModelAssignment, PinnedVersion, ServedModel};
@@ -120,7 +120,12 @@ impl ModelGeneration {
     }
 }
 
-async fn runner(registry: &ModelRegistry, name: &str, declared: &ModelSpec, version: &PinnedVersion) -> Result<Arc<ModelRunner>> {
+async fn runner(
+    registry: &ModelRegistry,
+    name: &str,
+    declared: &ModelSpec,
+    version: &PinnedVersion,
+) -> Result<Arc<ModelRunner>> {
     let model = ModelSpec { digest: version.sha256.clone(), ..declared.clone() };
     if let Some(runner) = shared::find(&model) {
         return Ok(runner);
@@ -156,7 +161,8 @@ impl OfferedGeneration {
 
     /// Returns the model versions with which an operator starts.
     pub fn versions(&self, operator: OperatorId) -> Result<ActiveModelVersions> {
-        let mut versions = ActiveModelVersions { operator, offered: self.clone(), generation: 0, loaded: Arc::default() };
+        let mut versions =
+            ActiveModelVersions { operator, offered: self.clone(), generation: 0, loaded: Arc::default() };
         versions.switch_at_once()?;
         Ok(versions)
     }
@@ -172,7 +178,8 @@ impl ActiveModelVersions {
         if generation != self.generation {
             let offered = lock(&self.offered.0);
             let loaded = offered.operators.get(&self.operator).filter(|_| offered.number == generation);
-            let missing = || Error::new(ErrorCode::Internal, format!("generation {generation} of the models is not loaded"));
+            let missing =
+                || Error::new(ErrorCode::Internal, format!("generation {generation} of the models is not loaded"));
             (self.generation, self.loaded) = (generation, loaded.ok_or_else(missing)?.clone());
         }
         Ok(())

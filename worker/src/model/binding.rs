@@ -1,7 +1,7 @@
 //! Converts columns to tensors and back: binds the declared input and output columns to the graph's inputs and outputs.
 
 use super::graph::{ModelGraph, ModelGraphInput, shown};
-use super::tensor::{TensorElementType, Tensor, TensorValues};
+use super::tensor::{Tensor, TensorElementType, TensorValues};
 use crate::error::{Error, Result};
 use arrow_array::builder::{ListBuilder, PrimitiveBuilder};
 use arrow_array::cast::AsArray;
@@ -53,7 +53,9 @@ pub fn feed(graph: &ModelGraph, inputs: &Schema) -> std::result::Result<(ModelIn
     {
         let rest: Option<Vec<usize>> = port.shape.as_ref().and_then(|s| s.get(1..)?.iter().copied().collect());
         return match rest {
-            Some(rest) if !rest.is_empty() && number(item) && port.kind.is_number() => Ok((ModelInputLayout::Array, vec![rest])),
+            Some(rest) if !rest.is_empty() && number(item) && port.kind.is_number() => {
+                Ok((ModelInputLayout::Array, vec![rest]))
+            }
             _ => Err(accepted()),
         };
     }
@@ -287,7 +289,9 @@ fn of_classifier(outputs: &Schema, names: &[String], found: &[(TensorElementType
         [(label, of_label), (scores, shape)] if !label.is_float() && width(of_label) == 1 && scores.is_float() => {
             ModelSpec::by_type(outputs, &names[0], &names[1], width(shape))
         }
-        [(score, shape)] if score.is_float() && width(shape) == 1 => ModelSpec::by_type(outputs, &names[0], &names[0], 1),
+        [(score, shape)] if score.is_float() && width(shape) == 1 => {
+            ModelSpec::by_type(outputs, &names[0], &names[0], 1)
+        }
         _ => None,
     }
 }

@@ -4,8 +4,8 @@
 //! [`SimdBlock`] with one entry per row, and a block of rows passes through all layers within the L1 cache.
 
 use super::onnx;
-use super::rows::{RowOpOutputShape, RowOp};
-use super::tensor::{TensorElementType, Tensor, TensorValues};
+use super::rows::{RowOp, RowOpOutputShape};
+use super::tensor::{Tensor, TensorElementType, TensorValues};
 use prost::Message;
 
 /// Larger networks are run by tract, whose kernels are optimized for large matrices.
@@ -74,7 +74,10 @@ struct OnnxWeightTensor {
 impl Constants {
     /// Returns the shape and values of a float constant.
     fn get(&self, name: &str) -> Option<(Vec<usize>, Vec<f32>)> {
-        let found = self.initializer.iter().find(|it| it.name == name && TensorElementType::of(it.data_type) == TensorElementType::Float32)?;
+        let found = self
+            .initializer
+            .iter()
+            .find(|it| it.name == name && TensorElementType::of(it.data_type) == TensorElementType::Float32)?;
         let raw = found.raw_data.as_chunks().0.iter().copied().map(f32::from_le_bytes);
         let values: Vec<f32> = found.float_data.iter().copied().chain(raw).collect();
         let shape = found.dims.iter().map(|dim| usize::try_from(*dim).ok()).collect::<Option<Vec<_>>>()?;
@@ -107,8 +110,10 @@ impl DenseNetwork {
     /// Parses a dense network. None if the graph is not one or is too large. `input` names its only input, a float
     /// matrix with `inputs` columns.
     pub fn parse(bytes: &[u8], graph: &onnx::OnnxGraph, input: &str, inputs: usize) -> Option<DenseNetwork> {
-        let constants = OnnxWeightsFile::decode(Some(bytes).filter(|bytes| bytes.len() <= FILE_BYTES_MAX)?).ok()?.graph?;
-        let (mut network, mut last) = (DenseNetwork { layers: Vec::new(), inputs, outputs: inputs, widest: inputs }, input);
+        let constants =
+            OnnxWeightsFile::decode(Some(bytes).filter(|bytes| bytes.len() <= FILE_BYTES_MAX)?).ok()?.graph?;
+        let (mut network, mut last) =
+            (DenseNetwork { layers: Vec::new(), inputs, outputs: inputs, widest: inputs }, input);
         for node in &graph.node {
             let ([first, others @ ..], [output]) = (&node.input[..], &node.output[..]) else { return None };
             let by = |arithmetic, name: &str| Some(Layer::By(arithmetic, constants.row(name, network.outputs)?));

@@ -3,9 +3,9 @@
 
 use super::dense::DenseNetwork;
 use super::rows::RowOpChain;
-use super::tensor::{TensorElementType, Tensor};
+use super::tensor::{Tensor, TensorElementType};
 use super::{FILE_BYTES_MAX, onnx};
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use prost::Message;
 use std::collections::HashSet;
 use std::path::Path;

@@ -2,8 +2,8 @@
 //! builds without tract.
 
 use super::onnx;
-use super::rows::{RowOpOutputShape, ParsedRowOp, RowOp};
-use super::tensor::{TensorElementType, Tensor, TensorValues};
+use super::rows::{ParsedRowOp, RowOp, RowOpOutputShape};
+use super::tensor::{Tensor, TensorElementType, TensorValues};
 use std::sync::Arc;
 
 /// Parses a node. None for other operators, and for forms of these that no learner exports.

@@ -14,8 +14,8 @@ use std::path::Path;
 
 mod assigned;
 mod binding;
-pub mod embedded_models;
 mod dense;
+pub mod embedded_models;
 mod graph;
 mod linear;
 mod onnx;
@@ -31,13 +31,13 @@ mod trees;
 pub mod trial;
 mod write;
 
-pub use assigned::{ModelGeneration, OfferedGeneration, ActiveModelVersions};
+pub use assigned::{ActiveModelVersions, ModelGeneration, OfferedGeneration};
 pub use binding::{bound_columns, complete, numbers};
 pub use ef_registry::FILE_BYTES_MAX;
 pub use graph::needs_tract;
 pub use runner::{ModelRunner, inspect};
 pub use tensor::{Tensor, TensorValues};
-pub use write::{TreeNode, OnnxGraphWriter};
+pub use write::{OnnxGraphWriter, TreeNode};
 
 /// The default of `'onnx.batch-rows'`: rows per inference call.
 pub const BATCH_ROWS_DEFAULT: u32 = 1024;

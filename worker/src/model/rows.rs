@@ -2,7 +2,7 @@
 //! exporters add. They run in every build, for any number of rows. The same operators are also used in larger graphs
 //! that tract runs.
 
-use super::tensor::{TensorElementType, Tensor, TensorValues};
+use super::tensor::{Tensor, TensorElementType, TensorValues};
 use super::trees::TreeEnsemble;
 use super::{linear, onnx};
 use ef_proto::features::Feature;
@@ -69,8 +69,9 @@ impl RowOpChain {
     /// use the operators of `linear`.
     pub fn new(graph: &onnx::OnnxGraph, inputs: &[String], is_learned: bool) -> Option<Result<RowOpChain, String>> {
         let is_ours = |node: &onnx::OnnxNode| node.input.len() == 1 && NAMES.contains(&node.op_type.as_str());
-        let learned =
-            |node: &onnx::OnnxNode| if is_learned && Feature::Learning.is_built() { linear::operator(node) } else { None };
+        let learned = |node: &onnx::OnnxNode| {
+            if is_learned && Feature::Learning.is_built() { linear::operator(node) } else { None }
+        };
         if !graph.node.iter().all(|node| is_ours(node) || learned(node).is_some()) {
             return None;
         }

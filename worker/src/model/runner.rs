@@ -5,11 +5,11 @@
 //! registry version gets a single plan for any number of rows.
 
 use super::BATCH_ROWS_DEFAULT;
-use super::binding::{self, ModelOutputBinding, OutputColumnBuilder, ModelInputLayout};
+use super::binding::{self, ModelInputLayout, ModelOutputBinding, OutputColumnBuilder};
 use super::embedded_models;
-use super::graph::{ModelGraph, InferencePlan, ModelGraphInput, shown};
-use super::tensor::{TensorElementType, Tensor};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use super::graph::{InferencePlan, ModelGraph, ModelGraphInput, shown};
+use super::tensor::{Tensor, TensorElementType};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use arrow_array::ArrayRef;
 use ef_proto::plan::ModelSpec;
 use ef_proto::schema::{DataType, Field, Schema};
@@ -20,7 +20,12 @@ use std::path::Path;
 const SMALL_FILE_BYTES: usize = 1 << 20;
 
 /// Checks the file against the declared columns by building it and running one row of zeros.
-pub fn inspect(path: &Path, inputs: &Schema, outputs: &Schema, options: &BTreeMap<String, String>) -> Result<ModelSpec> {
+pub fn inspect(
+    path: &Path,
+    inputs: &Schema,
+    outputs: &Schema,
+    options: &BTreeMap<String, String>,
+) -> Result<ModelSpec> {
     let graph = ModelGraph::read(path)?;
     let batch_rows = match options.get("onnx.batch-rows") {
         None => BATCH_ROWS_DEFAULT,
@@ -118,7 +123,8 @@ pub fn signature(file: &[u8]) -> Result<String> {
     caught(|| {
         let graph = ModelGraph::decode(file).map_err(|what| format!("the file {what}"))?;
         check_rows(&graph)?;
-        let shape = |port: &ModelGraphInput| port.shape.as_ref()?.get(1..)?.iter().copied().collect::<Option<Vec<usize>>>();
+        let shape =
+            |port: &ModelGraphInput| port.shape.as_ref()?.get(1..)?.iter().copied().collect::<Option<Vec<usize>>>();
         let mut outputs: Vec<String> = graph.outputs.iter().map(|name| format!("`{name}`")).collect();
         if let Some(shapes) = graph.inputs.iter().map(shape).collect::<Option<Vec<_>>>() {
             let found = warm_up(&graph, &shapes, &graph.plan(Some(1), &shapes)?, 1)?;
@@ -130,7 +136,11 @@ pub fn signature(file: &[u8]) -> Result<String> {
         if graph.inputs.is_empty() || outputs.is_empty() {
             return Err("the graph has no inputs or no outputs".into());
         }
-        Ok(format!("{} → {}", graph.inputs.iter().map(ModelGraphInput::shown).collect::<Vec<_>>().join(", "), outputs.join(", ")))
+        Ok(format!(
+            "{} → {}",
+            graph.inputs.iter().map(ModelGraphInput::shown).collect::<Vec<_>>().join(", "),
+            outputs.join(", ")
+        ))
     })
 }
 
@@ -184,7 +194,12 @@ impl ModelRunner {
         ModelRunner::of_version(&model, file)
     }
 
-    fn new(model: &ModelSpec, graph: ModelGraph, by_type: bool, is_large: bool) -> std::result::Result<ModelRunner, String> {
+    fn new(
+        model: &ModelSpec,
+        graph: ModelGraph,
+        by_type: bool,
+        is_large: bool,
+    ) -> std::result::Result<ModelRunner, String> {
         let names = Some(model.bindings.join(",")).filter(|names| !names.is_empty());
         let checked = ValidatedGraph::new(graph, &model.inputs, &model.outputs, names.as_deref(), by_type)?;
         let most = if checked.single() { 1 } else { model.batch_rows.max(1) as usize };

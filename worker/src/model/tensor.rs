@@ -35,7 +35,13 @@ impl TensorElementType {
 
     /// Whether a numeric column can be converted to a tensor of this type.
     pub const fn is_number(self) -> bool {
-        matches!(self, TensorElementType::Float32 | TensorElementType::Float64 | TensorElementType::Int32 | TensorElementType::Int64)
+        matches!(
+            self,
+            TensorElementType::Float32
+                | TensorElementType::Float64
+                | TensorElementType::Int32
+                | TensorElementType::Int64
+        )
     }
 }
 

@@ -5,14 +5,17 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Int64Type};
 use arrow_array::{Array, ArrayRef, Float64Array, Int64Array, ListArray};
 use ef_proto::schema::{DataType, Field};
-use onnx::{OnnxAttribute, OnnxDimension, OnnxGraph, OnnxNode, OnnxOpset, OnnxShape, TensorType, OnnxType};
+use onnx::{OnnxAttribute, OnnxDimension, OnnxGraph, OnnxNode, OnnxOpset, OnnxShape, OnnxType, TensorType};
 use prost::Message;
 use std::sync::Arc;
 
 fn info(name: &str, elem: i32, dims: &[Option<i64>]) -> onnx::OnnxValueInfo {
     let dim = |dim: &Option<i64>| OnnxDimension { value: *dim, name: dim.is_none().then(|| "N".into()) };
     let shape = Some(OnnxShape { dim: dims.iter().map(dim).collect() });
-    onnx::OnnxValueInfo { name: name.into(), r#type: Some(OnnxType { tensor: Some(TensorType { elem_type: elem, shape }) }) }
+    onnx::OnnxValueInfo {
+        name: name.into(),
+        r#type: Some(OnnxType { tensor: Some(TensorType { elem_type: elem, shape }) }),
+    }
 }
 
 enum Value<'a> {

@@ -2,8 +2,8 @@
 //! replace tract's own implementations.
 
 use super::onnx;
-use super::rows::{self, RowOpOutputShape, RowOp};
-use super::tensor::{TensorElementType, Tensor as Plain, TensorValues};
+use super::rows::{self, RowOp, RowOpOutputShape};
+use super::tensor::{Tensor as Plain, TensorElementType, TensorValues};
 use prost::Message;
 use std::sync::Arc;
 use tract_onnx::model::ParsingContext;

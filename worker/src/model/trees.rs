@@ -4,8 +4,8 @@
 mod flat;
 
 use super::onnx;
-use super::rows::{RowOpOutputShape, RowOp};
-use super::tensor::{TensorElementType as TensorKind, Tensor, TensorValues};
+use super::rows::{RowOp, RowOpOutputShape};
+use super::tensor::{Tensor, TensorElementType as TensorKind, TensorValues};
 use flat::BranchFreeTrees;
 use std::collections::HashMap;
 
@@ -116,11 +116,13 @@ impl TreeEnsemble {
         let weights = node.floats(&leaf("weights"));
         if classifier {
             let (numbers, names) = (node.ints("classlabels_int64s"), node.texts("classlabels_strings")?);
-            let labels = if names.is_empty() { TensorValues::Int64(numbers.to_vec()) } else { TensorValues::Text(names) };
+            let labels =
+                if names.is_empty() { TensorValues::Int64(numbers.to_vec()) } else { TensorValues::Text(names) };
             let classes = labels.len();
             let one_class = classes == 2 && weight_ids.windows(2).all(|pair| pair[0] == pair[1]);
             trees.scores = if one_class { 1 } else { classes };
-            trees.output = EnsembleKind::Classifier { labels, classes, all_positive: weights.iter().all(|w| *w >= 0.0) };
+            trees.output =
+                EnsembleKind::Classifier { labels, classes, all_positive: weights.iter().all(|w| *w >= 0.0) };
         } else {
             trees.scores = node.int("n_targets").unwrap_or(1) as usize;
         }
@@ -151,7 +153,11 @@ impl TreeEnsemble {
         Ok(trees)
     }
 
-    fn parse_nodes(&mut self, node: &onnx::OnnxNode, leaves: &HashMap<(i64, i64), Vec<(u32, f32)>>) -> Result<(), String> {
+    fn parse_nodes(
+        &mut self,
+        node: &onnx::OnnxNode,
+        leaves: &HashMap<(i64, i64), Vec<(u32, f32)>>,
+    ) -> Result<(), String> {
         let ids = |name: &str| node.ints(name);
         let (tree_ids, node_ids) = (ids("nodes_treeids"), ids("nodes_nodeids"));
         let (features, yes, no) = (ids("nodes_featureids"), ids("nodes_truenodeids"), ids("nodes_falsenodeids"));
@@ -315,7 +321,10 @@ impl RowOp for TreeEnsemble {
     fn outputs(&self) -> Vec<(Option<TensorKind>, RowOpOutputShape)> {
         match &self.output {
             EnsembleKind::Classifier { labels, classes, .. } => {
-                vec![(Some(labels.kind()), RowOpOutputShape::None), (Some(TensorKind::Float32), RowOpOutputShape::Fixed(*classes))]
+                vec![
+                    (Some(labels.kind()), RowOpOutputShape::None),
+                    (Some(TensorKind::Float32), RowOpOutputShape::Fixed(*classes)),
+                ]
             }
             EnsembleKind::Regressor => vec![(Some(TensorKind::Float32), RowOpOutputShape::Fixed(self.scores))],
         }

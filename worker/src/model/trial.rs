@@ -6,7 +6,7 @@
 //! panics.
 
 use super::runner::{ModelRunner, signature};
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use ef_proto::plan::ModelSpec;
 use std::io::{Read, Write};
 use std::os::unix::process::ExitStatusExt;

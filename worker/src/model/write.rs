@@ -1,6 +1,8 @@
 //! Writes ONNX graphs that are one chain of operators over a matrix of f32 rows: opset 17, and ai.onnx.ml 3.
 
-use super::onnx::{self, OnnxAttribute, OnnxDimension, OnnxNode, PRODUCER, OnnxShape, TensorType, OnnxType, OnnxValueInfo};
+use super::onnx::{
+    self, OnnxAttribute, OnnxDimension, OnnxNode, OnnxShape, OnnxType, OnnxValueInfo, PRODUCER, TensorType,
+};
 use super::tensor::TensorValues;
 use prost::Message;
 
@@ -64,7 +66,10 @@ fn value(name: &str, elem_type: i32, columns: Option<usize>) -> OnnxValueInfo {
 impl OnnxGraphWriter {
     pub fn new(name: &str, columns: usize) -> OnnxGraphWriter {
         let input = vec![value("input", FLOAT, Some(columns))];
-        OnnxGraphWriter { graph: onnx::OnnxGraph { name: name.into(), input, ..onnx::OnnxGraph::default() }, last: "input".into() }
+        OnnxGraphWriter {
+            graph: onnx::OnnxGraph { name: name.into(), input, ..onnx::OnnxGraph::default() },
+            last: "input".into(),
+        }
     }
 
     fn node(&mut self, domain: &str, op_type: &str, attribute: Vec<OnnxAttribute>) -> &mut OnnxNode {
@@ -160,8 +165,10 @@ impl OnnxGraphWriter {
             numbers => (INT64, ints("classlabels_ints", numbers.int64().unwrap_or_default().iter().copied())),
         };
         let s = if probabilities { "SOFTMAX" } else { "NONE" }.into();
-        attributes
-            .extend([labels, OnnxAttribute { name: "post_transform".into(), s, r#type: OF_TEXT, ..Default::default() }]);
+        attributes.extend([
+            labels,
+            OnnxAttribute { name: "post_transform".into(), s, r#type: OF_TEXT, ..Default::default() },
+        ]);
         self.node(ML, "LinearClassifier", attributes).output = vec!["label".into(), "probabilities".into()];
         self.graph.output.push(value("label", kind, None));
         self.graph.output.extend(probabilities.then(|| value("probabilities", FLOAT, Some(intercepts.len()))));

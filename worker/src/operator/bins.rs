@@ -1,7 +1,7 @@
 //! The first step of `ML_DRIFT`: emits each row once per model input, with the bin of its value in the champion's
 //! profile. A window aggregate then counts the bins.
 
-use super::{StreamOperator, OperatorContext};
+use super::{OperatorContext, StreamOperator};
 use crate::error::Result;
 use crate::model::ActiveModelVersions;
 use arrow_array::cast::AsArray;

@@ -7,9 +7,9 @@
 use super::batches::pick;
 use super::keyed::{put_bytes, take_bytes, take_u32};
 use super::row_format::RowFormat;
-use super::{StreamOperator, OperatorContext};
-use crate::error::{ErrorContext, Error, Result};
-use crate::expr::{EvalContext, CompiledExpr};
+use super::{OperatorContext, StreamOperator};
+use crate::error::{Error, ErrorContext, Result};
+use crate::expr::{CompiledExpr, EvalContext};
 use crate::state::KeyedStateStore;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;

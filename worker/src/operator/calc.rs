@@ -1,6 +1,6 @@
 //! The stateless operator that filters and then projects rows by evaluating expressions.
 
-use super::{StreamOperator, OperatorContext};
+use super::{OperatorContext, StreamOperator};
 use crate::error::Result;
 use crate::expr::{CompiledCalc, EvalContext};
 use arrow_array::RecordBatch;

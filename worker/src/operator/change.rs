@@ -1,9 +1,9 @@
 //! `ML_CHANGE`: one change detector per key, fed with values in arrival order. A NULL or non-finite value is ignored
 //! and yields NULL. State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`ChangeDetectorState`].
 
-use super::keyed::{KeyedStateEntry, KeyedEntryState};
+use super::keyed::{KeyedEntryState, KeyedStateEntry};
 use super::state::AnyKeyedState;
-use super::{StreamOperator, OperatorContext, key_types};
+use super::{OperatorContext, StreamOperator, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::keys::RowSelection;
 use crate::learn::detect::{AdwinDetector, PageHinkley};
@@ -55,7 +55,12 @@ pub struct ChangeDetectionOperator {
 }
 
 impl ChangeDetectionOperator {
-    pub fn new(plan: &plan::Change, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<ChangeDetectionOperator> {
+    pub fn new(
+        plan: &plan::Change,
+        input: &Schema,
+        output: &Schema,
+        max_parallelism: u16,
+    ) -> Result<ChangeDetectionOperator> {
         let detectors = KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?;
         Ok(ChangeDetectionOperator { plan: plan.clone(), detectors, schema: output.to_arrow() })
     }
@@ -71,7 +76,9 @@ impl StreamOperator for ChangeDetectionOperator {
             let value = value.filter(|value| value.is_finite())?;
             Some(self.detectors.change(slot, |of_key| match detector {
                 ChangeDetectorKind::Adwin => of_key.adwin.get_or_insert_default().update(value, delta),
-                ChangeDetectorKind::PageHinkley => of_key.page_hinkley.get_or_insert_default().update(value, delta, threshold),
+                ChangeDetectorKind::PageHinkley => {
+                    of_key.page_hinkley.get_or_insert_default().update(value, delta, threshold)
+                }
             }))
         };
         let changed: BooleanArray =

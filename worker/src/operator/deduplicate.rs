@@ -6,15 +6,15 @@
 //! ([`super::top_n`]), whose rows all count as emitted.
 
 use super::batches::pick;
-use super::keyed::{KeyedStateEntry, KeyedEntryState, put_bytes, take_bytes, take_i64};
+use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64};
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, ChunkedStoreScan};
 use super::window_assign::times_ms;
-use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
-use crate::error::{ErrorContext, Error, Result};
+use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use crate::error::{Error, ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
-use crate::state::{StateStoreKind, KeyedStateStore};
+use crate::state::{KeyedStateStore, StateStoreKind};
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use ef_proto::plan::{self, TimeDomain};
@@ -210,7 +210,8 @@ impl StreamOperator for DeduplicateOperator {
         while let Some(due) = self.first.due(time, scope.store)? {
             let mut leaving = Vec::with_capacity(due.len());
             for id in due {
-                if let FirstRowState::Waits(time_ms, row) = self.first.change(id, |first| std::mem::replace(first, FirstRowState::Left))
+                if let FirstRowState::Waits(time_ms, row) =
+                    self.first.change(id, |first| std::mem::replace(first, FirstRowState::Left))
                 {
                     leaving.push((time_ms, row));
                 }

@@ -8,9 +8,9 @@ mod changed;
 mod tests;
 
 use super::accumulate::GroupAccumulators;
-use super::state::{AnyKeyedState, KeyedState, KeySlots, KeyedValues};
-use super::{StreamOperator, OperatorContext, key_types};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use super::state::{AnyKeyedState, KeySlots, KeyedState, KeyedValues};
+use super::{OperatorContext, StreamOperator, key_types};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::keys::RowSelection;
 use crate::state::KeyedStateStore;
 use arrow_array::cast::AsArray;

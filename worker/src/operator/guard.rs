@@ -3,7 +3,7 @@
 
 use super::batches::take_retractions;
 use super::guard_counts::ModelGuardCounts;
-use super::{StreamOperator, OperatorContext};
+use super::{OperatorContext, StreamOperator};
 use crate::error::Result;
 use crate::model::ActiveModelVersions;
 use crate::state::KeyedStateStore;
@@ -21,7 +21,11 @@ pub struct ModelGuardOperator {
 
 impl ModelGuardOperator {
     pub fn new(plan: &plan::Guard, versions: ActiveModelVersions, subtask: u32) -> ModelGuardOperator {
-        ModelGuardOperator { plan: plan.clone(), versions, tallies: ModelGuardCounts::new(&plan.reference.model, subtask) }
+        ModelGuardOperator {
+            plan: plan.clone(),
+            versions,
+            tallies: ModelGuardCounts::new(&plan.reference.model, subtask),
+        }
     }
 }
 

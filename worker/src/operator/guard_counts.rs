@@ -1,7 +1,7 @@
 //! An operator's guard counts per model version. The counts are the operator's blob, so they are exactly-once, and the
 //! leader reads them from each manifest.
 
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use ef_proto::model::TALLIES;
 use ef_proto::wire::generated::control::{self, Tally};
 use ef_registry::guard;

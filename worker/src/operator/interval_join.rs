@@ -5,14 +5,14 @@
 //! t and t plus the interval's width.
 
 use super::batches::pick;
-use super::keyed::{KeyedStateEntry, KeyedEntryState, put_bytes, take_bytes, take_i64, take_u32};
-use super::search_from_end::first_not;
+use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
+use super::search_from_end::first_not;
 use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
-use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
+use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
-use crate::expr::{EvalContext, CompiledExpr};
+use crate::expr::{CompiledExpr, EvalContext};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
 use arrow_array::cast::AsArray;

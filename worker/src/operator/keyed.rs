@@ -4,7 +4,7 @@
 //! its key. Store key: key group (u16 BE), the key's bytes. Value: last change (i64), due time (i64; the maximum means
 //! never), then the entry.
 
-use super::state::{KeyedState, KeySlots, StateTtl, KeyedValues};
+use super::state::{KeySlots, KeyedState, KeyedValues, StateTtl};
 use crate::error::{Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::state::KeyedStateStore;

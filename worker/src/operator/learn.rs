@@ -10,10 +10,10 @@ mod trees;
 
 pub use publisher::ModelVersionPublisher;
 
-use super::keyed::{KeyedStateEntry, KeyedEntryState};
+use super::keyed::{KeyedEntryState, KeyedStateEntry};
 use super::state::AnyKeyedState;
-use super::{StreamOperator, OperatorContext, key_types};
-use crate::error::{ErrorContext, Error, Result};
+use super::{OperatorContext, StreamOperator, key_types};
+use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
 use crate::learn::boost::TrainingWindow;
@@ -27,7 +27,7 @@ use ef_proto::counters::Counter;
 use ef_proto::plan::{self, LearningAlgorithm};
 use ef_proto::schema::Schema;
 use prost::Message;
-use rows::{TrainingLabel, LearnerBatch};
+use rows::{LearnerBatch, TrainingLabel};
 use trees::BoostedTreeTrainer;
 
 /// The model of one key.
@@ -142,11 +142,14 @@ impl LearnOperator {
     /// version makes one due.
     fn make_version(&mut self, is_last: bool, scope: &mut OperatorContext<'_>) -> Result<()> {
         let LearnOperator { plan, online, trees, models, publisher: Some(publisher), .. } = self else { return Ok(()) };
-        let Some(publish) = plan.publish.as_ref().filter(|_| is_last || publisher.has_capacity()) else { return Ok(()) };
+        let Some(publish) = plan.publish.as_ref().filter(|_| is_last || publisher.has_capacity()) else {
+            return Ok(());
+        };
         models.tick(scope.now_ms);
         let slot = models.find(&[], RowSelection::All(1), scope.store)?[0];
-        let is_due =
-            |watch: &PublishTrigger| if is_last { watch.has_news() } else { watch.due(publish, scope.now_ms).is_some() };
+        let is_due = |watch: &PublishTrigger| {
+            if is_last { watch.has_news() } else { watch.due(publish, scope.now_ms).is_some() }
+        };
         let is_due = models.entry(slot).watch.as_deref().is_some_and(is_due);
         let fitted = trees.as_mut().map(|trees| trees.fit(models.entry(slot), is_due, is_last)).transpose()?;
         if fitted.as_ref().map_or(is_due, Option::is_some) {

@@ -10,9 +10,9 @@ mod pairs;
 mod tests;
 
 use super::batches::{null_keys, pick};
-use super::{StreamOperator, OperatorContext};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::expr::{EvalContext, CompiledExpr};
+use super::{OperatorContext, StreamOperator};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::expr::{CompiledExpr, EvalContext};
 use crate::frame::BATCH_ROWS;
 use crate::lookup::{LookupResponse, LookupTable, REQUESTS_MAX};
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
@@ -238,7 +238,9 @@ impl LookupJoinOperator {
     /// Emits the completed batches in order, stopping at the first that still waits for a response.
     fn release(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         while self.pending.front().is_some_and(|pending| pending.missing == 0) {
-            let Some(PendingLookupBatch { batch, bytes, keys, key_of, answers, .. }) = self.pending.pop_front() else { break };
+            let Some(PendingLookupBatch { batch, bytes, keys, key_of, answers, .. }) = self.pending.pop_front() else {
+                break;
+            };
             self.pending_bytes -= bytes;
             let answers: Vec<LookupResultRows> = answers.into_iter().map(|rows| rows.expect("answered")).collect();
             self.pairs.join(&batch, &keys, &key_of, &answers, scope)?;

@@ -1,7 +1,7 @@
 //! A state store for operator tests, backed by a sorted map.
 
 use crate::error::Result;
-use crate::state::{StateStoreKind, StagedSnapshot, KeyedStateStore, StoreVisitor};
+use crate::state::{KeyedStateStore, StagedSnapshot, StateStoreKind, StoreVisitor};
 use std::collections::BTreeMap;
 
 /// A test store that behaves like either the memory or the disk backend.

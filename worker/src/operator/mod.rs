@@ -3,7 +3,7 @@
 //! The task calls an operator with batches, watermarks and the clock, and the operator emits rows through [`OutputCollector`]. The
 //! task forwards watermarks itself, after the operator has emitted the rows that they trigger.
 
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use ef_proto::features::Feature;
 use ef_proto::plan::{OperatorKind, WindowKind};
 use ef_proto::schema::{DataType, Schema};
@@ -12,20 +12,18 @@ use std::ops::Range;
 pub mod accumulate;
 mod batches;
 pub mod bins;
-mod slice_boundaries;
+pub mod broadcast_join;
 pub mod calc;
 mod change;
 mod contract;
-mod time_series;
 pub mod deduplicate;
 pub mod group_aggregate;
 mod group_set;
 pub mod guard;
-mod state_migration;
+mod guard_counts;
 pub mod interval_join;
 pub mod join;
 mod keyed;
-mod search_from_end;
 pub mod learn;
 pub mod lookup_join;
 #[cfg(test)]
@@ -36,15 +34,17 @@ pub mod predict;
 mod resample;
 mod row_format;
 pub mod score;
+mod search_from_end;
 pub mod session;
 mod set_event_time;
-pub mod broadcast_join;
+mod slice_boundaries;
 mod state;
+mod state_migration;
 mod store_keys;
-mod guard_counts;
 pub mod temporal_join;
 #[cfg(test)]
 pub mod testing;
+mod time_series;
 pub mod top_n;
 pub mod unnest;
 pub mod window_aggregate;
@@ -52,12 +52,12 @@ pub mod window_assign;
 pub mod window_join;
 pub mod window_top_n;
 
-pub use contract::{OutputCollector, StreamOperator, CheckpointPublisher, OperatorContext, UntimelyRowCounts};
+pub use contract::{CheckpointPublisher, OperatorContext, OutputCollector, StreamOperator, UntimelyRowCounts};
 pub use state_migration::StateMigration;
 
+use broadcast_join::BroadcastJoinOperator;
 use calc::CalcOperator;
 use change::ChangeDetectionOperator;
-use time_series::TimeSeriesOperator;
 use deduplicate::DeduplicateOperator;
 use group_aggregate::GroupAggregateOperator;
 use interval_join::IntervalJoinOperator;
@@ -69,8 +69,8 @@ use predict::PredictOperator;
 use resample::ResampleOperator;
 use session::SessionWindowOperator;
 use set_event_time::SetEventTimeOperator;
-use broadcast_join::BroadcastJoinOperator;
 use temporal_join::TemporalJoinOperator;
+use time_series::TimeSeriesOperator;
 use top_n::TopNOperator;
 use unnest::UnnestOperator;
 use window_aggregate::WindowAggregateOperator;
@@ -87,7 +87,8 @@ pub fn build(
     max_parallelism: u16,
     key_groups: Range<u16>,
 ) -> Result<Box<dyn StreamOperator>> {
-    let input = |i: usize| inputs.get(i).ok_or_else(|| Error::new(ErrorCode::Internal, format!("input {i} is missing")));
+    let input =
+        |i: usize| inputs.get(i).ok_or_else(|| Error::new(ErrorCode::Internal, format!("input {i} is missing")));
     Ok(match kind {
         OperatorKind::Join(_) | OperatorKind::WindowJoin(_) | OperatorKind::TemporalJoin(_)
             if !Feature::Joins.is_built() =>
@@ -116,7 +117,9 @@ pub fn build(
         OperatorKind::WindowAggregate(spec) => {
             Box::new(WindowAggregateOperator::new(spec, input(0)?, output, max_parallelism, key_groups)?)
         }
-        OperatorKind::GroupAggregate(spec) => Box::new(GroupAggregateOperator::new(spec, input(0)?, output, max_parallelism)?),
+        OperatorKind::GroupAggregate(spec) => {
+            Box::new(GroupAggregateOperator::new(spec, input(0)?, output, max_parallelism)?)
+        }
         OperatorKind::Over(spec) => Box::new(OverWindowOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::Match(spec) => Box::new(MatchRecognizeOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::TemporalJoin(spec) if let Some(key) = &spec.shared => {
@@ -141,7 +144,9 @@ pub fn build(
         OperatorKind::Join(spec) if let Some(interval) = spec.interval => {
             Box::new(IntervalJoinOperator::new(spec, interval, (input(0)?, input(1)?), output, max_parallelism)?)
         }
-        OperatorKind::Join(spec) => Box::new(RegularJoinOperator::new(spec, input(0)?, input(1)?, output, max_parallelism)?),
+        OperatorKind::Join(spec) => {
+            Box::new(RegularJoinOperator::new(spec, input(0)?, input(1)?, output, max_parallelism)?)
+        }
         OperatorKind::WindowJoin(spec) => {
             Box::new(WindowJoinOperator::new(spec, input(0)?, input(1)?, max_parallelism, key_groups)?)
         }
@@ -150,7 +155,10 @@ pub fn build(
         OperatorKind::Learn(spec) => Box::new(LearnOperator::new(spec, None, (input(0)?, output), max_parallelism)?),
         OperatorKind::Change(spec) => Box::new(ChangeDetectionOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::Score(_) | OperatorKind::Bins(_) | OperatorKind::Guard(_) => {
-            return Err(Error::new(ErrorCode::Internal, "an operator that uses the registry is built with its versions"));
+            return Err(Error::new(
+                ErrorCode::Internal,
+                "an operator that uses the registry is built with its versions",
+            ));
         }
         // Created by `LookupJoin::new`, which also gets the lookup.
         OperatorKind::LookupJoin(_) => {

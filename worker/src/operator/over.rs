@@ -5,8 +5,8 @@
 
 mod by_value;
 mod fire;
-mod retention;
 mod frames;
+mod retention;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -16,8 +16,8 @@ pub use by_value::NonTimeOverOperator;
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, KeyedState};
 use super::window_assign::times_ms;
-use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
-use crate::error::{ErrorContext, Error, Result};
+use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
 use crate::state::KeyedStateStore;
@@ -28,7 +28,7 @@ use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::Schema;
 use retention::OverKeyRetention;
 use std::collections::BTreeSet;
-use stored::{OverWindowValues, BufferedOverRow};
+use stored::{BufferedOverRow, OverWindowValues};
 
 /// Version of the blob.
 const VERSION: u8 = 1;

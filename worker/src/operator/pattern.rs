@@ -4,23 +4,23 @@
 //! runs are advanced in groups ([`grouped_runs`]), otherwise individually ([`individual_runs`]). [`items`] evaluates conditions and
 //! measures.
 
+mod grouped_runs;
 mod individual_runs;
 mod items;
+mod path_finder;
 mod rows;
 mod rules;
 mod runs;
 mod stored;
 #[cfg(test)]
 mod tests;
-mod grouped_runs;
-mod path_finder;
 
 use super::keyed::KeyedEntryState;
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
-use super::{StreamOperator, OperatorContext, key_types};
-use crate::error::{ErrorContext, Error, Result};
+use super::{OperatorContext, StreamOperator, key_types};
+use crate::error::{Error, ErrorContext, Result};
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
 use crate::keys::RowSelection;
 use crate::state::KeyedStateStore;
@@ -30,7 +30,7 @@ use arrow_select::concat::concat;
 use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::Schema;
 use items::{CurrentPatternRow, PatternExpressions};
-use rows::{MatchPath, BufferedPatternRow};
+use rows::{BufferedPatternRow, MatchPath};
 use rules::PatternAutomaton;
 use runs::PatternKeyState;
 
@@ -58,7 +58,12 @@ struct CompletedMatches {
 }
 
 impl MatchRecognizeOperator {
-    pub fn new(plan: &plan::Match, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<MatchRecognizeOperator> {
+    pub fn new(
+        plan: &plan::Match,
+        input: &Schema,
+        output: &Schema,
+        max_parallelism: u16,
+    ) -> Result<MatchRecognizeOperator> {
         let converter = (!plan.ties.is_empty()).then(|| RowFormat::ordered(&plan.ties, input)).transpose();
         Ok(MatchRecognizeOperator {
             output: output.to_arrow(),

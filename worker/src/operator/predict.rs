@@ -1,6 +1,6 @@
 //! `ML_PREDICT`: appends a model's outputs to each input row.
 
-use super::{StreamOperator, OperatorContext};
+use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, Result};
 use crate::model::{ModelRunner, shared};
 use arrow_array::{ArrayRef, RecordBatch};

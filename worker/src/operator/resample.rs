@@ -4,13 +4,13 @@
 //! keys and the points that wait for the watermark, not with the rows. A row that arrives after its point counts as
 //! late, but is still used for later points.
 
-use super::slice_boundaries::{SliceBoundaries, EventTimeProgress, timestamps};
-use super::keyed::{KeyedStateEntry, KeyedEntryState, put_bytes, take_bytes, take_i64, take_u32};
+use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
+use super::slice_boundaries::{EventTimeProgress, SliceBoundaries, timestamps};
 use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
-use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
 use crate::state::KeyedStateStore;
@@ -96,7 +96,8 @@ impl KeyedStateEntry for ResampleKeyState {
 
     fn get(bytes: &mut &[u8]) -> Result<ResampleKeyState> {
         let (next_ms, count) = (take_i64(bytes)?, take_u32(bytes)?);
-        let held = |_| Ok(ResampleInputRow { time_ms: take_i64(bytes)?, point_ms: take_i64(bytes)?, row: take_bytes(bytes)? });
+        let held =
+            |_| Ok(ResampleInputRow { time_ms: take_i64(bytes)?, point_ms: take_i64(bytes)?, row: take_bytes(bytes)? });
         let rows: VecDeque<ResampleInputRow> = (0..count).map(held).collect::<Result<_>>()?;
         Ok(ResampleKeyState { row_bytes: rows.iter().map(|held| held.row.len()).sum(), rows, next_ms })
     }
@@ -129,8 +130,14 @@ pub struct ResampleOperator {
 }
 
 impl ResampleOperator {
-    pub fn new(plan: &plan::Resample, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<ResampleOperator> {
-        let points = SliceBoundaries::of(&WindowKind::Tumble { size_ms: plan.step_ms, offset_ms: 0 }, plan.zone.as_deref())?;
+    pub fn new(
+        plan: &plan::Resample,
+        input: &Schema,
+        output: &Schema,
+        max_parallelism: u16,
+    ) -> Result<ResampleOperator> {
+        let points =
+            SliceBoundaries::of(&WindowKind::Tumble { size_ms: plan.step_ms, offset_ms: 0 }, plan.zone.as_deref())?;
         Ok(ResampleOperator {
             points: points.ok_or_else(|| Error::new(ErrorCode::Internal, "TUMBLE has no slices"))?,
             format: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be resampled".into())?,

@@ -6,11 +6,11 @@
 
 use super::batches::pick;
 use super::guard_counts::ModelGuardCounts;
-use super::{StreamOperator, OperatorContext};
+use super::{OperatorContext, StreamOperator};
 use crate::error::{ErrorContext, Result};
 use crate::keys::hash_rows;
 use crate::metrics::OperatorMetrics;
-use crate::model::{ModelRunner, ActiveModelVersions, complete, numbers};
+use crate::model::{ActiveModelVersions, ModelRunner, complete, numbers};
 use crate::state::KeyedStateStore;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, StringArray, UInt32Array, new_null_array};
@@ -40,9 +40,23 @@ pub struct RegistryPredictOperator {
 }
 
 impl RegistryPredictOperator {
-    pub fn new(plan: &plan::Score, versions: ActiveModelVersions, subtask: u32, output: &Schema, switches_at_once: bool) -> RegistryPredictOperator {
+    pub fn new(
+        plan: &plan::Score,
+        versions: ActiveModelVersions,
+        subtask: u32,
+        output: &Schema,
+        switches_at_once: bool,
+    ) -> RegistryPredictOperator {
         let (tallies, schema) = (ModelGuardCounts::new(&plan.reference.model, subtask), output.to_arrow());
-        RegistryPredictOperator { plan: plan.clone(), versions, tallies, schema, unscored: 0, logged: BTreeSet::new(), switches_at_once }
+        RegistryPredictOperator {
+            plan: plan.clone(),
+            versions,
+            tallies,
+            schema,
+            unscored: 0,
+            logged: BTreeSet::new(),
+            switches_at_once,
+        }
     }
 
     fn nulls(&self, rows: usize) -> Vec<ArrayRef> {

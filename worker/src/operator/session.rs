@@ -8,10 +8,10 @@
 //! A spilled key's sessions are reloaded when it gets a row, or when one of its stored timers is nearly due. [`cold`]
 //! describes the state layout.
 
-use super::state::{AnyKeyedState, KeyedState, ChunkedStoreScan};
+use super::state::{AnyKeyedState, ChunkedStoreScan, KeyedState};
 use super::window_aggregate::per_milli;
-use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::{BATCH_ROWS, END_OF_TIME};
 use crate::keys::{NO_GROUP, RowSelection, as_i64};
 use crate::state::KeyedStateStore;
@@ -20,7 +20,7 @@ use arrow_array::{Array, ArrayRef, RecordBatch, TimestampMillisecondArray, UInt3
 use arrow_schema::SchemaRef;
 use cold::SpilledSessionTimers;
 use ef_proto::checkpoint::StateSummary;
-use ef_proto::plan::{self, EdgeOutput, AggregationPhase, TimeDomain, WindowKind};
+use ef_proto::plan::{self, AggregationPhase, EdgeOutput, TimeDomain, WindowKind};
 use ef_proto::schema::Schema;
 use open::{PendingSessionRows, SessionWindowValues, parse_times};
 use std::ops::Range;

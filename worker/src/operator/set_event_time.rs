@@ -1,6 +1,6 @@
 //! `SET_EVENT_TIME`: passes rows through unchanged, and makes the task delay the watermark.
 
-use super::{StreamOperator, OperatorContext};
+use super::{OperatorContext, StreamOperator};
 use crate::error::Result;
 use arrow_array::RecordBatch;
 

@@ -81,7 +81,12 @@ const VERSION: u8 = 1;
 
 impl EventTimeProgress {
     pub fn new() -> EventTimeProgress {
-        EventTimeProgress { sent_ms: i64::MIN, newest_ms: i64::MIN, watermark: i64::MIN, pause: IdleEventTime::default() }
+        EventTimeProgress {
+            sent_ms: i64::MIN,
+            newest_ms: i64::MIN,
+            watermark: i64::MIN,
+            pause: IdleEventTime::default(),
+        }
     }
 
     pub fn advance(&mut self, watermark: i64) {

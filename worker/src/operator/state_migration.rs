@@ -4,7 +4,7 @@ use super::accumulate::AccumulatorMigration;
 use super::session;
 use super::window_aggregate::ROWS;
 use crate::error::{Error, Result};
-use ef_proto::plan::{StateInheritance, OperatorKind, AggregationPhase, WindowKind};
+use ef_proto::plan::{AggregationPhase, OperatorKind, StateInheritance, WindowKind};
 
 pub struct StateMigration {
     layout: StoredValueLayout,

@@ -3,13 +3,13 @@
 //! retained until a newer one replaces it for all future rows.
 
 use super::batches::{pick, spread};
-use super::keyed::{KeyedStateEntry, KeyedEntryState, put_bytes, take_bytes, take_i64, take_u32};
+use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
-use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
+use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
-use crate::expr::{EvalContext, CompiledExpr};
+use crate::expr::{CompiledExpr, EvalContext};
 use crate::keys::RowSelection;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;

@@ -1,10 +1,10 @@
 //! Test helpers for keyed operators: a store backed by a `BTreeMap`, a collecting sink, random rows and naive reference
 //! aggregates.
 
-use super::{OutputCollector, StreamOperator, OperatorContext};
+use super::{OperatorContext, OutputCollector, StreamOperator};
 use crate::error::Result;
 use crate::expr::functions::bitmaps;
-use crate::state::{StateStoreKind, StagedSnapshot, KeyedStateStore, StoreVisitor};
+use crate::state::{KeyedStateStore, StagedSnapshot, StateStoreKind, StoreVisitor};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::*;
@@ -227,7 +227,8 @@ pub fn random_row(rng: &mut SmallRng, time: i64) -> Vec<TestValue> {
 
 pub fn batch_of(rows: &[Vec<TestValue>]) -> RecordBatch {
     let int = |at: usize| rows.iter().map(move |r| if let TestValue::Int(v) = r[at] { Some(v) } else { None });
-    let text = |at: usize| rows.iter().map(move |r| if let TestValue::Text(v) = &r[at] { Some(v.clone()) } else { None });
+    let text =
+        |at: usize| rows.iter().map(move |r| if let TestValue::Text(v) = &r[at] { Some(v.clone()) } else { None });
     let float = |at: usize| rows.iter().map(move |r| if let TestValue::Float(v) = r[at] { Some(v) } else { None });
     let mut columns: Vec<ArrayRef> = vec![
         Arc::new(int(0).collect::<Int64Array>()),
@@ -355,7 +356,11 @@ pub fn naive(of: &AggregateCall, rows: &[&Vec<TestValue>]) -> TestValue {
                 return TestValue::Null;
             }
             let variance = m2 / if sample { n - 1.0 } else { n };
-            TestValue::Float(if matches!(of.function, F::StddevPop | F::StddevSamp) { variance.sqrt() } else { variance })
+            TestValue::Float(if matches!(of.function, F::StddevPop | F::StddevSamp) {
+                variance.sqrt()
+            } else {
+                variance
+            })
         }
         F::BitmapBuild => numbers(&values.iter().map(|v| number(v) as i64 as u32).collect()),
         F::Count | F::ArrayAgg | F::Collect | F::Own | F::MlCounts | F::BitmapOr | F::BitmapAnd | F::BitmapXor => {

@@ -8,12 +8,12 @@
 mod series;
 mod tally;
 
-use super::slice_boundaries::{SliceBoundaries, EventTimeProgress, timestamps};
 use super::keyed::KeyedEntryState;
 use super::row_format::RowFormat;
+use super::slice_boundaries::{EventTimeProgress, SliceBoundaries, timestamps};
 use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
-use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
+use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
@@ -41,16 +41,23 @@ pub struct TimeSeriesOperator {
 }
 
 impl TimeSeriesOperator {
-    pub fn new(plan: &plan::Figures, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<TimeSeriesOperator> {
+    pub fn new(
+        plan: &plan::Figures,
+        input: &Schema,
+        output: &Schema,
+        max_parallelism: u16,
+    ) -> Result<TimeSeriesOperator> {
         let mut figures = plan.figures.clone();
         let periods = match &plan.window {
             Some(WindowKind::Session { gap_ms }) => TimeSeriesPeriods::Sessions(*gap_ms),
-            Some(window) => SliceBoundaries::of(window, plan.zone.as_deref())?.map_or(TimeSeriesPeriods::Whole, TimeSeriesPeriods::Slices),
+            Some(window) => SliceBoundaries::of(window, plan.zone.as_deref())?
+                .map_or(TimeSeriesPeriods::Whole, TimeSeriesPeriods::Slices),
             None => TimeSeriesPeriods::Whole,
         };
         let grid = plan.window.as_ref().and_then(WindowKind::grid);
         for aggregate in &mut figures {
-            aggregate.max_age_ms = aggregate.max_age_ms.or(grid.map(|grid| grid.step_ms.saturating_mul(SILENT_STEPS_MAX)));
+            aggregate.max_age_ms =
+                aggregate.max_age_ms.or(grid.map(|grid| grid.step_ms.saturating_mul(SILENT_STEPS_MAX)));
         }
         let delay_ms = i64::from(grid.is_some() && figures.iter().any(|aggregate| aggregate.measure.is_counter()));
         Ok(TimeSeriesOperator {
@@ -96,7 +103,13 @@ impl TimeSeriesOperator {
     }
 
     /// Emits one row per slot. `tallies` holds one tally per aggregate for each slot.
-    fn send(&self, slots: &[u32], times: Vec<i64>, tallies: &[TimeSeriesTally], scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn send(
+        &self,
+        slots: &[u32],
+        times: Vec<i64>,
+        tallies: &[TimeSeriesTally],
+        scope: &mut OperatorContext<'_>,
+    ) -> Result<()> {
         let (fields, figures) = (self.output.fields(), &self.rules.figures);
         let nulls =
             fields.iter().take(self.input.len() + 1).map(|field| new_null_array(field.data_type(), slots.len()));
@@ -143,7 +156,9 @@ impl StreamOperator for TimeSeriesOperator {
         let rows = batch.num_rows();
         let mut times = Vec::new();
         times_ms(batch.column(self.plan.time), &mut times)?;
-        let of = |aggregate: &plan::TimeSeriesCall| numbers(batch.column(aggregate.value), &self.input.fields[aggregate.value]);
+        let of = |aggregate: &plan::TimeSeriesCall| {
+            numbers(batch.column(aggregate.value), &self.input.fields[aggregate.value])
+        };
         let values = self.rules.figures.iter().map(of).collect::<Result<Vec<_>>>()?;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         self.series.tick(scope.now_ms);

@@ -10,9 +10,9 @@
 
 use super::batches::take_retractions;
 use super::row_format::RowFormat;
-use super::state::{AnyKeyedState, KeyedState, KeySlots, KeyedValues};
-use super::{StreamOperator, OperatorContext, key_types};
-use crate::error::{ErrorContext, Error, Result};
+use super::state::{AnyKeyedState, KeySlots, KeyedState, KeyedValues};
+use super::{OperatorContext, StreamOperator, key_types};
+use crate::error::{Error, ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch};
@@ -152,7 +152,8 @@ impl TopNOperator {
             }
             return;
         }
-        let lacks = |rows: &[Arc<RankedRow>], entry: &Arc<RankedRow>| !rows.iter().any(|other| Arc::ptr_eq(other, entry));
+        let lacks =
+            |rows: &[Arc<RankedRow>], entry: &Arc<RankedRow>| !rows.iter().any(|other| Arc::ptr_eq(other, entry));
         let mut gone = before.iter().filter(|old| lacks(after, old));
         for new in after.iter().filter(|new| lacks(before, new)) {
             match gone.next() {

@@ -1,8 +1,8 @@
 //! UNNEST: emits each row once per array element or map entry. Stateless.
 
 use super::batches::pick;
-use super::{StreamOperator, OperatorContext};
-use crate::error::{ErrorContext, Error, Result};
+use super::{OperatorContext, StreamOperator};
+use crate::error::{Error, ErrorContext, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, ArrayRef, Int32Array, RecordBatch, UInt32Array};
@@ -33,7 +33,13 @@ impl UnnestOperator {
     }
 
     /// Emits the collected output rows, combining batch rows with their elements.
-    fn emit(&self, batch: &RecordBatch, items: &UnnestElements, rows: &mut UnnestOutputRows, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn emit(
+        &self,
+        batch: &RecordBatch,
+        items: &UnnestElements,
+        rows: &mut UnnestOutputRows,
+        scope: &mut OperatorContext<'_>,
+    ) -> Result<()> {
         let UnnestOutputRows { of, at, numbers } = std::mem::take(rows);
         let (of, at) = (UInt32Array::from(of), UInt32Array::from(at));
         let what = "rows of an UNNEST";
@@ -160,8 +166,10 @@ mod tests {
         ];
         let batch = RecordBatch::try_new(input.to_arrow(), columns).expect("a batch");
         let spec = plan::Unnest { column: 1, outer, numbered: true, changelog: true };
-        let (mut unnest, mut world) =
-            (UnnestOperator::new(&spec, &input, &output).expect("an array"), OperatorTestEnv::new(StateStoreKind::Memory));
+        let (mut unnest, mut world) = (
+            UnnestOperator::new(&spec, &input, &output).expect("an array"),
+            OperatorTestEnv::new(StateStoreKind::Memory),
+        );
         let OperatorTestEnv { sink, store, now_ms } = &mut world;
         unnest.on_batch(0, batch, &mut OperatorContext { out: sink, store, now_ms: *now_ms }).expect("rows");
         let mut found = Vec::new();

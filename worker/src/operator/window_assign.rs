@@ -5,14 +5,14 @@
 //! filtered only if some have no k-th window (CUMULATE, NULL times).
 
 use super::batches::pick;
-use super::{StreamOperator, OperatorContext, UntimelyRowCounts};
+use super::{OperatorContext, StreamOperator, UntimelyRowCounts};
 use crate::error::{Error, Result};
 use crate::time::WindowTimeZone;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType};
 use arrow_array::{Array, ArrayRef, RecordBatch, TimestampMillisecondArray, UInt32Array};
 use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
-use ef_proto::plan::{self, WindowGrid, TimeDomain};
+use ef_proto::plan::{self, TimeDomain, WindowGrid};
 use ef_proto::schema::{DataType, Schema, TimestampUnit};
 use std::sync::Arc;
 
@@ -275,7 +275,8 @@ mod tests {
 
     #[test]
     fn rows_without_a_time_are_counted_and_reach_no_window() {
-        let (rows, dropped) = assign(WindowKind::Tumble { size_ms: 10, offset_ms: 0 }, vec![Some(1_000), None, Some(-1)]);
+        let (rows, dropped) =
+            assign(WindowKind::Tumble { size_ms: 10, offset_ms: 0 }, vec![Some(1_000), None, Some(-1)]);
         assert_eq!(rows, vec![(0, 0, 10, 9), (2, -10, 0, -1)]);
         assert_eq!(dropped, 1);
     }
@@ -301,8 +302,11 @@ mod tests {
     #[test]
     fn sessions_are_refused() {
         let (input, output) = schemas(TimestampUnit::Milli);
-        let spec =
-            plan::WindowAssign { window: WindowKind::Session { gap_ms: 5 }, time: TimeDomain::Event { column: 1 }, zone: None };
+        let spec = plan::WindowAssign {
+            window: WindowKind::Session { gap_ms: 5 },
+            time: TimeDomain::Event { column: 1 },
+            zone: None,
+        };
         assert!(WindowAssignOperator::new(&spec, &input, &output).is_err());
     }
 }

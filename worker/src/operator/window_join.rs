@@ -4,10 +4,10 @@
 //! joined once, in order of window end, and dropped. Rows for a window that has fired are counted as late. Spilled
 //! state is read back one key group at a time, so a window may be larger than memory.
 
-use super::{StreamOperator, OperatorContext, UntimelyRowCounts};
-use crate::error::{ErrorContext, Error, Result};
-use crate::expr::{EvalContext, CompiledExpr};
-use crate::state::{StateStoreKind, KeyedStateStore};
+use super::{OperatorContext, StreamOperator, UntimelyRowCounts};
+use crate::error::{Error, ErrorContext, Result};
+use crate::expr::{CompiledExpr, EvalContext};
+use crate::state::{KeyedStateStore, StateStoreKind};
 use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMillisecondType;
@@ -18,8 +18,8 @@ use arrow_select::take::take_record_batch;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
-use pairs::{WindowJoinFilter, WindowHashJoin};
-use side::{WindowJoinCodec, WindowJoinStoreKey, WindowJoinSide, WindowId, parse_key};
+use pairs::{WindowHashJoin, WindowJoinFilter};
+use side::{WindowId, WindowJoinCodec, WindowJoinSide, WindowJoinStoreKey, parse_key};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
@@ -64,7 +64,8 @@ impl WindowJoinOperator {
             None => None,
             Some(expr) => {
                 let mut program = CompiledExpr::compile(expr, &both)?;
-                let filter: WindowJoinFilter = Box::new(move |batch, now_ms| program.passes(batch, &EvalContext::at(now_ms)));
+                let filter: WindowJoinFilter =
+                    Box::new(move |batch, now_ms| program.passes(batch, &EvalContext::at(now_ms)));
                 Some(filter)
             }
         };
@@ -150,7 +151,12 @@ impl WindowJoinOperator {
     }
 
     /// Joins a partly spilled window, one key group at a time.
-    fn fire_stored(&mut self, window: WindowId, sides: &mut [WindowJoinSide; 2], scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn fire_stored(
+        &mut self,
+        window: WindowId,
+        sides: &mut [WindowJoinSide; 2],
+        scope: &mut OperatorContext<'_>,
+    ) -> Result<()> {
         for (side, codec) in sides.iter_mut().zip(&mut self.codecs) {
             for batch in std::mem::take(&mut side.fresh) {
                 let stored = &mut side.stored;
@@ -295,7 +301,9 @@ impl StreamOperator for WindowJoinOperator {
     }
 
     fn memory_bytes(&self) -> usize {
-        let side = |side: &WindowJoinSide| side.bytes + side.stored.len() * size_of::<(u16, u64)>() + size_of::<WindowJoinSide>();
+        let side = |side: &WindowJoinSide| {
+            side.bytes + side.stored.len() * size_of::<(u16, u64)>() + size_of::<WindowJoinSide>()
+        };
         self.windows.values().flatten().map(side).sum::<usize>() + self.dead.len() * size_of::<WindowJoinStoreKey>()
     }
 

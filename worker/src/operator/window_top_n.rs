@@ -1,12 +1,12 @@
 //! Window Top-N: the first rows of each key and window in a sort order. They are emitted once, when the watermark
 //! passes the window's end, and then dropped.
 
-use super::keyed::{KeyedStateEntry, KeyedEntryState, put_bytes, take_bytes, take_i64, take_u32};
+use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
-use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
 use crate::time::WindowTimeZone;
@@ -179,7 +179,7 @@ impl StreamOperator for WindowTopNOperator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+    use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of, sorted};
     use crate::state::StateStoreKind;
     use arrow_array::TimestampMillisecondArray;
     use ef_proto::plan::SortColumn;
@@ -283,7 +283,8 @@ mod tests {
                         all.iter().filter(|row| (row.0, row.1) == (key, end)).map(|row| row.2).collect();
                     rows.sort_by_key(|value| std::cmp::Reverse(*value));
                     let first = rows.into_iter().take(limit as usize).zip(1..);
-                    expected.extend(first.map(|(value, number)| [key, end, value, number].map(TestValue::Int).to_vec()));
+                    expected
+                        .extend(first.map(|(value, number)| [key, end, value, number].map(TestValue::Int).to_vec()));
                 }
                 let found = sorted(rows_of(&world.sink.main));
                 assert_eq!(found, sorted(expected), "seed {seed}, {store:?}, watermark {watermark}");

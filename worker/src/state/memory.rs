@@ -3,7 +3,10 @@
 //!
 //! Every snapshot is full, not incremental. Restored entries are held in sorted order until the operator has loaded them.
 
-use super::{StagedContent, StateStoreKind, DownloadedState, StagedSnapshot, StagedFile, KeyedStateStore, DiskSyncStatus, StoreVisitor, restore, snapshot::SnapshotFileWriter};
+use super::{
+    DiskSyncStatus, DownloadedState, KeyedStateStore, StagedContent, StagedFile, StagedSnapshot, StateStoreKind,
+    StoreVisitor, restore, snapshot::SnapshotFileWriter,
+};
 use crate::error::Result;
 use ef_proto::checkpoint::KeyedStateLayout;
 use std::ops::Range;

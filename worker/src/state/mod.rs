@@ -13,7 +13,7 @@ pub mod snapshot;
 mod stores;
 pub mod upload;
 
-pub use ef_connectors::staged::{StagedContent, DownloadedState, StagedSnapshot, StagedFile, DiskSyncStatus, tempdir};
+pub use ef_connectors::staged::{DiskSyncStatus, DownloadedState, StagedContent, StagedFile, StagedSnapshot, tempdir};
 pub use ef_store::StoreRoot;
 pub use memory::MemoryStore;
 pub use rewrite::rewrite;

@@ -29,7 +29,9 @@ pub fn entries(parent: &DownloadedState, key_groups: &Range<u16>, visit: StoreVi
         #[cfg(feature = "rocksdb")]
         KeyedStateLayout::RocksDb => super::rocks::read_downloaded(parent, key_groups, visit),
         #[cfg(not(feature = "rocksdb"))]
-        KeyedStateLayout::RocksDb => Err(crate::error::Error::not_built("the checkpoint holds state of RocksDB, which")),
+        KeyedStateLayout::RocksDb => {
+            Err(crate::error::Error::not_built("the checkpoint holds state of RocksDB, which"))
+        }
     }
 }
 

@@ -14,7 +14,12 @@ const BUFFERED_BYTES: usize = 16 << 20;
 type ValueRewriter<'a> = &'a mut dyn FnMut(&[u8], &[u8], &mut Vec<u8>) -> Result<()>;
 
 /// Rewrites the entries of `old` that belong to `key_groups` with `change`, into files in `directory`.
-pub fn rewrite(old: DownloadedState, key_groups: &Range<u16>, directory: PathBuf, change: ValueRewriter<'_>) -> Result<DownloadedState> {
+pub fn rewrite(
+    old: DownloadedState,
+    key_groups: &Range<u16>,
+    directory: PathBuf,
+    change: ValueRewriter<'_>,
+) -> Result<DownloadedState> {
     if old.state.keyed.is_empty() {
         return Ok(old);
     }

@@ -4,8 +4,11 @@
 //! after a crash, because background flushes may have persisted data that no checkpoint contains. A snapshot is a flush
 //! plus hard links. An SST is uploaded once and reused by later checkpoints, but only if its snapshot was confirmed.
 
-use super::{StagedContent, StateStoreKind, DownloadedState, StagedSnapshot, StagedFile, KeyedStateStore, DiskSyncStatus, StoreVisitor, restore, tempdir};
-use crate::error::{ErrorContext, Error, Result};
+use super::{
+    DiskSyncStatus, DownloadedState, KeyedStateStore, StagedContent, StagedFile, StagedSnapshot, StateStoreKind,
+    StoreVisitor, restore, tempdir,
+};
+use crate::error::{Error, ErrorContext, Result};
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
@@ -104,7 +107,8 @@ impl RocksStore {
         shared: Arc<RocksSharedMemory>,
         parents: &[DownloadedState],
     ) -> Result<RocksStore> {
-        let mut parents: Vec<&DownloadedState> = parents.iter().filter(|parent| !parent.state.keyed.is_empty()).collect();
+        let mut parents: Vec<&DownloadedState> =
+            parents.iter().filter(|parent| !parent.state.keyed.is_empty()).collect();
         if let [parent] = parents[..]
             && parent.state.layout == KeyedStateLayout::RocksDb
             && parent.state.key_groups == key_groups
@@ -197,7 +201,8 @@ impl KeyedStateStore for RocksStore {
         self.flush_batch()?;
         let failed = || "cannot read state from RocksDB".to_string();
         let cf = self.db.cf_handle(rocksdb::DEFAULT_COLUMN_FAMILY_NAME);
-        let cf = cf.ok_or_else(|| Error::new(crate::error::ErrorCode::Internal, "RocksDB without its column family"))?;
+        let cf =
+            cf.ok_or_else(|| Error::new(crate::error::ErrorCode::Internal, "RocksDB without its column family"))?;
         let options = ReadOptions::default();
         for (chunk, keys) in keys.chunks(LOOKUPS).enumerate() {
             let found = self.db.batched_multi_get_cf_opt(&cf, keys.iter().copied(), keys.is_sorted(), &options);
@@ -294,7 +299,11 @@ fn link_files(parent: &DownloadedState, db: &Path) -> Result<()> {
 }
 
 /// Visits the entries of a downloaded RocksDB that belong to `key_groups`, in key order.
-pub(super) fn read_downloaded(parent: &DownloadedState, key_groups: &Range<u16>, visit: StoreVisitor<'_>) -> Result<()> {
+pub(super) fn read_downloaded(
+    parent: &DownloadedState,
+    key_groups: &Range<u16>,
+    visit: StoreVisitor<'_>,
+) -> Result<()> {
     let db = DB::open_for_read_only(&Options::default(), parent.directory.path(), false)
         .corrupt(|| format!("cannot open the restored state of subtask {}", parent.state.index))?;
     scan(&db, &key_groups.start.to_be_bytes(), &key_groups.end.to_be_bytes(), visit)

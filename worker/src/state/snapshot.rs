@@ -6,7 +6,7 @@
 //! numbers are little endian. Entries keep the order in which they were written.
 
 use super::StoreVisitor;
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use bytes::Bytes;
 use std::io::{ErrorKind, Read};
 

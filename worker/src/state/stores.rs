@@ -2,7 +2,7 @@
 
 #[cfg(feature = "rocksdb")]
 use super::rocks::{RocksSharedMemory, RocksStore};
-use super::{MemoryStore, DownloadedState, KeyedStateStore};
+use super::{DownloadedState, KeyedStateStore, MemoryStore};
 use crate::config::StateBackendKind;
 use crate::error::Result;
 use ef_proto::ids::{Incarnation, SubtaskId};
@@ -23,9 +23,15 @@ pub struct StateStoreFactory {
 
 impl StateStoreFactory {
     /// Creates the store factory. `memory_bytes` is the whole state memory budget (`worker.memory`).
-    pub fn open(backend: StateBackendKind, work_dir: &Path, memory_bytes: u64, incarnation: Incarnation) -> StateStoreFactory {
+    pub fn open(
+        backend: StateBackendKind,
+        work_dir: &Path,
+        memory_bytes: u64,
+        incarnation: Incarnation,
+    ) -> StateStoreFactory {
         #[cfg(feature = "rocksdb")]
-        let shared = (backend == StateBackendKind::RocksDb).then(|| Arc::new(RocksSharedMemory::new((memory_bytes / 2) as usize)));
+        let shared = (backend == StateBackendKind::RocksDb)
+            .then(|| Arc::new(RocksSharedMemory::new((memory_bytes / 2) as usize)));
         #[cfg(not(feature = "rocksdb"))]
         let _ = memory_bytes;
         StateStoreFactory {

@@ -4,8 +4,8 @@
 //! checkpoints by name. Once `upload` returns, the objects survive a power loss. `ef_store` limits concurrent transfers
 //! and their memory for the whole worker.
 
-use super::{StagedContent, DownloadedState, StagedSnapshot, StagedFile, durable, tempdir};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use super::{DownloadedState, StagedContent, StagedFile, StagedSnapshot, durable, tempdir};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use ef_proto::checkpoint::{StateFile, SubtaskState, path};
 use ef_proto::ids::{Epoch, Incarnation, OperatorId};
 use ef_store::{CreateOutcome, StoreRoot};
@@ -57,7 +57,12 @@ async fn upload_with(
 }
 
 /// Uploads one file. Returns its object, and whether it is a hard link that still needs syncing.
-async fn upload_one(root: &StoreRoot, file: StagedFile, db_uid: &str, origin: UploadOrigin) -> Result<(StateFile, bool)> {
+async fn upload_one(
+    root: &StoreRoot,
+    file: StagedFile,
+    db_uid: &str,
+    origin: UploadOrigin,
+) -> Result<(StateFile, bool)> {
     let StagedFile { name, content } = file;
     let path = path::state_file(origin.operator, origin.subtask, db_uid, origin.incarnation, origin.epoch, &name);
     let (file, created) = match content {

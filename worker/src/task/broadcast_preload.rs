@@ -115,7 +115,11 @@ mod tests {
     #[test]
     fn a_barrier_is_not_held_up() {
         let mut first = BroadcastPreload::new(vec![false, true], true);
-        first.hear(1, &StreamElement::Barrier(CheckpointBarrier { epoch: Epoch(1), completed: Epoch(0), generation: 0 }), 0);
+        first.hear(
+            1,
+            &StreamElement::Barrier(CheckpointBarrier { epoch: Epoch(1), completed: Epoch(0), generation: 0 }),
+            0,
+        );
         assert!(!first.holds(0));
     }
 }

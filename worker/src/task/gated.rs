@@ -1,11 +1,13 @@
 //! A task that reads from other tasks: it merges their watermarks, aligns barriers, and runs its operators.
 
 use super::broadcast_preload::BroadcastPreload;
-use super::linger::{TaskCheckpointProgress, FinishedTaskEvent, control, linger, send, snapshot_into, report_ended, report_published};
+use super::linger::{
+    FinishedTaskEvent, TaskCheckpointProgress, control, linger, report_ended, report_published, send, snapshot_into,
+};
 use super::node::{TaskNode, failed};
 use super::{ProcessingTimeClock, TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
-use crate::barrier::{BarrierAlignment, AlignmentStep};
-use crate::exchange::{InputGate, GateInput};
+use crate::barrier::{AlignmentStep, BarrierAlignment};
+use crate::exchange::{GateInput, InputGate};
 use crate::frame::{CheckpointBarrier, END_OF_TIME, StreamElement};
 use crate::metrics::checkpoint_passed;
 use crate::time::{WatermarkChange, WatermarkMerger};
@@ -255,7 +257,7 @@ mod tests {
     use super::*;
     use crate::exchange::gate;
     use crate::metrics::OperatorMetrics;
-    use crate::operator::{StreamOperator, OperatorContext};
+    use crate::operator::{OperatorContext, StreamOperator};
     use crate::state::MemoryStore;
     use arrow_array::RecordBatch;
     use ef_proto::ids::{OperatorId, SubtaskId};
@@ -281,12 +283,14 @@ mod tests {
         let senders = [gate.sender(0), gate.sender(1)];
         let subtask = SubtaskId { operator: OperatorId(1), index: 0 };
         let times = Arc::new(Mutex::new(Vec::new()));
-        let outputs = OperatorOutputs { operator: subtask.operator, outs: vec![], metrics: OperatorMetrics::new(), now_ms: 0 };
+        let outputs =
+            OperatorOutputs { operator: subtask.operator, outs: vec![], metrics: OperatorMetrics::new(), now_ms: 0 };
         let store = Box::new(MemoryStore::new(String::new(), 0..0));
         let body = OperatorOrSink::Operator(Box::new(WatermarkRecorder(times.clone())));
         let root = TaskNode::new(subtask, "hears".into(), body, store, outputs, 1 << 20);
         let (events, mut task_events) = tokio::sync::mpsc::channel(16);
-        let task = InputGateTask { root, gate, inputs: vec![0, 0], timeless: None, waits, clock: Arc::new(|| 0), events };
+        let task =
+            InputGateTask { root, gate, inputs: vec![0, 0], timeless: None, waits, clock: Arc::new(|| 0), events };
         let running = std::thread::spawn(move || task.run());
         for (channel, frame) in frames {
             senders[*channel].send(frame.clone()).expect("the task is there");

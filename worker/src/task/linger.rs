@@ -2,9 +2,9 @@
 //! the inputs have ended.
 
 use super::node::TaskNode;
-use super::{TaskControlMessage, TaskEventSender, TaskExit, SubtaskSnapshot, TaskResult, TaskToAgentEvent};
+use super::{SubtaskSnapshot, TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
 use crate::error::Error;
-use crate::exchange::{InputGate, GateInput};
+use crate::exchange::{GateInput, InputGate};
 use ef_proto::ids::{Epoch, SubtaskId};
 use std::time::Duration;
 
@@ -41,7 +41,10 @@ pub(super) fn control(node: &mut TaskNode, message: &TaskControlMessage, events:
             node.uploaded(*sequence, files.clone());
         }
         // These messages are for the task, not its operators. They are listed so that the compiler flags new variants.
-        TaskControlMessage::Uploaded { .. } | TaskControlMessage::Trigger(..) | TaskControlMessage::Stop { .. } | TaskControlMessage::Cancel => {}
+        TaskControlMessage::Uploaded { .. }
+        | TaskControlMessage::Trigger(..)
+        | TaskControlMessage::Stop { .. }
+        | TaskControlMessage::Cancel => {}
     }
     Ok(())
 }
@@ -87,7 +90,11 @@ pub(super) enum FinishedTaskEvent {
 const LINGER: Duration = Duration::from_millis(50);
 
 /// The loop of a task whose inputs have ended.
-pub(super) fn linger(gate: &InputGate<TaskControlMessage>, mut answered: TaskCheckpointProgress, act: &mut dyn FnMut(FinishedTaskEvent) -> TaskResult) -> TaskExit {
+pub(super) fn linger(
+    gate: &InputGate<TaskControlMessage>,
+    mut answered: TaskCheckpointProgress,
+    act: &mut dyn FnMut(FinishedTaskEvent) -> TaskResult,
+) -> TaskExit {
     loop {
         if answered.triggered > answered.snapshotted {
             answered.snapshotted = answered.triggered;

@@ -4,23 +4,23 @@
 //! forwards the barrier. A task is driven by frames and [`TaskControlMessage`] messages, and reports [`TaskToAgentEvent`]s. It has no
 //! access to the network or the object store.
 
-mod event_time;
 mod broadcast_preload;
+mod event_time;
 mod gated;
 mod linger;
 mod node;
 mod outputs;
 mod source;
 
-pub use event_time::{SourceEventTime, ParkedLateRows};
+pub use event_time::{ParkedLateRows, SourceEventTime};
 pub use gated::InputGateTask;
 pub use node::{OperatorOrSink, TaskNode};
-pub use outputs::{ExchangeOutput, OutputEdge, OperatorOutputs, OutputTarget};
+pub use outputs::{ExchangeOutput, OperatorOutputs, OutputEdge, OutputTarget};
 pub use source::SourceTask;
 
 use crate::error::Error;
 use crate::state::StagedSnapshot;
-use ef_proto::checkpoint::{StateSummary, StateFile};
+use ef_proto::checkpoint::{StateFile, StateSummary};
 use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
 use std::sync::Arc;
 

@@ -2,16 +2,16 @@
 //! and the end of input through the operator and then downstream.
 
 use super::outputs::{DownstreamCollector, OperatorOutputs};
-use super::{TaskControlMessage, TaskExit, SubtaskSnapshot, TaskResult};
+use super::{SubtaskSnapshot, TaskControlMessage, TaskExit, TaskResult};
 use crate::connector::{CommitPermit, PublishProgress, Sink};
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::exchange::InputGate;
 use crate::frame::{CheckpointBarrier, END_OF_TIME};
 use crate::metrics::OperatorMetrics;
-use crate::operator::{StreamOperator, CheckpointPublisher, OperatorContext, UntimelyRowCounts};
-use crate::state::{StateStoreKind, KeyedStateStore};
+use crate::operator::{CheckpointPublisher, OperatorContext, StreamOperator, UntimelyRowCounts};
+use crate::state::{KeyedStateStore, StateStoreKind};
 use arrow_array::RecordBatch;
-use ef_proto::checkpoint::{StateSummary, StateFile};
+use ef_proto::checkpoint::{StateFile, StateSummary};
 use ef_proto::counters::Counter;
 use ef_proto::ids::{Epoch, SubtaskId};
 use ef_proto::rpc::LateRow;
@@ -97,11 +97,16 @@ impl TaskNode {
     }
 
     /// Calls the operator, if the node has one, and adds its name to an error.
-    fn call(&mut self, now_ms: i64, f: impl FnOnce(&mut dyn StreamOperator, &mut OperatorContext<'_>) -> Result<()>) -> TaskResult {
+    fn call(
+        &mut self,
+        now_ms: i64,
+        f: impl FnOnce(&mut dyn StreamOperator, &mut OperatorContext<'_>) -> Result<()>,
+    ) -> TaskResult {
         self.outputs.now_ms = now_ms;
         if let OperatorOrSink::Operator(operator) = &mut self.body {
             let mut below = DownstreamCollector { outputs: &mut self.outputs, exit: None };
-            let called = f(operator.as_mut(), &mut OperatorContext { out: &mut below, store: self.store.as_mut(), now_ms });
+            let called =
+                f(operator.as_mut(), &mut OperatorContext { out: &mut below, store: self.store.as_mut(), now_ms });
             // An error after the task was cancelled is not a failure.
             called.map_err(|error| match below.exit {
                 _ if self.cancelled.load(Ordering::Relaxed) => TaskExit::Cancelled,
@@ -217,7 +222,12 @@ impl TaskNode {
         }
     }
 
-    pub fn on_barrier(&mut self, barrier: CheckpointBarrier, now_ms: i64, into: &mut Vec<SubtaskSnapshot>) -> TaskResult {
+    pub fn on_barrier(
+        &mut self,
+        barrier: CheckpointBarrier,
+        now_ms: i64,
+        into: &mut Vec<SubtaskSnapshot>,
+    ) -> TaskResult {
         self.confirm(barrier.completed);
         self.call(now_ms, |operator, scope| operator.before_barrier(scope))?;
         let snapshot = self.snapshot(barrier.epoch).map_err(|e| self.sink_failed(e))?;
@@ -261,7 +271,9 @@ impl TaskNode {
             OperatorOrSink::Operator(_) if self.over => Some(StateSummary::default()),
             OperatorOrSink::Operator(operator) => operator.contents().filter(|_| self.keyed),
             // A sink's state is its backlog of rows for the parent site.
-            OperatorOrSink::Sink(sink) => sink.backlog().map(|log| StateSummary { rows: log.rows, ..StateSummary::default() }),
+            OperatorOrSink::Sink(sink) => {
+                sink.backlog().map(|log| StateSummary { rows: log.rows, ..StateSummary::default() })
+            }
         }
     }
 
@@ -331,7 +343,11 @@ impl TaskNode {
 
     /// Converts a sink's error to the task's exit. Cancelling a task interrupts its sinks, and those errors are not failures.
     pub(super) fn sink_failed(&self, error: Error) -> TaskExit {
-        if self.cancelled.load(Ordering::Relaxed) { TaskExit::Cancelled } else { failed(self.subtask, &self.name, error) }
+        if self.cancelled.load(Ordering::Relaxed) {
+            TaskExit::Cancelled
+        } else {
+            failed(self.subtask, &self.name, error)
+        }
     }
 
     pub fn abort(&mut self, epoch: Epoch) {

@@ -2,9 +2,9 @@
 
 use super::event_time::SourceEmission;
 use super::node::TaskNode;
-use super::{TaskExit, SubtaskSnapshot, TaskResult};
-use crate::error::{ErrorCode, Error, Result};
-use crate::exchange::{OutputChannel as AnyChannel, KeyGroupPartitioner, SendError};
+use super::{SubtaskSnapshot, TaskExit, TaskResult};
+use crate::error::{Error, ErrorCode, Result};
+use crate::exchange::{KeyGroupPartitioner, OutputChannel as AnyChannel, SendError};
 use crate::frame::{CheckpointBarrier, StreamElement};
 use crate::metrics::OperatorMetrics;
 use crate::operator::OutputCollector;

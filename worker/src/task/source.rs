@@ -1,14 +1,19 @@
 //! A source task: it polls the source, computes the table's columns, and emits rows and event-time watermarks.
 
-use super::linger::{self, TaskCheckpointProgress, FinishedTaskEvent, linger, send, snapshot_into, report_ended, report_published};
+use super::linger::{
+    self, FinishedTaskEvent, TaskCheckpointProgress, linger, report_ended, report_published, send, snapshot_into,
+};
 use super::node::{failed, named};
 use super::outputs::OperatorOutputs;
-use super::{ProcessingTimeClock, TaskControlMessage, SourceEventTime, TaskEventSender, TaskExit, SubtaskSnapshot, TaskResult, TaskToAgentEvent};
+use super::{
+    ProcessingTimeClock, SourceEventTime, SubtaskSnapshot, TaskControlMessage, TaskEventSender, TaskExit, TaskResult,
+    TaskToAgentEvent,
+};
 use crate::config::ReachedPositions;
 use crate::connector::sync::lock;
 use crate::connector::{PollResult, Source, SourceBatch};
 use crate::error::Result;
-use crate::exchange::{InputGate, GateInput};
+use crate::exchange::{GateInput, InputGate};
 use crate::expr::{CompiledCalc, EvalContext};
 use crate::frame::CheckpointBarrier;
 use crate::metrics::{self, checkpoint_passed};
@@ -284,7 +289,12 @@ fn first_error(errors: &RecordBatch) -> String {
     if place.is_empty() { error.to_string() } else { format!("{place}: {error}") }
 }
 
-fn snapshot(subtask: SubtaskId, source: &mut dyn Source, event_time: &SourceEventTime, epoch: Epoch) -> Result<SubtaskSnapshot> {
+fn snapshot(
+    subtask: SubtaskId,
+    source: &mut dyn Source,
+    event_time: &SourceEventTime,
+    epoch: Epoch,
+) -> Result<SubtaskSnapshot> {
     if let Some(times) = source.partition_times() {
         times.save_watermarks(event_time.watermarks());
     }

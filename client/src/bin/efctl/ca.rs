@@ -62,7 +62,13 @@ fn waiting(authority: &Authority) -> String {
     names.join(", ")
 }
 
-async fn replace(before: Authority, force: bool, dry_run: bool, wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
+async fn replace(
+    before: Authority,
+    force: bool,
+    dry_run: bool,
+    wait: WaitArgs,
+    session: &mut CliSession,
+) -> Result<(), Exit> {
     let begins = before.old_root.is_empty();
     if dry_run {
         let what = match () {

@@ -32,8 +32,9 @@ pub fn run(args: ConnectorsArgs) -> Result<(), Exit> {
         (_, None) => {
             let (connectors, formats) = (all().map(value), FORMATS.iter().map(value));
             let (connectors, formats): (Vec<Value>, Vec<Value>) = (connectors.collect(), formats.collect());
-            let every =
-                |options: &[&OptionSpec]| options.iter().map(|option| option_value(option.name, option)).collect::<Vec<_>>();
+            let every = |options: &[&OptionSpec]| {
+                options.iter().map(|option| option_value(option.name, option)).collect::<Vec<_>>()
+            };
             let (tables, lookups) = (every(option_lists::EVERY_TABLE), every(option_lists::EVERY_LOOKUP));
             let all = json!({
                 "connectors": connectors,
@@ -64,8 +65,13 @@ fn list<'a>(title: &'static str, all: impl IntoIterator<Item = &'a ConnectorInfo
     let mut table = Table::plain(&names);
     for about in all {
         let used = |way| or_nothing(if about.uses.contains(&way) { "yes" } else { "" });
-        let mut cells =
-            vec![about.name.into(), used(TableUse::Read), used(TableUse::Written), used(TableUse::LookedUp), about.help.into()];
+        let mut cells = vec![
+            about.name.into(),
+            used(TableUse::Read),
+            used(TableUse::Written),
+            used(TableUse::LookedUp),
+            about.help.into(),
+        ];
         if wide {
             cells.push(or_nothing(&about.metadata.join(", ")));
         }

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use ef_client::contexts::{Context, Contexts, Store};
 use ef_client::show::human::or_nothing;
 use ef_client::show::table::{Column, Table};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use serde_json::{Value, json};
 
 #[derive(clap::Args)]

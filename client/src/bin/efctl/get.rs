@@ -6,7 +6,7 @@ use clap::{Subcommand, ValueEnum};
 use ef_client::remote::Client;
 use ef_client::show::table::{Table, Watched};
 use ef_client::show::{access, sites, tiers, views, yaml};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::access::{ListMembersRequest, Member};
 use ef_proto::wire::generated::control::*;
 use serde::Serialize;
@@ -132,7 +132,12 @@ pub fn document(value: &Value, format: ListFormat) -> String {
 }
 
 /// Prints changes until stdout is closed. If the coordinator is unreachable, reports that once and keeps retrying.
-async fn follow(what: &GetCommand, mut found: ResourceList, format: ListFormat, session: &mut CliSession) -> Result<(), Exit> {
+async fn follow(
+    what: &GetCommand,
+    mut found: ResourceList,
+    format: ListFormat,
+    session: &mut CliSession,
+) -> Result<(), Exit> {
     let mut watched = Watched::default();
     let mut shown: BTreeMap<String, Value> = BTreeMap::new();
     let mut disconnected = false;
@@ -191,7 +196,12 @@ impl GetCommand {
 
     /// Whether a single resource was requested by name.
     fn is_one(&self) -> bool {
-        matches!(self, GetCommand::Jobs { job: Some(_) } | GetCommand::Workers { worker: Some(_) } | GetCommand::Sites { site: Some(_) })
+        matches!(
+            self,
+            GetCommand::Jobs { job: Some(_) }
+                | GetCommand::Workers { worker: Some(_) }
+                | GetCommand::Sites { site: Some(_) }
+        )
     }
 
     async fn ask(&self, client: &Client) -> Result<ResourceList, Error> {
@@ -201,13 +211,17 @@ impl GetCommand {
                 let description = client.describe_job(JobRequest { job: job.clone() }).await?;
                 ResourceList::Jobs(description.job.into_iter().collect())
             }
-            GetCommand::Workers { worker: None } => ResourceList::Workers(client.list_workers(ListWorkersRequest {}).await?.workers),
+            GetCommand::Workers { worker: None } => {
+                ResourceList::Workers(client.list_workers(ListWorkersRequest {}).await?.workers)
+            }
             GetCommand::Workers { worker: Some(worker) } => {
                 let description = client.describe_worker(WorkerRequest { worker: worker.clone() }).await?;
                 ResourceList::Workers(description.worker.into_iter().collect())
             }
             GetCommand::Tiers => ResourceList::Tiers(fleet(client).await?),
-            GetCommand::Sites { site: None } => ResourceList::Sites(client.list_sites(ListSitesRequest {}).await?.sites),
+            GetCommand::Sites { site: None } => {
+                ResourceList::Sites(client.list_sites(ListSitesRequest {}).await?.sites)
+            }
             GetCommand::Sites { site: Some(name) } => ResourceList::Sites(vec![site(client, name).await?]),
             GetCommand::Checkpoints { job } => {
                 ResourceList::Checkpoints(client.list_checkpoints(JobRequest { job: job.clone() }).await?.checkpoints)

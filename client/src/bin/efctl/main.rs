@@ -178,16 +178,26 @@ enum RemoteCommand {
 impl RemoteCommand {
     fn changes(&self) -> bool {
         match self {
-            RemoteCommand::Get(_) | RemoteCommand::Describe(_) | RemoteCommand::Events(_) | RemoteCommand::Logs(_) | RemoteCommand::Top(_) => false,
+            RemoteCommand::Get(_)
+            | RemoteCommand::Describe(_)
+            | RemoteCommand::Events(_)
+            | RemoteCommand::Logs(_)
+            | RemoteCommand::Top(_) => false,
             RemoteCommand::Audit(_) | RemoteCommand::Why(_) => false,
             RemoteCommand::Savepoint(args) => args.changes(),
             RemoteCommand::Model(args) => args.changes(),
             RemoteCommand::Token(args) => args.changes(),
             RemoteCommand::Ca(args) => args.changes(),
-            RemoteCommand::Submit(_) | RemoteCommand::Checkpoint(_) | RemoteCommand::Rescale(_) | RemoteCommand::Stop(_) | RemoteCommand::Cancel(_) => {
-                true
-            }
-            RemoteCommand::Cordon(_) | RemoteCommand::Uncordon(_) | RemoteCommand::Drain(_) | RemoteCommand::Delete(_) | RemoteCommand::Revoke(_) => true,
+            RemoteCommand::Submit(_)
+            | RemoteCommand::Checkpoint(_)
+            | RemoteCommand::Rescale(_)
+            | RemoteCommand::Stop(_)
+            | RemoteCommand::Cancel(_) => true,
+            RemoteCommand::Cordon(_)
+            | RemoteCommand::Uncordon(_)
+            | RemoteCommand::Drain(_)
+            | RemoteCommand::Delete(_)
+            | RemoteCommand::Revoke(_) => true,
         }
     }
 

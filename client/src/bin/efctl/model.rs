@@ -75,8 +75,13 @@ enum ModelSubcommand {
 
 impl ModelArgs {
     pub fn changes(&self) -> bool {
-        let reads =
-            matches!(self.what, ModelSubcommand::List { .. } | ModelSubcommand::Describe { .. } | ModelSubcommand::History { .. } | ModelSubcommand::Pull { .. });
+        let reads = matches!(
+            self.what,
+            ModelSubcommand::List { .. }
+                | ModelSubcommand::Describe { .. }
+                | ModelSubcommand::History { .. }
+                | ModelSubcommand::Pull { .. }
+        );
         !reads && self.registry.is_none()
     }
 }
@@ -90,7 +95,8 @@ fn open(args: &ModelArgs, session: &CliSession) -> Result<Models, Exit> {
     if !creates && !location.contains("://") && !std::path::Path::new(location).is_dir() {
         return Err(Exit::NotFound(format!("--registry {location}: there is no such directory")));
     }
-    let (registry, by) = (ModelRegistry::open(location, &Default::default())?, std::env::var("USER").unwrap_or_default());
+    let (registry, by) =
+        (ModelRegistry::open(location, &Default::default())?, std::env::var("USER").unwrap_or_default());
     Ok(Models::Own { registry, by, now_ms: session.now_ms() })
 }
 

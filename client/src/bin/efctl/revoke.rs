@@ -5,7 +5,7 @@ use super::session::CliSession;
 use super::wait::dry;
 use clap::ValueEnum;
 use ef_client::show::human;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::access::*;
 
 #[derive(clap::Args)]

@@ -7,7 +7,7 @@ use ef_client::output::print;
 use ef_client::service::{self, Budget, Service};
 use ef_coordinator::flags::{SiteFlags, TlsFlags, state_place};
 use ef_coordinator::leader::LeaderConfig;
-use ef_coordinator::process::{RunningCoordinator, CoordinatorOptions};
+use ef_coordinator::process::{CoordinatorOptions, RunningCoordinator};
 use ef_logs::LogFlags;
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;

@@ -1,7 +1,7 @@
 //! The environment of a command that talks to a coordinator: client, output streams, clock and Ctrl-C handling. Tests
 //! replace each of them.
 
-use super::connection::{ConnectionArgs, CliEnvironment, CoordinatorTarget};
+use super::connection::{CliEnvironment, ConnectionArgs, CoordinatorTarget};
 use super::exit::Exit;
 use ef_client::contexts::Store;
 use ef_client::output;

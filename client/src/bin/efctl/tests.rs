@@ -67,7 +67,12 @@ struct Efctl {
 
 impl Efctl {
     fn new() -> Efctl {
-        Efctl { out: CapturedOutput::default(), err: CapturedOutput::default(), interrupt: Arc::new(Notify::new()), types: None }
+        Efctl {
+            out: CapturedOutput::default(),
+            err: CapturedOutput::default(),
+            interrupt: Arc::new(Notify::new()),
+            types: None,
+        }
     }
 
     async fn run(&self, url: &str, args: &[&str]) -> Exit {

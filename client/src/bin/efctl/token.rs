@@ -6,7 +6,7 @@ use super::session::CliSession;
 use super::wait::{self, dry};
 use clap::{Subcommand, ValueEnum};
 use ef_client::show::{access, human};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::access::*;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use ef_client::show::human::{count, cpu, or_nothing, since, size};
 use ef_client::show::table::{Table, fixed};
 use ef_client::show::{tiers, top, views};
 use ef_client::terminal;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::*;
 
 /// Moves the cursor to the top left. Each line is cleared as it is written, then the rest of the screen, because

@@ -57,7 +57,12 @@ pub async fn future_events(session: &CliSession, job: &str) -> Result<Follow<Job
 }
 
 /// Prints the job's events to stderr until the job has ended. `events` may have been opened by the job's name.
-pub async fn job_end(session: &mut CliSession, job: &str, wait: WaitArgs, events: Follow<JobEvent>) -> Result<Job, Exit> {
+pub async fn job_end(
+    session: &mut CliSession,
+    job: &str,
+    wait: WaitArgs,
+    events: Follow<JobEvent>,
+) -> Result<Job, Exit> {
     let client = session.client.clone();
     let interrupt = session.interrupt.clone();
     let mut interrupted = pin!(interrupt.happens());

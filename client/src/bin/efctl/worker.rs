@@ -49,7 +49,8 @@ pub async fn drain(args: DrainArgs, session: &mut CliSession) -> Result<(), Exit
         let tasks = client.describe_worker(WorkerRequest { worker: id.clone() }).await?.tasks.len();
         Ok(if tasks == 0 { Break(tasks) } else { Continue(tasks) })
     });
-    let pending_message = format!("worker {id} stays cordoned and continues to drain; `efctl uncordon {id}` undoes this");
+    let pending_message =
+        format!("worker {id} stays cordoned and continues to drain; `efctl uncordon {id}` undoes this");
     let waited = session.unless_interrupted(pending_message, done).await?;
     wait::reached(waited, wait, |tasks| format!("worker {id} still has {tasks} tasks"))?;
     session.line(format_args!("worker {id} drained"))

@@ -3,7 +3,7 @@
 use super::{Answer, Service, World};
 use ef_proto::wire::generated::access::access_server::Access;
 use ef_proto::wire::generated::access::*;
-use ef_tls::{TlsCredentials, ReloadableCredentials, MemberIdentity, MemberKeyPair, MemberRole};
+use ef_tls::{MemberIdentity, MemberKeyPair, MemberRole, ReloadableCredentials, TlsCredentials};
 use std::time::Duration;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
@@ -50,7 +50,8 @@ pub fn now_ms() -> u64 {
 /// Issues TLS credentials for a coordinator of this cluster.
 pub fn coordinator(authority: &ef_tls::CertificateAuthority) -> ReloadableCredentials {
     let (key, now_ms) = (MemberKeyPair::new().expect("a key"), now_ms());
-    let identity = MemberIdentity { cluster: authority.cluster.clone(), role: MemberRole::Coordinator, name: "1".into() };
+    let identity =
+        MemberIdentity { cluster: authority.cluster.clone(), role: MemberRole::Coordinator, name: "1".into() };
     let day = Duration::from_secs(86_400);
     let issued = authority.issue(&identity, &key.public(), &["localhost".into()], now_ms, day).expect("issued");
     let credentials = TlsCredentials {

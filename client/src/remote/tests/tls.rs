@@ -3,7 +3,7 @@
 use super::super::fake::access::{coordinator, now_ms};
 use super::*;
 use ef_proto::wire::generated::access::{Caller, WhoAmIRequest};
-use ef_tls::{CertificateAuthority, TokenSecret, AccessToken};
+use ef_tls::{AccessToken, CertificateAuthority, TokenSecret};
 
 fn authority() -> CertificateAuthority {
     CertificateAuthority::new("c1".into(), now_ms()).expect("made")

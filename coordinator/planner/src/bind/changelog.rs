@@ -1,7 +1,7 @@
 //! Plans calls of `TO_CHANGELOG` and `FROM_CHANGELOG`: the column that holds the row kind, and its values.
 
 use super::columns::{find, place};
-use crate::logical::changelog::{ChangelogNode, ChangelogDirection};
+use crate::logical::changelog::{ChangelogDirection, ChangelogNode};
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
 use crate::text::diagnose::from_datafusion;
 use crate::text::error::{PlannerError, SqlSpan};

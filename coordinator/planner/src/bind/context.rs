@@ -4,7 +4,7 @@
 use super::relation::TableCalls;
 use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::{LIBRARY, core};
-use crate::logical::catalog::{SqlCatalog, PlannerTable};
+use crate::logical::catalog::{PlannerTable, SqlCatalog};
 use crate::logical::{lookup, opaque, udf, using, window_functions};
 use crate::optimize::OPTIONS;
 use crate::rewrite::call::ADD_TIME;
@@ -168,7 +168,8 @@ impl ExprPlanner for FlinkExpressions {
         );
         let refuse = |hint: &str| {
             let text = |arrow: &Arrow| closed(arrow).map_or(arrow.to_string(), |ty| ty.to_string());
-            let at = [&left, &right].map(span_of).into_iter().filter(SqlSpan::is_known).min().unwrap_or(SqlSpan::UNKNOWN);
+            let at =
+                [&left, &right].map(span_of).into_iter().filter(SqlSpan::is_known).min().unwrap_or(SqlSpan::UNKNOWN);
             let error = PlannerError::new(format!("`{op}` between {} and {}", text(&l), text(&r)), at);
             Err(error.hint(hint).into())
         };
@@ -227,7 +228,9 @@ impl ExprPlanner for FlinkExpressions {
             }
         }
         if op == BinaryOperator::StringConcat
-            && [&l, &r].into_iter().all(|ty| ty.is_numeric() || matches!(kind(ty), TypeFamily::Boolean | TypeFamily::Time))
+            && [&l, &r]
+                .into_iter()
+                .all(|ty| ty.is_numeric() || matches!(kind(ty), TypeFamily::Boolean | TypeFamily::Time))
         {
             return refuse("accepted: strings, as in CAST(x AS STRING) || 'a'");
         }

@@ -1,7 +1,7 @@
 //! Binds `CREATE TABLE`: column types, computed columns expanded to expressions over the connector's columns, and the watermark.
 
 use super::context::StatementContext;
-use crate::logical::catalog::{SqlCatalog, CatalogColumn, ColumnKind, CatalogTable, WatermarkClause};
+use crate::logical::catalog::{CatalogColumn, CatalogTable, ColumnKind, SqlCatalog, WatermarkClause};
 use crate::logical::size;
 use crate::optimize::typed;
 use crate::rewrite;
@@ -84,7 +84,12 @@ pub fn create_table(catalog: &SqlCatalog, def: CreateTable, span: SqlSpan) -> Re
 
 /// Checks that the connector provides this metadata key. Errors in the connector option itself are reported when the
 /// table is used.
-fn check_metadata(name: &SpannedName, key: &str, field: &Field, connector: Option<&String>) -> Result<(), PlannerError> {
+fn check_metadata(
+    name: &SpannedName,
+    key: &str,
+    field: &Field,
+    connector: Option<&String>,
+) -> Result<(), PlannerError> {
     let Some(connector) = connector else { return Ok(()) };
     let Some(known) = ef_connectors::metadata_keys(connector) else { return Ok(()) };
     if known.contains(&key) || key == SITE {

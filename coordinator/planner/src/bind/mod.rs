@@ -5,28 +5,30 @@ pub mod changelog;
 pub mod columns;
 pub mod context;
 pub mod declare;
-pub mod sink_casts;
 pub mod model;
 pub mod multiset;
 pub mod readings;
 pub mod recognize;
 pub mod relation;
+pub mod sink_casts;
 pub mod window;
 
 use crate::contract::inspector::ModelInspector;
-use crate::logical::catalog::{SqlCatalog, CatalogTable, CatalogView};
+use crate::logical::catalog::{CatalogTable, CatalogView, SqlCatalog};
 use crate::logical::{lookup, opaque, size, subquery, time, udf, unnest, using};
 use crate::optimize::{analyze, optimize};
 use crate::rewrite::name_spans::NameSpans;
 use crate::statement::like::merge;
-use crate::statement::tree::{ColumnDef, ColumnDefKind, CreateTable, DropTarget, StatementKind, ShowTarget, ParsedStatement};
+use crate::statement::tree::{
+    ColumnDef, ColumnDefKind, CreateTable, DropTarget, ParsedStatement, ShowTarget, StatementKind,
+};
 use crate::text::diagnose::from_datafusion;
 use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::name::SpannedName;
 use crate::text::types::{LengthConstraint, closed};
 use crate::text::vars;
 use crate::{rewrite, statement};
-use bound::{BoundScript, BoundInsert, SessionSetting, InsertTarget};
+use bound::{BoundInsert, BoundScript, InsertTarget, SessionSetting};
 use context::StatementContext;
 use datafusion_common::Column;
 use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
@@ -40,7 +42,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Parses a file, replaces its variables, and binds every statement.
-pub fn bind(sql: &str, vars: &BTreeMap<String, String>, models: &dyn ModelInspector) -> Result<BoundScript, PlannerError> {
+pub fn bind(
+    sql: &str,
+    vars: &BTreeMap<String, String>,
+    models: &dyn ModelInspector,
+) -> Result<BoundScript, PlannerError> {
     let run = || {
         let source = vars::substitute(sql, vars)?;
         let (statements, ttls, notices) = statement::parse(&source)?;
@@ -227,12 +233,22 @@ impl Binder<'_> {
                 return Err(error.hint("accepted: CAST(NULL AS type)"));
             }
             let name = SpannedName { text: field.name().clone(), span };
-            Ok(ColumnDef { kind: ColumnDefKind::Physical(Field::new(field.name(), ty, true)), fit: LengthConstraint::Any, name })
+            Ok(ColumnDef {
+                kind: ColumnDefKind::Physical(Field::new(field.name(), ty, true)),
+                fit: LengthConstraint::Any,
+                name,
+            })
         };
         plan.schema().fields().iter().map(column).collect()
     }
 
-    fn insert(&mut self, name: SpannedName, columns: Vec<SpannedName>, query: ast::Query, span: SqlSpan) -> Result<(), PlannerError> {
+    fn insert(
+        &mut self,
+        name: SpannedName,
+        columns: Vec<SpannedName>,
+        query: ast::Query,
+        span: SqlSpan,
+    ) -> Result<(), PlannerError> {
         let Some(table) = self.bound.catalog.tables.get(&name.text).cloned() else {
             if self.bound.catalog.views.contains_key(&name.text) {
                 return Err(PlannerError::new(format!("`{}` is a view", name.text), name.span)
@@ -350,12 +366,19 @@ fn taken(catalog: &SqlCatalog, name: &SpannedName, unless_exists: bool) -> Resul
         .hint("accepted: another name, or CREATE … IF NOT EXISTS"))
 }
 
-fn drop_object(catalog: &mut SqlCatalog, what: DropTarget, name: &SpannedName, if_exists: bool) -> Result<(), PlannerError> {
+fn drop_object(
+    catalog: &mut SqlCatalog,
+    what: DropTarget,
+    name: &SpannedName,
+    if_exists: bool,
+) -> Result<(), PlannerError> {
     let (found, word, known): (bool, &str, Vec<String>) = match what {
         DropTarget::Table => {
             (catalog.tables.remove(&name.text).is_some(), "table", catalog.tables.keys().cloned().collect())
         }
-        DropTarget::View => (catalog.views.remove(&name.text).is_some(), "view", catalog.views.keys().cloned().collect()),
+        DropTarget::View => {
+            (catalog.views.remove(&name.text).is_some(), "view", catalog.views.keys().cloned().collect())
+        }
         DropTarget::Model => {
             (catalog.models.remove(&name.text).is_some(), "model", catalog.models.keys().cloned().collect())
         }

@@ -1,9 +1,9 @@
 //! Plans `MATCH_RECOGNIZE` on top of its planned input.
 
 use super::columns::{find, place, time_attribute};
-use crate::logical::pattern::{MatchNode, LogicalPattern, ReadItem, TieBreakColumn, LogicalPatternVariable};
+use crate::logical::pattern::{LogicalPattern, LogicalPatternVariable, MatchNode, ReadItem, TieBreakColumn};
 use crate::optimize::typed;
-use crate::rewrite::pattern::{self, ITEM, ParsedPatternItem, MatchRecognizeClause};
+use crate::rewrite::pattern::{self, ITEM, MatchRecognizeClause, ParsedPatternItem};
 use crate::rewrite::table_call::TableCall;
 use crate::text::diagnose::from_datafusion;
 use crate::text::error::PlannerError;

@@ -8,8 +8,8 @@ use crate::logical::models::CatalogModel;
 use crate::logical::ttl;
 use crate::logical::unnest::scan;
 use crate::rewrite::sets::{EXCEPT_ALL, INTERSECT_ALL};
-use crate::rewrite::table_call::{TableCallArgument, ArgumentValue, TableCall};
-use crate::statement::table_functions::{TableFunctionOutput, TableFunction};
+use crate::rewrite::table_call::{ArgumentValue, TableCall, TableCallArgument};
+use crate::statement::table_functions::{TableFunction, TableFunctionOutput};
 use crate::statement::ttl::STATE_TTL;
 use crate::text::error::{PlannerError, near};
 use crate::text::token::span;
@@ -93,7 +93,9 @@ impl RelationPlanner for TableCalls {
                 Some(TableFunction { gives: TableFunctionOutput::Resampled, .. }) => {
                     readings::resample(call, input, self.zone.clone())
                 }
-                Some(TableFunction { gives: TableFunctionOutput::EventTime, .. }) => readings::set_event_time(call, input),
+                Some(TableFunction { gives: TableFunctionOutput::EventTime, .. }) => {
+                    readings::set_event_time(call, input)
+                }
                 None => Err(PlannerError::new(format!("table function `{name}` does not exist"), call.span)),
             },
         };
@@ -125,7 +127,8 @@ impl TableCalls {
         };
         let connector = table.connector();
         if !can_be_looked_up(connector) {
-            let known: Vec<String> = ef_connectors::names(TableUse::LookedUp).map(|known| format!("'{known}'")).collect();
+            let known: Vec<String> =
+                ef_connectors::names(TableUse::LookedUp).map(|known| format!("'{known}'")).collect();
             let message = format!("table `{text}` with 'connector' = '{connector}' cannot be looked up");
             let hint = format!("accepted: FOR SYSTEM_TIME AS OF with a table on {}", known.join(" or "));
             return Err(PlannerError::new(message, at).hint(hint).into());

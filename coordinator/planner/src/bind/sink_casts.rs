@@ -33,7 +33,12 @@ fn fitted(value: Expr, fit: LengthConstraint) -> Expr {
 }
 
 /// Reorders and casts the query's columns to match the table's.
-pub fn fit(plan: LogicalPlan, table: &CatalogTable, name: &SpannedName, columns: &[SpannedName]) -> Result<LogicalPlan, PlannerError> {
+pub fn fit(
+    plan: LogicalPlan,
+    table: &CatalogTable,
+    name: &SpannedName,
+    columns: &[SpannedName],
+) -> Result<LogicalPlan, PlannerError> {
     let sink = table.sink_schema();
     let found = plan.schema().fields().len();
     // The index of the target column for each column of the query.

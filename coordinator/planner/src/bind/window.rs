@@ -3,7 +3,7 @@
 use super::columns::{find, time_attribute};
 use crate::logical::nodes::WindowTvf;
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
-use crate::statement::table_functions::{TableFunctionParameter, ParameterKind};
+use crate::statement::table_functions::{ParameterKind, TableFunctionParameter};
 use crate::text::diagnose::from_datafusion;
 use crate::text::error::PlannerError;
 use datafusion_common::Result;

@@ -4,7 +4,7 @@ use crate::replace::bridges::PlannedBridges;
 use crate::replace::meaning::{self, StateMeanings};
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{StateInheritance, Plan};
+use ef_proto::plan::{Plan, StateInheritance};
 use ef_proto::wire::generated::control;
 
 /// The result of planning: the part of a job that one tier and site runs.

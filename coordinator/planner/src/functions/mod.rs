@@ -4,9 +4,9 @@
 //! The planner never evaluates a built-in function. DataFusion's constant folder tries, gets an error, and keeps the call.
 
 pub mod builtin;
-pub mod time_series;
-pub mod static_results;
 pub mod names;
+pub mod static_results;
+pub mod time_series;
 
 use crate::contract::edition::{PlannerEdition, since};
 use crate::text::types::closed;
@@ -53,7 +53,10 @@ pub static LIBRARY: LazyLock<FunctionLibrary> = LazyLock::new(|| {
         let aggregate = Arc::new(AggregateUDF::from(FlinkAggregate::new(*function)));
         aggregates.extend(function.sql_names().iter().map(|name| (name.to_lowercase(), aggregate.clone())));
     }
-    aggregates.insert(time_series::TIME_SERIES_UDAF.into(), Arc::new(AggregateUDF::from(time_series::TimeSeriesUdaf::default())));
+    aggregates.insert(
+        time_series::TIME_SERIES_UDAF.into(),
+        Arc::new(AggregateUDF::from(time_series::TimeSeriesUdaf::default())),
+    );
     FunctionLibrary { scalars, aggregates }
 });
 

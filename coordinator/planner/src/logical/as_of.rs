@@ -28,7 +28,9 @@ pub fn node(
     let is_newest = left_time.is_none();
     let versions = match (left_time, right_time) {
         (None, _) => TemporalVersion::Newest(key),
-        (Some(left), Some(right)) => TemporalVersion::ByTime(left, Column::from(join.right.schema().qualified_field(right))),
+        (Some(left), Some(right)) => {
+            TemporalVersion::ByTime(left, Column::from(join.right.schema().qualified_field(right)))
+        }
         (Some(_), None) => return refuse("FOR SYSTEM_TIME AS OF a table whose rows have no event time".into()),
     };
     let is_of = |expr: &Expr, schema: &DFSchema| {

@@ -82,8 +82,12 @@ fn name(form: &OpaqueOperation, span: SqlSpan) -> String {
     let form = match form {
         OpaqueOperation::Cast { to, safe } => json!({ "to": to, "safe": safe }),
         OpaqueOperation::CastDigits { to, safe, digits } => json!({ "to": to, "safe": safe, "digits": digits }),
-        OpaqueOperation::Like { escape, case_insensitive } => json!({ "escape": escape, "insensitive": case_insensitive }),
-        OpaqueOperation::StartsWith | OpaqueOperation::NullIf | OpaqueOperation::Overlaps => json!({ "call": form.word() }),
+        OpaqueOperation::Like { escape, case_insensitive } => {
+            json!({ "escape": escape, "insensitive": case_insensitive })
+        }
+        OpaqueOperation::StartsWith | OpaqueOperation::NullIf | OpaqueOperation::Overlaps => {
+            json!({ "call": form.word() })
+        }
     };
     let place = [span.line, span.column, span.end_line, span.end_column];
     format!("{PREFIX}{}", json!([form, place]))
@@ -206,7 +210,9 @@ impl ScalarUDFImpl for OpaqueUdf {
                 let escape = escape.map(|escape| format!(" ESCAPE '{escape}'")).unwrap_or_default();
                 format!("{} {} {}{escape}", arg(0), self.form.word(), arg(1))
             }
-            OpaqueOperation::StartsWith | OpaqueOperation::NullIf => format!("{}({}, {})", self.form.word(), arg(0), arg(1)),
+            OpaqueOperation::StartsWith | OpaqueOperation::NullIf => {
+                format!("{}({}, {})", self.form.word(), arg(0), arg(1))
+            }
             OpaqueOperation::Overlaps => format!("({}, {}) OVERLAPS ({}, {})", arg(0), arg(1), arg(2), arg(3)),
         })
     }
@@ -223,7 +229,9 @@ impl ScalarUDFImpl for OpaqueUdf {
             // it is cast here, so that a constant is folded.
             (OpaqueOperation::NullIf, [Arrow::Null, other]) => vec![other.clone(), other.clone()],
             // A decimal and a double are compared as doubles; lowering adds the casts.
-            (OpaqueOperation::NullIf, [value, other]) if value.is_floating() != other.is_floating() && !other.is_integer() => {
+            (OpaqueOperation::NullIf, [value, other])
+                if value.is_floating() != other.is_floating() && !other.is_integer() =>
+            {
                 args.to_vec()
             }
             (OpaqueOperation::NullIf, [value, other]) if comparison_coercion(value, other).as_ref() == Some(value) => {
@@ -242,8 +250,12 @@ impl ScalarUDFImpl for OpaqueUdf {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        let may_lose =
-            matches!(self.form, OpaqueOperation::Cast { safe: true, .. } | OpaqueOperation::CastDigits { safe: true, .. } | OpaqueOperation::NullIf);
+        let may_lose = matches!(
+            self.form,
+            OpaqueOperation::Cast { safe: true, .. }
+                | OpaqueOperation::CastDigits { safe: true, .. }
+                | OpaqueOperation::NullIf
+        );
         let nullable = may_lose || args.arg_fields.iter().any(|arg| arg.is_nullable());
         let types: Vec<Arrow> = args.arg_fields.iter().map(|arg| arg.data_type().clone()).collect();
         Ok(Arc::new(Field::new(self.form.word(), self.return_type(&types)?, nullable)))

@@ -43,7 +43,11 @@ pub struct CatalogFunction {
 }
 
 /// Loads a function declared with `AS 'file.wasm'`, or `AS 'file.wasm#function'` if its name in the module differs.
-pub fn create(files: &dyn ModelInspector, name: &SpannedName, source: &SpannedName) -> Result<CatalogFunction, PlannerError> {
+pub fn create(
+    files: &dyn ModelInspector,
+    name: &SpannedName,
+    source: &SpannedName,
+) -> Result<CatalogFunction, PlannerError> {
     let upper = name.text.to_uppercase();
     let taken = names::known_names().contains(&upper) && !names::yields(&upper);
     if taken {

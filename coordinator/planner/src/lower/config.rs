@@ -9,7 +9,7 @@ use ef_proto::connector::{MEMORY_ACCEPTED, SinkConnector, parse_duration_ms, par
 use ef_proto::job_config::{self, ConfigError, JobConfig};
 use ef_proto::keys::MAX_PARALLELISM_DEFAULT;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{SinkGuarantee, PlanOperator, OperatorKind, Plan, WatermarkProgress};
+use ef_proto::plan::{OperatorKind, Plan, PlanOperator, SinkGuarantee, WatermarkProgress};
 use ef_proto::zone::ZoneRules;
 use ef_store::options::{self, CredentialSource};
 use std::collections::BTreeMap;
@@ -79,7 +79,10 @@ pub struct PlannerSettings {
 
 impl PlannerSettings {
     /// Parses the file's SET options, with the caller's options as defaults.
-    pub fn parse(config: &BTreeMap<String, SessionSetting>, options: &PlanOptions) -> Result<PlannerSettings, PlannerError> {
+    pub fn parse(
+        config: &BTreeMap<String, SessionSetting>,
+        options: &PlanOptions,
+    ) -> Result<PlannerSettings, PlannerError> {
         for (key, SessionSetting { value, span }) in config {
             if job_config::KEYS.contains(&key.as_str()) {
                 continue;

@@ -17,7 +17,10 @@ use crate::contract::inspector::ModelInspector;
 use crate::contract::options::PlanOptions;
 use crate::plan;
 use crate::tests::{kinds, planned, try_plan};
-use ef_proto::plan::{ExchangeStrategy, ModelSpec, OperatorKind, EdgeOutput, AggregationPhase, WatermarkProgress, TimeDomain, WindowKind, text};
+use ef_proto::plan::{
+    AggregationPhase, EdgeOutput, ExchangeStrategy, ModelSpec, OperatorKind, TimeDomain, WatermarkProgress, WindowKind,
+    text,
+};
 use ef_proto::schema::Schema;
 use std::collections::{BTreeMap, BTreeSet};
 

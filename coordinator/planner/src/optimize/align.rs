@@ -67,7 +67,8 @@ fn compared(expr: &mut Expr) -> Vec<&mut Expr> {
             None => vec![],
         },
         Expr::BinaryExpr(both)
-            if matches!(both.op, Operator::IsDistinctFrom | Operator::IsNotDistinctFrom) && since(PlannerEdition::Second) =>
+            if matches!(both.op, Operator::IsDistinctFrom | Operator::IsNotDistinctFrom)
+                && since(PlannerEdition::Second) =>
         {
             vec![&mut both.left, &mut both.right]
         }

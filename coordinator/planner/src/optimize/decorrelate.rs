@@ -80,7 +80,8 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
         };
         let replaced = match &node {
             LogicalPlan::Filter(filter) => {
-                let condition = replace(subquery_predicates::condition(filter.predicate.clone(), input.schema(), all)?)?;
+                let condition =
+                    replace(subquery_predicates::condition(filter.predicate.clone(), input.schema(), all)?)?;
                 let columns = input.schema().columns().into_iter().map(Expr::Column);
                 LogicalPlanBuilder::from(joined).filter(condition)?.project(columns)?.build()?
             }
@@ -153,7 +154,8 @@ pub fn is_done(before: &LogicalPlan, after: &LogicalPlan) -> Result<bool> {
         is_done &= match node {
             LogicalPlan::Join(join) => {
                 let is_marked = matches!(join.join_type, JoinType::LeftMark | JoinType::RightMark);
-                let lacks_rows = join.null_aware && reads_outside && !has_windows(join) && since(PlannerEdition::Second);
+                let lacks_rows =
+                    join.null_aware && reads_outside && !has_windows(join) && since(PlannerEdition::Second);
                 !is_marked && !lacks_rows
             }
             _ => true,

@@ -6,9 +6,9 @@
 //! expressions below filters (sources decode whole columns anyway).
 
 pub mod align;
-pub mod subquery_predicates;
 pub mod decorrelate;
 pub mod join_keys;
+pub mod subquery_predicates;
 
 use crate::logical::{opaque, size};
 use datafusion_common::config::ConfigOptions;

@@ -8,7 +8,7 @@
 //! fits two operators equally well is not used.
 
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{AggregateCall, StateInheritance, Plan};
+use ef_proto::plan::{AggregateCall, Plan, StateInheritance};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,7 +87,11 @@ pub fn heirs(old: (&Plan, &StateMeanings), new: (&Plan, &StateMeanings)) -> Vec<
 /// The operators of all parts that inherit state, and the names under which their columns cross bridges. Rows of the
 /// old revision may still be buffered at a bridge, so an inherited column keeps its name, and a new one gets a name
 /// that was never used. `names` are the old revision's names.
-pub fn inherit_state(old: &StateMeanings, new: &StateMeanings, names: &ColumnNames) -> (Vec<StateInheritance>, ColumnNames) {
+pub fn inherit_state(
+    old: &StateMeanings,
+    new: &StateMeanings,
+    names: &ColumnNames,
+) -> (Vec<StateInheritance>, ColumnNames) {
     let mut all: ColumnNames = names.clone();
     all.retain(|id, _| new.contains_key(id));
     let heirs = pairs(old, new);
@@ -162,7 +166,10 @@ fn settled(old: &StateMeanings, new: &StateMeanings, mut heirs: Vec<StateInherit
     }
 }
 
-fn fit((old, was): (OperatorId, &StateMeaning), (new, is): (OperatorId, &StateMeaning)) -> Option<(MatchRank, StateInheritance)> {
+fn fit(
+    (old, was): (OperatorId, &StateMeaning),
+    (new, is): (OperatorId, &StateMeaning),
+) -> Option<(MatchRank, StateInheritance)> {
     let both = || is.inputs.iter().filter_map(|(from, input)| Some((input, was.inputs.get(from)?)));
     // Each join side must keep one of its origins, or it would inherit the state of another table.
     let stays = |input: &InputLineage| both().any(|(now, _)| now.number == input.number);

@@ -71,7 +71,13 @@ pub fn expand(body: &mut SetExpr) -> Result<(), PlannerError> {
     Ok(())
 }
 
-fn of_set(select: &Select, set: &GroupingSetExprs, sets: &[GroupingSetExprs], all: &HashSet<Expr>, spelling: &ExprNormalizer) -> SetExpr {
+fn of_set(
+    select: &Select,
+    set: &GroupingSetExprs,
+    sets: &[GroupingSetExprs],
+    all: &HashSet<Expr>,
+    spelling: &ExprNormalizer,
+) -> SetExpr {
     let mut select = select.clone();
     select.group_by = GroupByExpr::Expressions(set.clone(), vec![]);
     // Alias each column, so that it keeps its name where it is replaced by NULL.

@@ -8,15 +8,15 @@ pub mod call;
 pub mod check;
 pub mod group_window;
 pub mod grouping;
-pub mod named_windows;
-pub mod pattern;
 pub mod name_spans;
+pub mod named_windows;
+pub mod normalizer;
+pub mod pattern;
 pub mod recognize;
 pub mod rewriter;
 pub mod row_subqueries;
 pub mod sets;
 pub mod similar;
-pub mod normalizer;
 pub mod table;
 pub mod table_call;
 pub mod ttl;
@@ -43,11 +43,12 @@ use name_spans::NameSpans;
 use rewriter::{QueryRewriter, visit};
 use std::collections::HashSet;
 use std::ops::ControlFlow;
-pub use table_call::{TableCallArgument, ArgumentValue, TableCall};
+pub use table_call::{ArgumentValue, TableCall, TableCallArgument};
 
 /// Rewrites a query. Returns its table function calls and the positions of its names.
 pub fn query(query: &mut Query, catalog: &SqlCatalog) -> Result<(Vec<TableCall>, NameSpans), PlannerError> {
-    let mut rewriter = QueryRewriter { own: catalog.functions.clone(), ttls: catalog.ttls.clone(), ..QueryRewriter::default() };
+    let mut rewriter =
+        QueryRewriter { own: catalog.functions.clone(), ttls: catalog.ttls.clone(), ..QueryRewriter::default() };
     visit(query, &mut rewriter)?;
     Ok((rewriter.calls, rewriter.places))
 }
@@ -113,7 +114,8 @@ impl VisitorMut for QueryRewriter {
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> Flow {
-        let checked = named_windows::replace(select).and_then(|()| check::select(select)).and_then(|()| version::check(select));
+        let checked =
+            named_windows::replace(select).and_then(|()| check::select(select)).and_then(|()| version::check(select));
         let checked = checked.and_then(|()| row_subqueries::replace(select));
         if let Err(error) = checked.and_then(|()| group_window::replace(select)) {
             return fail(error);
@@ -338,7 +340,8 @@ impl QueryRewriter {
                 *alias = None;
             }
             visit(&mut input, self)?;
-            let args = vec![TableCallArgument { parameter: "TTL", value: ArgumentValue::Number(ttl.ms), span: ttl.span }];
+            let args =
+                vec![TableCallArgument { parameter: "TTL", value: ArgumentValue::Number(ttl.ms), span: ttl.span }];
             let call = TableCall { args, ..TableCall::new(STATE_TTL, input, ttl.span) };
             *factor = self.replace(call, Some(alias));
         }

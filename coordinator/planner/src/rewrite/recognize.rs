@@ -3,7 +3,7 @@
 //! column that represents the item.
 
 use super::call::nulls_are_least;
-use super::pattern::{ITEM, ParsedPatternItem, MatchRecognizeClause, ParsedTieBreak, ParsedPatternVariable};
+use super::pattern::{ITEM, MatchRecognizeClause, ParsedPatternItem, ParsedPatternVariable, ParsedTieBreak};
 use super::rewriter::{QueryRewriter, visit};
 use crate::functions::LIBRARY;
 use crate::logical::pattern::PatternNavigation;
@@ -24,7 +24,10 @@ const PATTERNS: &str =
     "accepted: variables one after the other, each with ?, *, +, {n}, {n,}, {n,m}, or with these followed by ?";
 
 /// Splits a MATCH_RECOGNIZE into its table and the rest.
-pub fn recognize(factor: TableFactor, rewriter: &mut QueryRewriter) -> Result<(TableFactor, MatchRecognizeClause), PlannerError> {
+pub fn recognize(
+    factor: TableFactor,
+    rewriter: &mut QueryRewriter,
+) -> Result<(TableFactor, MatchRecognizeClause), PlannerError> {
     let at = factor.span();
     let TableFactor::MatchRecognize {
         table,
@@ -130,14 +133,27 @@ pub fn recognize(factor: TableFactor, rewriter: &mut QueryRewriter) -> Result<(T
     }
     let mut items = reader.items;
     items.iter_mut().try_for_each(|item| visit(&mut item.expr, rewriter))?;
-    let recognize =
-        MatchRecognizeClause { partition_by, order_by, ties, variables, items, measures: made, skip, skip_variable, within_ms };
+    let recognize = MatchRecognizeClause {
+        partition_by,
+        order_by,
+        ties,
+        variables,
+        items,
+        measures: made,
+        skip,
+        skip_variable,
+        within_ms,
+    };
     Ok((table, recognize))
 }
 
 type TokenSpan = datafusion_sql::sqlparser::tokenizer::Span;
 
-fn sequence(pattern: &MatchRecognizePattern, at: TokenSpan, into: &mut Vec<ParsedPatternVariable>) -> Result<(), PlannerError> {
+fn sequence(
+    pattern: &MatchRecognizePattern,
+    at: TokenSpan,
+    into: &mut Vec<ParsedPatternVariable>,
+) -> Result<(), PlannerError> {
     use MatchRecognizePattern::{Alternation, Concat, Exclude, Group, Permute, Repetition, Symbol};
     let mut variable = |symbol: &MatchRecognizeSymbol, least: u32, most: Option<u32>, greedy: bool| {
         let MatchRecognizeSymbol::Named(name) = symbol else {
@@ -279,10 +295,13 @@ impl PatternItemCollector<'_> {
                 };
                 let mut value = args.and_then(|args| args.into_iter().next()).ok_or_else(usage)?;
                 let variable = self.variable_of(&mut value)?;
-                let read = if name == "FIRST" { PatternNavigation::First(offset) } else { PatternNavigation::Last(offset) };
+                let read =
+                    if name == "FIRST" { PatternNavigation::First(offset) } else { PatternNavigation::Last(offset) };
                 Some(self.item(variable, read, value))
             }
-            "MATCH_ROWTIME" => Some(self.item(None, PatternNavigation::Last(0), Expr::Identifier(self.order_by.clone()))),
+            "MATCH_ROWTIME" => {
+                Some(self.item(None, PatternNavigation::Last(0), Expr::Identifier(self.order_by.clone())))
+            }
             "MATCH_PROCTIME" => Some(call(Ident::with_span(at, "PROCTIME"), vec![])),
             "PREV" | "NEXT" | "CLASSIFIER" | "MATCH_NUMBER" => {
                 return Err(unsupported(name, at, "accepted: LAST(a.column, 1) for the row before, FIRST, aggregates"));

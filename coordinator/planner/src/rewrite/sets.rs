@@ -42,7 +42,8 @@ pub fn replace(body: &mut SetExpr, rewriter: &mut QueryRewriter) -> Result<(), P
     let (input, other) = (side(left)?, side(right)?);
     let call = TableCall { other: Some(other), ..TableCall::new(function, input, at) };
     let factor = rewriter.replace(call, None);
-    let query = Parser::new(&FlinkDialect).try_with_sql(&format!("SELECT * FROM {factor}")).and_then(|mut p| p.parse_query());
+    let query =
+        Parser::new(&FlinkDialect).try_with_sql(&format!("SELECT * FROM {factor}")).and_then(|mut p| p.parse_query());
     *body = *query.map_err(|error| PlannerError::new(error.to_string(), at))?.body;
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Table functions in FROM: `f(TABLE t, …)` with positional or named arguments becomes a [`TableCall`].
 
 use super::rewriter::{QueryRewriter, visit};
-use super::table_call::{TableCallArgument, ArgumentValue, TableCall, named};
+use super::table_call::{ArgumentValue, TableCall, TableCallArgument, named};
 use crate::statement::table_functions::{ParameterKind, TABLE_FUNCTIONS, TableFunction};
 use crate::statement::tokens::TABLE_ARGUMENT;
 use crate::text::build::arguments;

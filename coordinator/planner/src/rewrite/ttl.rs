@@ -6,7 +6,10 @@ use crate::text::name;
 use datafusion_sql::sqlparser::ast::{Ident, ObjectNamePart, Select, TableAlias, TableFactor};
 
 /// The input of a query that a hint names, and its name in the query.
-pub fn input<'a>(select: &'a mut Select, ttl: &StateTtlHint) -> Result<(&'a mut TableFactor, TableAlias), PlannerError> {
+pub fn input<'a>(
+    select: &'a mut Select,
+    ttl: &StateTtlHint,
+) -> Result<(&'a mut TableFactor, TableAlias), PlannerError> {
     let tables = select.from.iter_mut();
     let factors = tables.flat_map(|table| {
         std::iter::once(&mut table.relation).chain(table.joins.iter_mut().map(|join| &mut join.relation))

@@ -108,8 +108,11 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
     let expr = parser.parse_expr()?;
     parser.expect_keyword_is(Keyword::AS)?;
     let null = matches!(&expr, Expr::Value(value) if value.value == ast::Value::Null);
-    let (ty, fit, digits) =
-        if null { (types::parse_type(parser)?.0, LengthConstraint::Any, None) } else { types::parse_cast_type(parser)? };
+    let (ty, fit, digits) = if null {
+        (types::parse_type(parser)?.0, LengthConstraint::Any, None)
+    } else {
+        types::parse_cast_type(parser)?
+    };
     parser.expect_token(&Token::RParen)?;
     let digits = digits.filter(|_| since(PlannerEdition::Second));
     let data_type = types::written(&ty, digits, at);

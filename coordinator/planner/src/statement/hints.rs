@@ -2,9 +2,9 @@
 //! declared `LIKE t`. `ttl.rs` reads the hint `STATE_TTL` after a SELECT, and `lookup_hint.rs` the hint `LOOKUP`. Other
 //! hints concern Flink's optimizer, and have no effect.
 
+use super::common_parsers::{WithOptions, options};
 use super::dialect::FlinkDialect;
 use super::lookup_hint::{self, LOOKUP, LookupHint};
-use super::common_parsers::{WithOptions, options};
 use super::tree::{CreateTable, LikeClause};
 use super::ttl::{self, STATE_TTL, StateTtlHints};
 use crate::text::diagnose::from_parser;
@@ -110,7 +110,11 @@ impl SqlHints {
         let name = (1..).map(named).find(|name| !is_taken(name)).unwrap_or_default();
         *table = Word { value: name.clone(), quote_style: Some('`'), keyword: Keyword::NoKeyword };
         let empty = CreateTable::new(SpannedName { text: name, span: span(place) }, true);
-        self.tables.push(CreateTable { options: WithOptions { values, places }, like: Some(LikeClause::all_of(like)), ..empty });
+        self.tables.push(CreateTable {
+            options: WithOptions { values, places },
+            like: Some(LikeClause::all_of(like)),
+            ..empty
+        });
     }
 }
 

@@ -2,7 +2,8 @@
 
 use super::common_parsers::name;
 use super::tree::{
-    CONSTRAINTS, ColumnDefKind, CreateTable, GENERATED, LikeClause, METADATA, OPTIONS, PARTITIONS, PARTS, LikeMergeRule, WATERMARKS,
+    CONSTRAINTS, ColumnDefKind, CreateTable, GENERATED, LikeClause, LikeMergeRule, METADATA, OPTIONS, PARTITIONS,
+    PARTS, WATERMARKS,
 };
 use crate::text::error::PlannerError;
 use crate::text::token::{expect_word, unexpected, word};

@@ -1,13 +1,13 @@
 //! Parses statements: a recursive descent parser for Flink's DDL and job statements, around sqlparser's grammar of
 //! queries, expressions and types.
 
+pub mod common_parsers;
 pub mod dialect;
 pub mod expression;
 pub mod hints;
 pub mod json;
 pub mod like;
 pub mod lookup_hint;
-pub mod common_parsers;
 pub mod table;
 pub mod table_functions;
 pub mod tokens;
@@ -19,13 +19,13 @@ use crate::text::error::{PlannerError, SqlSpan, edit_distance};
 use crate::text::name::SpannedName;
 use crate::text::token::{expect_word, peek_word, span, unexpected, word};
 use crate::text::vars::SubstitutedSql;
+use common_parsers::{comment, fields, if_not_exists, name, names, option_word, options, string};
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
 use dialect::FlinkDialect;
 use ef_proto::schema::Schema;
-use common_parsers::{comment, fields, if_not_exists, name, names, option_word, options, string};
 use table::create_table;
-use tree::{DropTarget, StatementKind, ShowTarget, ParsedStatement};
+use tree::{DropTarget, ParsedStatement, ShowTarget, StatementKind};
 use ttl::StateTtlHints;
 
 /// All statements of a file, its STATE_TTL hints, and a notice for each hint without effect.

@@ -1,7 +1,7 @@
 //! `CREATE TABLE`: columns, watermark, primary key, options.
 
-use super::like::like;
 use super::common_parsers::{comment, if_not_exists, name, names, options, string};
+use super::like::like;
 use super::tree::{ColumnDef, ColumnDefKind, CreateTable, StatementKind};
 use crate::text::diagnose::from_parser;
 use crate::text::error::PlannerError;

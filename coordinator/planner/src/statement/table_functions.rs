@@ -83,13 +83,21 @@ const ALL: &[TableFunction] = &[
         name: "HOP",
         parameters: &[DATA, TIMECOL, ("SLIDE", INTERVAL), ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '2' SECOND (slide), INTERVAL '10' SECOND (size) [, offset])",
-        gives: TableFunctionOutput::Windows(|[slide_ms, size_ms, offset_ms]| WindowKind::Hop { size_ms, slide_ms, offset_ms }),
+        gives: TableFunctionOutput::Windows(|[slide_ms, size_ms, offset_ms]| WindowKind::Hop {
+            size_ms,
+            slide_ms,
+            offset_ms,
+        }),
     },
     TableFunction {
         name: "CUMULATE",
         parameters: &[DATA, TIMECOL, ("STEP", INTERVAL), ("SIZE", INTERVAL), OFFSET],
         usage: "accepted: CUMULATE(TABLE t, DESCRIPTOR(ts), INTERVAL '2' MINUTE (step), INTERVAL '10' MINUTE (size) [, offset])",
-        gives: TableFunctionOutput::Windows(|[step_ms, max_ms, offset_ms]| WindowKind::Cumulate { max_ms, step_ms, offset_ms }),
+        gives: TableFunctionOutput::Windows(|[step_ms, max_ms, offset_ms]| WindowKind::Cumulate {
+            max_ms,
+            step_ms,
+            offset_ms,
+        }),
     },
     TableFunction {
         name: "SESSION",

@@ -1,7 +1,7 @@
 //! Tests which joins are interval joins, and where time attributes survive a join.
 
-mod top_n;
 mod subqueries;
+mod top_n;
 
 use super::{TABLES, kinds, planned, refused};
 use ef_proto::plan::{Join, JoinKind, OperatorKind};

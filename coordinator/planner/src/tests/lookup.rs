@@ -71,7 +71,11 @@ fn a_lookup_asks_by_its_key_for_the_columns_that_are_used_and_the_key() {
     let op = plan.operators.iter().find(|op| op.kind.name() == "LookupJoin").expect("there");
     assert_eq!((name, op.schema.fields[*column].name.as_str()), ("id", "device_id"));
     assert_eq!(op.name, "LookupJoin(devices on device_id = id)");
-    assert!(plan.edges.iter().all(|edge| edge.exchange == ExchangeStrategy::Forward || edge.exchange == ExchangeStrategy::Gather));
+    assert!(
+        plan.edges
+            .iter()
+            .all(|edge| edge.exchange == ExchangeStrategy::Forward || edge.exchange == ExchangeStrategy::Gather)
+    );
 }
 
 #[test]

@@ -9,11 +9,11 @@ mod lookup;
 mod manual;
 mod models;
 mod pathological;
-mod user_functions;
 mod patterns;
 mod statements;
 mod time;
 mod types;
+mod user_functions;
 
 use super::bind::bind;
 use super::bind::bound::BoundScript;

@@ -7,7 +7,7 @@ use crate::logical::catalog::ColumnKind;
 use crate::{plan, plan_with_notices};
 use ef_proto::connector::{DatagenField, SourceConnector};
 use ef_proto::expr::{Expr, ExprKind};
-use ef_proto::plan::{PlanEdge, OperatorKind, EdgeOutput, Plan, Source, WindowKind};
+use ef_proto::plan::{EdgeOutput, OperatorKind, Plan, PlanEdge, Source, WindowKind};
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
 

@@ -53,7 +53,9 @@ fn a_time_attribute_stays_one_through_what_does_not_change_it() {
     ] {
         let plan = planned(&tumble(input, column), 1);
         let hourly = plan.operators.iter().find_map(|op| match &op.kind {
-            OperatorKind::WindowAggregate(w) if w.window == (WindowKind::Tumble { size_ms: 3_600_000, offset_ms: 0 }) => {
+            OperatorKind::WindowAggregate(w)
+                if w.window == (WindowKind::Tumble { size_ms: 3_600_000, offset_ms: 0 }) =>
+            {
                 Some(w.time)
             }
             _ => None,

@@ -22,7 +22,9 @@ pub fn on_deep_stack<T: Send>(plan: impl FnOnce() -> Result<T, PlannerError> + S
         let thread = std::thread::Builder::new().name("planner".into()).stack_size(STACK_BYTES);
         match thread.spawn_scoped(scope, plan) {
             Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-            Err(error) => Err(PlannerError::new(format!("cannot start the planner's thread: {error}"), SqlSpan::UNKNOWN)),
+            Err(error) => {
+                Err(PlannerError::new(format!("cannot start the planner's thread: {error}"), SqlSpan::UNKNOWN))
+            }
         }
     })
 }

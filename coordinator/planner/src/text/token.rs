@@ -34,7 +34,12 @@ pub fn unexpected<T>(parser: &Parser, accepted: &str) -> Result<T, ParserError> 
 }
 
 pub fn span(token: TokenSpan) -> SqlSpan {
-    SqlSpan { line: token.start.line, column: token.start.column, end_line: token.end.line, end_column: token.end.column }
+    SqlSpan {
+        line: token.start.line,
+        column: token.start.column,
+        end_line: token.end.line,
+        end_column: token.end.column,
+    }
 }
 
 pub fn is_word(token: &TokenWithSpan, expected: &str) -> bool {

@@ -123,7 +123,9 @@ pub fn parse_sized_type(parser: &mut Parser) -> Result<(DataType, bool, LengthCo
     let digits = if word(parser, 0, &["TIMESTAMP", "TIMESTAMP_LTZ"]) { length } else { None };
     let (ty, nullable) = parse_type(parser)?;
     let fit = match (&ty, digits) {
-        (DataType::String, _) if varchar || char && varying => length.map_or(LengthConstraint::Any, LengthConstraint::Most),
+        (DataType::String, _) if varchar || char && varying => {
+            length.map_or(LengthConstraint::Any, LengthConstraint::Most)
+        }
         // The standard's CHAR is CHAR(1).
         (DataType::String, _) if char => LengthConstraint::Exactly(length.unwrap_or(1)),
         (_, Some(digits @ (0 | 1 | 2 | 4 | 5 | 7 | 8))) if ty.is_timestamp() => LengthConstraint::Digits(digits as u8),

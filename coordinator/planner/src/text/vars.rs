@@ -82,7 +82,10 @@ pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<Substitu
 
 /// Substitutes variables by calling `value` with each name and the preceding statement text, without comments and
 /// quoted contents. An error from `value` is appended to the hint of the "not set" error.
-fn scan(sql: &str, value: &mut dyn FnMut(&str, &str) -> Result<String, String>) -> Result<SubstitutedSql, PlannerError> {
+fn scan(
+    sql: &str,
+    value: &mut dyn FnMut(&str, &str) -> Result<String, String>,
+) -> Result<SubstitutedSql, PlannerError> {
     let mut code = String::new();
     let chars: Vec<char> = sql.chars().collect();
     let mut text = String::with_capacity(sql.len());
@@ -92,7 +95,11 @@ fn scan(sql: &str, value: &mut dyn FnMut(&str, &str) -> Result<String, String>) 
         let (c, next) = (chars[i], chars.get(i + 1).copied());
         let is_for_workers = chars[i..].starts_with(&SECRET) || chars[i..].starts_with(&SITE);
         let is_for_workers = is_for_workers && within == LexicalContext::Quoted('\'');
-        if c == '$' && next == Some('{') && !is_for_workers && matches!(within, LexicalContext::Code | LexicalContext::Quoted(_)) {
+        if c == '$'
+            && next == Some('{')
+            && !is_for_workers
+            && matches!(within, LexicalContext::Code | LexicalContext::Quoted(_))
+        {
             let (line, column) = position(&original_lines, i);
             let at = SqlSpan::at(line, column);
             let end = chars[i..].iter().position(|c| *c == '}' || *c == '\n').map(|n| i + n);
@@ -138,7 +145,8 @@ fn scan(sql: &str, value: &mut dyn FnMut(&str, &str) -> Result<String, String>) 
         };
         match (before, within) {
             (LexicalContext::Code, LexicalContext::Code) if c == ';' => code.clear(),
-            (LexicalContext::Code, LexicalContext::Code | LexicalContext::Quoted(_)) | (LexicalContext::Quoted(_), LexicalContext::Code) => code.push(c),
+            (LexicalContext::Code, LexicalContext::Code | LexicalContext::Quoted(_))
+            | (LexicalContext::Quoted(_), LexicalContext::Code) => code.push(c),
             (LexicalContext::Code, _) => code.push(' '),
             _ => {}
         }

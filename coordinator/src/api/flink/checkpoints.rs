@@ -5,11 +5,11 @@ use super::{Answer, FlinkError, FlinkJobPath, long_id, vertices};
 use crate::api::ask::ask;
 use crate::api::insight::look;
 use crate::api::limits;
-use crate::leader::{InsightQuery, LeaderRequest, LeaderResponse, InsightResponse};
+use crate::leader::{InsightQuery, InsightResponse, LeaderRequest, LeaderResponse};
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::StatusCode;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::job_config::JobConfig;
 use ef_proto::wire::generated::control::*;
 use serde::Deserialize;
@@ -149,7 +149,8 @@ pub async fn savepoint_status(job: FlinkJobPath) -> Answer {
     let request = LeaderRequest::ListSavepoints(ListSavepointsRequest { job: job.row.id.clone() });
     let savepoints = ask!(job.handle, request, LeaderResponse::Savepoints(all) => all.savepoints)?;
     let found = savepoints.into_iter().find(|savepoint| long_id(&savepoint.id) == job.part("trigger"));
-    let savepoint = found.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has no savepoint with this trigger id"))?;
+    let savepoint =
+        found.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has no savepoint with this trigger id"))?;
     let (status, operation) = match savepoint.state.as_str() {
         "IN_PROGRESS" => ("IN_PROGRESS", Value::Null),
         "COMPLETED" => ("COMPLETED", json!({ "location": savepoint.path })),

@@ -5,7 +5,7 @@ use crate::api::ask::ask;
 use crate::api::http::responses::CallerHandle;
 use crate::api::insight::look;
 use crate::api::limits;
-use crate::leader::{LeaderHandle, InsightQuery, LeaderRequest, LeaderResponse, InsightResponse};
+use crate::leader::{InsightQuery, InsightResponse, LeaderHandle, LeaderRequest, LeaderResponse};
 use axum::Json;
 use axum::extract::{Path, Query};
 use ef_proto::error::Error;
@@ -89,7 +89,11 @@ pub async fn worker(CallerHandle(handle): CallerHandle, Path(id): Path<String>) 
     Ok(Json(shown))
 }
 
-pub async fn worker_metrics(CallerHandle(handle): CallerHandle, Path(id): Path<String>, Query(wanted): Query<FlinkMetricsQuery>) -> Answer {
+pub async fn worker_metrics(
+    CallerHandle(handle): CallerHandle,
+    Path(id): Path<String>,
+    Query(wanted): Query<FlinkMetricsQuery>,
+) -> Answer {
     let worker = find(&handle, id).await?;
     Ok(wanted
         .of(crate::api::metrics::FLINK_WORKERS.map(|(name, value)| metric(name.replace('_', "."), value(&worker)))))

@@ -1,12 +1,14 @@
 //! Flink's routes for jobs.
 
-use super::{Answer, FlinkError, FlinkJobPath, FlinkVertex, FlinkMetricsQuery, job_id, job_rows, long_id, metric, vertices};
+use super::{
+    Answer, FlinkError, FlinkJobPath, FlinkMetricsQuery, FlinkVertex, job_id, job_rows, long_id, metric, vertices,
+};
 use crate::api::ask::ask;
 use crate::api::http::responses::CallerHandle;
 use crate::api::insight::look;
 use crate::api::metrics::{FLINK_JOBS, JobMetrics};
 use crate::api::now_ms;
-use crate::leader::{InsightQuery, LeaderRequest, LeaderResponse, InsightResponse};
+use crate::leader::{InsightQuery, InsightResponse, LeaderRequest, LeaderResponse};
 use axum::Json;
 use axum::extract::Query;
 use axum::http::StatusCode;

@@ -9,7 +9,7 @@ use crate::leader::{InsightQuery, InsightResponse};
 use axum::Json;
 use axum::extract::Query;
 use ef_proto::counters::{Counter, CounterValues};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::SubtaskRow;
 use serde_json::{Value, json};
 
@@ -26,7 +26,11 @@ async fn find(job: &FlinkJobPath) -> Result<Task, Error> {
     let vertex = vertices(&graph).into_iter().find(|vertex| vertex.id == job.part("vertex"));
     let vertex = vertex.ok_or_else(|| Error::new(ErrorCode::NotFound, "the job has no vertex with this id"))?;
     let of = async |operator: &str| {
-        look!(job.handle, InsightQuery::Subtasks { job: job.row.id.clone(), operator: operator.into() }, InsightResponse::Subtasks)
+        look!(
+            job.handle,
+            InsightQuery::Subtasks { job: job.row.id.clone(), operator: operator.into() },
+            InsightResponse::Subtasks
+        )
     };
     let (first, last) = (of(&vertex.first.id).await?.subtasks, of(&vertex.last.id).await?.subtasks);
     let subtasks = first.into_iter().zip(last).collect();

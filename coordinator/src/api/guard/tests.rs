@@ -1,12 +1,15 @@
 //! Calls every method as every kind of caller, over real TLS connections, against a leader that knows three tokens.
 
-use super::super::{ApiListeners, ApiConfig, bind, serve};
+use super::super::{ApiConfig, ApiListeners, bind, serve};
 use super::*;
 use crate::access::UserRole;
 use crate::leader::LeaderMessage;
 use crate::security::{CertificateLifetimes, CoordinatorCertificates};
 use ef_proto::wire::METHODS;
-use ef_tls::{CertificateAuthority, TlsCredentials, ReloadableCredentials, MemberIdentity, MemberKeyPair, PinnedTransport, MemberRole, TokenSecret, ClientTransport};
+use ef_tls::{
+    CertificateAuthority, ClientTransport, MemberIdentity, MemberKeyPair, MemberRole, PinnedTransport,
+    ReloadableCredentials, TlsCredentials, TokenSecret,
+};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -87,8 +90,13 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     // Backdate the authority, so that it is older than the expired certificate.
     let earlier = Arc::new(|| now_ms() - 4 * WEEK_MS);
-    drop(CoordinatorCertificates::own(directory.path(), Vec::new(), CertificateLifetimes::default(), earlier).expect("made"));
-    let security = CoordinatorCertificates::own(directory.path(), Vec::new(), CertificateLifetimes::default(), Arc::new(now_ms)).expect("made");
+    drop(
+        CoordinatorCertificates::own(directory.path(), Vec::new(), CertificateLifetimes::default(), earlier)
+            .expect("made"),
+    );
+    let security =
+        CoordinatorCertificates::own(directory.path(), Vec::new(), CertificateLifetimes::default(), Arc::new(now_ms))
+            .expect("made");
     let stored = std::fs::read_to_string(directory.path().join("authority.json")).expect("written");
     let own: CertificateAuthority = serde_json::from_str(&stored).expect("as it was written");
     let foreign = CertificateAuthority::new("another".into(), now_ms()).expect("made");

@@ -7,7 +7,7 @@ use crate::api::{access, limits, models};
 use crate::leader::{LeaderRequest, LeaderResponse};
 use axum::extract::{Path, Query};
 use axum::{Extension, Json};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::access::Caller;
 use ef_proto::wire::generated::control::*;
 use serde::Deserialize;
@@ -16,7 +16,10 @@ use std::sync::Arc;
 /// Maximum number of entries returned from a model's history.
 const MODEL_CHANGES: u32 = 100;
 
-pub async fn who_am_i(CallerHandle(handle): CallerHandle, Extension(context): Extension<Arc<ApiContext>>) -> ApiResult<Caller> {
+pub async fn who_am_i(
+    CallerHandle(handle): CallerHandle,
+    Extension(context): Extension<Arc<ApiContext>>,
+) -> ApiResult<Caller> {
     Ok(Json(access::who(&handle, context.api_config.security.as_deref())?))
 }
 
@@ -26,7 +29,8 @@ pub async fn jobs(CallerHandle(handle): CallerHandle) -> ApiResult<ListJobsRespo
 
 pub async fn job(CallerHandle(handle): CallerHandle, Path(job): Path<String>) -> ApiResult<JobDescription> {
     limits::named("job", &job)?;
-    answer(async { ask!(handle, LeaderRequest::DescribeJob(JobRequest { job }), LeaderResponse::Job(job) => *job) }).await
+    answer(async { ask!(handle, LeaderRequest::DescribeJob(JobRequest { job }), LeaderResponse::Job(job) => *job) })
+        .await
 }
 
 pub async fn events(CallerHandle(handle): CallerHandle, Path(job): Path<String>) -> ApiResult<JobEvents> {
@@ -37,22 +41,36 @@ pub async fn events(CallerHandle(handle): CallerHandle, Path(job): Path<String>)
     .await
 }
 
-pub async fn submit(CallerHandle(handle): CallerHandle, Json(request): Json<SubmitRequest>) -> ApiResult<SubmitResponse> {
+pub async fn submit(
+    CallerHandle(handle): CallerHandle,
+    Json(request): Json<SubmitRequest>,
+) -> ApiResult<SubmitResponse> {
     limits::submit(&request)?;
-    let submitted = async { ask!(handle, LeaderRequest::Submit(request), LeaderResponse::Submit(submitted) => submitted) };
+    let submitted =
+        async { ask!(handle, LeaderRequest::Submit(request), LeaderResponse::Submit(submitted) => submitted) };
     Ok(Json(within(PLANNING, submitted).await?))
 }
 
-pub async fn explain(CallerHandle(handle): CallerHandle, Json(request): Json<ExplainRequest>) -> ApiResult<ExplainResponse> {
+pub async fn explain(
+    CallerHandle(handle): CallerHandle,
+    Json(request): Json<ExplainRequest>,
+) -> ApiResult<ExplainResponse> {
     limits::explain(&request)?;
     Ok(Json(
-        within(PLANNING, async { ask!(handle, LeaderRequest::Explain(request), LeaderResponse::Explain(plan) => plan) }).await?,
+        within(PLANNING, async {
+            ask!(handle, LeaderRequest::Explain(request), LeaderResponse::Explain(plan) => plan)
+        })
+        .await?,
     ))
 }
 
-pub async fn preview(CallerHandle(handle): CallerHandle, Json(request): Json<SubmitRequest>) -> ApiResult<SubmitResponse> {
+pub async fn preview(
+    CallerHandle(handle): CallerHandle,
+    Json(request): Json<SubmitRequest>,
+) -> ApiResult<SubmitResponse> {
     limits::submit(&request)?;
-    let submitted = async { ask!(handle, LeaderRequest::Preview(request), LeaderResponse::Submit(submitted) => submitted) };
+    let submitted =
+        async { ask!(handle, LeaderRequest::Preview(request), LeaderResponse::Submit(submitted) => submitted) };
     Ok(Json(within(PLANNING, submitted).await?))
 }
 
@@ -83,13 +101,21 @@ pub async fn rescale(
     Ok(Json(within(PLANNING, async { ask!(handle, request, LeaderResponse::RescaleJob(rescaled) => rescaled) }).await?))
 }
 
-pub async fn checkpoints(CallerHandle(handle): CallerHandle, Path(job): Path<String>) -> ApiResult<ListCheckpointsResponse> {
+pub async fn checkpoints(
+    CallerHandle(handle): CallerHandle,
+    Path(job): Path<String>,
+) -> ApiResult<ListCheckpointsResponse> {
     limits::named("job", &job)?;
-    answer(async { ask!(handle, LeaderRequest::ListCheckpoints(JobRequest { job }), LeaderResponse::Checkpoints(all) => all) })
-        .await
+    answer(async {
+        ask!(handle, LeaderRequest::ListCheckpoints(JobRequest { job }), LeaderResponse::Checkpoints(all) => all)
+    })
+    .await
 }
 
-pub async fn checkpoint(CallerHandle(handle): CallerHandle, Path(job): Path<String>) -> ApiResult<TriggerCheckpointResponse> {
+pub async fn checkpoint(
+    CallerHandle(handle): CallerHandle,
+    Path(job): Path<String>,
+) -> ApiResult<TriggerCheckpointResponse> {
     limits::named("job", &job)?;
     let request = LeaderRequest::TriggerCheckpoint(TriggerCheckpointRequest { job, dry_run: false });
     answer(async { ask!(handle, request, LeaderResponse::TriggerCheckpoint(triggered) => triggered) }).await
@@ -102,7 +128,10 @@ pub struct JobFilterQuery {
     job: String,
 }
 
-pub async fn savepoints(CallerHandle(handle): CallerHandle, Query(of): Query<JobFilterQuery>) -> ApiResult<ListSavepointsResponse> {
+pub async fn savepoints(
+    CallerHandle(handle): CallerHandle,
+    Query(of): Query<JobFilterQuery>,
+) -> ApiResult<ListSavepointsResponse> {
     limits::name("job", &of.job)?;
     let request = LeaderRequest::ListSavepoints(ListSavepointsRequest { job: of.job });
     answer(async { ask!(handle, request, LeaderResponse::Savepoints(all) => all) }).await
@@ -155,7 +184,10 @@ pub async fn site(by: CallerHandle, Path(name): Path<String>) -> ApiResult<Site>
     Ok(Json(found.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no site `{name}`")))?))
 }
 
-pub async fn models(CallerHandle(handle): CallerHandle, Extension(context): Extension<Arc<ApiContext>>) -> ApiResult<ListModelsResponse> {
+pub async fn models(
+    CallerHandle(handle): CallerHandle,
+    Extension(context): Extension<Arc<ApiContext>>,
+) -> ApiResult<ListModelsResponse> {
     answer(models::list(models::present(&context.api_config.models)?, handle.caller())).await
 }
 

@@ -62,7 +62,11 @@ pub struct TokenExpired;
 
 impl TopicFeed {
     /// Fetches the topic's response again if a refresh is due.
-    pub async fn refresh(&mut self, routes: &Router, request: impl FnOnce() -> Request<Body>) -> Result<(), TokenExpired> {
+    pub async fn refresh(
+        &mut self,
+        routes: &Router,
+        request: impl FnOnce() -> Request<Body>,
+    ) -> Result<(), TokenExpired> {
         let start = Instant::now();
         if self.due.is_some_and(|due| start + JITTER < due) {
             return Ok(());

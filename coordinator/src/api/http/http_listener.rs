@@ -2,7 +2,7 @@
 
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
-use ef_tls::{AcceptedConnections, ReceivedBytes, PeerInfo, AcceptedStream};
+use ef_tls::{AcceptedConnections, AcceptedStream, PeerInfo, ReceivedBytes};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio_stream::StreamExt;
@@ -35,7 +35,12 @@ impl axum::serve::Listener for HttpListener {
     }
 
     fn local_addr(&self) -> std::io::Result<PeerInfo> {
-        Ok(PeerInfo { address: Some(self.address), how: ef_tls::PeerTransport::Plain, key: None, heard: ReceivedBytes::default() })
+        Ok(PeerInfo {
+            address: Some(self.address),
+            how: ef_tls::PeerTransport::Plain,
+            key: None,
+            heard: ReceivedBytes::default(),
+        })
     }
 }
 

@@ -4,13 +4,16 @@ use super::responses::{ApiResult, CallerHandle, answer};
 use crate::api::insight::{self, ApiContext, look};
 use crate::api::{limits, lock};
 use crate::insight::history;
-use crate::leader::{LeaderHandle, InsightQuery, InsightResponse};
+use crate::leader::{InsightQuery, InsightResponse, LeaderHandle};
 use axum::extract::Path;
 use axum::{Extension, Json};
 use ef_proto::wire::generated::control::*;
 use std::sync::Arc;
 
-pub async fn overview(CallerHandle(handle): CallerHandle, Extension(context): Extension<Arc<ApiContext>>) -> ApiResult<Overview> {
+pub async fn overview(
+    CallerHandle(handle): CallerHandle,
+    Extension(context): Extension<Arc<ApiContext>>,
+) -> ApiResult<Overview> {
     answer(context.overview(&handle)).await
 }
 
@@ -18,12 +21,18 @@ pub async fn graph(CallerHandle(handle): CallerHandle, Path(job): Path<String>) 
     answer(insight::graph(&handle, job)).await
 }
 
-pub async fn subtasks(CallerHandle(handle): CallerHandle, Path((job, operator)): Path<(String, String)>) -> ApiResult<Subtasks> {
+pub async fn subtasks(
+    CallerHandle(handle): CallerHandle,
+    Path((job, operator)): Path<(String, String)>,
+) -> ApiResult<Subtasks> {
     limits::named("job", &job).and(limits::named("operator", &operator))?;
     answer(async { look!(handle, InsightQuery::Subtasks { job, operator }, InsightResponse::Subtasks) }).await
 }
 
-pub async fn rows(CallerHandle(handle): CallerHandle, Path((job, operator)): Path<(String, String)>) -> ApiResult<TableRows> {
+pub async fn rows(
+    CallerHandle(handle): CallerHandle,
+    Path((job, operator)): Path<(String, String)>,
+) -> ApiResult<TableRows> {
     limits::named("job", &job).and(limits::named("operator", &operator))?;
     answer(async { look!(handle, InsightQuery::Rows { job, operator }, InsightResponse::Rows) }).await
 }
@@ -57,7 +66,10 @@ pub async fn job_charts(
     Ok(Json(lock(&context.api_config.history).charts(&format!("{}{id}", history::JOB))))
 }
 
-pub async fn cluster_charts(CallerHandle(handle): CallerHandle, Extension(context): Extension<Arc<ApiContext>>) -> Json<Charts> {
+pub async fn cluster_charts(
+    CallerHandle(handle): CallerHandle,
+    Extension(context): Extension<Arc<ApiContext>>,
+) -> Json<Charts> {
     sums(&handle, &context, history::CLUSTER)
 }
 
@@ -71,5 +83,9 @@ pub async fn site_charts(
 
 /// Returns charts of totals over all jobs. They are empty for a caller who may see only some jobs.
 fn sums(handle: &LeaderHandle, context: &ApiContext, key: &str) -> Json<Charts> {
-    Json(if handle.caller().jobs.is_empty() { lock(&context.api_config.history).charts(key) } else { Charts::default() })
+    Json(if handle.caller().jobs.is_empty() {
+        lock(&context.api_config.history).charts(key)
+    } else {
+        Charts::default()
+    })
 }

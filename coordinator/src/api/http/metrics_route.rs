@@ -1,18 +1,18 @@
 //! The `/metrics` route: collects the data that the `metrics` module renders.
 
-use super::responses::{CallerHandle, PATIENCE, ApiError, within};
+use super::responses::{ApiError, CallerHandle, PATIENCE, within};
 use crate::api::ask::ask;
 use crate::api::insight::{self, ApiContext, look};
-use crate::api::metrics::{self, CertificateMetrics, ClusterMetrics, HealthMetrics, JobMetrics, FlinkTaskMetrics};
+use crate::api::metrics::{self, CertificateMetrics, ClusterMetrics, FlinkTaskMetrics, HealthMetrics, JobMetrics};
 use crate::api::now_ms;
 use crate::api::process::ProcessMetrics;
 use crate::insight::sites;
-use crate::leader::{LeaderHandle, InsightQuery, LeaderRequest, LeaderResponse, InsightResponse};
+use crate::leader::{InsightQuery, InsightResponse, LeaderHandle, LeaderRequest, LeaderResponse};
 use axum::Extension;
 use axum::extract::Query;
 use axum::http::header;
 use axum::response::{IntoResponse, Response as Page};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::{Job, JobDescription, JobRequest};
 use serde::Deserialize;
@@ -64,7 +64,9 @@ async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool
         CertificateMetrics { expires_at_ms, failures: security.failures() }
     });
     let members = match api_config.security {
-        Some(_) => ask!(handle, LeaderRequest::ListMembers { at_ms: now_ms() }, LeaderResponse::Members(members) => members)?,
+        Some(_) => {
+            ask!(handle, LeaderRequest::ListMembers { at_ms: now_ms() }, LeaderResponse::Members(members) => members)?
+        }
         None => Vec::new(),
     };
     let health = HealthMetrics {
@@ -82,8 +84,7 @@ async fn running(handle: &LeaderHandle, job: &Job, with_subtasks: bool) -> Resul
     let named = || JobRequest { job: job.id.clone() };
     let JobDescription { checkpoints: counts, slowest, operators, .. } =
         ask!(handle, LeaderRequest::DescribeJob(named()), LeaderResponse::Job(answer) => *answer)?;
-    let checkpoints =
-        ask!(handle, LeaderRequest::ListCheckpoints(named()), LeaderResponse::Checkpoints(answer) => answer.checkpoints)?;
+    let checkpoints = ask!(handle, LeaderRequest::ListCheckpoints(named()), LeaderResponse::Checkpoints(answer) => answer.checkpoints)?;
     let last = checkpoints
         .into_iter()
         .filter(|checkpoint| checkpoint.state == "COMPLETED")
@@ -93,10 +94,18 @@ async fn running(handle: &LeaderHandle, job: &Job, with_subtasks: bool) -> Resul
         let graph = insight::graph(handle, job.id.clone()).await?;
         for task in crate::api::flink::vertices(&graph) {
             let of = async |operator: &str| {
-                look!(handle, InsightQuery::Subtasks { job: job.id.clone(), operator: operator.into() }, InsightResponse::Subtasks)
+                look!(
+                    handle,
+                    InsightQuery::Subtasks { job: job.id.clone(), operator: operator.into() },
+                    InsightResponse::Subtasks
+                )
             };
             let (first, last) = (of(&task.first.id).await?.subtasks, of(&task.last.id).await?.subtasks);
-            tasks.push(FlinkTaskMetrics { id: task.id, name: task.name, subtasks: first.into_iter().zip(last).collect() });
+            tasks.push(FlinkTaskMetrics {
+                id: task.id,
+                name: task.name,
+                subtasks: first.into_iter().zip(last).collect(),
+            });
         }
     }
     Ok(JobMetrics { job: job.clone(), counts, last, slowest, operators, tasks })

@@ -7,7 +7,7 @@ use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response as Page};
-use ef_proto::error::{ErrorCode, Error, ErrorSubject};
+use ef_proto::error::{Error, ErrorCode, ErrorSubject};
 use ef_proto::wire::code_name;
 use serde_json::json;
 use std::convert::Infallible;
@@ -65,7 +65,8 @@ impl IntoResponse for ApiError {
 pub type ApiResult<T> = Result<Json<T>, ApiError>;
 
 pub async fn within<T>(limit: Duration, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let late = || Error::new(ErrorCode::Unavailable, format!("the coordinator did not answer within {} s", limit.as_secs()));
+    let late =
+        || Error::new(ErrorCode::Unavailable, format!("the coordinator did not answer within {} s", limit.as_secs()));
     timeout(limit, answer).await.unwrap_or_else(|_| Err(late()))
 }
 

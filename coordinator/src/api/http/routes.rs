@@ -1,6 +1,6 @@
 //! The routes under `/api/v1`. `ui/tools/routes.ts` describes them for the OpenAPI file, and a test compares the two.
 
-use super::{OPERATOR, HttpRoute, VIEWER, control, insight_routes, web_ui, stream};
+use super::{HttpRoute, OPERATOR, VIEWER, control, insight_routes, stream, web_ui};
 use crate::access::RequiredPermission;
 use axum::routing::{get, post};
 

@@ -4,8 +4,8 @@
 //! A browser opens at most six HTTP/1.1 connections per host, so only three streams per browser stay open. Any further
 //! stream ends after its first event, and its tab polls instead.
 
-use super::responses::ApiError;
 use super::feeds::{TokenExpired, TopicFeed, TopicFeeds};
+use super::responses::ApiError;
 use super::{HttpPeer, VIEWER};
 use crate::access::ApiCaller;
 use crate::api::guard::AuthGuard;

@@ -5,13 +5,14 @@ use crate::access::ApiCaller;
 use crate::api::tests::{echo, last, leader};
 use crate::security::CoordinatorCertificates;
 use axum::body::Body;
-use ef_tls::{TokenSecret, AccessToken};
+use ef_tls::{AccessToken, TokenSecret};
 use tower::ServiceExt;
 
 /// The guard of a listener that requires a login.
 fn guarded(handle: LeaderHandle) -> AuthGuard {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let security = CoordinatorCertificates::own(directory.path(), Vec::new(), Default::default(), Arc::new(|| 1_800_000_000_000));
+    let security =
+        CoordinatorCertificates::own(directory.path(), Vec::new(), Default::default(), Arc::new(|| 1_800_000_000_000));
     AuthGuard::new(handle, Some(Arc::new(security.expect("made"))), Arc::default())
 }
 
@@ -25,7 +26,11 @@ async fn token_scheme_is_case_insensitive() {
         let response = router(guarded(handle), &ApiConfig::default()).oneshot(request).await;
         assert_eq!(response.expect("infallible").status(), StatusCode::UNAUTHORIZED);
         let asked = last(&asked);
-        assert_eq!(matches!(&asked, Some(LeaderRequest::Authenticate { token, .. }) if token == "t-1"), taken, "{header}");
+        assert_eq!(
+            matches!(&asked, Some(LeaderRequest::Authenticate { token, .. }) if token == "t-1"),
+            taken,
+            "{header}"
+        );
     }
 }
 

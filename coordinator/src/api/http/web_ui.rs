@@ -47,7 +47,9 @@ pub fn routes() -> Vec<HttpRoute> {
         ("/ui/licenses.txt", &LICENSES),
     ];
     files
-        .map(|(path, file)| (path, RequiredPermission::Nothing, get(move |asked: HeaderMap| async move { file.page(&asked) })))
+        .map(|(path, file)| {
+            (path, RequiredPermission::Nothing, get(move |asked: HeaderMap| async move { file.page(&asked) }))
+        })
         .into()
 }
 

@@ -150,7 +150,12 @@ fn metric_values() -> ClusterMetrics {
             Site { jobs: vec![waits, restarts], free_bytes: 7, ..site("plant-c", "CONNECTED", &[]) },
         ],
         workers: vec![worker("w1", "cloud", "READY"), worker("w2", "cloud", "READY"), worker("w3", "gateway", "LOST")],
-        process: ProcessMetrics { resident_bytes: Some(1 << 20), cpu_seconds: Some(0.5), threads: None, open_files: Some(9) },
+        process: ProcessMetrics {
+            resident_bytes: Some(1 << 20),
+            cpu_seconds: Some(0.5),
+            threads: None,
+            open_files: Some(9),
+        },
         models: Default::default(),
     }
 }

@@ -27,7 +27,9 @@ impl Rig {
                 *kept.lock().expect("no panics") = Some(link);
                 Ok(Answer::Done)
             }
-            Ask::SiteText(SiteRevision { job, .. }) if job == "gone" => Err(Error::new(ErrorCode::NotFound, "it has ended")),
+            Ask::SiteText(SiteRevision { job, .. }) if job == "gone" => {
+                Err(Error::new(ErrorCode::NotFound, "it has ended"))
+            }
             Ask::SiteText(SiteRevision { job, revision, .. }) => {
                 Ok(Answer::SiteText(SiteText { job, revision, request: None }))
             }
@@ -140,7 +142,9 @@ async fn site_may_report_thousands_of_child_sites() {
 async fn refused_or_misbehaving_site_gets_the_reason() {
     let rig = Rig::new().await;
     let mut stranger = rig.dial("stranger").await;
-    assert!(stranger.hears().await.is_err_and(|end| end.code == ErrorCode::Invalid && end.message.contains("no such tier")));
+    assert!(
+        stranger.hears().await.is_err_and(|end| end.code == ErrorCode::Invalid && end.message.contains("no such tier"))
+    );
     let mut twice = rig.dial("plant-a").await;
     twice.say(Report::Hello(SiteHello::default())).await;
     twice.hears_all(&["welcome"]).await;

@@ -88,7 +88,9 @@ async fn session_over_a_dead_link_ends_by_itself() {
 /// Connects a site without jobs. Also returns the requests that the leader receives.
 async fn idle_site() -> (ProxiedApi, RecordedRequests, mpsc::Sender<SiteReport>, tonic::Streaming<SiteOrder>) {
     let (handle, asked) = leader(|request| match request {
-        LeaderRequest::SiteHello { .. } | LeaderRequest::SiteState { .. } | LeaderRequest::SiteLost { .. } => Ok(LeaderResponse::Done),
+        LeaderRequest::SiteHello { .. } | LeaderRequest::SiteState { .. } | LeaderRequest::SiteLost { .. } => {
+            Ok(LeaderResponse::Done)
+        }
         request => echo(request),
     });
     let behind = behind_a_cable(&handle, Duration::MAX).await;

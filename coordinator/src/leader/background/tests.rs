@@ -1,9 +1,9 @@
 //! Tests of replacing a job's SQL: what the job keeps, and what is rejected before anything stops.
 
 use super::*;
-use crate::meta::{DescendantSite, MetaCommand, ClusterMetadata, SiteRecord};
+use crate::meta::{ClusterMetadata, DescendantSite, MetaCommand, SiteRecord};
 use crate::planner;
-use ef_proto::checkpoint::{StateSummary, OperatorState, SubtaskState};
+use ef_proto::checkpoint::{OperatorState, StateSummary, SubtaskState};
 use ef_proto::ids::Incarnation;
 use ef_proto::placement::Tier;
 use ef_proto::plan;
@@ -67,11 +67,18 @@ async fn replaced(request: SubmitRequest) -> Result<(PlanChange, SubmitResponse)
     replaced_with(request, None).await
 }
 
-async fn replaced_with(request: SubmitRequest, division: Option<TierSplitContext>) -> Result<(PlanChange, SubmitResponse)> {
+async fn replaced_with(
+    request: SubmitRequest,
+    division: Option<TierSplitContext>,
+) -> Result<(PlanChange, SubmitResponse)> {
     replaced_in(job().await, request, division).await
 }
 
-async fn replaced_in(job: JobRecord, request: SubmitRequest, division: Option<TierSplitContext>) -> Result<(PlanChange, SubmitResponse)> {
+async fn replaced_in(
+    job: JobRecord,
+    request: SubmitRequest,
+    division: Option<TierSplitContext>,
+) -> Result<(PlanChange, SubmitResponse)> {
     let place = CheckpointLocation::of(&job.state_root, &job.plan)?;
     let manifest = Some(checkpoint(&job));
     match replace(RequestId(1), Arc::new(CheckpointStores::new(1)), place, job, request, manifest, division).await? {
@@ -207,7 +214,8 @@ async fn plan_of_each_location_is_shown_lowest_tier_first() {
     assert_eq!((json[0]["place"].as_str(), json.as_array().map(Vec::len)), (Some("gateway: a/1, a/2"), Some(3)));
     assert_eq!(explained(DIVIDED, "dot").await.matches("digraph").count(), 3);
     // A job without site parts is explained as usual.
-    let Ok(LeaderResponse::Explain(alone)) = explain(ExplainRequest { sql: SQL.into(), ..Default::default() }, None).await
+    let Ok(LeaderResponse::Explain(alone)) =
+        explain(ExplainRequest { sql: SQL.into(), ..Default::default() }, None).await
     else {
         panic!()
     };
@@ -372,7 +380,8 @@ async fn state_dropped_at_sites_is_counted_from_their_last_report() {
     let (old, mut division) = (source(DIVIDED), division(&["a", "b", "b", "b"]).expect("one"));
     let mut planned = old.plan(PlanOptions::default()).await.expect("it plans");
     planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-    let part = tier_split::part(&old, Some(&division), None, &mut planned).await.expect("it plans").expect("it is divided");
+    let part =
+        tier_split::part(&old, Some(&division), None, &mut planned).await.expect("it plans").expect("it is divided");
     let new = source(&DIVIDED.replace(" UNION ALL SELECT k FROM b", ""));
     let left = tier_split::left(&old, &new, &part, &division.cut).await.expect("it plans");
     let mut changed = left.iter().flat_map(|(_, changed)| changed).map(|(op, _)| op);
@@ -411,7 +420,8 @@ async fn sites_without_a_label_that_a_table_needs_are_named() {
     lacking.push("north/1".into());
     let mut planned = text.plan(PlanOptions::default()).await.expect("it plans");
     planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-    let part = tier_split::part(&text, division.as_ref(), None, &mut planned).await.expect("it plans").expect("divided");
+    let part =
+        tier_split::part(&text, division.as_ref(), None, &mut planned).await.expect("it plans").expect("divided");
     assert_eq!(
         part.labels.into_iter().map(|(label, places)| (label, places.len())).collect::<Vec<_>>(),
         [("rate".to_string(), 2)]
@@ -442,8 +452,10 @@ async fn switch_between_rows_and_partial_results_is_refused_where_state_exists()
     let (slices, rows, division) = (text(""), text(", 'late.table' = 'late'"), division(&["a"]));
     let mut planned = slices.plan(PlanOptions::default()).await.expect("it plans");
     planned.tiers = vec![Tier::Gateway, Tier::Cloud];
-    let part =
-        tier_split::part(&slices, division.as_ref(), None, &mut planned).await.expect("it plans").expect("it is divided");
+    let part = tier_split::part(&slices, division.as_ref(), None, &mut planned)
+        .await
+        .expect("it plans")
+        .expect("it is divided");
     let cut = division.expect("one").cut;
     let left = tier_split::left(&slices, &rows, &part, &cut).await.expect("it plans");
     let error = tier_split::check_state(&left).expect_err("slices of the sites");
@@ -480,7 +492,8 @@ async fn compatible_state_carries_over_to_a_new_revision() {
     let on_trial = JobRecord { sql: first.sql, plan: change.plan, overrides: BTreeMap::new(), ..old.clone() };
     let place = CheckpointLocation::of(&old.state_root, &old.plan).expect("a directory");
     let (request, manifest) = (text(more("MAX(v), COUNT(*)")), Some(checkpoint(&old)));
-    let next = replace(RequestId(1), Arc::new(CheckpointStores::new(1)), place, on_trial, request, manifest, None).await;
+    let next =
+        replace(RequestId(1), Arc::new(CheckpointStores::new(1)), place, on_trial, request, manifest, None).await;
     let Ok(LeaderEvent::Replanned { change, .. }) = next else { panic!("{next:?}") };
     let of_first: Vec<_> = heirs(&change).into_iter().filter(|next| next.old == heir.old).collect();
     assert_eq!(of_first.iter().map(|heir| heir.from.clone()).collect::<Vec<_>>(), [[0, 1]], "COUNT(*) alone goes on");

@@ -1,16 +1,16 @@
 //! Splits a job between this coordinator and its sites: what is stored about the split, and each location's plan for display.
 
-use super::{Result, PlanInput};
+use super::{PlanInput, Result};
 use crate::leader::planning::PlannerBackend;
-use crate::meta::{JobRecord, TierSplit, SiteRecord, everywhere};
+use crate::meta::{JobRecord, SiteRecord, TierSplit, everywhere};
 use crate::planner::bridges::{self, PlannedBridge, PlannedBridges};
 use crate::planner::{self, JobPartSpec, PlanOptions, PlannedJob, VERSION};
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::connector::{SITE, SinkConnector, crossing, sent_as};
-use ef_proto::error::{ErrorCode, Error, ErrorKind};
+use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::placement::{PlacementConstraint, Tier};
-use ef_proto::plan::{self, StateInheritance, PlanOperator, OperatorKind, Plan};
+use ef_proto::plan::{self, OperatorKind, Plan, PlanOperator, StateInheritance};
 use ef_proto::schema::{Field, Schema};
 use ef_proto::wire::generated::control::{self, SiteJob, StateMapping};
 use std::collections::{BTreeMap, BTreeSet};
@@ -109,7 +109,11 @@ fn few(names: &[&str]) -> String {
 }
 
 /// Returns the locations in lower tiers where parts of the job run, and the labels that their tables refer to.
-async fn places(text: &PlanInput, cut: &JobPartSpec, tiers: &[Tier]) -> Result<(Vec<PlacementConstraint>, Vec<RequiredLabel>)> {
+async fn places(
+    text: &PlanInput,
+    cut: &JobPartSpec,
+    tiers: &[Tier],
+) -> Result<(Vec<PlacementConstraint>, Vec<RequiredLabel>)> {
     let mut places = Vec::new();
     if tiers.first().is_none_or(|lowest| *lowest >= cut.here) {
         return Ok((places, Vec::new()));
@@ -156,7 +160,12 @@ async fn planned_at(text: &PlanInput, place: &PlacementConstraint, cut: &JobPart
 pub type ChangedSiteOperators = Vec<(PlacementConstraint, Vec<(PlanOperator, Option<StateInheritance>)>)>;
 
 /// Finds the site operators that a new revision changes. Compares plans instead of asking the sites, which may be offline.
-pub async fn left(old: &PlanInput, new: &PlanInput, part: &TierSplit, cut: &JobPartSpec) -> Result<ChangedSiteOperators> {
+pub async fn left(
+    old: &PlanInput,
+    new: &PlanInput,
+    part: &TierSplit,
+    cut: &JobPartSpec,
+) -> Result<ChangedSiteOperators> {
     let mut left = ChangedSiteOperators::new();
     for place in &part.places {
         // This version may no longer accept the old SQL, which must not prevent replacing it.
@@ -165,9 +174,11 @@ pub async fn left(old: &PlanInput, new: &PlanInput, part: &TierSplit, cut: &JobP
         let heirs = planner::heirs(&before, &after);
         let ids = before.plan.operators.iter().map(|op| op.id);
         let severed = after.plan.severed(&ids.chain(heirs.iter().map(|heir| heir.new)).collect());
-        let heir = |op: &PlanOperator| heirs.iter().find(|heir| heir.old == op.id && !severed.contains(&heir.new)).cloned();
+        let heir =
+            |op: &PlanOperator| heirs.iter().find(|heir| heir.old == op.id && !severed.contains(&heir.new)).cloned();
         let stays = |id: OperatorId| after.plan.operator(id).is_some() && !severed.contains(&id);
-        let holds = |op: &PlanOperator| matches!(op.kind, OperatorKind::Source(_)) || op.kind.has_state() || sends_up(op);
+        let holds =
+            |op: &PlanOperator| matches!(op.kind, OperatorKind::Source(_)) || op.kind.has_state() || sends_up(op);
         let changed = before.plan.operators.into_iter().filter(|op| holds(op) && !stays(op.id));
         left.push((place.clone(), changed.map(|op| (op.clone(), heir(&op))).collect()));
     }
@@ -270,8 +281,9 @@ pub async fn keep_streams(
     let before = inherit_state(old, new, cut).await?;
     let now = sent(cut).await?;
     let has_all = |of: &Schema, within: &Schema| of.fields.iter().all(|column| sent_as(column, within).is_some());
-    let alike =
-        |(was, is): (&PlannedBridge, &PlannedBridge)| has_all(&was.columns, &is.columns) && has_all(&is.columns, &was.columns);
+    let alike = |(was, is): (&PlannedBridge, &PlannedBridge)| {
+        has_all(&was.columns, &is.columns) && has_all(&is.columns, &was.columns)
+    };
     if !before.keys().eq(now.keys()) || !before.values().zip(now.values()).all(alike) {
         return Err(Error::invalid(
             "the new SQL would send other columns or streams than the parent's job reads; change the job \
@@ -285,7 +297,8 @@ pub async fn keep_streams(
 /// Rejects a revision that would deliver rows buffered at sites to only some of their target tables.
 pub fn check_tables(old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
     let both = old.iter().filter_map(|(id, bridge)| Some((bridge, new.get(id)?)));
-    let Some((split, _)) = both.into_iter().find(|(one, other)| !bridges::is_continued_by((old, one), (new, other))) else {
+    let Some((split, _)) = both.into_iter().find(|(one, other)| !bridges::is_continued_by((old, one), (new, other)))
+    else {
         return Ok(());
     };
     let tables = split.tables.iter().map(|table| format!("`{table}`")).collect::<Vec<_>>().join(", ");

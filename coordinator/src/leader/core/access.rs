@@ -4,12 +4,12 @@ use super::{LeaderCore, LeaderEffect, RequestId};
 use crate::access::{ApiCaller, CallerRole};
 use crate::leader::mailbox::LeaderResponse;
 use crate::meta::MetaCommand;
-use crate::meta::access::{self, AccessChange, GRACE_MS, TokenGrant, MemberRecord, TokenRecord, unknown_token};
-use ef_proto::error::{ErrorCode, Error};
+use crate::meta::access::{self, AccessChange, GRACE_MS, MemberRecord, TokenGrant, TokenRecord, unknown_token};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{DeploymentId, WorkerId};
 use ef_proto::placement::fits;
 use ef_proto::rpc::AgentCommand::Cancel;
-use ef_proto::rpc::{WorkerHello, CoordinatorMessageBody};
+use ef_proto::rpc::{CoordinatorMessageBody, WorkerHello};
 use ef_proto::wire::generated::access as wire;
 use ef_tls::MemberRole;
 
@@ -97,12 +97,19 @@ impl LeaderCore {
 
     /// Decides whether a machine gets a certificate. `member` is the machine's request; the tier and site that the
     /// token grants are filled in here.
-    pub(super) fn enrol(&mut self, id: RequestId, mut member: MemberRecord, hash: &str, proven: bool) -> Result<(), Error> {
+    pub(super) fn enrol(
+        &mut self,
+        id: RequestId,
+        mut member: MemberRecord,
+        hash: &str,
+        proven: bool,
+    ) -> Result<(), Error> {
         let now = member.issued_at_ms;
         if member.token.is_empty() {
             let name = member.id();
             let known = self.meta.access.members.get(&name);
-            let unknown = || Error::new(ErrorCode::Denied, format!("there is no member `{name}`; it needs a token to join"));
+            let unknown =
+                || Error::new(ErrorCode::Denied, format!("there is no member `{name}`; it needs a token to join"));
             let known = known.ok_or_else(unknown)?;
             if !proven && !known.has_key(&member.key) {
                 let message = format!("`{name}` is known by another key; it needs a token to join again");
@@ -193,7 +200,11 @@ impl LeaderCore {
             None => return Err(missing()),
         };
         let shown = show_member(&member, now);
-        self.propose_and_reply(MetaCommand::Access(Box::new(AccessChange::RevokeMember(member))), id, LeaderResponse::Member(shown));
+        self.propose_and_reply(
+            MetaCommand::Access(Box::new(AccessChange::RevokeMember(member))),
+            id,
+            LeaderResponse::Member(shown),
+        );
         Ok(())
     }
 

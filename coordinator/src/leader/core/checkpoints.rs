@@ -3,9 +3,9 @@
 use super::run::{ChangePhase, CheckpointPhase, CheckpointView, PendingCheckpoint, SuspendPhase, sinks};
 use super::{LeaderCore, LeaderEffect};
 use crate::insight::traces::TraceStep as Traced;
-use crate::meta::{CheckpointRecord, MetaCommand, JobState};
+use crate::meta::{CheckpointRecord, JobState, MetaCommand};
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile};
-use ef_proto::error::{ErrorCode, Error, ErrorKind};
+use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::machine::checkpoint::{Action, CheckpointCause, CheckpointMachine, Event as Step, ManifestParts};
@@ -69,7 +69,8 @@ impl LeaderCore {
         }
         let savepoints = std::mem::take(&mut run.savepoints);
         let phase = CheckpointPhase::AwaitsEpoch;
-        let in_flight = PendingCheckpoint { epoch, cause, triggered_at_ms: now, savepoints, phase, models: Default::default() };
+        let in_flight =
+            PendingCheckpoint { epoch, cause, triggered_at_ms: now, savepoints, phase, models: Default::default() };
         run.remember(in_flight.view(now, None));
         run.in_flight = Some(in_flight);
         run.trace(|traces| traces.trigger(epoch, now));

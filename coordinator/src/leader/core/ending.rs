@@ -2,7 +2,7 @@
 
 use super::LeaderCore;
 use super::run::{JobEndPhase, RegionPhase};
-use crate::meta::{MetaCommand, JobState, StopParameters};
+use crate::meta::{JobState, MetaCommand, StopParameters};
 use ef_proto::failure::JobFailure;
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::rpc;

@@ -3,7 +3,7 @@
 use super::insight_queries::operator_of;
 use super::run::JobExecution;
 use super::{LeaderCore, tasks, view};
-use crate::insight::bottleneck::{TaskLoad, JobLoad};
+use crate::insight::bottleneck::{JobLoad, TaskLoad};
 use crate::insight::finding::FindingSubject;
 use crate::insight::subtask_rates::{RecentRates, SubtaskRates, rounded};
 use crate::insight::{job, sites};
@@ -11,7 +11,7 @@ use crate::meta::{JobRecord, JobState};
 use ef_proto::counters::Counter;
 use ef_proto::error::Error;
 use ef_proto::ids::SubtaskId;
-use ef_proto::plan::{self, ExchangeStrategy, PlanOperator, Plan, PlanTask};
+use ef_proto::plan::{self, ExchangeStrategy, Plan, PlanOperator, PlanTask};
 use ef_proto::wire::generated::control::*;
 use std::collections::BTreeMap;
 
@@ -34,7 +34,13 @@ impl LeaderCore {
         run.observed.paces.since(if runs { now.saturating_sub(self.config.heartbeat_timeout_ms) } else { u64::MAX })
     }
 
-    pub(super) fn findings(&self, job: &JobRecord, loads: Option<&JobLoad<'_>>, sites: Vec<Finding>, now: u64) -> Vec<Finding> {
+    pub(super) fn findings(
+        &self,
+        job: &JobRecord,
+        loads: Option<&JobLoad<'_>>,
+        sites: Vec<Finding>,
+        now: u64,
+    ) -> Vec<Finding> {
         let run = self.runs.get(&job.id);
         let (reason, waits) = self.reason(job, run);
         let mut losses = Vec::new();

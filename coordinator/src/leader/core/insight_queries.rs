@@ -5,9 +5,9 @@ use super::{LeaderCore, view};
 use crate::insight::{failures, sites};
 use crate::leader::mailbox::{InsightQuery, InsightResponse};
 use crate::meta::JobRecord;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::SubtaskId;
-use ef_proto::plan::{PlanOperator, Plan};
+use ef_proto::plan::{Plan, PlanOperator};
 use ef_proto::rpc::{AgentCommand, CoordinatorMessageBody, RowSample};
 use ef_proto::wire::generated::control::{Failures, Fleet, LogLines, TableColumn, TableRows, Traces};
 use std::collections::BTreeSet;
@@ -21,17 +21,23 @@ impl LeaderCore {
             InsightQuery::Overview => InsightResponse::Overview(self.overview(now)),
             InsightQuery::Pulse => InsightResponse::Pulse(self.pulse(now)),
             InsightQuery::Graph { job } => InsightResponse::Graph(self.graph(self.job(&job)?, now)?),
-            InsightQuery::Subtasks { job, operator } => InsightResponse::Subtasks(self.show_subtasks(self.job(&job)?, &operator, now)?),
+            InsightQuery::Subtasks { job, operator } => {
+                InsightResponse::Subtasks(self.show_subtasks(self.job(&job)?, &operator, now)?)
+            }
             InsightQuery::Rows { job, operator } => InsightResponse::Rows(self.table_rows(&job, &operator, now)?),
             InsightQuery::Failures { job } => {
                 InsightResponse::Failures(Failures { failures: failures::failures(&self.job(&job)?.events) })
             }
             InsightQuery::Logs { job } => InsightResponse::Logs(LogLines { lines: self.logs(&job, "", 0, LOG_LINES)? }),
-            InsightQuery::Traces { job } => InsightResponse::Traces(self.traces(std::iter::once(self.job(&job)?), |_| true)),
+            InsightQuery::Traces { job } => {
+                InsightResponse::Traces(self.traces(std::iter::once(self.job(&job)?), |_| true))
+            }
             InsightQuery::EndedTraces(within) => {
                 InsightResponse::Traces(self.traces(self.listed_jobs(), |end_ms| within.contains(&end_ms)))
             }
-            InsightQuery::Fleet => InsightResponse::Fleet(Fleet { sites: sites::rows(&self.list_sites(now).sites, now) }),
+            InsightQuery::Fleet => {
+                InsightResponse::Fleet(Fleet { sites: sites::rows(&self.list_sites(now).sites, now) })
+            }
         })
     }
 
@@ -91,5 +97,7 @@ impl LeaderCore {
 
 pub fn operator_of<'a>(plan: &'a Plan, id: &str) -> Result<&'a PlanOperator, Error> {
     let found = plan.operators.iter().find(|op| op.id.to_string() == id);
-    found.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("job `{}` has no operator with the id `{id}`", plan.name)))
+    found.ok_or_else(|| {
+        Error::new(ErrorCode::NotFound, format!("job `{}` has no operator with the id `{id}`", plan.name))
+    })
 }

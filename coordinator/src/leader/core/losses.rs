@@ -9,12 +9,12 @@
 use super::LeaderCore;
 use super::run::JobExecution;
 use crate::manifests::savepoint;
-use crate::meta::{MetaCommand, JobRecord};
+use crate::meta::{JobRecord, MetaCommand};
 use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
-use ef_proto::state_loss::{StateLoss, left, summary};
 use ef_proto::losses::{self, LossNotice};
 use ef_proto::rpc::SubtaskLoad;
+use ef_proto::state_loss::{StateLoss, left, summary};
 use ef_proto::wire::generated::control::{Losses, SiteJob, StateMapping};
 
 /// The kind of job event that reports losses, and the number of rows that a source must read before one is reported.
@@ -139,7 +139,8 @@ impl LeaderCore {
         let said: Vec<String> = said.collect();
         let said = said[said.len().saturating_sub(FORWARDED_EVENTS_MAX)..].to_vec();
         let is_silent = |(name, _): &(&str, Option<&SiteJob>)| self.sites.reported(name).is_empty();
-        let is_known = run.is_some_and(JobExecution::all_have_reported) && !(self.sites_may_dial() && parts.iter().any(is_silent));
+        let is_known =
+            run.is_some_and(JobExecution::all_have_reported) && !(self.sites_may_dial() && parts.iter().any(is_silent));
         (Losses { said, ..Losses::new(&all) }, is_known.then(|| Losses::new(&kept)))
     }
 }

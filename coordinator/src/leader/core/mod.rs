@@ -11,7 +11,6 @@
 
 mod access;
 mod checkpoints;
-mod site_validation;
 mod ending;
 mod graph;
 mod insight_queries;
@@ -19,17 +18,17 @@ mod losses;
 mod measure;
 mod models;
 mod observe;
-mod worker_commands;
 mod overview;
 mod parts;
 mod pending;
-mod scheduling;
 mod preview;
 mod regions;
 mod replace;
 mod requests;
 mod run;
 mod savepoints;
+mod scheduling;
+mod site_validation;
 mod sites;
 mod stall_detection;
 mod sweep;
@@ -37,28 +36,29 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod view;
+mod worker_commands;
 mod workers;
 
 pub use run::CheckpointView;
 pub use view::JobProgress;
 
-use super::mailbox::{SiteChannel, LeaderRequest, LeaderResponse, SessionId, SiteJobListUpdate};
+use super::mailbox::{LeaderRequest, LeaderResponse, SessionId, SiteChannel, SiteJobListUpdate};
 use crate::access::ApiCaller;
 use crate::audit::AuditAuthor;
-use crate::meta::{PlanChange, MetaCommand, ClusterMetadata, SubmittedJob};
+use crate::meta::{ClusterMetadata, MetaCommand, PlanChange, SubmittedJob};
 use crate::planner::JobPartSpec;
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::failure::JobFailure;
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{Epoch, JobId, WorkerId};
 use ef_proto::placement::Tier;
-use ef_proto::rpc::{WorkerHello, CoordinatorMessage, WorkerMessage};
+use ef_proto::rpc::{CoordinatorMessage, WorkerHello, WorkerMessage};
 use ef_proto::wire::generated::control::{
     CheckpointRequest, ExplainRequest, RescaleJobRequest, SavepointRequest, SubmitRequest, SubmitResponse,
 };
 use rand::rngs::SmallRng;
-use run::{WorkerDeployState, RegionExecution, RegionPhase, JobExecution};
+use run::{JobExecution, RegionExecution, RegionPhase, WorkerDeployState};
 use sites::SiteConnections;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -398,23 +398,33 @@ impl LeaderCore {
             LeaderEvent::Leader { term } => self.lead(term, now),
             LeaderEvent::Moved { job, state } => drop(self.propose(MetaCommand::Relocate { job, at_ms: now, state })),
             // Until this process is the leader, disconnect workers so that they reconnect, and return an error to callers.
-            LeaderEvent::Connected { session, .. } if self.term.is_none() => self.out.push(LeaderEffect::Close { session }),
+            LeaderEvent::Connected { session, .. } if self.term.is_none() => {
+                self.out.push(LeaderEffect::Close { session })
+            }
             LeaderEvent::Request { id, .. } | LeaderEvent::Planned { id, .. } | LeaderEvent::Replanned { id, .. }
                 if self.term.is_none() =>
             {
-                self.reply(id, Err(Error::new(ErrorCode::Unavailable, "this coordinator does not lead yet; try again")));
+                self.reply(
+                    id,
+                    Err(Error::new(ErrorCode::Unavailable, "this coordinator does not lead yet; try again")),
+                );
             }
             LeaderEvent::Tick => self.tick(now),
             LeaderEvent::Connected { session, hello } => self.connected(session, hello, now),
             LeaderEvent::Report { worker, session, report } => self.report(worker, session, report, now),
             LeaderEvent::Disconnected { worker, session } => self.workers.disconnected(&worker, session, now),
             LeaderEvent::Request { id, request } => self.request(id, request, now),
-            LeaderEvent::Planned { .. } | LeaderEvent::Replanned { .. } | LeaderEvent::Copied { .. } | LeaderEvent::Disposed { .. }
+            LeaderEvent::Planned { .. }
+            | LeaderEvent::Replanned { .. }
+            | LeaderEvent::Copied { .. }
+            | LeaderEvent::Disposed { .. }
                 if !Feature::Site.is_built() =>
             {
                 unreachable!("no request has led to it")
             }
-            LeaderEvent::Planned { id, dry_run, submitted, response } => self.planned(id, dry_run, *submitted, response),
+            LeaderEvent::Planned { id, dry_run, submitted, response } => {
+                self.planned(id, dry_run, *submitted, response)
+            }
             LeaderEvent::Replanned { id, job, dry_run, change, response } => {
                 self.replanned(id, &job, dry_run, *change, response, now);
             }

@@ -6,15 +6,15 @@
 
 use super::run::{CheckpointPhase, JobExecution};
 use super::{LeaderCore, RequestId};
-use crate::leader::mailbox::{DesiredModelVersions, ModelJob, RejectedModelVersions, LeaderResponse};
-use crate::meta::{ModelAssignmentChange, MetaCommand, JobRecord, JobState};
+use crate::leader::mailbox::{DesiredModelVersions, LeaderResponse, ModelJob, RejectedModelVersions};
+use crate::meta::{JobRecord, JobState, MetaCommand, ModelAssignmentChange};
 use ef_proto::error::ErrorSubject;
-use ef_proto::error::{ErrorCode, Error, ErrorKind};
+use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::failure::JobFailure;
 use ef_proto::features::Feature;
 use ef_proto::ids::{DeploymentId, JobId, WorkerId};
 use ef_proto::machine::checkpoint::CheckpointCause;
-use ef_proto::model::{PARENT_MIRROR, ModelAssignment, REGISTRY, ModelReference, ServedModel, TALLIES};
+use ef_proto::model::{ModelAssignment, ModelReference, PARENT_MIRROR, REGISTRY, ServedModel, TALLIES};
 use ef_proto::plan::OperatorKind;
 use ef_proto::rpc::{self, CoordinatorMessageBody};
 use ef_proto::wire::generated::control::{Tallies, Tally};
@@ -206,14 +206,21 @@ impl LeaderCore {
             }
             Some(next) if next.models == models => next.clone(),
             _ => {
-                return self.assign(id, ModelAssignmentChange::Next(ModelAssignment { generation: scoring.generation + 1, models }), now);
+                return self.assign(
+                    id,
+                    ModelAssignmentChange::Next(ModelAssignment { generation: scoring.generation + 1, models }),
+                    now,
+                );
             }
         };
         let new: Vec<_> = run.deployments().filter(|(id, runs)| *runs && !switch.asked.contains_key(id)).collect();
         run.switch.asked.extend(new.iter().map(|(id, _)| (id.clone(), false)));
         let requests = run.is_prepared() && !std::mem::replace(&mut run.switch.is_requested, true);
         for ((deployment, worker), _) in new {
-            self.send(&worker, CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Prepare(next.clone()) });
+            self.send(
+                &worker,
+                CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Prepare(next.clone()) },
+            );
         }
         if requests {
             self.request_checkpoint(id, now);

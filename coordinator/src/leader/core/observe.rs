@@ -3,11 +3,11 @@
 
 use super::run::JobExecution;
 use super::{LeaderCore, LeaderEvent, RequestId};
-use crate::insight::subtask_rates::RateTracker;
 use crate::insight::rows::SampledRows;
-use crate::insight::traces::{TraceStep, RecordedTrace, JobTraces};
+use crate::insight::subtask_rates::RateTracker;
+use crate::insight::traces::{JobTraces, RecordedTrace, TraceStep};
 use crate::leader::mailbox::LeaderRequest;
-use crate::meta::{MetaCommand, JobState};
+use crate::meta::{JobState, MetaCommand};
 use ef_proto::counters::{Counter, CounterKind};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{JobId, OperatorId};
@@ -103,7 +103,10 @@ fn push<T>(queue: &mut VecDeque<T>, item: T) {
 impl LeaderCore {
     pub(super) fn observe_request(&mut self, event: &LeaderEvent, now: u64) {
         let (id, job, kind) = match event {
-            LeaderEvent::Request { id, request: LeaderRequest::Submit(_) | LeaderRequest::Preview(_) | LeaderRequest::RescaleJob(_) } => {
+            LeaderEvent::Request {
+                id,
+                request: LeaderRequest::Submit(_) | LeaderRequest::Preview(_) | LeaderRequest::RescaleJob(_),
+            } => {
                 return push(&mut self.asked.planning, (*id, now));
             }
             LeaderEvent::Planned { id, dry_run: false, submitted, .. } => (id, &submitted.job, "submit"),

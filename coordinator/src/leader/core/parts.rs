@@ -3,14 +3,14 @@
 use super::{LeaderCore, RequestId, view};
 use crate::access::CallerRole;
 use crate::leader::mailbox::{LeaderResponse, StreamSourceLocation};
-use crate::meta::{self, MetaCommand, JobRecord, JobState};
+use crate::meta::{self, JobRecord, JobState, MetaCommand};
 use crate::planner::JobPartSpec;
 use ef_proto::connector::SourceConnector;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{JobId, OperatorId, SubtaskId};
 use ef_proto::keys::hash_bytes;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{PlanOperator, OperatorKind, Plan};
+use ef_proto::plan::{OperatorKind, Plan, PlanOperator};
 use ef_proto::rpc::SinkBacklog;
 use ef_proto::wire::generated::control::{Part, SubmitRequest};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +42,12 @@ impl LeaderCore {
 
     /// Decides how to split new SQL of `job` across tiers. None if there are no sites and everything runs here. `from`
     /// is the job whose state the new one starts with.
-    pub(super) fn cut(&self, job: &JobId, from: Option<&JobRecord>, from_above: Option<&Part>) -> Result<Option<JobPartSpec>> {
+    pub(super) fn cut(
+        &self,
+        job: &JobId,
+        from: Option<&JobRecord>,
+        from_above: Option<&Part>,
+    ) -> Result<Option<JobPartSpec>> {
         let here = self.config.tier;
         if let Some(Part { job, tiers, slices, continued, columns, .. }) = from_above {
             let unknown = |tier: &String| Error::invalid(format!("`part.tiers` has {tier:?}, which is not a tier"));
@@ -56,7 +61,16 @@ impl LeaderCore {
             let continued = continued.iter().map(|(new, old)| (OperatorId(*new), OperatorId(*old))).collect();
             let names = |names: &String| names.split(' ').map(str::to_owned).collect();
             let columns = columns.iter().map(|(id, columns)| (OperatorId(*id), names(columns))).collect();
-            return Ok(Some(JobPartSpec { job: job.clone(), tiers, here, site, labels, slices: *slices, continued, columns }));
+            return Ok(Some(JobPartSpec {
+                job: job.clone(),
+                tiers,
+                here,
+                site,
+                labels,
+                slices: *slices,
+                continued,
+                columns,
+            }));
         }
         // In a tier that has a site, only sites run operators. Operators that already run in that tier on this
         // cluster's workers stay there.
@@ -206,7 +220,8 @@ impl LeaderCore {
             let worker = region.tasks.get(&SubtaskId { operator: task.root, index: 0 })?;
             Some(&self.workers.known.get(worker)?.hello.data_address)
         };
-        let waits = || Error::new(ErrorCode::Unavailable, format!("the source of stream `{stream}` is not deployed yet"));
+        let waits =
+            || Error::new(ErrorCode::Unavailable, format!("the source of stream `{stream}` is not deployed yet"));
         let address = deployed().ok_or_else(waits)?;
         Ok(if address.is_empty() { StreamSourceLocation::Here } else { StreamSourceLocation::Worker(address.clone()) })
     }

@@ -3,7 +3,7 @@
 
 use super::{LeaderCore, RequestId};
 use crate::meta::JobState;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
 use ef_proto::plan::OperatorKind;
 use ef_proto::rpc::RowSample;
@@ -33,7 +33,8 @@ impl LeaderCore {
             return;
         };
         let mut sinks = run.plan.operators.iter().filter(|op| matches!(op.kind, OperatorKind::Sink(_)));
-        let has_rows = |rows: &crate::insight::rows::SampledRows| rows.skipped > 0 || rows.rows.len() >= RowSample::ROWS as usize;
+        let has_rows =
+            |rows: &crate::insight::rows::SampledRows| rows.skipped > 0 || rows.rows.len() >= RowSample::ROWS as usize;
         let reason = match sinks.all(|op| run.observed.rows.get(&op.id).is_some_and(has_rows)) {
             true => "the preview has its first rows".to_string(),
             false if now >= job.submitted_at_ms + PREVIEW_MS => format!("a preview ends after {} s", PREVIEW_MS / 1000),

@@ -3,10 +3,11 @@
 
 use super::models::ModelSwitch;
 use super::run::{
-    ChangePhase, CheckpointPhase, JobEndPhase, JobRowRates, RegionExecution, RegionPhase, JobExecution, SuspendPhase, GcSchedule, sinks, subtasks,
+    ChangePhase, CheckpointPhase, GcSchedule, JobEndPhase, JobExecution, JobRowRates, RegionExecution, RegionPhase,
+    SuspendPhase, sinks, subtasks,
 };
 use super::{LeaderCore, stall_detection};
-use crate::meta::{MetaCommand, JobState};
+use crate::meta::{JobState, MetaCommand};
 use ef_proto::error::ErrorKind;
 use ef_proto::failure::JobFailure;
 use ef_proto::features::Feature;
@@ -14,7 +15,7 @@ use ef_proto::ids::{DeploymentId, Epoch, JobId, SubtaskId, WorkerId};
 use ef_proto::job_config::{JobConfig, RestartTracker};
 use ef_proto::machine::checkpoint::{CheckpointMachine, Event as Step};
 use ef_proto::plan::Plan;
-use ef_proto::rpc::{self, HeldDeployment, CoordinatorMessageBody, DeploymentPhase};
+use ef_proto::rpc::{self, CoordinatorMessageBody, DeploymentPhase, HeldDeployment};
 use ef_proto::stall::SourceWatermarks;
 use rand::Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -51,7 +52,12 @@ impl LeaderCore {
             // The plan was valid at submission, so a newer version of EdgeFlow must have written it.
             Err(error) => {
                 let reason = format!("its plan cannot be read: {error}");
-                self.propose(MetaCommand::failure(id, now, JobState::Failed, JobFailure::new(ErrorKind::Other, reason)));
+                self.propose(MetaCommand::failure(
+                    id,
+                    now,
+                    JobState::Failed,
+                    JobFailure::new(ErrorKind::Other, reason),
+                ));
                 return;
             }
         };
@@ -182,7 +188,8 @@ impl LeaderCore {
             None => run.machine.last(),
         };
         let complete = newest.map(|epoch| rpc::AgentCommand::Complete { epoch });
-        let abort = (aborted_upto > newest.unwrap_or_default()).then_some(rpc::AgentCommand::Abort { epoch: aborted_upto });
+        let abort =
+            (aborted_upto > newest.unwrap_or_default()).then_some(rpc::AgentCommand::Abort { epoch: aborted_upto });
         let collects = run.in_flight.as_ref().filter(|in_flight| matches!(in_flight.phase, CheckpointPhase::Collects));
         let trigger = collects.map(|in_flight| in_flight.trigger());
         for command in complete.into_iter().chain(abort).chain(trigger).chain(self.stop_order(job)) {
@@ -279,7 +286,15 @@ impl LeaderCore {
         match delay {
             Some(delay_ms) => {
                 let (cause, detail) = (cause.message, Some(cause.detail));
-                self.propose(MetaCommand::Restart { job: job.clone(), at_ms: now, regions, cause, detail, delay_ms, back });
+                self.propose(MetaCommand::Restart {
+                    job: job.clone(),
+                    at_ms: now,
+                    regions,
+                    cause,
+                    detail,
+                    delay_ms,
+                    back,
+                });
             }
             None => self.fail(job, cause, now),
         }

@@ -10,10 +10,12 @@ use super::{LeaderCore, LeaderEffect, RequestId};
 use crate::insight::traces::TraceStep as Traced;
 use crate::leader::mailbox::LeaderResponse;
 use crate::manifests::{replacement, savepoint};
-use crate::meta::{PlanChange, MetaCommand, JobRecord, JobState, ClusterMetadata, SitePartsMode, PendingJobChange, hex};
+use crate::meta::{
+    ClusterMetadata, JobRecord, JobState, MetaCommand, PendingJobChange, PlanChange, SitePartsMode, hex,
+};
 use crate::planner::VERSION;
 use ef_proto::connector::SourceConnector;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::machine::checkpoint::Event as Step;
 use ef_proto::plan::{self, OperatorKind, Plan};
@@ -145,8 +147,9 @@ impl LeaderCore {
         match plan {
             Ok(plan) => {
                 // Sinks that the new revision removes must commit the rows of this checkpoint before their tasks end.
-                let goes =
-                    |op: &plan::PlanOperator| matches!(op.kind, OperatorKind::Sink(_)) && plan.operator(op.id).is_none();
+                let goes = |op: &plan::PlanOperator| {
+                    matches!(op.kind, OperatorKind::Sink(_)) && plan.operator(op.id).is_none()
+                };
                 run.change = phase(run.plan.operators.iter().any(goes));
                 if let Some(manifest) = manifest.filter(|_| plan.operators.is_empty()) {
                     // A job without operators in this cluster takes no checkpoints, so the revision has no trial period.

@@ -1,11 +1,14 @@
 //! Handles API requests: finds the job, validates the request, and either replies or proposes a command.
 
 use super::run::SuspendPhase;
-use super::{LeaderCore, DescribeTarget, LeaderEffect, RequestId};
+use super::{DescribeTarget, LeaderCore, LeaderEffect, RequestId};
 use crate::access::PARENT;
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
-use crate::meta::{PlanChange, MetaCommand, JobRecord, JobState, SitePartsMode, PendingJobChange, SavepointRecord, StopParameters, SubmittedJob};
-use ef_proto::error::{ErrorCode, Error};
+use crate::meta::{
+    JobRecord, JobState, MetaCommand, PendingJobChange, PlanChange, SavepointRecord, SitePartsMode, StopParameters,
+    SubmittedJob,
+};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::plan::Plan;
@@ -18,7 +21,9 @@ type Result<T> = std::result::Result<T, Error>;
 impl LeaderCore {
     pub(super) fn request(&mut self, id: RequestId, request: LeaderRequest, now: u64) {
         let answer = match request {
-            LeaderRequest::WatchModels { at_once } if Feature::Learning.is_built() => return self.watch_models(id, at_once),
+            LeaderRequest::WatchModels { at_once } if Feature::Learning.is_built() => {
+                return self.watch_models(id, at_once);
+            }
             LeaderRequest::DesireModels { job, desired } if Feature::Learning.is_built() => {
                 self.desire(&job, desired, now);
                 Ok(LeaderResponse::Done)
@@ -64,7 +69,9 @@ impl LeaderCore {
                 self.out.push(LeaderEffect::Explain { id, request, cut });
                 return Ok(());
             }
-            LeaderRequest::WatchModels { .. } | LeaderRequest::DesireModels { .. } => return Err(Feature::Learning.missing()),
+            LeaderRequest::WatchModels { .. } | LeaderRequest::DesireModels { .. } => {
+                return Err(Feature::Learning.missing());
+            }
             LeaderRequest::ListJobs => LeaderResponse::Jobs(self.list_jobs()),
             LeaderRequest::DescribeJob(request) => LeaderResponse::Job(Box::new(self.describe_job(&request.job)?)),
             LeaderRequest::StopJob(request) => return self.stop_job(id, request, now),
@@ -98,7 +105,9 @@ impl LeaderCore {
                 LeaderResponse::TriggerCheckpoint(TriggerCheckpointResponse { job: job.0 })
             }
             LeaderRequest::Suspend(request) => self.suspend(&request.job, now)?,
-            LeaderRequest::ListCheckpoints(request) => LeaderResponse::Checkpoints(self.list_checkpoints(&request.job)?),
+            LeaderRequest::ListCheckpoints(request) => {
+                LeaderResponse::Checkpoints(self.list_checkpoints(&request.job)?)
+            }
             LeaderRequest::DescribeCheckpoint(request) => {
                 let job = self.job(&request.job)?;
                 if !job.checkpoints.iter().any(|record| record.epoch.0 == request.epoch) {
@@ -134,7 +143,9 @@ impl LeaderCore {
             }
             LeaderRequest::DisposeSavepoint(request) => return self.dispose_savepoint(id, request),
             LeaderRequest::ListWorkers => LeaderResponse::Workers(self.list_workers()),
-            LeaderRequest::DescribeWorker(request) => LeaderResponse::WorkerDescription(self.describe_worker(&request.worker)?),
+            LeaderRequest::DescribeWorker(request) => {
+                LeaderResponse::WorkerDescription(self.describe_worker(&request.worker)?)
+            }
             LeaderRequest::CordonWorker(request) => return self.cordon(id, request),
             LeaderRequest::DrainWorker(request) => return self.drain(id, request, now),
             LeaderRequest::Cluster => LeaderResponse::Cluster(self.cluster()),
@@ -147,7 +158,9 @@ impl LeaderCore {
             LeaderRequest::SourceOf { stream } => LeaderResponse::Source(self.source_of(&stream)?),
             LeaderRequest::Backlogs => LeaderResponse::Backlogs(self.backlogs()),
             LeaderRequest::Hold { job, hold } => return self.hold(id, &job, hold, now),
-            LeaderRequest::Authenticate { token, hash, at_ms } => LeaderResponse::Caller(self.authenticate(&token, &hash, at_ms)?),
+            LeaderRequest::Authenticate { token, hash, at_ms } => {
+                LeaderResponse::Caller(self.authenticate(&token, &hash, at_ms)?)
+            }
             LeaderRequest::Recognise { id: member, key } => {
                 self.recognise(&member, key.as_deref())?;
                 LeaderResponse::Done
@@ -241,7 +254,13 @@ impl LeaderCore {
         Ok(())
     }
 
-    pub(super) fn planned(&mut self, id: RequestId, dry_run: bool, submitted: SubmittedJob, mut response: LeaderResponse) {
+    pub(super) fn planned(
+        &mut self,
+        id: RequestId,
+        dry_run: bool,
+        submitted: SubmittedJob,
+        mut response: LeaderResponse,
+    ) {
         let mut mapping = Vec::new();
         if let LeaderResponse::Submit(response) = &mut response {
             response.at_sites.iter_mut().for_each(|lost| lost.away = self.is_offline(&lost.site));
@@ -294,7 +313,8 @@ impl LeaderCore {
             self.reply(id, Ok(LeaderResponse::StopJob(response)));
             return Ok(());
         }
-        let stopping = StopParameters { drain: request.drain, savepoint: savepoint.clone(), waits: !request.force, alone };
+        let stopping =
+            StopParameters { drain: request.drain, savepoint: savepoint.clone(), waits: !request.force, alone };
         let place = savepoint.zip(request.savepoint);
         let path = place.map(|(name, directory)| self.savepoint_place(&job, &directory, &name));
         self.note_lost(&job.id, lost, now);
@@ -341,7 +361,10 @@ impl LeaderCore {
     /// its plan with the current one.
     pub(super) fn check_not_changing(&self, job: &JobRecord) -> Result<()> {
         if job.id.is_preview() {
-            return Err(Error::new(ErrorCode::Conflict, format!("job `{}` is a preview, which cannot be changed", job.id)));
+            return Err(Error::new(
+                ErrorCode::Conflict,
+                format!("job `{}` is a preview, which cannot be changed", job.id),
+            ));
         }
         let waits = job.pending.as_ref().filter(|pending| pending.rescale.is_some());
         let what = match waits {
@@ -371,7 +394,14 @@ impl LeaderCore {
     }
 
     /// Proposes a change that starts from the next checkpoint.
-    pub(super) fn decide(&mut self, id: RequestId, job: &JobId, pending: PendingJobChange, response: LeaderResponse, now: u64) {
+    pub(super) fn decide(
+        &mut self,
+        id: RequestId,
+        job: &JobId,
+        pending: PendingJobChange,
+        response: LeaderResponse,
+        now: u64,
+    ) {
         if let Some(run) = self.runs.get_mut(job) {
             run.rescaling = true;
         }

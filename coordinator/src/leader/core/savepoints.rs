@@ -3,8 +3,8 @@
 
 use super::{LeaderCore, LeaderEffect, RequestId};
 use crate::leader::mailbox::LeaderResponse;
-use crate::meta::{MetaCommand, JobRecord, JobState, SavepointRecord, SavepointState};
-use ef_proto::error::{ErrorCode, Error};
+use crate::meta::{JobRecord, JobState, MetaCommand, SavepointRecord, SavepointState};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
 use ef_proto::plan::Plan;
 use ef_proto::wire::generated::control::{CreateSavepointRequest, DisposeSavepointRequest};
@@ -59,7 +59,8 @@ impl LeaderCore {
     }
 
     pub(super) fn savepoint(&self, named: &str) -> Result<&SavepointRecord> {
-        let by_path = |savepoint: &&SavepointRecord| savepoint.path.trim_end_matches('/') == named.trim_end_matches('/');
+        let by_path =
+            |savepoint: &&SavepointRecord| savepoint.path.trim_end_matches('/') == named.trim_end_matches('/');
         let found = self.meta.savepoints.get(named).or_else(|| self.meta.savepoints.values().find(by_path));
         let found = found.filter(|savepoint| self.caller.sees(&savepoint.job_name));
         found.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no savepoint `{named}`")))
@@ -165,7 +166,11 @@ impl LeaderCore {
             (Err(error), Some(job)) => {
                 let kept =
                     format!("a job can start from the last checkpoint, see `efctl get checkpoints {job} -o wide`");
-                self.propose(MetaCommand::SavepointFailed { id, at_ms: now, reason: format!("{}; {kept}", error.message) })
+                self.propose(MetaCommand::SavepointFailed {
+                    id,
+                    at_ms: now,
+                    reason: format!("{}; {kept}", error.message),
+                })
             }
         };
         // The copied checkpoint may now be deleted if it is no longer retained.

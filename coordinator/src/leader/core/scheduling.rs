@@ -1,10 +1,10 @@
 //! Assigns waiting regions to workers and deploys them.
 
-use super::run::{WorkerDeployState, ChangePhase, RegionExecution, RegionPhase};
+use super::run::{ChangePhase, RegionExecution, RegionPhase, WorkerDeployState};
 use super::{LeaderCore, replace};
 use crate::manifests::savepoint;
-use crate::meta::{MetaCommand, DeployedRegion, JobState};
-use crate::scheduler::{SchedulerPlacement, PlacementError, WorkerView, place};
+use crate::meta::{DeployedRegion, JobState, MetaCommand};
+use crate::scheduler::{PlacementError, SchedulerPlacement, WorkerView, place};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::failure::JobFailure;
@@ -48,7 +48,8 @@ impl LeaderCore {
             return false;
         };
         let Some(run) = self.runs.get_mut(job) else { return false };
-        let too_early = |region: &RegionExecution| matches!(region.phase, RegionPhase::Waiting { from_ms } if from_ms > now);
+        let too_early =
+            |region: &RegionExecution| matches!(region.phase, RegionPhase::Waiting { from_ms } if from_ms > now);
         // Wait while a manifest is being written: its checkpoint may complete, and a region must not start from an older one.
         let busy = run.deploying.is_some() || run.change.is_decided() || run.is_over();
         if busy || run.machine.is_publishing() || run.regions.iter().any(too_early) {
@@ -173,7 +174,10 @@ impl LeaderCore {
         let Some(region) = run.regions.get_mut(number as usize) else { return };
         region.workers.insert(worker.clone(), WorkerDeployState { boot, running: false });
         let Some(deployment) = region.deployment.clone() else { return };
-        self.send(worker, CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Deploy(Box::new(deploy)) });
+        self.send(
+            worker,
+            CoordinatorMessageBody::Command { deployment, command: rpc::AgentCommand::Deploy(Box::new(deploy)) },
+        );
     }
 
     /// Checks whether the regions would fit on the workers once their current deployments are removed. The error gives

@@ -3,7 +3,7 @@
 use super::LeaderCore;
 use crate::meta;
 use crate::meta::access::member_id;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{Tier, check_site, is_within};
 use ef_proto::wire::generated::control::{SiteBelow, SiteHello, SitesBelow};
 use ef_tls::MemberRole;
@@ -46,7 +46,9 @@ impl LeaderCore {
             return refused(format!("its version or a label is longer than {TEXT_CHARS_MAX} characters: {shown:?}…"));
         }
         match self.meta.access.members.get(&member_id(MemberRole::Site, name)) {
-            Some(member) if member.revoked => Err(Error::new(ErrorCode::Denied, format!("site `{name}` has been revoked"))),
+            Some(member) if member.revoked => {
+                Err(Error::new(ErrorCode::Denied, format!("site `{name}` has been revoked")))
+            }
             Some(member) => member.check_place(tier, name).map(|()| tier),
             None => Ok(tier),
         }

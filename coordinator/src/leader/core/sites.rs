@@ -2,17 +2,17 @@
 //! The list is derived from [`Meta`](crate::meta::Meta) alone.
 
 mod job_end;
-mod links;
 mod job_lists;
+mod links;
 
 pub(super) use job_end::reads_here;
 pub(super) use job_lists::show_part;
 
 use super::site_validation::show_below;
 use super::{LeaderCore, RequestId};
-use crate::leader::mailbox::{SiteChannel, LeaderRequest, LeaderResponse};
-use crate::meta::{self, MetaCommand, JobRecord};
-use ef_proto::error::{ErrorCode, Error};
+use crate::leader::mailbox::{LeaderRequest, LeaderResponse, SiteChannel};
+use crate::meta::{self, JobRecord, MetaCommand};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::*;
 use std::collections::BTreeMap;
 

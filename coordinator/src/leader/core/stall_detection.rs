@@ -2,13 +2,13 @@
 //! the reports of sites on their parts. Only the resulting events are written to the log; a new leader checks again.
 
 use super::LeaderCore;
-use super::run::{CheckpointPhase, JobEndPhase, PendingCheckpoint, JobExecution};
+use super::run::{CheckpointPhase, JobEndPhase, JobExecution, PendingCheckpoint};
 use super::sites::reads_here;
-use crate::meta::{MetaCommand, JobRecord, JobState};
+use crate::meta::{JobRecord, JobState, MetaCommand};
 use ef_proto::error::ErrorKind;
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::rpc::SubtaskLoad;
-use ef_proto::stall::{StallKind, StallReason, JobStallTracker, at_sites, event_time, failure, obstacle, since};
+use ef_proto::stall::{JobStallTracker, StallKind, StallReason, at_sites, event_time, failure, obstacle, since};
 use ef_proto::wire::generated::control::SiteJob;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,7 +2,7 @@
 
 use super::run::JobExecution;
 use ef_proto::checkpoint::Manifest;
-use ef_proto::counters::{Counter, CounterValues, CounterKind};
+use ef_proto::counters::{Counter, CounterKind, CounterValues};
 use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::rpc::SubtaskLoad;
 use ef_proto::wire::generated::control::{SlowestTask, TaskTime};

@@ -211,7 +211,13 @@ impl LeaderCore {
         })
     }
 
-    fn show_operator(&self, job: &meta::JobRecord, plan: &Plan, op: &plan::PlanOperator, run: Option<&JobExecution>) -> OperatorStatus {
+    fn show_operator(
+        &self,
+        job: &meta::JobRecord,
+        plan: &Plan,
+        op: &plan::PlanOperator,
+        run: Option<&JobExecution>,
+    ) -> OperatorStatus {
         let tasks = run.map_or_else(|| plan.tasks(), |run| run.tasks.clone());
         let root = tasks.of(op.id).map_or(op.id, |task| task.root);
         let region = tasks.of(op.id).and_then(|task| job.regions.get(&task.region));

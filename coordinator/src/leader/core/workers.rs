@@ -4,14 +4,17 @@ use super::{LeaderCore, LeaderEffect};
 use crate::leader::SessionId;
 use crate::scheduler::WorkerView;
 use ef_proto::counters::Counter;
-use ef_proto::error::{ErrorCode, Error, ErrorKind};
+use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, JobId, OperatorId, WorkerId};
 use ef_proto::machine::checkpoint::Event as Step;
 use ef_proto::plan::OperatorKind;
 use ef_proto::plan::OperatorKind;
-use ef_proto::rpc::{AgentCommand, DeploymentReport, HeldDeployment, WorkerHello, WorkerLoad, LogLine, CoordinatorMessageBody, WorkerMessage, SubtaskLoad};
+use ef_proto::rpc::{
+    AgentCommand, CoordinatorMessageBody, DeploymentReport, HeldDeployment, LogLine, SubtaskLoad, WorkerHello,
+    WorkerLoad, WorkerMessage,
+};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Number of log lines retained for `efctl logs`, across all workers.
@@ -232,7 +235,8 @@ impl LeaderCore {
             let op = self.runs.get(&load.deployment.job).and_then(|run| run.plan.operator(load.subtask.operator));
             op.is_some_and(|op| matches!(op.kind, OperatorKind::Source(_)))
         };
-        let rows = |load: &WorkerLoad| load.subtasks.iter().filter(is_source).map(|s| s.counts[Counter::RowsIn]).sum::<u64>();
+        let rows =
+            |load: &WorkerLoad| load.subtasks.iter().filter(is_source).map(|s| s.counts[Counter::RowsIn]).sum::<u64>();
         let elapsed = now.saturating_sub(known.loaded_ms).max(1);
         known.rows_in_per_second = rows(&load).saturating_sub(rows(&known.load)) * 1000 / elapsed;
         let jobs = self.runs.len();
@@ -304,7 +308,10 @@ impl LeaderCore {
         let leaving = matches!(event, DeploymentReport::Stopped | DeploymentReport::Failed { .. });
         if !current && (leaving || !self.config.skip_fence) {
             if !leaving {
-                self.send(worker, CoordinatorMessageBody::Command { deployment: deployment.clone(), command: AgentCommand::Cancel });
+                self.send(
+                    worker,
+                    CoordinatorMessageBody::Command { deployment: deployment.clone(), command: AgentCommand::Cancel },
+                );
             }
             return;
         }
@@ -312,7 +319,13 @@ impl LeaderCore {
     }
 
     /// Handles an event of a region's current deployment.
-    pub(super) fn current_event(&mut self, worker: &WorkerId, deployment: &DeploymentId, event: DeploymentReport, now: u64) {
+    pub(super) fn current_event(
+        &mut self,
+        worker: &WorkerId,
+        deployment: &DeploymentId,
+        event: DeploymentReport,
+        now: u64,
+    ) {
         let job = &deployment.job;
         let step = match event {
             DeploymentReport::Running => return self.worker_runs(job, deployment.region, worker, now),

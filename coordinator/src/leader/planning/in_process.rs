@@ -1,7 +1,7 @@
 //! Plans SQL in this process, although the files that it refers to are on another machine.
 
 use crate::planner::{self, ModelInspector, PlannedJob};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::plan::ModelSpec;
 use ef_proto::schema::Schema;
 use ef_proto::wire::generated::control::PlanRequest;

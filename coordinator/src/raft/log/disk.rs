@@ -11,7 +11,7 @@
 //! unfinished record at the very end is accepted. (A log that was cut exactly between two records looks the same as one
 //! that ends there.)
 
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_store::FileLock;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, ErrorKind,
@@ -108,7 +108,10 @@ impl RaftDatabase {
     pub fn write(&self, batch: WriteBatch, sync: bool) -> Result<(), Error> {
         let options = if sync { &self.synced } else { &self.unsynced };
         self.db.write_opt(batch, options).map_err(|e| {
-            Error::new(ErrorCode::Unavailable, format!("cannot write the raft log in `{}`: {e}", self.directory.display()))
+            Error::new(
+                ErrorCode::Unavailable,
+                format!("cannot write the raft log in `{}`: {e}", self.directory.display()),
+            )
         })?;
         if sync {
             self.note_synced();

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::raft::counts::RaftWriteCounters;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use proptest::prelude::*;
 use raft::prelude::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, Storage, StorageError};

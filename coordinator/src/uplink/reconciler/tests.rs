@@ -292,7 +292,12 @@ fn site_converges_to_the_last_desired_state_despite_failures() {
 }
 
 /// Answers every action immediately, until there are no more.
-fn settle(reconciler: &mut SiteReconciler, leader: &mut Leader, first: SiteReconcilerEvent, now_ms: u64) -> Vec<SiteReconcilerAction> {
+fn settle(
+    reconciler: &mut SiteReconciler,
+    leader: &mut Leader,
+    first: SiteReconcilerEvent,
+    now_ms: u64,
+) -> Vec<SiteReconcilerAction> {
     let (mut event, mut all) = (first, Vec::new());
     loop {
         let actions = reconciler.step(event, now_ms);
@@ -302,8 +307,12 @@ fn settle(reconciler: &mut SiteReconciler, leader: &mut Leader, first: SiteRecon
             None => return all,
             Some(SiteReconcilerAction::Keep(_)) => Ok(SiteActionResult::Kept),
             Some(SiteReconcilerAction::ListJobs) => leader.list(),
-            Some(SiteReconcilerAction::Submit(request)) if request.sql.ends_with("13") => Err(Error::invalid("no such column")),
-            Some(SiteReconcilerAction::Submit(request)) => Ok(SiteActionResult::Submitted(leader.submit("s", &request), 0)),
+            Some(SiteReconcilerAction::Submit(request)) if request.sql.ends_with("13") => {
+                Err(Error::invalid("no such column"))
+            }
+            Some(SiteReconcilerAction::Submit(request)) => {
+                Ok(SiteActionResult::Submitted(leader.submit("s", &request), 0))
+            }
             Some(SiteReconcilerAction::Cancel(id)) => {
                 leader.set(&id, "CANCELLED");
                 Ok(SiteActionResult::Taken)
@@ -326,7 +335,10 @@ fn submits(actions: &[SiteReconcilerAction]) -> usize {
 }
 
 fn reports(actions: &[SiteReconcilerAction]) -> Vec<&SiteState> {
-    actions.iter().filter_map(|action| if let SiteReconcilerAction::Report(state) = action { Some(state) } else { None }).collect()
+    actions
+        .iter()
+        .filter_map(|action| if let SiteReconcilerAction::Report(state) = action { Some(state) } else { None })
+        .collect()
 }
 
 #[test]
@@ -402,7 +414,11 @@ fn drained_job_is_stopped_once_and_cancelled_when_the_parent_has_ended_it() {
     let list = |jobs| SiteReconcilerEvent::Wanted(SiteWanted { jobs, ended: Vec::new() });
     let drained = |drain| list(vec![SiteRevision { job: "a".into(), revision: 1, drain, ..SiteRevision::default() }]);
     let ends = |actions: &[SiteReconcilerAction]| -> Vec<SiteReconcilerAction> {
-        actions.iter().filter(|action| matches!(action, SiteReconcilerAction::Stop { .. } | SiteReconcilerAction::Cancel(_))).cloned().collect()
+        actions
+            .iter()
+            .filter(|action| matches!(action, SiteReconcilerAction::Stop { .. } | SiteReconcilerAction::Cancel(_)))
+            .cloned()
+            .collect()
     };
     settle(&mut reconciler, &mut leader, text("a", 1), 0);
     assert_eq!(ends(&settle(&mut reconciler, &mut leader, drained(false), 0)), []);
@@ -413,13 +429,17 @@ fn drained_job_is_stopped_once_and_cancelled_when_the_parent_has_ended_it() {
     let mut again = SiteReconciler::new("s", reconciler.kept.clone());
     assert_eq!(ends(&settle(&mut again, &mut leader, SiteReconcilerEvent::Tick, 1_000)), [], "it stops already");
     leader.set("a.s", "FINISHED");
-    let actions = settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 1_000 }, 2_000);
+    let actions =
+        settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Connected { report_interval_ms: 1_000 }, 2_000);
     assert_eq!((submits(&actions), reports(&actions)[0].jobs[0].state.as_str()), (0, "FINISHED"), "as it is now");
     assert_eq!(submits(&settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 4_000)), 0);
     // The parent has continued without this site, and no longer accepts the job's rows.
     leader.set("a.s", "STOPPING");
     settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 6_000);
-    assert_eq!(ends(&settle(&mut reconciler, &mut leader, wanted(&[]), 6_000)), [SiteReconcilerAction::Cancel("a.s".into())]);
+    assert_eq!(
+        ends(&settle(&mut reconciler, &mut leader, wanted(&[]), 6_000)),
+        [SiteReconcilerAction::Cancel("a.s".into())]
+    );
     // A job that never ran here is not started just to be drained.
     settle(&mut reconciler, &mut leader, text("b", 1), 8_000);
     let drained = list(vec![SiteRevision { job: "b".into(), revision: 1, drain: true, ..SiteRevision::default() }]);
@@ -443,7 +463,8 @@ fn changes_are_reported_at_most_once_per_second() {
         // The hourly rate falls while no rows arrive.
         let backlog = rpc::SinkBacklog { rows, free_bytes, rows_per_hour: free_bytes, ..rpc::SinkBacklog::default() };
         leader.standing.backlogs.insert(JobId("a.s".into()), backlog);
-        let actions = seconds.flat_map(|second| settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, second * 1_000));
+        let actions =
+            seconds.flat_map(|second| settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, second * 1_000));
         reports(&actions.collect::<Vec<_>>()).len()
     };
     assert_eq!(ticks(2..3, 0, 1), 1, "it is known what waits");
@@ -465,8 +486,12 @@ fn lost_list_cancels_nothing_and_a_new_site_name_starts_new_jobs() {
     assert_eq!(leader.running(), ["a 1", "own"]);
     settle(&mut reconciler, &mut leader, wanted(&[]), 0);
     assert_eq!(leader.running(), ["own"], "now it is known what is wanted");
-    let text =
-        DesiredRevision { revision: 1, request: request("a", 1), here: leader.submit("old", &request("a", 1)), ..DesiredRevision::default() };
+    let text = DesiredRevision {
+        revision: 1,
+        request: request("a", 1),
+        here: leader.submit("old", &request("a", 1)),
+        ..DesiredRevision::default()
+    };
     let kept = DesiredJobs { site: "old".into(), jobs: BTreeMap::from([("a".into(), text)]), ..DesiredJobs::default() };
     settle(&mut SiteReconciler::new("s", kept), &mut leader, SiteReconcilerEvent::Tick, 0);
     let running: Vec<&str> =

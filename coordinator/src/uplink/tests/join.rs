@@ -1,13 +1,13 @@
 //! A site joins a real coordinator, over TLS.
 
 use super::*;
-use crate::process::{RunningCoordinator, CoordinatorOptions};
+use crate::process::{CoordinatorOptions, RunningCoordinator};
 use crate::security::CertificateLifetimes;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::access::CreateTokenRequest;
 use ef_proto::wire::generated::access::access_client::AccessClient;
 use ef_tls::member::StoredIdentity;
-use ef_tls::{CertificateAuthority, TlsFiles, MemberIdentity, MemberKeyPair};
+use ef_tls::{CertificateAuthority, MemberIdentity, MemberKeyPair, TlsFiles};
 
 /// A coordinator with TLS and a login, as on an address that other machines reach.
 async fn coordinator(directory: &Path) -> RunningCoordinator {

@@ -184,8 +184,7 @@ fn an_error_table_makes_key_and_value_skip() {
         ("error.table", "dead"),
     ])
     .expect("valid");
-    let skips =
-        |format: &TableFormat| matches!(format, TableFormat::Json(json) if json.on_error == crate::connector::OnError::Skip);
+    let skips = |format: &TableFormat| matches!(format, TableFormat::Json(json) if json.on_error == crate::connector::OnError::Skip);
     assert!(skips(&format) && skips(&source.key.expect("there is one").format));
 }
 

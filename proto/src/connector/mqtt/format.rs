@@ -3,7 +3,7 @@
 use crate::connector::common::ERROR_TABLE;
 use crate::connector::option::word;
 use crate::connector::options::{OptionError, TableOptions};
-use crate::connector::{TableFormat, OnError, OptionSpec, format, parse_boolean};
+use crate::connector::{OnError, OptionSpec, TableFormat, format, parse_boolean};
 use crate::schema::Schema;
 
 pub(super) const FORMAT: OptionSpec = format::FORMAT;
@@ -22,7 +22,10 @@ pub(super) fn on_error(options: &mut TableOptions) -> Result<Option<OnError>, Op
 /// Parses the format of a source table. Any client may publish to a topic, and the broker keeps redelivering a message,
 /// so an undecodable message is skipped and counted. The table can opt to fail with `'on-error'` or
 /// `'….ignore-parse-errors' = 'false'`.
-pub(in crate::connector) fn source_format(options: &mut TableOptions, physical: &Schema) -> Result<TableFormat, OptionError> {
+pub(in crate::connector) fn source_format(
+    options: &mut TableOptions,
+    physical: &Schema,
+) -> Result<TableFormat, OptionError> {
     let wanted = on_error(options)?;
     let name = FORMAT.peek(options).unwrap_or_default().to_owned();
     let ignores = format::IGNORE_ERRORS.of_format(&name);

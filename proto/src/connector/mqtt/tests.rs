@@ -1,6 +1,6 @@
 //! Tests of the MQTT connector's options: accepted values and error messages.
 
-use super::super::{TableFormat, OnError, OptionError, TableOptions, SinkConnector, SourceConnector};
+use super::super::{OnError, OptionError, SinkConnector, SourceConnector, TableFormat, TableOptions};
 use super::*;
 
 fn schema() -> Schema {

@@ -1,7 +1,7 @@
 //! Tests of WITH options: accepted values and error messages.
 
 use super::*;
-use crate::connector::{FileCompression, FilesystemSourceOptions, CommonTableOptions};
+use crate::connector::{CommonTableOptions, FileCompression, FilesystemSourceOptions};
 use crate::connector::{DatagenField, DateOrder, EpochUnit, OnError, TimeParseOptions, TimestampFormat};
 use crate::placement::{PlacementConstraint, SiteSelector, Tier};
 use crate::schema::{DataType, Field, TimestampUnit};
@@ -229,7 +229,8 @@ fn datagen_fields_follow_their_columns() {
 fn csv_characters_and_quoting_are_checked() {
     let fs = [("connector", "filesystem"), ("path", "x"), ("format", "csv")];
     let parse = |more: &[(&str, &str)]| sink(&[&fs[..], more].concat(), false);
-    let Ok((_, Some(TableFormat::Csv(csv)))) = parse(&[("csv.field-delimiter", "\\t"), ("csv.null-literal", "n/a")]) else {
+    let Ok((_, Some(TableFormat::Csv(csv)))) = parse(&[("csv.field-delimiter", "\\t"), ("csv.null-literal", "n/a")])
+    else {
         panic!("csv expected")
     };
     assert_eq!((csv.delimiter, csv.quote, csv.null_literal.as_deref()), (b'\t', Some(b'"'), Some("n/a")));
@@ -270,7 +271,8 @@ fn the_spelling_of_times_is_an_option_of_each_format_of_text() {
                 other => panic!("{other:?}"),
             })
         };
-        let expected = TimeParseOptions { date_order: Some(DateOrder::MonthFirst), epoch_unit: Some(EpochUnit::Micros) };
+        let expected =
+            TimeParseOptions { date_order: Some(DateOrder::MonthFirst), epoch_unit: Some(EpochUnit::Micros) };
         assert_eq!(spelling("month-first", "us"), Ok(expected));
         let error = spelling("dmy", "us").expect_err("no order");
         assert!(

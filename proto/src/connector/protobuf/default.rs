@@ -1,6 +1,6 @@
 //! `[default = …]` of proto2, as protoc writes it into a descriptor.
 
-use super::{ProtobufType, ProtobufDefault};
+use super::{ProtobufDefault, ProtobufType};
 
 pub fn parse(kind: &ProtobufType, text: &str) -> Option<ProtobufDefault> {
     Some(match kind {
@@ -10,14 +10,21 @@ pub fn parse(kind: &ProtobufType, text: &str) -> Option<ProtobufDefault> {
             "nan" => f64::NAN,
             number => number.parse().ok()?,
         }),
-        ProtobufType::Uint32 | ProtobufType::Uint64 | ProtobufType::Fixed32 | ProtobufType::Fixed64 => ProtobufDefault::Uint(text.parse().ok()?),
-        ProtobufType::Int32 | ProtobufType::Int64 | ProtobufType::Sint32 | ProtobufType::Sint64 | ProtobufType::Sfixed32 | ProtobufType::Sfixed64 => {
-            ProtobufDefault::Int(text.parse().ok()?)
+        ProtobufType::Uint32 | ProtobufType::Uint64 | ProtobufType::Fixed32 | ProtobufType::Fixed64 => {
+            ProtobufDefault::Uint(text.parse().ok()?)
         }
+        ProtobufType::Int32
+        | ProtobufType::Int64
+        | ProtobufType::Sint32
+        | ProtobufType::Sint64
+        | ProtobufType::Sfixed32
+        | ProtobufType::Sfixed64 => ProtobufDefault::Int(text.parse().ok()?),
         ProtobufType::Bool => ProtobufDefault::Int(text.parse::<bool>().ok()?.into()),
         ProtobufType::String => ProtobufDefault::Bytes(text.as_bytes().to_vec()),
         ProtobufType::Bytes => ProtobufDefault::Bytes(unescape(text.as_bytes())?),
-        ProtobufType::Enum(values) => ProtobufDefault::Int(values.declared.iter().find(|(_, name)| name == text)?.0.into()),
+        ProtobufType::Enum(values) => {
+            ProtobufDefault::Int(values.declared.iter().find(|(_, name)| name == text)?.0.into())
+        }
         ProtobufType::Message(_) | ProtobufType::Timestamp => return None,
     })
 }

@@ -1,6 +1,6 @@
 //! Tests with descriptors from protox: pruning keeps a message's dependencies, and errors name the columns that do not fit.
 
-use super::{DESCRIPTOR_BYTES_MAX, ProtobufType, ProtobufFieldShape, ProtobufDefault, compile, prune, prune_text};
+use super::{DESCRIPTOR_BYTES_MAX, ProtobufDefault, ProtobufFieldShape, ProtobufType, compile, prune, prune_text};
 use crate::schema::{DataType, Field, Schema, TimestampUnit};
 use prost_reflect::DescriptorPool;
 
@@ -82,10 +82,19 @@ fn columns_find_their_fields() {
     let numbers: Vec<u32> = message.fields.iter().map(|field| field.number).collect();
     assert_eq!(numbers, [4, 1, 3, 5, 6, 7, 2]);
     assert_eq!(message.fields[0].shape, ProtobufFieldShape::Repeated { kind: ProtobufType::String, packed: false });
-    assert_eq!(message.fields[1].shape, ProtobufFieldShape::Single { kind: ProtobufType::Int64, presence: false, default: ProtobufDefault::Zero });
+    assert_eq!(
+        message.fields[1].shape,
+        ProtobufFieldShape::Single { kind: ProtobufType::Int64, presence: false, default: ProtobufDefault::Zero }
+    );
     assert_eq!(message.fields[2].shape, ProtobufFieldShape::Repeated { kind: ProtobufType::Sint32, packed: true });
-    assert!(matches!(&message.fields[4].shape, ProtobufFieldShape::Single { kind: ProtobufType::Timestamp, presence: true, .. }));
-    assert!(matches!(&message.fields[6].shape, ProtobufFieldShape::Single { kind: ProtobufType::String, presence: true, .. }));
+    assert!(matches!(
+        &message.fields[4].shape,
+        ProtobufFieldShape::Single { kind: ProtobufType::Timestamp, presence: true, .. }
+    ));
+    assert!(matches!(
+        &message.fields[6].shape,
+        ProtobufFieldShape::Single { kind: ProtobufType::String, presence: true, .. }
+    ));
     assert_eq!(
         (message.fields[5].oneof, message.fields[6].oneof),
         (Some(0), None),

@@ -1,7 +1,7 @@
 //! Tests of message formats: accepted options, and errors at planning time.
 
 use crate::connector::format::{sink, source};
-use crate::connector::{TableFormat, OptionError, TableOptions, SchemaRegistryAuth};
+use crate::connector::{OptionError, SchemaRegistryAuth, TableFormat, TableOptions};
 use crate::schema::{DataType, Field, Schema, TimestampUnit};
 
 fn columns(types: &[DataType]) -> Schema {
@@ -46,7 +46,9 @@ fn raw_is_one_column() {
 fn avro_accepts_only_representable_types() {
     let pairs = [("format", "avro"), ("avro.timestamp_mapping.legacy", "false")];
     let parse = |ty: DataType| parse(&pairs, &columns(&[ty]), true);
-    assert!(matches!(parse(DataType::Timestamp(TimestampUnit::Micro)), Ok(TableFormat::Avro(avro)) if !avro.legacy_timestamps));
+    assert!(
+        matches!(parse(DataType::Timestamp(TimestampUnit::Micro)), Ok(TableFormat::Avro(avro)) if !avro.legacy_timestamps)
+    );
     for (ty, says) in [
         (DataType::Timestamp(TimestampUnit::Nano), "at most 6 digits"),
         (DataType::Interval, "avro cannot hold INTERVAL"),

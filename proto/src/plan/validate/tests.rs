@@ -137,7 +137,9 @@ fn invalid_windows_are_refused() {
         ("differ in time zone", |plan| kind!(plan, 3, WindowAggregate).ltz = true),
         ("its times are not instants", |plan| kind!(plan, 3, WindowAggregate).zone = Some("Europe/Oslo".into())),
         ("time zone 'Mars' is not known", |plan| kind!(plan, 5, WindowJoin).zone = Some("Mars".into())),
-        ("late rows have no output in two phases", |plan| kind!(plan, 3, WindowAggregate).phase = AggregationPhase::Local),
+        ("late rows have no output in two phases", |plan| {
+            kind!(plan, 3, WindowAggregate).phase = AggregationPhase::Local
+        }),
         ("has no local phase", |plan| {
             let window = kind!(plan, 3, WindowAggregate);
             (window.phase, window.window) = (AggregationPhase::Local, WindowKind::Session { gap_ms: 10 });

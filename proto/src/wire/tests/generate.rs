@@ -171,7 +171,11 @@ impl RandomPlanGenerator {
             4 => LiteralValue::Decimal((self.signed() as i128) << self.below(64)),
             5 => LiteralValue::String(self.text()),
             6 => LiteralValue::Bytes(self.list(6, |g| g.bits() as u8)),
-            7 => LiteralValue::Interval { months: self.signed() as i32, days: self.signed() as i32, nanos: self.signed() },
+            7 => LiteralValue::Interval {
+                months: self.signed() as i32,
+                days: self.signed() as i32,
+                nanos: self.signed(),
+            },
             _ => LiteralValue::List(self.list(4, |g| g.scalar(depth - 1))),
         };
         self.saw_scalar(scalar)

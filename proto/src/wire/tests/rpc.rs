@@ -1,9 +1,9 @@
 //! Tests that random control-stream messages and manifests round-trip.
 
 use super::generate::RandomPlanGenerator;
-use crate::checkpoint::{StateSummary, Manifest, OperatorState, StateFile, SubtaskState};
+use crate::checkpoint::{Manifest, OperatorState, StateFile, StateSummary, SubtaskState};
 use crate::counters::Counter;
-use crate::error::{ErrorCode, Error};
+use crate::error::{Error, ErrorCode};
 use crate::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use crate::rpc::*;
 use crate::testing;
@@ -72,8 +72,12 @@ fn manifest(g: &mut RandomPlanGenerator) -> Manifest {
 }
 
 fn subtask_state(g: &mut RandomPlanGenerator) -> SubtaskState {
-    let file =
-        |g: &mut RandomPlanGenerator| StateFile { path: g.text(), name: g.text(), bytes: g.number(), crc32: g.bits() as u32 };
+    let file = |g: &mut RandomPlanGenerator| StateFile {
+        path: g.text(),
+        name: g.text(),
+        bytes: g.number(),
+        crc32: g.bits() as u32,
+    };
     SubtaskState {
         index: g.bits() as u32,
         key_groups: g.bits() as u16..g.bits() as u16,

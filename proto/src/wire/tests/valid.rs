@@ -421,8 +421,21 @@ pub fn with_models() -> Plan {
         slow_ms: 9,
     };
     let learn = Learn { model, learner, args: args(), label: Some(1), keys: keys(), ttl_ms: None, publish: None };
-    let change = Change { detector: ChangeDetectorKind::Adwin, value: 1, keys: keys(), ttl_ms: None, delta: 0.1, threshold: 1.0 };
-    let figure = TimeSeriesCall { measure: TimeSeriesFunction::Mean, value: 1, rollover: None, max_step: None, max_age_ms: Some(9) };
+    let change = Change {
+        detector: ChangeDetectorKind::Adwin,
+        value: 1,
+        keys: keys(),
+        ttl_ms: None,
+        delta: 0.1,
+        threshold: 1.0,
+    };
+    let figure = TimeSeriesCall {
+        measure: TimeSeriesFunction::Mean,
+        value: 1,
+        rollover: None,
+        max_step: None,
+        max_age_ms: Some(9),
+    };
     let figures =
         Figures { keys: keys(), time: 2, window: None, zone: None, figures: vec![figure], passes: true, ttl_ms: None };
     let resample =

@@ -148,7 +148,8 @@ mod tests {
         }
         let last_error = LastStoreError::default();
         let ask = async |says: Option<u16>, silence: Duration| {
-            let service = IdleTimeoutService { client: HttpClient::new(Says(says)), silence, last_error: last_error.clone() };
+            let service =
+                IdleTimeoutService { client: HttpClient::new(Says(says)), silence, last_error: last_error.clone() };
             let answer = service.call(HttpRequest::new(object_store::client::HttpRequestBody::empty())).await?;
             answer.into_body().bytes().await
         };

@@ -1,9 +1,9 @@
 //! Asks coordinators for certificates, by `Access.Enrol`.
 
 use super::renew::RenewalBackoff;
-use super::{RenewalClocks, StoredIdentity, Result};
-use crate::{MemberKeyPair, PinnedTransport, MemberRole, AccessToken, ClientTransport};
-use ef_proto::error::{ErrorCode, Error, causes};
+use super::{RenewalClocks, Result, StoredIdentity};
+use crate::{AccessToken, ClientTransport, MemberKeyPair, MemberRole, PinnedTransport};
+use ef_proto::error::{Error, ErrorCode, causes};
 use ef_proto::wire::generated::access::access_client::AccessClient;
 use ef_proto::wire::generated::access::{EnrolRequest, Enrolled};
 use std::path::Path;
@@ -128,7 +128,13 @@ impl Enrolment<'_> {
 
     fn keep(&self, kept: &mut StoredIdentity, key: &str, enrolled: &Enrolled) -> Result<()> {
         let (tier, site) = (enrolled.tier.clone(), enrolled.site.clone());
-        let member = StoredIdentity { coordinator: self.urls.to_vec(), token: self.token.id.clone(), tier, site, ..kept.clone() };
+        let member = StoredIdentity {
+            coordinator: self.urls.to_vec(),
+            token: self.token.id.clone(),
+            tier,
+            site,
+            ..kept.clone()
+        };
         let member = member.with(self.role, self.name, key, enrolled)?;
         member.save(self.directory)?;
         *kept = member;

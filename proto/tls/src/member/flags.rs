@@ -1,7 +1,7 @@
 //! The command-line flags for connecting to a cluster: its coordinators and a token. They are all checked before connecting.
 
-use super::{StoredIdentity, Result};
-use crate::{MemberRole, AccessToken};
+use super::{Result, StoredIdentity};
+use crate::{AccessToken, MemberRole};
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
 use std::io::ErrorKind;

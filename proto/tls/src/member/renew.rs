@@ -1,8 +1,8 @@
 //! Keeps a member's certificate valid. [`due`] decides when to renew; the [`CertificateRenewer`] does it and retries forever.
 
-use super::{StoredIdentity, MemberHandle, Result, enrol::enrol};
-use crate::{TlsCredentials, MemberKeyPair, PinnedTransport, MemberRole, ClientTransport};
-use ef_proto::error::{ErrorCode, Error};
+use super::{MemberHandle, Result, StoredIdentity, enrol::enrol};
+use crate::{ClientTransport, MemberKeyPair, MemberRole, PinnedTransport, TlsCredentials};
+use ef_proto::error::{Error, ErrorCode};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,7 +162,10 @@ impl CertificateRenewer {
         for key in keys.iter().filter(|key| !key.is_empty()) {
             // Try the newest root, which is last, first.
             for root in roots.iter().rev() {
-                match self.renew(&PinnedTransport::since(*root, self.kept.credentials.issued_at_ms)?.way, key.clone()).await {
+                match self
+                    .renew(&PinnedTransport::since(*root, self.kept.credentials.issued_at_ms)?.way, key.clone())
+                    .await
+                {
                     Ok(()) => return Ok(()),
                     Err(error) => last = error,
                 }

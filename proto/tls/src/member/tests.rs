@@ -13,7 +13,11 @@ const PATIENCE: Duration = Duration::from_secs(30);
 #[test]
 fn certificate_is_renewed_at_half_life_or_sooner_on_problems() {
     let authority = authority();
-    let own = TlsCredentials { issued_at_ms: 1_000, expires_at_ms: 3_000, ..credentials(&authority, MemberRole::Worker, "w1") };
+    let own = TlsCredentials {
+        issued_at_ms: 1_000,
+        expires_at_ms: 3_000,
+        ..credentials(&authority, MemberRole::Worker, "w1")
+    };
     let known = authority.root().expect("readable").to_string();
     let sign = |root: Option<&str>, refused, old_key| RenewalSignals { root: root.map(String::from), refused, old_key };
     for (now_ms, signs, expected) in [
@@ -67,7 +71,8 @@ async fn joined(gatekeeper: MockEnrolmentServer) -> Joined {
     let member = MemberHandle::new(ReloadableCredentials::new(kept.credentials.clone()).expect("usable"));
     let (path, name) = (directory.path().to_path_buf(), name.to_string());
     gatekeeper.state().late = Duration::ZERO;
-    let running = tokio::spawn(CertificateRenewer { directory: path, kept, role, name, member: member.clone(), clocks }.run());
+    let running =
+        tokio::spawn(CertificateRenewer { directory: path, kept, role, name, member: member.clone(), clocks }.run());
     Joined { gatekeeper, directory, member, running }
 }
 
@@ -86,7 +91,8 @@ async fn root_that_is_not_known_yet_is_fetched_at_once() {
     let before = joined.member.current().get().credentials.clone();
     let root = joined.gatekeeper.replace_root();
     joined.member.was_answered(Some(&root));
-    let has = |now: &ActiveTlsConfig| now.credentials.root_prints().expect("readable").iter().any(|r| r.to_string() == root);
+    let has =
+        |now: &ActiveTlsConfig| now.credentials.root_prints().expect("readable").iter().any(|r| r.to_string() == root);
     joined.until("the new root", has).await;
     let after = joined.member.current().get().credentials.clone();
     assert_ne!(after.key, before.key);

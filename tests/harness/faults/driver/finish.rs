@@ -1,7 +1,7 @@
 //! The end of a fault run: waits for all rows, ends the job, and checks its output.
 
 use super::{BEFORE_AND_AFTER, FaultDriver, STUCK_AFTER};
-use crate::checker::{CheckedCounts, CheckFindings, check_markers, store};
+use crate::checker::{CheckFindings, CheckedCounts, check_markers, store};
 use crate::faults::call::{RetriedCommand, RetriedCommandStatus};
 use crate::faults::plan::FaultRunFailure;
 use crate::wait::{self, PATIENCE};

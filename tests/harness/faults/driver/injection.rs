@@ -5,7 +5,7 @@ use crate::cluster::ClusterProcessId;
 use crate::ctl::{newest_savepoint, submitted_job};
 use crate::faults::call::{RetriedCommand, RetriedCommandStatus};
 use crate::faults::plan::FaultRunFailure;
-use crate::faults::schedule::{LinkCut, ClusterFault, ScheduledFault, FaultTarget};
+use crate::faults::schedule::{ClusterFault, FaultTarget, LinkCut, ScheduledFault};
 use crate::proxy::LinkProxy;
 use crate::wait::PATIENCE;
 use std::time::{Duration, Instant};
@@ -81,10 +81,16 @@ impl FaultDriver<'_> {
                 self.broker().freeze();
                 FaultPhase::Until(now + lasts)
             }
-            ClusterFault::Rescale(to) => FaultPhase::Rescaling(RetriedCommand::new(&["rescale", &job, "-p", &to.to_string()], now)),
-            ClusterFault::Upgrade(_) => FaultPhase::Stopping(RetriedCommand::new(&["stop", &job, "--savepoint", "--wait"], now)),
+            ClusterFault::Rescale(to) => {
+                FaultPhase::Rescaling(RetriedCommand::new(&["rescale", &job, "-p", &to.to_string()], now))
+            }
+            ClusterFault::Upgrade(_) => {
+                FaultPhase::Stopping(RetriedCommand::new(&["stop", &job, "--savepoint", "--wait"], now))
+            }
             ClusterFault::ReplaceRoot => FaultPhase::Replacing(RetriedCommand::new(&["ca", "replace"], now)),
-            ClusterFault::Drain(n) => FaultPhase::Draining(RetriedCommand::new(&["drain", self.cluster.worker_id(n)], now), lasts),
+            ClusterFault::Drain(n) => {
+                FaultPhase::Draining(RetriedCommand::new(&["drain", self.cluster.worker_id(n)], now), lasts)
+            }
         };
         self.active.push(ActiveFault { fault, doing });
         Ok(())
@@ -142,7 +148,9 @@ impl FaultDriver<'_> {
                 Ok(true)
             }
             (_, None) => Ok(true),
-            (FaultPhase::Until(_) | FaultPhase::Starting { .. } | FaultPhase::Serving, Some(_)) => unreachable!("it has no command"),
+            (FaultPhase::Until(_) | FaultPhase::Starting { .. } | FaultPhase::Serving, Some(_)) => {
+                unreachable!("it has no command")
+            }
         }
     }
 
@@ -167,7 +175,8 @@ impl FaultDriver<'_> {
             }
             ClusterFault::FreezeBroker => self.broker().thaw(),
             ClusterFault::Drain(n) => {
-                active.doing = FaultPhase::Returning(RetriedCommand::new(&["uncordon", self.cluster.worker_id(n)], now));
+                active.doing =
+                    FaultPhase::Returning(RetriedCommand::new(&["uncordon", self.cluster.worker_id(n)], now));
                 return Ok(true);
             }
             ClusterFault::Rescale(_) | ClusterFault::Upgrade(_) | ClusterFault::ReplaceRoot => {}

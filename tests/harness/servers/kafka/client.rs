@@ -144,7 +144,8 @@ impl TestKafkaClient {
 
     /// Produces the rows and waits until the broker has acknowledged them all.
     pub fn produce(&self, topic: &str, rows: &[TestProducerRecord]) -> Result<()> {
-        let producer: BaseProducer<DeliveryErrorRecorder> = self.config.create_with_context(DeliveryErrorRecorder::default())?;
+        let producer: BaseProducer<DeliveryErrorRecorder> =
+            self.config.create_with_context(DeliveryErrorRecorder::default())?;
         for row in rows {
             send(&producer, topic, row).with_context(|| format!("cannot write to `{topic}`"))?;
         }
@@ -341,7 +342,11 @@ fn record(message: &rdkafka::message::BorrowedMessage) -> TestConsumerRecord {
 }
 
 /// Queues a record, blocking while the producer's queue is full.
-pub(super) fn send(producer: &BaseProducer<DeliveryErrorRecorder>, topic: &str, row: &TestProducerRecord) -> KafkaResult<()> {
+pub(super) fn send(
+    producer: &BaseProducer<DeliveryErrorRecorder>,
+    topic: &str,
+    row: &TestProducerRecord,
+) -> KafkaResult<()> {
     let mut headers = OwnedHeaders::new_with_capacity(row.headers.len());
     for (key, value) in &row.headers {
         headers = headers.insert(Header { key, value: value.as_ref() });

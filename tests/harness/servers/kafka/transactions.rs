@@ -1,7 +1,7 @@
 //! A transactional producer that tests drive step by step. It can write the epoch marker of an exactly-once sink: an
 //! offset that is committed for a group without members, in the same transaction as the rows.
 
-use super::client::{CALL_MAX, TestKafkaClient, DeliveryErrorRecorder, TestProducerRecord, send};
+use super::client::{CALL_MAX, DeliveryErrorRecorder, TestKafkaClient, TestProducerRecord, send};
 use anyhow::{Context, Result};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerGroupMetadata};
 use rdkafka::error::KafkaResult;
@@ -21,7 +21,8 @@ impl TestKafkaClient {
     pub fn transactions(&self, id: &str, group: &str) -> Result<TestTransactionalProducer> {
         let mut config = self.config();
         config.set("transactional.id", id);
-        let producer: BaseProducer<DeliveryErrorRecorder> = config.create_with_context(DeliveryErrorRecorder::default())?;
+        let producer: BaseProducer<DeliveryErrorRecorder> =
+            config.create_with_context(DeliveryErrorRecorder::default())?;
         producer.init_transactions(CALL_MAX).with_context(|| format!("`{id}` cannot be initialised"))?;
         let idle: BaseConsumer = self.config().set("group.id", group).create()?;
         let group = idle.group_metadata().context("a consumer with a group has its metadata")?;

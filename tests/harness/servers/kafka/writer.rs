@@ -1,6 +1,6 @@
 //! A long-running producer that survives broker restarts: each row is written once and in order.
 
-use super::client::{CALL_MAX, TestKafkaClient, DeliveryErrorRecorder, TestProducerRecord};
+use super::client::{CALL_MAX, DeliveryErrorRecorder, TestKafkaClient, TestProducerRecord};
 use anyhow::{Context, Result};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{Producer, ThreadedProducer};

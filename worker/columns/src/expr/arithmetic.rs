@@ -1,7 +1,7 @@
 //! `+ - * / %` and the bit operators on numbers, and unary minus. Integers wrap as Java's do; an integer divided by
 //! zero is an error; floats follow IEEE. Decimals are in `decimal`, times and intervals in `interval`.
 
-use super::value::{Kernel, ColumnOrConstant, try_zip, typed, zip};
+use super::value::{ColumnOrConstant, Kernel, try_zip, typed, zip};
 use super::{decimal, interval};
 use arrow_array::types::*;
 use arrow_array::{ArrayRef, ArrowPrimitiveType};
@@ -92,7 +92,11 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
 }
 
 /// Applies `f` to every value of a numeric column, for unary functions.
-pub(crate) fn map<T: ArrowPrimitiveType>(value: &ColumnOrConstant, ty: &DataType, f: impl Fn(T::Native) -> T::Native) -> ArrayRef {
+pub(crate) fn map<T: ArrowPrimitiveType>(
+    value: &ColumnOrConstant,
+    ty: &DataType,
+    f: impl Fn(T::Native) -> T::Native,
+) -> ArrayRef {
     typed(value.primitive::<T>().unary::<_, T>(f), ty)
 }
 

@@ -3,8 +3,8 @@
 //! If all rows pass, nothing is copied; if none passes, no batch is returned. Otherwise only the columns that the
 //! projection reads are filtered.
 
-use super::{EvalContext, CompiledExpr, all_set};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use super::{CompiledExpr, EvalContext, all_set};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
 use ef_proto::plan::Calc;

@@ -6,7 +6,7 @@
 
 use super::decimal;
 use super::interval;
-use super::value::{Kernel, ColumnOrConstant, i32s, i64s, nulls};
+use super::value::{ColumnOrConstant, Kernel, i32s, i64s, nulls};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, BooleanArray, StructArray};
@@ -148,7 +148,14 @@ fn primitive<T: SqlOrd + PartialOrd>(
     }
 }
 
-fn bits(op: BinaryOp, left: &ColumnOrConstant, right: &ColumnOrConstant, lt: &DataType, rt: &DataType, rows: usize) -> BooleanBuffer {
+fn bits(
+    op: BinaryOp,
+    left: &ColumnOrConstant,
+    right: &ColumnOrConstant,
+    lt: &DataType,
+    rt: &DataType,
+    rows: usize,
+) -> BooleanBuffer {
     match lt {
         DataType::Boolean => {
             let (l, r) = (left.cells::<BooleanArray>(), right.cells::<BooleanArray>());
@@ -238,7 +245,8 @@ fn comparator(lt: &DataType, rt: &DataType, left: ArrayRef, right: ArrayRef) -> 
         (ty, _) => {
             let ty = ty.clone();
             Box::new(move |l, r| {
-                let (l, r) = (ColumnOrConstant::Constant(left.slice(l, 1)), ColumnOrConstant::Constant(right.slice(r, 1)));
+                let (l, r) =
+                    (ColumnOrConstant::Constant(left.slice(l, 1)), ColumnOrConstant::Constant(right.slice(r, 1)));
                 let is = |op| bits(op, &l, &r, &ty, &ty, 1).value(0);
                 if is(BinaryOp::Lt) {
                     Ordering::Less
@@ -310,7 +318,9 @@ pub(crate) fn operator(op: BinaryOp, left: &DataType, right: &DataType) -> Optio
 }
 
 /// Wraps a comparison, so that the result is NULL where either operand is.
-fn nullable(bits: impl Fn(&ColumnOrConstant, &ColumnOrConstant, usize) -> BooleanBuffer + Send + Sync + 'static) -> Kernel {
+fn nullable(
+    bits: impl Fn(&ColumnOrConstant, &ColumnOrConstant, usize) -> BooleanBuffer + Send + Sync + 'static,
+) -> Kernel {
     Box::new(move |args, rows| {
         let (l, r) = (&args[0], &args[1]);
         if l.is_null_constant() || r.is_null_constant() {

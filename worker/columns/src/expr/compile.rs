@@ -1,7 +1,7 @@
 //! Compiles a typed expression into a tree of kernels: checks types, folds constants, and picks each node's kernel.
 
-use super::node::{CaseBranch, ExprNode, EvalInput};
-use super::value::{Kernel, ColumnOrConstant, constant, masked, nulls};
+use super::node::{CaseBranch, EvalInput, ExprNode};
+use super::value::{ColumnOrConstant, Kernel, constant, masked, nulls};
 use super::{arithmetic, cast, compare, functions, like, logic};
 use crate::error::{Error, Result};
 use arrow_array::{Array, StructArray};
@@ -97,7 +97,8 @@ fn apply(expr: &Expr, kernel: Kernel, args: Vec<ExprNode>) -> ExprNode {
     let fixed = !args.is_empty() && args.iter().all(|arg| arg.constant().is_some());
     let node = ExprNode::Apply { kernel, args, text: expr.to_string(), pure: true };
     if fixed
-        && let Ok(ColumnOrConstant::Constant(array)) = node.evaluate(&EvalInput { columns: &[], len: 1, now_ms: 0, watermark_ms: None })
+        && let Ok(ColumnOrConstant::Constant(array)) =
+            node.evaluate(&EvalInput { columns: &[], len: 1, now_ms: 0, watermark_ms: None })
     {
         return ExprNode::Constant(array);
     }

@@ -57,7 +57,9 @@ fn matcher(pattern: &str, escape: Option<char>) -> Result<Matcher, String> {
         [PatternToken::Text(t)] => Matcher::Equal(t.clone()),
         [PatternToken::Text(t), PatternToken::Many] => Matcher::Prefix(t.clone()),
         [PatternToken::Many, PatternToken::Text(t)] => Matcher::Suffix(t.clone()),
-        [PatternToken::Many, PatternToken::Text(t), PatternToken::Many] => Matcher::Contains(Box::new(Finder::new(t).into_owned())),
+        [PatternToken::Many, PatternToken::Text(t), PatternToken::Many] => {
+            Matcher::Contains(Box::new(Finder::new(t).into_owned()))
+        }
         _ => Matcher::General(parts),
     })
 }

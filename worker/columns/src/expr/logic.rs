@@ -1,7 +1,7 @@
 //! Three-valued logic: NOT, the IS tests, AND and OR of two columns, and IN. `node` decides which rows AND, OR and CASE evaluate.
 
 use super::compare;
-use super::value::{CellReader, Kernel, I64Reader, ColumnOrConstant, longs};
+use super::value::{CellReader, ColumnOrConstant, I64Reader, Kernel, longs};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BooleanArray, StringArray};
 use arrow_buffer::{BooleanBuffer, NullBuffer};

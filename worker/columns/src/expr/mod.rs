@@ -30,7 +30,7 @@ use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow_buffer::BooleanBuffer;
 use ef_proto::expr::Expr;
 use ef_proto::schema::{DataType, Schema};
-use node::{ExprNode, EvalInput};
+use node::{EvalInput, ExprNode};
 
 /// The external inputs of an evaluation: the clock, which the task reads once per batch, and the current watermark.
 #[derive(Clone, Copy, Debug, Default)]

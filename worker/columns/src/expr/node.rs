@@ -5,8 +5,8 @@
 //! branch for the rows that take it.
 
 use super::logic;
-use super::value::{Kernel, ColumnOrConstant};
-use crate::error::{ErrorCode, Error, Result};
+use super::value::{ColumnOrConstant, Kernel};
+use crate::error::{Error, ErrorCode, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BooleanArray, TimestampMillisecondArray};
 use arrow_buffer::BooleanBuffer;
@@ -92,7 +92,13 @@ impl ExprNode {
     }
 }
 
-fn logical(and: bool, left: &ExprNode, right: &ExprNode, columns: &[usize], rows: &EvalInput) -> Result<ColumnOrConstant> {
+fn logical(
+    and: bool,
+    left: &ExprNode,
+    right: &ExprNode,
+    columns: &[usize],
+    rows: &EvalInput,
+) -> Result<ColumnOrConstant> {
     let left = left.evaluate(rows)?.to_array(rows.len);
     let left = left.as_boolean();
     let decided = logic::known_as(left, !and);

@@ -1,6 +1,6 @@
 //! Converts key columns to and from plain values.
 
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, Float32Array, Float64Array, PrimitiveArray};
@@ -63,9 +63,10 @@ pub fn bytes_of(column: &ArrayRef) -> Result<(&[i32], &[u8])> {
     match column.data_type() {
         Arrow::Utf8 => Ok((column.as_string::<i32>().value_offsets(), column.as_string::<i32>().value_data())),
         Arrow::Binary => Ok((column.as_binary::<i32>().value_offsets(), column.as_binary::<i32>().value_data())),
-        other => {
-            Err(Error::new(ErrorCode::Internal, format!("key column of type {other} where STRING or BYTES was planned")))
-        }
+        other => Err(Error::new(
+            ErrorCode::Internal,
+            format!("key column of type {other} where STRING or BYTES was planned"),
+        )),
     }
 }
 

@@ -55,7 +55,7 @@ pub(super) fn call(name: &str, columns: &[ArrayRef], rows: usize, ty: &DataType)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::module::{ModuleFunction, LoadedModules};
+    use crate::module::{LoadedModules, ModuleFunction};
     use arrow_array::Int64Array;
     use arrow_array::cast::AsArray;
     use arrow_array::types::Int64Type;

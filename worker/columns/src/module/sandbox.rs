@@ -1,7 +1,7 @@
 //! A compiled module and its instances, each with a memory of its own.
 
 use super::columns;
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use arrow_array::ArrayRef;
 use ef_proto::schema::DataType;
 use std::sync::{LazyLock, Mutex, PoisonError};

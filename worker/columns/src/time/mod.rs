@@ -2,11 +2,11 @@
 //! time of windows.
 
 pub mod civil;
+mod idle_time;
 pub mod lenient;
 mod merge;
-mod idle_time;
 mod wall;
 
-pub use merge::{WatermarkChange, WatermarkMerger};
 pub use idle_time::IdleEventTime;
+pub use merge::{WatermarkChange, WatermarkMerger};
 pub use wall::WindowTimeZone;

@@ -9,7 +9,7 @@ use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::wire::generated::bridge::Up;
 use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
 use ef_proto::wire::generated::bridge::up::Body;
-use ef_tls::{ReloadableCredentials, MemberRole, ClientTransport};
+use ef_tls::{ClientTransport, MemberRole, ReloadableCredentials};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -90,7 +90,11 @@ enum EndpointSecurity {
 impl ParentEndpoint {
     /// The endpoint of a bridge source that listens on this address.
     pub fn at(address: &str) -> ParentEndpoint {
-        ParentEndpoint { by: EndpointSecurity::Way(ClientTransport::Plain), urls: vec![format!("http://{address}")], keepalive: KEEPALIVE_SENDER }
+        ParentEndpoint {
+            by: EndpointSecurity::Way(ClientTransport::Plain),
+            urls: vec![format!("http://{address}")],
+            keepalive: KEEPALIVE_SENDER,
+        }
     }
 
     pub fn way(&self) -> ClientTransport {

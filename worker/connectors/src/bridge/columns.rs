@@ -5,8 +5,8 @@
 //! The input of the decoder is not trusted: numbers of rows and bytes are checked against a limit before memory is
 //! allocated.
 
-use crate::codec::{BatchCompression, IpcBatchEncoder, EncodedBatch, decode};
-use crate::error::{ErrorContext, Error, Result};
+use crate::codec::{BatchCompression, EncodedBatch, IpcBatchEncoder, decode};
+use crate::error::{Error, ErrorContext, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type};
 use arrow_array::{

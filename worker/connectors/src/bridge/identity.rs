@@ -1,7 +1,7 @@
 //! The identity that a site stores beside its log: the stream and site that the rows belong to, their generation, and
 //! the log's history.
 
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use ef_proto::connector::BridgeSinkOptions as Options;
 use ef_proto::wire::generated::bridge::Start;
 use ef_store::sync_directory;

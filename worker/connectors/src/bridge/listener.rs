@@ -1,9 +1,9 @@
 //! Drives the receiver state machine: passes the messages of sites to the source's task, and listens for sites if the
 //! table has a port.
 
-use super::receiver::{Action, ReceivedChunk, Event, BridgeReceiver};
+use super::receiver::{Action, BridgeReceiver, Event, ReceivedChunk};
 use super::{KEEPALIVE_RECEIVER, KEEPALIVE_TIMEOUT, WINDOW_BYTES};
-use crate::error::{ErrorCode, ErrorContext as _, Error, Result, causes};
+use crate::error::{Error, ErrorCode, ErrorContext as _, Result, causes};
 use crate::journal;
 use crate::sync::lock;
 use ef_proto::connector::{BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeSourceOptions};

@@ -19,10 +19,10 @@ mod columns;
 mod dropped;
 mod history;
 mod identity;
-mod site_watermarks;
 mod listener;
 mod open_log;
 mod rate;
+mod read_order;
 mod receiver;
 mod rows;
 mod sender;
@@ -30,25 +30,25 @@ mod shortage;
 #[cfg(test)]
 mod simulation;
 mod sink;
+mod site_watermarks;
 mod source;
 #[cfg(test)]
 mod tests;
-mod read_order;
 mod uplink;
 mod waiting;
 
 /// The state machines, exported for the fleet simulation, which has its own drivers.
 pub mod rules {
     pub mod above {
-        pub use super::super::site_watermarks::{SiteTimeSnapshot, SiteWatermarks, SiteLinkStatus};
-        pub use super::super::receiver::{Action, ReceivedChunk, SiteCursor, Event, BridgeReceiver};
         pub use super::super::read_order::next;
+        pub use super::super::receiver::{Action, BridgeReceiver, Event, ReceivedChunk, SiteCursor};
+        pub use super::super::site_watermarks::{SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks};
     }
     pub mod below {
         pub use super::super::history::begin;
         pub use super::super::rows::SiteEventTime;
-        pub use super::super::sender::{Action, Event, BridgeSender};
-        pub use super::super::shortage::{ExhaustedSpace, ShortageRemedy, LogShortage};
+        pub use super::super::sender::{Action, BridgeSender, Event};
+        pub use super::super::shortage::{ExhaustedSpace, LogShortage, ShortageRemedy};
     }
 }
 

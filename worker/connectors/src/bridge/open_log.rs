@@ -1,12 +1,18 @@
 //! Opens the log of a bridge sink: at the position of a checkpoint, or as a new log.
 
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::journal::{JournalDirectory, DurableLog, JournalLimits};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::journal::{DurableLog, JournalDirectory, JournalLimits};
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
 /// Rewinds the log with id `known` to its state at a checkpoint, where it ended before record `end`.
-pub fn go_back(name: &str, log: &Path, size: JournalLimits, known: Option<u64>, end: u64) -> Result<DurableLog<JournalDirectory>> {
+pub fn go_back(
+    name: &str,
+    log: &Path,
+    size: JournalLimits,
+    known: Option<u64>,
+    end: u64,
+) -> Result<DurableLog<JournalDirectory>> {
     let failed = |error: Error| error.with_message(format!("{name}: {error}"));
     let open = || -> Result<DurableLog<JournalDirectory>> {
         let directory = JournalDirectory::open(log).unavailable(|| format!("log `{}`", log.display()))?;

@@ -3,9 +3,9 @@
 //! it is known.
 
 use super::columns;
-use crate::codec::{BatchCompression, IpcBatchEncoder, EncodedBatch, decode};
-use crate::error::{ErrorContext, Error, Result};
-use crate::expr::{EvalContext, CompiledExpr};
+use crate::codec::{BatchCompression, EncodedBatch, IpcBatchEncoder, decode};
+use crate::error::{Error, ErrorContext, Result};
+use crate::expr::{CompiledExpr, EvalContext};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions, StringArray, new_null_array};
 use arrow_ipc::root_as_message;
 use arrow_schema::SchemaRef;
@@ -68,7 +68,8 @@ impl ChunkEncoder {
     pub fn new(schema: &Schema, form: ChunkEncoding) -> Result<ChunkEncoder> {
         let rows = schema.to_arrow();
         // This also checks the types.
-        let encoder = Some(IpcBatchEncoder::new(rows.clone(), BatchCompression::Zstd)?).filter(|_| form == ChunkEncoding::Message);
+        let encoder = Some(IpcBatchEncoder::new(rows.clone(), BatchCompression::Zstd)?)
+            .filter(|_| form == ChunkEncoding::Message);
         let mut schema = wire::Schema::from(schema).encode_to_vec();
         if form == ChunkEncoding::Columns {
             schema = zstd::bulk::compress(&schema, 0).internal(|| "the columns of a log".into())?;
@@ -219,7 +220,11 @@ impl ChunkDecoder {
                 None if field.nullable => ChunkColumnOrigin::Null,
                 None => {
                     let (made_of, becomes) = crossing(&field.name);
-                    ChunkColumnOrigin::Missing(if becomes.is_empty() { made_of.to_owned() } else { becomes.join("`, `") })
+                    ChunkColumnOrigin::Missing(if becomes.is_empty() {
+                        made_of.to_owned()
+                    } else {
+                        becomes.join("`, `")
+                    })
                 }
             });
         }
@@ -336,7 +341,10 @@ mod tests {
             vec![Arc::new(Int32Array::from(vec![Some(7), None])), Arc::new(Int64Array::from(vec![1, 2]))];
         let batch = RecordBatch::try_new(sent.to_arrow(), columns).expect("rows");
         let body = Bytes::from(
-            ChunkEncoder::new(&sent, ChunkEncoding::Columns).expect("types").pack(&batch, SiteEventTime::default()).expect("packed"),
+            ChunkEncoder::new(&sent, ChunkEncoding::Columns)
+                .expect("types")
+                .pack(&batch, SiteEventTime::default())
+                .expect("packed"),
         );
         let unpack = |fields: Vec<Field>| {
             let mut source = source(fields);
@@ -380,7 +388,8 @@ mod tests {
         let schema = Schema::new(vec![Field::new("name", DataType::String, false)]);
         let times = [(Some(-7), false), (Some(i64::MAX - 1), true), (None, true)];
         for (form, (watermark, idle)) in FORMS.into_iter().flat_map(|form| times.map(|time| (form, time))) {
-            let (time, mut packer) = (SiteEventTime { watermark, idle }, ChunkEncoder::new(&schema, form).expect("it travels"));
+            let (time, mut packer) =
+                (SiteEventTime { watermark, idle }, ChunkEncoder::new(&schema, form).expect("it travels"));
             let mut read = |bytes: Bytes, skip| {
                 assert_eq!(is_silent(1, &bytes), skip == 0);
                 unpacker.unpack("a", bytes, skip).map(|(rows, time)| (rows.num_rows(), time))

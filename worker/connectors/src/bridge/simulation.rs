@@ -8,7 +8,7 @@ mod copies;
 mod invariants;
 mod site;
 
-use super::receiver::{self, Action, ReceivedChunk, SiteCursor, BridgeReceiver};
+use super::receiver::{self, Action, BridgeReceiver, ReceivedChunk, SiteCursor};
 use super::sender;
 use bytes::Bytes;
 use ef_proto::connector::BridgeGapPolicy;
@@ -17,7 +17,7 @@ use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::{Acked, Hello};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use site::{SimulatedBridgeLink, SILENT, SimulatedBridgeSite};
+use site::{SILENT, SimulatedBridgeLink, SimulatedBridgeSite};
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
 /// Planted bugs that the simulation must detect.

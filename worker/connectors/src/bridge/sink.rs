@@ -6,21 +6,21 @@ use super::columns::ROWS_MAX;
 use super::dropped::DroppedRecords;
 use super::history::begin;
 use super::identity::StreamIdentity;
-use super::open_log::{random_id, go_back};
+use super::open_log::{go_back, random_id};
 use super::rate::HourlyWriteRate;
-use super::rows::{ChunkEncoding, ChunkEncoder, SiteEventTime};
+use super::rows::{ChunkEncoder, ChunkEncoding, SiteEventTime};
 use super::sender::BridgeSender;
-use super::shortage::{ExhaustedSpace, ShortageRemedy, LogShortage};
-use super::uplink::{SharedProgress, BridgeUplink};
+use super::shortage::{ExhaustedSpace, LogShortage, ShortageRemedy};
+use super::uplink::{BridgeUplink, SharedProgress};
 use super::waiting::BacklogTracker;
 use super::{CHUNK_BYTES, CHUNK_BYTES_MAX};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::disk_budget::{DiskBudget, DiskUse};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
+use crate::journal::{DurableLog, JournalDirectory, JournalLimits, JournalReader, JournalWriteResult, seal};
 use crate::log_takeover::{self, LogTakeover};
-use crate::journal::{JournalDirectory, DurableLog, JournalReader, JournalLimits, JournalWriteResult, seal};
 use crate::metrics::StallReporter;
-use crate::disk_budget::{DiskUse, DiskBudget};
-use crate::{CommitPermit, SubtaskContext, PublishProgress, Sink, SinkRestore};
+use crate::{CommitPermit, PublishProgress, Sink, SinkRestore, SubtaskContext};
 use arrow_array::{Array, RecordBatch};
 use arrow_select::concat::concat_batches;
 use ef_proto::connector::BridgeSinkOptions as Options;
@@ -118,7 +118,12 @@ pub struct BridgeSink {
 }
 
 impl BridgeSink {
-    pub fn open(options: &Options, schema: &Schema, place: &SubtaskContext, restore: &SinkRestore<'_>) -> Result<BridgeSink> {
+    pub fn open(
+        options: &Options,
+        schema: &Schema,
+        place: &SubtaskContext,
+        restore: &SinkRestore<'_>,
+    ) -> Result<BridgeSink> {
         let name = format!("table \"{}\": stream '{}' of site '{}'", place.table, options.stream, options.site);
         let Some(directory) = &place.durable else {
             return Err(Error::invalid(format!(
@@ -164,7 +169,9 @@ impl BridgeSink {
             there.check(options).is_ok() && there.starts.last().is_some_and(|last| !own.starts.contains(last))
         };
         let is_elsewhere = matches!(adopted, Some(LogTakeover::Missing));
-        let own = own.filter(|own| !(is_elsewhere && position.as_ref().is_some_and(|position| continued_elsewhere(own, position))));
+        let own = own.filter(|own| {
+            !(is_elsewhere && position.as_ref().is_some_and(|position| continued_elsewhere(own, position)))
+        });
         let mut identity = own
             .or(position.map(|position| position.identity))
             .unwrap_or_else(|| StreamIdentity::new(&options.stream, &options.site));
@@ -173,7 +180,8 @@ impl BridgeSink {
         begin(&mut identity.starts, random_id(), end);
         // The identity must be durable before record numbers are reused.
         identity.write(directory)?;
-        let sender = BridgeSender::new(&options.stream, &options.site, identity.generation, identity.starts.clone(), end);
+        let sender =
+            BridgeSender::new(&options.stream, &options.site, identity.generation, identity.starts.clone(), end);
         let dropped = DroppedRecords::read(directory, end)?;
         let progress = Arc::new(SharedProgress::new(end, released, journal.first(), dropped.silent(), identity));
         // All parts of a job run compatible versions. The other end of a manual bridge may be older.
@@ -328,7 +336,9 @@ impl BridgeSink {
                     {
                         ExhaustedSpace::Disk
                     }
-                    JournalWriteResult::Failed(error) => return Err(error).unavailable(|| format!("{}: its log", self.name)),
+                    JournalWriteResult::Failed(error) => {
+                        return Err(error).unavailable(|| format!("{}: its log", self.name));
+                    }
                 }
             };
             let (released, held_bytes) = (self.progress.released(), self.held_bytes);
@@ -477,7 +487,9 @@ impl Sink for BridgeSink {
             self.looked_ms = self.now_ms;
             self.free_bytes = self.room.left(DiskUse::Uplink, self.held_bytes);
             // Also free space while no row arrives, because other users of the disk need it.
-            while self.free_bytes == 0 && self.remedy(ExhaustedSpace::Share, 0, self.progress.released()) == ShortageRemedy::DropOldest {
+            while self.free_bytes == 0
+                && self.remedy(ExhaustedSpace::Share, 0, self.progress.released()) == ShortageRemedy::DropOldest
+            {
                 self.drop_oldest()?;
                 self.free_bytes = self.room.left(DiskUse::Uplink, self.held_bytes);
             }

@@ -15,7 +15,7 @@ use super::rows::SiteEventTime;
 use crate::PollResult;
 use crate::frame::END_OF_TIME;
 use crate::time::WatermarkMerger;
-use ef_proto::rpc::{SiteAbsence, LaggingSite};
+use ef_proto::rpc::{LaggingSite, SiteAbsence};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -164,7 +164,8 @@ impl SiteWatermarks {
         now_ms: i64,
     ) -> SiteWatermarks {
         let settled_ms = if kept.is_some() { now_ms } else { now_ms.saturating_add(NEAR_MS) };
-        let kept = kept.unwrap_or_else(|| awaited.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect());
+        let kept =
+            kept.unwrap_or_else(|| awaited.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect());
         let away = kept.iter().filter_map(|(site, kept)| Some((site.clone(), kept.away?))).collect();
         let mut partitions = SiteWatermarks {
             partitions: BTreeMap::new(),
@@ -225,7 +226,8 @@ impl SiteWatermarks {
         let (is_new, before) = (!self.knows(site), self.partitions.get(site).copied().unwrap_or_default());
         let SitePartition { overdue, came_late, .. } = before;
         let joined_ms = joins.then_some(now_ms);
-        let partition = SitePartition { joined_ms, returns: !is_new, is_new, overdue, came_late, ..SitePartition::default() };
+        let partition =
+            SitePartition { joined_ms, returns: !is_new, is_new, overdue, came_late, ..SitePartition::default() };
         self.partitions.insert(site.to_owned(), partition);
         self.open(site);
     }
@@ -249,7 +251,12 @@ impl SiteWatermarks {
     pub fn end(&mut self, site: &str) {
         let Some(partition) = self.partitions.get_mut(site) else { return };
         let SitePartition { number, overdue, came_late, .. } = *partition;
-        *partition = SitePartition { kept: SiteTimeSnapshot { ended: true, ..SiteTimeSnapshot::default() }, overdue, came_late, ..SitePartition::default() };
+        *partition = SitePartition {
+            kept: SiteTimeSnapshot { ended: true, ..SiteTimeSnapshot::default() },
+            overdue,
+            came_late,
+            ..SitePartition::default()
+        };
         if let Some(number) = number {
             self.said.push_back(PollResult::Closed(number));
             self.reached.close(number);
@@ -267,10 +274,16 @@ impl SiteWatermarks {
     /// job's other inputs.
     pub fn hear(&mut self, site: &str, time: SiteEventTime, has_backlog: bool, now_ms: i64, others_ms: Option<i64>) {
         let reached = self.reached.current();
-        let returns = self.partitions.get(site).is_some_and(|partition| partition.kept.behind || partition.joined_ms.is_some());
-        let holds = |(name, partition): (&String, &SitePartition)| name != site && partition.number.is_some() && !partition.reported.1;
+        let returns =
+            self.partitions.get(site).is_some_and(|partition| partition.kept.behind || partition.joined_ms.is_some());
+        let holds = |(name, partition): (&String, &SitePartition)| {
+            name != site && partition.number.is_some() && !partition.reported.1
+        };
         let is_alone = !self.partitions.iter().any(holds);
-        let Some(partition) = self.partitions.get_mut(site).filter(|_| self.hears && time != SiteEventTime::default()) else { return };
+        let Some(partition) = self.partitions.get_mut(site).filter(|_| self.hears && time != SiteEventTime::default())
+        else {
+            return;
+        };
         partition.returns |= returns;
         (partition.kept.watermark, partition.kept.idle) = (partition.kept.watermark.max(time.watermark), time.idle);
         partition.is_read = !has_backlog;
@@ -301,7 +314,8 @@ impl SiteWatermarks {
     /// A detached input holds back event time again when one of its sites is near the other inputs, or when no old rows
     /// are left. Sites that still lag far behind then have to catch up on their own.
     fn catch_up(&mut self, is_near: bool, others_ms: Option<i64>) {
-        let is_read = || self.partitions.values().filter(|partition| partition.counts()).all(|partition| partition.is_read);
+        let is_read =
+            || self.partitions.values().filter(|partition| partition.counts()).all(|partition| partition.is_read);
         if !self.apart || !is_near && !is_read() {
             return;
         }
@@ -343,7 +357,9 @@ impl SiteWatermarks {
                 false => self.report(site),
             }
         }
-        for partition in self.partitions.values_mut().filter(|partition| partition.is_read || partition.number.is_none()) {
+        for partition in
+            self.partitions.values_mut().filter(|partition| partition.is_read || partition.number.is_none())
+        {
             // The site has no more old rows, but may never catch up with the others.
             if !partition.came_late.is_some_and(|(at_ms, _)| is_recent(at_ms, now_ms)) {
                 partition.report_late(now_ms);
@@ -428,7 +444,9 @@ impl SiteWatermarks {
 
     /// The site that holds back event time: the one that is furthest behind.
     pub fn waits_for(&self) -> Option<LaggingSite> {
-        let holds = |(_, partition): &(&String, &SitePartition)| partition.counts() && !(partition.kept.idle && partition.is_read);
+        let holds = |(_, partition): &(&String, &SitePartition)| {
+            partition.counts() && !(partition.kept.idle && partition.is_read)
+        };
         let away = |site: &str| self.absences.of(site).map(|away| away.since_ms.max(0) as u64);
         // On equal watermarks a disconnected site ranks first, because the others can still advance.
         let rank = |(site, partition): &(&String, &SitePartition)| (partition.kept.watermark, away(site).is_none());

@@ -3,22 +3,22 @@
 //! watermarks are used.
 
 use super::bridges::SourceRegistration;
-use super::site_watermarks::{SiteTimeSnapshot, SiteWatermarks, SiteLinkStatus};
-use super::listener::{ReceiverHub, BridgeListener, SharedReceiverHub};
-use super::receiver::{ReceivedChunk, SiteCursor, Event, BridgeReceiver};
-use super::rows::ChunkDecoder;
+use super::listener::{BridgeListener, ReceiverHub, SharedReceiverHub};
 use super::read_order;
-use crate::error::{ErrorContext, Error, Result};
+use super::receiver::{BridgeReceiver, Event, ReceivedChunk, SiteCursor};
+use super::rows::ChunkDecoder;
+use super::site_watermarks::{SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks};
+use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::journal::CHUNK_HEAD;
-use crate::metrics::{SourceNotice, OperatorMetrics};
+use crate::metrics::{OperatorMetrics, SourceNotice};
 use crate::sync::lock;
-use crate::{ProcessingClock, PartitionTimes, SubtaskContext, PollResult, Source, SourceBatch, check_version};
+use crate::{PartitionTimes, PollResult, ProcessingClock, Source, SourceBatch, SubtaskContext, check_version};
 use ef_proto::connector::BridgeSourceOptions as Options;
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
-use ef_proto::rpc::{SiteAbsence, LaggingSite};
+use ef_proto::rpc::{LaggingSite, SiteAbsence};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -111,7 +111,8 @@ impl BridgeSource {
             address => (Some(BridgeListener::start(address, hub.clone())?), None),
         };
         let now_ms = clock();
-        let mut partitions = SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, kept, &options.sites, now_ms);
+        let mut partitions =
+            SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, kept, &options.sites, now_ms);
         if let Some(settled_ms) = settled_ms {
             partitions.settle_at(settled_ms, now_ms);
         }
@@ -140,7 +141,8 @@ impl BridgeSource {
     }
 
     fn position_at(&self, receiver: &BridgeReceiver) -> Result<Vec<u8>> {
-        let mut partitions: BTreeMap<String, SiteTimeSnapshot> = self.partitions.kept().map(|(site, lane)| (site.clone(), lane)).collect();
+        let mut partitions: BTreeMap<String, SiteTimeSnapshot> =
+            self.partitions.kept().map(|(site, lane)| (site.clone(), lane)).collect();
         let site = |(site, cursor): (&String, &SiteCursor)| {
             (site.clone(), SitePosition { cursor: cursor.clone(), lane: partitions.remove(site).unwrap_or_default() })
         };
@@ -229,7 +231,14 @@ impl Source for BridgeSource {
         };
         self.partitions.read(&site, batch.num_rows() as u64);
         self.partitions.hear(&site, time, has_backlog, now_ms, self.others_ms());
-        Ok(PollResult::Batch(SourceBatch { lane: number, batch, errors: None, field_errors: 0, field_error: None, bytes }))
+        Ok(PollResult::Batch(SourceBatch {
+            lane: number,
+            batch,
+            errors: None,
+            field_errors: 0,
+            field_error: None,
+            bytes,
+        }))
     }
 
     fn position(&self) -> Result<Vec<u8>> {

@@ -1,17 +1,17 @@
 //! Tests with both ends of a bridge in one process, joined by a real connection.
 
-mod small_disk;
 mod pitfalls;
+mod small_disk;
 
 use super::identity::StreamIdentity;
-use super::{BridgeSink, BridgeSource, BridgeRegistry};
+use super::{BridgeRegistry, BridgeSink, BridgeSource};
+use crate::disk_budget::DiskBudget;
 use crate::error::{ErrorCode, Result};
 use crate::metrics::SourceNotice;
-use crate::disk_budget::DiskBudget;
 use crate::source_trait::counted;
 use crate::stdout::tests::place;
 use crate::testing::ReservedPort;
-use crate::{CommitPermit, PartitionTimes, SubtaskContext, PollResult, PublishProgress, Sink, SinkRestore, Source};
+use crate::{CommitPermit, PartitionTimes, PollResult, PublishProgress, Sink, SinkRestore, Source, SubtaskContext};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch, StringArray};
@@ -236,7 +236,9 @@ fn committed_rows_arrive_once_whichever_end_restores() {
     sink.ended().expect("there is room");
     complete(&mut sink, 5);
     assert_eq!(sink.published().expect("no failure"), PublishProgress::UpTo(Epoch(0)), "its end has not arrived");
-    above.read(|above| above.closed && sink.published().expect("no failure") == PublishProgress::All).expect("it arrives");
+    above
+        .read(|above| above.closed && sink.published().expect("no failure") == PublishProgress::All)
+        .expect("it arrives");
 }
 
 #[test]

@@ -4,8 +4,8 @@
 use super::KEEPALIVE_TIMEOUT;
 use super::bridges::{ParentEndpoint, RateLimitShare};
 use super::identity::StreamIdentity;
-use super::sender::{Action, Event, BridgeSender};
-use crate::error::{ErrorCode, ErrorContext, Error, Result, causes};
+use super::sender::{Action, BridgeSender, Event};
+use crate::error::{Error, ErrorCode, ErrorContext, Result, causes};
 use crate::journal::{ChunkHeader, JournalReader};
 use crate::metrics::StallReporter;
 use crate::sync::{lock, unpoisoned};
@@ -70,7 +70,13 @@ impl State {
 
 impl SharedProgress {
     /// `released`: the end of the records that the parent site had when the job stopped.
-    pub fn new(committed: u64, released: u64, first: u64, silent: Vec<Span>, identity: StreamIdentity) -> SharedProgress {
+    pub fn new(
+        committed: u64,
+        released: u64,
+        first: u64,
+        silent: Vec<Span>,
+        identity: StreamIdentity,
+    ) -> SharedProgress {
         let state = Mutex::new(State { committed, released, first, silent, identity, left: false, failed: None });
         SharedProgress { state, released: Condvar::new(), changed: Notify::new(), stopped: Notify::new() }
     }
@@ -240,7 +246,9 @@ impl BridgeUplink {
         let connection = connected.map_err(|error| DisconnectReason::ForNow(causes(&error)))?;
         let refused = |status: tonic::Status| match std::error::Error::source(&status) {
             Some(source) => DisconnectReason::ForNow(causes(source)),
-            None if status.code() == tonic::Code::FailedPrecondition => DisconnectReason::Refused(status.message().to_owned()),
+            None if status.code() == tonic::Code::FailedPrecondition => {
+                DisconnectReason::Refused(status.message().to_owned())
+            }
             None => DisconnectReason::ForNow(status.message().to_owned()),
         };
         // The state machine limits what is sent. Two messages are enough to keep the connection busy.
@@ -272,7 +280,9 @@ impl BridgeUplink {
                             tracing::info!("{}: connected with {url}, sends from row {next} on", self.name);
                         }
                         match self.reader.chunk(next) {
-                            Ok(chunk) => waits = Some((ChunkHeader::read(&chunk).map_or(next, |head| head.end()), chunk)),
+                            Ok(chunk) => {
+                                waits = Some((ChunkHeader::read(&chunk).map_or(next, |head| head.end()), chunk))
+                            }
                             // The record was deleted to free space, which the sender learns next.
                             Err(_) if lock(&self.progress.state).first > next => {}
                             Err(error) => return Err(error.into()),

@@ -84,7 +84,8 @@ fn batch_without_columns_keeps_its_rows() {
     let schema = Arc::new(ArrowSchema::empty());
     let options = RecordBatchOptions::new().with_row_count(Some(7));
     let batch = RecordBatch::try_new_with_options(schema.clone(), vec![], &options).expect("seven rows");
-    let payload = IpcBatchEncoder::new(schema.clone(), BatchCompression::Lz4).expect("no types").encode(&batch).expect("encodes");
+    let payload =
+        IpcBatchEncoder::new(schema.clone(), BatchCompression::Lz4).expect("no types").encode(&batch).expect("encodes");
     assert_eq!(decode(&schema, payload).map(|read| read.num_rows()), Ok(7));
 }
 
@@ -92,7 +93,10 @@ fn batch_without_columns_keeps_its_rows() {
 fn offsets_buffer_of_odd_size_is_an_error() {
     let column: ArrayRef = Arc::new(BinaryArray::from_iter_values([[7u8; 13]]));
     let batch = RecordBatch::try_from_iter([("a", column.clone()), ("b", column)]).expect("two columns");
-    let payload = IpcBatchEncoder::new(batch.schema(), BatchCompression::None).expect("SQL types").encode(&batch).expect("encodes");
+    let payload = IpcBatchEncoder::new(batch.schema(), BatchCompression::None)
+        .expect("SQL types")
+        .encode(&batch)
+        .expect("encodes");
     // With this schema, the first column's 13 bytes are read as the string's offsets.
     let row = DataType::Struct(vec![ArrowField::new("t", DataType::Utf8, true)].into());
     let schema = Arc::new(ArrowSchema::new(vec![ArrowField::new("r", row, true)]));
@@ -123,7 +127,10 @@ fn batch_of_other_types_than_the_plans_is_not_sent() {
 fn aligned_body_is_read_without_a_copy() {
     let column: ArrayRef = Arc::new(Int64Array::from_iter_values(0..1000));
     let batch = RecordBatch::try_from_iter([("x", column)]).expect("one column");
-    let payload = IpcBatchEncoder::new(batch.schema(), BatchCompression::None).expect("SQL types").encode(&batch).expect("encodes");
+    let payload = IpcBatchEncoder::new(batch.schema(), BatchCompression::None)
+        .expect("SQL types")
+        .encode(&batch)
+        .expect("encodes");
     let body = payload.body.clone();
     let read = decode(&batch.schema(), payload).expect("reads back");
     let values = read.column(0).to_data().buffers()[0].as_ptr();

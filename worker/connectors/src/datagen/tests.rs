@@ -4,7 +4,7 @@ use super::*;
 use crate::PollResult;
 use crate::generate::tests::place;
 use arrow_array::cast::AsArray;
-use ef_proto::connector::{TableOptions, SourceConnector};
+use ef_proto::connector::{SourceConnector, TableOptions};
 use std::sync::atomic::{AtomicI64, Ordering};
 
 fn field(name: &str, ty: DataType) -> Field {

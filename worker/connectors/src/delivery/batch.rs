@@ -1,9 +1,9 @@
 //! A sink that buffers rows and sends them when a payload is full, the oldest row has waited long enough, or a barrier
 //! arrives. A barrier waits until the server has accepted all rows.
 
-use super::{DeliveryQueue, DeliveryPayload};
+use super::{DeliveryPayload, DeliveryQueue};
 use crate::error::Result;
-use crate::{SubtaskContext, Sink};
+use crate::{Sink, SubtaskContext};
 use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
 use std::time::Duration;

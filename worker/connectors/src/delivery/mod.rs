@@ -29,7 +29,7 @@ pub(super) use batch::{BatchSink, PayloadBuilder};
 #[cfg(any(feature = "redis", feature = "http"))]
 pub(super) use outbox::{DeliveryQueue, start};
 #[cfg(feature = "http")]
-pub(super) use rows::{RequestRowEncoder, EncodedRows};
+pub(super) use rows::{EncodedRows, RequestRowEncoder};
 
 #[cfg(any(feature = "redis", feature = "http"))]
 use crate::error::Error;

@@ -3,9 +3,9 @@
 use crate::connector::TableDeclaration;
 use crate::expr::pattern::DateTimePattern;
 use crate::format::encode::text::PlainTextFormatter;
-use crate::format::encode::view::{TypedValuesView, TypedColumnView};
+use crate::format::encode::view::{TypedColumnView, TypedValuesView};
 use crate::time::civil::ticks_per_second;
-use ef_proto::connector::{OptionSpec, OptionError, TableOptions};
+use ef_proto::connector::{OptionError, OptionSpec, TableOptions};
 use ef_proto::schema::DataType;
 
 /// A name with placeholders for column values.
@@ -22,7 +22,12 @@ enum Piece {
 
 impl NameTemplate {
     /// Parses a template. `{…}` holds a column, or a TIMESTAMP column followed by `|` and a DATE_FORMAT pattern.
-    pub fn parse(opt: &OptionSpec, text: &str, table: &TableDeclaration<'_>, options: &TableOptions) -> Result<NameTemplate, OptionError> {
+    pub fn parse(
+        opt: &OptionSpec,
+        text: &str,
+        table: &TableDeclaration<'_>,
+        options: &TableOptions,
+    ) -> Result<NameTemplate, OptionError> {
         let wrong = |what: String| opt.error(options, format!("option '{}': {what}", opt.name));
         let (mut pieces, mut rest) = (Vec::new(), text);
         while let Some((before, inside)) = rest.split_once('{') {
@@ -51,7 +56,13 @@ impl NameTemplate {
     }
 
     /// Appends the name for a row. Err: the index of a referenced column that is NULL.
-    pub fn write(&self, texts: &PlainTextFormatter, views: &[TypedColumnView<'_>], row: usize, out: &mut Vec<u8>) -> Result<(), usize> {
+    pub fn write(
+        &self,
+        texts: &PlainTextFormatter,
+        views: &[TypedColumnView<'_>],
+        row: usize,
+        out: &mut Vec<u8>,
+    ) -> Result<(), usize> {
         for piece in &self.0 {
             match piece {
                 Piece::Text(text) => out.extend_from_slice(text.as_bytes()),

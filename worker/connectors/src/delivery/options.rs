@@ -1,13 +1,18 @@
 //! The table options that sinks for web services share. The planner checks them with the same code that reads them on a worker.
 
-use ef_proto::connector::{OnClientError, OptionSpec, OptionError, TableOptions, parse_duration_ms, parse_memory_bytes};
+use ef_proto::connector::{
+    OnClientError, OptionError, OptionSpec, TableOptions, parse_duration_ms, parse_memory_bytes,
+};
 use ef_proto::secret::SecretTemplate;
 
 const BYTES_MAX: u64 = 64 << 20;
 
-pub const URL: OptionSpec =
-    OptionSpec::new("url", "an address like 'https://host:8086'", "Address of the service, or a secret that holds one.")
-        .required();
+pub const URL: OptionSpec = OptionSpec::new(
+    "url",
+    "an address like 'https://host:8086'",
+    "Address of the service, or a secret that holds one.",
+)
+.required();
 pub const USERNAME: OptionSpec = OptionSpec::new("username", OptionSpec::TEXT, "User of Basic authentication.");
 pub const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "Password of this user.");
 
@@ -24,15 +29,24 @@ pub struct WebOptionNames {
 
 /// The option names of the `http` sink, in the same order.
 pub const NAMES: WebOptionNames = WebOptionNames {
-    rows: OptionSpec::new("sink.batch.max-rows", OptionSpec::COUNT, "A request is sent when this many rows are buffered.").or("5000"),
+    rows: OptionSpec::new(
+        "sink.batch.max-rows",
+        OptionSpec::COUNT,
+        "A request is sent when this many rows are buffered.",
+    )
+    .or("5000"),
     bytes: OptionSpec::new(
         "sink.batch.max-bytes",
         "a size from 1 byte to 64 mb like '256 kb', '1 mb'",
         "A request is sent when the buffered rows reach this size.",
     )
     .or("1 mb"),
-    interval: OptionSpec::new("sink.batch.interval", OptionSpec::DURATION, "A request is sent after this time; `0 s`: not by time.")
-        .or("1 s"),
+    interval: OptionSpec::new(
+        "sink.batch.interval",
+        OptionSpec::DURATION,
+        "A request is sent after this time; `0 s`: not by time.",
+    )
+    .or("1 s"),
     retries: OptionSpec::new(
         "sink.max-retries",
         "an integer, or nothing to retry forever",
@@ -45,7 +59,8 @@ pub const NAMES: WebOptionNames = WebOptionNames {
     )
     .or("fail"),
     connect: OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Longest wait for a connection.").or("10 s"),
-    request: OptionSpec::new("request.timeout", OptionSpec::DURATION, "Longest wait for the response to one attempt.").or("30 s"),
+    request: OptionSpec::new("request.timeout", OptionSpec::DURATION, "Longest wait for the response to one attempt.")
+        .or("30 s"),
 };
 
 /// The address, login, batching and retry options that all sinks for web services have.
@@ -75,8 +90,9 @@ impl WebSinkOptions {
             .bytes
             .get(options, |text| parse_memory_bytes(text).filter(|bytes| (1..=BYTES_MAX).contains(bytes)))?;
         // A timeout of 0 would leave no time for a response.
-        let timeout =
-            |options: &mut TableOptions, opt: &OptionSpec| opt.get(options, |text| parse_duration_ms(text).filter(|ms| *ms > 0));
+        let timeout = |options: &mut TableOptions, opt: &OptionSpec| {
+            opt.get(options, |text| parse_duration_ms(text).filter(|ms| *ms > 0))
+        };
         Ok(WebSinkOptions {
             url: address(options, url)?,
             login: login(options)?,

@@ -2,7 +2,7 @@
 
 use super::{DeliveryClient, DeliveryOutcome, DeliveryPayload};
 use crate::SubtaskContext;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::metrics::StallReporter;
 use crate::net::retry::{RetryAttempts, RetryPolicy, jitter};
 use crate::sync::{lock, unpoisoned};
@@ -55,7 +55,12 @@ pub(crate) struct DeliveryQueue<P> {
 }
 
 /// Starts the delivery thread.
-pub(crate) fn start<C: DeliveryClient>(carrier: C, policy: RetryPolicy, place: &SubtaskContext, what: &str) -> Result<DeliveryQueue<C::Parcel>> {
+pub(crate) fn start<C: DeliveryClient>(
+    carrier: C,
+    policy: RetryPolicy,
+    place: &SubtaskContext,
+    what: &str,
+) -> Result<DeliveryQueue<C::Parcel>> {
     let state = State { last_error: Some("no answer".into()), ..State::default() };
     let shared = Arc::new(Shared { state: Mutex::new(state), delivered: Condvar::new(), filled: Condvar::new() });
     let courier = DeliveryThread {
@@ -299,7 +304,8 @@ mod tests {
 
     fn scripted(retries_max: Option<u32>) -> (DeliveryQueue<Box10>, Receiver<u32>, SyncSender<DeliveryOutcome>) {
         let ((say, said), (tell, scripted)) = (sync_channel(16), sync_channel(16));
-        let outbox = start(ScriptedClient(say, scripted), RetryPolicy { retries_max }, &place(), "test").expect("a thread");
+        let outbox =
+            start(ScriptedClient(say, scripted), RetryPolicy { retries_max }, &place(), "test").expect("a thread");
         (outbox, said, tell)
     }
 
@@ -377,7 +383,8 @@ mod tests {
     #[test]
     fn unreachable_server_is_reported() {
         let ((say, said), (tell, scripted), place) = (sync_channel(16), sync_channel(16), place());
-        let outbox = start(ScriptedClient(say, scripted), RetryPolicy { retries_max: None }, &place, "test").expect("a thread");
+        let outbox =
+            start(ScriptedClient(say, scripted), RetryPolicy { retries_max: None }, &place, "test").expect("a thread");
         outbox.push(Box10(1)).expect("room");
         tell.send(retry()).expect("it listens");
         assert_eq!([said.recv(), said.recv()], [Ok(1), Ok(1)], "it is tried again");

@@ -1,7 +1,7 @@
 //! Builds requests from concatenated encoded rows, for services that accept or reject each row separately.
 
 use super::options::WebSinkOptions;
-use super::{PayloadBuilder, DeliveryPayload};
+use super::{DeliveryPayload, PayloadBuilder};
 use crate::error::{Error, Result};
 use arrow_array::RecordBatch;
 use ef_proto::connector::OnClientError;
@@ -97,7 +97,15 @@ pub(crate) struct EncodedRowBuffer<E> {
 impl<E: RequestRowEncoder> EncodedRowBuffer<E> {
     pub fn new(encoder: E, common: &WebSinkOptions, table: &str) -> EncodedRowBuffer<E> {
         let (rows, newest, replaced) = Default::default();
-        EncodedRowBuffer { encoder, common: common.clone(), table: table.to_owned(), rows, newest, replaced, rows_dropped: 0 }
+        EncodedRowBuffer {
+            encoder,
+            common: common.clone(),
+            table: table.to_owned(),
+            rows,
+            newest,
+            replaced,
+            rows_dropped: 0,
+        }
     }
 
     fn push(&mut self, batch: &E::Batch<'_>, row: usize) -> Result<()> {

@@ -2,8 +2,8 @@
 
 use crate::connector::{Connector, OpenContext, TableDeclaration};
 use crate::error::Result;
-use crate::{SubtaskContext, Sink, SinkRestore};
-use ef_proto::connector::{OptionError, TableOptions, SinkConnector};
+use crate::{Sink, SinkRestore, SubtaskContext};
+use ef_proto::connector::{OptionError, SinkConnector, TableOptions};
 use ef_proto::plan;
 use ef_proto::schema::{DataType, Field, Schema};
 

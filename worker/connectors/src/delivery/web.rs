@@ -3,14 +3,14 @@
 
 use super::options::WebSinkOptions;
 use super::rows::EncodedRowBuffer;
-use super::{BatchSink, DeliveryClient, RequestRowEncoder, DeliveryOutcome, DeliveryPayload, EncodedRows, start};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use super::{BatchSink, DeliveryClient, DeliveryOutcome, DeliveryPayload, EncodedRows, RequestRowEncoder, start};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::net::guard::AddressGuard;
 use crate::net::mask::SecretMasks;
 use crate::net::retry::RetryPolicy;
 use crate::net::{http, request};
 use crate::secrets::SecretResolver;
-use crate::{SubtaskContext, Sink};
+use crate::{Sink, SubtaskContext};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -166,7 +166,12 @@ pub fn open<E: RequestRowEncoder + 'static>(
     };
     let web = WebClient::new(service, target, place, AddressGuard::of_process())?;
     let outbox = start(web, RetryPolicy { retries_max: common.retries_max }, place, "web")?;
-    Ok(Box::new(BatchSink::new(EncodedRowBuffer::new(encoder, common, &place.table), outbox, common.interval_ms, place)))
+    Ok(Box::new(BatchSink::new(
+        EncodedRowBuffer::new(encoder, common, &place.table),
+        outbox,
+        common.interval_ms,
+        place,
+    )))
 }
 
 impl<S: WebService> WebClient<S> {

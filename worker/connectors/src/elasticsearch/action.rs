@@ -40,7 +40,11 @@ impl PreparedDocuments<'_> {
 }
 
 impl BulkActionEncoder {
-    pub fn new(parsed: &ElasticsearchOptions, table: &TableDeclaration<'_>, schema: &Schema) -> Result<BulkActionEncoder> {
+    pub fn new(
+        parsed: &ElasticsearchOptions,
+        table: &TableDeclaration<'_>,
+        schema: &Schema,
+    ) -> Result<BulkActionEncoder> {
         Ok(BulkActionEncoder {
             index: parsed.index.clone(),
             keys: table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect(),

@@ -7,10 +7,10 @@
 use super::action::BulkActionEncoder;
 use super::options::ElasticsearchOptions;
 use crate::connector::TableDeclaration;
-use crate::delivery::web::{self, WebResponse, WebService, StatusClass};
+use crate::delivery::web::{self, StatusClass, WebResponse, WebService};
 use crate::delivery::{DeliveryOutcome, DeliveryPayload, EncodedRows};
 use crate::error::Result;
-use crate::{SubtaskContext, Sink};
+use crate::{Sink, SubtaskContext};
 use bytes::Bytes;
 use ef_proto::connector::OnClientError;
 use ef_proto::schema::Schema;
@@ -22,7 +22,12 @@ use serde_json::Value;
 const PATH: &str =
     "/_bulk?filter_path=errors,items.*.status,items.*.error.type,items.*.error.reason,items.*.error.caused_by.reason";
 
-pub fn open(parsed: &ElasticsearchOptions, table: &TableDeclaration<'_>, schema: &Schema, place: &SubtaskContext) -> Result<Box<dyn Sink>> {
+pub fn open(
+    parsed: &ElasticsearchOptions,
+    table: &TableDeclaration<'_>,
+    schema: &Schema,
+    place: &SubtaskContext,
+) -> Result<Box<dyn Sink>> {
     let service = Bulk { on_refusal: parsed.common.on_refusal };
     let actions = BulkActionEncoder::new(parsed, table, schema)?;
     let key = parsed.api_key.as_ref().map(|key| format!("ApiKey {key}"));

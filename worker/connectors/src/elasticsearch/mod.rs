@@ -9,8 +9,8 @@ mod action;
 mod bulk;
 mod options;
 
-use crate::connector::{ConnectorInfo, Connector, TableDeclaration, SinkProperties};
-use ef_proto::connector::{SinkChangelogMode, SinkGuarantee, OptionError, TableOptions};
+use crate::connector::{Connector, ConnectorInfo, SinkProperties, TableDeclaration};
+use ef_proto::connector::{OptionError, SinkChangelogMode, SinkGuarantee, TableOptions};
 
 pub struct ElasticsearchConnector;
 

@@ -2,8 +2,8 @@
 
 use crate::connector::{ConnectorInfo, TableDeclaration, TableUse};
 use crate::delivery::names::NameTemplate;
-use crate::delivery::options::{WebSinkOptions, NAMES, WebOptionNames, PASSWORD, USERNAME};
-use ef_proto::connector::{JsonOptions, OnClientError, OptionSpec, OptionError, TableOptions, TimestampFormat};
+use crate::delivery::options::{NAMES, PASSWORD, USERNAME, WebOptionNames, WebSinkOptions};
+use ef_proto::connector::{JsonOptions, OnClientError, OptionError, OptionSpec, TableOptions, TimestampFormat};
 use ef_proto::secret::SecretTemplate;
 
 const HOSTS: OptionSpec = OptionSpec::new(
@@ -18,9 +18,12 @@ const INDEX: OptionSpec = OptionSpec::new(
     "Index of the documents. `{…}` holds a column, or a TIMESTAMP column and its format pattern.",
 )
 .required();
-const DELIMITER: OptionSpec =
-    OptionSpec::new("document-id.key-delimiter", OptionSpec::TEXT, "Separates the values of the PRIMARY KEY in a document's id.")
-        .or("_");
+const DELIMITER: OptionSpec = OptionSpec::new(
+    "document-id.key-delimiter",
+    OptionSpec::TEXT,
+    "Separates the values of the PRIMARY KEY in a document's id.",
+)
+.or("_");
 const API_KEY: OptionSpec = OptionSpec::new("api-key", OptionSpec::SECRET, "API key, instead of a user.");
 const FORMAT: OptionSpec = OptionSpec::new("format", "'json'", "Documents are JSON.").or("json");
 const TIMESTAMPS: OptionSpec =
@@ -90,7 +93,14 @@ pub fn parse(table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result
         "ISO-8601" => Some(TimestampFormat::Iso8601),
         _ => None,
     })?;
-    Ok(ElasticsearchOptions { common, index_text, index, delimiter, api_key, json: JsonOptions { timestamps, ..JsonOptions::default() } })
+    Ok(ElasticsearchOptions {
+        common,
+        index_text,
+        index,
+        delimiter,
+        api_key,
+        json: JsonOptions { timestamps, ..JsonOptions::default() },
+    })
 }
 
 #[cfg(all(test, feature = "http"))]

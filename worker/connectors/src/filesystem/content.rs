@@ -86,7 +86,9 @@ impl FilePreamble {
 /// file, and appending does not change it. None if the first row is not complete yet.
 pub(super) fn first_row(file: &ListedFile, top: &FilePreamble) -> Option<u32> {
     let Ok(handle) = listing::open(&file.path) else { return Some(UNREADABLE) };
-    let Ok(mut input) = DecompressingReader::open(Arc::new(handle), true, file.codec, 0) else { return Some(UNREADABLE) };
+    let Ok(mut input) = DecompressingReader::open(Arc::new(handle), true, file.codec, 0) else {
+        return Some(UNREADABLE);
+    };
     let mut text = Vec::new();
     loop {
         let before = text.len();

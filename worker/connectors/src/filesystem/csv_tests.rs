@@ -4,7 +4,7 @@ use super::super::{PollResult, Source};
 use super::source_tests::{FileSourceFixture, setup, skipped};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use ef_proto::connector::{CsvOptions, TableFormat, OnError};
+use ef_proto::connector::{CsvOptions, OnError, TableFormat};
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

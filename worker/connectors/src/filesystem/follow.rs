@@ -5,9 +5,9 @@
 //! Restoring a checkpoint also starts with a scan, so all these changes may happen while the job is stopped. Each file
 //! is assigned to a subtask by its first row, so a copy goes to the subtask that knows the original.
 
-use super::identity::{self, DISTINCTIVE_BYTES, KnownFileOutcome, ScannedFile, ScannedFileKind, KnownFile};
+use super::identity::{self, DISTINCTIVE_BYTES, KnownFile, KnownFileOutcome, ScannedFile, ScannedFileKind};
 use super::input::InputFile;
-use super::listing::{self, FileCodec, ListedFile, MissingFilePolicy, InodeId};
+use super::listing::{self, FileCodec, InodeId, ListedFile, MissingFilePolicy};
 use super::position::FilePosition;
 use super::source::FilesystemSource;
 use super::splits::{self, FileChunk, OPEN_END};
@@ -141,7 +141,13 @@ impl FilesystemSource {
     }
 
     /// Adds the files in the directories of known files that were moved. False: there are none.
-    fn look_beside(&mut self, survey: &mut FileScanCache, found: &mut Vec<ScannedFile>, fates: &[KnownFileOutcome], now: i64) -> bool {
+    fn look_beside(
+        &mut self,
+        survey: &mut FileScanCache,
+        found: &mut Vec<ScannedFile>,
+        fates: &[KnownFileOutcome],
+        now: i64,
+    ) -> bool {
         let mut paths: HashSet<String> = found.iter().map(|found| found.file.path.clone()).collect();
         let is_astray = |(input, fate): &(&InputFile, &KnownFileOutcome)| {
             let is_at_home = |f: usize| found[f].file.id == input.file.id || input.read_to() >= DISTINCTIVE_BYTES;
@@ -184,7 +190,13 @@ impl FilesystemSource {
     }
 
     /// Reports files whose rows are not read: copies, and truncated archives.
-    fn report_once(&mut self, monitor: &mut PathMonitor, found: &[ScannedFile], kinds: &[ScannedFileKind], now: i64) -> Result<()> {
+    fn report_once(
+        &mut self,
+        monitor: &mut PathMonitor,
+        found: &[ScannedFile],
+        kinds: &[ScannedFileKind],
+        now: i64,
+    ) -> Result<()> {
         let survey = &mut monitor.survey;
         for (found, kind) in found.iter().zip(kinds) {
             let path = &found.file.path;

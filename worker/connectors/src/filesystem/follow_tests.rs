@@ -5,7 +5,7 @@ use super::source_tests::{FileSourceFixture, numbers, run, setup};
 use crate::error::Result;
 use crate::source_trait::counted;
 use crate::{PollResult, Source};
-use ef_proto::connector::{CsvOptions, CsvReadOptions, TableFormat, OnError, TimeParseOptions};
+use ef_proto::connector::{CsvOptions, CsvReadOptions, OnError, TableFormat, TimeParseOptions};
 use ef_proto::counters::Counter;
 use std::fs;
 use std::io::Write;

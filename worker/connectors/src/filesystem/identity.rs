@@ -19,7 +19,7 @@
 //! Two cases are ambiguous. A file that was truncated to a part of what had been read, or changed within that part, is
 //! refused if at least its first kilobyte is the same. With less in common it is treated as a new file, with a warning.
 
-use super::listing::{FileCodec, ListedFile, InodeId};
+use super::listing::{FileCodec, InodeId, ListedFile};
 use super::names;
 use std::collections::{HashMap, HashSet};
 
@@ -112,7 +112,11 @@ pub(super) struct ScanDecisions {
 }
 
 /// `content(k, f)` compares known file `k` with found file `f`; it is only called for pairs that may belong together.
-pub(super) fn decide(known: &[KnownFile], found: &[ScannedFile], content: &mut dyn FnMut(usize, usize) -> ContentMatch) -> ScanDecisions {
+pub(super) fn decide(
+    known: &[KnownFile],
+    found: &[ScannedFile],
+    content: &mut dyn FnMut(usize, usize) -> ContentMatch,
+) -> ScanDecisions {
     let by_path: HashMap<&str, usize> = found.iter().enumerate().map(|(f, it)| (it.file.path.as_str(), f)).collect();
     let mut by_id: HashMap<InodeId, Vec<usize>> = HashMap::new();
     let mut by_row: HashMap<Option<u32>, Vec<usize>> = HashMap::new();
@@ -177,11 +181,15 @@ pub(super) fn decide(known: &[KnownFile], found: &[ScannedFile], content: &mut d
         if let Some(f) = places[k] {
             return KnownFileOutcome::ContinuesIn(f);
         }
-        let Some(home) = by_path.get(it.path).copied().filter(|f| !taken.contains(f)) else { return KnownFileOutcome::Gone };
+        let Some(home) = by_path.get(it.path).copied().filter(|f| !taken.contains(f)) else {
+            return KnownFileOutcome::Gone;
+        };
         match content(k, home) {
             ContentMatch::Shorter { .. } if !found[home].settled => KnownFileOutcome::Waits,
             _ if it.left.is_some() || it.read == 0 => KnownFileOutcome::Gone,
-            ContentMatch::Shorter { much: true } | ContentMatch::Changed { much: true } => KnownFileOutcome::Refused(home),
+            ContentMatch::Shorter { much: true } | ContentMatch::Changed { much: true } => {
+                KnownFileOutcome::Refused(home)
+            }
             ContentMatch::Shorter { .. } | ContentMatch::Changed { .. } => KnownFileOutcome::Replaced(home),
             ContentMatch::Continues | ContentMatch::Other => KnownFileOutcome::Gone,
         }
@@ -238,7 +246,10 @@ fn kinds(
     }
     let is_open = |f: &usize| {
         let it = &found[*f];
-        kinds[*f] != ScannedFileKind::Known && it.followed && it.row.is_some() && !waiting.contains(it.file.path.as_str())
+        kinds[*f] != ScannedFileKind::Known
+            && it.followed
+            && it.row.is_some()
+            && !waiting.contains(it.file.path.as_str())
     };
     let mut open: Vec<usize> = (0..found.len()).filter(is_open).collect();
     // Sort originals before their copies.

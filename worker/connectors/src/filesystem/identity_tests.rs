@@ -1,6 +1,6 @@
 //! Tests the rules of `identity`. Each case has a known file, the files that a scan found, and the expected decisions.
 
-use super::identity::{ContentMatch, KnownFileOutcome, ScannedFile, ScannedFileKind, KnownFile, decide};
+use super::identity::{ContentMatch, KnownFile, KnownFileOutcome, ScannedFile, ScannedFileKind, decide};
 use super::listing::{FileCodec, ListedFile};
 use ContentMatch::{Changed, Continues, Other, Shorter};
 
@@ -64,7 +64,12 @@ fn what_was_rotated_in_between_while_the_job_was_stopped_is_new() {
         ];
         let between = if resumed { ScannedFileKind::New } else { ScannedFileKind::Later };
         let log = KnownFile { resumed, ..known("d/x.log", 1) };
-        check(log, there, KnownFileOutcome::ContinuesIn(2), &[ScannedFileKind::New, between, ScannedFileKind::Known, ScannedFileKind::Later]);
+        check(
+            log,
+            there,
+            KnownFileOutcome::ContinuesIn(2),
+            &[ScannedFileKind::New, between, ScannedFileKind::Known, ScannedFileKind::Later],
+        );
     }
 }
 
@@ -74,7 +79,12 @@ fn a_copy_of_a_known_file_is_not_read() {
     let home = || found("d/x.log", 1, Continues);
     for (copy, content) in [("d/x.log.1", Continues), ("d/x.log.1", Shorter { much: true }), ("d/x.log.gz", Continues)]
     {
-        check(log(), vec![home(), found(copy, 3, content)], KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known, ScannedFileKind::Copy(0)]);
+        check(
+            log(),
+            vec![home(), found(copy, 3, content)],
+            KnownFileOutcome::ContinuesIn(0),
+            &[ScannedFileKind::Known, ScannedFileKind::Copy(0)],
+        );
     }
     let differs = vec![home(), found("d/x.log.1", 3, Changed { much: true })];
     check(log(), differs, KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known, ScannedFileKind::New]);
@@ -82,10 +92,20 @@ fn a_copy_of_a_known_file_is_not_read() {
     for (paused, kind) in [(false, ScannedFileKind::Later), (true, ScannedFileKind::New)] {
         let (mut longer, content) = found("d/x.log.1", 3, Continues);
         (longer.file.size, longer.paused) = (2000, paused);
-        check(log(), vec![home(), (longer, content)], KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known, kind]);
+        check(
+            log(),
+            vec![home(), (longer, content)],
+            KnownFileOutcome::ContinuesIn(0),
+            &[ScannedFileKind::Known, kind],
+        );
     }
     // A link to the same file.
-    check(log(), vec![home(), found("d/current", 1, Continues)], KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known, ScannedFileKind::Link]);
+    check(
+        log(),
+        vec![home(), found("d/current", 1, Continues)],
+        KnownFileOutcome::ContinuesIn(0),
+        &[ScannedFileKind::Known, ScannedFileKind::Link],
+    );
     // When two new files begin with the same row, the copy is deferred until the original is known.
     let there = vec![found("d/z.log.1.gz", 4, Other), found("d/z.log.1", 3, Other)];
     check(log(), there, KnownFileOutcome::Gone, &[ScannedFileKind::Later, ScannedFileKind::New]);
@@ -100,7 +120,11 @@ fn ambiguous_file_waits_and_is_refused_or_reported() {
     };
     for much in [false, true] {
         check(log(), vec![found("d/x.log", 1, Shorter { much })], KnownFileOutcome::Waits, &[ScannedFileKind::Later]);
-        let (fate, kind) = if much { (KnownFileOutcome::Refused(0), ScannedFileKind::New) } else { (KnownFileOutcome::Replaced(0), ScannedFileKind::New) };
+        let (fate, kind) = if much {
+            (KnownFileOutcome::Refused(0), ScannedFileKind::New)
+        } else {
+            (KnownFileOutcome::Replaced(0), ScannedFileKind::New)
+        };
         check(log(), settled(Shorter { much }), fate, &[kind]);
         check(log(), settled(Changed { much }), fate, &[kind]);
     }
@@ -110,5 +134,10 @@ fn ambiguous_file_waits_and_is_refused_or_reported() {
     check(left.clone(), settled(Shorter { much: true }), KnownFileOutcome::Gone, &[ScannedFileKind::New]);
     // With the same modification time, the file was only unavailable, for example with its disk.
     let unavailable = KnownFile { left: Some((1000, 5)), ..log() };
-    check(unavailable, vec![found("d/x.log", 2, Continues)], KnownFileOutcome::ContinuesIn(0), &[ScannedFileKind::Known]);
+    check(
+        unavailable,
+        vec![found("d/x.log", 2, Continues)],
+        KnownFileOutcome::ContinuesIn(0),
+        &[ScannedFileKind::Known],
+    );
 }

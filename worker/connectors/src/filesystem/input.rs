@@ -2,12 +2,12 @@
 
 use super::content::{self, RangeChecksum};
 use super::identity::{ContentMatch, ScannedFile};
-use super::listing::{self, FileCodec, ListedFile, HEAD_BYTES};
+use super::listing::{self, FileCodec, HEAD_BYTES, ListedFile};
 use super::position::FilePosition;
-use super::reader::{FileChunkReader, count_lines};
 use super::prescan;
+use super::reader::{FileChunkReader, count_lines};
 use super::splits::{FileChunk, OPEN_END};
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use crate::format::DetectedFileFormat;
 use crate::format::csv::CsvLayout;
 use std::collections::VecDeque;

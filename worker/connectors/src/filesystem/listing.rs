@@ -1,6 +1,6 @@
 //! Lists the files that a path matches, sorted by name, with the metadata that identifies each.
 
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use crate::journal::read_at;
 use ef_proto::connector::FileCompression;
 use serde::{Deserialize, Serialize};
@@ -115,7 +115,12 @@ pub(super) fn list(path: &str, compression: FileCompression, gone: MissingFilePo
         for found in matches {
             match found {
                 Err(error) if gone != MissingFilePolicy::Refused && error.error().kind() == ErrorKind::NotFound => {}
-                found => walk(&found.invalid(|| format!("path \"{path}\""))?, gone, gone != MissingFilePolicy::Refused, &mut paths)?,
+                found => walk(
+                    &found.invalid(|| format!("path \"{path}\""))?,
+                    gone,
+                    gone != MissingFilePolicy::Refused,
+                    &mut paths,
+                )?,
             }
         }
     } else {

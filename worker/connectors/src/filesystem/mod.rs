@@ -23,8 +23,8 @@ mod marker;
 mod names;
 mod pending;
 mod position;
-mod reader;
 mod prescan;
+mod reader;
 pub mod sink;
 mod source;
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //! consumed if its subtask's `marker` covers its epoch; otherwise rows are lost and the job must fail.
 
 use super::file::cannot;
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use ef_proto::error::ErrorCode;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};

@@ -7,7 +7,7 @@ use super::content::RangeChecksum;
 use super::listing::{FileCodec, ListedFile};
 use super::splits::FileChunk;
 use crate::check_version;
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -63,7 +63,8 @@ pub(super) struct FilesystemSourceState {
 }
 
 pub(super) fn write(monitoring: bool, files: Vec<FilePosition>) -> Result<Vec<u8>> {
-    serde_json::to_vec(&FilesystemSourceState { version: VERSION, monitoring, files }).internal(|| "source position".into())
+    serde_json::to_vec(&FilesystemSourceState { version: VERSION, monitoring, files })
+        .internal(|| "source position".into())
 }
 
 /// Merges the positions of all old subtasks, by path and with the chunks in order. A followed path may have several
@@ -72,7 +73,8 @@ pub(super) fn union(blobs: &[Vec<u8>], monitoring: bool) -> Result<Vec<FilePosit
     let mut files: BTreeMap<String, FilePosition> = BTreeMap::new();
     let mut followed = Vec::new();
     for blob in blobs {
-        let position: FilesystemSourceState = serde_json::from_slice(blob).corrupt(|| "position of a filesystem source".into())?;
+        let position: FilesystemSourceState =
+            serde_json::from_slice(blob).corrupt(|| "position of a filesystem source".into())?;
         check_version("a filesystem source", position.version, VERSION)?;
         if position.monitoring != monitoring {
             return Err(Error::invalid(

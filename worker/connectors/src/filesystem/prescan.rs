@@ -208,7 +208,12 @@ impl FullPrescan {
     }
 
     /// Scans the next batch.
-    fn step(&mut self, source: &mut FilesystemSource, file: usize, times: &mut dyn EventTimeExtractor) -> Result<Option<PrescanResult>> {
+    fn step(
+        &mut self,
+        source: &mut FilesystemSource,
+        file: usize,
+        times: &mut dyn EventTimeExtractor,
+    ) -> Result<Option<PrescanResult>> {
         if !self.inside {
             let Some(chunk) = self.chunks.pop_front() else {
                 let input = &source.inputs[file];

@@ -5,7 +5,7 @@ use super::bytes::{DecompressingReader, window_log_max};
 use super::content::RangeChecksum;
 use super::listing::{FileCodec, ListedFile};
 use super::splits::{FileChunk, OPEN_END};
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use crate::format::FileHead;
 use crate::format::decode::{HEAD_BYTES, LINE_BYTES, RAW_BYTES};
 use std::fs;
@@ -53,7 +53,12 @@ pub(super) struct FileChunkReader {
 
 impl FileChunkReader {
     /// Opens the file at the chunk's next row. If `chunk.at` is None, it is set to the first line that the chunk owns.
-    pub fn open(file: &ListedFile, handle: Arc<fs::File>, chunk: &mut FileChunk, buffer_bytes: usize) -> Result<FileChunkReader> {
+    pub fn open(
+        file: &ListedFile,
+        handle: Arc<fs::File>,
+        chunk: &mut FileChunk,
+        buffer_bytes: usize,
+    ) -> Result<FileChunkReader> {
         let from = chunk.at.unwrap_or(chunk.start.saturating_sub(1));
         let input = DecompressingReader::open(handle, file.regular, file.codec, from);
         let mut reader = FileChunkReader {
@@ -146,7 +151,13 @@ impl FileChunkReader {
 
     /// Calls `look` with the head of the file. For a file that cannot be read twice, that is the buffered bytes.
     /// `grows`: more may be appended.
-    pub fn with_head<T>(&self, file: &ListedFile, handle: &Arc<fs::File>, grows: bool, look: impl FnOnce(FileHead) -> T) -> T {
+    pub fn with_head<T>(
+        &self,
+        file: &ListedFile,
+        handle: &Arc<fs::File>,
+        grows: bool,
+        look: impl FnOnce(FileHead) -> T,
+    ) -> T {
         let ended = self.ended && !grows;
         if !file.regular {
             let bytes = &self.buffer[self.head..self.tail];

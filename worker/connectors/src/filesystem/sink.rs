@@ -11,10 +11,10 @@
 
 use super::file::{PartFileWriter, cannot};
 use super::marker::PublishMarkers;
-use super::pending::{FileSinkState, PublishHistory, PendingFile, sync_directory};
+use super::pending::{FileSinkState, PendingFile, PublishHistory, sync_directory};
 use crate::error::{Error, Result};
 use crate::format::encode::{RowEncoder, encoder};
-use crate::{CommitPermit, SubtaskContext, Sink};
+use crate::{CommitPermit, Sink, SubtaskContext};
 use arrow_array::RecordBatch;
 use ef_proto::connector::{FileCompression, FilesystemSinkOptions, TableFormat};
 use ef_proto::ids::Epoch;

@@ -5,20 +5,20 @@
 //! `follow`). A file that has been idle for an interval closes its partition, so that it does not hold back the
 //! watermark, and gets a new one when it grows.
 
-use super::super::{PartitionTimes, SubtaskContext, PollResult, Source, SourceBatch, EventTimeExtractor};
+use super::super::{EventTimeExtractor, PartitionTimes, PollResult, Source, SourceBatch, SubtaskContext};
 use super::content::FilePreamble;
 use super::follow::PathMonitor;
 use super::input::InputFile;
 use super::listing::{self, ListedFile, MissingFilePolicy};
 use super::position::{self, FilePosition};
-use super::reader;
 use super::prescan::FilePrescanner;
+use super::reader;
 use super::splits;
 use super::survey::FileScanCache;
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use crate::format::decode::HEAD_BYTES;
-use crate::format::{RowDecoder, ErrorRows, FileHead, decoder};
-use crate::metrics::{SourceNotice, OperatorMetrics};
+use crate::format::{ErrorRows, FileHead, RowDecoder, decoder};
+use crate::metrics::{OperatorMetrics, SourceNotice};
 use arrow_array::ArrayRef;
 use arrow_schema::SchemaRef;
 use ef_proto::connector::{FilesystemSourceOptions as Options, TableFormat};
@@ -168,7 +168,8 @@ impl FilesystemSource {
     pub(super) fn again(&self) -> Result<FilesystemSource> {
         let table = (self.table.clone(), self.schema.clone(), self.metadata.clone());
         let mut again = Self::of(table, self.format.clone(), &self.options, &self.place, Box::new(|| 0))?;
-        let copy = |input: &InputFile| InputFile::new(input.file.clone(), input.head, input.chunks.iter().cloned().collect());
+        let copy =
+            |input: &InputFile| InputFile::new(input.file.clone(), input.head, input.chunks.iter().cloned().collect());
         again.inputs = self.inputs.iter().map(copy).collect();
         Ok(again)
     }

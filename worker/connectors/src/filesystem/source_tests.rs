@@ -3,10 +3,10 @@
 use super::FilesystemSource;
 use crate::error::Result;
 use crate::format::decode::{LINE_BYTES, RAW_BYTES};
-use crate::{SubtaskContext, PollResult, Source};
+use crate::{PollResult, Source, SubtaskContext};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
-use ef_proto::connector::{self, FileCompression, TableFormat, JsonOptions, OnError, SourceConnector};
+use ef_proto::connector::{self, FileCompression, JsonOptions, OnError, SourceConnector, TableFormat};
 use ef_proto::plan;
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rand::rngs::SmallRng;

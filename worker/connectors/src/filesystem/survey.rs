@@ -3,7 +3,7 @@
 
 use super::content::{self, FilePreamble};
 use super::identity::ScannedFile;
-use super::listing::{FileCodec, ListedFile, InodeId};
+use super::listing::{FileCodec, InodeId, ListedFile};
 use super::names;
 use ef_proto::connector::FileCompression;
 use std::collections::{BTreeMap, HashMap, HashSet};

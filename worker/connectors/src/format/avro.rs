@@ -6,11 +6,13 @@
 //! columns that all formats share.
 
 use super::column::{DecoderColumn, ValueBuffers, pay_nulls};
-use super::records::{NulledFields, FieldParseResult, FieldParseError, RecordParser, RecordDecoder, last_of_each, problem};
+use super::records::{
+    FieldParseError, FieldParseResult, NulledFields, RecordDecoder, RecordParser, last_of_each, problem,
+};
 use crate::error::{Error, Result};
-use ef_proto::connector::{AvroOptions as Options, AvroConfluentOptions};
+use ef_proto::connector::{AvroConfluentOptions, AvroOptions as Options};
 use ef_proto::schema::{Field, Schema as Columns};
-use resolve::{AvroValueReader, AvroFieldAction};
+use resolve::{AvroFieldAction, AvroValueReader};
 use schema::ParsedAvroSchema;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -69,7 +71,12 @@ impl AvroDatumReader {
         }
     }
 
-    fn record(&self, record: &resolve::ResolvedAvroRecord, wire: &mut AvroWireReader, columns: &mut [DecoderColumn]) -> FieldParseResult<()> {
+    fn record(
+        &self,
+        record: &resolve::ResolvedAvroRecord,
+        wire: &mut AvroWireReader,
+        columns: &mut [DecoderColumn],
+    ) -> FieldParseResult<()> {
         for (name, step) in &record.steps {
             match step {
                 AvroFieldAction::Column(index, node) => self.value(node, wire, &mut columns[*index]),
@@ -82,7 +89,12 @@ impl AvroDatumReader {
     }
 
     #[inline]
-    fn value(&self, node: &AvroValueReader, wire: &mut AvroWireReader, column: &mut DecoderColumn) -> FieldParseResult<()> {
+    fn value(
+        &self,
+        node: &AvroValueReader,
+        wire: &mut AvroWireReader,
+        column: &mut DecoderColumn,
+    ) -> FieldParseResult<()> {
         match node {
             AvroValueReader::Union(branches) => {
                 let branch = wire.branch(branches.len())?;
@@ -113,7 +125,9 @@ impl AvroDatumReader {
             }
             (AvroValueReader::Boolean, ValueBuffers::Boolean(bits)) => bits.push(wire.boolean()?),
             (AvroValueReader::Float, ValueBuffers::Float32(values)) => values.push(f32::from_le_bytes(wire.array()?)),
-            (AvroValueReader::Float, ValueBuffers::Float64(values)) => values.push(f32::from_le_bytes(wire.array()?).into()),
+            (AvroValueReader::Float, ValueBuffers::Float64(values)) => {
+                values.push(f32::from_le_bytes(wire.array()?).into())
+            }
             (AvroValueReader::Whole, ValueBuffers::Int16(values)) => values.push(narrow(wire.int()?, "SMALLINT")?),
             (AvroValueReader::Whole, ValueBuffers::Int8(values)) => values.push(narrow(wire.int()?, "TINYINT")?),
             (AvroValueReader::WholeToFloat, ValueBuffers::Float32(values)) => values.push(wire.long()? as f32),
@@ -169,7 +183,13 @@ impl AvroDatumReader {
 
     /// Decodes a map. The last of several equal keys wins: if there are duplicates, the entries are decoded again
     /// without the earlier ones.
-    fn map(&self, node: &AvroValueReader, wire: &mut AvroWireReader, keys: &mut DecoderColumn, values: &mut DecoderColumn) -> FieldParseResult<()> {
+    fn map(
+        &self,
+        node: &AvroValueReader,
+        wire: &mut AvroWireReader,
+        keys: &mut DecoderColumn,
+        values: &mut DecoderColumn,
+    ) -> FieldParseResult<()> {
         let before = keys.len;
         let items_left = wire.items_left;
         let mut entries: Vec<(&[u8], usize)> = Vec::new();
@@ -197,7 +217,14 @@ impl AvroDatumReader {
         Ok(())
     }
 
-    fn entry(&self, key: &[u8], node: &AvroValueReader, wire: &mut AvroWireReader, keys: &mut DecoderColumn, values: &mut DecoderColumn) -> FieldParseResult<()> {
+    fn entry(
+        &self,
+        key: &[u8],
+        node: &AvroValueReader,
+        wire: &mut AvroWireReader,
+        keys: &mut DecoderColumn,
+        values: &mut DecoderColumn,
+    ) -> FieldParseResult<()> {
         let ValueBuffers::String(text) = &mut keys.values else { return Err(problem("a key that is not a STRING")) };
         text.push(key);
         keys.valid();
@@ -247,7 +274,13 @@ pub(crate) fn decoder(columns: &Columns, options: &Options) -> Result<RecordDeco
 impl RecordParser for PlainAvroParser {
     const LINES: std::result::Result<(), &'static str> = Err("format 'avro' is for messages, not for lines of files");
 
-    fn append(&mut self, payload: &[u8], columns: &mut [DecoderColumn], _: usize, _: &mut NulledFields) -> FieldParseResult<usize> {
+    fn append(
+        &mut self,
+        payload: &[u8],
+        columns: &mut [DecoderColumn],
+        _: usize,
+        _: &mut NulledFields,
+    ) -> FieldParseResult<usize> {
         self.0.row(payload, columns)?;
         Ok(1)
     }
@@ -267,8 +300,12 @@ pub(crate) fn registered(
     options: &AvroConfluentOptions,
     registry: Box<dyn SchemaRegistry>,
 ) -> Result<RecordDecoder<ConfluentAvroParser>> {
-    let registered =
-        ConfluentAvroParser { registry, url: options.url.clone(), columns: columns.fields.clone(), readers: HashMap::new() };
+    let registered = ConfluentAvroParser {
+        registry,
+        url: options.url.clone(),
+        columns: columns.fields.clone(),
+        readers: HashMap::new(),
+    };
     RecordDecoder::new(registered, columns, options.avro.on_error)
 }
 
@@ -298,7 +335,13 @@ impl RecordParser for ConfluentAvroParser {
     const LINES: std::result::Result<(), &'static str> =
         Err("format 'avro-confluent' is for messages, not for lines of files");
 
-    fn append(&mut self, payload: &[u8], columns: &mut [DecoderColumn], _: usize, _: &mut NulledFields) -> FieldParseResult<usize> {
+    fn append(
+        &mut self,
+        payload: &[u8],
+        columns: &mut [DecoderColumn],
+        _: usize,
+        _: &mut NulledFields,
+    ) -> FieldParseResult<usize> {
         let (id, datum) = match payload {
             [MAGIC, a, b, c, d, datum @ ..] => (u32::from_be_bytes([*a, *b, *c, *d]), datum),
             [] => return Err(problem("empty, expected a byte 0 and the id of a schema")),

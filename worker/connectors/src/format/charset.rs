@@ -256,7 +256,8 @@ mod tests {
         }
     }
 
-    const UTF16: [TextEncoding; 2] = [TextEncoding::Utf16 { big_endian: false }, TextEncoding::Utf16 { big_endian: true }];
+    const UTF16: [TextEncoding; 2] =
+        [TextEncoding::Utf16 { big_endian: false }, TextEncoding::Utf16 { big_endian: true }];
 
     proptest! {
         #[test]
@@ -294,7 +295,11 @@ mod tests {
         for coding in UTF16 {
             assert_eq!(detect(&encode(text, coding), TextCharset::Auto), Ok(DetectedEncoding { coding, mark: 0 }));
             let marked = encode(&format!("\u{feff}{text}"), coding);
-            assert_eq!(detect(&marked, TextCharset::Windows1252), Ok(DetectedEncoding { coding, mark: 2 }), "a mark says more");
+            assert_eq!(
+                detect(&marked, TextCharset::Windows1252),
+                Ok(DetectedEncoding { coding, mark: 2 }),
+                "a mark says more"
+            );
         }
         for (bytes, charset, coding, mark) in [
             (&b"\xef\xbb\xbf1"[..], TextCharset::Auto, TextEncoding::Utf8, 3),

@@ -209,7 +209,17 @@ impl DecoderColumn {
         let arrow = Arc::new(ArrowField::new(name, ty.to_arrow(), nullable));
         let spelling = ValueNotation::default();
         let (name, ty) = (name.into(), ty.clone());
-        Ok(DecoderColumn { name, ty, nullable, needed: !nullable, len: 0, validity: BitmapBuilder::default(), values, spelling, arrow })
+        Ok(DecoderColumn {
+            name,
+            ty,
+            nullable,
+            needed: !nullable,
+            len: 0,
+            validity: BitmapBuilder::default(),
+            values,
+            spelling,
+            arrow,
+        })
     }
 
     /// Creates the columns of a table whose values are written in this notation.
@@ -236,7 +246,9 @@ impl DecoderColumn {
         match &mut self.values {
             ValueBuffers::Row { fields, .. } => fields.iter_mut().for_each(|field| field.spell(spelling)),
             ValueBuffers::Array { items, .. } => items.spell(spelling),
-            ValueBuffers::Map { keys, values, .. } => [keys, values].into_iter().for_each(|column| column.spell(spelling)),
+            ValueBuffers::Map { keys, values, .. } => {
+                [keys, values].into_iter().for_each(|column| column.spell(spelling))
+            }
             _ => {}
         }
     }
@@ -340,8 +352,12 @@ impl DecoderColumn {
             ValueBuffers::Timestamp { values, unit } => {
                 let ty = self.arrow.data_type().clone();
                 match unit {
-                    TimestampUnit::Milli => Arc::new(take::<TimestampMillisecondType>(values, nulls).with_data_type(ty)),
-                    TimestampUnit::Micro => Arc::new(take::<TimestampMicrosecondType>(values, nulls).with_data_type(ty)),
+                    TimestampUnit::Milli => {
+                        Arc::new(take::<TimestampMillisecondType>(values, nulls).with_data_type(ty))
+                    }
+                    TimestampUnit::Micro => {
+                        Arc::new(take::<TimestampMicrosecondType>(values, nulls).with_data_type(ty))
+                    }
                     TimestampUnit::Nano => Arc::new(take::<TimestampNanosecondType>(values, nulls).with_data_type(ty)),
                 }
             }

@@ -20,9 +20,12 @@ mod units;
 pub use layout::CsvLayout;
 
 use super::column::{DecoderColumn, ValueBuffers, take_batch};
-use super::decode::{DecodeError, DecodeProgress, RowDecoder, DetectedFileFormat, FileHead, NulledFieldErrors, DecodeStartPosition, DecodeStopReason, line_ends};
-use super::scalar;
+use super::decode::{
+    DecodeError, DecodeProgress, DecodeStartPosition, DecodeStopReason, DetectedFileFormat, FileHead,
+    NulledFieldErrors, RowDecoder, line_ends,
+};
 use super::notation::ValueNotation;
+use super::scalar;
 use crate::error::{Error, Result};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use arrow_array::RecordBatch;
@@ -31,8 +34,8 @@ use cell::{CsvCellResult, other_cell, parts};
 use ef_proto::connector::{CsvOptions, DecimalMark, OnError};
 use ef_proto::schema::{DataType, Field, Schema};
 use layout::{ABSENT, CsvLayoutDetector, is_number, is_text};
-use lines::{CsvRecordContext, SkippedLineKind, CsvRecordKind};
-use record::{CsvSyntax, CsvRecord, CsvSplitResult};
+use lines::{CsvRecordContext, CsvRecordKind, SkippedLineKind};
+use record::{CsvRecord, CsvSplitResult, CsvSyntax};
 use std::sync::Arc;
 
 pub struct CsvDecoder {
@@ -169,7 +172,11 @@ impl CsvDecoder {
                     false => text.trim_ascii() == null,
                 });
             let cell = if is_nested && !is_null {
-                if parts(column, text, self.options.items.unwrap_or(b';')) { CsvCellResult::Read } else { CsvCellResult::Bad(None) }
+                if parts(column, text, self.options.items.unwrap_or(b';')) {
+                    CsvCellResult::Read
+                } else {
+                    CsvCellResult::Bad(None)
+                }
             } else if is_null || (text.is_empty() && !piece.quoted && !is_text) {
                 CsvCellResult::Null
             } else if (!comma || !is_number(&column.ty)) && scalar::append(column, text) {
@@ -379,7 +386,11 @@ impl RowDecoder for CsvDecoder {
     }
 
     /// Decodes a message: one record with or without a line end, or several if there is a header.
-    fn decode_record(&mut self, payload: &[u8], nulled: &mut NulledFieldErrors) -> std::result::Result<usize, Box<DecodeError>> {
+    fn decode_record(
+        &mut self,
+        payload: &[u8],
+        nulled: &mut NulledFieldErrors,
+    ) -> std::result::Result<usize, Box<DecodeError>> {
         let rows = self.rows;
         let mut result = self.message(payload);
         if !matches!(result, Ok(None)) {
@@ -397,7 +408,10 @@ impl RowDecoder for CsvDecoder {
         match result {
             Ok(row) => {
                 if let Some((fields, (column, reason))) = row {
-                    nulled.add(NulledFieldErrors { fields, first: Some(DecodeError::new(0, 0, column, reason, payload)) });
+                    nulled.add(NulledFieldErrors {
+                        fields,
+                        first: Some(DecodeError::new(0, 0, column, reason, payload)),
+                    });
                 }
                 self.bytes += payload.len();
                 Ok(1)

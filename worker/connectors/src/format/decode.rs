@@ -15,10 +15,10 @@ use super::csv::{CsvDecoder, CsvLayout};
 use super::json::{self, JsonDecoder, debezium};
 use super::transcoded::TranscodingDecoder;
 use super::{avro, protobuf, raw};
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use arrow_array::builder::{Int64Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
-use ef_proto::connector::{AvroConfluentOptions, TextCharset, DecimalMark, TableFormat, OnError};
+use ef_proto::connector::{AvroConfluentOptions, DecimalMark, OnError, TableFormat, TextCharset};
 use ef_proto::error::ErrorCode;
 use ef_proto::features::Feature;
 use ef_proto::plan::error_schema;
@@ -180,7 +180,11 @@ pub trait RowDecoder: Send {
     /// Decodes one message from `payload`, and returns its number of rows: one in most formats. Fields that became
     /// NULL are added to `nulled`. Must not be called when the batch is full. Formats that read messages differently
     /// from lines implement this method.
-    fn decode_record(&mut self, payload: &[u8], nulled: &mut NulledFieldErrors) -> std::result::Result<usize, Box<DecodeError>> {
+    fn decode_record(
+        &mut self,
+        payload: &[u8],
+        nulled: &mut NulledFieldErrors,
+    ) -> std::result::Result<usize, Box<DecodeError>> {
         let before = self.rows();
         let decoded = self.decode(payload, true);
         nulled.add(decoded.nulled);

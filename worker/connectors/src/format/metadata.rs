@@ -38,7 +38,9 @@ pub fn number(column: &mut DecoderColumn, value: Option<i64>) {
 }
 
 pub fn map<'a>(column: &mut DecoderColumn, entries: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>) {
-    let ValueBuffers::Map { offsets, keys, values } = &mut column.values else { unreachable!("its type has been checked") };
+    let ValueBuffers::Map { offsets, keys, values } = &mut column.values else {
+        unreachable!("its type has been checked")
+    };
     for (key, value) in entries {
         text(keys, Some(key));
         text(values, value);

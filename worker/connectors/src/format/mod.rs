@@ -9,11 +9,11 @@ pub mod encode;
 pub mod json;
 #[cfg(any(feature = "kafka", feature = "mqtt"))]
 pub(crate) mod metadata;
+mod notation;
 mod protobuf;
 mod raw;
 mod records;
 mod scalar;
-mod notation;
 mod transcoded;
 pub(crate) mod varint;
 
@@ -23,7 +23,10 @@ use ef_proto::schema::Field;
 
 pub use avro::{RegistryError, SchemaRegistry};
 pub(crate) use charset::document;
-pub use decode::{DecodeError, DecodeProgress, RowDecoder, ErrorRows, DetectedFileFormat, FileHead, NulledFieldErrors, DecodeStartPosition, DecodeStopReason, decoder, registered};
+pub use decode::{
+    DecodeError, DecodeProgress, DecodeStartPosition, DecodeStopReason, DetectedFileFormat, ErrorRows, FileHead,
+    NulledFieldErrors, RowDecoder, decoder, registered,
+};
 pub(crate) use scalar::expected;
 
 /// Parses strings into a column; None is NULL. The inner error is the index of the first string that is not a valid

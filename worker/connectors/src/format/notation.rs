@@ -115,16 +115,23 @@ impl ValueNotation {
     pub fn of_connect(self, name: &str, scale: Option<i16>) -> ValueNotation {
         let (unit, logical) = match name {
             "org.apache.kafka.connect.data.Decimal" => {
-                return ValueNotation { logical: scale.map_or(ConnectLogicalType::None, ConnectLogicalType::Decimal), ..self };
+                return ValueNotation {
+                    logical: scale.map_or(ConnectLogicalType::None, ConnectLogicalType::Decimal),
+                    ..self
+                };
             }
-            "io.debezium.data.VariableScaleDecimal" => return ValueNotation { logical: ConnectLogicalType::VariableDecimal, ..self },
+            "io.debezium.data.VariableScaleDecimal" => {
+                return ValueNotation { logical: ConnectLogicalType::VariableDecimal, ..self };
+            }
             "io.debezium.time.Date" | "org.apache.kafka.connect.data.Date" => (None, ConnectLogicalType::Days),
             "io.debezium.time.Timestamp" | "org.apache.kafka.connect.data.Timestamp" => {
                 (Some(EpochUnit::Millis), ConnectLogicalType::Instant)
             }
             "io.debezium.time.MicroTimestamp" => (Some(EpochUnit::Micros), ConnectLogicalType::Instant),
             "io.debezium.time.NanoTimestamp" => (Some(EpochUnit::Nanos), ConnectLogicalType::Instant),
-            "io.debezium.time.Time" | "org.apache.kafka.connect.data.Time" => (Some(EpochUnit::Millis), ConnectLogicalType::None),
+            "io.debezium.time.Time" | "org.apache.kafka.connect.data.Time" => {
+                (Some(EpochUnit::Millis), ConnectLogicalType::None)
+            }
             "io.debezium.time.MicroTime" => (Some(EpochUnit::Micros), ConnectLogicalType::None),
             "io.debezium.time.NanoTime" => (Some(EpochUnit::Nanos), ConnectLogicalType::None),
             _ => return self,
@@ -132,7 +139,11 @@ impl ValueNotation {
         let options = connector::TimeParseOptions { date_order: self.order, epoch_unit: unit };
         let spelling = ValueNotation { debezium: self.debezium, logical, ..ValueNotation::new(self.format, options) };
         // Numbers of days are never milliseconds.
-        if logical == ConnectLogicalType::Days { ValueNotation { millis_from: 0, millis_count: 0, ..spelling } } else { spelling }
+        if logical == ConnectLogicalType::Days {
+            ValueNotation { millis_from: 0, millis_count: 0, ..spelling }
+        } else {
+            spelling
+        }
     }
 
     /// The milliseconds of an integer in a column of timestamps, if its unit is certain. Nearly all numbers are
@@ -265,7 +276,10 @@ impl ValueNotation {
         let format = self.format;
         let doubt = self.doubt(ty, text).filter(|_| !format.is_empty());
         match (doubt, self.order) {
-            _ if self.debezium && self.logical == ConnectLogicalType::None && matches!(ty, DataType::Decimal { .. }) => {
+            _ if self.debezium
+                && self.logical == ConnectLogicalType::None
+                && matches!(ty, DataType::Decimal { .. }) =>
+            {
                 "a decimal number (base64 needs 'debezium-json.schema-include' = 'true', or Debezium's \
                  'decimal.handling.mode' = 'string')"
                     .into()

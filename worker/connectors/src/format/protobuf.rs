@@ -6,10 +6,12 @@
 //! No length prefix causes an allocation before that many bytes have been seen.
 
 use super::column::{DecoderColumn, ValueBuffers, pay_nulls};
-use super::records::{NulledFields, FieldParseResult, RecordParser, RecordDecoder, last_of_each, problem};
+use super::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, last_of_each, problem};
 use crate::error::{Error, Result};
 use crate::time::civil;
-use ef_proto::connector::protobuf::{self, ProtobufEnum, ProtobufType, ProtobufMessage, MessageField, ProtobufFieldShape, FieldTarget, ProtobufDefault};
+use ef_proto::connector::protobuf::{
+    self, FieldTarget, MessageField, ProtobufDefault, ProtobufEnum, ProtobufFieldShape, ProtobufMessage, ProtobufType,
+};
 use ef_proto::connector::{OnError, ProtobufOptions as Options};
 use ef_proto::schema::{Schema, TimestampUnit};
 use wire::ProtobufWireReader;
@@ -65,7 +67,13 @@ impl RecordParser for ProtobufParser {
     const LINES: std::result::Result<(), &'static str> =
         Err("format 'protobuf' is for messages, not for lines of files");
 
-    fn append(&mut self, payload: &[u8], columns: &mut [DecoderColumn], rows: usize, _: &mut NulledFields) -> FieldParseResult<usize> {
+    fn append(
+        &mut self,
+        payload: &[u8],
+        columns: &mut [DecoderColumn],
+        rows: usize,
+        _: &mut NulledFields,
+    ) -> FieldParseResult<usize> {
         let ProtobufParser { layout, scratch } = self;
         scratch.slots.clear();
         scratch.entries.clear();
@@ -76,7 +84,13 @@ impl RecordParser for ProtobufParser {
 }
 
 /// Decodes `input` into row `row` of the columns, which have `row` values each.
-fn message(layout: &ProtobufMessage, columns: &mut [DecoderColumn], row: usize, input: &[u8], scratch: &mut Scratch) -> FieldParseResult<()> {
+fn message(
+    layout: &ProtobufMessage,
+    columns: &mut [DecoderColumn],
+    row: usize,
+    input: &[u8],
+    scratch: &mut Scratch,
+) -> FieldParseResult<()> {
     let base = scratch.slots.len();
     let entries = scratch.entries.len();
     scratch.slots.resize(base + layout.fields.len(), LastFieldValue::Nothing);
@@ -147,7 +161,9 @@ fn read(
             scratch.slots[base + index] = merge(kind, before, slot, wire.input, scratch)?;
         }
         ProtobufFieldShape::Repeated { kind, .. } => {
-            let ValueBuffers::Array { offsets, items } = &mut column.values else { return Err(problem("not an ARRAY")) };
+            let ValueBuffers::Array { offsets, items } = &mut column.values else {
+                return Err(problem("not an ARRAY"));
+            };
             let from = offsets[offsets.len() - 1] as usize;
             let width = wire::type_of(kind);
             // Numbers may be packed.
@@ -178,9 +194,19 @@ fn read(
 
 /// Combines two occurrences of a field: the parts of a message are concatenated, and any other value replaces the earlier one.
 #[inline(always)]
-fn merge(kind: &ProtobufType, before: LastFieldValue, slot: LastFieldValue, input: &[u8], scratch: &mut Scratch) -> FieldParseResult<LastFieldValue> {
+fn merge(
+    kind: &ProtobufType,
+    before: LastFieldValue,
+    slot: LastFieldValue,
+    input: &[u8],
+    scratch: &mut Scratch,
+) -> FieldParseResult<LastFieldValue> {
     Ok(match (kind, before, slot) {
-        (ProtobufType::Message(_) | ProtobufType::Timestamp, LastFieldValue::Span(from, to), LastFieldValue::Span(start, end)) => {
+        (
+            ProtobufType::Message(_) | ProtobufType::Timestamp,
+            LastFieldValue::Span(from, to),
+            LastFieldValue::Span(start, end),
+        ) => {
             // Validate each part separately: otherwise the second part could complete a truncated first one.
             ProtobufWireReader::within(input, from, to).whole()?;
             ProtobufWireReader::within(input, start, end).whole()?;
@@ -230,7 +256,9 @@ fn write_field(
             slot => write(kind, column, slot, input, scratch),
         },
         ProtobufFieldShape::Repeated { .. } => {
-            let ValueBuffers::Array { offsets, items } = &mut column.values else { return Err(problem("not an ARRAY")) };
+            let ValueBuffers::Array { offsets, items } = &mut column.values else {
+                return Err(problem("not an ARRAY"));
+            };
             let none = items.len == offsets[offsets.len() - 1] as usize;
             if none && !read_defaults && column.nullable {
                 column.nulls(1);
@@ -245,7 +273,9 @@ fn write_field(
                 column.nulls(1);
                 return Ok(());
             }
-            let ValueBuffers::Map { offsets, keys, values } = &mut column.values else { return Err(problem("not a MAP")) };
+            let ValueBuffers::Map { offsets, keys, values } = &mut column.values else {
+                return Err(problem("not a MAP"));
+            };
             map((key, value), keys, values, input, entries, scratch)?;
             offsets.push(keys.len as i32);
             column.valid();
@@ -312,7 +342,13 @@ fn map(
 
 /// Appends a value that is present.
 #[inline]
-fn write(kind: &ProtobufType, column: &mut DecoderColumn, slot: LastFieldValue, input: &[u8], scratch: &mut Scratch) -> FieldParseResult<()> {
+fn write(
+    kind: &ProtobufType,
+    column: &mut DecoderColumn,
+    slot: LastFieldValue,
+    input: &[u8],
+    scratch: &mut Scratch,
+) -> FieldParseResult<()> {
     match slot {
         LastFieldValue::Nothing => Err(problem("no value")),
         LastFieldValue::Number(number) => write_number(kind, column, number),
@@ -375,7 +411,9 @@ fn write_number(kind: &ProtobufType, column: &mut DecoderColumn, number: u64) ->
         ProtobufType::Uint32 | ProtobufType::Fixed32 => i64::from(number as u32),
         ProtobufType::Sint32 => i64::from(wire::unzigzag(u64::from(number as u32)) as i32),
         ProtobufType::Sint64 => wire::unzigzag(number),
-        ProtobufType::String | ProtobufType::Bytes | ProtobufType::Message(_) | ProtobufType::Timestamp => return Err(problem("a number")),
+        ProtobufType::String | ProtobufType::Bytes | ProtobufType::Message(_) | ProtobufType::Timestamp => {
+            return Err(problem("a number"));
+        }
     };
     let fits = match &mut column.values {
         ValueBuffers::Int64(values) => {
@@ -395,7 +433,12 @@ fn write_number(kind: &ProtobufType, column: &mut DecoderColumn, number: u64) ->
 }
 
 #[inline]
-fn write_span(kind: &ProtobufType, column: &mut DecoderColumn, bytes: &[u8], scratch: &mut Scratch) -> FieldParseResult<()> {
+fn write_span(
+    kind: &ProtobufType,
+    column: &mut DecoderColumn,
+    bytes: &[u8],
+    scratch: &mut Scratch,
+) -> FieldParseResult<()> {
     match (kind, &mut column.values) {
         (ProtobufType::String, ValueBuffers::String(text)) => {
             std::str::from_utf8(bytes).map_err(|e| problem(format!("expected UTF-8: {e}")))?;
@@ -414,7 +457,12 @@ fn write_span(kind: &ProtobufType, column: &mut DecoderColumn, bytes: &[u8], scr
 }
 
 /// Appends the default of a missing field.
-fn write_default(kind: &ProtobufType, column: &mut DecoderColumn, default: &ProtobufDefault, scratch: &mut Scratch) -> FieldParseResult<()> {
+fn write_default(
+    kind: &ProtobufType,
+    column: &mut DecoderColumn,
+    default: &ProtobufDefault,
+    scratch: &mut Scratch,
+) -> FieldParseResult<()> {
     match default {
         ProtobufDefault::Bytes(bytes) => write_span(kind, column, bytes, scratch),
         ProtobufDefault::Zero if wire::type_of(kind) == wire::SPAN => write_span(kind, column, &[], scratch),

@@ -6,7 +6,7 @@
 //! the first such payload, unless the table explicitly selects binary numbers.
 
 use super::column::{DecoderColumn, ValueBuffers};
-use super::records::{NulledFields, FieldParseResult, RecordParser, RecordDecoder, problem};
+use super::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, problem};
 use super::scalar;
 use crate::error::{Error, Result};
 use ef_proto::connector;
@@ -34,7 +34,13 @@ pub(crate) fn decoder(schema: &Schema, options: &connector::RawOptions) -> Resul
 impl RecordParser for RawParser {
     const LINES: std::result::Result<(), &'static str> = Ok(());
 
-    fn append(&mut self, payload: &[u8], columns: &mut [DecoderColumn], _: usize, _: &mut NulledFields) -> FieldParseResult<usize> {
+    fn append(
+        &mut self,
+        payload: &[u8],
+        columns: &mut [DecoderColumn],
+        _: usize,
+        _: &mut NulledFields,
+    ) -> FieldParseResult<usize> {
         let column = &mut columns[0];
         self.value(column, payload).map_err(|problem| problem.within(&column.name))?;
         Ok(1)

@@ -4,7 +4,7 @@
 //! removed here, so that no incomplete row remains. Formats whose records are lines can also read files.
 
 use super::column::{DecoderColumn, take_batch};
-use super::decode::{DecodeError, DecodeProgress, RowDecoder, NulledFieldErrors, DecodeStopReason};
+use super::decode::{DecodeError, DecodeProgress, DecodeStopReason, NulledFieldErrors, RowDecoder};
 use super::notation::ValueNotation;
 use crate::error::Result;
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
@@ -167,7 +167,11 @@ impl<R: RecordParser> RowDecoder for RecordDecoder<R> {
         DecodeProgress { consumed: at, lines, stop, nulled }
     }
 
-    fn decode_record(&mut self, payload: &[u8], nulled: &mut NulledFieldErrors) -> std::result::Result<usize, Box<DecodeError>> {
+    fn decode_record(
+        &mut self,
+        payload: &[u8],
+        nulled: &mut NulledFieldErrors,
+    ) -> std::result::Result<usize, Box<DecodeError>> {
         let mut fields = NulledFields::default();
         let appended = self.append(payload, &mut fields);
         let appended = appended.map_err(|problem| Box::new(problem.of_row(0, 0, payload)))?;

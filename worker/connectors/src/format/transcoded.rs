@@ -4,12 +4,15 @@
 //! The encoding is detected once per file or message. UTF-8 is passed on unchanged. Other text is converted into a
 //! buffer, and the decoder's offsets are converted back to those of the file.
 
-use super::charset::{self, TextEncoding, DetectedEncoding};
+use super::charset::{self, DetectedEncoding, TextEncoding};
 use super::csv::CsvLayout;
-use super::decode::{DecodeError, DecodeProgress, RowDecoder, DetectedFileFormat, FileHead, NulledFieldErrors, DecodeStartPosition, DecodeStopReason};
+use super::decode::{
+    DecodeError, DecodeProgress, DecodeStartPosition, DecodeStopReason, DetectedFileFormat, FileHead,
+    NulledFieldErrors, RowDecoder,
+};
 use crate::error::Result;
 use arrow_array::RecordBatch;
-use ef_proto::connector::{TextCharset, OnError};
+use ef_proto::connector::{OnError, TextCharset};
 use std::sync::Arc;
 
 pub(super) struct TranscodingDecoder<D> {
@@ -30,7 +33,15 @@ type Parse<T> = std::result::Result<T, Box<DecodeError>>;
 impl<D: RowDecoder + 'static> TranscodingDecoder<D> {
     pub fn boxed(decoder: D, charset: TextCharset, option: Option<&'static str>) -> Box<dyn RowDecoder> {
         let (preamble, preamble_lines, text) = (0, 0, Vec::new());
-        Box::new(TranscodingDecoder { decoder, charset, option, coding: TextEncoding::Utf8, preamble, preamble_lines, text })
+        Box::new(TranscodingDecoder {
+            decoder,
+            charset,
+            option,
+            coding: TextEncoding::Utf8,
+            preamble,
+            preamble_lines,
+            text,
+        })
     }
 }
 
@@ -47,7 +58,12 @@ impl<D: RowDecoder> TranscodingDecoder<D> {
     fn decode_other(&mut self, input: &[u8], last: bool) -> DecodeProgress {
         let skip = self.preamble as usize;
         if input.len() < skip && !last {
-            return DecodeProgress { consumed: 0, lines: 0, stop: DecodeStopReason::Input, nulled: NulledFieldErrors::default() };
+            return DecodeProgress {
+                consumed: 0,
+                lines: 0,
+                stop: DecodeStopReason::Input,
+                nulled: NulledFieldErrors::default(),
+            };
         }
         let (before, rows) = input.split_at(skip.min(input.len()));
         let lines = match before.len() == skip {
@@ -89,7 +105,8 @@ impl<D: RowDecoder> TranscodingDecoder<D> {
     #[cold]
     fn decode_other_record(&mut self, payload: &[u8], nulled: &mut NulledFieldErrors) -> Parse<usize> {
         let detected = self.detect(payload);
-        let DetectedEncoding { coding, mark } = detected.map_err(|error| Box::new(DecodeError { fatal: false, ..*error }))?;
+        let DetectedEncoding { coding, mark } =
+            detected.map_err(|error| Box::new(DecodeError { fatal: false, ..*error }))?;
         let payload = &payload[mark..];
         if coding == TextEncoding::Utf8 {
             return self.decoder.decode_record(payload, nulled);

@@ -6,7 +6,7 @@
 //! forever on corrupt messages, so after an unsuccessful wait there is no other for a minute.
 
 use crate::SubtaskContext;
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::format::{RegistryError, SchemaRegistry};
 use crate::net::guard::AddressGuard;
 use crate::net::http;
@@ -53,7 +53,11 @@ type RegistryHttpResult = Result<(StatusCode, Vec<u8>)>;
 
 impl HttpSchemaRegistry {
     /// Fails if the registry does not respond, or refuses the credentials.
-    pub fn open(options: &AvroConfluentOptions, place: &SubtaskContext, guard: AddressGuard) -> Result<HttpSchemaRegistry> {
+    pub fn open(
+        options: &AvroConfluentOptions,
+        place: &SubtaskContext,
+        guard: AddressGuard,
+    ) -> Result<HttpSchemaRegistry> {
         let SubtaskContext { table, secrets, .. } = place;
         let in_table =
             |code, what: String| Error::new(code, format!("table `{table}`: schema registry {}: {what}", options.url));

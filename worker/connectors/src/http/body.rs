@@ -51,7 +51,13 @@ pub struct HttpBodyBuilder {
 
 impl HttpBodyBuilder {
     /// `epoch`: the checkpoint that the job was restored from.
-    pub fn new(kind: HttpBody, rows_max: u64, bytes_max: u64, place: &SubtaskContext, epoch: Option<Epoch>) -> HttpBodyBuilder {
+    pub fn new(
+        kind: HttpBody,
+        rows_max: u64,
+        bytes_max: u64,
+        place: &SubtaskContext,
+        epoch: Option<Epoch>,
+    ) -> HttpBodyBuilder {
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         let (numbers, restored) = (IdempotencyKeys::new(place, epoch), epoch.is_some());
         HttpBodyBuilder { kind, rows_max, bytes_max, body: Vec::new(), rows: 0, numbers, restored }

@@ -7,7 +7,7 @@
 use super::body::HttpPayload;
 use crate::SubtaskContext;
 use crate::delivery::DeliveryOutcome;
-use crate::delivery::web::{WebResponse, WebService, WebTarget, WebClient};
+use crate::delivery::web::{WebClient, WebResponse, WebService, WebTarget};
 use crate::error::Result;
 use crate::net::guard::AddressGuard;
 use bytes::Bytes;
@@ -26,7 +26,11 @@ pub struct WebhookService {
 }
 
 /// Creates the client without connecting. Fails if a secret is missing.
-pub fn poster(options: &HttpSinkOptions, place: &SubtaskContext, guard: AddressGuard) -> Result<WebClient<WebhookService>> {
+pub fn poster(
+    options: &HttpSinkOptions,
+    place: &SubtaskContext,
+    guard: AddressGuard,
+) -> Result<WebClient<WebhookService>> {
     let name = options.idempotency_header.as_ref();
     let hook = WebhookService {
         idempotency_header: name.and_then(|name| HeaderName::from_bytes(name.as_bytes()).ok()),

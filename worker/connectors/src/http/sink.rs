@@ -3,7 +3,7 @@
 use super::body::{HttpBodyBuilder, HttpPayload};
 use super::post::poster;
 use crate::delivery::{BatchSink, PayloadBuilder, start};
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::format::encode::RowEncoder;
 use crate::format_factory;
 use crate::net::guard::AddressGuard;
@@ -33,8 +33,9 @@ impl HttpSinkBuffer {
         restored: Option<&CommitPermit>,
     ) -> Result<BatchSink<HttpSinkBuffer>> {
         let format = sink.format.as_ref();
-        let format = format
-            .ok_or_else(|| Error::new(ErrorCode::Internal, format!("the plan's sink `{}` has no format", sink.table)))?;
+        let format = format.ok_or_else(|| {
+            Error::new(ErrorCode::Internal, format!("the plan's sink `{}` has no format", sink.table))
+        })?;
         let poster = poster(options, place, AddressGuard::of_process())?;
         let outbox = start(poster, RetryPolicy { retries_max: options.max_retries }, place, "http")?;
         let epoch = restored.map(CommitPermit::epoch);

@@ -36,7 +36,9 @@ pub fn ok() -> MockResponse {
 }
 
 /// Starts the service. Returns its address and the requests that it receives. `does` gets the number of the request.
-pub fn service(does: impl Fn(usize, &ReceivedRequest) -> MockResponse + Send + Sync + 'static) -> (String, Receiver<ReceivedRequest>) {
+pub fn service(
+    does: impl Fn(usize, &ReceivedRequest) -> MockResponse + Send + Sync + 'static,
+) -> (String, Receiver<ReceivedRequest>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = format!("http://{}/in", listener.local_addr().expect("bound"));
     let (say, said) = sync_channel(10_000);

@@ -9,7 +9,7 @@ use crate::delivery::RequestRowEncoder;
 use crate::delivery::names::NameTemplate;
 use crate::error::Result;
 use crate::format::encode::text::PlainTextFormatter;
-use crate::format::encode::view::{self, TypedValuesView, TypedColumnView};
+use crate::format::encode::view::{self, TypedColumnView, TypedValuesView};
 use arrow_array::RecordBatch;
 use ef_proto::schema::Schema;
 
@@ -54,7 +54,12 @@ impl RequestRowEncoder for LineProtocolEncoder {
         self.texts.views(batch)
     }
 
-    fn row(&mut self, views: &Vec<TypedColumnView<'_>>, row: usize, out: &mut Vec<u8>) -> std::result::Result<(), String> {
+    fn row(
+        &mut self,
+        views: &Vec<TypedColumnView<'_>>,
+        row: usize,
+        out: &mut Vec<u8>,
+    ) -> std::result::Result<(), String> {
         let LineProtocolEncoder { measurement, tags, fields, time, server, texts, names, plain } = self;
         let wrong = |column: usize, what: &str| {
             let value = texts.text(views, column, row).unwrap_or_else(|| "NULL".into());
@@ -165,7 +170,11 @@ fn write_plain(
     Ok(())
 }
 
-fn write_quoted(text: &[u8], server: Option<LineProtocolDialect>, out: &mut Vec<u8>) -> std::result::Result<(), &'static str> {
+fn write_quoted(
+    text: &[u8],
+    server: Option<LineProtocolDialect>,
+    out: &mut Vec<u8>,
+) -> std::result::Result<(), &'static str> {
     out.push(b'"');
     for byte in text {
         match (byte, server) {

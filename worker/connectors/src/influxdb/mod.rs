@@ -11,8 +11,8 @@ mod options;
 #[cfg(feature = "http")]
 mod write;
 
-use crate::connector::{ConnectorInfo, Connector, TableDeclaration, SinkProperties};
-use ef_proto::connector::{SinkChangelogMode, SinkGuarantee, OptionError, TableOptions};
+use crate::connector::{Connector, ConnectorInfo, SinkProperties, TableDeclaration};
+use ef_proto::connector::{OptionError, SinkChangelogMode, SinkGuarantee, TableOptions};
 
 pub struct InfluxDbConnector;
 

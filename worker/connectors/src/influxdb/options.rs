@@ -2,8 +2,8 @@
 
 use crate::connector::{ConnectorInfo, TableDeclaration, TableUse};
 use crate::delivery::names::NameTemplate;
-use crate::delivery::options::{WebSinkOptions, NAMES, PASSWORD, URL, USERNAME};
-use ef_proto::connector::{OnClientError, OptionSpec, OptionError, TableOptions};
+use crate::delivery::options::{NAMES, PASSWORD, URL, USERNAME, WebSinkOptions};
+use ef_proto::connector::{OnClientError, OptionError, OptionSpec, TableOptions};
 use ef_proto::schema::{DataType, TimestampUnit};
 use ef_proto::secret::SecretTemplate;
 
@@ -23,7 +23,8 @@ const TIME: OptionSpec = OptionSpec::new(
     "Time of the points; without it the TIMESTAMP column of the PRIMARY KEY, or the only one.",
 );
 const DATABASE: OptionSpec = OptionSpec::new("database", OptionSpec::TEXT, "Database of InfluxDB 1 (`/write?db=`).");
-const BUCKET: OptionSpec = OptionSpec::new("bucket", OptionSpec::TEXT, "Bucket of InfluxDB 2 and later (`/api/v2/write`).");
+const BUCKET: OptionSpec =
+    OptionSpec::new("bucket", OptionSpec::TEXT, "Bucket of InfluxDB 2 and later (`/api/v2/write`).");
 const ORG: OptionSpec = OptionSpec::new("org", OptionSpec::TEXT, "Organisation that has the bucket.");
 const TOKEN: OptionSpec = OptionSpec::new("token", OptionSpec::SECRET, "API token.");
 const SERVER: OptionSpec = OptionSpec::new(
@@ -31,7 +32,8 @@ const SERVER: OptionSpec = OptionSpec::new(
     "'influxdb', 'questdb' or 'victoriametrics'",
     "The server whose rules apply to backslashes in tags and to line ends; without it such values are refused.",
 );
-const COMPRESSION: OptionSpec = OptionSpec::new("compression", "'none' or 'gzip'", "Compression of requests.").or("none");
+const COMPRESSION: OptionSpec =
+    OptionSpec::new("compression", "'none' or 'gzip'", "Compression of requests.").or("none");
 
 pub static ABOUT: ConnectorInfo = ConnectorInfo {
     name: "influxdb",
@@ -78,7 +80,8 @@ pub struct InfluxDbOptions {
 }
 
 pub fn parse(table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result<InfluxDbOptions, OptionError> {
-    let common = WebSinkOptions::read(options, &URL, &NAMES, &[("fail", OnClientError::Fail), ("drop", OnClientError::Drop)])?;
+    let common =
+        WebSinkOptions::read(options, &URL, &NAMES, &[("fail", OnClientError::Fail), ("drop", OnClientError::Drop)])?;
     let measurement = MEASUREMENT.take(options).unwrap_or_else(|| table.name.to_owned());
     let measurement = NameTemplate::parse(&MEASUREMENT, &measurement, table, options)?;
     let time = time(table, options)?;
@@ -95,8 +98,8 @@ pub fn parse(table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result
         DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => unit,
         _ => unreachable!("`time` finds a TIMESTAMP"),
     };
-    let server =
-        SERVER.read(options, |text| LineProtocolDialect::NAMES.iter().find(|(name, _)| *name == text).map(|(_, is)| *is))?;
+    let server = SERVER
+        .read(options, |text| LineProtocolDialect::NAMES.iter().find(|(name, _)| *name == text).map(|(_, is)| *is))?;
     let gzip = COMPRESSION.get(options, |text| match text {
         "none" => Some(false),
         "gzip" => Some(true),
@@ -145,7 +148,10 @@ fn tags(table: &TableDeclaration<'_>, time: usize, options: &mut TableOptions) -
 }
 
 /// The request path under the server's address, and its query. Each API version has its own name for microseconds.
-fn path(options: &mut TableOptions, precision: TimestampUnit) -> Result<(&'static str, Vec<(&'static str, String)>), OptionError> {
+fn path(
+    options: &mut TableOptions,
+    precision: TimestampUnit,
+) -> Result<(&'static str, Vec<(&'static str, String)>), OptionError> {
     let [database, bucket, org] = [DATABASE, BUCKET, ORG].map(|opt| opt.take(options));
     if database.is_some() && bucket.is_some() {
         return Err(BUCKET.error(options, "found 'database' and 'bucket', expected one of them"));
@@ -175,8 +181,11 @@ pub enum LineProtocolDialect {
 }
 
 impl LineProtocolDialect {
-    pub const NAMES: [(&str, LineProtocolDialect); 3] =
-        [("influxdb", LineProtocolDialect::InfluxDb), ("questdb", LineProtocolDialect::QuestDb), ("victoriametrics", LineProtocolDialect::VictoriaMetrics)];
+    pub const NAMES: [(&str, LineProtocolDialect); 3] = [
+        ("influxdb", LineProtocolDialect::InfluxDb),
+        ("questdb", LineProtocolDialect::QuestDb),
+        ("victoriametrics", LineProtocolDialect::VictoriaMetrics),
+    ];
 }
 
 /// A DOUBLE represents every number with this many digits exactly.

@@ -2,11 +2,11 @@
 
 use super::line::LineProtocolEncoder;
 use super::options::InfluxDbOptions;
-use crate::delivery::web::{self, WebResponse, WebService, StatusClass};
+use crate::delivery::web::{self, StatusClass, WebResponse, WebService};
 use crate::delivery::{DeliveryOutcome, DeliveryPayload, EncodedRows};
 use crate::error::Result;
 use crate::net::http::escape;
-use crate::{SubtaskContext, Sink};
+use crate::{Sink, SubtaskContext};
 use bytes::Bytes;
 use ef_proto::connector::OnClientError;
 use ef_proto::schema::Schema;
@@ -84,7 +84,8 @@ enum RejectedRows {
 fn blame(rows: &EncodedRows, body: &[u8]) -> RejectedRows {
     let parsed_body: Value = serde_json::from_slice(body).unwrap_or_default();
     // Line numbers do not count line breaks inside strings.
-    let line = parsed_body["line"].as_u64().or_else(|| parsed_body["data"][0]["line_number"].as_u64()).unwrap_or_default();
+    let line =
+        parsed_body["line"].as_u64().or_else(|| parsed_body["data"][0]["line_number"].as_u64()).unwrap_or_default();
     if (1..=rows.rows()).contains(&line) {
         return RejectedRows::Row(line as usize - 1);
     }

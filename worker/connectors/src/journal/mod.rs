@@ -5,34 +5,34 @@
 //! [`DurableLog`] writes any number of chunks, then syncs them all at once; [`segment_index`] decides about files, capacity and
 //! recovery from a failed write. [`JournalReader`] reads the durable records at its own pace, also from another thread.
 
-mod segment_index;
 mod chunk;
 mod disk;
 mod open;
 mod reader;
 mod segment;
+mod segment_index;
 #[cfg(test)]
 pub mod sim;
 #[cfg(test)]
 mod tests;
 
-use crate::error::{ErrorContext, Error, Result};
-use segment_index::{Action, SegmentIndex, Event};
+use crate::error::{Error, ErrorContext, Result};
 use segment::{SegmentHead, name_of, numbers};
+use segment_index::{Action, Event, SegmentIndex};
 use std::io;
 
 /// The state machine, exported for the fleet simulation, which has its own disks.
 pub mod rules {
-    pub use super::segment_index::{Action, SegmentIndex, Event, JournalSegment};
+    pub use super::segment_index::{Action, Event, JournalSegment, SegmentIndex};
 }
 
-pub use segment_index::JournalLimits;
 pub use chunk::{CHUNK_HEAD, ChunkHeader, body, is_whole, seal, seal_filled};
 pub(crate) use disk::read as read_at;
 pub use disk::{JournalDirectory, JournalStorage};
-pub use open::{RecoveredItem, JournalOpenReport, JournalSyncMode};
+pub use open::{JournalOpenReport, JournalSyncMode, RecoveredItem};
 pub use reader::JournalReader;
 pub use segment::id_of;
+pub use segment_index::JournalLimits;
 
 pub struct DurableLog<D> {
     disk: D,

@@ -3,11 +3,11 @@
 //! Damage at the end is an incomplete write if nothing after it proves that the records were durable. Otherwise
 //! records are lost that the log had promised to keep, which is an error with their numbers.
 
-use super::segment_index::JournalSegment;
 use super::chunk::{self, CHUNK_HEAD, ChunkHeader};
 use super::disk::JournalStorage;
 use super::segment::{self, SegmentHead, name_of, numbers};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use super::segment_index::JournalSegment;
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 
 /// How many chunks one sync covers. This determines which chunk proves that earlier ones were durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +77,13 @@ pub fn open<D: JournalStorage>(
 }
 
 /// Finds the end of the last complete chunk, and ends `last` there.
-fn scan<D: JournalStorage>(disk: &D, last: &mut JournalSegment, mut at: u64, syncs: JournalSyncMode, found: &mut dyn FnMut(RecoveredItem)) -> Result<()> {
+fn scan<D: JournalStorage>(
+    disk: &D,
+    last: &mut JournalSegment,
+    mut at: u64,
+    syncs: JournalSyncMode,
+    found: &mut dyn FnMut(RecoveredItem),
+) -> Result<()> {
     let name = name_of(last.first);
     let failed = || format!("log, file `{name}`");
     let length = last.bytes;

@@ -3,7 +3,7 @@
 use super::chunk::{self, CHUNK_HEAD, ChunkHeader};
 use super::disk;
 use super::segment::{SEGMENT_FRONT, SegmentHead, first_of, name_of};
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;

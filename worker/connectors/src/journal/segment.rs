@@ -1,7 +1,7 @@
 //! A segment file of the log: its name is the number of its first record, and its header has the log's id.
 
 use super::disk::{self, JournalStorage};
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use std::fs::File;
 use std::io;
 use std::path::Path;

@@ -78,7 +78,8 @@ impl World {
     fn start(&mut self) -> Checked {
         self.journal = None;
         self.starts += 1;
-        let (journal, _) = DurableLog::open(self.disk.clone(), self.starts, LIMIT).map_err(|error| error.to_string())?;
+        let (journal, _) =
+            DurableLog::open(self.disk.clone(), self.starts, LIMIT).map_err(|error| error.to_string())?;
         let model = &mut self.model;
         if journal.next() < model.durable {
             return Err(format!("{} records were durable, {} are there", model.durable, journal.next()));

@@ -3,7 +3,7 @@
 //! librdkafka's log and error callbacks are logged, at most a few lines a minute. The last error is retained, because
 //! it is the cause of a later "timed out".
 
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::secrets::SecretResolver;
 use crate::sync::lock;
 use ef_proto::connector::KafkaClientOptions;
@@ -85,9 +85,10 @@ pub fn explain_code(code: RDKafkaErrorCode, what: &str, bootstrap: &str, last: O
         )),
         code if is_silence(code) => match last {
             Some(report) if is_refusal(report.code) => explain_code(report.code, what, bootstrap, Some(report)),
-            last => {
-                Error::new(ErrorCode::Unavailable, format!("{what}: no broker of {bootstrap} answered{}", because(last)))
-            }
+            last => Error::new(
+                ErrorCode::Unavailable,
+                format!("{what}: no broker of {bootstrap} answered{}", because(last)),
+            ),
         },
         other => Error::new(ErrorCode::Unavailable, format!("{what}: {other}")),
     }
@@ -272,16 +273,19 @@ mod tests {
         let secrets = SecretResolver::new(Some(directory.path().into()));
         let sasl = [("properties.security.protocol", "SASL_PLAINTEXT"), ("properties.sasl.mechanism", "PLAIN")];
         let with = |login| client(&[&sasl[..], &[("properties.sasl.jaas.config", login)]].concat());
-        let config = config(&with("${secret:login}"), KafkaClientKind::Consumer, &secrets).expect("the secret is there");
+        let config =
+            config(&with("${secret:login}"), KafkaClientKind::Consumer, &secrets).expect("the secret is there");
         assert_eq!((config.get("sasl.username"), config.get("sasl.password")), (Some("u"), Some("p w")));
         assert_eq!(config.get("sasl.jaas.config"), None);
-        let error = super::config(&with("${secret:none}"), KafkaClientKind::Consumer, &secrets).expect_err("there is none");
+        let error =
+            super::config(&with("${secret:none}"), KafkaClientKind::Consumer, &secrets).expect_err("there is none");
         assert!(error.message.contains("'properties.sasl.jaas.config': secret 'none'"), "{error}");
     }
 
     #[test]
     fn errors_name_request_broker_and_cause() {
-        let refused = KafkaErrorReport { code: RDKafkaErrorCode::BrokerTransportFailure, reason: "Connection refused".into() };
+        let refused =
+            KafkaErrorReport { code: RDKafkaErrorCode::BrokerTransportFailure, reason: "Connection refused".into() };
         let login = KafkaErrorReport { code: RDKafkaErrorCode::Authentication, reason: "wrong password".into() };
         for (code, last, expected) in [
             (RDKafkaErrorCode::OperationTimedOut, Some(&refused), "no broker of b:1 answered: Connection refused"),

@@ -67,12 +67,17 @@ pub fn connect(
 }
 
 /// Starts to read partitions.
-pub fn assign(client: &KafkaConsumerClient, partitions: &[(&KafkaTopicPartition, PartitionOffsets)], reset: Option<KafkaOffsetReset>) -> Result<()> {
+pub fn assign(
+    client: &KafkaConsumerClient,
+    partitions: &[(&KafkaTopicPartition, PartitionOffsets)],
+    reset: Option<KafkaOffsetReset>,
+) -> Result<()> {
     // With the leader epoch, librdkafka detects that records were lost after they had been read. Omit the epoch if the
     // topic may have been replaced and a reset is allowed: librdkafka would then continue at the end of the new topic.
     let is_sure = |of: &PartitionOffsets| of.topic.is_some() || reset.is_none();
     let epoch = |of: &PartitionOffsets| of.leader_epoch.filter(|_| is_sure(of));
-    let all: Vec<_> = partitions.iter().map(|(of, at)| (*of, PartitionOffsets { leader_epoch: epoch(at), ..*at })).collect();
+    let all: Vec<_> =
+        partitions.iter().map(|(of, at)| (*of, PartitionOffsets { leader_epoch: epoch(at), ..*at })).collect();
     client.incremental_assign(&list(&all)?).internal(|| "partitions cannot be assigned".into())?;
     // librdkafka sends the epoch to the broker only after a seek.
     let known: Vec<_> = all.into_iter().filter(|(_, at)| at.leader_epoch.is_some()).collect();

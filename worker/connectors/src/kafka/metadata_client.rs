@@ -4,7 +4,7 @@ use super::client::{self, KafkaClientContext};
 use super::position::KafkaTopicPartition;
 use super::queue::KafkaConsumerClient;
 use super::topic::{self, TopicId};
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::metrics::StallReporter;
 use crate::secrets::SecretResolver;
 use ef_proto::connector::KafkaSourceOptions;
@@ -55,7 +55,8 @@ impl<'a> KafkaMetadataClient<'a> {
         config.set("isolation.level", isolation);
         config.set("enable.auto.commit", "false");
         let context = KafkaClientContext::new(name.to_owned(), now_ms);
-        let client: KafkaConsumerClient = config.create_with_context(context).map_err(|error| client::not_created(&error))?;
+        let client: KafkaConsumerClient =
+            config.create_with_context(context).map_err(|error| client::not_created(&error))?;
         let limit_ms = options.client.api_timeout_ms().unwrap_or(client::API_TIMEOUT_MS);
         let (bootstrap, limit) = (&options.client.bootstrap, Duration::from_millis(limit_ms));
         Ok(KafkaMetadataClient { client, bootstrap, limit, server })

@@ -6,13 +6,13 @@
 //! the requests), `consumer` starts reading, `queue` takes records out of librdkafka, `record` turns them into rows,
 //! `pace` chooses the next partition to read, and `source` combines them. The sink has its own folder.
 
-mod metadata_client;
 mod assign;
 pub(super) mod client;
 mod consumer;
-mod partition_discovery;
 mod metadata;
+mod metadata_client;
 mod pace;
+mod partition_discovery;
 mod position;
 mod queue;
 mod record;

@@ -88,7 +88,10 @@ mod tests {
     /// Calls `choose` with the (ready, watermark) pair of each partition.
     fn choice(paces: &mut [PartitionPace], assigned: &[(usize, i64)], now_ms: i64) -> PartitionChoice {
         let assigned = assigned.iter().zip(paces).enumerate();
-        choose(assigned.map(|(split, (&(ready, watermark), pace))| PartitionCandidate { split, pace, ready, watermark }), now_ms)
+        choose(
+            assigned.map(|(split, (&(ready, watermark), pace))| PartitionCandidate { split, pace, ready, watermark }),
+            now_ms,
+        )
     }
 
     fn paces(count: usize) -> Vec<PartitionPace> {
@@ -122,14 +125,19 @@ mod tests {
     fn partitions_with_equal_watermarks_take_turns() {
         let mut three = paces(3);
         for turn in 1..=9 {
-            let PartitionChoice::Read(split) = choice(&mut three, &[(5000, i64::MIN); 3], 1000) else { panic!("all are full") };
+            let PartitionChoice::Read(split) = choice(&mut three, &[(5000, i64::MIN); 3], 1000) else {
+                panic!("all are full")
+            };
             assert_eq!(split as u64, (turn - 1) % 3);
             three[split].read(turn, 1000);
         }
     }
 
     /// Simulates partitions whose records arrive randomly, until all are read. Err describes what `choose` did wrong.
-    fn drive(seed: u64, choose: fn(&mut [PartitionPace], &[(usize, i64)], i64) -> PartitionChoice) -> Result<(), String> {
+    fn drive(
+        seed: u64,
+        choose: fn(&mut [PartitionPace], &[(usize, i64)], i64) -> PartitionChoice,
+    ) -> Result<(), String> {
         let mut rng = SmallRng::seed_from_u64(seed);
         let count = rng.random_range(1..6);
         let mut paces = paces(count);

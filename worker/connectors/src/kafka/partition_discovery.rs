@@ -10,12 +10,12 @@
 //! recreated topic of the same name: it is read from the position that 'auto.offset.reset' sets, and without that
 //! option it is an error.
 
-use super::metadata_client::{KafkaMetadataClient, list};
 use super::assign;
 use super::client;
+use super::metadata_client::{KafkaMetadataClient, list};
 use super::position::{KafkaTopicPartition, PartitionOffsets, RestoredKafkaState};
 use super::topic::TopicId;
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::metrics::StallReporter;
 use crate::secrets::SecretResolver;
 use ef_proto::connector::{KafkaBoundedMode, KafkaOffsetReset, KafkaSourceOptions, KafkaStartupMode, KafkaTopics};
@@ -219,7 +219,10 @@ impl PartitionDiscovery {
     }
 
     /// A later discovery. Returns the new partitions, from their beginning, and the known ones whose topic was replaced.
-    fn again(&self, known: &mut BTreeMap<KafkaTopicPartition, Option<TopicId>>) -> Result<[BTreeMap<KafkaTopicPartition, PartitionOffsets>; 2]> {
+    fn again(
+        &self,
+        known: &mut BTreeMap<KafkaTopicPartition, Option<TopicId>>,
+    ) -> Result<[BTreeMap<KafkaTopicPartition, PartitionOffsets>; 2]> {
         let ask = self.ask()?;
         let topics = TopicSubscription::new(&self.options.topics)?;
         let listed: BTreeSet<KafkaTopicPartition> = self.listed(&ask, &topics, None)?.into_iter().collect();
@@ -228,7 +231,9 @@ impl PartitionDiscovery {
         let starts = ask.offsets(&new, Offset::Beginning)?;
         let mut found: BTreeMap<KafkaTopicPartition, PartitionOffsets> =
             new.into_iter().zip(starts).map(|(of, next)| (of, PartitionOffsets::at(next))).collect();
-        found.extend(known.iter().map(|(of, topic)| (of.clone(), PartitionOffsets { topic: *topic, ..PartitionOffsets::at(0) })));
+        found.extend(
+            known.iter().map(|(of, topic)| (of.clone(), PartitionOffsets { topic: *topic, ..PartitionOffsets::at(0) })),
+        );
         let recreated = self.recognise(&ask, &listed, &mut found)?;
         known.iter_mut().for_each(|(of, topic)| *topic = found.get(of).and_then(|progress| progress.topic));
         let recreated = recreated.into_iter().filter_map(|of| found.remove_entry(&of)).collect();
@@ -277,13 +282,23 @@ impl PartitionDiscovery {
     }
 
     /// The partitions of the table's topics. `first`: a missing topic is an error, unless a checkpoint has it.
-    fn listed(&self, ask: &KafkaMetadataClient, topics: &TopicSubscription, first: Option<&Receiver<()>>) -> Result<Vec<KafkaTopicPartition>> {
+    fn listed(
+        &self,
+        ask: &KafkaMetadataClient,
+        topics: &TopicSubscription,
+        first: Option<&Receiver<()>>,
+    ) -> Result<Vec<KafkaTopicPartition>> {
         let mut all = Vec::new();
         match topics {
             TopicSubscription::Pattern(_) => {
                 let metadata = ask.patiently("the list of topics", |slice| ask.client.fetch_metadata(None, slice))?;
                 for topic in metadata.topics().iter().filter(|topic| topics.contains(topic.name())) {
-                    all.extend(topic.partitions().iter().map(|partition| KafkaTopicPartition::new(topic.name(), partition.id())));
+                    all.extend(
+                        topic
+                            .partitions()
+                            .iter()
+                            .map(|partition| KafkaTopicPartition::new(topic.name(), partition.id())),
+                    );
                 }
                 if all.is_empty() && first.is_some() && self.options.discovery_ms.is_none() {
                     let KafkaTopics::Pattern(pattern) = &self.options.topics else { unreachable!("it is one") };
@@ -307,14 +322,21 @@ impl PartitionDiscovery {
         Ok(all)
     }
 
-    fn partitions(&self, ask: &KafkaMetadataClient, topic: &str, first: Option<&Receiver<()>>) -> Result<Vec<KafkaTopicPartition>> {
+    fn partitions(
+        &self,
+        ask: &KafkaMetadataClient,
+        topic: &str,
+        first: Option<&Receiver<()>>,
+    ) -> Result<Vec<KafkaTopicPartition>> {
         let what = format!("topic \"{topic}\"");
         let mut tries = 0;
         loop {
             let metadata = ask.patiently(&what, |slice| ask.client.fetch_metadata(Some(topic), slice))?;
             let found = metadata.topics().iter().find(|found| found.name() == topic);
             let partitions: Vec<KafkaTopicPartition> = found
-                .map(|found| found.partitions().iter().map(|partition| KafkaTopicPartition::new(topic, partition.id())).collect())
+                .map(|found| {
+                    found.partitions().iter().map(|partition| KafkaTopicPartition::new(topic, partition.id())).collect()
+                })
                 .unwrap_or_default();
             if !partitions.is_empty() {
                 return Ok(partitions);
@@ -366,14 +388,20 @@ impl PartitionDiscovery {
         named: &[(i32, i64)],
         others: impl FnOnce(&[KafkaTopicPartition]) -> Result<Vec<i64>>,
     ) -> Result<Vec<i64>> {
-        let given = |of: &KafkaTopicPartition| named.iter().find(|(number, _)| *number == of.number).map(|(_, offset)| *offset);
+        let given =
+            |of: &KafkaTopicPartition| named.iter().find(|(number, _)| *number == of.number).map(|(_, offset)| *offset);
         let rest: Vec<KafkaTopicPartition> = of.iter().filter(|of| given(of).is_none()).cloned().collect();
         let mut rest = others(&rest)?.into_iter();
         Ok(of.iter().map(|of| given(of).unwrap_or_else(|| rest.next().expect("one for each"))).collect())
     }
 
     /// The group's committed offsets. A partition without one starts at its beginning or end, if the table allows a reset.
-    fn committed(&self, ask: &KafkaMetadataClient, of: &[KafkaTopicPartition], reset: Option<KafkaOffsetReset>) -> Result<Vec<i64>> {
+    fn committed(
+        &self,
+        ask: &KafkaMetadataClient,
+        of: &[KafkaTopicPartition],
+        reset: Option<KafkaOffsetReset>,
+    ) -> Result<Vec<i64>> {
         if of.is_empty() {
             return Ok(Vec::new());
         }
@@ -411,7 +439,9 @@ impl PartitionDiscovery {
     }
 }
 
-fn with_topics(found: &BTreeMap<KafkaTopicPartition, PartitionOffsets>) -> BTreeMap<KafkaTopicPartition, Option<TopicId>> {
+fn with_topics(
+    found: &BTreeMap<KafkaTopicPartition, PartitionOffsets>,
+) -> BTreeMap<KafkaTopicPartition, Option<TopicId>> {
     found.iter().map(|(of, progress)| (of.clone(), progress.topic)).collect()
 }
 

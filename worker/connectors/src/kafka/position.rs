@@ -169,7 +169,8 @@ mod tests {
         let blob = br#"{"version":1,"index":0,"parallelism":1,"started":true,
                         "partitions":[{"topic":"t","partition":3,"next":42,"end":50}]}"#;
         let restored = RestoredKafkaState::read(&[blob.to_vec()]).expect("it is one of before");
-        let expected = (KafkaTopicPartition::new("t", 3), PartitionOffsets { end: Some(50), ..PartitionOffsets::at(42) });
+        let expected =
+            (KafkaTopicPartition::new("t", 3), PartitionOffsets { end: Some(50), ..PartitionOffsets::at(42) });
         assert_eq!(restored.partitions.into_iter().collect::<Vec<_>>(), [expected]);
     }
 
@@ -203,7 +204,8 @@ mod tests {
             assert!(!again.is_new(of), "{of:?} was there all the time");
         }
         let new = |of: &&KafkaTopicPartition| again.is_new(of);
-        let owned = |of: &&KafkaTopicPartition, (index, parallelism)| assign::owner(&of.topic, of.number, parallelism) == index;
+        let owned =
+            |of: &&KafkaTopicPartition, (index, parallelism)| assign::owner(&of.topic, of.number, parallelism) == index;
         let waits = |of: &&KafkaTopicPartition| owned(of, (1, 2)) && owned(of, (2, 3));
         assert_eq!(later.iter().filter(new).count(), later.iter().filter(|of| !waits(of)).count());
     }

@@ -9,8 +9,8 @@
 use super::metadata::KafkaMetadataColumn;
 use super::queue::KafkaConsumerRecord;
 use crate::SourceBatch;
-use crate::error::{ErrorContext, Error, Result};
-use crate::format::{DecodeError, RowDecoder, ErrorRows, NulledFieldErrors};
+use crate::error::{Error, ErrorContext, Result};
+use crate::format::{DecodeError, ErrorRows, NulledFieldErrors, RowDecoder};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use crate::{SubtaskContext, format_factory};
 use arrow_array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array};
@@ -19,7 +19,7 @@ use arrow_select::interleave::interleave;
 use arrow_select::nullif::nullif;
 use arrow_select::take::take;
 use ef_proto::connector::kafka_source::ROW_KIND;
-use ef_proto::connector::{TableFormat, KafkaKeyOptions, KafkaSourceOptions, OnError};
+use ef_proto::connector::{KafkaKeyOptions, KafkaSourceOptions, OnError, TableFormat};
 use ef_proto::plan;
 use ef_proto::schema::{Field, Schema};
 
@@ -81,7 +81,11 @@ struct KafkaKeyDecoder {
 }
 
 impl KafkaRecordDecoder {
-    pub fn new(source: &plan::Source, options: &KafkaSourceOptions, place: &SubtaskContext) -> Result<KafkaRecordDecoder> {
+    pub fn new(
+        source: &plan::Source,
+        options: &KafkaSourceOptions,
+        place: &SubtaskContext,
+    ) -> Result<KafkaRecordDecoder> {
         let deletes = source.metadata.iter().any(|(_, name)| name == ROW_KIND);
         // A column that the value also has is read from the value.
         let key = options.key.as_ref().filter(|_| !options.value_has_key);
@@ -101,7 +105,8 @@ impl KafkaRecordDecoder {
                 value_fields.push(field.clone());
             }
         }
-        let gone = options.key.as_ref().filter(|_| deletes).map(|key| TombstoneRows::new(key, fields, place)).transpose()?;
+        let gone =
+            options.key.as_ref().filter(|_| deletes).map(|key| TombstoneRows::new(key, fields, place)).transpose()?;
         let key = key.map(|key| KafkaKeyDecoder::new(&key.format, key_fields(key, fields), place)).transpose()?;
         let mut schema = source.physical.clone();
         if let Some(gone) = &gone {
@@ -287,7 +292,8 @@ impl KafkaRecordDecoder {
         });
         let rows = keep.as_ref().map_or(value.num_rows(), |keep| keep.len());
         let key = self.key.as_mut().map(KafkaKeyDecoder::take).transpose()?;
-        let metadata: Vec<ArrayRef> = self.metadata.iter_mut().map(KafkaMetadataColumn::finish).collect::<Result<_>>()?;
+        let metadata: Vec<ArrayRef> =
+            self.metadata.iter_mut().map(KafkaMetadataColumn::finish).collect::<Result<_>>()?;
         let mut columns = Vec::with_capacity(self.columns.len());
         for from in &self.columns {
             columns.push(match *from {

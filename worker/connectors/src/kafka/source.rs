@@ -5,16 +5,16 @@
 //! committed to the consumer group, for tools that show the lag. Committed offsets are only read at the first start of
 //! a job.
 
-use super::super::{ProcessingClock, SubtaskContext, PollResult, Source};
+use super::super::{PollResult, ProcessingClock, Source, SubtaskContext};
 use super::assign;
 use super::client;
 use super::consumer;
+use super::pace::{self, PartitionCandidate, PartitionChoice, PartitionPace, WAIT_MS};
 use super::partition_discovery::{DiscoveryResult, PartitionDiscovery, TopicSubscription};
-use super::pace::{self, PartitionChoice, PartitionPace, PartitionCandidate, WAIT_MS};
 use super::position::{self, DiscoveryProgress, KafkaTopicPartition, PartitionOffsets, RestoredKafkaState};
 use super::queue::{KafkaConsumerClient, PartitionQueue};
 use super::record::KafkaRecordDecoder;
-use crate::error::{ErrorCode, ErrorContext as _, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext as _, Result};
 use crate::metrics::OperatorMetrics;
 use ef_proto::connector::kafka::KafkaClientKind;
 use ef_proto::connector::{KafkaBoundedMode, KafkaSourceOptions};
@@ -266,10 +266,17 @@ impl KafkaSourceReader {
 
     /// Chooses the partition that is furthest behind and has records.
     fn choose(&mut self, watermarks: &[i64], now_ms: i64) -> PartitionChoice {
-        let standings = self.assigned.iter_mut().enumerate().filter_map(|(split, AssignedPartition { number, queue, pace, .. })| {
-            let ready = queue.as_ref()?.ready();
-            Some(PartitionCandidate { split, pace, ready, watermark: watermarks.get(*number).copied().unwrap_or(i64::MIN) })
-        });
+        let standings = self.assigned.iter_mut().enumerate().filter_map(
+            |(split, AssignedPartition { number, queue, pace, .. })| {
+                let ready = queue.as_ref()?.ready();
+                Some(PartitionCandidate {
+                    split,
+                    pace,
+                    ready,
+                    watermark: watermarks.get(*number).copied().unwrap_or(i64::MIN),
+                })
+            },
+        );
         pace::choose(standings, now_ms)
     }
 
@@ -438,7 +445,9 @@ impl Source for KafkaSourceReader {
             to.set(Counter::ConnectionErrors, client.context().errors());
             to.set(Counter::CommitFailures, client.context().commit_failures());
         }
-        let behind = |split: &AssignedPartition| Some(split.queue.as_ref()?.end()?.saturating_sub(split.progress.next).max(0) as u64);
+        let behind = |split: &AssignedPartition| {
+            Some(split.queue.as_ref()?.end()?.saturating_sub(split.progress.next).max(0) as u64)
+        };
         to.set(Counter::WaitingRows, self.assigned.iter().filter_map(behind).sum());
     }
 }

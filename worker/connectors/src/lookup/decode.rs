@@ -5,7 +5,7 @@
 //! It may contain line breaks, which are removed first because the decoder reads lines.
 
 use super::RawLookupValue;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::format::decode::{DecodeProgress, DecodeStopReason};
 use crate::format::{RowDecoder, decoder, expected, parse_column};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
@@ -210,7 +210,7 @@ mod tests {
     use crate::frame::BATCH_ROWS;
     use arrow_array::cast::AsArray;
     use arrow_array::types::Int64Type;
-    use ef_proto::connector::{TableFormat, JsonOptions};
+    use ef_proto::connector::{JsonOptions, TableFormat};
     use ef_proto::schema::{DataType, Field};
 
     fn decode(how: &str) -> LookupDecoder {
@@ -221,9 +221,10 @@ mod tests {
         let format = TableFormat::Json(JsonOptions::default());
         let how = match how {
             "texts" => LookupDecoding::Texts,
-            several => {
-                LookupDecoding::Documents { decoder: decoder(&format, &values).expect("json"), several: several == "several" }
-            }
+            several => LookupDecoding::Documents {
+                decoder: decoder(&format, &values).expect("json"),
+                several: several == "several",
+            },
         };
         LookupDecoder { schema: values.to_arrow(), values, how }
     }

@@ -5,9 +5,11 @@
 //! content, fail the lookup. There is one request per key, with as many in flight as the capacity allows, on one thread
 //! with its own runtime.
 
-use super::{RawLookupResponse, LookupKeys, LookupChannels, LookupByteCount, RawLookupValue, SharedLookupState, final_error};
+use super::{
+    LookupByteCount, LookupChannels, LookupKeys, RawLookupResponse, RawLookupValue, SharedLookupState, final_error,
+};
 use crate::SubtaskContext;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::net::guard::AddressGuard;
 use crate::net::http::{self, ResponseBodyKind};
 use crate::net::request;
@@ -99,7 +101,12 @@ enum Piece {
 }
 
 impl Address {
-    fn new(options: &HttpLookupOptions, spec: &LookupJoin, place: &SubtaskContext, guard: AddressGuard) -> Result<Address> {
+    fn new(
+        options: &HttpLookupOptions,
+        spec: &LookupJoin,
+        place: &SubtaskContext,
+        guard: AddressGuard,
+    ) -> Result<Address> {
         let wrong = || format!("table `{}`: option 'url'", place.table);
         let key = |name: &str| spec.keys.iter().position(|key| key.field.name == name);
         let mut pieces = Vec::new();
@@ -189,7 +196,9 @@ impl Http {
         let Some(url) = url else { return Ok(RawLookupValue::Missing) };
         for _ in 0..self.options.missing_retries {
             match self.answer_of(&url).await? {
-                RawLookupValue::Missing => tokio::time::sleep(Duration::from_millis(self.options.missing_delay_ms)).await,
+                RawLookupValue::Missing => {
+                    tokio::time::sleep(Duration::from_millis(self.options.missing_delay_ms)).await
+                }
                 found => return Ok(found),
             }
         }

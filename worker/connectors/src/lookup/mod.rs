@@ -22,7 +22,7 @@ pub use table::{LookupResponse, LookupTable, REQUESTS_MAX};
 use super::net::retry::RetryAttempts;
 use super::{ProcessingClock, SubtaskContext};
 use crate::connector::OpenContext;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::format::encode::text::PlainTextFormatter;
 use crate::metrics::StallReporter;
 use crate::parse::connector;

@@ -12,7 +12,7 @@ use crate::error::{ErrorCode, Result};
 use crate::net::redis::RedisDialler;
 use crate::net::retry::AttemptError;
 use crate::{ProcessingClock, SubtaskContext};
-use ef_proto::connector::lookup::{RedisLookupOptions, RedisLookupMode};
+use ef_proto::connector::lookup::{RedisLookupMode, RedisLookupOptions};
 use ef_proto::plan::LookupJoin;
 use redis::{Connection, ErrorKind, RedisResult};
 
@@ -69,7 +69,8 @@ impl Redis {
         if self.options.mode == RedisLookupMode::String && found.contains(&RawLookupValue::Missing) {
             self.incomplete = self.incomplete.saturating_add(1);
             if self.incomplete.is_power_of_two() {
-                let missing = names.iter().zip(&found).filter(|(_, raw)| **raw == RawLookupValue::Missing).map(|(name, _)| name);
+                let missing =
+                    names.iter().zip(&found).filter(|(_, raw)| **raw == RawLookupValue::Missing).map(|(name, _)| name);
                 self.check_types(&mut connection, missing.take(TYPES_MAX).collect())?;
             }
         }
@@ -102,7 +103,10 @@ impl Redis {
         match self.options.mode {
             RedisLookupMode::String => {
                 let values: Vec<Option<Vec<u8>>> = redis::cmd("MGET").arg(names).query(connection)?;
-                Ok(values.into_iter().map(|value| value.map_or(RawLookupValue::Missing, RawLookupValue::Document)).collect())
+                Ok(values
+                    .into_iter()
+                    .map(|value| value.map_or(RawLookupValue::Missing, RawLookupValue::Document))
+                    .collect())
             }
             RedisLookupMode::Hash => {
                 let mut pipe = redis::pipe();

@@ -1,9 +1,11 @@
 //! Batched lookups: all waiting keys are requested together, up to the capacity, so the next round fills while one is
 //! in flight. An unreachable server is retried, and so are keys without a row, as often as the options allow.
 
-use super::{RawLookupResponse, LookupKeys, LookupChannels, LookupByteCount, RawLookupValue, SharedLookupState, final_error};
-use crate::error::{ErrorCode, Error, Result};
-use crate::net::retry::{RetryAttempts, RetryPolicy, AttemptError, jitter};
+use super::{
+    LookupByteCount, LookupChannels, LookupKeys, RawLookupResponse, RawLookupValue, SharedLookupState, final_error,
+};
+use crate::error::{Error, ErrorCode, Result};
+use crate::net::retry::{AttemptError, RetryAttempts, RetryPolicy, jitter};
 use crate::{ProcessingClock, SubtaskContext};
 use ef_proto::connector::lookup::LookupOptions;
 use ef_proto::plan::LookupJoin;
@@ -126,7 +128,9 @@ impl<S: BatchLookupServer> Rounds<S> {
             let wait_ms = attempts.failed(None, self.jitter.random());
             let (why, wait_ms) = match (attempt_error, wait_ms) {
                 (AttemptError::Later(why), Some(wait_ms)) => (why, wait_ms),
-                (AttemptError::Later(why), None) => return Err(final_error(&attempts, Error::new(ErrorCode::Unavailable, why))),
+                (AttemptError::Later(why), None) => {
+                    return Err(final_error(&attempts, Error::new(ErrorCode::Unavailable, why)));
+                }
                 (AttemptError::Never(error), _) => return Err(final_error(&attempts, error)),
             };
             let spent_ms = (self.clock)().saturating_sub(began_ms).max(0) as u64;

@@ -65,7 +65,12 @@ impl StallReasons {
     pub fn reporter(&self) -> StallReporter {
         let mut known = lock(&self.0.known);
         known.next += 1;
-        StallReporter { stall_reasons: self.clone(), number: known.next, is_met: AtomicBool::new(false), is_state_store: false }
+        StallReporter {
+            stall_reasons: self.clone(),
+            number: known.next,
+            is_met: AtomicBool::new(false),
+            is_state_store: false,
+        }
     }
 
     /// A reporter for the state store, which needs another remedy than the server of a table.

@@ -168,7 +168,10 @@ mod tests {
         }
         assert_eq!(inbox.step(Event::Durable(10)), []);
         assert_eq!(inbox.step(Event::Durable(12)), [Action::Send(AckPacketType::Puback, 5)]);
-        assert_eq!(inbox.step(Event::Durable(14)), [Action::Send(AckPacketType::Pubrec, 9), Action::Send(AckPacketType::Puback, 4)]);
+        assert_eq!(
+            inbox.step(Event::Durable(14)),
+            [Action::Send(AckPacketType::Pubrec, 9), Action::Send(AckPacketType::Puback, 4)]
+        );
     }
 
     #[test]
@@ -249,7 +252,10 @@ mod tests {
     fn copy_is_acknowledged_and_not_recorded() {
         let mut inbox = AckTracker::new(3, UnreleasedPacketIds::new());
         (0..=2).for_each(|qos| inbox.owe(qos, 5));
-        assert_eq!(inbox.step(Event::Durable(3)), [Action::Send(AckPacketType::Puback, 5), Action::Send(AckPacketType::Pubrec, 5)]);
+        assert_eq!(
+            inbox.step(Event::Durable(3)),
+            [Action::Send(AckPacketType::Puback, 5), Action::Send(AckPacketType::Pubrec, 5)]
+        );
         assert_eq!((inbox.next(), inbox.step(Event::Released { pkid: 5 })), (3, vec![]));
         assert_eq!(inbox.step(Event::Durable(3)), [Action::Send(AckPacketType::Pubcomp, 5)]);
     }

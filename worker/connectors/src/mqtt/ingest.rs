@@ -5,23 +5,23 @@
 //! has made safe. It stops reading when chunk and writer are full, so TCP applies back-pressure to the broker. It
 //! reconnects indefinitely. While messages arrive fast, it pauses after each chunk ([`read_pause`]).
 
-mod receive;
-mod read_pause;
 mod handshake;
+mod read_pause;
+mod receive;
 
-use super::inbox::{Action, Event, AckTracker};
-use super::link::{MqttDialler, BrokerLink, MqttConnectionError, at};
+use super::inbox::{AckTracker, Action, Event};
+use super::link::{BrokerLink, MqttConnectionError, MqttDialler, at};
 use super::log::IngestLog;
 use super::log::record::{IngestChunk, UnreleasedPacketIds};
 use super::packet;
 use super::shared::{BufferedChunk, SharedSlotState};
 use super::writer::{self, LogWriterReport, LogWriterRequest};
 use crate::ProcessingClock;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::disk_budget::DiskBudget;
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::journal::JournalDirectory;
 use crate::metrics::{StallReasons, StallReporter};
 use crate::net::backoff;
-use crate::disk_budget::DiskBudget;
 use crate::sync::lock;
 use ef_proto::connector::MqttSourceOptions;
 use ef_proto::rpc::SubtaskStallKind;
@@ -282,7 +282,8 @@ impl Connection {
         let mut leave_by = None;
         // No pauses for messages that wait for a checkpoint or a release: they use up the broker's window in ways that
         // a round does not reveal.
-        let mut rest = ReadPauseTimer::new(link.round_trip, self.acks != IngestAckMode::Checkpoint && self.subscription.qos < 2);
+        let mut rest =
+            ReadPauseTimer::new(link.round_trip, self.acks != IngestAckMode::Checkpoint && self.subscription.qos < 2);
         loop {
             let before = self.inbox.next();
             self.parse(&mut link.input)?;

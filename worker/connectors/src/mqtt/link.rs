@@ -1,9 +1,9 @@
 //! An established connection to a broker, after TCP, TLS and CONNECT. It transfers bytes and sends pings; the caller
 //! parses and writes all other packets.
 
-use super::packet::{self, ConnAck, MqttConnect, FixedHeader, PACKET_BYTES, MqttPacket};
+use super::packet::{self, ConnAck, FixedHeader, MqttConnect, MqttPacket, PACKET_BYTES};
 use super::reason;
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::secrets::SecretResolver;
 use bytes::{Buf, BytesMut};
 use ef_proto::connector::{MqttBroker, MqttConnectionOptions, MqttVersion};
@@ -234,7 +234,11 @@ impl MqttDialler {
     }
 
     /// Connects to a broker; `attempt` chooses the URL.
-    pub async fn dial(&self, attempt: usize, clean_start: bool) -> std::result::Result<BrokerLink, MqttConnectionError> {
+    pub async fn dial(
+        &self,
+        attempt: usize,
+        clean_start: bool,
+    ) -> std::result::Result<BrokerLink, MqttConnectionError> {
         let MqttBroker { host, port, tls } = self.broker(attempt);
         let place = |words: String| format!("broker {host}:{port}: {words}");
         let dialled = tokio::time::timeout(DIAL_TIMEOUT, self.connect(host, *port, *tls, clean_start)).await;
@@ -242,11 +246,19 @@ impl MqttDialler {
             Ok(Ok(link)) => Ok(link),
             Ok(Err(MqttConnectionError::Passing(words))) => Err(MqttConnectionError::Passing(place(words))),
             Ok(Err(MqttConnectionError::Lasting(words))) => Err(MqttConnectionError::Lasting(place(words))),
-            Err(_) => Err(MqttConnectionError::Passing(place(format!("no answer within {} s", DIAL_TIMEOUT.as_secs())))),
+            Err(_) => {
+                Err(MqttConnectionError::Passing(place(format!("no answer within {} s", DIAL_TIMEOUT.as_secs()))))
+            }
         }
     }
 
-    async fn connect(&self, host: &str, port: u16, tls: bool, clean: bool) -> std::result::Result<BrokerLink, MqttConnectionError> {
+    async fn connect(
+        &self,
+        host: &str,
+        port: u16,
+        tls: bool,
+        clean: bool,
+    ) -> std::result::Result<BrokerLink, MqttConnectionError> {
         let passing = |error: io::Error| MqttConnectionError::Passing(error.to_string());
         let missing = |error: Error| MqttConnectionError::Lasting(error.message);
         let config = if tls { Some(self.tls().map_err(missing)?) } else { None };
@@ -342,7 +354,8 @@ fn encrypt(
     assert!(Feature::Tls.is_built(), "there is no configuration without it");
     Box::pin(async move {
         let name = ServerName::try_from(host.to_owned());
-        let name = name.map_err(|_| MqttConnectionError::Lasting(format!("`{host}` is not a name that TLS can check")))?;
+        let name =
+            name.map_err(|_| MqttConnectionError::Lasting(format!("`{host}` is not a name that TLS can check")))?;
         let connected = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
         Ok(Box::new(connected.map_err(tls_error)?) as Box<dyn BrokerStream>)
     })

@@ -19,7 +19,6 @@ mod ingest;
 mod link;
 mod log;
 mod metadata;
-mod undecodable;
 mod orphan;
 mod outbox;
 mod packet;
@@ -33,6 +32,7 @@ mod slot;
 mod source;
 #[cfg(test)]
 mod tests;
+mod undecodable;
 mod writer;
 
 pub use sink::MqttSinkWriter;

@@ -255,7 +255,9 @@ fn connack(bytes: &mut Bytes, five: bool) -> ParseResult<ConnAck> {
     let mut properties = bytes.properties()?;
     while let Some((id, value)) = properties.read()? {
         match (id, value) {
-            (property::REASON, MqttPropertyValue::Bytes(text)) => ack.text = Some(String::from_utf8_lossy(text).into_owned()),
+            (property::REASON, MqttPropertyValue::Bytes(text)) => {
+                ack.text = Some(String::from_utf8_lossy(text).into_owned())
+            }
             (property::RECEIVE_MAX, MqttPropertyValue::Number(most)) => ack.receive_max = Some((most as u16).max(1)),
             (property::MAX_QOS, MqttPropertyValue::Number(qos)) => ack.max_qos = Some(qos as u8),
             (property::RETAIN_AVAILABLE, MqttPropertyValue::Number(yes)) => ack.retain_available = yes == 1,

@@ -7,7 +7,7 @@
 
 use super::log::record::UnreleasedPacketIds;
 use crate::check_version;
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use ef_proto::connector::MqttAckMode;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

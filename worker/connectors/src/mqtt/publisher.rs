@@ -2,11 +2,11 @@
 //! indefinitely; the task decides how long to wait.
 
 use super::identity::SinkClientId;
-use super::link::{MqttDialler, BrokerLink, MqttConnectionError, at};
+use super::link::{BrokerLink, MqttConnectionError, MqttDialler, at};
 use super::outbox::{Action, Event, PublishPacket, PublishQueue};
-use super::packet::{self, AckPacketType, FixedHeader, PACKET_BYTES, MqttPacket};
+use super::packet::{self, AckPacketType, FixedHeader, MqttPacket, PACKET_BYTES};
 use super::reason;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::metrics::StallReporter;
 use crate::net::backoff;
 use crate::sync::{lock, unpoisoned};
@@ -282,7 +282,10 @@ impl Publisher {
         let ack = &link.ack;
         if ack.max_qos.is_some_and(|most| most < self.qos) {
             let most = ack.max_qos.unwrap_or(0);
-            return Err(MqttConnectionError::Lasting(format!("the broker offers QoS {most} at most, 'qos' is {}", self.qos)));
+            return Err(MqttConnectionError::Lasting(format!(
+                "the broker offers QoS {most} at most, 'qos' is {}",
+                self.qos
+            )));
         }
         if self.retain && !ack.retain_available {
             return Err(MqttConnectionError::Lasting("the broker retains no messages, 'sink.retain' is 'true'".into()));
@@ -422,10 +425,14 @@ impl Publisher {
                 MqttPacket::Publish(_) => {
                     self.identity.contested();
                     let id = &self.dialler.client_id;
-                    return Err(MqttConnectionError::Passing(format!("the session of client id `{id}` has messages for a source")));
+                    return Err(MqttConnectionError::Passing(format!(
+                        "the session of client id `{id}` has messages for a source"
+                    )));
                 }
                 other => {
-                    return Err(MqttConnectionError::Passing(format!("the broker sent {other:?} to a client that only sends")));
+                    return Err(MqttConnectionError::Passing(format!(
+                        "the broker sent {other:?} to a client that only sends"
+                    )));
                 }
             };
             input.advance(frame.bytes());

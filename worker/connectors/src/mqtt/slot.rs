@@ -2,7 +2,7 @@
 
 use super::covered;
 use super::dedup::MqttDeduplicator;
-use super::ingest::{IngestAckMode, MqttIngest, SharedClock, MqttSubscription};
+use super::ingest::{IngestAckMode, MqttIngest, MqttSubscription, SharedClock};
 use super::link::MqttDialler;
 use super::log::IngestLog;
 use super::log::record::{self, UnreleasedPacketIds};
@@ -10,9 +10,9 @@ use super::orphan;
 use super::position::{RestoredMqttState, SlotPosition};
 use super::shared::NextChunk;
 use crate::SubtaskContext;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::journal::{CHUNK_HEAD, ChunkHeader, JournalDirectory, JournalLimits, JournalReader};
 use crate::log_takeover::{self, LogTakeover};
-use crate::journal::{CHUNK_HEAD, JournalDirectory, ChunkHeader, JournalReader, JournalLimits};
 use ef_proto::connector::{MqttAckMode, MqttGapPolicy, MqttSourceOptions as Options, MqttVersion};
 use ef_proto::ids::Epoch;
 use ef_proto::keys::hash_bytes;
@@ -125,7 +125,8 @@ impl MqttSessionSlot {
         let dedup = options.dedup.as_ref().map(|dedup| MqttDeduplicator::new(inflight, dedup.window_ms, dedup.bytes));
         let next = if dedup.is_some() && id.is_some() { keep } else { emit_from };
         let log = log.map(|log| (log, place.room.clone()));
-        let ingest = MqttIngest::start(&name, dialler, subscription, (acks, log), start, clock.clone(), &place.stall_reasons)?;
+        let ingest =
+            MqttIngest::start(&name, dialler, subscription, (acks, log), start, clock.clone(), &place.stall_reasons)?;
         Ok(MqttSessionSlot {
             number,
             name,
@@ -194,7 +195,10 @@ impl MqttSessionSlot {
                     Err(error) => error,
                 },
                 (NextChunk::OnDisk, None) => {
-                    return Err(Error::new(ErrorCode::Internal, format!("{}: message {} is gone", self.name, self.next)));
+                    return Err(Error::new(
+                        ErrorCode::Internal,
+                        format!("{}: message {} is gone", self.name, self.next),
+                    ));
                 }
             };
             self.leap(failed)?;

@@ -8,21 +8,21 @@
 //! nothing from this worker's disk. The broker keeps the session for the job that starts from the savepoint.
 
 use super::dedup::MqttDeduplicator;
-use super::ingest::{SharedClock, MqttSubscription};
-use super::log::record::{self, IngestRecordKind, IngestRecord};
+use super::ingest::{MqttSubscription, SharedClock};
+use super::log::record::{self, IngestRecord, IngestRecordKind};
 use super::metadata::MqttMetadataColumns;
-use super::undecodable::{UndecodableMessages, MessageOrigin};
-use super::packet::{PACKET_BYTES, MqttProperties, MqttPropertyValue, property};
+use super::packet::{MqttProperties, MqttPropertyValue, PACKET_BYTES, property};
 use super::position::{self, SlotPosition};
 use super::pressure::EarlyCheckpointTrigger;
 use super::slot::MqttSessionSlot;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
-use crate::format::{DecodeError, RowDecoder, NulledFieldErrors};
+use super::undecodable::{MessageOrigin, UndecodableMessages};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::format::{DecodeError, NulledFieldErrors, RowDecoder};
 use crate::frame::BATCH_BYTES;
 use crate::journal::ChunkHeader;
 use crate::metrics::OperatorMetrics;
 use crate::sync::lock;
-use crate::{ProcessingClock, SubtaskContext, PollResult, Source, SourceBatch};
+use crate::{PollResult, ProcessingClock, Source, SourceBatch, SubtaskContext};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int8Type, Int16Type, Int32Type, Int64Type};
 use arrow_array::{Array, BooleanArray, RecordBatch, RecordBatchOptions};
@@ -115,7 +115,9 @@ impl MqttSourceReader {
             Some(MqttDedupKey::UserProperty(name)) => DedupKeySource::Property(name.clone()),
             Some(MqttDedupKey::Column(name)) => {
                 let at = source.physical.index_of(name);
-                DedupKeySource::Column(at.ok_or_else(|| Error::new(ErrorCode::Internal, format!("column `{name}` was pruned")))?)
+                DedupKeySource::Column(
+                    at.ok_or_else(|| Error::new(ErrorCode::Internal, format!("column `{name}` was pruned")))?,
+                )
             }
         };
         let decoder = crate::format_factory::decoder(format, &decoded, place)?;

@@ -6,16 +6,16 @@ mod broker;
 
 use super::packet::AckPacketType;
 use super::{MqttSinkWriter, MqttSourceReader};
-use crate::error::{Error, Result};
 use crate::disk_budget::DiskBudget;
+use crate::error::{Error, Result};
 use crate::source_trait::counted;
 use crate::stdout::tests::place;
-use crate::{SubtaskContext, PollResult, Sink, Source};
+use crate::{PollResult, Sink, Source, SubtaskContext};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Int64Array, RecordBatch};
-use broker::{MockBroker, ClientPacket};
-use ef_proto::connector::{TableOptions, SinkConnector, SourceConnector};
+use broker::{ClientPacket, MockBroker};
+use ef_proto::connector::{SinkConnector, SourceConnector, TableOptions};
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
@@ -49,7 +49,12 @@ fn at(job: &str, directory: Option<&Path>) -> SubtaskContext {
     SubtaskContext { job: job.into(), durable, ..place() }
 }
 
-fn source(broker: &MockBroker, more: &[(&str, &str)], place: &SubtaskContext, restored: &[Vec<u8>]) -> Result<MqttSourceReader> {
+fn source(
+    broker: &MockBroker,
+    more: &[(&str, &str)],
+    place: &SubtaskContext,
+    restored: &[Vec<u8>],
+) -> Result<MqttSourceReader> {
     let mut options = options(broker, more);
     let (connector, format) = SourceConnector::parse(&mut options, &schema()).expect("good options");
     let SourceConnector::Mqtt(mqtt) = &connector else { panic!("a table in MQTT") };
@@ -77,7 +82,10 @@ struct ReadOutput {
 }
 
 /// Polls until `enough` returns true, or the source fails.
-fn read(source: &mut MqttSourceReader, mut enough: impl FnMut(&mut MqttSourceReader, &ReadOutput) -> bool) -> ReadOutput {
+fn read(
+    source: &mut MqttSourceReader,
+    mut enough: impl FnMut(&mut MqttSourceReader, &ReadOutput) -> bool,
+) -> ReadOutput {
     let mut came = ReadOutput::default();
     let deadline = Instant::now() + PATIENCE;
     while !enough(source, &came) {

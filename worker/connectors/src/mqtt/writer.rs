@@ -6,9 +6,9 @@
 use super::log::record::UnreleasedPacketIds;
 use super::log::{IngestAppendResult, IngestLog};
 use super::shared::{BufferedChunk, SharedSlotState};
-use crate::journal::{JournalStorage, ChunkHeader, DurableLog};
-use crate::metrics::StallReporter;
 use crate::disk_budget::DiskBudget;
+use crate::journal::{ChunkHeader, DurableLog, JournalStorage};
+use crate::metrics::StallReporter;
 use ef_proto::rpc::SubtaskStallKind;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -68,7 +68,9 @@ pub fn run<D: JournalStorage>(
                             shared.reported();
                             break;
                         }
-                        IngestAppendResult::Full => (SubtaskStallKind::Room, "its log is full ('ingest.log.max-size')".into()),
+                        IngestAppendResult::Full => {
+                            (SubtaskStallKind::Room, "its log is full ('ingest.log.max-size')".into())
+                        }
                         // The failed write has left the log unchanged.
                         IngestAppendResult::Failed(_, error) if error.kind() == ErrorKind::StorageFull => {
                             (SubtaskStallKind::Disk, room.shortage())

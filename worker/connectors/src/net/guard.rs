@@ -143,7 +143,11 @@ mod tests {
             "64:ff9b::10.0.0.1",
         ] {
             assert_eq!(verdict(AddressGuard { denies_private: false }, text), Ok(()), "{text}");
-            assert_eq!(verdict(AddressGuard { denies_private: true }, text), Err("this machine or a private network"), "{text}");
+            assert_eq!(
+                verdict(AddressGuard { denies_private: true }, text),
+                Err("this machine or a private network"),
+                "{text}"
+            );
         }
     }
 

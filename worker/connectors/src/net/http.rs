@@ -2,7 +2,7 @@
 //! names past the guard), and limits on time and response size.
 
 use super::guard::AddressGuard;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Client, Response, StatusCode, Url, redirect};
 use std::net::IpAddr;
@@ -94,7 +94,8 @@ pub fn body_of(status: StatusCode) -> ResponseBodyKind {
 /// denies the service; otherwise a retry may succeed.
 pub fn failed(error: reqwest::Error) -> Error {
     let error = error.without_url();
-    let code = if chain(&error).any(|cause| cause.is::<Denied>()) { ErrorCode::Invalid } else { ErrorCode::Unavailable };
+    let code =
+        if chain(&error).any(|cause| cause.is::<Denied>()) { ErrorCode::Invalid } else { ErrorCode::Unavailable };
     Error::new(code, chain(&error).map(|cause| cause.to_string()).collect::<Vec<_>>().join(": "))
 }
 
@@ -175,7 +176,11 @@ mod tests {
         assert!([200, 201, 203, 218, 299].iter().all(|status| of(*status) == ResponseBodyKind::Whole));
         assert!([204, 205].iter().all(|status| of(*status) == ResponseBodyKind::Empty));
         assert_eq!(of(202), ResponseBodyKind::Later);
-        assert!([100, 206, 207, 208, 226, 300, 304, 404, 500, 999].iter().all(|status| of(*status) == ResponseBodyKind::Other));
+        assert!(
+            [100, 206, 207, 208, 226, 300, 304, 404, 500, 999]
+                .iter()
+                .all(|status| of(*status) == ResponseBodyKind::Other)
+        );
     }
 
     #[test]

@@ -5,7 +5,7 @@ use super::guard::AddressGuard;
 use super::mask::SecretMasks;
 use super::retry::AttemptError;
 use crate::SubtaskContext;
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::secrets::SecretResolver;
 use ef_proto::connector::RedisServerOptions;
 use ef_proto::secret::{SecretString, SecretTemplate};

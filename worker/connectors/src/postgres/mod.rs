@@ -7,7 +7,9 @@ mod options;
 #[cfg(feature = "postgres")]
 mod run;
 
-use crate::connector::{ConnectorInfo, Connector, LookupProperties, SourceProperties, TableDeclaration, TableUse, SinkProperties};
+use crate::connector::{
+    Connector, ConnectorInfo, LookupProperties, SinkProperties, SourceProperties, TableDeclaration, TableUse,
+};
 #[cfg(feature = "postgres")]
 use crate::{
     ProcessingClock, Sink, SinkRestore, Source,
@@ -15,7 +17,7 @@ use crate::{
     error::{Error, Result},
     lookup::LookupChannels,
 };
-use ef_proto::connector::{SinkChangelogMode, TableFormat, SinkGuarantee, JsonOptions, OptionError, TableOptions};
+use ef_proto::connector::{JsonOptions, OptionError, SinkChangelogMode, SinkGuarantee, TableFormat, TableOptions};
 #[cfg(feature = "postgres")]
 use ef_proto::{plan, schema::Schema};
 use options::{ALL, PostgresSettings};
@@ -47,7 +49,11 @@ impl Connector for PostgresConnector {
         if self.0.name == JDBC.0.name { &JDBC.0 } else { &POSTGRES.0 }
     }
 
-    fn reads(&self, table: &TableDeclaration<'_>, options: &mut TableOptions) -> std::result::Result<SourceProperties, OptionError> {
+    fn reads(
+        &self,
+        table: &TableDeclaration<'_>,
+        options: &mut TableOptions,
+    ) -> std::result::Result<SourceProperties, OptionError> {
         let settings = PostgresSettings::parse(table, options)?;
         options.with_prefix("lookup.");
         let column = settings.scan_column(table, options)?;
@@ -56,7 +62,11 @@ impl Connector for PostgresConnector {
         Ok(SourceProperties { text, identity: format!("{} by {column}", settings.identity()), bounded, format: None })
     }
 
-    fn writes(&self, table: &TableDeclaration<'_>, options: &mut TableOptions) -> std::result::Result<SinkProperties, OptionError> {
+    fn writes(
+        &self,
+        table: &TableDeclaration<'_>,
+        options: &mut TableOptions,
+    ) -> std::result::Result<SinkProperties, OptionError> {
         let settings = PostgresSettings::parse(table, options)?;
         options.with_prefix("lookup.");
         let keyed = !table.primary_key.is_empty();
@@ -74,10 +84,18 @@ impl Connector for PostgresConnector {
         Ok(SinkProperties { text, identity, changelog, guarantee, format: None })
     }
 
-    fn looks_up(&self, table: &TableDeclaration<'_>, options: &mut TableOptions) -> std::result::Result<LookupProperties, OptionError> {
+    fn looks_up(
+        &self,
+        table: &TableDeclaration<'_>,
+        options: &mut TableOptions,
+    ) -> std::result::Result<LookupProperties, OptionError> {
         let settings = PostgresSettings::parse(table, options)?;
         // The server answers with an array of objects for each key.
-        Ok(LookupProperties { text: settings.describe(), keys: vec![], format: Some(TableFormat::Json(JsonOptions::default())) })
+        Ok(LookupProperties {
+            text: settings.describe(),
+            keys: vec![],
+            format: Some(TableFormat::Json(JsonOptions::default())),
+        })
     }
 
     #[cfg(feature = "postgres")]

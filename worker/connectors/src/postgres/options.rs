@@ -2,7 +2,7 @@
 
 use super::name::TableName;
 use crate::connector::TableDeclaration;
-use ef_proto::connector::{OptionSpec, OptionError, TableOptions, parse_duration_ms, parse_memory_bytes};
+use ef_proto::connector::{OptionError, OptionSpec, TableOptions, parse_duration_ms, parse_memory_bytes};
 use ef_proto::schema::DataType;
 use ef_proto::secret::SecretTemplate;
 
@@ -11,8 +11,11 @@ const URL: OptionSpec = OptionSpec::new(
     "an address like 'postgresql://host:5432/database'",
     "URL of the server and database. `?sslmode=verify-full` enables TLS.",
 );
-const TABLE: OptionSpec =
-    OptionSpec::new("table-name", "a name like 'readings' or 'plant.readings'", "Name of the table, used exactly as written.");
+const TABLE: OptionSpec = OptionSpec::new(
+    "table-name",
+    "a name like 'readings' or 'plant.readings'",
+    "Name of the table, used exactly as written.",
+);
 const USERNAME: OptionSpec = OptionSpec::new("username", "a name", "The role used for reading and writing.");
 const PASSWORD: OptionSpec = OptionSpec::new("password", "'${secret:name}'", "The role's password.");
 const CA: OptionSpec = OptionSpec::new(
@@ -26,7 +29,8 @@ const COMMAND: OptionSpec =
     OptionSpec::new("command.timeout", "a duration like '30 s'", "Timeout for a response from the server.").or("60 s");
 const DRIVER: OptionSpec = OptionSpec::new("driver", "anything", "Ignored; accepted for Flink compatibility.");
 const FLUSH_ROWS: OptionSpec =
-    OptionSpec::new("sink.buffer-flush.max-rows", "an integer greater than 0", "Maximum number of rows per batch.").or("5000");
+    OptionSpec::new("sink.buffer-flush.max-rows", "an integer greater than 0", "Maximum number of rows per batch.")
+        .or("5000");
 const FLUSH_BYTES: OptionSpec =
     OptionSpec::new("sink.buffer-flush.max-bytes", "a size like '1 mb'", "Maximum size of a batch.").or("1 mb");
 const FLUSH_MS: OptionSpec = OptionSpec::new(

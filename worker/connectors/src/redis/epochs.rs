@@ -7,7 +7,7 @@
 //! and writing a batch twice has the same effect as writing it once.
 
 use super::pending::RedisCommandBatch;
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use bytes::Buf;
 use ef_proto::connector::RedisSinkOptions;
 use ef_proto::ids::Epoch;
@@ -150,7 +150,10 @@ mod tests {
             bits as u8
         });
         let mut epochs = UncommittedRedisBatches::default();
-        epochs.hold(Epoch(1), RedisCommandBatch { commands: noise.take(BLOB_BYTES_MAX + 100).collect(), count: 1, rows: 1 });
+        epochs.hold(
+            Epoch(1),
+            RedisCommandBatch { commands: noise.take(BLOB_BYTES_MAX + 100).collect(), count: 1, rows: 1 },
+        );
         let error = epochs.encode("t").expect_err("too much");
         assert!(error.message.contains("4 MiB of changed rows between two checkpoints, at most 3 MiB"), "{error}");
     }

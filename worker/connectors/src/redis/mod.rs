@@ -11,8 +11,8 @@
 
 mod command;
 mod epochs;
-mod pending;
 mod fencing;
+mod pending;
 mod row;
 mod server;
 mod sink;

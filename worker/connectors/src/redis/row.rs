@@ -2,12 +2,12 @@
 
 use super::command::{begin, word};
 use super::pending::RedisCommandBuffer;
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::format::encode::text::PlainTextFormatter;
 use crate::format::encode::view::TypedColumnView;
 use crate::format::encode::{RowEncoder, encoder, row_kinds};
 use arrow_array::RecordBatch;
-use ef_proto::connector::{TableFormat, RedisMode, RedisSinkOptions};
+use ef_proto::connector::{RedisMode, RedisSinkOptions, TableFormat};
 use ef_proto::schema::{RowKind, Schema};
 
 pub struct RedisRowEncoder {

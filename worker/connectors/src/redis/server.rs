@@ -2,8 +2,8 @@
 //! sink's earlier connections.
 
 use super::command;
-use super::pending::RedisCommandBatch;
 use super::fencing::{RedisClientName, rivals};
+use super::pending::RedisCommandBatch;
 use crate::SubtaskContext;
 use crate::delivery::{DeliveryClient, DeliveryOutcome};
 use crate::error::{ErrorCode, Result};
@@ -118,7 +118,10 @@ impl DeliveryClient for RedisSinkClient {
 
 /// Sends all commands and reads all replies. Returns the error replies with their positions. Err: the connection is no
 /// longer usable.
-fn exchange(connection: &mut Connection, batch: &RedisCommandBatch) -> std::result::Result<Vec<(usize, RedisServerError)>, RedisError> {
+fn exchange(
+    connection: &mut Connection,
+    batch: &RedisCommandBatch,
+) -> std::result::Result<Vec<(usize, RedisServerError)>, RedisError> {
     if batch.count > 0 {
         connection.send_packed_command(&batch.commands)?;
     }

@@ -2,16 +2,16 @@
 //! barrier waits until Redis has acknowledged all of them. Acknowledged rows are as durable as the Redis configuration
 //! makes them.
 
-use super::epochs::{UncommittedRedisBatches, HELD_BYTES_MAX, too_much, waits};
+use super::epochs::{HELD_BYTES_MAX, UncommittedRedisBatches, too_much, waits};
 use super::pending::{RedisCommandBatch, RedisCommandBuffer};
 use super::row::RedisRowEncoder;
 use super::server::RedisSinkClient;
 use crate::delivery::{BatchSink, PayloadBuilder, start};
 use crate::error::Result;
 use crate::net::retry::RetryPolicy;
-use crate::{CommitPermit, SubtaskContext, Sink};
+use crate::{CommitPermit, Sink, SubtaskContext};
 use arrow_array::RecordBatch;
-use ef_proto::connector::{TableFormat, RedisSinkOptions as Options};
+use ef_proto::connector::{RedisSinkOptions as Options, TableFormat};
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};

@@ -4,7 +4,9 @@ use super::{FORMATS, TYPED};
 use crate::connector::{ConnectorInfo, TableUse};
 use crate::{parse_lookup, parse_sink, parse_source};
 use ef_proto::connector::lookup::LookupOptions;
-use ef_proto::connector::{DeferredOptions, OptionSpec, OptionError, TableOptions, CommonTableOptions, option_lists, protobuf};
+use ef_proto::connector::{
+    CommonTableOptions, DeferredOptions, OptionError, OptionSpec, TableOptions, option_lists, protobuf,
+};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use std::collections::BTreeSet;
 
@@ -40,7 +42,11 @@ const SAMPLES: &[Sample] = &[
         TableUse::Written,
         &[BROKER, ("topic", "t"), ("value.format", "json"), ("key.format", "json"), ("key.fields", "X")],
     ),
-    ("upsert-kafka", TableUse::Read, &[BROKER, ("topic", "t"), ("properties.client.id", "c"), JSON, ("key.format", "json")]),
+    (
+        "upsert-kafka",
+        TableUse::Read,
+        &[BROKER, ("topic", "t"), ("properties.client.id", "c"), JSON, ("key.format", "json")],
+    ),
     ("upsert-kafka", TableUse::Written, &[BROKER, ("topic", "t"), ("value.format", "json"), ("key.format", "json")]),
     ("mqtt", TableUse::Read, &[("url", "mqtt://broker"), ("topic", "t"), JSON]),
     ("mqtt", TableUse::Written, &[("url", "mqtt://broker"), ("topic", "t"), JSON]),
@@ -64,7 +70,12 @@ const FOREIGN: &[(&str, &[&str])] =
     &[("redis", &["method"]), ("http", &["ttl", "stream.maxlen"]), ("upsert-kafka", &["key.fields"])];
 
 /// Parses a table, and returns the result and the options that the parsers read. `columns` are all its columns, and also its key.
-fn parsed(connector: &str, used: TableUse, pairs: Pairs, columns: Vec<Field>) -> (Result<(), OptionError>, TableOptions) {
+fn parsed(
+    connector: &str,
+    used: TableUse,
+    pairs: Pairs,
+    columns: Vec<Field>,
+) -> (Result<(), OptionError>, TableOptions) {
     let own = ("connector", connector);
     let map = pairs.iter().chain([&own]).map(|(key, value)| (key.to_string(), value.to_string())).collect();
     let key: Vec<String> = match connector {
@@ -87,7 +98,11 @@ fn columns(connector: &str) -> Vec<Vec<Field>> {
     match connector {
         // The options of `datagen` depend on the column's type.
         "datagen" => {
-            vec![one("X", DataType::Int32), one("X", DataType::String), one("X", DataType::Timestamp(TimestampUnit::Milli))]
+            vec![
+                one("X", DataType::Int32),
+                one("X", DataType::String),
+                one("X", DataType::Timestamp(TimestampUnit::Milli)),
+            ]
         }
         "nexmark" => vec![one("price", DataType::Int64)],
         _ => vec![[one("X", DataType::String), one("value", DataType::String)].concat()],

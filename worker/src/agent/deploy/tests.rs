@@ -1,13 +1,13 @@
 //! Tests one job on two workers in one process: two sources, and two sinks with a hash-partitioned input.
 
-use super::super::run::{DeploymentAgent, AgentHandle, AgentContext};
+use super::super::run::{AgentContext, AgentHandle, DeploymentAgent};
 use super::*;
-use ef_proto::connector::{DatagenOptions, DatagenField, SinkConnector, SourceConnector};
+use ef_proto::connector::{DatagenField, DatagenOptions, SinkConnector, SourceConnector};
 use ef_proto::counters::Counter;
 use ef_proto::expr::Expr;
 use ef_proto::ids::{Epoch, Incarnation, JobId, WorkerId};
 use ef_proto::placement::PlacementConstraint;
-use ef_proto::plan::{PlanEdge, EdgeOutput, Sink};
+use ef_proto::plan::{EdgeOutput, PlanEdge, Sink};
 use ef_proto::rpc::{AgentCommand, DeploymentReport, RegionPlacement};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeMap;
@@ -34,7 +34,12 @@ fn plan() -> Plan {
     ];
     let source = Source {
         table: "in".into(),
-        connector: SourceConnector::Datagen(DatagenOptions { rows_per_second: None, number_of_rows: None, seed: 1, fields }),
+        connector: SourceConnector::Datagen(DatagenOptions {
+            rows_per_second: None,
+            number_of_rows: None,
+            seed: 1,
+            fields,
+        }),
         format: None,
         physical: schema.clone(),
         metadata: vec![],
@@ -260,5 +265,9 @@ fn local_phase_of_a_window_takes_no_share_of_the_memory() {
     let here = |subtask: SubtaskId| subtask.index == 0;
     assert_eq!(keyed_here(&with(&[plan::AggregationPhase::Single]), here), 1);
     assert_eq!(keyed_here(&with(&[plan::AggregationPhase::Local, plan::AggregationPhase::Global]), here), 1);
-    assert_eq!(keyed_here(&with(&[plan::AggregationPhase::Local, plan::AggregationPhase::Global]), |_| true), 2, "two subtasks");
+    assert_eq!(
+        keyed_here(&with(&[plan::AggregationPhase::Local, plan::AggregationPhase::Global]), |_| true),
+        2,
+        "two subtasks"
+    );
 }

@@ -6,7 +6,7 @@ use ef_proto::checkpoint::{Manifest, OperatorState, StateFile};
 use ef_proto::connector::SinkConnector;
 use ef_proto::expr::Expr;
 use ef_proto::ids::{Incarnation, JobId};
-use ef_proto::plan::{Calc, PlanEdge, ExchangeStrategy, PlanOperator, OperatorKind};
+use ef_proto::plan::{Calc, ExchangeStrategy, OperatorKind, PlanEdge, PlanOperator};
 use ef_proto::rpc::RegionPlacement;
 use ef_proto::schema::DataType;
 use std::fs::File;
@@ -31,7 +31,10 @@ fn start(scratch: &Path) -> AgentHandle {
         resumable: true,
         bugs: crate::config::PlantedWorkerBugs::default(),
     };
-    DeploymentAgent::start(id, AgentContext { config, clock: Arc::new(|| NOW_MS), exchange: None, bridges: Default::default() })
+    DeploymentAgent::start(
+        id,
+        AgentContext { config, clock: Arc::new(|| NOW_MS), exchange: None, bridges: Default::default() },
+    )
 }
 
 fn deploy_from(scratch: &Path, restore: Option<Manifest>) -> AgentCommand {
@@ -118,7 +121,10 @@ async fn stopped_is_the_last_event_whenever_cancel_arrives() {
         while events.last() != Some(&DeploymentReport::Stopped) {
             events.push(timeout(SOON, agent.events.recv()).await.expect("it ends").expect("it says so"));
         }
-        assert!(matches!(events[..], [DeploymentReport::Stopped] | [DeploymentReport::Running, DeploymentReport::Stopped]), "{events:?}");
+        assert!(
+            matches!(events[..], [DeploymentReport::Stopped] | [DeploymentReport::Running, DeploymentReport::Stopped]),
+            "{events:?}"
+        );
         let left = || std::fs::read_dir(scratch.path().join("work")).map_or(0, |work| work.count());
         assert_eq!(left(), 0, "nobody is left who could write there");
     }
@@ -140,7 +146,10 @@ async fn unresponsive_store_is_reported_until_upload_completes() {
         stall_reasons.worst().expect("the stall is reported").what
     };
     let (uploaded, stall_message) = tokio::join!(reporting_stalls(upload, trouble, &server), look);
-    assert_eq!((uploaded, &*stall_message), (Ok(7), "the state store does not accept the checkpoint: Connection refused"));
+    assert_eq!(
+        (uploaded, &*stall_message),
+        (Ok(7), "the state store does not accept the checkpoint: Connection refused")
+    );
     drop(server);
     assert_eq!(stall_reasons.worst(), None);
 }

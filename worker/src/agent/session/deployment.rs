@@ -1,10 +1,10 @@
 //! The session's record of one deployment: its lifecycle stage, and the reports to resend until the coordinator no
 //! longer needs them.
 
-use super::{QueuedReport, LEAVE_MS};
+use super::{LEAVE_MS, QueuedReport};
 use ef_proto::error::Error;
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
-use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport, DeploymentPhase};
+use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentPhase, DeploymentReport};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, PartialEq)]
@@ -113,7 +113,9 @@ impl TrackedDeployment {
 
     fn leave(&mut self, now_ms: u64) {
         match self.stage {
-            DeploymentStage::Starting | DeploymentStage::Running => self.stage = DeploymentStage::Leaving { until_ms: now_ms + LEAVE_MS },
+            DeploymentStage::Starting | DeploymentStage::Running => {
+                self.stage = DeploymentStage::Leaving { until_ms: now_ms + LEAVE_MS }
+            }
             // A failed deployment is already stopping; a queued one has no tasks to stop.
             DeploymentStage::Leaving { .. } | DeploymentStage::Gone => {}
             DeploymentStage::Queued(_) => self.stage = DeploymentStage::Gone,

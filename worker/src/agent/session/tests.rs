@@ -126,7 +126,8 @@ fn possibly_lost_reports_are_resent_on_a_new_stream() {
     let mut talk = SessionFixture::new();
     talk.running(1);
     let committed = |epoch| rpc::DeploymentReport::Committed { epoch: Epoch(epoch), subtask: subtask(0) };
-    let declined = rpc::DeploymentReport::Declined { epoch: Epoch(3), subtask: subtask(1), reason: "full".into(), kind: None };
+    let declined =
+        rpc::DeploymentReport::Declined { epoch: Epoch(3), subtask: subtask(1), reason: "full".into(), kind: None };
     let ended = rpc::DeploymentReport::Ended { subtask: subtask(1) };
     for event in [committed(1), committed(2), acked(3, 0), declined.clone(), ended.clone()] {
         talk.event(1, event);
@@ -178,7 +179,8 @@ fn unknown_deployment_answers_cancel_and_ignores_other_commands() {
     assert_eq!(talk.order(9, AgentCommand::Cancel), []);
     assert_eq!(talk.order(9, AgentCommand::Cancel), []);
     assert_eq!(talk.said(), [rpc::DeploymentReport::Stopped]);
-    for other in [AgentCommand::Trigger { epoch: Epoch(1), generation: 0 }, AgentCommand::Complete { epoch: Epoch(1) }] {
+    for other in [AgentCommand::Trigger { epoch: Epoch(1), generation: 0 }, AgentCommand::Complete { epoch: Epoch(1) }]
+    {
         assert_eq!(talk.order(9, other), []);
     }
     assert_eq!(talk.said(), []);
@@ -207,7 +209,11 @@ fn deployment_waits_for_other_stopping_regions_of_the_job() {
     talk.order(1, AgentCommand::Cancel);
     let other = DeploymentId { region: 4, ..id(2) };
     let body = CoordinatorMessageBody::Command { deployment: other.clone(), command: deploy() };
-    assert_eq!(talk.step(Event::Order(CoordinatorMessage { term: 5, body })), [], "its operators may be those that are leaving");
+    assert_eq!(
+        talk.step(Event::Order(CoordinatorMessage { term: 5, body })),
+        [],
+        "its operators may be those that are leaving"
+    );
     let actions = talk.event(1, rpc::DeploymentReport::Stopped);
     assert!(
         matches!(&actions[..], [Action::DropAgent(_), Action::StartAgent { deployment, .. }] if *deployment == other)
@@ -316,7 +322,8 @@ fn sites_are_reported_only_on_change() {
 #[test]
 fn command_has_no_effect_if_its_term_cannot_be_persisted() {
     let mut talk = SessionFixture::new();
-    let order = CoordinatorMessage { term: 7, body: CoordinatorMessageBody::Command { deployment: id(1), command: deploy() } };
+    let order =
+        CoordinatorMessage { term: 7, body: CoordinatorMessageBody::Command { deployment: id(1), command: deploy() } };
     assert_eq!(talk.step(Event::Order(order)), [Action::KeepTerm(7)]);
     talk.step(Event::Disconnected);
     talk.connect();

@@ -67,11 +67,15 @@ async fn token_comes_from_a_file_and_a_wrong_one_leaves_the_certificate_as_it_is
     let (join, coordinator) = (Some(file.display().to_string()), vec![gatekeeper.url.clone()]);
     let joining = WorkerStartFlags { join, coordinator, ..given(&directory) };
     refused(joining.clone(), "set a matching site with --site").await;
-    let ready = settled(WorkerStartFlags { site: Some("plant-a/line-1".into()), ..joining.clone() }).await.expect("let in");
+    let ready =
+        settled(WorkerStartFlags { site: Some("plant-a/line-1".into()), ..joining.clone() }).await.expect("let in");
     let name = ready.worker.0.clone();
     drop(ready);
-    let stranger =
-        AccessToken { id: "t2".into(), secret: ef_tls::TokenSecret::new().expect("random"), ..gatekeeper.token.clone() };
+    let stranger = AccessToken {
+        id: "t2".into(),
+        secret: ef_tls::TokenSecret::new().expect("random"),
+        ..gatekeeper.token.clone()
+    };
     let site = Some("plant-a/line-1".to_string());
     let ready = settled(WorkerStartFlags { join: Some(stranger.reveal()), site, ..joining.clone() }).await;
     assert_eq!(ready.expect("it goes on with what it has").worker.0, name);
@@ -101,7 +105,10 @@ async fn invalid_flags_are_refused_before_anything_is_created() {
         (base(&["http://127.0.0.1:1"], Some(&text)), "over https:// only"),
         (base(&["127.0.0.1:1"], Some(&text[..20])), "this is not a token"),
         (base(&["127.0.0.1:1"], Some(&text[4..])), "neither a token"),
-        (WorkerStartFlags { data_listen: Some(([0, 0, 0, 0], 0).into()), ..base(&["127.0.0.1:1"], None) }, "--data-listen"),
+        (
+            WorkerStartFlags { data_listen: Some(([0, 0, 0, 0], 0).into()), ..base(&["127.0.0.1:1"], None) },
+            "--data-listen",
+        ),
     ] {
         refused(wrong, expected).await;
     }

@@ -5,10 +5,10 @@ mod proxy;
 mod random;
 mod tls;
 
-use super::super::{InputGate, RemoteInputChannel, GateInput, SendError, gate};
+use super::super::{GateInput, InputGate, RemoteInputChannel, SendError, gate};
 use super::*;
-use crate::codec::{BatchCompression, IpcBatchEncoder, EncodedBatch};
-use crate::error::{ErrorCode, Error, ErrorKind};
+use crate::codec::{BatchCompression, EncodedBatch, IpcBatchEncoder};
+use crate::error::{Error, ErrorCode, ErrorKind};
 use crate::frame::{CheckpointBarrier, StreamElement};
 use crate::testing::ReservedPort;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
@@ -105,7 +105,14 @@ impl WorkerPair {
         (gates.remove(0), registration)
     }
 
-    fn dial(&self, id: &DeploymentId, to: SubtaskId, channel: usize, address: SocketAddr, encoder: IpcBatchEncoder) -> RemoteSender {
+    fn dial(
+        &self,
+        id: &DeploymentId,
+        to: SubtaskId,
+        channel: usize,
+        address: SocketAddr,
+        encoder: IpcBatchEncoder,
+    ) -> RemoteSender {
         let name = format!("Sink(t)/{} on worker w2", to.index);
         let dial = RemoteChannelTarget { deployment: id.clone(), to, channel, address: address.to_string(), name };
         self.sender.dial(dial, Arc::new(Mutex::new(encoder)))
@@ -147,18 +154,24 @@ fn send_on(remote: &RemoteSender) -> SendError {
 
 fn reason(error: SendError) -> String {
     match error {
-        SendError::Failed(Error { code: ErrorCode::Unavailable, message, kind: Some(ErrorKind::BrokenChannel), .. }) => {
-            message
-        }
+        SendError::Failed(Error {
+            code: ErrorCode::Unavailable,
+            message,
+            kind: Some(ErrorKind::BrokenChannel),
+            ..
+        }) => message,
         other => panic!("{other:?}"),
     }
 }
 
 fn failure(gate: &InputGate<()>) -> String {
     match next(gate) {
-        GateInput::Failed(Error { code: ErrorCode::Unavailable, message, kind: Some(ErrorKind::BrokenChannel), .. }) => {
-            message
-        }
+        GateInput::Failed(Error {
+            code: ErrorCode::Unavailable,
+            message,
+            kind: Some(ErrorKind::BrokenChannel),
+            ..
+        }) => message,
         other => panic!("{other:?}"),
     }
 }
@@ -192,7 +205,9 @@ fn frames_arrive_in_order_with_equal_content() {
         });
         for (i, batch) in batches.iter().enumerate() {
             assert!(matches!(next(&gates[0]), GateInput::Frame(0, StreamElement::Data(read)) if read == *batch));
-            assert!(matches!(next(&gates[0]), GateInput::Frame(0, StreamElement::Barrier(found)) if found == barrier(i)));
+            assert!(
+                matches!(next(&gates[0]), GateInput::Frame(0, StreamElement::Barrier(found)) if found == barrier(i))
+            );
         }
         assert!(matches!(next(&gates[0]), GateInput::Frame(0, StreamElement::Watermark(-5))));
         assert!(matches!(next(&gates[0]), GateInput::Frame(0, StreamElement::Barrier(_))));

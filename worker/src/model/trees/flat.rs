@@ -1,7 +1,7 @@
 //! Branch-free tree traversal for rows without NaN. A CPU cannot predict a row's path through a tree, so several rows
 //! are traversed in lockstep, and a leaf points to itself.
 
-use super::{SplitMode, Node};
+use super::{Node, SplitMode};
 
 /// The number of rows that are traversed in lockstep.
 const LOCKSTEP_ROWS: usize = 8;

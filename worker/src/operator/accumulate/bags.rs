@@ -3,10 +3,10 @@
 use super::AccumulatorRows;
 use super::bitmaps::of_values;
 use super::kinds::{AccumulatorKind, needed};
+use super::numbers::{AccumulatorState, FixedWidthCell, SumState, VarianceState};
+use super::sums::{SumAvgAccumulator, VarianceAccumulator};
 use super::value_types::{AccumulatorValue, take};
-use super::numbers::{FixedWidthCell, VarianceState, AccumulatorState, SumState};
-use super::sums::{VarianceAccumulator, SumAvgAccumulator};
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use arrow_array::{ArrayRef, BinaryArray, Int32Array, Int64Array, MapArray, StructArray};
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::DataType as Arrow;
@@ -91,7 +91,12 @@ impl<L: AccumulatorValue> MultisetState<L> {
 impl<L: AccumulatorValue> AccumulatorKind for MultisetAccumulator<L> {
     type Cell = MultisetState<L>;
 
-    fn update(&self, cells: &mut [MultisetState<L>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
+    fn update(
+        &self,
+        cells: &mut [MultisetState<L>],
+        arg: Option<&ArrayRef>,
+        rows: &AccumulatorRows<'_>,
+    ) -> Result<isize> {
         let mut added = 0;
         L::read(needed(arg)?, |i, value| {
             if !rows.counts(i) {
@@ -115,7 +120,8 @@ impl<L: AccumulatorValue> AccumulatorKind for MultisetAccumulator<L> {
             F::Max => L::build(ty, cells.map(|bag| bag.values().next_back().cloned()).collect()),
             F::Sum | F::Avg if exact && matches!(arg_ty, DataType::Decimal { .. }) => {
                 let sums: Vec<SumState<i128>> = cells.map(exact_sum).collect::<Result<_>>()?;
-                SumAvgAccumulator::<i128> { of: self.of.clone(), sum: std::marker::PhantomData }.finish(&mut sums.iter())
+                SumAvgAccumulator::<i128> { of: self.of.clone(), sum: std::marker::PhantomData }
+                    .finish(&mut sums.iter())
             }
             F::Sum | F::Avg if exact => {
                 let sums: Vec<SumState<i64>> = cells

@@ -3,8 +3,8 @@
 
 use super::AccumulatorRows;
 use super::kinds::{AccumulatorKind, get_option, needed, put_option};
-use super::value_types::AccumulatorValue;
 use super::numbers::AccumulatorState;
+use super::value_types::AccumulatorValue;
 use crate::error::{Error, Result};
 use crate::expr::functions::bitmaps as bitmap;
 use arrow_array::{Array, ArrayRef, BinaryArray};
@@ -86,7 +86,12 @@ fn cells<const HOW: u8>(states: &[ArrayRef]) -> Result<Vec<BitmapState<HOW>>> {
 impl<const HOW: u8> AccumulatorKind for BitmapCombineAccumulator<HOW> {
     type Cell = BitmapState<HOW>;
 
-    fn update(&self, cells: &mut [BitmapState<HOW>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
+    fn update(
+        &self,
+        cells: &mut [BitmapState<HOW>],
+        arg: Option<&ArrayRef>,
+        rows: &AccumulatorRows<'_>,
+    ) -> Result<isize> {
         let (mut added, mut found) = (0, Ok(()));
         <Box<[u8]>>::read(needed(arg)?, |row, bytes| {
             if !rows.counts(row) || found.is_err() {
@@ -121,7 +126,12 @@ impl<const HOW: u8> AccumulatorKind for BitmapCombineAccumulator<HOW> {
 impl AccumulatorKind for BitmapBuildAccumulator {
     type Cell = BitmapState<OR>;
 
-    fn update(&self, cells: &mut [BitmapState<OR>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
+    fn update(
+        &self,
+        cells: &mut [BitmapState<OR>],
+        arg: Option<&ArrayRef>,
+        rows: &AccumulatorRows<'_>,
+    ) -> Result<isize> {
         // Computing a bitmap's size scans its containers, so do it once per group and batch.
         let mut touched: Vec<u32> = Vec::new();
         let mut before = 0;

@@ -1,8 +1,8 @@
 //! Reads numeric columns as plain values, and builds result columns of the planned type.
 
-use super::value_types::AccumulatorValue;
 use super::numbers::too_large;
-use crate::error::{ErrorCode, Error, Result};
+use super::value_types::AccumulatorValue;
+use crate::error::{Error, ErrorCode, Result};
 use crate::keys::{as_i64, from_i64};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal128Type, Float32Type, Float64Type};

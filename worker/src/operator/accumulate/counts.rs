@@ -2,8 +2,8 @@
 
 use super::AccumulatorRows;
 use super::kinds::{AccumulatorKind, needed};
-use super::value_types::AccumulatorValue;
 use super::numbers::AccumulatorState;
+use super::value_types::AccumulatorValue;
 use crate::error::{Error, Result};
 use crate::expr::functions::metrics::{MlCounts, read, write};
 use arrow_array::cast::AsArray;
@@ -50,7 +50,12 @@ impl AccumulatorState for NumberCountsState {
 impl AccumulatorKind for NumberCounts {
     type Cell = NumberCountsState;
 
-    fn update(&self, cells: &mut [NumberCountsState], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
+    fn update(
+        &self,
+        cells: &mut [NumberCountsState],
+        arg: Option<&ArrayRef>,
+        rows: &AccumulatorRows<'_>,
+    ) -> Result<isize> {
         let mut added = 0;
         <i64 as AccumulatorValue>::read(needed(arg)?, |row, number| {
             if rows.counts(row) {
@@ -73,6 +78,9 @@ impl AccumulatorKind for NumberCounts {
 
     fn cells(&self, states: &[ArrayRef]) -> Result<Vec<NumberCountsState>> {
         let states = states[0].as_binary_opt::<i32>().ok_or_else(|| Error::corrupt("counts are not bytes"))?;
-        states.iter().map(|bytes| read(bytes.unwrap_or_default()).map(NumberCountsState).map_err(Error::corrupt)).collect()
+        states
+            .iter()
+            .map(|bytes| read(bytes.unwrap_or_default()).map(NumberCountsState).map_err(Error::corrupt))
+            .collect()
     }
 }

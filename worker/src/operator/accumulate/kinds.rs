@@ -3,9 +3,9 @@
 
 use super::AccumulatorRows;
 use super::columns::ints;
+use super::numbers::{AccumulatorState, CountState, FixedWidthCell, MinMaxState};
 use super::value_types::{AccumulatorValue, take};
-use super::numbers::{FixedWidthCell, CountState, MinMaxState, AccumulatorState};
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use arrow_array::{Array, ArrayRef, Int64Array};
 use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use std::sync::Arc;
@@ -20,11 +20,17 @@ pub trait AccumulatorKind: Send + 'static {
 
     /// Returns the partial results as the planned state columns ([`AggregateCall::state_types`]).
     fn states(&self, _cells: &mut dyn Iterator<Item = &Self::Cell>) -> Result<Vec<ArrayRef>> {
-        Err(Error::new(ErrorCode::Internal, "this aggregate has no partial result: the planner must use a single phase"))
+        Err(Error::new(
+            ErrorCode::Internal,
+            "this aggregate has no partial result: the planner must use a single phase",
+        ))
     }
 
     fn cells(&self, _states: &[ArrayRef]) -> Result<Vec<Self::Cell>> {
-        Err(Error::new(ErrorCode::Internal, "this aggregate has no partial result: the planner must use a single phase"))
+        Err(Error::new(
+            ErrorCode::Internal,
+            "this aggregate has no partial result: the planner must use a single phase",
+        ))
     }
 }
 
@@ -73,7 +79,12 @@ where
 {
     type Cell = MinMaxState<T, MAX>;
 
-    fn update(&self, cells: &mut [MinMaxState<T, MAX>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
+    fn update(
+        &self,
+        cells: &mut [MinMaxState<T, MAX>],
+        arg: Option<&ArrayRef>,
+        rows: &AccumulatorRows<'_>,
+    ) -> Result<isize> {
         T::read(needed(arg)?, |i, value| {
             if rows.counts(i) {
                 // Cannot fail: it only compares fixed-width values.
@@ -159,7 +170,12 @@ pub fn get_option<L: AccumulatorValue>(input: &mut &[u8]) -> Result<Option<L>> {
 impl<const MAX: bool> AccumulatorKind for BytesMinMaxAccumulator<MAX> {
     type Cell = BytesMinMaxState<MAX>;
 
-    fn update(&self, cells: &mut [BytesMinMaxState<MAX>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
+    fn update(
+        &self,
+        cells: &mut [BytesMinMaxState<MAX>],
+        arg: Option<&ArrayRef>,
+        rows: &AccumulatorRows<'_>,
+    ) -> Result<isize> {
         let mut added = 0;
         <Box<[u8]>>::read(needed(arg)?, |i, value| {
             if rows.counts(i) {
@@ -258,7 +274,12 @@ impl<L: AccumulatorValue> AccumulatorState for FirstLastState<L> {
 impl<L: AccumulatorValue> AccumulatorKind for FirstLastAccumulator<L> {
     type Cell = FirstLastState<L>;
 
-    fn update(&self, cells: &mut [FirstLastState<L>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
+    fn update(
+        &self,
+        cells: &mut [FirstLastState<L>],
+        arg: Option<&ArrayRef>,
+        rows: &AccumulatorRows<'_>,
+    ) -> Result<isize> {
         let last = self.of.function == F::LastValue;
         let mut added = 0;
         L::read(needed(arg)?, |i, value| {
@@ -289,8 +310,9 @@ impl<L: AccumulatorValue> AccumulatorKind for FirstLastAccumulator<L> {
 
     fn finish(&self, cells: &mut dyn Iterator<Item = &FirstLastState<L>>) -> Result<ArrayRef> {
         let last = self.of.function == F::LastValue;
-        let pick =
-            |cell: &FirstLastState<L>| if last { cell.values.last() } else { cell.values.first() }.map(|(_, v)| v.clone());
+        let pick = |cell: &FirstLastState<L>| {
+            if last { cell.values.last() } else { cell.values.first() }.map(|(_, v)| v.clone())
+        };
         L::build(&self.of.ty, cells.map(pick).collect())
     }
 }

@@ -2,9 +2,9 @@
 
 use super::AccumulatorRows;
 use super::kinds::{AccumulatorKind, get_option, needed, put_option};
-use super::value_types::{AccumulatorValue, take};
 use super::numbers::AccumulatorState;
-use crate::error::{ErrorContext, Error, Result};
+use super::value_types::{AccumulatorValue, take};
+use crate::error::{Error, ErrorContext, Result};
 use arrow_array::{Array, ArrayRef, ListArray};
 use arrow_buffer::{NullBuffer, OffsetBuffer};
 use ef_proto::plan::AggregateCall;
@@ -71,7 +71,12 @@ impl<L: AccumulatorValue> AccumulatorState for ArrayAggState<L> {
 impl<L: AccumulatorValue> AccumulatorKind for ArrayAggAccumulator<L> {
     type Cell = ArrayAggState<L>;
 
-    fn update(&self, cells: &mut [ArrayAggState<L>], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
+    fn update(
+        &self,
+        cells: &mut [ArrayAggState<L>],
+        arg: Option<&ArrayRef>,
+        rows: &AccumulatorRows<'_>,
+    ) -> Result<isize> {
         let (column, mut added) = (needed(arg)?, 0);
         L::read(column, |i, value| {
             if !rows.counts(i) {

@@ -4,7 +4,7 @@
 //! SQL semantics: COUNT of no rows is 0 and every other aggregate is NULL; NULLs are skipped; integers wrap and
 //! decimals fail on overflow. The caller assigns rows to groups.
 
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::expr::known_as;
 use crate::keys::RowSelection;
 use arrow_array::cast::AsArray;
@@ -21,23 +21,23 @@ mod bitmaps;
 mod columns;
 mod counts;
 mod kinds;
-mod value_types;
 mod lists;
 mod nested;
 mod numbers;
-mod user_defined;
 mod rewrite;
 mod sums;
+mod user_defined;
+mod value_types;
 use bags::MultisetAccumulator;
-use bitmaps::{AND, BitmapCombineAccumulator, BitmapBuildAccumulator, OR, XOR};
+use bitmaps::{AND, BitmapBuildAccumulator, BitmapCombineAccumulator, OR, XOR};
 use counts::NumberCounts;
-use kinds::{FirstLastAccumulator, CountAccumulator, MinMaxAccumulator, AccumulatorKind, BytesMinMaxAccumulator};
+use kinds::{AccumulatorKind, BytesMinMaxAccumulator, CountAccumulator, FirstLastAccumulator, MinMaxAccumulator};
 use lists::ArrayAggAccumulator;
 use nested::NestedValueAccumulator;
-use numbers::{FixedWidthCell, AccumulatorState};
-use user_defined::UserDefinedAccumulator;
+use numbers::{AccumulatorState, FixedWidthCell};
 pub use rewrite::AccumulatorMigration;
-use sums::{RetractableVarianceAccumulator, VarianceAccumulator, SumAvgAccumulator};
+use sums::{RetractableVarianceAccumulator, SumAvgAccumulator, VarianceAccumulator};
+use user_defined::UserDefinedAccumulator;
 
 /// The rows of one accumulator update: row `i` of the arguments belongs to group `groups[i]`.
 pub struct AccumulatorRows<'a> {
@@ -230,7 +230,9 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
         F::Sum | F::Avg if decimal => column(SumAvgAccumulator::<i128> { of, sum: PhantomData }),
         F::Sum | F::Avg if float => column(SumAvgAccumulator::<f64> { of, sum: PhantomData }),
         F::Sum | F::Avg => column(SumAvgAccumulator::<i64> { of, sum: PhantomData }),
-        F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp if retracting => column(RetractableVarianceAccumulator { of }),
+        F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp if retracting => {
+            column(RetractableVarianceAccumulator { of })
+        }
         F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp => column(VarianceAccumulator { of }),
         F::Min if bytes => column(BytesMinMaxAccumulator::<false> { of }),
         F::Max if bytes => column(BytesMinMaxAccumulator::<true> { of }),
@@ -238,8 +240,12 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
         F::Max if decimal => column(MinMaxAccumulator::<i128, true> { of, value: PhantomData }),
         F::Min => column(MinMaxAccumulator::<i64, false> { of, value: PhantomData }),
         F::Max => column(MinMaxAccumulator::<i64, true> { of, value: PhantomData }),
-        F::FirstValue | F::LastValue if bytes => column(FirstLastAccumulator::<Box<[u8]>> { of, retracting, value: PhantomData }),
-        F::FirstValue | F::LastValue if decimal => column(FirstLastAccumulator::<i128> { of, retracting, value: PhantomData }),
+        F::FirstValue | F::LastValue if bytes => {
+            column(FirstLastAccumulator::<Box<[u8]>> { of, retracting, value: PhantomData })
+        }
+        F::FirstValue | F::LastValue if decimal => {
+            column(FirstLastAccumulator::<i128> { of, retracting, value: PhantomData })
+        }
         F::FirstValue | F::LastValue => column(FirstLastAccumulator::<i64> { of, retracting, value: PhantomData }),
         F::BitmapBuild => column(BitmapBuildAccumulator),
         F::BitmapOr => column(BitmapCombineAccumulator::<OR>),

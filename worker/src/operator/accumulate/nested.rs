@@ -1,7 +1,7 @@
 //! Aggregates over arrays, maps and rows: values are encoded in Arrow's row format and passed to a bytes accumulator.
 
 use super::{Accumulator, AccumulatorRows, accumulator};
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryArray, ListArray, new_null_array};
 use arrow_row::{RowConverter, SortField};

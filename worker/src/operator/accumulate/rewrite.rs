@@ -2,7 +2,7 @@
 //! is copied unchanged.
 
 use super::{Accumulator, accumulator};
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use ef_proto::plan::AggregateCall;
 
 pub struct AccumulatorMigration {
@@ -21,7 +21,12 @@ enum MigratedStateSource {
 
 impl AccumulatorMigration {
     /// Creates the migration. `from` maps the new aggregates to the old ones; see [`ef_proto::plan::StateInheritance`].
-    pub fn new(written: &[AggregateCall], now: &[AggregateCall], from: &[usize], retracting: bool) -> Result<AccumulatorMigration> {
+    pub fn new(
+        written: &[AggregateCall],
+        now: &[AggregateCall],
+        from: &[usize],
+        retracting: bool,
+    ) -> Result<AccumulatorMigration> {
         let empty = |of: &AggregateCall| -> Result<Box<dyn Accumulator>> {
             let mut accumulator = accumulator(of, retracting)?;
             accumulator.resize(1);

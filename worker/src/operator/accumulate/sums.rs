@@ -3,7 +3,7 @@
 use super::AccumulatorRows;
 use super::columns::{as_f64, decimals, doubles, ints, scale_of, wide, wrapped};
 use super::kinds::{AccumulatorKind, needed};
-use super::numbers::{FixedWidthCell, VarianceState, RetractableVarianceState, AccumulatorState, SumState, too_large};
+use super::numbers::{AccumulatorState, FixedWidthCell, RetractableVarianceState, SumState, VarianceState, too_large};
 use crate::error::Result;
 use crate::keys::as_i64;
 use arrow_array::cast::AsArray;
@@ -194,7 +194,12 @@ pub struct RetractableVarianceAccumulator {
 impl AccumulatorKind for RetractableVarianceAccumulator {
     type Cell = RetractableVarianceState;
 
-    fn update(&self, cells: &mut [RetractableVarianceState], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
+    fn update(
+        &self,
+        cells: &mut [RetractableVarianceState],
+        arg: Option<&ArrayRef>,
+        rows: &AccumulatorRows<'_>,
+    ) -> Result<isize> {
         let mut wide = Vec::new();
         let values = as_f64(needed(arg)?, &mut wide)?;
         rows.fold(cells, |i| values[i])

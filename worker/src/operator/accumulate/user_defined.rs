@@ -3,7 +3,7 @@
 
 use super::value_types::AccumulatorValue;
 use super::{Accumulator, AccumulatorRows};
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::module::ModuleFunction;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryArray, BooleanArray, UInt32Array};
@@ -64,7 +64,13 @@ impl UserDefinedAccumulator {
     }
 
     /// Adds or retracts the chosen rows.
-    fn apply(&mut self, end: &str, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>, chosen: &BooleanArray) -> Result<()> {
+    fn apply(
+        &mut self,
+        end: &str,
+        arg: Option<&ArrayRef>,
+        rows: &AccumulatorRows<'_>,
+        chosen: &BooleanArray,
+    ) -> Result<()> {
         let (mut groups, mut of_rows) = (Vec::new(), Vec::new());
         for (i, group) in rows.groups.iter().enumerate() {
             if chosen.value(i) {
@@ -113,7 +119,8 @@ impl Accumulator for UserDefinedAccumulator {
     }
 
     fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()> {
-        let other: &UserDefinedAccumulator = (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
+        let other: &UserDefinedAccumulator =
+            (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
         let (mut to, mut merged): (Vec<u32>, Vec<Option<&[u8]>>) = (Vec::new(), Vec::new());
         for (i, group) in groups.iter().enumerate() {
             let Some(theirs) = &other.states[i] else { continue };
@@ -133,11 +140,17 @@ impl Accumulator for UserDefinedAccumulator {
     }
 
     fn merge_states(&mut self, _groups: &[u32], _states: &[ArrayRef]) -> Result<()> {
-        Err(Error::new(ErrorCode::Internal, "this aggregate has no partial result: the planner must use a single phase"))
+        Err(Error::new(
+            ErrorCode::Internal,
+            "this aggregate has no partial result: the planner must use a single phase",
+        ))
     }
 
     fn states(&self, _groups: &[u32]) -> Result<Vec<ArrayRef>> {
-        Err(Error::new(ErrorCode::Internal, "this aggregate has no partial result: the planner must use a single phase"))
+        Err(Error::new(
+            ErrorCode::Internal,
+            "this aggregate has no partial result: the planner must use a single phase",
+        ))
     }
 
     fn finish(&self, groups: &[u32]) -> Result<ArrayRef> {

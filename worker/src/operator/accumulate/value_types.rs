@@ -1,7 +1,7 @@
 //! The three representations in which accumulators store values, and their state encoding: an `i64` that sorts in SQL
 //! order (integers, dates, timestamps, booleans, floats), an `i128` (decimals), and bytes (strings).
 
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::keys::{as_i64, from_i64};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;

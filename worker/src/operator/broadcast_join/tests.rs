@@ -1,7 +1,7 @@
 //! Tests that each row is joined with the table's contents at its arrival, and that table changes take effect at a barrier.
 
 use super::*;
-use crate::operator::testing::{TestValue, OperatorTestEnv, rows_of, sorted};
+use crate::operator::testing::{OperatorTestEnv, TestValue, rows_of, sorted};
 use crate::state::StateStoreKind;
 use arrow_array::{Int8Array, Int64Array};
 use ef_proto::expr::{BinaryOp, Expr};
@@ -78,7 +78,9 @@ fn rows_are_joined_with_all_matching_rules() {
                 let fitting: Vec<(&i64, &i64)> = table.iter().filter(fits).collect();
                 let own = [key.map_or(TestValue::Null, TestValue::Int), TestValue::Int(value)];
                 expected.extend(
-                    fitting.iter().map(|rule| [own.to_vec(), vec![TestValue::Int(*rule.0), TestValue::Int(*rule.1)]].concat()),
+                    fitting
+                        .iter()
+                        .map(|rule| [own.to_vec(), vec![TestValue::Int(*rule.0), TestValue::Int(*rule.1)]].concat()),
                 );
                 if fitting.is_empty() && outer {
                     expected.push([own.to_vec(), vec![TestValue::Null, TestValue::Null]].concat());

@@ -2,7 +2,7 @@
 //! state can be restored.
 
 use super::*;
-use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of, sorted};
 use crate::operator::top_n::TopNOperator;
 use arrow_array::TimestampMillisecondArray;
 use ef_proto::plan::SortColumn;
@@ -155,7 +155,8 @@ fn rows_emitted_by_a_top_n_are_not_emitted_again() {
 
 #[test]
 fn buffered_row_outlives_the_ttl() {
-    let (mut first, mut world) = (make(TimeDomain::Event { column: 1 }, Some(10)), OperatorTestEnv::new(StateStoreKind::Memory));
+    let (mut first, mut world) =
+        (make(TimeDomain::Event { column: 1 }, Some(10)), OperatorTestEnv::new(StateStoreKind::Memory));
     first.on_batch(0, batch(&[(1, Some(5), 1)]), &mut world.scope()).expect("taken");
     first.on_clock(&mut world.at(100_000)).expect("on time");
     first.on_watermark(5, &mut world.scope()).expect("left");

@@ -92,7 +92,8 @@ fn state_expires_by_the_clock() {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan::GroupAggregate { keys: vec![0], aggregates: count.clone(), retracting: false, ttl_ms: Some(1000) };
     for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
-        let mut operator = GroupAggregateOperator::new(&plan, &input(), &output(&[0], &count, &[]).with_op(), 16).unwrap();
+        let mut operator =
+            GroupAggregateOperator::new(&plan, &input(), &output(&[0], &count, &[]).with_op(), 16).unwrap();
         let mut out = OperatorTestEnv::new(kind);
         operator.restore(&mut out.store, &[]).unwrap();
         let row = vec![
@@ -142,7 +143,11 @@ fn rows_before_the_first_tick_of_the_clock_do_not_expire_at_it() {
         fresh.on_clock(&mut out.at(11_500)).unwrap();
         fresh.on_batch(0, batch_of(&[row_of(1)]), &mut out.at(11_600)).unwrap();
         let last = rows_of(&out.sink.main).pop();
-        assert_eq!(last, Some([1, 4, 2].map(TestValue::Int).to_vec()), "{kind:?}: the fourth row updates the same count");
+        assert_eq!(
+            last,
+            Some([1, 4, 2].map(TestValue::Int).to_vec()),
+            "{kind:?}: the fourth row updates the same count"
+        );
         // A group that expired while the job was down starts from scratch.
         let mut fresh = make();
         restart(&mut operator, &mut fresh, &mut out);
@@ -211,7 +216,8 @@ fn spilling_frees_the_memory_of_the_table() {
     let mut aggregates = aggregates(false);
     aggregates.truncate(3);
     let plan = plan::GroupAggregate { keys: vec![0], aggregates: aggregates.clone(), retracting: false, ttl_ms: None };
-    let mut operator = GroupAggregateOperator::new(&plan, &input(), &output(&[0], &aggregates, &[]).with_op(), 16).unwrap();
+    let mut operator =
+        GroupAggregateOperator::new(&plan, &input(), &output(&[0], &aggregates, &[]).with_op(), 16).unwrap();
     let mut out = OperatorTestEnv::new(StateStoreKind::Disk);
     operator.restore(&mut out.store, &[]).unwrap();
     let rows: Vec<Vec<TestValue>> = (0..5000).map(row_of).collect();

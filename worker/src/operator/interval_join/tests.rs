@@ -2,7 +2,7 @@
 //! may be older than the downstream watermark.
 
 use super::*;
-use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of, sorted};
 use crate::state::StateStoreKind;
 use arrow_array::{Int64Array, TimestampMillisecondArray};
 use ef_proto::expr::{BinaryOp, Expr};
@@ -126,7 +126,10 @@ fn rows_match_within_the_interval() {
             }
             for row in rows_of(&world.sink.main[seen..]) {
                 for time in [1, 4].iter().filter_map(|at| row.get(*at)) {
-                    assert!(!matches!(time, TestValue::Int(time) if *time <= before), "{row:?} after {before}: {plan:?}");
+                    assert!(
+                        !matches!(time, TestValue::Int(time) if *time <= before),
+                        "{row:?} after {before}: {plan:?}"
+                    );
                 }
             }
             seen = world.sink.main.len();

@@ -10,9 +10,9 @@ mod side;
 mod tests;
 
 use super::batches::{null_keys, take_retractions};
-use super::state::{KeySlots, ChunkedStoreScan};
+use super::state::{ChunkedStoreScan, KeySlots};
 use super::store_keys::SortedStoreKeys;
-use super::{StreamOperator, OperatorContext};
+use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, Result};
 use crate::expr::CompiledExpr;
 use crate::frame::BATCH_ROWS;
@@ -23,7 +23,7 @@ use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, JoinKind};
 use ef_proto::schema::{Field, Schema};
-use side::{JoinRowPosition, StoredJoinRow, JoinSideState, is_expired};
+use side::{JoinRowPosition, JoinSideState, StoredJoinRow, is_expired};
 
 /// Version of the blob.
 const VERSION: u8 = 1;

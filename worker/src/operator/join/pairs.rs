@@ -1,7 +1,7 @@
 //! Matches the rows of a regular join and produces its output: joined pairs and null-padded rows.
 
 use super::side::JoinRowPosition;
-use super::{JoinInputBatch, RegularJoinOperator, JoinCandidates};
+use super::{JoinCandidates, JoinInputBatch, RegularJoinOperator};
 use crate::error::{ErrorContext, Result};
 use crate::expr::EvalContext;
 use crate::frame::BATCH_ROWS;
@@ -55,7 +55,13 @@ impl RegularJoinOperator {
     }
 
     /// Appends the output changes for one batch row and its matches.
-    pub(super) fn change(&mut self, arrived: &JoinInputBatch, row: u32, partners: &[(u32, JoinRowPosition)], changes: &mut Vec<JoinOutputChange>) {
+    pub(super) fn change(
+        &mut self,
+        arrived: &JoinInputBatch,
+        row: u32,
+        partners: &[(u32, JoinRowPosition)],
+        changes: &mut Vec<JoinOutputChange>,
+    ) {
         let (input, retracts) = (arrived.input, arrived.retracts[row as usize]);
         let (kind, back) = match retracts {
             false => (RowKind::Insert, RowKind::Delete),
@@ -99,7 +105,12 @@ impl RegularJoinOperator {
         }
     }
 
-    pub(super) fn emit(&self, arrived: &JoinInputBatch, changes: &mut Vec<JoinOutputChange>, scope: &mut OperatorContext<'_>) -> Result<()> {
+    pub(super) fn emit(
+        &self,
+        arrived: &JoinInputBatch,
+        changes: &mut Vec<JoinOutputChange>,
+        scope: &mut OperatorContext<'_>,
+    ) -> Result<()> {
         for piece in changes.chunks(BATCH_ROWS) {
             let own: UInt32Array = piece.iter().map(|change| change.own).collect();
             let other = &self.sides[1 - arrived.input];

@@ -5,7 +5,7 @@
 //! (u32, read from the first segment), then for each row its length, arrival second and match count (u32 each), and the
 //! row in Arrow's row format.
 
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use crate::operator::row_format::RowFormat;
 use crate::operator::state::KeySlots;
 use crate::operator::store_keys::SortedStoreKeys;
@@ -126,7 +126,8 @@ impl JoinSideState {
     pub fn remove(&mut self, group: u32, bytes: &[u8]) {
         let Some(index) = &mut self.index else { return };
         let (groups, hash) = (&self.groups, self.hasher.hash_one((group, bytes)));
-        let is_it = |place: &JoinRowPosition| place.0 == group && *groups[group as usize][place.1 as usize].bytes == *bytes;
+        let is_it =
+            |place: &JoinRowPosition| place.0 == group && *groups[group as usize][place.1 as usize].bytes == *bytes;
         let Ok(found) = index.find_entry(hash, is_it) else { return };
         let ((_, at), _) = found.remove();
         self.take(group, at);

@@ -2,7 +2,7 @@
 //! rows, for any arrival order and across restarts and spills.
 
 use super::*;
-use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of, sorted};
 use crate::state::StateStoreKind;
 use arrow_array::{Int8Array, Int64Array};
 use ef_proto::expr::{BinaryOp, Expr};

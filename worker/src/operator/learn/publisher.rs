@@ -3,7 +3,7 @@
 //! crash the restored blob is published again, and the registry ignores the duplicate.
 
 use crate::connector::PublishProgress;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::learn::publish_trigger::VersionStatistics;
 use crate::metrics::StallReporter;
 use crate::operator::CheckpointPublisher;
@@ -127,8 +127,10 @@ impl ModelVersionPublisher {
                 let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
                 match registry.publish(version.clone(), file.clone(), &publish, now.as_millis() as u64).await {
                     Err(error) if error.code == ErrorCode::Unavailable => {
-                        server
-                            .meets(SubtaskStallKind::Server, format!("the registry does not accept the version: {error}"));
+                        server.meets(
+                            SubtaskStallKind::Server,
+                            format!("the registry does not accept the version: {error}"),
+                        );
                         tokio::time::sleep(RETRY_INTERVAL).await;
                     }
                     stored => {

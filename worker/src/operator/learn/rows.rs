@@ -82,7 +82,9 @@ impl LearnerBatch {
 }
 
 fn read_labels(learner: &LearnerConfig, column: &ArrayRef) -> Result<Vec<TrainingLabel>> {
-    let known = |position: Option<usize>| position.map_or(TrainingLabel::Unusable, |position| TrainingLabel::Known(position as f64));
+    let known = |position: Option<usize>| {
+        position.map_or(TrainingLabel::Unusable, |position| TrainingLabel::Known(position as f64))
+    };
     if let Some(texts) = column.as_string_opt::<i32>() {
         let label = |text: &str| known(learner.classes.iter().position(|class| class == text));
         return Ok(texts.iter().map(|text| text.map_or(TrainingLabel::Missing, label)).collect());

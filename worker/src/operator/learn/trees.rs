@@ -3,7 +3,7 @@
 
 use super::LearnedModelState;
 use super::rows::LearnerBatch;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::learn::boost;
 use crate::model::ModelRunner;
 use ef_proto::plan::LearnerConfig;

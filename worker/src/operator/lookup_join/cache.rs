@@ -84,7 +84,8 @@ impl LookupResultCache {
         self.rows += count(&rows);
         self.bytes += bytes;
         let key: Arc<[u8]> = key.into();
-        let slot = CacheSlot { key: key.clone(), rows, written_ms: now_ms, used_ms: now_ms, before: NONE, behind: NONE };
+        let slot =
+            CacheSlot { key: key.clone(), rows, written_ms: now_ms, used_ms: now_ms, before: NONE, behind: NONE };
         let at = match self.free.pop() {
             Some(at) => {
                 self.slots[at as usize] = slot;

@@ -3,7 +3,7 @@
 
 use super::cache::LookupResultRows;
 use crate::error::{ErrorContext, Result};
-use crate::expr::{EvalContext, CompiledExpr};
+use crate::expr::{CompiledExpr, EvalContext};
 use crate::frame::BATCH_ROWS;
 use crate::operator::OperatorContext;
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
@@ -65,7 +65,14 @@ impl LookupOutputBuilder {
         let filter = spec.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?;
         let schema = output.to_arrow();
         let fields: Vec<_> = schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
-        Ok(LookupOutputBuilder { outer, right, values: converter, filter, schema, pair: Arc::new(ArrowSchema::new(fields)) })
+        Ok(LookupOutputBuilder {
+            outer,
+            right,
+            values: converter,
+            filter,
+            schema,
+            pair: Arc::new(ArrowSchema::new(fields)),
+        })
     }
 
     /// Encodes the rows of a response in the form in which they are cached.
@@ -115,7 +122,12 @@ impl LookupOutputBuilder {
         self.emit(&sides, &mut pairs, scope)
     }
 
-    fn emit(&mut self, sides: &LookupJoinColumns<'_>, pairs: &mut Vec<Pair>, scope: &mut OperatorContext<'_>) -> Result<()> {
+    fn emit(
+        &mut self,
+        sides: &LookupJoinColumns<'_>,
+        pairs: &mut Vec<Pair>,
+        scope: &mut OperatorContext<'_>,
+    ) -> Result<()> {
         self.restrict(sides, pairs, scope.now_ms)?;
         for part in pairs.chunks(BATCH_ROWS) {
             let columns = self.columns(sides, part)?;

@@ -1,11 +1,13 @@
 //! Compares the lookup join with a naive join, using random batches and a table that responds late and out of order.
 
 use super::*;
-use crate::operator::testing::{TestValue, OperatorTestEnv, batch_of, input, random_row, rows_of, same_rows, value};
+use crate::operator::testing::{OperatorTestEnv, TestValue, batch_of, input, random_row, rows_of, same_rows, value};
 use crate::state::StateStoreKind;
 use arrow_array::{Int64Array, RecordBatchOptions, StringArray};
 use ef_proto::connector::RedisServerOptions;
-use ef_proto::connector::lookup::{LookupCacheOptions, LookupConnector, LookupOptions, RedisLookupOptions, RedisLookupMode};
+use ef_proto::connector::lookup::{
+    LookupCacheOptions, LookupConnector, LookupOptions, RedisLookupMode, RedisLookupOptions,
+};
 use ef_proto::expr::{BinaryOp, LiteralValue};
 use ef_proto::plan::LookupKey;
 use ef_proto::schema::{DataType, Field};
@@ -145,7 +147,12 @@ fn spec(kind: JoinKind, two_keys: bool, filtered: bool, cache: Option<LookupCach
     }
 }
 
-fn join(spec: &plan::LookupJoin, table: &Table, seed: u64, late: Option<u32>) -> (LookupJoinOperator, Arc<Mutex<Seen>>) {
+fn join(
+    spec: &plan::LookupJoin,
+    table: &Table,
+    seed: u64,
+    late: Option<u32>,
+) -> (LookupJoinOperator, Arc<Mutex<Seen>>) {
     let (fake, seen) = fake(spec, table, seed, late);
     (built(spec, fake), seen)
 }
@@ -250,8 +257,9 @@ fn rows_keep_their_order_and_nothing_overtakes_them() {
 #[test]
 fn many_matches_are_emitted_in_several_batches() {
     let spec = spec(JoinKind::Left, false, true, None);
-    let many: Vec<Vec<TestValue>> =
-        (0..10_000).map(|n| vec![TestValue::Text("x".into()), TestValue::Int(if n % 2 == 0 { -10 } else { 10 })]).collect();
+    let many: Vec<Vec<TestValue>> = (0..10_000)
+        .map(|n| vec![TestValue::Text("x".into()), TestValue::Int(if n % 2 == 0 { -10 } else { 10 })])
+        .collect();
     let table = Table::from([(format!("{:?}", [TestValue::Int(1)]), many)]);
     let mut row = random_row(&mut SmallRng::seed_from_u64(1), 5);
     (row[0], row[4]) = (TestValue::Int(1), TestValue::Int(0));
@@ -268,7 +276,10 @@ fn many_matches_are_emitted_in_several_batches() {
 #[test]
 fn cached_keys_are_not_requested_until_they_expire() {
     let spec = spec(JoinKind::Inner, false, false, Some(cache(None)));
-    let table = Table::from([(format!("{:?}", [TestValue::Int(1)]), vec![vec![TestValue::Text("x".into()), TestValue::Int(1)]])]);
+    let table = Table::from([(
+        format!("{:?}", [TestValue::Int(1)]),
+        vec![vec![TestValue::Text("x".into()), TestValue::Int(1)]],
+    )]);
     let (mut operator, seen) = join(&spec, &table, 1, Some(1));
     let mut world = OperatorTestEnv::new(StateStoreKind::Memory);
     let mut row = random_row(&mut SmallRng::seed_from_u64(1), 5);

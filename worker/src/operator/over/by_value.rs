@@ -7,10 +7,10 @@ use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
 use crate::operator::batches::take_retractions;
-use crate::operator::keyed::{KeyedStateEntry, KeyedEntryState, put_bytes, take_bytes, take_u32};
+use crate::operator::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_u32};
 use crate::operator::row_format::RowFormat;
 use crate::operator::state::AnyKeyedState;
-use crate::operator::{StreamOperator, OperatorContext, key_types};
+use crate::operator::{OperatorContext, StreamOperator, key_types};
 use arrow_array::{Array, ArrayRef, Int8Array, RecordBatch};
 use arrow_schema::SchemaRef;
 use arrow_select::concat::concat;
@@ -119,7 +119,12 @@ pub struct NonTimeOverOperator {
 }
 
 impl NonTimeOverOperator {
-    pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<NonTimeOverOperator> {
+    pub fn new(
+        plan: &plan::TopN,
+        input: &Schema,
+        output: &Schema,
+        max_parallelism: u16,
+    ) -> Result<NonTimeOverOperator> {
         let cannot = || "rows with these columns cannot be stored".to_string();
         let width = input.len() - usize::from(plan.retracting);
         let mut frames = FrameState::of(&plan.calls, false)?;
@@ -220,10 +225,20 @@ impl StreamOperator for NonTimeOverOperator {
                     match &held.result {
                         Some(known) if *known == result => continue,
                         Some(known) => {
-                            changes.push(OverOutputChange { kind: RowKind::UpdateBefore, row: row(), result: known.clone() });
-                            changes.push(OverOutputChange { kind: RowKind::UpdateAfter, row: row(), result: result.clone() });
+                            changes.push(OverOutputChange {
+                                kind: RowKind::UpdateBefore,
+                                row: row(),
+                                result: known.clone(),
+                            });
+                            changes.push(OverOutputChange {
+                                kind: RowKind::UpdateAfter,
+                                row: row(),
+                                result: result.clone(),
+                            });
                         }
-                        None => changes.push(OverOutputChange { kind: RowKind::Insert, row: row(), result: result.clone() }),
+                        None => {
+                            changes.push(OverOutputChange { kind: RowKind::Insert, row: row(), result: result.clone() })
+                        }
                     }
                     let before = held.heap_bytes();
                     held.result = Some(result);

@@ -2,7 +2,7 @@
 
 use super::OverWindowOperator;
 use super::frames::{FrameState, OverFrameStep};
-use super::stored::{OverWindowValues, OverRowPosition};
+use super::stored::{OverRowPosition, OverWindowValues};
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::operator::OperatorContext;

@@ -8,7 +8,7 @@ use crate::operator::accumulate::GroupAccumulators;
 use arrow_array::ArrayRef;
 use bytes::Buf;
 use ef_proto::function::marks::BLENDED;
-use ef_proto::plan::{AggregateCall, OverFrame, FrameUnit, OverCall};
+use ef_proto::plan::{AggregateCall, FrameUnit, OverCall, OverFrame};
 use ef_proto::schema::DataType;
 use std::ops::Range;
 

@@ -5,12 +5,12 @@
 //! row format.
 
 use super::damaged;
-use super::retention::OverKeyRetention;
 use super::frames::FrameState;
+use super::retention::OverKeyRetention;
 use crate::error::Result;
-use crate::operator::search_from_end::first_not;
 use crate::operator::row_format::RowFormat;
-use crate::operator::state::{KeySlots, StateTtl, KeyedValues};
+use crate::operator::search_from_end::first_not;
+use crate::operator::state::{KeySlots, KeyedValues, StateTtl};
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_row::Rows;
 use bytes::Buf;

@@ -1,10 +1,10 @@
 //! Tests that each row is emitted once with the naively computed result, for any arrival order and across restarts and spills.
 
 use super::*;
-use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of, sorted};
 use crate::state::StateStoreKind;
 use arrow_array::{Float64Array, Int64Array, TimestampMillisecondArray};
-use ef_proto::plan::{AggregateCall, AggregateFunction, OverFrame, FrameUnit, FramedAggregate, LagCall, OverCall};
+use ef_proto::plan::{AggregateCall, AggregateFunction, FrameUnit, FramedAggregate, LagCall, OverCall, OverFrame};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -106,10 +106,17 @@ fn each_row_is_emitted_once_with_aggregates_of_preceding_rows() {
                 [AggregateFunction::Count, AggregateFunction::Sum, AggregateFunction::Max][rng.random_range(0..3)];
             let (arg, arg_ty, ty) = (Some(2), DataType::Int64, DataType::Int64);
             let aggregate = AggregateCall { function, own: None, arg, arg_ty, filter: None, distinct: false, ty };
-            let lag =
-                LagCall { column: 2, offset: rng.random_range(0..4), default: Some(0).filter(|_| rng.random_bool(0.5)) };
+            let lag = LagCall {
+                column: 2,
+                offset: rng.random_range(0..4),
+                default: Some(0).filter(|_| rng.random_bool(0.5)),
+            };
             let is_lag = rng.random_bool(0.3);
-            calls.push(if is_lag { OverCall::Lag(lag) } else { OverCall::Framed(FramedAggregate { aggregate, frame }) });
+            calls.push(if is_lag {
+                OverCall::Lag(lag)
+            } else {
+                OverCall::Framed(FramedAggregate { aggregate, frame })
+            });
         }
         let plan = framed_by(TimeDomain::Event { column: 1 }, calls);
         let (mut over, mut world) = (make(&plan), OperatorTestEnv::new(store));
@@ -318,7 +325,10 @@ fn rows_with_equal_time_are_ordered_by_other_columns() {
     over.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
     over.on_watermark(9, &mut world.scope()).expect("left");
     let values: Vec<TestValue> = rows_of(&world.sink.main).into_iter().filter_map(|mut row| row.pop()).collect();
-    assert_eq!(values, [TestValue::Int(7), TestValue::Int(2), TestValue::Null, TestValue::Int(4), TestValue::Int(1), TestValue::Null]);
+    assert_eq!(
+        values,
+        [TestValue::Int(7), TestValue::Int(2), TestValue::Null, TestValue::Int(4), TestValue::Int(1), TestValue::Null]
+    );
     // The watermark has passed both rows, but the first can still be emitted after the earlier output.
     let mut fresh = make(&plan);
     restart(&mut over, &mut fresh, &mut world);

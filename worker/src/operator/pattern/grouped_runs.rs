@@ -5,7 +5,7 @@
 //! A run is identified by its first row. Its group's positions cover all paths that it may have taken; the actual path
 //! is reconstructed once it has matched ([`super::path_finder`]).
 
-use super::rules::{PatternPosition, PatternAutomaton, MatchStage};
+use super::rules::{MatchStage, PatternAutomaton, PatternPosition};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The end of a pattern match: its last row, and the event that completed it.
@@ -146,8 +146,9 @@ impl GroupedPartialMatches {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        let group =
-            |(places, starts): &(Vec<PatternPosition>, RunStartRows)| 64 + places.len() * size_of::<PatternPosition>() + starts.more.len() * 16;
+        let group = |(places, starts): &(Vec<PatternPosition>, RunStartRows)| {
+            64 + places.len() * size_of::<PatternPosition>() + starts.more.len() * 16
+        };
         self.groups.iter().map(group).sum()
     }
 }

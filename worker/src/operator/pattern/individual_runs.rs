@@ -6,7 +6,7 @@
 //! merged and represented by the newest, so a row costs one step per distinct value rather than per run.
 
 use super::rows::{MatchPath, PatternRowBuffer};
-use super::rules::{PatternPosition, PatternAutomaton, MatchStage};
+use super::rules::{MatchStage, PatternAutomaton, PatternPosition};
 use crate::error::Result;
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
@@ -36,7 +36,12 @@ pub trait ConditionEvaluator {
     /// Whether any condition reads an aggregate.
     fn adds_up(&self) -> bool;
     /// For each run, the aggregate states after adding the row as this variable.
-    fn sums(&mut self, variable: usize, rows: &PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<RunAggregateStates>>;
+    fn sums(
+        &mut self,
+        variable: usize,
+        rows: &PatternRowBuffer,
+        runs: &[&PartialMatch],
+    ) -> Result<Vec<RunAggregateStates>>;
     /// For each run, an encoding of everything that conditions can ever read from its rows. Runs with equal encodings
     /// behave identically.
     fn readable(&mut self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>>;
@@ -192,7 +197,12 @@ impl IndividualPartialMatches {
     }
 
     /// Merges runs that the conditions cannot distinguish.
-    fn join(&mut self, rules: &PatternAutomaton, rows: &mut PatternRowBuffer, judge: &mut dyn ConditionEvaluator) -> Result<()> {
+    fn join(
+        &mut self,
+        rules: &PatternAutomaton,
+        rows: &mut PatternRowBuffer,
+        judge: &mut dyn ConditionEvaluator,
+    ) -> Result<()> {
         let readable = judge.readable(rows, &self.runs.iter().collect::<Vec<_>>())?;
         let mut known = HashMap::new();
         let mut joined: VecDeque<PartialMatch> = VecDeque::new();
@@ -243,7 +253,8 @@ impl IndividualPartialMatches {
     pub fn heap_bytes(&self) -> usize {
         // Estimate from the first and last run: runs are similar in size, and measuring all of them for each row is too
         // expensive.
-        let one = |run: &PartialMatch| run.path.parts.len() * 8 + run.sums.iter().map(|sum| sum.len() + 16).sum::<usize>();
+        let one =
+            |run: &PartialMatch| run.path.parts.len() * 8 + run.sums.iter().map(|sum| sum.len() + 16).sum::<usize>();
         let older: usize = self.runs.iter().map(|run| run.older.len()).sum();
         let more = self.runs.back().map_or(0, one).max(self.runs.front().map_or(0, one));
         self.runs.len() * (size_of::<PartialMatch>() + more) + older * (size_of::<MatchPath>() + 32)
@@ -251,8 +262,14 @@ impl IndividualPartialMatches {
 }
 
 /// Computes all runs' transitions on the newest row, like [`PatternAutomaton::next`] but one variable at a time for all runs.
-fn ways(rules: &PatternAutomaton, rows: &mut PatternRowBuffer, runs: &VecDeque<PartialMatch>, judge: &mut dyn ConditionEvaluator) -> Result<Vec<RunTransition>> {
-    let begin = |run: &PartialMatch| run.path.parts.last().map_or((0, 0), |(variable, count)| (usize::from(*variable), *count));
+fn ways(
+    rules: &PatternAutomaton,
+    rows: &mut PatternRowBuffer,
+    runs: &VecDeque<PartialMatch>,
+    judge: &mut dyn ConditionEvaluator,
+) -> Result<Vec<RunTransition>> {
+    let begin =
+        |run: &PartialMatch| run.path.parts.last().map_or((0, 0), |(variable, count)| (usize::from(*variable), *count));
     // For each run, the variable to try next and the run's row count for that variable.
     let mut tries: Vec<(usize, u32)> = runs.iter().map(begin).collect();
     let mut next: Vec<RunTransition> = Vec::new();
@@ -269,7 +286,10 @@ fn ways(rules: &PatternAutomaton, rows: &mut PatternRowBuffer, runs: &VecDeque<P
             let count = to.1;
             if fits && rules.can_repeat(variable, count) {
                 let stage = rules.stage(variable, count + 1);
-                next.push(RunTransition { run, place: PatternPosition { variable: variable as u8, count: count + 1, stage } });
+                next.push(RunTransition {
+                    run,
+                    place: PatternPosition { variable: variable as u8, count: count + 1, stage },
+                });
             }
             *to = if rules.continues(variable, count, fits) { (variable + 1, 0) } else { (usize::MAX, 0) };
         }
@@ -278,7 +298,13 @@ fn ways(rules: &PatternAutomaton, rows: &mut PatternRowBuffer, runs: &VecDeque<P
 }
 
 /// Computes the aggregate states after each transition.
-fn sums(rules: &PatternAutomaton, rows: &PatternRowBuffer, runs: &VecDeque<PartialMatch>, next: &[RunTransition], judge: &mut dyn ConditionEvaluator) -> Result<Vec<RunAggregateStates>> {
+fn sums(
+    rules: &PatternAutomaton,
+    rows: &PatternRowBuffer,
+    runs: &VecDeque<PartialMatch>,
+    next: &[RunTransition],
+    judge: &mut dyn ConditionEvaluator,
+) -> Result<Vec<RunAggregateStates>> {
     let mut sums = vec![RunAggregateStates::new(); next.len()];
     if !judge.adds_up() {
         return Ok(sums);

@@ -1,9 +1,9 @@
 //! Evaluates a pattern's conditions and measures from their inputs (items): values of a run's rows, and aggregates over them.
 
 use super::individual_runs::{ConditionEvaluator, PartialMatch, RunAggregateStates};
-use super::rows::{DecodedPatternColumns, MatchPath, BufferedPatternRow, PatternRowBuffer};
+use super::rows::{BufferedPatternRow, DecodedPatternColumns, MatchPath, PatternRowBuffer};
 use crate::error::{ErrorContext, Result};
-use crate::expr::{EvalContext, CompiledExpr, known_as};
+use crate::expr::{CompiledExpr, EvalContext, known_as};
 use crate::keys::RowSelection;
 use crate::operator::accumulate::GroupAccumulators;
 use crate::operator::batches::pick;
@@ -17,7 +17,7 @@ use arrow_select::concat::concat;
 use arrow_select::interleave::interleave;
 use arrow_select::take::take;
 use ef_proto::expr::Expr;
-use ef_proto::plan::{PatternItem, Match, PatternItemKind, NavigationColumn};
+use ef_proto::plan::{Match, NavigationColumn, PatternItem, PatternItemKind};
 use ef_proto::schema::{Field, Schema};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -77,11 +77,14 @@ impl PatternExpressions {
         for (number, variable) in pattern.variables.iter().enumerate() {
             let is_current = |item: &usize| {
                 let PatternItem { variable, kind } = &pattern.items[*item];
-                variable.is_none_or(|of| of == number) && matches!(kind, PatternItemKind::Last(picked) if picked.offset == 0)
+                variable.is_none_or(|of| of == number)
+                    && matches!(kind, PatternItemKind::Last(picked) if picked.offset == 0)
             };
             conditions.push(match &variable.condition {
                 None => Condition::Always,
-                Some(expr) if read(expr).iter().all(is_current) => Condition::Row(CompiledExpr::compile(expr, &schema)?),
+                Some(expr) if read(expr).iter().all(is_current) => {
+                    Condition::Row(CompiledExpr::compile(expr, &schema)?)
+                }
                 Some(expr) => Condition::Run(CompiledExpr::compile(expr, &schema)?, read(expr)),
             });
         }
@@ -163,16 +166,28 @@ impl PatternExpressions {
     }
 
     /// Returns the `wanted` non-aggregate items with one value per path; every other item is a single NULL.
-    fn picked(&self, wanted: &BTreeSet<usize>, rows: &mut PatternRowBuffer, paths: &[&MatchPath], next: NextRowVariable) -> Result<Vec<ArrayRef>> {
+    fn picked(
+        &self,
+        wanted: &BTreeSet<usize>,
+        rows: &mut PatternRowBuffer,
+        paths: &[&MatchPath],
+        next: NextRowVariable,
+    ) -> Result<Vec<ArrayRef>> {
         let row_of = |rows: Range<u64>, kind: &PatternItemKind| match kind {
-            PatternItemKind::First(NavigationColumn { offset, .. }) => rows.start.checked_add(*offset).filter(|row| *row < rows.end),
-            PatternItemKind::Last(NavigationColumn { offset, .. }) => (*offset < rows.end - rows.start).then(|| rows.end - 1 - offset),
+            PatternItemKind::First(NavigationColumn { offset, .. }) => {
+                rows.start.checked_add(*offset).filter(|row| *row < rows.end)
+            }
+            PatternItemKind::Last(NavigationColumn { offset, .. }) => {
+                (*offset < rows.end - rows.start).then(|| rows.end - 1 - offset)
+            }
             PatternItemKind::Aggregate(_) => None,
         };
         let mut picked = Vec::new();
         for item in wanted {
             let PatternItem { variable, kind } = &self.items[*item];
-            if let PatternItemKind::First(NavigationColumn { column, .. }) | PatternItemKind::Last(NavigationColumn { column, .. }) = kind {
+            if let PatternItemKind::First(NavigationColumn { column, .. })
+            | PatternItemKind::Last(NavigationColumn { column, .. }) = kind
+            {
                 let from: Vec<Option<u64>> =
                     paths.iter().map(|path| row_of(path.rows(*variable, next), kind)).collect();
                 picked.push((*item, *column, from));
@@ -289,20 +304,32 @@ impl PatternExpressions {
     }
 
     /// Evaluates the measures: one column per measure, one row per match.
-    pub fn measures(&mut self, rows: &mut PatternRowBuffer, matches: &[MatchPath], now_ms: i64) -> Result<Vec<ArrayRef>> {
+    pub fn measures(
+        &mut self,
+        rows: &mut PatternRowBuffer,
+        matches: &[MatchPath],
+        now_ms: i64,
+    ) -> Result<Vec<ArrayRef>> {
         let mut values = self.picked(&self.measured, rows, &matches.iter().collect::<Vec<_>>(), None)?;
         let mut aggregates = std::mem::take(&mut self.aggregates);
         let made = self.add_up(&mut aggregates, rows, matches);
         self.aggregates = aggregates;
         made?.into_iter().for_each(|(item, sums)| values[item] = sums);
-        let make = |program: &mut CompiledExpr| program.evaluate_columns(&values, matches.len(), &EvalContext::at(now_ms));
+        let make =
+            |program: &mut CompiledExpr| program.evaluate_columns(&values, matches.len(), &EvalContext::at(now_ms));
         self.measures.iter_mut().map(make).collect()
     }
 
     /// Computes the aggregates that measures read, over each match's rows. If many matches end at the same row, a
     /// longer match reuses the state of the next shorter one, so that each row is added once.
-    fn add_up(&self, aggregates: &mut [PatternAggregate], rows: &PatternRowBuffer, matches: &[MatchPath]) -> Result<Vec<(usize, ArrayRef)>> {
-        let asked: Vec<&mut PatternAggregate> = aggregates.iter_mut().filter(|of| self.measured.contains(&of.item)).collect();
+    fn add_up(
+        &self,
+        aggregates: &mut [PatternAggregate],
+        rows: &PatternRowBuffer,
+        matches: &[MatchPath],
+    ) -> Result<Vec<(usize, ArrayRef)>> {
+        let asked: Vec<&mut PatternAggregate> =
+            aggregates.iter_mut().filter(|of| self.measured.contains(&of.item)).collect();
         if asked.is_empty() {
             return Ok(vec![]);
         }
@@ -313,7 +340,8 @@ impl PatternExpressions {
         let (mut made, mut state) = (Vec::new(), Vec::new());
         for PatternAggregate { item, accumulators, .. } in asked {
             // A user-defined aggregate may depend on the order of its rows.
-            let is_own = matches!(&self.items[*item].kind, PatternItemKind::Aggregate(aggregate) if aggregate.own.is_some());
+            let is_own =
+                matches!(&self.items[*item].kind, PatternItemKind::Aggregate(aggregate) if aggregate.own.is_some());
             let shares = matches.len() >= MANY && !is_own;
             accumulators.clear();
             accumulators.resize(matches.len());
@@ -404,7 +432,12 @@ impl ConditionEvaluator for CurrentPatternRow<'_> {
         self.items.aggregates.iter().any(|of| of.kept)
     }
 
-    fn sums(&mut self, variable: usize, rows: &PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<RunAggregateStates>> {
+    fn sums(
+        &mut self,
+        variable: usize,
+        rows: &PatternRowBuffer,
+        runs: &[&PartialMatch],
+    ) -> Result<Vec<RunAggregateStates>> {
         let kept: BTreeSet<usize> = self.items.aggregates.iter().filter(|of| of.kept).map(|of| of.item).collect();
         let mut sums = vec![RunAggregateStates::new(); runs.len()];
         self.add(variable, rows, runs, &kept)?;
@@ -425,7 +458,13 @@ impl ConditionEvaluator for CurrentPatternRow<'_> {
 
 impl CurrentPatternRow<'_> {
     /// Computes the `wanted` aggregates over each run's rows plus the current row.
-    fn add(&mut self, variable: usize, rows: &PatternRowBuffer, runs: &[&PartialMatch], wanted: &BTreeSet<usize>) -> Result<()> {
+    fn add(
+        &mut self,
+        variable: usize,
+        rows: &PatternRowBuffer,
+        runs: &[&PartialMatch],
+        wanted: &BTreeSet<usize>,
+    ) -> Result<()> {
         let groups: Vec<u32> = (0..runs.len() as u32).collect();
         let same = UInt32Array::from(vec![self.row as u32; runs.len()]);
         let mut columns = None;

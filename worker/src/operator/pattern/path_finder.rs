@@ -3,9 +3,9 @@
 //!
 //! Matches with the same end share a memo table, so each position is explored only once for all of them.
 
+use super::grouped_runs::{MatchEnd, MatchEndCause};
 use super::rows::{MatchPath, PatternRowBuffer};
-use super::rules::{PatternPosition, PatternAutomaton, MatchStage};
-use super::grouped_runs::{MatchEndCause, MatchEnd};
+use super::rules::{MatchStage, PatternAutomaton, PatternPosition};
 use std::collections::BTreeMap;
 
 /// How a path continues from a pattern position to the end of the match.
@@ -75,7 +75,8 @@ impl<'a> MatchPathFinder<'a> {
             match found.take() {
                 // The successor that was just tried reaches the end.
                 Some((next, rest)) if !matches!(rest, PathContinuation::Dead) => {
-                    let rest = if next.variable == place.variable { rest } else { PathContinuation::Turn(row + 1, next) };
+                    let rest =
+                        if next.variable == place.variable { rest } else { PathContinuation::Turn(row + 1, next) };
                     self.known.insert((row, place), rest);
                     found = Some((place, rest));
                     open.pop();
@@ -94,7 +95,12 @@ impl<'a> MatchPathFinder<'a> {
     }
 
     /// Returns a position's result if it is memoized or immediate. Otherwise pushes it onto `open` and returns None.
-    fn look(&mut self, row: u64, place: PatternPosition, open: &mut Vec<PathSearchFrame>) -> Option<(PatternPosition, PathContinuation)> {
+    fn look(
+        &mut self,
+        row: u64,
+        place: PatternPosition,
+        open: &mut Vec<PathSearchFrame>,
+    ) -> Option<(PatternPosition, PathContinuation)> {
         if let Some(rest) = self.known.get(&(row, place)) {
             return Some((place, *rest));
         }

@@ -99,8 +99,9 @@ impl PatternRowBuffer {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        let bytes =
-            |of: &DecodedPatternColumns| of.old.iter().chain(&of.new).map(|column| column.get_array_memory_size()).sum::<usize>();
+        let bytes = |of: &DecodedPatternColumns| {
+            of.old.iter().chain(&of.new).map(|column| column.get_array_memory_size()).sum::<usize>()
+        };
         self.heap + self.columns.as_ref().map_or(0, bytes)
     }
 }

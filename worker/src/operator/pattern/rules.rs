@@ -50,7 +50,11 @@ impl PatternAutomaton {
         let variables: Vec<VariableQuantifier> = pattern
             .variables
             .iter()
-            .map(|of| VariableQuantifier { least: of.least, most: of.most, greedy: of.greedy && of.most != Some(of.least) })
+            .map(|of| VariableQuantifier {
+                least: of.least,
+                most: of.most,
+                greedy: of.greedy && of.most != Some(of.least),
+            })
             .collect();
         let last_needed = variables.iter().rposition(|of| of.least > 0).unwrap_or(0);
         let before_last = variables.len().saturating_sub(1);

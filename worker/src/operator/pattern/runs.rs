@@ -3,13 +3,13 @@
 //! As in Flink, a run that started earlier has priority over later matches as long as it may still complete. Both
 //! WITHIN and AFTER MATCH SKIP remove runs oldest first.
 
-use super::individual_runs::{IndividualPartialMatches, ConditionEvaluator};
+use super::grouped_runs::{GroupedPartialMatches, MatchEnd};
+use super::individual_runs::{ConditionEvaluator, IndividualPartialMatches};
 use super::items::PatternExpressions;
-use super::rows::{MatchPath, BufferedPatternRow, PatternRowBuffer};
-use super::rules::PatternAutomaton;
-use super::grouped_runs::{MatchEnd, GroupedPartialMatches};
 use super::path_finder::MatchPathFinder;
-use crate::error::{ErrorCode, Error, Result};
+use super::rows::{BufferedPatternRow, MatchPath, PatternRowBuffer};
+use super::rules::PatternAutomaton;
+use crate::error::{Error, ErrorCode, Result};
 use crate::frame::END_OF_TIME;
 use std::collections::BTreeMap;
 
@@ -56,8 +56,12 @@ impl PatternKeyState {
                 self.begin_again(rules);
             }
             PartialMatchStorage::Rows => self.begin_again(rules),
-            PartialMatchStorage::New if items.are_simple() => self.kind = PartialMatchStorage::Together(GroupedPartialMatches::default(), BTreeMap::new()),
-            PartialMatchStorage::New => self.kind = PartialMatchStorage::Apart(IndividualPartialMatches::default(), BTreeMap::new()),
+            PartialMatchStorage::New if items.are_simple() => {
+                self.kind = PartialMatchStorage::Together(GroupedPartialMatches::default(), BTreeMap::new())
+            }
+            PartialMatchStorage::New => {
+                self.kind = PartialMatchStorage::Apart(IndividualPartialMatches::default(), BTreeMap::new())
+            }
             awake @ (PartialMatchStorage::Together(..) | PartialMatchStorage::Apart(..)) => self.kind = awake,
         }
         self.within_ms = rules.within_ms;
@@ -74,14 +78,21 @@ impl PatternKeyState {
     }
 
     /// Processes the next row and returns the matches that are now complete. Their rows stay available until [`PatternKeyState::trim`].
-    pub fn step(&mut self, rules: &PatternAutomaton, row: BufferedPatternRow, judge: &mut dyn ConditionEvaluator) -> Result<Vec<MatchPath>> {
+    pub fn step(
+        &mut self,
+        rules: &PatternAutomaton,
+        row: BufferedPatternRow,
+        judge: &mut dyn ConditionEvaluator,
+    ) -> Result<Vec<MatchPath>> {
         let mut complete = self.expire(rules, row.time_ms)?;
         let (number, fits) = (self.rows.end(), row.fits);
         self.rows.push(row);
         match &mut self.kind {
             PartialMatchStorage::Together(runs, done) => runs.step(rules, number, fits, done),
             PartialMatchStorage::Apart(runs, done) => runs.step(rules, &mut self.rows, judge, done)?,
-            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => return Err(asleep()),
+            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => {
+                return Err(asleep());
+            }
         }
         complete.extend(self.release(rules)?);
         Ok(complete)
@@ -102,7 +113,9 @@ impl PatternKeyState {
         match &mut self.kind {
             PartialMatchStorage::Together(runs, done) => runs.forget(until, Some(last), done),
             PartialMatchStorage::Apart(runs, done) => runs.forget(until, true, done),
-            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => return Err(asleep()),
+            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => {
+                return Err(asleep());
+            }
         }
         self.release(rules)
     }
@@ -134,7 +147,9 @@ impl PatternKeyState {
                     complete.push(path);
                 }
             }
-            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => return Err(asleep()),
+            PartialMatchStorage::New | PartialMatchStorage::Rows | PartialMatchStorage::Earlier(..) => {
+                return Err(asleep());
+            }
         }
         Ok(complete)
     }
@@ -145,7 +160,9 @@ impl PatternKeyState {
         match &self.kind {
             PartialMatchStorage::New | PartialMatchStorage::Rows => (first(), None),
             PartialMatchStorage::Together(runs, done) => (runs.oldest(), done.keys().next().copied()),
-            PartialMatchStorage::Apart(runs, done) | PartialMatchStorage::Earlier(runs, done) => (runs.oldest(), done.keys().next().copied()),
+            PartialMatchStorage::Apart(runs, done) | PartialMatchStorage::Earlier(runs, done) => {
+                (runs.oldest(), done.keys().next().copied())
+            }
         }
     }
 
@@ -174,7 +191,9 @@ impl PatternKeyState {
         let runs = match &self.kind {
             PartialMatchStorage::New | PartialMatchStorage::Rows => 0,
             PartialMatchStorage::Together(runs, done) => runs.heap_bytes() + done.len() * 40,
-            PartialMatchStorage::Apart(runs, done) | PartialMatchStorage::Earlier(runs, done) => runs.heap_bytes() + done.len() * 80,
+            PartialMatchStorage::Apart(runs, done) | PartialMatchStorage::Earlier(runs, done) => {
+                runs.heap_bytes() + done.len() * 80
+            }
         };
         self.rows.heap_bytes() + runs
     }

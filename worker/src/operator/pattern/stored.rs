@@ -6,7 +6,7 @@
 //! Version 1 had no header and stored a variable for each row of a run. It starts with a row number, which is never −1.
 
 use super::individual_runs::{IndividualPartialMatches, PartialMatch};
-use super::rows::{MatchPath, BufferedPatternRow, PatternRowBuffer};
+use super::rows::{BufferedPatternRow, MatchPath, PatternRowBuffer};
 use super::runs::{PartialMatchStorage, PatternKeyState};
 use crate::error::{Error, Result};
 use crate::operator::keyed::{KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
@@ -45,7 +45,8 @@ impl KeyedStateEntry for PatternKeyState {
             }
         }
         let Some((runs, done)) = lists else { return };
-        let each: Vec<(&PartialMatch, MatchPath)> = runs.iter().flat_map(|run| run.paths().map(move |path| (run, path))).collect();
+        let each: Vec<(&PartialMatch, MatchPath)> =
+            runs.iter().flat_map(|run| run.paths().map(move |path| (run, path))).collect();
         out.extend_from_slice(&(each.len() as u32).to_le_bytes());
         for (PartialMatch { sums, waits, .. }, path) in each {
             out.push(u8::from(*waits));
@@ -70,7 +71,11 @@ impl KeyedStateEntry for PatternKeyState {
         let mut rows = PatternRowBuffer::begin(take_i64(bytes)? as u64);
         for _ in 0..take_u32(bytes)? {
             let (time_ms, row) = (take_i64(bytes)?, take_bytes(bytes)?);
-            rows.push(BufferedPatternRow { time_ms, fits: if kind == ROWS { take_i64(bytes)? as u64 } else { 0 }, bytes: row });
+            rows.push(BufferedPatternRow {
+                time_ms,
+                fits: if kind == ROWS { take_i64(bytes)? as u64 } else { 0 },
+                bytes: row,
+            });
         }
         if kind == ROWS {
             return Ok(PatternKeyState { rows, kind: PartialMatchStorage::Rows, within_ms, is_awaited });
@@ -86,7 +91,11 @@ impl KeyedStateEntry for PatternKeyState {
             done.insert(path.start, path);
         }
         let runs = IndividualPartialMatches::new(runs);
-        let kind = if kind == APART { PartialMatchStorage::Apart(runs, done) } else { PartialMatchStorage::Earlier(runs, done) };
+        let kind = if kind == APART {
+            PartialMatchStorage::Apart(runs, done)
+        } else {
+            PartialMatchStorage::Earlier(runs, done)
+        };
         Ok(PatternKeyState { rows, kind, within_ms, is_awaited })
     }
 
@@ -144,5 +153,10 @@ fn earlier(first: u64, bytes: &mut &[u8]) -> Result<PatternKeyState> {
     // Version 1 kept a match among the runs until it was emitted.
     runs.retain(|run: &PartialMatch| !done.contains_key(&run.path.start));
     let (within_ms, is_awaited) = (u64::try_from(within).ok(), !done.is_empty());
-    Ok(PatternKeyState { rows, kind: PartialMatchStorage::Earlier(IndividualPartialMatches::new(runs), done), within_ms, is_awaited })
+    Ok(PatternKeyState {
+        rows,
+        kind: PartialMatchStorage::Earlier(IndividualPartialMatches::new(runs), done),
+        within_ms,
+        is_awaited,
+    })
 }

@@ -1,15 +1,18 @@
 //! Compares matches with a naive recomputation for random patterns, across restarts and spills, and tests restoring
 //! older state formats.
 
-mod version_1;
 mod plain;
+mod version_1;
 
 use super::*;
-use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of};
+use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of};
 use crate::state::StateStoreKind;
 use arrow_array::{Int64Array, TimestampMillisecondArray};
 use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
-use ef_proto::plan::{AggregateCall, AggregateFunction, PatternItem, PatternItemKind, NavigationColumn, MatchSkipStrategy, PatternVariable};
+use ef_proto::plan::{
+    AggregateCall, AggregateFunction, MatchSkipStrategy, NavigationColumn, PatternItem, PatternItemKind,
+    PatternVariable,
+};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 use plain::{NaiveCondition, NaivePattern, NaiveRunValue};
 use rand::rngs::SmallRng;
@@ -101,7 +104,10 @@ fn numbers(world: &OperatorTestEnv) -> Vec<Vec<Option<i64>>> {
 /// A random pattern and its plan. The measures are the start and end time, then each variable's row count and sum.
 fn random(rng: &mut SmallRng) -> (NaivePattern, plan::Match) {
     let count = rng.random_range(1..5);
-    let mut items = vec![PatternItem { variable: None, kind: PatternItemKind::First(NavigationColumn { column: 1, offset: 0 }) }, last(None, 1)];
+    let mut items = vec![
+        PatternItem { variable: None, kind: PatternItemKind::First(NavigationColumn { column: 1, offset: 0 }) },
+        last(None, 1),
+    ];
     for variable in 0..count {
         items.extend([sum(Some(variable), AggregateFunction::Count), sum(Some(variable), AggregateFunction::Sum)]);
     }
@@ -116,7 +122,14 @@ fn random(rng: &mut SmallRng) -> (NaivePattern, plan::Match) {
         let mut condition = None;
         if rng.random_bool(0.85) {
             let low = rng.random_range(0..4);
-            let reads = [NaiveRunValue::First(0), NaiveRunValue::First(1), NaiveRunValue::Last(0), NaiveRunValue::Last(1), NaiveRunValue::Sum, NaiveRunValue::Count];
+            let reads = [
+                NaiveRunValue::First(0),
+                NaiveRunValue::First(1),
+                NaiveRunValue::Last(0),
+                NaiveRunValue::Last(1),
+                NaiveRunValue::Sum,
+                NaiveRunValue::Count,
+            ];
             let run = (
                 Some(rng.random_range(0..count)).filter(|_| rng.random_bool(0.6)),
                 reads[rng.random_range(0..reads.len())],
@@ -150,7 +163,11 @@ fn random(rng: &mut SmallRng) -> (NaivePattern, plan::Match) {
     let is_later =
         |variable: &usize| variables[*variable].least > 0 && variables[..*variable].iter().any(|of| of.least > 0);
     let later = (1..count).find(is_later).filter(|_| rng.random_bool(0.4));
-    let skips = if later.is_some() { [MatchSkipStrategy::ToFirst, MatchSkipStrategy::ToLast] } else { [MatchSkipStrategy::PastLast, MatchSkipStrategy::ToNext] };
+    let skips = if later.is_some() {
+        [MatchSkipStrategy::ToFirst, MatchSkipStrategy::ToLast]
+    } else {
+        [MatchSkipStrategy::PastLast, MatchSkipStrategy::ToNext]
+    };
     let skip = skips[rng.random_range(0..2)];
     let mut made = plan(variables.clone(), items);
     made.measures.truncate(measured);
@@ -196,7 +213,10 @@ fn matches_are_those_of_a_plain_recomputation() {
                 let rows = &rows[*start..start + of.len()];
                 let mut made = vec![Some(key), Some(rows[0].time), Some(rows[of.len() - 1].time)];
                 for variable in 0..pattern.variables.len() {
-                    made.extend([NaiveRunValue::Count, NaiveRunValue::Sum].map(|what| plain::read(rows, of, Some(variable), what)));
+                    made.extend(
+                        [NaiveRunValue::Count, NaiveRunValue::Sum]
+                            .map(|what| plain::read(rows, of, Some(variable), what)),
+                    );
                 }
                 made
             };
@@ -298,11 +318,14 @@ fn many_matches_that_end_together_have_sums_of_their_own() {
 #[test]
 fn keys_without_runs_are_forgotten() {
     let variables = || vec![exactly(1, Some(at_least(0, 5))), exactly(1, Some(at_least(0, 7)))];
-    for (store, within_ms) in [(StateStoreKind::Memory, Some(10_000)), (StateStoreKind::Disk, Some(10_000)), (StateStoreKind::Disk, None)] {
+    for (store, within_ms) in
+        [(StateStoreKind::Memory, Some(10_000)), (StateStoreKind::Disk, Some(10_000)), (StateStoreKind::Disk, None)]
+    {
         let plan = plan::Match { within_ms, ..plan(variables(), vec![last(None, 2)]) };
         let (mut operator, mut world) = started(&plan, store);
         // The last row of these keys starts no run.
-        let rows: Vec<plain::NaivePatternRow> = (0..100).flat_map(|key| [row(key, 1_000, 6), row(key, 1_001, 2)]).collect();
+        let rows: Vec<plain::NaivePatternRow> =
+            (0..100).flat_map(|key| [row(key, 1_000, 6), row(key, 1_001, 2)]).collect();
         operator.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
         operator.snapshot(&mut world.store).expect("written");
         assert!(world.store.map.is_empty(), "{} keys have state", world.store.map.len());

@@ -1,7 +1,7 @@
 //! The open sessions of each key, with their aggregates and timers. [`super::cold`] has their layout in the store.
 
 use super::cold::{self, SpilledSessionTimers};
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use crate::keys::{NO_GROUP, RowSelection};
 use crate::operator::accumulate::GroupAccumulators;
 use crate::operator::state::{KeySlots, KeyedValues};

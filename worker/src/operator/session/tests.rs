@@ -195,7 +195,10 @@ fn spilled_sessions_take_no_memory_and_fire_at_their_time() {
     assert_eq!(rows_of(&out.sink.main).len(), 19_999);
     operator.on_watermark(114, &mut out.scope()).unwrap();
     let last = sorted(rows_of(&out.sink.main).split_off(19_999));
-    assert_eq!(last, [[-1, 1, 105, 115, 114].map(TestValue::Int).to_vec(), [7, 2, 100, 115, 114].map(TestValue::Int).to_vec()]);
+    assert_eq!(
+        last,
+        [[-1, 1, 105, 115, 114].map(TestValue::Int).to_vec(), [7, 2, 100, 115, 114].map(TestValue::Int).to_vec()]
+    );
     operator.snapshot(&mut out.store).unwrap();
     assert!(out.store.map.is_empty(), "no session, no timer is left");
 }

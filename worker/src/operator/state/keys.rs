@@ -7,7 +7,7 @@ use super::sweep::StoreSweep;
 use crate::error::{Error, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::{KeyTable, RowSelection, hash_rows};
-use crate::state::{StateStoreKind, KeyedStateStore};
+use crate::state::{KeyedStateStore, StateStoreKind};
 use arrow_array::ArrayRef;
 use ef_proto::keys::key_group;
 use ef_proto::schema::DataType;

@@ -12,7 +12,7 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 
-pub use keys::{KeySlots, ChunkedStoreScan};
+pub use keys::{ChunkedStoreScan, KeySlots};
 
 use super::store_keys::SortedStoreKeys;
 use crate::error::{Error, Result};
@@ -179,7 +179,12 @@ impl<V: KeyedValues> KeyedState<V> {
     }
 
     /// Returns the slot of each row's key. Keys that are not in memory get a new slot and are loaded from the store.
-    pub fn find(&mut self, keys: &[ArrayRef], rows: RowSelection<'_>, store: &mut dyn KeyedStateStore) -> Result<Vec<u32>> {
+    pub fn find(
+        &mut self,
+        keys: &[ArrayRef],
+        rows: RowSelection<'_>,
+        store: &mut dyn KeyedStateStore,
+    ) -> Result<Vec<u32>> {
         let mut slots = Vec::new();
         self.find_into(keys, rows, &mut slots, store)?;
         Ok(slots)

@@ -45,7 +45,9 @@ fn started(kind: &OperatorKind) -> Box<dyn StreamOperator> {
     let time = DataType::Timestamp(TimestampUnit::Milli);
     let bounds = [("window_start", time.clone()), ("window_end", time.clone()), ("window_time", time)];
     let (input, output) = match kind {
-        OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Slices => (input(), partial(aggregates)),
+        OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Slices => {
+            (input(), partial(aggregates))
+        }
         OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global => {
             (partial(aggregates), output(&KEYS, aggregates, &bounds))
         }
@@ -91,7 +93,8 @@ fn windows_of(window: &WindowKind, times: &[i64]) -> BTreeMap<(i64, i64), Vec<us
 
 fn results(calls: &Calls, rows: &[&(Vec<TestValue>, bool)]) -> Vec<TestValue> {
     let of = |(call, sees_all): &(AggregateCall, bool)| {
-        let seen: Vec<&Vec<TestValue>> = rows.iter().filter(|(_, later)| *sees_all || *later).map(|(row, _)| row).collect();
+        let seen: Vec<&Vec<TestValue>> =
+            rows.iter().filter(|(_, later)| *sees_all || *later).map(|(row, _)| row).collect();
         naive(call, &seen)
     };
     calls.iter().map(of).collect()
@@ -121,7 +124,13 @@ fn expected(window: Option<&WindowKind>, calls: &Calls, rows: &[(Vec<TestValue>,
     sorted(out)
 }
 
-fn change(rng: &mut SmallRng, mergeable: bool, kind: StateStoreKind, window: Option<WindowKind>, phase: AggregationPhase) {
+fn change(
+    rng: &mut SmallRng,
+    mergeable: bool,
+    kind: StateStoreKind,
+    window: Option<WindowKind>,
+    phase: AggregationPhase,
+) {
     let all = aggregates(mergeable);
     let any = |rng: &mut SmallRng| all[rng.random_range(0..all.len())].clone();
     let written: Vec<AggregateCall> = (0..rng.random_range(1..6)).map(|_| any(rng)).collect();
@@ -151,7 +160,8 @@ fn change(rng: &mut SmallRng, mergeable: bool, kind: StateStoreKind, window: Opt
         None => groups(aggregates),
     };
     let (before, after) = (of(&written), of(&now));
-    let heir = StateInheritance { old: OperatorId(1), new: OperatorId(2), written, from, ..StateInheritance::default() };
+    let heir =
+        StateInheritance { old: OperatorId(1), new: OperatorId(2), written, from, ..StateInheritance::default() };
 
     let mut rows: Vec<(Vec<TestValue>, bool)> = Vec::new();
     let mut world = OperatorTestEnv::new(kind);
@@ -190,7 +200,8 @@ fn change(rng: &mut SmallRng, mergeable: bool, kind: StateStoreKind, window: Opt
 
     let mut found = rows_of(&world.sink.main);
     if phase == AggregationPhase::Slices {
-        let mut above = started(&windows(window.clone().expect("slices are of windows"), AggregationPhase::Global, &now));
+        let mut above =
+            started(&windows(window.clone().expect("slices are of windows"), AggregationPhase::Global, &now));
         let mut cloud = OperatorTestEnv::new(StateStoreKind::Memory);
         above.restore(&mut cloud.store, &[]).unwrap();
         for batch in std::mem::take(&mut world.sink.main) {

@@ -1,7 +1,7 @@
 //! Tests that each row is joined with the version valid at its time, for any arrival order and across restarts and spills.
 
 use super::*;
-use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of, sorted};
 use crate::state::StateStoreKind;
 use arrow_array::{Int8Array, Int64Array, TimestampMillisecondArray};
 use ef_proto::expr::{BinaryOp, Expr};
@@ -44,7 +44,9 @@ fn batch(rows: &[Row], right: bool) -> RecordBatch {
 }
 
 fn naive(plan: &plan::TemporalJoin, left: &[Row], right: &[Row], watermark: i64) -> Vec<Vec<TestValue>> {
-    let line = |row: &Row| [row.key.map_or(TestValue::Null, TestValue::Int), TestValue::Int(row.time), TestValue::Int(row.value)];
+    let line = |row: &Row| {
+        [row.key.map_or(TestValue::Null, TestValue::Int), TestValue::Int(row.time), TestValue::Int(row.value)]
+    };
     let mut out = Vec::new();
     for row in left.iter().filter(|row| row.time <= watermark || row.key.is_none()) {
         let mut version = None;

@@ -3,8 +3,8 @@
 
 use super::tally::{TimeSeriesTally, take_f64};
 use crate::error::Result;
-use crate::operator::slice_boundaries::SliceBoundaries;
 use crate::operator::keyed::{KeyedStateEntry, take_i64, take_u32};
+use crate::operator::slice_boundaries::SliceBoundaries;
 use ef_proto::plan::TimeSeriesCall;
 
 /// When a key's partial time-series aggregates are emitted.
@@ -116,7 +116,8 @@ impl TimeSeriesState {
     fn count(&mut self, rules: &TimeSeriesSettings, until_ms: i64) {
         self.sort();
         let mut counted = 0;
-        for BufferedReading { time_ms, value, aggregate } in self.waiting.iter().take_while(|reading| reading.time_ms <= until_ms)
+        for BufferedReading { time_ms, value, aggregate } in
+            self.waiting.iter().take_while(|reading| reading.time_ms <= until_ms)
         {
             if *time_ms > self.session_end(rules) {
                 break;
@@ -133,14 +134,22 @@ impl TimeSeriesState {
     /// The last time at which a row belongs to the open session.
     fn session_end(&self, rules: &TimeSeriesSettings) -> i64 {
         match rules.periods {
-            TimeSeriesPeriods::Sessions(gap_ms) if self.counted_ms != i64::MIN => self.counted_ms.saturating_add(gap_ms),
+            TimeSeriesPeriods::Sessions(gap_ms) if self.counted_ms != i64::MIN => {
+                self.counted_ms.saturating_add(gap_ms)
+            }
             _ => NEVER,
         }
     }
 
     /// Closes the period that is due at `until_ms`, and passes its time and tallies to `send`. No value is carried
     /// forward beyond `last_ms`.
-    pub fn close(&mut self, rules: &TimeSeriesSettings, until_ms: i64, last_ms: i64, send: impl FnOnce(i64, &[TimeSeriesTally])) {
+    pub fn close(
+        &mut self,
+        rules: &TimeSeriesSettings,
+        until_ms: i64,
+        last_ms: i64,
+        send: impl FnOnce(i64, &[TimeSeriesTally]),
+    ) {
         let time_ms = match rules.periods {
             TimeSeriesPeriods::Slices(_) => self.close_slice(rules, last_ms),
             _ => {
@@ -154,7 +163,8 @@ impl TimeSeriesState {
         self.tallies.iter_mut().for_each(TimeSeriesTally::clear_parts);
         if let TimeSeriesPeriods::Slices(borders) = &rules.periods {
             let end_ms = time_ms + 1;
-            let holds = self.tallies.iter().zip(&rules.figures).any(|(tally, aggregate)| tally.holds_at(aggregate, end_ms));
+            let holds =
+                self.tallies.iter().zip(&rules.figures).any(|(tally, aggregate)| tally.holds_at(aggregate, end_ms));
             self.due_ms =
                 if holds && end_ms < last_ms { borders.after(end_ms) - 1 } else { self.first_due(rules, time_ms) };
             self.waiting.shrink_to(2 * self.waiting.len() + SPARE_READINGS);
@@ -179,7 +189,10 @@ impl TimeSeriesState {
                 reading.value = f64::NAN;
             }
         }
-        self.tallies.iter_mut().zip(&rules.figures).for_each(|(tally, aggregate)| tally.hold(aggregate, end_ms.min(last_ms)));
+        self.tallies
+            .iter_mut()
+            .zip(&rules.figures)
+            .for_each(|(tally, aggregate)| tally.hold(aggregate, end_ms.min(last_ms)));
         self.due_ms
     }
 }
@@ -204,7 +217,8 @@ impl KeyedStateEntry for TimeSeriesState {
         let (counted_ms, due_ms) = (take_i64(bytes)?, take_i64(bytes)?);
         let (has_row, tallies, readings) = (take_u32(bytes)? != 0, take_u32(bytes)?, take_u32(bytes)?);
         let tallies = (0..tallies).map(|_| TimeSeriesTally::get(bytes)).collect::<Result<_>>()?;
-        let reading = |_| Ok(BufferedReading { time_ms: take_i64(bytes)?, value: take_f64(bytes)?, aggregate: take_u32(bytes)? });
+        let reading =
+            |_| Ok(BufferedReading { time_ms: take_i64(bytes)?, value: take_f64(bytes)?, aggregate: take_u32(bytes)? });
         let waiting: Vec<BufferedReading> = (0..readings).map(reading).collect::<Result<_>>()?;
         let least_ms = waiting.iter().map(|reading| reading.time_ms).min().unwrap_or(NEVER);
         Ok(TimeSeriesState { waiting, is_sorted: false, least_ms, counted_ms, due_ms, has_row, tallies })

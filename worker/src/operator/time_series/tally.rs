@@ -23,8 +23,14 @@ pub struct TimeSeriesTally {
 }
 
 impl TimeSeriesTally {
-    pub const EMPTY: TimeSeriesTally =
-        TimeSeriesTally { read_ms: i64::MIN, value: f64::NAN, doubted: f64::NAN, counted_ms: 0, amount: f64::NAN, time_ms: 0 };
+    pub const EMPTY: TimeSeriesTally = TimeSeriesTally {
+        read_ms: i64::MIN,
+        value: f64::NAN,
+        doubted: f64::NAN,
+        counted_ms: 0,
+        amount: f64::NAN,
+        time_ms: 0,
+    };
 
     pub fn has_value(&self) -> bool {
         !self.value.is_nan()

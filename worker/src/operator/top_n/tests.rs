@@ -1,7 +1,7 @@
 //! Tests that the materialized output is each key's top N, for any arrival order and across restarts and spills.
 
 use super::*;
-use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of, sorted};
 use crate::state::StateStoreKind;
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
@@ -180,7 +180,8 @@ fn newest_row_is_the_last_arrival_among_equal_times() {
                 restart(&mut top, &mut fresh, &mut world);
                 top = fresh;
             }
-            let place = |row: &&(i64, i64, i64)| if time == TimeDomain::Processing { (0, row.2) } else { (row.1, row.2) };
+            let place =
+                |row: &&(i64, i64, i64)| if time == TimeDomain::Processing { (0, row.2) } else { (row.1, row.2) };
             let newest = (0..4).filter_map(|key| all.iter().filter(|row| row.0 == key).max_by_key(place));
             let expected = newest.map(|(key, at, id)| [*key, *at, *id].map(TestValue::Int).to_vec()).collect();
             assert_eq!(left_over(&world.sink.main), sorted(expected), "seed {seed}, {store:?}, {time:?}");

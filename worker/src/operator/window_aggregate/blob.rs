@@ -5,7 +5,7 @@
 //! Version 3 first lists the windows that fired early while the input was idle: their count, then each end and start.
 //! It is written only if there are such windows.
 
-use super::pane::{WindowPane, SliceSpan};
+use super::pane::{SliceSpan, WindowPane};
 use crate::error::{Error, Result};
 use crate::operator::group_set::KeyGroupSet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,12 @@ pub struct WindowAggregateBlob {
     pub slices: Vec<(SliceSpan, KeyGroupSet)>,
 }
 
-pub fn write(progress: i64, arrived: u64, shown: &BTreeSet<SliceSpan>, panes: &BTreeMap<SliceSpan, WindowPane>) -> Vec<u8> {
+pub fn write(
+    progress: i64,
+    arrived: u64,
+    shown: &BTreeSet<SliceSpan>,
+    panes: &BTreeMap<SliceSpan, WindowPane>,
+) -> Vec<u8> {
     let words = panes.values().map(|pane| pane.stored.words().len()).max().unwrap_or(0);
     let mut blob = vec![if shown.is_empty() { VERSION } else { WITH_SHOWN }];
     let mut put = |number: u64| blob.extend_from_slice(&number.to_le_bytes());

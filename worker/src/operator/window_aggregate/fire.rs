@@ -1,6 +1,6 @@
 //! Fires windows: merges a window's slices, emits the result and drops the slices that no later window needs.
 
-use super::pane::{WindowPane, SliceSpan};
+use super::pane::{SliceSpan, WindowPane};
 use super::{SPARE, WindowAggregateOperator};
 use crate::error::Result;
 use crate::frame::BATCH_ROWS;

@@ -1,7 +1,7 @@
 //! Merges the slices of one window. The key table is reused across windows and each slice caches its groups' indexes in
 //! it, so overlapping windows merge accumulators without hashing keys again.
 
-use super::pane::{WindowPane, SliceSpan};
+use super::pane::{SliceSpan, WindowPane};
 use crate::error::Result;
 use crate::keys::{KeyTable, RowSelection, hash_rows};
 use crate::operator::accumulate::GroupAccumulators;

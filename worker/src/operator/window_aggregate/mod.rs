@@ -8,15 +8,15 @@
 //! At a site (`AggregationPhase::Slices`), windows are not merged: a slice is emitted as partial results when the watermark passes
 //! its end. Later rows for it that still belong to an open window are emitted with the next watermark.
 
-use super::{StreamOperator, OperatorContext, UntimelyRowCounts, key_types};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
-use crate::state::{StateStoreKind, KeyedStateStore};
+use crate::state::{KeyedStateStore, StateStoreKind};
 use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
 use ef_proto::checkpoint::StateSummary;
-use ef_proto::plan::{self, AggregateCall, AggregateFunction, EdgeOutput, AggregationPhase, TimeDomain, WindowKind};
+use ef_proto::plan::{self, AggregateCall, AggregateFunction, AggregationPhase, EdgeOutput, TimeDomain, WindowKind};
 use ef_proto::schema::{DataType, Schema};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,16 +24,16 @@ use std::ops::Range;
 
 mod blob;
 mod count;
+mod early_firing;
 mod fire;
 mod merged;
 mod pane;
 mod rows;
-mod early_firing;
 pub(super) mod slicer;
 use blob::WindowAggregateBlob;
-use merged::SliceMergeTable;
-use pane::{WindowPane, SliceSpan};
 use early_firing::EarlyFiredWindows;
+use merged::SliceMergeTable;
+use pane::{SliceSpan, WindowPane};
 use slicer::WindowSlicer;
 
 /// A local aggregate flushes its partial results when it exceeds either limit.

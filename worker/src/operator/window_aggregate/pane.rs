@@ -12,7 +12,7 @@ use crate::keys::{KeyTable, RowSelection};
 use crate::operator::accumulate::GroupAccumulators;
 use crate::operator::group_set::KeyGroupSet;
 use crate::operator::store_keys::SortedStoreKeys;
-use crate::state::{StateStoreKind, KeyedStateStore};
+use crate::state::{KeyedStateStore, StateStoreKind};
 use arrow_array::ArrayRef;
 use ef_proto::keys::key_group;
 use ef_proto::plan::AggregateCall;

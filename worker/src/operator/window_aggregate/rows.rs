@@ -2,7 +2,7 @@
 
 use super::pane::SliceSpan;
 use super::{SliceAssignBuffers, WindowAggregateOperator, per_milli};
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::keys::{RowSelection, as_i64, hash_rows};
 use crate::operator::accumulate::GroupAccumulators;
 use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, UInt32Array};
@@ -67,8 +67,9 @@ impl WindowAggregateOperator {
         };
         match (&self.plan.window, self.plan.phase, self.plan.time) {
             (_, AggregationPhase::Global, _) => {
-                let slicer =
-                    self.slicer.ok_or_else(|| Error::new(ErrorCode::Internal, "attached windows have no two phases"))?;
+                let slicer = self
+                    .slicer
+                    .ok_or_else(|| Error::new(ErrorCode::Internal, "attached windows have no two phases"))?;
                 let width = batch.num_columns();
                 let ends = long(batch.column(width - 2))?;
                 let counts = long(batch.column(width - 1))?;

@@ -13,7 +13,12 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 
-fn plan(window: &WindowKind, keys: &[usize], phase: AggregationPhase, aggregates: &[AggregateCall]) -> plan::WindowAggregate {
+fn plan(
+    window: &WindowKind,
+    keys: &[usize],
+    phase: AggregationPhase,
+    aggregates: &[AggregateCall],
+) -> plan::WindowAggregate {
     plan::WindowAggregate {
         window: window.clone(),
         time: TimeDomain::Event { column: TIME },
@@ -123,7 +128,14 @@ fn pass_on(between: &mut OperatorTestEnv, global: &mut WindowAggregateOperator, 
 }
 
 /// Runs one random history; false where operator and oracle differ. `first`: the phase before the global one.
-fn agrees(seed: u64, window: &WindowKind, keys: &[usize], first: Option<AggregationPhase>, kind: StateStoreKind, broken: bool) -> bool {
+fn agrees(
+    seed: u64,
+    window: &WindowKind,
+    keys: &[usize],
+    first: Option<AggregationPhase>,
+    kind: StateStoreKind,
+    broken: bool,
+) -> bool {
     let mut rng = SmallRng::seed_from_u64(seed);
     let two_phase = first.is_some();
     let aggregates = aggregates(two_phase);
@@ -137,10 +149,12 @@ fn agrees(seed: u64, window: &WindowKind, keys: &[usize], first: Option<Aggregat
             .unwrap()
     };
     let first = first.unwrap_or(AggregationPhase::Local);
-    let make_below =
-        || WindowAggregateOperator::new(&plan(window, keys, first, &aggregates), &input(), &partial, 16, 0..16).unwrap();
+    let make_below = || {
+        WindowAggregateOperator::new(&plan(window, keys, first, &aggregates), &input(), &partial, 16, 0..16).unwrap()
+    };
     let mut below = make_below();
-    let mut between = OperatorTestEnv::new(if first == AggregationPhase::Slices { kind } else { StateStoreKind::Memory });
+    let mut between =
+        OperatorTestEnv::new(if first == AggregationPhase::Slices { kind } else { StateStoreKind::Memory });
     below.restore(&mut between.store, &[]).unwrap();
     let mut operator = make();
     let mut out = OperatorTestEnv::new(kind);
@@ -221,7 +235,8 @@ fn agrees(seed: u64, window: &WindowKind, keys: &[usize], first: Option<Aggregat
     oracle.watermark(END_OF_TIME);
     late += operator.untimely().late_rows + below.untimely().late_rows;
     let got = rows_of(&out.sink.main);
-    let ends: Vec<i64> = got.iter().map(|row| if let TestValue::Int(end) = row[row.len() - 2] { end } else { 0 }).collect();
+    let ends: Vec<i64> =
+        got.iter().map(|row| if let TestValue::Int(end) = row[row.len() - 2] { end } else { 0 }).collect();
     assert!(ends.is_sorted(), "windows must leave in order of their ends");
     if !two_phase {
         let late_rows: usize = out.sink.late.iter().map(RecordBatch::num_rows).sum();
@@ -303,7 +318,8 @@ fn keys_that_come_and_go_are_counted_rightly_and_forgotten() {
     let window = WindowKind::Hop { size_ms: 20, slide_ms: 10, offset_ms: 0 };
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan(&window, &[0], AggregationPhase::Single, &count);
-    let mut operator = WindowAggregateOperator::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
+    let mut operator =
+        WindowAggregateOperator::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
     let mut out = OperatorTestEnv::new(StateStoreKind::Memory);
     let mut rng = SmallRng::seed_from_u64(1);
     let (slices, keys) = (12, 700);

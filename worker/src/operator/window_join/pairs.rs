@@ -61,7 +61,13 @@ impl WindowHashJoin {
     }
 
     /// Emits the join of the two sets, in batches of [`BATCH_ROWS`] at most.
-    pub fn join(&mut self, left: &RecordBatch, right: &RecordBatch, now_ms: i64, out: &mut dyn OutputCollector) -> Result<()> {
+    pub fn join(
+        &mut self,
+        left: &RecordBatch,
+        right: &RecordBatch,
+        now_ms: i64,
+        out: &mut dyn OutputCollector,
+    ) -> Result<()> {
         if self.keys[0].is_empty() {
             let (l, r) = (vec![Some(()); left.num_rows()], vec![Some(()); right.num_rows()]);
             return self.join_by(left, right, &l, &r, now_ms, out);
@@ -185,7 +191,13 @@ impl WindowHashJoin {
     }
 
     /// Emits the unmatched rows of one side (0 left, 1 right), padded with NULLs for the other.
-    fn emit_alone(&self, batch: &RecordBatch, matched: &[bool], side: usize, out: &mut dyn OutputCollector) -> Result<()> {
+    fn emit_alone(
+        &self,
+        batch: &RecordBatch,
+        matched: &[bool],
+        side: usize,
+        out: &mut dyn OutputCollector,
+    ) -> Result<()> {
         each_piece(matched, false, |rows| {
             let other = if side == 0 { &self.right } else { &self.left };
             let nulls = other.fields().iter().map(|field| new_null_array(field.data_type(), rows.len()));

@@ -5,7 +5,7 @@
 //! little endian) and the row in Arrow's row format. Chunks are never modified, and are deleted when their window has
 //! fired.
 
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::hash_rows;
 use crate::state::KeyedStateStore;

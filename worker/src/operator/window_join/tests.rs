@@ -5,7 +5,7 @@ use crate::error::ErrorCode;
 use crate::operator::OutputCollector;
 use crate::operator::map_store::SortedMapStore;
 use arrow_array::{ArrayRef, BooleanArray, Float64Array, Int64Array, StringArray, TimestampMillisecondArray};
-use ef_proto::plan::{JoinKind, EdgeOutput};
+use ef_proto::plan::{EdgeOutput, JoinKind};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
@@ -208,7 +208,8 @@ fn run(
     pending.iter_mut().for_each(|rows| rows.shuffle(&mut rng));
     let mut rows = Rows::default();
     let whole = 0..GROUPS;
-    let mut subtasks = vec![(operator(kind, keys, filtered, whole.clone()), SortedMapStore::new(state, BTreeMap::new()), whole)];
+    let mut subtasks =
+        vec![(operator(kind, keys, filtered, whole.clone()), SortedMapStore::new(state, BTreeMap::new()), whole)];
     for (join, store, _) in &mut subtasks {
         join.restore(store, &[]).expect("fresh start");
     }
@@ -240,7 +241,8 @@ fn run(
                             let groups = ef_proto::keys::range_of(i, parallelism, GROUPS);
                             let owned = |key: &[u8]| groups.contains(&u16::from_be_bytes([key[0], key[1]]));
                             let own = entries.iter().filter(|(key, _)| owned(key));
-                            let mut store = SortedMapStore::new(state, own.map(|(k, v)| (k.clone(), v.clone())).collect());
+                            let mut store =
+                                SortedMapStore::new(state, own.map(|(k, v)| (k.clone(), v.clone())).collect());
                             let mut join = operator(kind, keys, filtered, groups.clone());
                             join.restore(&mut store, &blobs).expect("restored");
                             (join, store, groups)
@@ -325,8 +327,10 @@ fn a_window_with_more_pairs_than_a_batch_goes_out_in_pieces() {
 #[test]
 fn rows_of_a_fired_window_are_counted_late_and_dropped_also_after_a_restore() {
     let row = |start| Row { id: 2, name: Some("a"), score: None, start };
-    let (mut join, mut store) =
-        (operator(JoinKind::Inner, Keys::Bigint, false, 0..GROUPS), SortedMapStore::new(StateStoreKind::Memory, BTreeMap::new()));
+    let (mut join, mut store) = (
+        operator(JoinKind::Inner, Keys::Bigint, false, 0..GROUPS),
+        SortedMapStore::new(StateStoreKind::Memory, BTreeMap::new()),
+    );
     let mut rows = Rows::default();
     let feed = |join: &mut WindowJoinOperator, store: &mut SortedMapStore, input, start| {
         join.on_batch(input, batch(&[row(start)]), &mut scope(&mut Rows::default(), store)).expect("taken");
@@ -406,6 +410,7 @@ fn unreadable_state_is_reported_as_corrupt() {
     assert_eq!(error.code, ErrorCode::Corrupt);
     let key = join.codecs[0].key(3, (10, 0), 1).to_vec();
     let cut = BTreeMap::from([(key, vec![9, 0, 0, 0, 1])]);
-    let error = join.restore(&mut SortedMapStore::new(StateStoreKind::Memory, cut), &[]).expect_err("row of 9 bytes, 1 there");
+    let error =
+        join.restore(&mut SortedMapStore::new(StateStoreKind::Memory, cut), &[]).expect_err("row of 9 bytes, 1 there");
     assert_eq!(error.code, ErrorCode::Corrupt);
 }

@@ -1,7 +1,7 @@
 //! Compares the RocksDB store with a sorted map, across checkpoints and crashes.
 
 use super::*;
-use crate::state::{UploadOrigin, StoreRoot, download, upload};
+use crate::state::{StoreRoot, UploadOrigin, download, upload};
 use ef_proto::checkpoint::SubtaskState;
 use ef_proto::ids::{Epoch, Incarnation, OperatorId};
 use object_store::local::LocalFileSystem;

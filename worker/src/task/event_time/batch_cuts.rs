@@ -9,7 +9,7 @@ use arrow_buffer::NullBuffer;
 use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::function::Builtin;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{Calc, WindowGrid, OperatorKind, Plan, TimeDomain, WindowKind};
+use ef_proto::plan::{Calc, OperatorKind, Plan, TimeDomain, WindowGrid, WindowKind};
 
 const QUARTER_MS: i64 = 900_000;
 const DAY_MS: i64 = 86_400_000;
@@ -52,7 +52,9 @@ impl DownstreamWindowEnds {
                         next.push(edge.to);
                     }
                     // Deduplication can also change at any time: an earlier row of a key may appear anywhere in a file.
-                    Some(OperatorKind::TopN(top)) if top.inserts && matches!(top.time, Some(TimeDomain::Event { .. })) => {
+                    Some(OperatorKind::TopN(top))
+                        if top.inserts && matches!(top.time, Some(TimeDomain::Event { .. })) =>
+                    {
                         (ends.anywhere, ends.in_order) = (true, true);
                         next.push(edge.to);
                     }

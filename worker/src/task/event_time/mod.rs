@@ -5,10 +5,10 @@
 //! [`row_time`] computes the rows' times, ignoring those from devices with a wrong clock ([`future_timestamps`]). [`WatermarkPace`] selects
 //! one of three rules for advancing the watermark.
 
-mod future_timestamps;
 mod batch_cuts;
-mod partition_watermarks;
+mod future_timestamps;
 mod parked;
+mod partition_watermarks;
 mod recent_rows;
 mod row_time;
 mod settling;
@@ -30,7 +30,7 @@ use ef_proto::ids::OperatorId;
 use ef_proto::plan::{self, Plan, WatermarkProgress};
 use partition_watermarks::PartitionWatermarks;
 use recent_rows::{ROWS, RecentRowsWatermark, SEEN_ROWS};
-use row_time::{RowTimeEvaluator, PrescanTimeEvaluator};
+use row_time::{PrescanTimeEvaluator, RowTimeEvaluator};
 use settling::SettledTimeTracker;
 use std::vec::Drain;
 
@@ -105,7 +105,13 @@ impl SourceEventTime {
         let times = watermark.map(|watermark| RowTimeEvaluator::compile(watermark, &source.physical)).transpose()?;
         let idle_timeout_ms = watermark.and_then(|watermark| watermark.idle_timeout_ms);
         let times = times.filter(|_| newest_ms.is_some() || !matches!(pace, WatermarkPace::AtEnd));
-        Ok(SourceEventTime { idle_timeout_ms, parked, settling, newest_ms, ..SourceEventTime::with(pace, times, is_bounded) })
+        Ok(SourceEventTime {
+            idle_timeout_ms,
+            parked,
+            settling,
+            newest_ms,
+            ..SourceEventTime::with(pace, times, is_bounded)
+        })
     }
 
     fn with(pace: WatermarkPace, times: Option<RowTimeEvaluator>, is_bounded: bool) -> SourceEventTime {

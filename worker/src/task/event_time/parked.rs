@@ -6,8 +6,8 @@
 //! Only bounded sources park rows, because all their partitions reach an end. A checkpoint stores the parked rows
 //! before the source's position.
 
-use crate::error::{ErrorContext, Error, Result};
-use crate::exchange::{BatchCompression, IpcBatchEncoder, EncodedBatch, decode};
+use crate::error::{Error, ErrorContext, Result};
+use crate::exchange::{BatchCompression, EncodedBatch, IpcBatchEncoder, decode};
 use arrow_array::{RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use arrow_select::take::take_record_batch;

@@ -43,7 +43,15 @@ pub struct RecentRowsWatermark {
 
 impl RecentRowsWatermark {
     pub fn new(length: u64) -> RecentRowsWatermark {
-        RecentRowsWatermark { length, rows: 0, stretches: VecDeque::new(), past: false, reached: None, sent: None, idle: false }
+        RecentRowsWatermark {
+            length,
+            rows: 0,
+            stretches: VecDeque::new(),
+            past: false,
+            reached: None,
+            sent: None,
+            idle: false,
+        }
     }
 
     /// Records a batch. `least` is its minimum event time, if it has one.
@@ -120,7 +128,11 @@ mod tests {
         recent.read(BATCH, Some(15), 0);
         assert_eq!(recent.allow(WatermarkChange::Advanced(15)), WatermarkChange::Advanced(0));
         recent.read(BATCH, Some(16), 0);
-        assert_eq!(recent.allow(WatermarkChange::None), WatermarkChange::Advanced(1), "the first batch does not count any more");
+        assert_eq!(
+            recent.allow(WatermarkChange::None),
+            WatermarkChange::Advanced(1),
+            "the first batch does not count any more"
+        );
     }
 
     #[test]
@@ -166,7 +178,8 @@ mod tests {
     fn row_is_late_only_after_a_full_run_of_newer_rows() {
         for seed in 0..50 {
             let mut rng = SmallRng::seed_from_u64(seed);
-            let (mut recent, mut read, mut reached, mut sent) = (RecentRowsWatermark::new(ROWS), Vec::new(), i64::MIN, i64::MIN);
+            let (mut recent, mut read, mut reached, mut sent) =
+                (RecentRowsWatermark::new(ROWS), Vec::new(), i64::MIN, i64::MIN);
             for batch in 0..200 {
                 let rows = rng.random_range(1..3 * BATCH);
                 let disorder = if rng.random_bool(0.03) { 2000 } else { 20 };

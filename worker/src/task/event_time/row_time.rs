@@ -1,11 +1,11 @@
 //! Computes the event times of rows and the watermark of a batch: the maximum of the table's watermark expression,
 //! ignoring times too far in the future ([`super::future_timestamps`]).
 
-use super::future_timestamps::FutureTimestampFilter;
 use super::batch_cuts::BatchTimes;
+use super::future_timestamps::FutureTimestampFilter;
 use crate::connector::EventTimeExtractor;
 use crate::error::{Error, Result};
-use crate::expr::{EvalContext, CompiledExpr};
+use crate::expr::{CompiledExpr, EvalContext};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType};
 use arrow_array::{Array, ArrayRef, RecordBatch};

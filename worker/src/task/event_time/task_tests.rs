@@ -1,21 +1,26 @@
 //! Tests a source task's event time on real files. With look-ahead, no row of a bounded input is late, for any row
 //! order, file split or crash point. With per-row watermarks, exactly the rows that are late by definition are.
 
-use super::super::{OperatorOrSink, TaskControlMessage, TaskEventSender, TaskExit, TaskNode, OutputEdge, OperatorOutputs, SourceTask, OutputTarget, TaskToAgentEvent};
+use super::super::{
+    OperatorOrSink, OperatorOutputs, OutputEdge, OutputTarget, SourceTask, TaskControlMessage, TaskEventSender,
+    TaskExit, TaskNode, TaskToAgentEvent,
+};
 use super::batch_cuts::DownstreamWindowEnds;
-use super::{SourceEventTime, WatermarkPace, ParkedLateRows, RecentRowsWatermark, RowTimeEvaluator, SettledTimeTracker};
-use crate::connector::{SubtaskContext, PollResult, Sink, Source, SourceBatch, source_trait};
+use super::{
+    ParkedLateRows, RecentRowsWatermark, RowTimeEvaluator, SettledTimeTracker, SourceEventTime, WatermarkPace,
+};
+use crate::connector::{PollResult, Sink, Source, SourceBatch, SubtaskContext, source_trait};
 use crate::error::Result;
-use crate::exchange::{InputGate, GateSender, gate};
+use crate::exchange::{GateSender, InputGate, gate};
 use crate::expr::CompiledCalc;
 use crate::frame::END_OF_TIME;
 use crate::metrics::OperatorMetrics;
-use crate::operator::{StreamOperator, OperatorContext};
-use crate::state::{MemoryStore, KeyedStateStore};
+use crate::operator::{OperatorContext, StreamOperator};
+use crate::state::{KeyedStateStore, MemoryStore};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int64Type, TimestampMillisecondType};
 use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, TimestampMillisecondArray};
-use ef_proto::connector::{FileCompression, FilesystemSourceOptions, TableFormat, JsonOptions, SourceConnector};
+use ef_proto::connector::{FileCompression, FilesystemSourceOptions, JsonOptions, SourceConnector, TableFormat};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::ids::{Epoch, OperatorId, SubtaskId};
 use ef_proto::plan::{self, Calc, EdgeOutput, TimeDomain, WindowKind};
@@ -92,8 +97,10 @@ struct Job<'a> {
 impl Job<'_> {
     fn plan(&self) -> plan::Source {
         let physical = Schema::new(vec![Field::new("n", DataType::Int64, false), Field::new("ts", TIME, true)]);
-        let delay =
-            Expr::literal(LiteralValue::Interval { months: 0, days: 0, nanos: DELAY_MS * 1_000_000 }, DataType::Interval);
+        let delay = Expr::literal(
+            LiteralValue::Interval { months: 0, days: 0, nanos: DELAY_MS * 1_000_000 },
+            DataType::Interval,
+        );
         let expr = Expr {
             kind: ExprKind::Binary { op: BinaryOp::Sub, left: Box::new(Expr::column(1, TIME)), right: Box::new(delay) },
             ty: TIME,
@@ -121,7 +128,13 @@ impl Job<'_> {
     }
 
     /// Runs one subtask to its end, or until its checkpoint, in which case its position is returned too.
-    fn run(&self, index: u32, restored: &[Vec<u8>], stop_at: Option<usize>, watermark: i64) -> (ObservedInput, Option<Vec<u8>>) {
+    fn run(
+        &self,
+        index: u32,
+        restored: &[Vec<u8>],
+        stop_at: Option<usize>,
+        watermark: i64,
+    ) -> (ObservedInput, Option<Vec<u8>>) {
         let plan = self.plan();
         let place = SubtaskContext {
             table: "t".into(),
@@ -150,7 +163,8 @@ impl Job<'_> {
         let seen = Arc::new(Mutex::new(ObservedInput { rows: vec![], watermark, settled: vec![] }));
         let kept = Arc::new(Mutex::new(None));
         let trigger = stop_at.map(|rows| (rows, gate.sender(0)));
-        let watches = OperatorOrSink::Operator(Box::new(RecordingOperator { seen: seen.clone(), kept: kept.clone(), trigger }));
+        let watches =
+            OperatorOrSink::Operator(Box::new(RecordingOperator { seen: seen.clone(), kept: kept.clone(), trigger }));
         let (events, mut task_events) = tokio::sync::mpsc::channel(16);
         let control = gate.sender(0);
         let time = RowTimeEvaluator::compile(plan.watermark.as_ref().expect("above"), &plan.physical).expect("a time");
@@ -289,7 +303,11 @@ fn seen(script: impl FnOnce(&plan::Source) -> Vec<PollResult>) -> ObservedInput 
     let script = Box::new(ScriptedPollSource(script(&plan).into()));
     let seen = Arc::new(Mutex::new(ObservedInput { rows: vec![], watermark: i64::MIN, settled: vec![] }));
     let (events, mut task_events) = tokio::sync::mpsc::channel(16);
-    let watches = OperatorOrSink::Operator(Box::new(RecordingOperator { seen: seen.clone(), kept: Arc::default(), trigger: None }));
+    let watches = OperatorOrSink::Operator(Box::new(RecordingOperator {
+        seen: seen.clone(),
+        kept: Arc::default(),
+        trigger: None,
+    }));
     let gate = gate::<TaskControlMessage>(0, 1 << 20);
     let control = gate.sender(0);
     let event_time = SourceEventTime::with(WatermarkPace::ByRow(Default::default()), None, false);

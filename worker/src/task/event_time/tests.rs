@@ -1,14 +1,14 @@
 //! Tests what a task emits for given poll results, without a real source.
 
 use super::batch_cuts::DownstreamWindowEnds;
-use super::{SourceEventTime, WatermarkPace, RecentRowsWatermark, RowTimeEvaluator, SourceEmission};
+use super::{RecentRowsWatermark, RowTimeEvaluator, SourceEmission, SourceEventTime, WatermarkPace};
 use crate::connector::{PartitionTimes, PollResult, SourceBatch};
 use crate::frame::END_OF_TIME;
 use arrow_array::cast::AsArray;
 use arrow_array::types::TimestampMillisecondType;
 use arrow_array::{ArrayRef, RecordBatch, TimestampMillisecondArray};
 use ef_proto::expr::Expr;
-use ef_proto::plan::{WatermarkProgress, TimeDomain, WatermarkSpec, WindowKind};
+use ef_proto::plan::{TimeDomain, WatermarkProgress, WatermarkSpec, WindowKind};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use std::sync::Arc;
 
@@ -16,15 +16,22 @@ const TIME: DataType = DataType::Timestamp(TimestampUnit::Milli);
 
 /// Event time for `WATERMARK FOR ts AS ts`, with an idle timeout of one second.
 fn event_time(pace: WatermarkPace, is_bounded: bool) -> SourceEventTime {
-    let watermark =
-        WatermarkSpec { expr: Expr::column(0, TIME), idle_timeout_ms: None, max_ahead_ms: None, progress: WatermarkProgress::ByRow };
+    let watermark = WatermarkSpec {
+        expr: Expr::column(0, TIME),
+        idle_timeout_ms: None,
+        max_ahead_ms: None,
+        progress: WatermarkProgress::ByRow,
+    };
     let schema = Schema::new(vec![Field::new("ts", TIME, false)]);
     let times = RowTimeEvaluator::compile(&watermark, &schema).expect("a time");
     SourceEventTime { idle_timeout_ms: Some(1_000), ..SourceEventTime::with(pace, Some(times), is_bounded) }
 }
 
 fn windows_of_100() -> WatermarkPace {
-    WatermarkPace::ByRow(DownstreamWindowEnds::of(&[(WindowKind::Tumble { size_ms: 100, offset_ms: 0 }, TimeDomain::Event { column: 0 })]))
+    WatermarkPace::ByRow(DownstreamWindowEnds::of(&[(
+        WindowKind::Tumble { size_ms: 100, offset_ms: 0 },
+        TimeDomain::Event { column: 0 },
+    )]))
 }
 
 fn batch(times: &[i64]) -> RecordBatch {
@@ -143,5 +150,8 @@ fn a_source_that_looks_ahead_holds_the_watermark_at_its_oldest_row() {
         field_error: None,
         bytes: 0,
     };
-    assert_eq!(poll(&mut time, PollResult::Batch(batch), Some(&FixedPartitionTimes)), [sent(&[90, 95, 99]), watermark(40)]);
+    assert_eq!(
+        poll(&mut time, PollResult::Batch(batch), Some(&FixedPartitionTimes)),
+        [sent(&[90, 95, 99]), watermark(40)]
+    );
 }

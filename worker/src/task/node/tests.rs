@@ -2,7 +2,7 @@
 
 use super::super::outputs::{ExchangeOutput, OutputEdge, OutputTarget};
 use super::*;
-use crate::exchange::{OutputChannel, GateInput, gate};
+use crate::exchange::{GateInput, OutputChannel, gate};
 use crate::frame::StreamElement;
 use crate::state::MemoryStore;
 use crate::state::{StagedSnapshot, StoreVisitor};
@@ -117,7 +117,8 @@ fn barrier_confirms_previous_checkpoint_before_snapshot() {
     let subtask = SubtaskId { operator: OperatorId(1), index: 0 };
     let said = Arc::new(Mutex::new(Vec::new()));
     let store = Box::new(RecordingStore(MemoryStore::new(String::new(), 0..0), said.clone()));
-    let mut node = TaskNode::new(subtask, "keyed".into(), OperatorOrSink::Operator(Box::new(Keyed)), store, outputs, 1 << 20);
+    let mut node =
+        TaskNode::new(subtask, "keyed".into(), OperatorOrSink::Operator(Box::new(Keyed)), store, outputs, 1 << 20);
     node = node.keyed(true);
     let mut into = Vec::new();
     for (epoch, completed) in [(1, 0), (2, 1), (3, 1)] {
@@ -137,7 +138,14 @@ fn node(number: u64, operator: impl StreamOperator + 'static, target: Option<Out
     let subtask = SubtaskId { operator: operator_id, index: 0 };
     let store = Box::new(MemoryStore::new(String::new(), 0..0));
     let outputs = OperatorOutputs { operator: operator_id, outs, metrics, now_ms: 0 };
-    TaskNode::new(subtask, format!("node {number}"), OperatorOrSink::Operator(Box::new(operator)), store, outputs, 1 << 20)
+    TaskNode::new(
+        subtask,
+        format!("node {number}"),
+        OperatorOrSink::Operator(Box::new(operator)),
+        store,
+        outputs,
+        1 << 20,
+    )
 }
 
 fn one_row() -> RecordBatch {

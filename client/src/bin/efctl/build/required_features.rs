@@ -1,10 +1,10 @@
 //! The cargo features that a runtime must have to run a plan.
 
-use ef_proto::connector::{TableFormat, SinkConnector, SourceConnector};
+use ef_proto::connector::{SinkConnector, SourceConnector, TableFormat};
 use ef_proto::features::Feature;
 use ef_proto::function::Builtin;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{LearningAlgorithm, ModelSpec, PlanOperator, OperatorKind, Plan};
+use ef_proto::plan::{LearningAlgorithm, ModelSpec, OperatorKind, Plan, PlanOperator};
 use ef_proto::zone::ZoneRules;
 use ef_worker::expr::feature_of;
 use ef_worker::model::needs_tract;
@@ -120,7 +120,9 @@ fn of_expressions(value: &Value, features: &mut Vec<&'static str>) {
         features.extend((function == Builtin::ConvertTz.name()).then_some(Feature::Zones.name()));
     }
     match value {
-        Value::String(text) if matches!(ZoneRules::parse(text), Ok(ZoneRules::Named(_))) => features.push(Feature::Zones.name()),
+        Value::String(text) if matches!(ZoneRules::parse(text), Ok(ZoneRules::Named(_))) => {
+            features.push(Feature::Zones.name())
+        }
         Value::Array(items) => items.iter().for_each(|item| of_expressions(item, features)),
         Value::Object(fields) => fields.values().for_each(|field| of_expressions(field, features)),
         _ => {}

@@ -7,7 +7,7 @@ use ef_client::embedded::{Files, plan_editions};
 use ef_client::program::file::Variable;
 use ef_client::program::variables::{Values, as_written, bind, placeholder};
 use ef_coordinator::planner::{self, PlannedJob, VariableUse};
-use ef_proto::plan::{PlanOperator, Plan};
+use ef_proto::plan::{Plan, PlanOperator};
 use std::collections::BTreeSet;
 
 pub struct BuildPlans {
@@ -58,7 +58,8 @@ pub fn plan(sql: &str, name: &str, given: &Values, parallelism: Option<u32>) -> 
 /// Compares two plans. Operators with unresolved options contain sample values, so their unresolved options are compared instead.
 fn is_same(one: &Plan, other: &Plan) -> bool {
     let is_open = |operator: &PlanOperator| one.given.iter().any(|given| given.operator == operator.id);
-    let alike = |(a, b): (&PlanOperator, &PlanOperator)| a == b || is_open(a) && (a.id, &a.constraint) == (b.id, &b.constraint);
+    let alike =
+        |(a, b): (&PlanOperator, &PlanOperator)| a == b || is_open(a) && (a.id, &a.constraint) == (b.id, &b.constraint);
     (&one.edges, &one.config, &one.given, one.operators.len())
         == (&other.edges, &other.config, &other.given, other.operators.len())
         && one.operators.iter().zip(&other.operators).all(alike)

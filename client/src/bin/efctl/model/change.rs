@@ -139,7 +139,12 @@ async fn until(
 }
 
 /// With `--wait`, waits until every job that follows the alias uses the new version, has refused it, or is at an offline site.
-async fn switched(args: &ModelChangeArgs, alias: &str, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
+async fn switched(
+    args: &ModelChangeArgs,
+    alias: &str,
+    registry: &Models,
+    session: &mut CliSession,
+) -> Result<(), Exit> {
     let reference = format!("{}@{alias}", args.model);
     let open = |model: &ModelDescription| -> Vec<ModelUse> {
         let state = models::state(model);

@@ -74,7 +74,8 @@ pub async fn register(args: RegisterModelArgs, registry: &Models, session: &mut 
     let unfit = |error: Error| Exit::from(error.with_message(format!("{}: {error}", path.display())));
     let signature = trial::check(None, &file).map_err(unfit)?;
     let rows = profile.map(|profile| samples::read(&profile, &columns)).transpose()?.unwrap_or_default();
-    let runner = (!columns.is_empty()).then(|| ModelRunner::of_learner(&file, columns.len())).transpose().map_err(unfit)?;
+    let runner =
+        (!columns.is_empty()).then(|| ModelRunner::of_learner(&file, columns.len())).transpose().map_err(unfit)?;
     if let (Some(like), Some(runner)) = (like, runner) {
         let other = registry.version(&model, &like).await?;
         let difference =

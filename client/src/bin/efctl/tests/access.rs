@@ -6,7 +6,7 @@ use crate::connection::{CliEnvironment, options};
 use crate::{context, login};
 use ef_client::contexts::{Context, Store};
 use ef_proto::wire::generated::access::{Authority, Caller, Member};
-use ef_tls::{TokenSecret, AccessToken};
+use ef_tls::{AccessToken, TokenSecret};
 
 fn cli(args: &[&str]) -> Cli {
     Cli::try_parse_from([&["efctl"], args].concat()).unwrap_or_else(|e| panic!("{args:?}: {e}"))
@@ -39,7 +39,8 @@ async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let store = Store(home.path().join("edgeflow/contexts.json"));
     let mut authority = ef_tls::CertificateAuthority::new("c1".into(), now_ms()).expect("made");
-    let token = AccessToken { root: authority.root().ok(), id: "t1".into(), secret: TokenSecret::new().expect("random") };
+    let token =
+        AccessToken { root: authority.root().ok(), id: "t1".into(), secret: TokenSecret::new().expect("random") };
     let caller =
         Caller { name: "ada".into(), role: "operator".into(), jobs: vec!["line-1/*".into()], cluster: "c1".into() };
     authority.begin_replacement(now_ms()).expect("the first");
@@ -48,7 +49,8 @@ async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     kept.token = Some(token.reveal());
     let client = Client::open(&fake.url, options(&kept).expect("usable")).expect("a URL");
     let out = CapturedOutput::default();
-    let mut session = CliSession::with(client, Box::new(out.clone()), Box::new(CapturedOutput::default()), Arc::default());
+    let mut session =
+        CliSession::with(client, Box::new(out.clone()), Box::new(CapturedOutput::default()), Arc::default());
     login::keep(kept, &store, &mut session).await.expect("known");
     let expected = format!(
         "logged in to {}: ada (operator) may look at, run and change jobs named line-1/*\ncontext hall is in use\n",
@@ -67,7 +69,8 @@ async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     let target = cli(&["get", "jobs", "--coordinator", "https://other"]).connection.target(around()).expect("another");
     assert!(target.options.token.is_none());
     // Arguments override the environment, which overrides the current context.
-    let around = || CliEnvironment { coordinator: Some("https://other".into()), token: Some(token.reveal()), ..around() };
+    let around =
+        || CliEnvironment { coordinator: Some("https://other".into()), token: Some(token.reveal()), ..around() };
     let target = cli(&["get", "jobs"]).connection.target(around()).expect("another");
     assert!(target.urls == "https://other" && target.options.token.expect("given") == token && target.login.is_none());
     let target = cli(&["get", "jobs", "--context", "hall"]).connection.target(around()).expect("there");
@@ -81,7 +84,10 @@ async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     assert_eq!(context(&store, &["show"]).as_ref(), Ok(&table));
     let all = [context(&store, &["list", "-o", "json"]), context(&store, &["show", "-o", "wide"])].concat_ok();
     assert!(all.contains("t1") && !all.contains(&token.secret.reveal()), "{all}");
-    assert_eq!(context(&store, &["use", "other"]).expect_err("there is none").code, ef_proto::error::ErrorCode::NotFound);
+    assert_eq!(
+        context(&store, &["use", "other"]).expect_err("there is none").code,
+        ef_proto::error::ErrorCode::NotFound
+    );
     assert_eq!(context(&store, &["delete", "hall"]), Ok("context hall deleted\n".into()));
     assert!(context(&store, &["show"]).expect_err("none is left").message.contains("efctl context use"));
     let target = cli(&["get", "jobs"]).connection.target(CliEnvironment::default()).expect("as ever");
@@ -111,7 +117,8 @@ async fn mutating_commands_print_their_context() {
     ] {
         let err = CapturedOutput::default();
         let client = Client::connect(&fake.url, false).expect("a URL");
-        let mut session = CliSession::with(client, Box::new(CapturedOutput::default()), Box::new(err.clone()), Arc::default());
+        let mut session =
+            CliSession::with(client, Box::new(CapturedOutput::default()), Box::new(err.clone()), Arc::default());
         session.context = Some("hall".into());
         let Command::Remote(command) = cli(args).command else { panic!("{args:?}") };
         let _ = command.run(&mut session).await;

@@ -2,7 +2,7 @@
 
 use super::measures;
 use crate::bind::columns::{find, place};
-use crate::logical::models::{DriftBinsTableFunction, CatalogModel, ChangeTableFunction, LearnTableFunction};
+use crate::logical::models::{CatalogModel, ChangeTableFunction, DriftBinsTableFunction, LearnTableFunction};
 use crate::logical::nodes::{OperatorNode, TableOperator};
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
 use crate::statement::table_functions::MlFunction;
@@ -13,7 +13,7 @@ use datafusion_common::Column;
 use datafusion_expr::{Cast, Expr, Extension, LogicalPlan, LogicalPlanBuilder};
 use datafusion_sql::sqlparser::ast::Ident;
 use ef_proto::model::ModelReference;
-use ef_proto::plan::{LearningAlgorithm, Bins, Change, ChangeDetectorKind, Learn, ModelSpec};
+use ef_proto::plan::{Bins, Change, ChangeDetectorKind, Learn, LearningAlgorithm, ModelSpec};
 use ef_proto::schema::{DataType, Field};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -196,7 +196,8 @@ impl ModelFunctionCall<'_> {
             }
             wanted.push((column, matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64)));
         }
-        let (model, label) = (ModelSpec { bindings: training.bindings, ..declared.model.clone() }, has_label.then_some(0));
+        let (model, label) =
+            (ModelSpec { bindings: training.bindings, ..declared.model.clone() }, has_label.then_some(0));
         let publish = keys.is_empty().then_some(training.publish);
         let learn = Learn { model, learner, args: vec![], label, keys: vec![], ttl_ms: None, publish };
         self.node(Arc::new(LearnTableFunction(learn)), [wanted, keys].concat())

@@ -1,8 +1,8 @@
 //! The options of `'provider' = 'learn'`. Each algorithm reads only its own options, so all others are rejected.
 
 use crate::logical::models::TrainingSpec;
-use ef_proto::connector::{OptionSpec, OptionError, TableOptions, parse_duration_ms};
-use ef_proto::plan::{LearningAlgorithm, LearnerConfig, ModelSpec, PublishPolicy, PublishAction};
+use ef_proto::connector::{OptionError, OptionSpec, TableOptions, parse_duration_ms};
+use ef_proto::plan::{LearnerConfig, LearningAlgorithm, ModelSpec, PublishAction, PublishPolicy};
 use ef_proto::schema::DataType;
 use ef_registry::rollout;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,21 +19,32 @@ const NOT_NEGATIVE: &str = "a number from 0";
 
 const ALGORITHM: OptionSpec = OptionSpec::new("algorithm", ALGORITHMS, "What is learned.").required();
 const SCALE: OptionSpec = OptionSpec::new("scale", "'standard' or 'none'", "Inputs are standardised.").or("standard");
-const RATE: OptionSpec = OptionSpec::new("learning-rate", POSITIVE, "The step of SGD, and the least step of k-means.").or("0.01");
-const INTERCEPT_RATE: OptionSpec = OptionSpec::new("intercept-rate", NOT_NEGATIVE, "The step of the intercept.").or("0.01");
+const RATE: OptionSpec =
+    OptionSpec::new("learning-rate", POSITIVE, "The step of SGD, and the least step of k-means.").or("0.01");
+const INTERCEPT_RATE: OptionSpec =
+    OptionSpec::new("intercept-rate", NOT_NEGATIVE, "The step of the intercept.").or("0.01");
 const L2: OptionSpec = OptionSpec::new("l2", NOT_NEGATIVE, "Pulls the weights towards 0.").or("0");
 const CLIP: OptionSpec = OptionSpec::new("clip", POSITIVE, "The largest gradient of the loss.").or("1e12");
-const CLASSES: OptionSpec = OptionSpec::new("classes", "2 to 256 different labels with commas between", "The labels.").or("0, 1");
-const WEIGHT: OptionSpec = OptionSpec::new("positive-weight", POSITIVE, "The weight of a row of the second class.").or("1");
+const CLASSES: OptionSpec =
+    OptionSpec::new("classes", "2 to 256 different labels with commas between", "The labels.").or("0, 1");
+const WEIGHT: OptionSpec =
+    OptionSpec::new("positive-weight", POSITIVE, "The weight of a row of the second class.").or("1");
 const CLUSTERS: OptionSpec = OptionSpec::new("clusters", "a number from 2 to 256", "The k of k-means.").required();
-const TASK: OptionSpec = OptionSpec::new("task", "'classification' or 'regression'", "What trees predict.").or("classification");
-const WINDOW: OptionSpec = OptionSpec::new("window.rows", OptionSpec::COUNT, "Trees are fitted to the newest rows.").or("50000");
-const BUDGET: OptionSpec = OptionSpec::new("budget", "a number from 0.1 to 2", "A larger budget gives more trees.").or("1");
-const INTERVAL: OptionSpec = OptionSpec::new("publish.interval", OptionSpec::DURATION, "Between two versions; 0: no timer.").or("15 min");
+const TASK: OptionSpec =
+    OptionSpec::new("task", "'classification' or 'regression'", "What trees predict.").or("classification");
+const WINDOW: OptionSpec =
+    OptionSpec::new("window.rows", OptionSpec::COUNT, "Trees are fitted to the newest rows.").or("50000");
+const BUDGET: OptionSpec =
+    OptionSpec::new("budget", "a number from 0.1 to 2", "A larger budget gives more trees.").or("1");
+const INTERVAL: OptionSpec =
+    OptionSpec::new("publish.interval", OptionSpec::DURATION, "Between two versions; 0: no timer.").or("15 min");
 const ON: OptionSpec = OptionSpec::new("publish.on", "'loss', 'drift' or both", "Changes that make a version.").or("");
-const MIN_ROWS: OptionSpec = OptionSpec::new("publish.min-rows", OptionSpec::COUNT, "Rows between two versions.").or("1000");
-const ACTION: OptionSpec = OptionSpec::new("publish.action", "'promote', 'rollout' or 'register'", "What follows.").or("promote");
-const IF: OptionSpec = OptionSpec::new("publish.if", "'always' or 'better'", "New trees must beat the old ones.").or("always");
+const MIN_ROWS: OptionSpec =
+    OptionSpec::new("publish.min-rows", OptionSpec::COUNT, "Rows between two versions.").or("1000");
+const ACTION: OptionSpec =
+    OptionSpec::new("publish.action", "'promote', 'rollout' or 'register'", "What follows.").or("promote");
+const IF: OptionSpec =
+    OptionSpec::new("publish.if", "'always' or 'better'", "New trees must beat the old ones.").or("always");
 
 #[cfg(test)]
 pub const OPTIONS: &[&OptionSpec] = &[

@@ -92,7 +92,8 @@ pub fn drift(
         let (plan, columns) = grouped(windowed, keys, vec![aggregate("ml_counts", bin)])?;
         let names = WINDOW_COLUMNS.into_iter().chain(["feature", "version"]);
         let keys = columns.iter().zip(names).map(|(column, name)| column.clone().alias(name));
-        let drift_metric = |name| core(Builtin::MlDrift, vec![lit(name), columns[6].clone(), columns[5].clone()]).alias(name);
+        let drift_metric =
+            |name| core(Builtin::MlDrift, vec![lit(name), columns[6].clone(), columns[5].clone()]).alias(name);
         plan.project(keys.chain(["psi", "missing"].map(drift_metric)))?.build()
     };
     planned().map_err(|error| from_datafusion(error, span))

@@ -8,21 +8,25 @@ use crate::contract::inspector::ModelInspector;
 use crate::logical::models::{CatalogModel, ScoreTableFunction};
 use crate::statement::tree::CreateModel;
 use crate::text::error::PlannerError;
-use ef_proto::connector::{OptionSpec, OptionError, TableOptions};
+use ef_proto::connector::{OptionError, OptionSpec, TableOptions};
 use ef_proto::model::{CHAMPION, ModelReference, check_name};
 use ef_proto::plan::{ModelSpec, Score};
 use ef_proto::schema::{DataType, Field, Schema};
 
 const PROVIDERS: &str = "accepted: 'provider' = 'onnx' (a file), 'registry' or 'learn'";
 
-const NAME: OptionSpec = OptionSpec::new("name", OptionSpec::TEXT, "The model's name in the registry, if that is another.");
+const NAME: OptionSpec =
+    OptionSpec::new("name", OptionSpec::TEXT, "The model's name in the registry, if that is another.");
 const ALIAS: OptionSpec = OptionSpec::new("alias", OptionSpec::TEXT, "The alias whose version scores.").or(CHAMPION);
-const VERSION: OptionSpec = OptionSpec::new("version", OptionSpec::COUNT, "This version scores, whatever the aliases are.");
-const OUTPUTS: OptionSpec = OptionSpec::new("onnx.outputs", OptionSpec::TEXT, "The graph's output for each declared one.");
+const VERSION: OptionSpec =
+    OptionSpec::new("version", OptionSpec::COUNT, "This version scores, whatever the aliases are.");
+const OUTPUTS: OptionSpec =
+    OptionSpec::new("onnx.outputs", OptionSpec::TEXT, "The graph's output for each declared one.");
 const BATCH_ROWS: OptionSpec =
     OptionSpec::new("onnx.batch-rows", "a number from 1 to 65536", "Rows in a call of the model.").or("1024");
 const SLOW: OptionSpec =
-    OptionSpec::new("guard.latency", OptionSpec::DURATION, "A slower call counts for the guard `latency`.").or("100 ms");
+    OptionSpec::new("guard.latency", OptionSpec::DURATION, "A slower call counts for the guard `latency`.")
+        .or("100 ms");
 
 /// The options of the providers `registry` and `learn`.
 #[cfg(test)]

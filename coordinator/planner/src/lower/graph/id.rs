@@ -5,12 +5,12 @@
 //! its table. Columns of a source are identified by name, not by position.
 
 use super::columns::{identity, insertion, is_there};
-use super::{OperatorGraph, GraphNode, NodeId, OutputPort};
+use super::{GraphNode, NodeId, OperatorGraph, OutputPort};
 use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind};
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
-use ef_proto::plan::{self, Calc, DescribeOperator, OperatorKind, EdgeOutput};
+use ef_proto::plan::{self, Calc, DescribeOperator, EdgeOutput, OperatorKind};
 use ef_proto::schema::Schema;
 use std::collections::HashMap;
 use std::fmt::Write;

@@ -5,13 +5,14 @@
 //! change its meaning.
 
 use super::columns::column_of;
-use super::{OperatorGraph, GraphNode, OutputPort, sink_targets, id};
-use crate::replace::meaning::{InputLineage, StateMeaning, StateMeanings, AggregateMeaning};
+use super::{GraphNode, OperatorGraph, OutputPort, id, sink_targets};
+use crate::replace::meaning::{AggregateMeaning, InputLineage, StateMeaning, StateMeanings};
 use ef_proto::expr::Expr;
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
 use ef_proto::plan::{
-    AggregateCall, JoinKind, OperatorKind, EdgeOutput, AggregationPhase, TimeDomain, WindowKind, WindowAggregate, error_schema, zone_identity,
+    AggregateCall, AggregationPhase, EdgeOutput, JoinKind, OperatorKind, TimeDomain, WindowAggregate, WindowKind,
+    error_schema, zone_identity,
 };
 use ef_proto::schema::{Field, Schema};
 use std::collections::{BTreeMap, BTreeSet};
@@ -202,7 +203,11 @@ impl MeaningBuilder<'_> {
             OperatorKind::GroupAggregate(group) => format!("groups by {:?}", types(&group.keys)),
             kind => kind.about().identity(),
         };
-        let part = |call: &AggregateCall| AggregateMeaning { call: call.clone(), name: shown(call, &first), of: BTreeMap::new() };
+        let part = |call: &AggregateCall| AggregateMeaning {
+            call: call.clone(),
+            name: shown(call, &first),
+            of: BTreeMap::new(),
+        };
         let mut meaning = StateMeaning {
             what,
             keys: keys.len(),

@@ -4,11 +4,11 @@
 //! Column positions count, column names do not. A node is always added after its inputs.
 
 pub mod columns;
-pub mod sink_targets;
 pub mod id;
 pub mod meaning;
 pub mod narrow;
 pub mod phases;
+pub mod sink_targets;
 pub mod time_zone;
 pub mod upsert;
 
@@ -16,7 +16,7 @@ use crate::text::error::{PlannerError, internal};
 use columns::{identity, insertion};
 use ef_proto::connector::DeferredOptions;
 use ef_proto::expr::Expr;
-use ef_proto::plan::{Calc, OutputColumn, OperatorKind, EdgeOutput, error_schema};
+use ef_proto::plan::{Calc, EdgeOutput, OperatorKind, OutputColumn, error_schema};
 use ef_proto::schema::{DataType, Schema};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -64,7 +64,13 @@ pub struct OperatorGraph {
 
 impl OperatorGraph {
     /// Adds a node, or returns an existing equal one. `schema` excludes `_op`.
-    pub fn add(&mut self, kind: OperatorKind, inputs: Vec<Vec<OutputPort>>, schema: Schema, changelog: bool) -> OutputPort {
+    pub fn add(
+        &mut self,
+        kind: OperatorKind,
+        inputs: Vec<Vec<OutputPort>>,
+        schema: Schema,
+        changelog: bool,
+    ) -> OutputPort {
         let inputs: Vec<Vec<OutputPort>> = inputs.into_iter().map(|ports| self.distinct(ports)).collect();
         let content = format!("{kind:?} {inputs:?}");
         let found = self.by_content.get(&content).copied();

@@ -2,9 +2,9 @@
 //! decoded nor passed on. Runs on the finished graph, when all readers are known.
 
 use super::{OperatorGraph, OutputPort};
-use ef_proto::connector::{TableFormat, SourceConnector};
+use ef_proto::connector::{SourceConnector, TableFormat};
 use ef_proto::expr::{Expr, ExprKind};
-use ef_proto::plan::{OperatorKind, EdgeOutput, Source};
+use ef_proto::plan::{EdgeOutput, OperatorKind, Source};
 use ef_proto::schema::{DataType, Field};
 use std::collections::BTreeMap;
 
@@ -123,7 +123,13 @@ fn takes_part_of_rows(source: &Source) -> bool {
         _ => true,
     };
     let named = |format: &TableFormat| {
-        matches!(format, TableFormat::Json(_) | TableFormat::DebeziumJson(_) | TableFormat::Protobuf(_) | TableFormat::AvroConfluent(_))
+        matches!(
+            format,
+            TableFormat::Json(_)
+                | TableFormat::DebeziumJson(_)
+                | TableFormat::Protobuf(_)
+                | TableFormat::AvroConfluent(_)
+        )
     };
     by_name && source.format.as_ref().is_some_and(named)
 }

@@ -1,7 +1,7 @@
 //! Window aggregates in two phases. The first combines rows before an exchange, or at a site. The second merges its
 //! results into windows, and has the id that the operator has without a first phase.
 
-use ef_proto::plan::{AggregateCall, OperatorKind, AggregationPhase, TimeDomain, WindowAggregate};
+use ef_proto::plan::{AggregateCall, AggregationPhase, OperatorKind, TimeDomain, WindowAggregate};
 use ef_proto::schema::{DataType, Field, Schema};
 
 /// Whether the aggregate can run in two phases. Not on processing time: the second phase would close a window before the
@@ -15,7 +15,11 @@ pub fn splits(aggregate: &WindowAggregate) -> bool {
 }
 
 /// Splits the aggregate into the first phase, that phase's schema, and the global phase. `out` is the final output schema.
-pub fn split(aggregate: &WindowAggregate, out: &Schema, first: AggregationPhase) -> (OperatorKind, Schema, OperatorKind) {
+pub fn split(
+    aggregate: &WindowAggregate,
+    out: &Schema,
+    first: AggregationPhase,
+) -> (OperatorKind, Schema, OperatorKind) {
     let count = aggregate.keys.len();
     let mut fields = out.fields[..count].to_vec();
     for (call, out) in aggregate.aggregates.iter().zip(&out.fields[count..]) {

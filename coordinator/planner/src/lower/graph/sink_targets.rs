@@ -1,11 +1,11 @@
 //! The targets of rows: the tables that they reach, and the table columns that each of their columns becomes.
 
 use super::columns::column_of;
-use super::{OperatorGraph, GraphNode, OutputPort};
+use super::{GraphNode, OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
 use ef_proto::connector::SinkConnector;
 use ef_proto::expr::{Expr, ExprKind};
-use ef_proto::plan::{AggregateFunction, OperatorKind, ColumnOrigin, AggregationPhase};
+use ef_proto::plan::{AggregateFunction, AggregationPhase, ColumnOrigin, OperatorKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The tables that the rows of each operator reach.
@@ -31,7 +31,10 @@ pub struct ColumnTargets {
 }
 
 /// The targets of each output column.
-pub fn columns(graph: &OperatorGraph, drops_nulls: bool) -> Result<BTreeMap<(OutputPort, usize), ColumnTargets>, PlannerError> {
+pub fn columns(
+    graph: &OperatorGraph,
+    drops_nulls: bool,
+) -> Result<BTreeMap<(OutputPort, usize), ColumnTargets>, PlannerError> {
     let mut all: BTreeMap<(OutputPort, usize), ColumnTargets> = BTreeMap::new();
     for (index, node) in graph.nodes.iter().enumerate().rev() {
         for (input, ports) in node.inputs.iter().enumerate() {
@@ -86,7 +89,8 @@ fn passed(graph: &OperatorGraph, node: &GraphNode, input: usize) -> Result<Vec<F
         _ => None,
     });
     // The arguments of a global phase are partial results.
-    let is_global = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global);
+    let is_global =
+        matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global);
     let (keys, calls) = node.kind.grouped().filter(|_| !is_global).unwrap_or_default();
     let aggregated = (keys.len()..).zip(calls).filter_map(|(to, call)| {
         Some(ForwardedColumn { from: call.arg?, to, keeps_null: call.function != AggregateFunction::Count })

@@ -7,9 +7,9 @@
 //! table.
 
 use super::columns::column_of;
-use super::{OperatorGraph, NodeId, OutputPort};
+use super::{NodeId, OperatorGraph, OutputPort};
 use ef_proto::expr::{Expr, ExprKind};
-use ef_proto::plan::{Calc, OperatorKind, SortColumn, EdgeOutput, Source, TimeDomain, TopN};
+use ef_proto::plan::{Calc, EdgeOutput, OperatorKind, SortColumn, Source, TimeDomain, TopN};
 use ef_proto::schema::Field;
 use std::collections::BTreeSet;
 
@@ -43,7 +43,9 @@ impl KeyedOrigin {
 
     /// Whether the only key that `primary_key` does not distinguish is the row number of a Top-N.
     pub fn loses_only_row_number(&self, primary_key: &[usize]) -> bool {
-        self.has_row_number && self.lost(primary_key).len() == 1 && !self.distinguishes(primary_key, self.names.len() - 1)
+        self.has_row_number
+            && self.lost(primary_key).len() == 1
+            && !self.distinguishes(primary_key, self.names.len() - 1)
     }
 
     fn distinguishes(&self, primary_key: &[usize], key: usize) -> bool {
@@ -63,7 +65,11 @@ pub fn origins(graph: &OperatorGraph, port: OutputPort) -> Option<Vec<KeyedOrigi
 }
 
 /// The keys by which the rows of a port are updated. `primary_key` returns a table's primary key.
-pub fn updated_by(graph: &OperatorGraph, port: OutputPort, primary_key: &dyn Fn(&str) -> Vec<String>) -> Vec<KeyedOrigin> {
+pub fn updated_by(
+    graph: &OperatorGraph,
+    port: OutputPort,
+    primary_key: &dyn Fn(&str) -> Vec<String>,
+) -> Vec<KeyedOrigin> {
     let read = |node, source: &Source| {
         let names = primary_key(&source.table);
         (source.is_changelog() && !names.is_empty()).then(|| of_table(node, source, names))
@@ -71,7 +77,11 @@ pub fn updated_by(graph: &OperatorGraph, port: OutputPort, primary_key: &dyn Fn(
     trace(graph, port, &read).unwrap_or_default()
 }
 
-fn trace(graph: &OperatorGraph, port: OutputPort, read: &dyn Fn(NodeId, &Source) -> Option<KeyedOrigin>) -> Option<Vec<KeyedOrigin>> {
+fn trace(
+    graph: &OperatorGraph,
+    port: OutputPort,
+    read: &dyn Fn(NodeId, &Source) -> Option<KeyedOrigin>,
+) -> Option<Vec<KeyedOrigin>> {
     let node = &graph.nodes[port.node.0];
     if port.output != EdgeOutput::Main {
         return None;

@@ -7,14 +7,14 @@
 
 use crate::lower::graph::columns::column_of;
 use crate::lower::graph::sink_targets::{self, ColumnTargets};
-use crate::lower::graph::{OperatorGraph, GraphNode, OutputPort, id};
+use crate::lower::graph::{GraphNode, OperatorGraph, OutputPort, id};
 use crate::replace::meaning::ColumnNames;
 use crate::text::error::PlannerError;
 use ef_proto::connector::crossing_name;
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{OperatorKind, EdgeOutput, error_schema};
+use ef_proto::plan::{EdgeOutput, OperatorKind, error_schema};
 use ef_proto::schema::{Field, Schema};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,14 +6,16 @@ use super::bridge::{self, BridgeColumnNamer, TierCrossing};
 use super::placed::PlacedGraph;
 use super::{OperatorPlacement, PlacementInput, feeds, is_changelog_adapter, places, residency, tiers, uplink};
 use crate::contract::options::JobPartSpec;
-use crate::lower::graph::{OperatorGraph, GraphNode, NodeId, OutputPort, columns, sink_targets, meaning};
+use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, columns, meaning, sink_targets};
 use crate::replace::bridges::{PlannedBridge, PlannedBridges};
 use crate::replace::meaning::StateMeanings;
 use crate::text::error::PlannerError;
-use ef_proto::connector::{BridgeGapPolicy, BridgeSinkOptions, BridgeSourceOptions, SinkConnector, SourceConnector, UplinkOptions};
+use ef_proto::connector::{
+    BridgeGapPolicy, BridgeSinkOptions, BridgeSourceOptions, SinkConnector, SourceConnector, UplinkOptions,
+};
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::{PlacementConstraint, Tier};
-use ef_proto::plan::{OperatorKind, EdgeOutput, AggregationPhase, Sink, Source};
+use ef_proto::plan::{AggregationPhase, EdgeOutput, OperatorKind, Sink, Source};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub struct JobPartGraph {
@@ -57,7 +59,9 @@ pub fn part(
     let meanings = meaning::meanings(&graph, &ids);
     let ends = sink_targets::tables(&graph);
     let mut crossings: BTreeMap<TierCrossing, BTreeSet<&str>> = BTreeMap::new();
-    for (index, place) in places.iter().enumerate().filter(|(index, _)| !is_changelog_adapter(&graph, OutputPort::main(*index))) {
+    for (index, place) in
+        places.iter().enumerate().filter(|(index, _)| !is_changelog_adapter(&graph, OutputPort::main(*index)))
+    {
         let elsewhere = feeds(&graph, &graph.nodes[index]).into_iter().filter(|port| places[port.node.0] != *place);
         for port in elsewhere {
             crossings.entry((port, cut.tiers[place.level])).or_default().extend(&ends[index]);
@@ -92,7 +96,8 @@ pub fn part(
     let bridges = named.iter().map(bridge).collect();
     let constraints = match cut.is_top() {
         true => {
-            let here = |(node, table): (&NodeId, &PlacementConstraint)| Some((*moved.get(&placed[node.0])?, table.clone()));
+            let here =
+                |(node, table): (&NodeId, &PlacementConstraint)| Some((*moved.get(&placed[node.0])?, table.clone()));
             let tables = placement.tables.iter().filter_map(here).collect();
             let job = placement.job.filter(|tier| !cut.tiers[..top].contains(tier));
             tiers::constraints(&graph, &tables, job)
@@ -140,7 +145,9 @@ impl JobPartBuilder<'_> {
         for port in node.inputs.iter_mut().flatten() {
             *port = match self.moved.get(&port.node) {
                 Some(node) => OutputPort { node: *node, ..*port },
-                None if is_changelog_adapter(self.whole, *port) => OutputPort { node: self.copy(port.node, place), ..*port },
+                None if is_changelog_adapter(self.whole, *port) => {
+                    OutputPort { node: self.copy(port.node, place), ..*port }
+                }
                 None => self.source(*port, place),
             };
         }
@@ -240,7 +247,9 @@ impl JobPartBuilder<'_> {
             };
             match &node.kind {
                 OperatorKind::Source(source) => drop(tables.insert(source.table.as_str())),
-                OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Slices => what = "slices of ",
+                OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Slices => {
+                    what = "slices of "
+                }
                 _ => {}
             }
             from.extend(node.inputs.iter().flatten());

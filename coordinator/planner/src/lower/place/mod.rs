@@ -11,13 +11,15 @@ pub mod residency;
 pub mod tiers;
 pub mod uplink;
 
-use super::graph::{OperatorGraph, GraphNode, NodeId, OutputPort};
+use super::graph::{GraphNode, NodeId, OperatorGraph, OutputPort};
 use crate::bind::bound::BoundInsert;
 use crate::logical::catalog::SqlCatalog;
 use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::DataResidency;
 use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
-use ef_proto::plan::{OutputColumn, InputRequirement, OperatorKind, ColumnOrigin, EdgeOutput, InputDistribution, TimeDomain};
+use ef_proto::plan::{
+    ColumnOrigin, EdgeOutput, InputDistribution, InputRequirement, OperatorKind, OutputColumn, TimeDomain,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Where an operator runs: a tier, and a selection of its sites.
@@ -50,7 +52,11 @@ pub struct PlacementInput<'a> {
 }
 
 /// Computes the placement of each operator. `tiers` is ordered from the lowest to the top tier.
-pub fn places(graph: &OperatorGraph, placement: &PlacementInput, tiers: &[Tier]) -> Result<Vec<OperatorPlacement>, PlannerError> {
+pub fn places(
+    graph: &OperatorGraph,
+    placement: &PlacementInput,
+    tiers: &[Tier],
+) -> Result<Vec<OperatorPlacement>, PlannerError> {
     let mut rules = PlacementSolver { graph, placement, tiers, places: Vec::new(), site_columns: Vec::new() };
     for (index, node) in graph.nodes.iter().enumerate() {
         let place = rules.place(index, node)?;
@@ -128,7 +134,9 @@ impl PlacementSolver<'_> {
     fn declared(&self, table: Option<&PlacementConstraint>) -> OperatorPlacement {
         let tier = table.and_then(|table| table.tier).or(self.placement.job);
         match self.tiers.iter().position(|known| Some(*known) == tier).filter(|level| *level + 1 < self.tiers.len()) {
-            Some(level) => OperatorPlacement { level, sites: table.map(|table| table.selector.clone()).unwrap_or_default() },
+            Some(level) => {
+                OperatorPlacement { level, sites: table.map(|table| table.selector.clone()).unwrap_or_default() }
+            }
             None => self.top(),
         }
     }
@@ -146,7 +154,12 @@ impl PlacementSolver<'_> {
 
     /// The placement of a sink or lookup table. It must not be in a lower tier than its input, or at other sites. A
     /// table that names no sites is placed at the sites of its input.
-    fn reached(&self, mut at: OperatorPlacement, node: &GraphNode, table: &str) -> Result<OperatorPlacement, PlannerError> {
+    fn reached(
+        &self,
+        mut at: OperatorPlacement,
+        node: &GraphNode,
+        table: &str,
+    ) -> Result<OperatorPlacement, PlannerError> {
         if let Some((port, _)) = self.inputs(node).find(|(_, from)| from.level > at.level) {
             return Err(self.below(&at, table, port));
         }

@@ -2,9 +2,9 @@
 
 use super::OperatorPlacement;
 use crate::lower::graph::phases::{split, splits};
-use crate::lower::graph::{OperatorGraph, GraphNode, NodeId, OutputPort, id};
+use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, id};
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{OperatorKind, AggregationPhase};
+use ef_proto::plan::{AggregationPhase, OperatorKind};
 
 /// A job's operators with their ids and placements.
 #[derive(Default)]
@@ -19,7 +19,12 @@ pub struct PlacedGraph {
 impl PlacedGraph {
     /// If `slices` is set, splits each window aggregate that reads rows from other tiers or sites, so that these
     /// pre-aggregate their own rows.
-    pub fn new(graph: OperatorGraph, ids: Vec<OperatorId>, places: Vec<OperatorPlacement>, slices: bool) -> PlacedGraph {
+    pub fn new(
+        graph: OperatorGraph,
+        ids: Vec<OperatorId>,
+        places: Vec<OperatorPlacement>,
+        slices: bool,
+    ) -> PlacedGraph {
         let mut placed = PlacedGraph::default();
         for ((mut node, id), place) in graph.nodes.into_iter().zip(ids).zip(places) {
             node.inputs.iter_mut().flatten().for_each(|port| port.node = placed.moved[port.node.0]);

@@ -10,7 +10,7 @@ use crate::bind::bound::InsertTarget;
 use crate::contract::options::JobPartSpec;
 use crate::logical::catalog::CatalogTable;
 use crate::lower::graph::id::named;
-use crate::lower::graph::{OperatorGraph, GraphNode, NodeId, OutputPort, phases};
+use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, phases};
 use crate::text::diagnose::span_of;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::tree_node::TreeNodeRecursion;
@@ -20,7 +20,9 @@ use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::function::Builtin;
 use ef_proto::function::marks::BLENDED;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{AggregateCall, AggregateFunction, OutputColumn, OperatorKind, ColumnOrigin, EdgeOutput, error_schema};
+use ef_proto::plan::{
+    AggregateCall, AggregateFunction, ColumnOrigin, EdgeOutput, OperatorKind, OutputColumn, error_schema,
+};
 use ef_proto::schema::Field;
 use std::collections::BTreeSet;
 
@@ -51,7 +53,11 @@ type RestrictedColumns = Vec<Option<RestrictedValue>>;
 
 /// Rejects a job in which a restricted value leaves its tier, over a bridge or into a table of a higher tier. `divided`
 /// holds the placement of the operators if sites run parts of the job.
-pub fn check(graph: &OperatorGraph, placement: &PlacementInput, divided: Option<(&[OperatorPlacement], &JobPartSpec)>) -> Result<(), PlannerError> {
+pub fn check(
+    graph: &OperatorGraph,
+    placement: &PlacementInput,
+    divided: Option<(&[OperatorPlacement], &JobPartSpec)>,
+) -> Result<(), PlannerError> {
     if placement.residency.values().all(|residency| residency.columns.is_empty()) {
         return Ok(());
     }
@@ -195,7 +201,9 @@ impl ResidencyChecker<'_> {
         let columns = self.graph.columns(node)?;
         let moved = |input: usize, kept: RestrictedValue| {
             let is_count = |column: &OutputColumn| match column.origin {
-                ColumnOrigin::Input(at, from) | ColumnOrigin::Outer(at, from) => at == input && kept.counts.contains(&from),
+                ColumnOrigin::Input(at, from) | ColumnOrigin::Outer(at, from) => {
+                    at == input && kept.counts.contains(&from)
+                }
                 ColumnOrigin::Made(..) => false,
             };
             let counts = (0..columns.len()).filter(|at| is_count(&columns[*at])).collect();

@@ -4,13 +4,17 @@
 //! their tiers, at any site: rows never move to a lower tier. Only a sink may be in a lower tier than its input, if its
 //! table declares that. Both phases of an aggregate have the same constraint, so this is computed per graph node.
 
-use crate::lower::graph::{OperatorGraph, GraphNode, NodeId};
+use crate::lower::graph::{GraphNode, NodeId, OperatorGraph};
 use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
 use ef_proto::plan::OperatorKind;
 use std::collections::BTreeMap;
 
 /// The constraint of each node, in order. `declared` holds the constraints of source and sink tables, and `job` is `SET 'tier'`.
-pub fn constraints(graph: &OperatorGraph, declared: &BTreeMap<NodeId, PlacementConstraint>, job: Option<Tier>) -> Vec<PlacementConstraint> {
+pub fn constraints(
+    graph: &OperatorGraph,
+    declared: &BTreeMap<NodeId, PlacementConstraint>,
+    job: Option<Tier>,
+) -> Vec<PlacementConstraint> {
     let mut found: Vec<PlacementConstraint> = Vec::with_capacity(graph.nodes.len());
     for (index, node) in graph.nodes.iter().enumerate() {
         let table = declared.get(&NodeId(index)).filter(|table| !table.is_any());

@@ -2,7 +2,7 @@
 //! else gives a changelog.
 
 use super::expr::{self, is_non_null_literal, to_type};
-use super::rel::{PendingWindowAssign, PendingRelation};
+use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::{ColumnTimeRole, RelationWindowing};
 use super::{RelationLowering, fields, takes_no_changelog};
 use crate::functions::time_series::time_series_call;
@@ -20,7 +20,8 @@ use ef_proto::function::Builtin;
 use ef_proto::function::marks::ONCE;
 use ef_proto::function::module::{REMOVE, shown};
 use ef_proto::plan::{
-    AggregateCall, AggregateFunction, GroupAggregate, OperatorKind, AggregationPhase, TimeDomain, WindowKind, WindowAggregate, bound_types,
+    AggregateCall, AggregateFunction, AggregationPhase, GroupAggregate, OperatorKind, TimeDomain, WindowAggregate,
+    WindowKind, bound_types,
 };
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
@@ -69,7 +70,12 @@ impl RelationLowering<'_> {
 
     /// Materializes costly columns that several keys or arguments use, because these are inlined and would compute them
     /// repeatedly.
-    fn settle(&mut self, rel: &mut PendingRelation, aggregate: &DfAggregate, schema: &DFSchema) -> Result<(), PlannerError> {
+    fn settle(
+        &mut self,
+        rel: &mut PendingRelation,
+        aggregate: &DfAggregate,
+        schema: &DFSchema,
+    ) -> Result<(), PlannerError> {
         let mut uses = vec![0; rel.columns.len()];
         for expr in aggregate.group_expr.iter().chain(&aggregate.aggr_expr) {
             for (column, count) in expr.column_refs_counts() {
@@ -85,7 +91,12 @@ impl RelationLowering<'_> {
     }
 
     /// Adds an aggregate. `keys` are expressions over the base of `rel`. The output has the keys, then the calls.
-    pub fn grouped(&mut self, rel: PendingRelation, keys: Vec<(Expr, Field)>, calls: Vec<LoweredAggregateCall>) -> Result<PendingRelation, PlannerError> {
+    pub fn grouped(
+        &mut self,
+        rel: PendingRelation,
+        keys: Vec<(Expr, Field)>,
+        calls: Vec<LoweredAggregateCall>,
+    ) -> Result<PendingRelation, PlannerError> {
         let role = |role: ColumnTimeRole| keys.iter().any(|(key, _)| rel.role_of(key) == role);
         match (&rel.windowing, role(ColumnTimeRole::Start) && role(ColumnTimeRole::End)) {
             (Some(windowing), true) => {
@@ -108,7 +119,8 @@ impl RelationLowering<'_> {
         }
         // Separate the window columns among the keys from the plain keys, which keep their order in the output.
         let window_role = |rel: &PendingRelation, key: &Expr| {
-            Some(rel.role_of(key)).filter(|role| matches!(role, ColumnTimeRole::Start | ColumnTimeRole::End | ColumnTimeRole::WindowTime))
+            Some(rel.role_of(key))
+                .filter(|role| matches!(role, ColumnTimeRole::Start | ColumnTimeRole::End | ColumnTimeRole::WindowTime))
         };
         let roles: Vec<Option<ColumnTimeRole>> = keys.iter().map(|(key, _)| window_role(&rel, key)).collect();
         let plain: Vec<(Expr, Field)> =
@@ -159,7 +171,8 @@ impl RelationLowering<'_> {
             }
             None => {
                 let (start, end) = (made.at[first_window], made.at[first_window + 1]);
-                let time = if windowing.processing { TimeDomain::Processing } else { TimeDomain::Event { column: end } };
+                let time =
+                    if windowing.processing { TimeDomain::Processing } else { TimeDomain::Event { column: end } };
                 (WindowKind::Attached { start, end }, time)
             }
         };
@@ -326,10 +339,16 @@ fn aggregates(calls: &[LoweredAggregateCall], at: &[usize]) -> Vec<AggregateCall
 /// Whether the grouping keys fit the window: session windows must be grouped by exactly their PARTITION BY keys.
 pub fn fits_session(assign: &PendingWindowAssign, keys: &[(Expr, Field)]) -> bool {
     let grouped: Option<BTreeSet<usize>> = keys.iter().map(|(key, _)| column_of(key)).collect();
-    !matches!(assign.window, WindowKind::Session { .. }) || grouped == Some(assign.partition_by.iter().copied().collect())
+    !matches!(assign.window, WindowKind::Session { .. })
+        || grouped == Some(assign.partition_by.iter().copied().collect())
 }
 
-pub fn call_of(call: &DfExpr, name: &Field, rel: &PendingRelation, schema: &DFSchema) -> Result<LoweredAggregateCall, PlannerError> {
+pub fn call_of(
+    call: &DfExpr,
+    name: &Field,
+    rel: &PendingRelation,
+    schema: &DFSchema,
+) -> Result<LoweredAggregateCall, PlannerError> {
     let (call, span) = match call {
         DfExpr::Alias(alias) => (alias.expr.as_ref(), span_of(call)),
         other => (other, span_of(call)),

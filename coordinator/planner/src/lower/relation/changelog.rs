@@ -2,7 +2,7 @@
 
 use super::rel::PendingRelation;
 use super::{RelationLowering, fields, takes_no_changelog};
-use crate::logical::changelog::{ChangelogNode, ChangelogDirection};
+use crate::logical::changelog::{ChangelogDirection, ChangelogNode};
 use crate::lower::graph::columns::{identity, insertion, text};
 use crate::text::error::PlannerError;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};

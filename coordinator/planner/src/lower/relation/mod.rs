@@ -4,7 +4,6 @@
 pub mod aggregate;
 pub mod changelog;
 pub mod expr;
-pub mod time_series;
 pub mod join;
 pub mod numbering;
 pub mod over;
@@ -16,13 +15,14 @@ pub mod session;
 pub mod side_outputs;
 pub mod sink;
 pub mod source;
+pub mod time_series;
 pub mod top_n;
 pub mod unnest;
 pub mod values;
 pub mod window;
 
 use super::config::PlannerSettings;
-use super::graph::{OperatorGraph, NodeId};
+use super::graph::{NodeId, OperatorGraph};
 use crate::logical::changelog::ChangelogNode;
 use crate::logical::nodes::{OperatorNode, WindowTvf};
 use crate::logical::pattern::MatchNode;
@@ -38,7 +38,7 @@ use ef_proto::expr::{Expr, ExprKind, LiteralValue};
 use ef_proto::placement::PlacementConstraint;
 use ef_proto::schema::{DataType, Field};
 use numbering::PendingRowNumber;
-use rel::{ProjectionBuilder, PendingRelation};
+use rel::{PendingRelation, ProjectionBuilder};
 use roles::ColumnTimeRole;
 use side_outputs::SideOutputs;
 use source::SourceLowering;
@@ -85,7 +85,12 @@ impl RelationLowering<'_> {
     }
 
     /// Like [`RelationLowering::rows`], but fails if the rows have updates. `what` names the consumer in the error.
-    pub fn final_rows(&mut self, plan: &LogicalPlan, what: &str, span: SqlSpan) -> Result<PendingRelation, PlannerError> {
+    pub fn final_rows(
+        &mut self,
+        plan: &LogicalPlan,
+        what: &str,
+        span: SqlSpan,
+    ) -> Result<PendingRelation, PlannerError> {
         let rel = self.rows(plan)?;
         if rel.changelog { Err(takes_no_changelog(what, span)) } else { Ok(rel) }
     }

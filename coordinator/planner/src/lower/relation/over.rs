@@ -1,7 +1,7 @@
 //! Lowers `f(…) OVER (PARTITION BY … ORDER BY time …)`, which appends to each row the results over its preceding rows.
 
 use super::aggregate::{LoweredAggregateCall, call_of};
-use super::rel::{ProjectionBuilder, PendingRelation};
+use super::rel::{PendingRelation, ProjectionBuilder};
 use super::{RelationLowering, expr, fields, takes_no_changelog};
 use crate::functions::LIBRARY;
 use crate::logical::time::{TimeAttributeKind, attribute, no_order, order};
@@ -11,7 +11,9 @@ use datafusion_common::ScalarValue;
 use datafusion_expr::expr::{AggregateFunction, Sort as SortExpr, WindowFunction};
 use datafusion_expr::{Expr as DfExpr, Sort, Window, WindowFrameBound, WindowFrameUnits, WindowFunctionDefinition};
 use ef_proto::expr::{ExprKind, LiteralValue};
-use ef_proto::plan::{self, OverFrame, FrameUnit, FramedAggregate, LagCall, OperatorKind, SortColumn, Over, OverCall, TimeDomain, TopN};
+use ef_proto::plan::{
+    self, FrameUnit, FramedAggregate, LagCall, OperatorKind, Over, OverCall, OverFrame, SortColumn, TimeDomain, TopN,
+};
 use ef_proto::schema::DataType;
 
 /// The name of a column that is added as an argument of the operator.
@@ -185,7 +187,12 @@ fn value<'a>(call: &'a WindowFunction, window: &Window) -> Option<&'a SortExpr> 
 }
 
 /// The time attribute that the rows are ordered by.
-pub fn time(call: &WindowFunction, window: &Window, rel: &PendingRelation, span: SqlSpan) -> Result<TimeDomain, PlannerError> {
+pub fn time(
+    call: &WindowFunction,
+    window: &Window,
+    rel: &PendingRelation,
+    span: SqlSpan,
+) -> Result<TimeDomain, PlannerError> {
     let refuse = |why: String| {
         let hint = "accepted: OVER (PARTITION BY k ORDER BY ts) with the column of a WATERMARK, ascending; for the first rows by \
                     another order ROW_NUMBER with a bound";
@@ -202,7 +209,9 @@ pub fn time(call: &WindowFunction, window: &Window, rel: &PendingRelation, span:
     match attribute(&window.input, at) {
         Ok(TimeAttributeKind::Processing) => Ok(TimeDomain::Processing),
         Ok(TimeAttributeKind::Event) if rel.role(at).is_time() => Ok(TimeDomain::Event { column: at }),
-        Ok(TimeAttributeKind::Event) => refuse(format!("is ordered by `{}`, which is not a time attribute here", column.name)),
+        Ok(TimeAttributeKind::Event) => {
+            refuse(format!("is ordered by `{}`, which is not a time attribute here", column.name))
+        }
         Err(why) => refuse(format!("is ordered by `{}`, which is not a time attribute: {why}", column.name)),
     }
 }
@@ -219,7 +228,11 @@ fn frame(call: &WindowFunction, span: SqlSpan) -> Result<OverFrame, PlannerError
     Ok(OverFrame { unit, preceding })
 }
 
-fn aggregate(call: LoweredAggregateCall, columns: &mut ProjectionBuilder, span: SqlSpan) -> Result<plan::AggregateCall, PlannerError> {
+fn aggregate(
+    call: LoweredAggregateCall,
+    columns: &mut ProjectionBuilder,
+    span: SqlSpan,
+) -> Result<plan::AggregateCall, PlannerError> {
     let LoweredAggregateCall { function, own, arg, filter, distinct, out } = call;
     if function == plan::AggregateFunction::Own {
         let message = format!("{} over an OVER window is not supported", function.sql());

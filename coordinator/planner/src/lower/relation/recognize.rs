@@ -1,7 +1,7 @@
 //! MATCH_RECOGNIZE: an operator that sorts the rows by event time, and one that matches them against the pattern.
 
 use super::aggregate::{LoweredAggregateCall, call_of};
-use super::rel::{ProjectionBuilder, PendingRelation};
+use super::rel::{PendingRelation, ProjectionBuilder};
 use super::roles::ColumnTimeRole;
 use super::{RelationLowering, expr, fields};
 use crate::logical::nodes::TimeAttribute;
@@ -10,7 +10,10 @@ use crate::text::diagnose::datafusion;
 use crate::text::error::PlannerError;
 use datafusion_expr::Expr as DfExpr;
 use datafusion_expr::expr::AggregateFunction;
-use ef_proto::plan::{AggregateCall, PatternItem, Match, OperatorKind, SortColumn, Over, PatternItemKind, NavigationColumn, TimeDomain, PatternVariable};
+use ef_proto::plan::{
+    AggregateCall, Match, NavigationColumn, OperatorKind, Over, PatternItem, PatternItemKind, PatternVariable,
+    SortColumn, TimeDomain,
+};
 use ef_proto::schema::{DataType, Field, Schema};
 
 impl RelationLowering<'_> {
@@ -53,7 +56,15 @@ impl RelationLowering<'_> {
                         call.map_err(|error| error.or_at(node.span))?;
                     let arg_ty = arg.as_ref().map_or(DataType::Null, |arg| arg.ty.clone());
                     let arg = arg.map(|arg| columns.place(arg, "argument"));
-                    PatternItemKind::Aggregate(AggregateCall { function, own, arg, arg_ty, filter: None, distinct, ty: out.ty })
+                    PatternItemKind::Aggregate(AggregateCall {
+                        function,
+                        own,
+                        arg,
+                        arg_ty,
+                        filter: None,
+                        distinct,
+                        ty: out.ty,
+                    })
                 }
                 (PatternNavigation::Aggregate, None) => {
                     return Err(PlannerError::new("an aggregate without its function", node.span));

@@ -11,7 +11,7 @@ use crate::lower::graph::columns::{below, column_of, identity};
 use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
 use ef_proto::expr::{Expr, ExprKind};
-use ef_proto::plan::{Calc, OperatorKind, TimeDomain, WindowKind, WindowAssign};
+use ef_proto::plan::{Calc, OperatorKind, TimeDomain, WindowAssign, WindowKind};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 
@@ -161,7 +161,12 @@ impl PendingRelation {
     }
 
     /// Replaces the output columns by expressions over them.
-    pub fn project(&mut self, exprs: Vec<Expr>, names: Vec<Field>, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
+    pub fn project(
+        &mut self,
+        exprs: Vec<Expr>,
+        names: Vec<Field>,
+        graph: &mut OperatorGraph,
+    ) -> Result<(), PlannerError> {
         let mut uses = vec![0; self.columns.len()];
         exprs.iter().for_each(|expr| expr.visit_columns(&mut |column| uses[column] += 1));
         let repeats = uses.iter().zip(&self.columns).any(|(uses, column)| *uses > 1 && !is_cheap(column));
@@ -211,7 +216,8 @@ impl PendingRelation {
     /// Materializes the pending Calc, unless it changes nothing. If `plain`, the output has no `_op`.
     fn calculate(&mut self, graph: &mut OperatorGraph, plain: bool) -> Result<(), PlannerError> {
         let visible = self.columns.len();
-        let mut made = ProjectionBuilder { exprs: std::mem::take(&mut self.columns), names: std::mem::take(&mut self.names) };
+        let mut made =
+            ProjectionBuilder { exprs: std::mem::take(&mut self.columns), names: std::mem::take(&mut self.names) };
         let carry = self.carry.take().map(|carry| {
             let place = |base: &usize| made.place_as(self.base.column(*base), self.base.fields[*base].clone());
             LateRowColumns { table: carry.table, columns: carry.columns.iter().map(place).collect::<Vec<_>>() }
@@ -305,7 +311,11 @@ impl PendingRelation {
 
     /// Materializes the filtered input with a column for each of `exprs` (over the base, without pending window
     /// columns). Plain columns keep the base's order, so that positions do not depend on whether a Calc was needed.
-    pub fn make_columns(mut self, exprs: &[(Expr, Field)], graph: &mut OperatorGraph) -> Result<MaterializedInput, PlannerError> {
+    pub fn make_columns(
+        mut self,
+        exprs: &[(Expr, Field)],
+        graph: &mut OperatorGraph,
+    ) -> Result<MaterializedInput, PlannerError> {
         debug_assert!(self.assign.is_none() || exprs.iter().all(|(expr, _)| below(expr, self.delivered())));
         self.drop_assign(graph)?;
         let mut plain: BTreeSet<usize> = exprs.iter().filter_map(|(expr, _)| column_of(expr)).collect();
@@ -356,7 +366,8 @@ impl PendingRelation {
             Ok(at) => at,
             Err(_) => column + kept.len() - delivered,
         };
-        let mut below = PendingRelation::of(self.ports.clone(), Schema::new(self.base.fields[..delivered].to_vec()), false);
+        let mut below =
+            PendingRelation::of(self.ports.clone(), Schema::new(self.base.fields[..delivered].to_vec()), false);
         below.columns = kept.iter().map(|i| self.base.column(*i)).collect();
         below.names = kept.iter().map(|i| self.base.fields[*i].clone()).collect();
         below.make(graph)?;

@@ -1,13 +1,15 @@
 //! Lowers session windows that no GROUP BY absorbs: an aggregate collects the rows of each session, and emits them with
 //! the session's bounds when it closes.
 
-use super::rel::{PendingWindowAssign, PendingRelation};
+use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::ColumnTimeRole;
 use crate::lower::graph::OperatorGraph;
 use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
 use ef_proto::function::Builtin;
-use ef_proto::plan::{AggregateCall, AggregateFunction, Calc, OperatorKind, AggregationPhase, TimeDomain, Unnest, WindowAggregate};
+use ef_proto::plan::{
+    AggregateCall, AggregateFunction, AggregationPhase, Calc, OperatorKind, TimeDomain, Unnest, WindowAggregate,
+};
 use ef_proto::schema::{DataType, Field, Schema};
 
 /// The number of columns for the bounds and the time of a session. They precede the columns of its rows.
@@ -15,7 +17,12 @@ const BOUNDS: usize = 3;
 
 impl PendingRelation {
     /// Materializes the pending session windows `assign`, keeping the base columns `kept`.
-    pub fn make_sessions(&mut self, assign: PendingWindowAssign, kept: &[usize], graph: &mut OperatorGraph) -> Result<(), PlannerError> {
+    pub fn make_sessions(
+        &mut self,
+        assign: PendingWindowAssign,
+        kept: &[usize],
+        graph: &mut OperatorGraph,
+    ) -> Result<(), PlannerError> {
         let delivered = self.base.len() - BOUNDS;
         let bounds = self.base.fields.split_off(delivered);
         let column = |index: usize| self.base.column(index);

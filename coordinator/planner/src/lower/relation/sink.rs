@@ -2,11 +2,11 @@
 
 use super::rel::PendingRelation;
 use crate::bind::bound::{BoundInsert, InsertTarget};
-use crate::logical::catalog::{SqlCatalog, ColumnKind, CatalogTable};
+use crate::logical::catalog::{CatalogTable, ColumnKind, SqlCatalog};
 use crate::lower::graph::columns::identity;
-use crate::lower::graph::{OperatorGraph, NodeId, OutputPort, upsert};
+use crate::lower::graph::{NodeId, OperatorGraph, OutputPort, upsert};
 use crate::text::error::{PlannerError, SqlSpan};
-use ef_proto::connector::{SinkChangelogMode, TableFormat, DeferredOptions, SinkConnector, CommonTableOptions};
+use ef_proto::connector::{CommonTableOptions, DeferredOptions, SinkChangelogMode, SinkConnector, TableFormat};
 use ef_proto::model::{CHAMPION, ModelReference, check_name};
 use ef_proto::placement::PlacementConstraint;
 use ef_proto::plan::{Calc, Guard, OperatorKind, Score, Sink};
@@ -47,7 +47,12 @@ struct ResolvedSink {
 }
 
 impl SinkLowering {
-    pub fn add(&mut self, insert: &BoundInsert, mut rel: PendingRelation, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
+    pub fn add(
+        &mut self,
+        insert: &BoundInsert,
+        mut rel: PendingRelation,
+        graph: &mut OperatorGraph,
+    ) -> Result<(), PlannerError> {
         rel.carry = None;
         rel.make(graph)?;
         if let Some(field) = rel.base.fields.iter().find(|field| field.ty == DataType::Interval) {
@@ -56,7 +61,8 @@ impl SinkLowering {
                 PlannerError::new(message, insert.span).hint("accepted: a number, such as TIMESTAMPDIFF(SECOND, a, b)")
             );
         }
-        let input = PendingSinkInput { ports: rel.ports, schema: rel.base, changelog: rel.changelog, inserts: rel.inserts };
+        let input =
+            PendingSinkInput { ports: rel.ports, schema: rel.base, changelog: rel.changelog, inserts: rel.inserts };
         self.target(insert.target.clone(), insert.span).inputs.push(input);
         Ok(())
     }
@@ -107,7 +113,11 @@ fn guard(table: &CatalogTable, changelog: bool) -> Result<Guard, PlannerError> {
     }
     let model = table.options.get("model").cloned().unwrap_or_default();
     check_name("model", &model).map_err(wrong)?;
-    Ok(Guard { reference: ModelReference { model, alias: CHAMPION.into(), version: 0, optional: true }, guards, changelog })
+    Ok(Guard {
+        reference: ModelReference { model, alias: CHAMPION.into(), version: 0, optional: true },
+        guards,
+        changelog,
+    })
 }
 
 impl PendingSink {
@@ -154,7 +164,12 @@ impl PendingSink {
     }
 
     /// Resolves the target's connector and format. `changelog` is whether the input may retract rows.
-    fn resolve(&self, changelog: bool, catalog: &SqlCatalog, graph: &OperatorGraph) -> Result<ResolvedSink, PlannerError> {
+    fn resolve(
+        &self,
+        changelog: bool,
+        catalog: &SqlCatalog,
+        graph: &OperatorGraph,
+    ) -> Result<ResolvedSink, PlannerError> {
         let name = match &self.target {
             InsertTarget::Stdout => {
                 let schema = self.inputs.first().map(|input| input.schema.clone()).unwrap_or_default();

@@ -6,13 +6,13 @@ use super::roles::ColumnTimeRole;
 use crate::bind::bound::BoundInsert;
 use crate::contract::edition::{PlannerEdition, since};
 use crate::contract::options::JobPartSpec;
-use crate::logical::catalog::{SqlCatalog, CatalogColumn, ColumnKind, PlannerTable, CatalogTable};
+use crate::logical::catalog::{CatalogColumn, CatalogTable, ColumnKind, PlannerTable, SqlCatalog};
 use crate::logical::lookup::LookupSource;
 use crate::logical::temporal::TemporalNode;
-use crate::lower::config::{RUNTIME_MODE, PlannerSettings};
+use crate::lower::config::{PlannerSettings, RUNTIME_MODE};
 use crate::lower::graph::columns::{identity, is_there, text};
 use crate::lower::graph::upsert::last_of_each;
-use crate::lower::graph::{OperatorGraph, NodeId, OutputPort};
+use crate::lower::graph::{NodeId, OperatorGraph, OutputPort};
 use crate::text::diagnose::datafusion;
 use crate::text::error::{PlannerError, SqlSpan, near};
 use datafusion_common::DFSchema;
@@ -21,12 +21,13 @@ use datafusion_expr::{LogicalPlan, TableScan};
 use ef_connectors::connector::TableUse;
 use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::connector::{
-    TableFormat, DeferredOptions, KafkaSourceOptions, KafkaTopics, OptionError, TableOptions, DataResidency, CommonTableOptions, SourceConnector,
+    CommonTableOptions, DataResidency, DeferredOptions, KafkaSourceOptions, KafkaTopics, OptionError, SourceConnector,
+    TableFormat, TableOptions,
 };
 use ef_proto::expr::Expr;
 use ef_proto::function::Builtin;
 use ef_proto::placement::PlacementConstraint;
-use ef_proto::plan::{OperatorKind, SortColumn, WatermarkProgress, Source, TimeDomain, TopN, WatermarkSpec};
+use ef_proto::plan::{OperatorKind, SortColumn, Source, TimeDomain, TopN, WatermarkProgress, WatermarkSpec};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -129,7 +130,8 @@ impl SourceLowering {
                 }
             }
             // With a `late.table`, do not look ahead: a source that looks ahead never has late rows.
-            let usual = if used.common.late_table.is_some() { WatermarkProgress::ByRow } else { WatermarkProgress::LookAhead };
+            let usual =
+                if used.common.late_table.is_some() { WatermarkProgress::ByRow } else { WatermarkProgress::LookAhead };
             used.progress = settings.progress.unwrap_or(usual);
             if used.common.late_table.is_some() {
                 // Late rows are written with all their columns.
@@ -171,7 +173,12 @@ impl SourceLowering {
 
     /// Returns the scan's columns of the shared source. `versions` is set for a temporal join, which reads changes even
     /// from a table that other queries read as insert-only rows.
-    pub fn scan(&mut self, scan: &TableScan, versions: bool, graph: &mut OperatorGraph) -> Result<PendingRelation, PlannerError> {
+    pub fn scan(
+        &mut self,
+        scan: &TableScan,
+        versions: bool,
+        graph: &mut OperatorGraph,
+    ) -> Result<PendingRelation, PlannerError> {
         let name = &table_of(scan)?.name;
         if scan.fetch.is_some() {
             return Err(PlannerError::new("LIMIT is not supported", SqlSpan::UNKNOWN));
@@ -348,7 +355,11 @@ impl SourceTableUsage {
                     expr::to_type(lowered, &ty)
                 }
                 ColumnKind::Proctime => {
-                    let now = Expr::call(Builtin::CurrentTimestamp.name(), vec![], DataType::TimestampLtz(TimestampUnit::Milli));
+                    let now = Expr::call(
+                        Builtin::CurrentTimestamp.name(),
+                        vec![],
+                        DataType::TimestampLtz(TimestampUnit::Milli),
+                    );
                     expr::to_type(now, &ty)
                 }
             });
@@ -438,6 +449,8 @@ pub fn keeps_versions(plan: &LogicalPlan) -> bool {
 fn table_of(scan: &TableScan) -> Result<&Arc<CatalogTable>, PlannerError> {
     match scan.source.downcast_ref::<PlannerTable>() {
         Some(table) => Ok(&table.table),
-        None => Err(PlannerError::new(format!("`{}` is not a table with a connector", scan.table_name), SqlSpan::UNKNOWN)),
+        None => {
+            Err(PlannerError::new(format!("`{}` is not a table with a connector", scan.table_name), SqlSpan::UNKNOWN))
+        }
     }
 }

@@ -3,7 +3,7 @@
 
 use super::aggregate::{LoweredAggregateCall, call_of, condition, fits_session};
 use super::expr::{self, to_type};
-use super::rel::{PendingWindowAssign, PendingRelation};
+use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::ColumnTimeRole;
 use super::{RelationLowering, fields, takes_no_changelog};
 use crate::functions::time_series::time_series_call;
@@ -14,7 +14,9 @@ use datafusion_common::DFSchema;
 use datafusion_expr::Aggregate as DfAggregate;
 use datafusion_expr::expr::AggregateFunctionParams;
 use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
-use ef_proto::plan::{AggregateFunction, TimeSeriesCall, Figures, TimeSeriesFunction, OperatorKind, TimeSeriesPart, TimeDomain};
+use ef_proto::plan::{
+    AggregateFunction, Figures, OperatorKind, TimeDomain, TimeSeriesCall, TimeSeriesFunction, TimeSeriesPart,
+};
 use ef_proto::schema::{DataType, Field, Schema};
 
 /// A time-series aggregate call, with its value and time as expressions over the base.
@@ -27,7 +29,12 @@ struct LoweredTimeSeriesCall {
 
 impl RelationLowering<'_> {
     /// Lowers the aggregate. `keys` are expressions over the base of `rel`. The output has the keys, then the calls.
-    pub fn figures(&mut self, rel: PendingRelation, keys: Vec<(Expr, Field)>, group: &DfAggregate) -> Result<PendingRelation, PlannerError> {
+    pub fn figures(
+        &mut self,
+        rel: PendingRelation,
+        keys: Vec<(Expr, Field)>,
+        group: &DfAggregate,
+    ) -> Result<PendingRelation, PlannerError> {
         let (schema, out, first) = (group.input.schema(), fields(&group.schema), keys.len());
         let (mut wanted, mut calls) = (Vec::new(), Vec::new());
         for (call, name) in group.aggr_expr.iter().zip(&out[first..]) {
@@ -126,7 +133,11 @@ impl RelationLowering<'_> {
         let mut parts = PendingRelation::of(vec![port], Schema::new([columns, bounds].concat()), false);
         (parts.carry, parts.ttl_ms) = (made.carry, hinted_ms);
         if let Some(assign) = assign {
-            parts.roles[width..].copy_from_slice(&[ColumnTimeRole::Start, ColumnTimeRole::End, ColumnTimeRole::WindowTime]);
+            parts.roles[width..].copy_from_slice(&[
+                ColumnTimeRole::Start,
+                ColumnTimeRole::End,
+                ColumnTimeRole::WindowTime,
+            ]);
             let time = TimeDomain::Event { column: time };
             parts.assign = Some(PendingWindowAssign { time, partition_by: key_columns, shared: vec![], ..assign });
             parts.windowing = windowing;
@@ -168,7 +179,12 @@ fn wanted_of(
 }
 
 /// Rejects time-series aggregates whose input cannot be ordered by event time, or cannot be divided among the windows.
-fn check(rel: &PendingRelation, keys: &[(Expr, Field)], calls: &[LoweredAggregateCall], wanted: &[LoweredTimeSeriesCall]) -> Result<(), PlannerError> {
+fn check(
+    rel: &PendingRelation,
+    keys: &[(Expr, Field)],
+    calls: &[LoweredAggregateCall],
+    wanted: &[LoweredTimeSeriesCall],
+) -> Result<(), PlannerError> {
     let (name, span) = (wanted[0].spec.measure.sql(), wanted[0].span);
     if rel.changelog {
         return Err(takes_no_changelog(name, span));

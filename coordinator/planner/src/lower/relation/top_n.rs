@@ -2,7 +2,7 @@
 
 use super::numbering::PendingRowNumber;
 use super::over::{self, row_number};
-use super::rel::{ProjectionBuilder, PendingRelation};
+use super::rel::{PendingRelation, ProjectionBuilder};
 use super::roles::ColumnTimeRole;
 use super::{RelationLowering, expr, fields};
 use crate::logical::time::{TimeAttributeKind, attribute};
@@ -14,7 +14,7 @@ use datafusion_common::DFSchema;
 use datafusion_expr::expr::{Sort, WindowFunction};
 use datafusion_expr::{Expr as DfExpr, Limit, LogicalPlan, Window};
 use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
-use ef_proto::plan::{OperatorKind, SortColumn, Over, TimeDomain, TopN};
+use ef_proto::plan::{OperatorKind, Over, SortColumn, TimeDomain, TopN};
 use ef_proto::schema::{DataType, Field};
 
 impl RelationLowering<'_> {
@@ -183,7 +183,8 @@ impl PendingRelation {
         let Some(numbering) = self.numbering.take() else {
             return Ok(());
         };
-        let PendingRowNumber { keys, order, retracting, limit, ttl_ms, time, newest, any, window, span, .. } = numbering;
+        let PendingRowNumber { keys, order, retracting, limit, ttl_ms, time, newest, any, window, span, .. } =
+            numbering;
         if let (None, Some(time)) = (limit, time) {
             let over = Over { keys, time, calls: vec![row_number()], ttl_ms, ties: vec![], sorts: false };
             self.ports = vec![graph.add(OperatorKind::Over(over), vec![self.ports.clone()], self.base.clone(), false)];

@@ -6,7 +6,7 @@ use super::{RelationLowering, expr, fields};
 use crate::text::error::PlannerError;
 use datafusion_common::DFSchema;
 use datafusion_expr::Values;
-use ef_proto::connector::{DatagenOptions, DatagenField, SourceConnector};
+use ef_proto::connector::{DatagenField, DatagenOptions, SourceConnector};
 use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
 use ef_proto::function::Builtin;
 use ef_proto::plan::{OperatorKind, Source};

@@ -1,6 +1,6 @@
 //! Lowers window TVFs to a pending window assignment, which a following GROUP BY may absorb.
 
-use super::rel::{PendingWindowAssign, PendingRelation};
+use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::{ColumnTimeRole, RelationWindowing};
 use super::{RelationLowering, fields};
 use crate::logical::nodes::{TimeAttribute, WindowTvf};
@@ -18,7 +18,8 @@ impl RelationLowering<'_> {
         let role = rel.role(column);
         // Windows over processing-time windows also close by processing time.
         let processing = matches!(tvf.time, TimeAttribute::Processing(_))
-            || role == ColumnTimeRole::WindowTime && rel.windowing.as_ref().is_some_and(|windowing| windowing.processing);
+            || role == ColumnTimeRole::WindowTime
+                && rel.windowing.as_ref().is_some_and(|windowing| windowing.processing);
         if !processing && !role.is_time() {
             let time = tvf.time.column();
             return Err(PlannerError::new(format!("{name}: `{}` is not a time attribute here", time.name), tvf.span).hint(
@@ -40,7 +41,11 @@ impl RelationLowering<'_> {
             }
         }
         let names = fields(&tvf.schema);
-        for (field, role) in names[names.len() - 3..].iter().zip([ColumnTimeRole::Start, ColumnTimeRole::End, ColumnTimeRole::WindowTime]) {
+        for (field, role) in names[names.len() - 3..].iter().zip([
+            ColumnTimeRole::Start,
+            ColumnTimeRole::End,
+            ColumnTimeRole::WindowTime,
+        ]) {
             rel.columns.push(Expr::column(rel.base.len(), field.ty.clone()));
             rel.base.fields.push(field.clone());
             rel.roles.push(role);

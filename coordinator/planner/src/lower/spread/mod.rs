@@ -6,13 +6,16 @@
 //! never distributed round robin, so that the updates of a key keep their order.
 
 use super::config::PlannerSettings;
-use super::graph::{OperatorGraph, GraphNode, NodeId, OutputPort, id, phases, upsert};
+use super::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, id, phases, upsert};
 use super::relation::values::TABLE;
 use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::{SinkConnector, SourceConnector};
 use ef_proto::ids::OperatorId;
 use ef_proto::placement::PlacementConstraint;
-use ef_proto::plan::{PlanEdge, ExchangeStrategy, PlanOperator, OperatorKind, EdgeOutput, AggregationPhase, InputDistribution, WindowAggregate};
+use ef_proto::plan::{
+    AggregationPhase, EdgeOutput, ExchangeStrategy, InputDistribution, OperatorKind, PlanEdge, PlanOperator,
+    WindowAggregate,
+};
 use std::collections::BTreeMap;
 
 /// Returns the operators in topological order, and the edges between them. `ids` and `constraints` have one entry per
@@ -25,7 +28,8 @@ pub fn spread(
     overrides: &BTreeMap<OperatorId, u32>,
 ) -> Result<(Vec<PlanOperator>, Vec<PlanEdge>), PlannerError> {
     let (operators, edges, subtasks, shared) = (vec![], vec![], vec![], shared(graph));
-    let mut spread = ParallelPlanBuilder { graph, ids, constraints, settings, overrides, operators, edges, subtasks, shared };
+    let mut spread =
+        ParallelPlanBuilder { graph, ids, constraints, settings, overrides, operators, edges, subtasks, shared };
     spread.check_known()?;
     for node in 0..graph.nodes.len() {
         spread.node(NodeId(node))?;
@@ -183,10 +187,24 @@ impl ParallelPlanBuilder<'_> {
             self.connect(*port, local, 0, fed, &InputDistribution::Any);
         }
         let name = global.about().label(&node.schema);
-        self.operators.push(PlanOperator { id, name, kind: global, parallelism, schema: node.schema.clone(), constraint });
+        self.operators.push(PlanOperator {
+            id,
+            name,
+            kind: global,
+            parallelism,
+            schema: node.schema.clone(),
+            constraint,
+        });
         let keys = InputDistribution::ByKey((0..aggregate.keys.len()).collect());
         let exchange = exchange(fed, parallelism, &keys, false);
-        self.edges.push(PlanEdge { from: local, output: EdgeOutput::Main, to: id, input: 0, exchange, changelog: false });
+        self.edges.push(PlanEdge {
+            from: local,
+            output: EdgeOutput::Main,
+            to: id,
+            input: 0,
+            exchange,
+            changelog: false,
+        });
     }
 }
 

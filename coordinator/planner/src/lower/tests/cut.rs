@@ -8,7 +8,7 @@ use crate::text::error::PlannerError;
 use crate::{PlannedJob, plan_part};
 use ef_proto::connector::{BridgeSinkOptions, SinkConnector, SourceConnector, UplinkOptions};
 use ef_proto::placement::Tier;
-use ef_proto::plan::{PlanOperator, Plan, Sink};
+use ef_proto::plan::{Plan, PlanOperator, Sink};
 
 pub const TIERS: [Tier; 3] = [Tier::Gateway, Tier::Regional, Tier::Cloud];
 /// Tier, site name and plant label of each test location; the last is the top tier.
@@ -73,7 +73,8 @@ fn bridge(op: &PlanOperator) -> Option<(bool, &str, String)> {
 /// None if it is rejected.
 #[track_caller]
 fn fits_together(sql: &str) -> Option<bool> {
-    let parts: Vec<Result<PlannedJob, PlannerError>> = PLACES.iter().map(|place| part_of(sql, &TIERS, *place)).collect();
+    let parts: Vec<Result<PlannedJob, PlannerError>> =
+        PLACES.iter().map(|place| part_of(sql, &TIERS, *place)).collect();
     if let Err(error) = &parts[0] {
         assert!(!error.to_string().contains("nternal error"), "{error}\n{sql}");
         assert!(parts.iter().all(|part| part.as_ref().err() == Some(error)), "places disagree: {error}\n{sql}");
@@ -342,7 +343,8 @@ fn table_options_configure_the_uplink() {
         below.operators.into_iter().filter_map(of).collect()
     };
     let usual = UplinkOptions { log_bytes: Some(BridgeSinkOptions::LOG_BYTES), ..UplinkOptions::default() };
-    let said = UplinkOptions { log_bytes: Some(10 << 30), drops_oldest: true, rate_limit: Some(1 << 20), urgent: false };
+    let said =
+        UplinkOptions { log_bytes: Some(10 << 30), drops_oldest: true, rate_limit: Some(1 << 20), urgent: false };
     let alone = "INSERT INTO o SELECT k, v FROM g; INSERT INTO alarms SELECT k, v FROM h WHERE v > 9;";
     let expected = [("g to cloud", said), ("h to cloud", UplinkOptions { urgent: true, ..usual })];
     assert_eq!(uplinks(alone), expected.map(|(table, uplink)| (table.to_string(), uplink)).into());

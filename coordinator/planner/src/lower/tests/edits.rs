@@ -6,7 +6,7 @@ use super::*;
 use crate::replace::bridges;
 use ef_proto::connector::{SinkConnector, SourceConnector, crossing, sent_as};
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{PlanOperator, Plan};
+use ef_proto::plan::{Plan, PlanOperator};
 
 /// The receiving end of a bridge from a child site.
 #[derive(Debug)]

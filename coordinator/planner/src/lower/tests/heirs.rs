@@ -3,7 +3,7 @@
 use super::*;
 use crate::{PlannedJob, heirs, plan_part};
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{StateInheritance, Plan};
+use ef_proto::plan::{Plan, StateInheritance};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 

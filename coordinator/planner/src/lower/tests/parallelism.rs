@@ -3,7 +3,7 @@
 use super::*;
 use crate::text::error::PlannerError;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{PlanOperator, Plan};
+use ef_proto::plan::{Plan, PlanOperator};
 
 const GROUPED: &str = "SELECT device_id, COUNT(*) AS n FROM nab GROUP BY device_id;";
 const TUMBLED: &str = "SELECT device_id, COUNT(*) AS n FROM TABLE(TUMBLE(TABLE nab, DESCRIPTOR(ts), INTERVAL '1' HOUR)) \

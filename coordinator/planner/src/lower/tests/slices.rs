@@ -7,7 +7,7 @@ use crate::plan_part;
 use crate::tests::AnyModel;
 use ef_proto::connector::{SinkConnector, SourceConnector};
 use ef_proto::placement::Tier;
-use ef_proto::plan::{PlanOperator, Plan};
+use ef_proto::plan::{Plan, PlanOperator};
 
 /// The parts of a gateway of plant a, and of the cloud.
 #[track_caller]
@@ -120,7 +120,8 @@ fn places_that_feed_one_window_combine_their_own_rows() {
         written("o", "")
     );
     let [below, above] = halves(&sql, true);
-    let phases = [&below, &above].map(|plan| [AggregationPhase::Slices, AggregationPhase::Global].map(|phase| in_phase(plan, phase).len()));
+    let phases = [&below, &above]
+        .map(|plan| [AggregationPhase::Slices, AggregationPhase::Global].map(|phase| in_phase(plan, phase).len()));
     assert_eq!(phases, [[2, 0], [1, 1]], "{}\n{}", text(&below), text(&above));
     assert_eq!((streams(&below).len(), streams(&below)), (2, streams(&above)));
     let names: Vec<&str> = above.operators.iter().map(|op| op.name.as_str()).collect();

@@ -122,7 +122,10 @@ fn operators_of_different_places_share_no_task() {
     let apart = planned(&sql(CLOUD), 2);
     let tasks = apart.tasks();
     assert_eq!((tasks.tasks.len(), tasks.regions), (2, 1));
-    assert!(apart.edges.iter().all(|edge| edge.exchange == ExchangeStrategy::Forward), "places do not change exchanges");
+    assert!(
+        apart.edges.iter().all(|edge| edge.exchange == ExchangeStrategy::Forward),
+        "places do not change exchanges"
+    );
 }
 
 #[test]

@@ -382,7 +382,9 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &UserFunctionMap) 
             let wall = call(named(Builtin::ToTimestamp.name()), vec![text.clone(), pattern.clone()]);
             core(Builtin::ToInstant, vec![wall, zone])
         }
-        ("NULLIF", [_, _]) if since(PlannerEdition::Second) => Some(opaque::call(&Opaque::NullIf, args.clone(), span(at))),
+        ("NULLIF", [_, _]) if since(PlannerEdition::Second) => {
+            Some(opaque::call(&Opaque::NullIf, args.clone(), span(at)))
+        }
         ("NULLIF", [] | [_] | [_, _, _, ..]) => return wrong("NULLIF(value, value)"),
         ("STARTSWITH", [_, _]) if since(PlannerEdition::Second) => {
             Some(opaque::call(&Opaque::StartsWith, args.clone(), span(at)))
@@ -478,7 +480,13 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &UserFunctionMap) 
 pub const ADD_TIME: &str = "TIMESTAMPADD";
 
 /// The aggregate `name` of the value, with the FILTER, DISTINCT and OVER of `function`.
-fn renamed(function: &Function, name: &str, value: Expr, at: TokenSpan, own: &UserFunctionMap) -> Result<Expr, PlannerError> {
+fn renamed(
+    function: &Function,
+    name: &str,
+    value: Expr,
+    at: TokenSpan,
+    own: &UserFunctionMap,
+) -> Result<Expr, PlannerError> {
     let mut aggregate = function.clone();
     aggregate.name = Ident::with_span(at, name).into();
     if let FunctionArguments::List(list) = &mut aggregate.args {

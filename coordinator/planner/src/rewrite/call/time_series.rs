@@ -22,7 +22,9 @@ fn parameters(measure: TimeSeriesFunction) -> (&'static [&'static str], &'static
         TimeSeriesFunction::Integral => {
             (&["value", "ts", "unit", "max_age"], "(value, ts, INTERVAL '1' HOUR [, max_age => INTERVAL '1' HOUR])")
         }
-        TimeSeriesFunction::InState => (&["condition", "ts", "max_age"], "(condition, ts [, max_age => INTERVAL '1' HOUR])"),
+        TimeSeriesFunction::InState => {
+            (&["condition", "ts", "max_age"], "(condition, ts [, max_age => INTERVAL '1' HOUR])")
+        }
         TimeSeriesFunction::Changes => (&["value", "ts"], "(value, ts)"),
     }
 }

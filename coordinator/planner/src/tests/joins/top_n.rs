@@ -3,7 +3,7 @@
 
 use crate::tests::{TABLES, kinds, planned, refused, try_plan};
 use ef_proto::connector::SinkConnector;
-use ef_proto::plan::{PlanOperator, OperatorKind, TimeDomain, TopN};
+use ef_proto::plan::{OperatorKind, PlanOperator, TimeDomain, TopN};
 
 const FIRST: &str = "CREATE VIEW f AS SELECT k, n, v, ts, p FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY ts) AS r FROM s) WHERE r = 1;
 CREATE VIEW at_once AS SELECT k, n, v, ts, p FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY p) AS r FROM s) WHERE r = 1;

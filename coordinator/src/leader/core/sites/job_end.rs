@@ -3,12 +3,12 @@
 use super::super::LeaderCore;
 use super::super::run::JobEndPhase;
 use super::Result;
-use crate::meta::{MetaCommand, JobRecord, JobState, StopParameters};
+use crate::meta::{JobRecord, JobState, MetaCommand, StopParameters};
 use ef_proto::connector::SourceConnector;
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
 use ef_proto::job_state::has_ended;
-use ef_proto::plan::{PlanOperator, OperatorKind};
+use ef_proto::plan::{OperatorKind, PlanOperator};
 use ef_proto::wire::generated::control::SiteJob;
 
 /// A connected site is expected to start stopping its part of a job within this time.
@@ -21,7 +21,8 @@ impl LeaderCore {
     /// Refuses to stop a job while sites that may hold its rows are offline.
     pub(in super::super) fn check_sites_are_there(&self, job: &JobRecord) -> Result<()> {
         let Some((_, part)) = job.offered().filter(|_| job.above().is_none()) else { return Ok(()) };
-        let offline: Vec<&str> = self.sites_with(part).map(|(name, _)| name).filter(|name| self.is_offline(name)).collect();
+        let offline: Vec<&str> =
+            self.sites_with(part).map(|(name, _)| name).filter(|name| self.is_offline(name)).collect();
         if offline.is_empty() {
             return Ok(());
         }

@@ -2,8 +2,8 @@
 
 use super::super::{LeaderCore, LeaderEffect, RequestId};
 use super::Result;
-use crate::meta::{self, JobRecord, JobState, JobRevision, hex};
-use ef_proto::error::{ErrorCode, Error};
+use crate::meta::{self, JobRecord, JobRevision, JobState, hex};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::job_state::has_ended;
 use ef_proto::placement::Tier;
 use ef_proto::plan::Plan;

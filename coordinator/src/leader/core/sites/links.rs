@@ -4,13 +4,13 @@
 //! known start, the site is another machine: a copy of the disk, or a duplicate name. It is refused while the original
 //! is connected, because their reports and rows would get mixed up.
 
-use super::super::site_validation::sites_below;
 use super::super::losses::{add_up, must_be_logged, new_loss_messages};
+use super::super::site_validation::sites_below;
 use super::super::{LeaderCore, LeaderEffect};
 use super::{KnownSite, Result, SiteConnections};
 use crate::leader::mailbox::SiteChannel;
 use crate::meta::{self, MetaCommand};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{Tier, is_within};
 use ef_proto::wire::generated::control::{SiteHello, SiteJob, SiteState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,7 +80,13 @@ impl LeaderCore {
         Ok(())
     }
 
-    pub(super) fn site_reports(&mut self, name: &str, link: &SiteChannel, mut state: SiteState, now: u64) -> Result<()> {
+    pub(super) fn site_reports(
+        &mut self,
+        name: &str,
+        link: &SiteChannel,
+        mut state: SiteState,
+        now: u64,
+    ) -> Result<()> {
         let known = self.sites.known.get_mut(name).filter(|known| known.link.as_ref() == Some(link));
         let known = known.ok_or_else(|| Error::new(ErrorCode::Conflict, "the site has dialled again"))?;
         let below: BTreeSet<Tier> = state.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();

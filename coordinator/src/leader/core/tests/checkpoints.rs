@@ -1,11 +1,11 @@
 //! Tests of checkpoints: their order, failure handling, and savepoints.
 
-use super::script::{COPIES, COUNTS, ScriptedCluster, SQL, plan_of};
+use super::script::{COPIES, COUNTS, SQL, ScriptedCluster, plan_of};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::{JobState, SavepointState};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::Epoch;
-use ef_proto::rpc::{DeploymentReport, DeploymentPhase};
+use ef_proto::rpc::{DeploymentPhase, DeploymentReport};
 use ef_proto::wire::generated::control::{CreateSavepointRequest, StopJobRequest};
 
 const EVERY_SECOND: &str = "SET 'execution.checkpointing.interval' = '1 s';
@@ -73,7 +73,11 @@ fn failed_checkpoint_is_aborted_everywhere_and_its_epoch_not_reused() {
     cluster.worker("w2").acks = false;
     cluster.pass(1_000);
     let subtask = cluster.core.runs.values().next().expect("one job").machine.missing()[0];
-    cluster.reports_event("w2", COUNTS, DeploymentReport::Declined { epoch: Epoch(1), subtask, reason: "disk full".into(), kind: None });
+    cluster.reports_event(
+        "w2",
+        COUNTS,
+        DeploymentReport::Declined { epoch: Epoch(1), subtask, reason: "disk full".into(), kind: None },
+    );
     assert_eq!(cluster.lines("abort 1").len(), 4, "{:#?}", cluster.transcript);
     // A checkpoint that one worker does not acknowledge times out.
     cluster.pass(1_000);
@@ -194,7 +198,9 @@ fn stop_ends_the_sources_takes_the_last_checkpoint_and_keeps_it_as_a_savepoint()
             dry_run: false,
             force: false,
         }));
-        let Some(Ok(LeaderResponse::StopJob(stopping))) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
+        let Some(Ok(LeaderResponse::StopJob(stopping))) = cluster.replies.get(&id) else {
+            panic!("{:?}", cluster.replies)
+        };
         let id = stopping.savepoint.clone();
         assert_eq!(cluster.lines(&format!("stop, drain {drain}")).len(), 4, "{:#?}", cluster.transcript);
         assert_eq!(cluster.job("j").state, JobState::Stopping);
@@ -221,7 +227,9 @@ fn savepoint_of_a_stop_waits_a_minute_for_its_store() {
         assert_eq!(cluster.core.meta().savepoints[&of_running].state, SavepointState::Failed, "it can be taken again");
         let stop = StopJobRequest { job: "j".into(), savepoint: Some("place".into()), ..Default::default() };
         let id = cluster.ask(LeaderRequest::StopJob(stop));
-        let Some(Ok(LeaderResponse::StopJob(stopping))) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
+        let Some(Ok(LeaderResponse::StopJob(stopping))) = cluster.replies.get(&id) else {
+            panic!("{:?}", cluster.replies)
+        };
         let id = stopping.savepoint.clone();
         cluster.ends(COUNTS);
         cluster.ends(COPIES);

@@ -1,8 +1,8 @@
 //! Tests of what happens to a job's parts at sites when it is stopped, cancelled, or resumed from its savepoint.
 
 use super::super::view::checkpoint_path;
-use super::script::{COPIES, ScriptedCluster, SQL, plan};
-use super::sites::{EVERY_SECOND, ScriptedSite, OTHER, answer, divided, from_above, nothing, submit, text};
+use super::script::{COPIES, SQL, ScriptedCluster, plan};
+use super::sites::{EVERY_SECOND, OTHER, ScriptedSite, answer, divided, from_above, nothing, submit, text};
 use crate::access::{ApiCaller, PARENT};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::{JobState, ReplacementStage};
@@ -189,7 +189,8 @@ fn held_part_keeps_its_state_and_resumes_with_a_new_revision() {
     cluster.pass(20);
     cluster.core.caller = Arc::new(ApiCaller::local(PARENT));
     cluster.forget();
-    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: job.clone(), dry_run: false })).expect("ended");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: job.clone(), dry_run: false }))
+        .expect("ended");
     assert_eq!(cluster.lines("welcome"), [format!("w1: welcome, without {job}")]);
 }
 
@@ -197,7 +198,8 @@ fn held_part_keeps_its_state_and_resumes_with_a_new_revision() {
 fn reconnected_worker_learns_of_jobs_cancelled_without_a_savepoint() {
     let mut cluster = ScriptedCluster::running("", 1, &[("w1", 4)]);
     cluster.kill("w1");
-    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false })).expect("cancelled");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }))
+        .expect("cancelled");
     cluster.forget();
     cluster.dial("w1");
     assert_eq!(cluster.lines("welcome"), ["w1: welcome, without j"]);
@@ -245,10 +247,13 @@ fn parts_of_a_failed_job_wait_for_a_successor_from_its_last_checkpoint() {
     submit(&mut cluster, SubmitRequest { from_savepoint, dry_run: true, ..text(OTHER) }).expect("it could start");
     assert_eq!(cluster.cut.take().expect("divided").job, job);
     // Cancelling the failed job deletes the parts that the site holds.
-    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: job.clone(), dry_run: false })).expect("ended");
+    answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: job.clone(), dry_run: false }))
+        .expect("ended");
     assert_eq!((cluster.job(&job).state, held(&gateway)), (JobState::Failed, vec![]));
     let again = CancelJobRequest { job, dry_run: false };
-    assert!(answer(&mut cluster, LeaderRequest::CancelJob(again)).expect_err("again").message.contains("FAILED already"));
+    assert!(
+        answer(&mut cluster, LeaderRequest::CancelJob(again)).expect_err("again").message.contains("FAILED already")
+    );
 }
 
 #[test]
@@ -291,11 +296,21 @@ fn job_that_runs_at_sites_only_runs_until_it_is_ended() {
     submit(&mut cluster, SubmitRequest { replace: job.clone(), ..text("a") }).expect("it fits");
     cluster.pass(3_000);
     let stage = |cluster: &ScriptedCluster| cluster.job(&job).replacement.clone().expect("replaced").stage;
-    assert_eq!((cluster.worker("w1").held.len(), stage(&cluster)), (2, ReplacementStage::Running), "{:#?}", cluster.transcript);
+    assert_eq!(
+        (cluster.worker("w1").held.len(), stage(&cluster)),
+        (2, ReplacementStage::Running),
+        "{:#?}",
+        cluster.transcript
+    );
     cluster.replan = Some(nothing());
     submit(&mut cluster, SubmitRequest { replace: job.clone(), ..text("b") }).expect("it fits");
     cluster.pass(3_000);
-    assert_eq!((cluster.worker("w1").held.len(), stage(&cluster)), (0, ReplacementStage::Running), "{:#?}", cluster.transcript);
+    assert_eq!(
+        (cluster.worker("w1").held.len(), stage(&cluster)),
+        (0, ReplacementStage::Running),
+        "{:#?}",
+        cluster.transcript
+    );
     assert_eq!(cluster.job(&job).state, JobState::Running);
     answer(&mut cluster, stop(None)).expect("stopped");
     assert_eq!(cluster.job(&job).state, JobState::Finished);
@@ -312,7 +327,9 @@ fn job_that_reads_only_sites_ends_when_the_inputs_of_all_have_ended() {
         let job = submit(&mut cluster, text(SQL)).expect("it is planned").job;
         for (gateway, then) in gateways.iter().zip([JobState::Running, then]) {
             let ended = SiteJob { job: job.clone(), revision: 1, state: "FINISHED".into(), ..SiteJob::default() };
-            gateway.reports_event(&mut cluster, SiteState { jobs: vec![ended], ..SiteState::default() }).expect("heard");
+            gateway
+                .reports_event(&mut cluster, SiteState { jobs: vec![ended], ..SiteState::default() })
+                .expect("heard");
             cluster.pass(2_000);
             assert_eq!(cluster.job(&job).state, then, "{:#?}", cluster.job(&job).events);
         }

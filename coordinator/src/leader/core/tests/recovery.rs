@@ -3,7 +3,7 @@
 use super::script::{COPIES, COUNTS, ScriptedCluster, plan};
 use crate::meta::JobState;
 use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId};
-use ef_proto::rpc::{DeploymentReport, DeploymentPhase};
+use ef_proto::rpc::{DeploymentPhase, DeploymentReport};
 
 const EVERY_SECOND: &str = "SET 'execution.checkpointing.interval' = '1 s';";
 
@@ -229,7 +229,11 @@ fn late_events_of_an_old_deployment_change_nothing() {
         cluster.reports_event_of("w2", old.clone(), DeploymentReport::Committed { epoch: Epoch(9), subtask: *subtask });
     }
     let error = ef_proto::error::Error::invalid("of the old one");
-    cluster.reports_event_of("w2", old.clone(), DeploymentReport::Failed { operator: subtasks.first().expect("some").operator, error });
+    cluster.reports_event_of(
+        "w2",
+        old.clone(),
+        DeploymentReport::Failed { operator: subtasks.first().expect("some").operator, error },
+    );
     cluster.reports_event_of("w2", old.clone(), DeploymentReport::Stopped);
     cluster.reports_event_of("w2", old, DeploymentReport::Running);
     assert_eq!(*cluster.core.meta(), before);
@@ -252,7 +256,11 @@ fn worker_that_comes_back_in_time_keeps_its_tasks_and_learns_what_it_has_missed(
     cluster.hang_up("w2");
     cluster.pass(1_000);
     let subtask = cluster.core.runs[&JobId("j".into())].machine.missing()[0];
-    cluster.reports_event("w1", COUNTS, DeploymentReport::Declined { epoch: Epoch(3), subtask, reason: "disk full".into(), kind: None });
+    cluster.reports_event(
+        "w1",
+        COUNTS,
+        DeploymentReport::Declined { epoch: Epoch(3), subtask, reason: "disk full".into(), kind: None },
+    );
     assert_eq!(cluster.job("j").restarts, 1, "one failed checkpoint is one too many here");
     cluster.forget();
     cluster.dial("w2");
@@ -268,7 +276,11 @@ fn reconnected_worker_is_notified_of_a_failed_checkpoint() {
     cluster.hang_up("w2");
     cluster.pass(1_000);
     let subtask = cluster.core.runs[&JobId("j".into())].machine.missing()[0];
-    cluster.reports_event("w1", COUNTS, DeploymentReport::Declined { epoch: Epoch(1), subtask, reason: "disk full".into(), kind: None });
+    cluster.reports_event(
+        "w1",
+        COUNTS,
+        DeploymentReport::Declined { epoch: Epoch(1), subtask, reason: "disk full".into(), kind: None },
+    );
     cluster.forget();
     cluster.dial("w2");
     assert_eq!(cluster.lines("w2: abort 1").len(), 2, "{:#?}", cluster.transcript);

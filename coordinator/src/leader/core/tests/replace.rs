@@ -1,7 +1,7 @@
 //! Tests of replacing a job's SQL in place: the checks, the start of the new revision, and rollback.
 
 use super::super::RequestId;
-use super::script::{COPIES, COUNTS, ScriptedCluster, SQL, plan_of};
+use super::script::{COPIES, COUNTS, SQL, ScriptedCluster, plan_of};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::{JobState, ReplacementStage};
 use ef_proto::checkpoint::StateSummary;
@@ -159,7 +159,11 @@ fn regions_that_fail_together_cause_one_rollback() {
     let held = cluster.workers[second].held.keys().next().expect("one").clone();
     cluster.blames(first, 0, "one");
     let error = ef_proto::error::Error::invalid("two");
-    cluster.reports_event_of(second, held, ef_proto::rpc::DeploymentReport::Failed { operator: ef_proto::ids::OperatorId(7), error });
+    cluster.reports_event_of(
+        second,
+        held,
+        ef_proto::rpc::DeploymentReport::Failed { operator: ef_proto::ids::OperatorId(7), error },
+    );
     cluster.pass(1_000);
     cluster.start_log();
     cluster.pass(1_000);
@@ -181,7 +185,8 @@ fn failure_after_the_last_ack_does_not_roll_back_a_checkpointed_revision() {
         cluster.start_store(if complete { Ok(()) } else { Err(away) });
         cluster.pass(500);
         // Once the new revision has completed a checkpoint, the job is not rolled back.
-        let expected = if complete { (2, 2, ReplacementStage::Running) } else { (1, 2, ReplacementStage::GivenUp(String::new())) };
+        let expected =
+            if complete { (2, 2, ReplacementStage::Running) } else { (1, 2, ReplacementStage::GivenUp(String::new())) };
         match complete {
             true => assert_eq!(stands(&cluster), expected),
             false => assert_eq!((stands(&cluster).0, given_up(&cluster).is_empty()), (expected.0, false)),
@@ -384,7 +389,12 @@ fn one_change_at_a_time_but_a_trial_revision_can_be_replaced() {
     replace(&mut cluster, LESS);
     assert_eq!(stands(&cluster), (2, 3, ReplacementStage::Waiting));
     cluster.blames("w1", 0, "a bad row");
-    assert_eq!(stands(&cluster), (3, 3, ReplacementStage::Starting), "the next one need not wait: {:#?}", cluster.transcript);
+    assert_eq!(
+        stands(&cluster),
+        (3, 3, ReplacementStage::Starting),
+        "the next one need not wait: {:#?}",
+        cluster.transcript
+    );
     cluster.blames("w1", 0, "another");
     assert_eq!((stands(&cluster).0, cluster.job("j").sql.as_str()), (1, SQL), "the last that has worked");
 }
@@ -440,7 +450,11 @@ fn old_deployments_do_not_affect_the_new_revision() {
             cluster.reports_event_of("w1", id.clone(), event);
         }
         let error = ef_proto::error::Error::invalid("of the old one");
-        cluster.reports_event_of("w1", id, ef_proto::rpc::DeploymentReport::Failed { operator: ef_proto::ids::OperatorId(7), error });
+        cluster.reports_event_of(
+            "w1",
+            id,
+            ef_proto::rpc::DeploymentReport::Failed { operator: ef_proto::ids::OperatorId(7), error },
+        );
     }
     assert_eq!(*cluster.core.meta(), before);
 }

@@ -28,7 +28,13 @@ fn drain(worker: &str) -> LeaderRequest {
 }
 
 fn stop() -> LeaderRequest {
-    LeaderRequest::StopJob(StopJobRequest { job: "j".into(), savepoint: None, drain: false, dry_run: false, force: false })
+    LeaderRequest::StopJob(StopJobRequest {
+        job: "j".into(),
+        savepoint: None,
+        drain: false,
+        dry_run: false,
+        force: false,
+    })
 }
 
 /// The number of subtasks of a region's tasks.
@@ -55,7 +61,9 @@ fn rescale_restarts_only_what_changes_and_from_a_checkpoint_of_its_own() {
     cluster.pass(1_000);
     cluster.forget();
     let id = cluster.ask(rescale(2));
-    let Some(Ok(LeaderResponse::RescaleJob(response))) = cluster.replies.get(&id) else { panic!("{:?}", cluster.replies) };
+    let Some(Ok(LeaderResponse::RescaleJob(response))) = cluster.replies.get(&id) else {
+        panic!("{:?}", cluster.replies)
+    };
     assert!(response.restarting > 0 && response.untouched > 0, "{response:?}");
     // The scripted cluster responds instantly, so the checkpoint and the deployment are already done.
     assert!(cluster.at("record 2") < cluster.at("w1: deploy from 2 0#3"), "{:#?}", cluster.transcript);

@@ -5,14 +5,17 @@
 use super::super::{LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, ProposalId, RequestId};
 use crate::leader::SessionId;
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
-use crate::meta::{PlanChange, MetaCommand, JobRecord, JobState, TierSplit, SubmittedJob, JobRevision};
+use crate::meta::{JobRecord, JobRevision, JobState, MetaCommand, PlanChange, SubmittedJob, TierSplit};
 use crate::planner::{self, JobPartSpec, ModelInspector, PlanOptions, VERSION};
-use ef_proto::checkpoint::{StateSummary, Manifest, SubtaskState};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::checkpoint::{Manifest, StateSummary, SubtaskState};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::{ModelSpec, OperatorKind, Plan};
-use ef_proto::rpc::{self, DeployRequest, HeldDeployment, WorkerHello, CoordinatorMessage, CoordinatorMessageBody, DeploymentPhase, WorkerMessage};
+use ef_proto::rpc::{
+    self, CoordinatorMessage, CoordinatorMessageBody, DeployRequest, DeploymentPhase, HeldDeployment, WorkerHello,
+    WorkerMessage,
+};
 use ef_proto::schema::Schema;
 use ef_proto::wire::generated::control::SubmitResponse;
 use rand::SeedableRng;
@@ -227,7 +230,8 @@ impl ScriptedCluster {
             }
             LeaderEffect::Replan { id, job, request, .. } => {
                 let plan = self.replan.as_ref().expect("a test that rescales says to what").encode();
-                let change = PlanChange { plan, parallelism: request.parallelism, overrides: BTreeMap::new(), text: None };
+                let change =
+                    PlanChange { plan, parallelism: request.parallelism, overrides: BTreeMap::new(), text: None };
                 let (dry_run, change) = (request.dry_run, Box::new(change));
                 events.push_back(LeaderEvent::Replanned { id, job, dry_run, change, response: None });
             }
@@ -267,7 +271,9 @@ impl ScriptedCluster {
             MetaCommand::Reserve { upto, .. } => format!("reserve {upto}"),
             MetaCommand::Deploy { regions, .. } => format!("decide to deploy {:?}", regions.keys().collect::<Vec<_>>()),
             MetaCommand::Restart { regions, cause, .. } => format!("decide to restart {regions:?}: {cause}"),
-            MetaCommand::Retire { epochs, .. } => format!("retire {:?}", epochs.iter().map(|e| e.0).collect::<Vec<_>>()),
+            MetaCommand::Retire { epochs, .. } => {
+                format!("retire {:?}", epochs.iter().map(|e| e.0).collect::<Vec<_>>())
+            }
             MetaCommand::State { state, .. } => format!("state {}", state.name()),
             _ => "decide".into(),
         });
@@ -316,7 +322,13 @@ impl ScriptedCluster {
         }
     }
 
-    fn order(&mut self, id: WorkerId, session: SessionId, order: CoordinatorMessage, events: &mut VecDeque<LeaderEvent>) {
+    fn order(
+        &mut self,
+        id: WorkerId,
+        session: SessionId,
+        order: CoordinatorMessage,
+        events: &mut VecDeque<LeaderEvent>,
+    ) {
         assert_eq!(order.term, self.term + self.core.meta().terms_above, "orders carry the leader's term");
         let to = id.0.clone();
         let (deployment, command) = match order.body {
@@ -360,14 +372,18 @@ impl ScriptedCluster {
 
     pub fn start_in(&mut self, id: &'static str, slots: u32, tier: Tier) {
         let tier = Some(tier);
-        let worker = ScriptedWorker { boot: 1, slots, tier, runs: true, acks: true, commits: true, ..ScriptedWorker::default() };
+        let worker =
+            ScriptedWorker { boot: 1, slots, tier, runs: true, acks: true, commits: true, ..ScriptedWorker::default() };
         self.workers.insert(id, worker);
         self.dial(id);
     }
 
     fn hello(&self, id: &'static str) -> WorkerHello {
         let worker = &self.workers[id];
-        let held = |(id, (phase, _)): (&DeploymentId, &(DeploymentPhase, DeployRequest))| HeldDeployment { deployment: id.clone(), phase: *phase };
+        let held = |(id, (phase, _)): (&DeploymentId, &(DeploymentPhase, DeployRequest))| HeldDeployment {
+            deployment: id.clone(),
+            phase: *phase,
+        };
         WorkerHello {
             worker: WorkerId(id.into()),
             boot: worker.boot,
@@ -389,8 +405,12 @@ impl ScriptedCluster {
         let session = SessionId(self.sessions);
         self.worker(id).session = Some(session);
         let hello = self.hello(id);
-        let running: Vec<DeploymentId> =
-            hello.deployments.iter().filter(|h| h.phase == DeploymentPhase::Running).map(|h| h.deployment.clone()).collect();
+        let running: Vec<DeploymentId> = hello
+            .deployments
+            .iter()
+            .filter(|h| h.phase == DeploymentPhase::Running)
+            .map(|h| h.deployment.clone())
+            .collect();
         self.step(LeaderEvent::Connected { session, hello });
         for deployment in running {
             self.reports_event_of(id, deployment, rpc::DeploymentReport::Running);
@@ -487,7 +507,8 @@ impl ScriptedCluster {
         self.workers.values_mut().for_each(|worker| worker.session = None);
         self.core = LeaderCore::new(self.config.clone(), SmallRng::seed_from_u64(self.term), self.now);
         for command in &self.log {
-            let effects = self.core.step(LeaderEvent::Applied { id: ProposalId(0), command: command.clone() }, self.now);
+            let effects =
+                self.core.step(LeaderEvent::Applied { id: ProposalId(0), command: command.clone() }, self.now);
             assert!(effects.is_empty(), "a replay has no effects: {effects:?}");
         }
         self.term += 1;
@@ -561,8 +582,10 @@ impl ScriptedWorker {
 
 /// The tier split of a job that has a table in the lowest available tier.
 fn part(cut: &JobPartSpec) -> TierSplit {
-    let place =
-        PlacementConstraint { tier: cut.tiers.first().copied().filter(|tier| *tier < cut.here), ..PlacementConstraint::default() };
+    let place = PlacementConstraint {
+        tier: cut.tiers.first().copied().filter(|tier| *tier < cut.here),
+        ..PlacementConstraint::default()
+    };
     let places = Some(place).filter(|place| !place.is_any()).into_iter().collect();
     let version = if cut.is_top() { VERSION.into() } else { String::new() };
     let (job, continued) = (JobId(cut.job.clone()), cut.continued.clone());

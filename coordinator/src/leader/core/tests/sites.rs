@@ -1,12 +1,12 @@
 //! Fixtures for tests with child sites: a scripted site that connects and reports, and a job that is split across tiers.
 
-mod with_parent;
-mod links;
 mod job_lists;
+mod links;
+mod with_parent;
 
-use super::script::{ScriptedCluster, SQL, plan};
+use super::script::{SQL, ScriptedCluster, plan};
 use crate::leader::core::RequestId;
-use crate::leader::mailbox::{SiteChannel, LeaderRequest, LeaderResponse, SiteJobListUpdate};
+use crate::leader::mailbox::{LeaderRequest, LeaderResponse, SiteChannel, SiteJobListUpdate};
 use crate::meta::JobState;
 use ef_proto::error::Error;
 use ef_proto::plan::Plan;

@@ -1,14 +1,14 @@
 //! Tests of stalled jobs and of lost rows, in this cluster and at sites.
 
 use super::super::LeaderEvent;
-use super::script::{COPIES, COUNTS, ScriptedCluster, SQL, plan};
-use super::sites::{PARENT_MIRROR, EVERY_SECOND, ScriptedSite, answer, divided, sites, submit, text};
+use super::script::{COPIES, COUNTS, SQL, ScriptedCluster, plan};
+use super::sites::{EVERY_SECOND, PARENT_MIRROR, ScriptedSite, answer, divided, sites, submit, text};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::JobState;
 use ef_proto::counters::Counter;
 use ef_proto::ids::{SubtaskId, WorkerId};
 use ef_proto::plan::OperatorKind;
-use ef_proto::rpc::{self, WorkerLoad, SubtaskStall, SubtaskStallKind, WorkerMessage, SubtaskLoad};
+use ef_proto::rpc::{self, SubtaskLoad, SubtaskStall, SubtaskStallKind, WorkerLoad, WorkerMessage};
 use ef_proto::wire::generated::control::*;
 
 fn job(cluster: &mut ScriptedCluster) -> Job {

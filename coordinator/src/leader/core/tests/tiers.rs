@@ -1,8 +1,8 @@
 //! Tests that the tables of a tier with sites run at the sites, even if this cluster has workers in the same tier.
 
 use super::super::view::checkpoint_path;
-use super::script::{ScriptedCluster, SQL, plan, plan_of};
-use super::sites::{EVERY_SECOND, ScriptedSite, OTHER, answer, submit, text};
+use super::script::{SQL, ScriptedCluster, plan, plan_of};
+use super::sites::{EVERY_SECOND, OTHER, ScriptedSite, answer, submit, text};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::JobState;
 use ef_proto::placement::Tier;

@@ -274,7 +274,10 @@ impl RandomPlanGenerator {
     }
 
     fn spelling(&mut self) -> TimeParseOptions {
-        TimeParseOptions { date_order: self.option(RandomPlanGenerator::any), epoch_unit: self.option(RandomPlanGenerator::any) }
+        TimeParseOptions {
+            date_order: self.option(RandomPlanGenerator::any),
+            epoch_unit: self.option(RandomPlanGenerator::any),
+        }
     }
 
     fn json(&mut self) -> JsonOptions {
@@ -307,7 +310,11 @@ impl RandomPlanGenerator {
     pub fn format(&mut self) -> TableFormat {
         let format = match self.below(8) {
             0 => TableFormat::Json(self.json()),
-            3 => TableFormat::Raw(RawOptions { on_error: self.any(), big_endian: self.flag(), text: self.option(RandomPlanGenerator::flag) }),
+            3 => TableFormat::Raw(RawOptions {
+                on_error: self.any(),
+                big_endian: self.flag(),
+                text: self.option(RandomPlanGenerator::flag),
+            }),
             4 => TableFormat::DebeziumJson(DebeziumJsonOptions { json: self.json(), schema_include: self.flag() }),
             5 => TableFormat::Protobuf(ProtobufOptions {
                 on_error: self.any(),

@@ -1,7 +1,7 @@
 //! Random operators that use or learn models, and assignments of versions.
 
 use super::RandomPlanGenerator;
-use crate::model::{ModelAssignment, PinnedVersion, ModelReference, ServedModel};
+use crate::model::{ModelAssignment, ModelReference, PinnedVersion, ServedModel};
 use crate::plan::*;
 
 impl RandomPlanGenerator {
@@ -50,7 +50,8 @@ impl RandomPlanGenerator {
                 OperatorKind::Change(Change { detector, value, keys, ttl_ms, delta, threshold })
             }
             _ => {
-                let (model, learner, label) = (self.model(), self.learner(texts), self.option(RandomPlanGenerator::index));
+                let (model, learner, label) =
+                    (self.model(), self.learner(texts), self.option(RandomPlanGenerator::index));
                 let publish = self.option(RandomPlanGenerator::publish);
                 OperatorKind::Learn(Learn { model, learner, args, label, keys, ttl_ms, publish })
             }

@@ -5,7 +5,8 @@ use crate::plan::*;
 
 impl RandomPlanGenerator {
     pub(super) fn readings_operator(&mut self) -> OperatorKind {
-        let (keys, time, zone) = (self.list(3, RandomPlanGenerator::index), self.index(), self.option(RandomPlanGenerator::text));
+        let (keys, time, zone) =
+            (self.list(3, RandomPlanGenerator::index), self.index(), self.option(RandomPlanGenerator::text));
         let length = |g: &mut RandomPlanGenerator| g.bits() as i64;
         match self.below(3) {
             0 => {

@@ -6,7 +6,7 @@ mod number;
 pub(crate) mod text;
 mod time;
 
-use super::value::{Kernel, ColumnOrConstant, masked, nulls, row_of, try_map};
+use super::value::{ColumnOrConstant, Kernel, masked, nulls, row_of, try_map};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, ListArray, MapArray, PrimitiveArray, StructArray, UInt32Array};
 use arrow_buffer::NullBuffer;
@@ -113,7 +113,8 @@ pub(crate) fn kernel(from: &DataType, to: &DataType, safe: bool) -> Result<Kerne
             let arrow_schema::DataType::Map(field, _) = to.to_arrow() else { return Err(none()) };
             let arrow_schema::DataType::Struct(entries) = field.data_type().clone() else { return Err(none()) };
             Box::new(move |args, _| {
-                let cast = |kernel: &Kernel, items: &ArrayRef| kernel(&[ColumnOrConstant::Array(items.clone())], items.len());
+                let cast =
+                    |kernel: &Kernel, items: &ArrayRef| kernel(&[ColumnOrConstant::Array(items.clone())], items.len());
                 let mut map = shown_map(args[0].array().as_map())?;
                 let mut keys = cast(&key, map.keys())?;
                 if keys.null_count() > 0 {

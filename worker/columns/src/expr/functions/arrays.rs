@@ -3,7 +3,7 @@
 //! Results consist of existing items, so each function only selects items of its arguments for each row, and these are
 //! copied column by column.
 
-use crate::expr::value::{Kernel, I64Reader, ColumnOrConstant, build, build_texts, write_joined};
+use crate::expr::value::{ColumnOrConstant, I64Reader, Kernel, build, build_texts, write_joined};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, ListArray, new_null_array};

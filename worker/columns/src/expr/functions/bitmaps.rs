@@ -2,7 +2,7 @@
 //! portable Roaring format, which Flink and other systems read. Equal sets have equal bytes. Its numbers are INTs
 //! stored as unsigned, so -1 is the greatest.
 
-use crate::expr::value::{Kernel, I64Reader, ColumnOrConstant, build, build_texts};
+use crate::expr::value::{ColumnOrConstant, I64Reader, Kernel, build, build_texts};
 use arrow_array::builder::{Int32Builder, ListBuilder};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;

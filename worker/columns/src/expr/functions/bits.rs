@@ -2,7 +2,7 @@
 
 use super::LiteralArguments;
 use super::codec::from_base64;
-use crate::expr::value::{Kernel, ColumnOrConstant, build, build_texts, longs, write_some};
+use crate::expr::value::{ColumnOrConstant, Kernel, build, build_texts, longs, write_some};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int32Type, Int64Type};
 use arrow_array::{Array, ArrowPrimitiveType, BinaryArray, ListArray};

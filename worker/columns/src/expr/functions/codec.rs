@@ -1,6 +1,6 @@
 //! Encodings of strings and bytes: base64, hexadecimal, SHA-1, Java's charsets, IPv4 addresses.
 
-use crate::expr::value::{Kernel, ColumnOrConstant, build, build_texts, integer_texts, map_texts};
+use crate::expr::value::{ColumnOrConstant, Kernel, build, build_texts, integer_texts, map_texts};
 use arrow_array::BinaryArray;
 use arrow_array::builder::BinaryBuilder;
 use arrow_array::types::Int64Type;

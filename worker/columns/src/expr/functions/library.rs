@@ -4,7 +4,7 @@
 use super::CompiledCall;
 use crate::error::{Error, Result};
 use crate::expr::node::ExprNode;
-use crate::expr::value::{Kernel, ColumnOrConstant};
+use crate::expr::value::{ColumnOrConstant, Kernel};
 use datafusion_common::ScalarValue;
 use datafusion_common::arrow::compute::cast;
 use datafusion_common::config::ConfigOptions;

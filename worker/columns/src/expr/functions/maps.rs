@@ -2,7 +2,7 @@
 //! and its last value; `MAP[…]` rejects duplicates.
 
 use crate::expr::cast;
-use crate::expr::value::{Kernel, ColumnOrConstant, row_of};
+use crate::expr::value::{ColumnOrConstant, Kernel, row_of};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, ListArray, MapArray, StructArray, new_empty_array};
 use arrow_buffer::{NullBuffer, OffsetBuffer};
@@ -44,7 +44,8 @@ pub(super) fn kernel(function: Builtin, ty: &DataType) -> Result<Kernel, String>
 pub(super) fn literal(ty: DataType) -> Kernel {
     Box::new(move |args, rows| {
         let DataType::Map(key, _) = &ty else { return Err(format!("{ty} is not a map")) };
-        let ArgumentEntries { keys, values, places } = of_arrays(&args[0].to_array(rows), &args[1].to_array(rows), rows)?;
+        let ArgumentEntries { keys, values, places } =
+            of_arrays(&args[0].to_array(rows), &args[1].to_array(rows), rows)?;
         if keys.logical_null_count() > 0 {
             return Err("map key cannot be null".into());
         }
@@ -54,7 +55,8 @@ pub(super) fn literal(ty: DataType) -> Kernel {
         for place in places.iter().flatten() {
             seen.clear();
             if let Some(at) = place.clone().find(|at| !seen.insert(comparable.row(*at))) {
-                let shown = cast::kernel(key, &DataType::String, false)?(&[ColumnOrConstant::Array(keys.slice(at, 1))], 1)?;
+                let shown =
+                    cast::kernel(key, &DataType::String, false)?(&[ColumnOrConstant::Array(keys.slice(at, 1))], 1)?;
                 let shown = shown.as_string::<i32>().value(0);
                 return Err(format!("map key must be unique, duplicate key found: {shown}"));
             }

@@ -4,7 +4,7 @@
 use crate::expr::arithmetic::map;
 use crate::expr::cast;
 use crate::expr::decimal::{self, POWERS};
-use crate::expr::value::{Kernel, I64Reader, ColumnOrConstant, build, from_longs, integer_texts, zip};
+use crate::expr::value::{ColumnOrConstant, I64Reader, Kernel, build, from_longs, integer_texts, zip};
 use arrow_array::Decimal128Array;
 use arrow_array::types::*;
 use ef_proto::function::Builtin;

@@ -5,7 +5,7 @@
 
 use super::LiteralArguments;
 use crate::expr::cast;
-use crate::expr::value::{Kernel, ColumnOrConstant, build};
+use crate::expr::value::{ColumnOrConstant, Kernel, build};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int64Type};
 use arrow_array::{BinaryArray, Float64Array};

@@ -14,18 +14,18 @@ mod math;
 pub mod metrics;
 mod nested;
 mod objects;
-mod user_defined;
 mod percentile;
-mod substrings;
 mod printf;
 mod random;
 #[cfg(feature = "regex")]
 mod regex;
 mod split;
 pub(crate) mod standard;
+mod substrings;
 pub(crate) mod text;
 mod time;
 mod url;
+mod user_defined;
 
 use super::arithmetic;
 use super::node::ExprNode;
@@ -219,7 +219,11 @@ fn operator(builtin: Builtin, types: &[DataType], ty: &DataType) -> std::result:
     kernel.ok_or_else(|| format!("{} {} {} is not defined with result {ty}", types[0], op.symbol(), types[1]))
 }
 
-fn regex_kernel(builtin: Builtin, types: &[DataType], literals: &LiteralArguments) -> std::result::Result<Kernel, String> {
+fn regex_kernel(
+    builtin: Builtin,
+    types: &[DataType],
+    literals: &LiteralArguments,
+) -> std::result::Result<Kernel, String> {
     match builtin {
         Builtin::Split => Ok(split::split()),
         Builtin::StrToMap => split::to_map(types.len(), literals),
@@ -236,7 +240,12 @@ fn without_regex() -> String {
 }
 
 #[cfg(not(feature = "functions"))]
-fn library_call(name: &str, _: &[Expr], _: &DataType, _: &mut dyn FnMut(&Expr) -> Result<ExprNode>) -> Result<CompiledCall> {
+fn library_call(
+    name: &str,
+    _: &[Expr],
+    _: &DataType,
+    _: &mut dyn FnMut(&Expr) -> Result<ExprNode>,
+) -> Result<CompiledCall> {
     Err(Error::not_built(&format!(
         "{name}: DataFusion's library with the function `{name}` (cargo feature `functions`)"
     )))

@@ -1,7 +1,7 @@
 //! Functions that take any type: GREATEST, LEAST and TYPEOF, and the constructors and accessors of ARRAY, MAP and ROW.
 
 use crate::expr::compare;
-use crate::expr::value::{Kernel, I64Reader, ColumnOrConstant, build, row_of};
+use crate::expr::value::{ColumnOrConstant, I64Reader, Kernel, build, row_of};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, ListArray, StringArray, UInt32Array};

@@ -7,7 +7,12 @@ use arrow_array::{Array, ArrayRef};
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 
-pub(super) fn kernel(function: Builtin, ty: &DataType, literals: &LiteralArguments, args: usize) -> Result<Kernel, String> {
+pub(super) fn kernel(
+    function: Builtin,
+    ty: &DataType,
+    literals: &LiteralArguments,
+    args: usize,
+) -> Result<Kernel, String> {
     let DataType::Row(fields) = ty else { return Err(format!("{ty} is not a row")) };
     // For each field, the argument that sets it. `None`: it keeps its value.
     let mut from = vec![None; fields.len()];

@@ -1,7 +1,7 @@
 //! PERCENTILE, with linear interpolation between values. It reads the map of values and their counts that COLLECT has built.
 
 use crate::expr::cast;
-use crate::expr::value::{Kernel, I64Reader, ColumnOrConstant, build};
+use crate::expr::value::{ColumnOrConstant, I64Reader, Kernel, build};
 use arrow_array::builder::BinaryBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int32Type};

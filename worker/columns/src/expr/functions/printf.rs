@@ -2,7 +2,7 @@
 //! Flink. Dates, decimals and nested values are formatted as by CAST.
 
 use crate::expr::cast::text::{WriteValueFn, writer};
-use crate::expr::value::{Kernel, I64Reader, ColumnOrConstant, build_texts, write_some};
+use crate::expr::value::{ColumnOrConstant, I64Reader, Kernel, build_texts, write_some};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{Array, ArrayRef};
@@ -53,8 +53,11 @@ fn value(column: &ArrayRef, ty: &DataType, write: Option<WriteValueFn>, row: usi
     let mut text = Vec::new();
     write(column, row, ty, &mut text);
     let text = String::from_utf8_lossy(&text).into_owned();
-    let whole =
-        |bits| I64Reader::of(&ColumnOrConstant::Array(column.clone()), ty).and_then(|all| all.get(row)).map(|v| Arg::Whole(v, bits));
+    let whole = |bits| {
+        I64Reader::of(&ColumnOrConstant::Array(column.clone()), ty)
+            .and_then(|all| all.get(row))
+            .map(|v| Arg::Whole(v, bits))
+    };
     match ty {
         DataType::Boolean => Arg::Flag(column.as_boolean().value(row)),
         DataType::Int8 => whole(8).unwrap_or(Arg::Null),

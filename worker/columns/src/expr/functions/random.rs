@@ -1,6 +1,6 @@
 //! RAND and RAND_INTEGER with a seed: the numbers of `java.util.Random`, as Flink has them.
 
-use crate::expr::value::{Kernel, I64Reader, build};
+use crate::expr::value::{I64Reader, Kernel, build};
 use arrow_array::types::{Float64Type, Int32Type};
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;

@@ -2,7 +2,7 @@
 //! checked once at the start; a pattern from a column is recompiled when it changes.
 
 use super::{LiteralArguments, ParsedArgumentCache};
-use crate::expr::value::{CellReader, Kernel, I64Reader, ColumnOrConstant, build, build_texts, write_some};
+use crate::expr::value::{CellReader, ColumnOrConstant, I64Reader, Kernel, build, build_texts, write_some};
 use arrow_array::builder::{ListBuilder, StringBuilder};
 use arrow_array::types::Int32Type;
 use arrow_array::{BooleanArray, StringArray};

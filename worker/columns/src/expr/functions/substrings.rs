@@ -1,7 +1,7 @@
 //! Functions that cut, pad, repeat and search strings. Positions count characters from 1. Strings that a query can grow
 //! without any input are limited to 16 MiB.
 
-use crate::expr::value::{Kernel, ColumnOrConstant, build, build_texts, longs, write_some};
+use crate::expr::value::{ColumnOrConstant, Kernel, build, build_texts, longs, write_some};
 use arrow_array::types::Int32Type;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;

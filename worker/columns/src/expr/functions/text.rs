@@ -1,6 +1,6 @@
 //! String functions that Flink has, and that DataFusion lacks or defines differently. Positions count characters.
 
-use crate::expr::value::{Kernel, ColumnOrConstant, build, build_texts, longs, write_joined, write_some};
+use crate::expr::value::{ColumnOrConstant, Kernel, build, build_texts, longs, write_joined, write_some};
 use arrow_array::BooleanArray;
 use arrow_array::types::Int32Type;
 use ef_proto::function::Builtin;

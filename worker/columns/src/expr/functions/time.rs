@@ -4,7 +4,7 @@ use super::LiteralArguments;
 use crate::expr::cast::text::parse_date;
 use crate::expr::decimal;
 use crate::expr::pattern::DateTimePattern;
-use crate::expr::value::{Kernel, ColumnOrConstant, build, build_texts, from_longs, longs};
+use crate::expr::value::{ColumnOrConstant, Kernel, build, build_texts, from_longs, longs};
 use crate::time::civil::{self, FractionDigits, MILLIS_PER_DAY};
 use arrow_array::types::*;
 use arrow_array::{Decimal128Array, Float32Array, Float64Array, IntervalMonthDayNanoArray};
@@ -450,7 +450,9 @@ fn floor(part: TimePart, ticks: i64, per_second: i64) -> Option<i64> {
         TimePart::Microsecond => step(per_second / 1_000_000),
         TimePart::Nanosecond => Some(ticks),
         TimePart::Digits(digits) => step(per_second / 10i64.pow(digits.into())),
-        TimePart::IsoYear | TimePart::DayOfYear | TimePart::DayOfWeek | TimePart::IsoDayOfWeek | TimePart::Epoch => None,
+        TimePart::IsoYear | TimePart::DayOfYear | TimePart::DayOfWeek | TimePart::IsoDayOfWeek | TimePart::Epoch => {
+            None
+        }
     }
 }
 

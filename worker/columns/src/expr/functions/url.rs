@@ -1,7 +1,7 @@
 //! PARSE_URL extracts a part of a URL, as java.net.URL parses it; an invalid URL or a missing part gives NULL.
 //! URL_ENCODE and URL_DECODE use HTML form encoding, as java.net.URLEncoder does.
 
-use crate::expr::value::{Kernel, ColumnOrConstant, build_texts, map_texts, write_some};
+use crate::expr::value::{ColumnOrConstant, Kernel, build_texts, map_texts, write_some};
 use ef_proto::function::Builtin;
 
 pub(super) fn kernel(function: Builtin) -> Result<Kernel, String> {

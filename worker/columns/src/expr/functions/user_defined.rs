@@ -3,7 +3,7 @@
 use super::CompiledCall;
 use crate::error::Result;
 use crate::expr::node::ExprNode;
-use crate::expr::value::{Kernel, ColumnOrConstant};
+use crate::expr::value::{ColumnOrConstant, Kernel};
 use crate::module::ModuleFunction;
 use arrow_array::ArrayRef;
 use ef_proto::expr::Expr;

@@ -130,7 +130,8 @@ fn numeric_overflow_fails_no_job() {
 #[test]
 fn nested_values_cast_item_by_item() {
     use DataType as T;
-    let list = Expr::literal(LiteralValue::List(vec![LiteralValue::Int(1), LiteralValue::Null]), T::Array(Box::new(T::Int64)));
+    let list =
+        Expr::literal(LiteralValue::List(vec![LiteralValue::Int(1), LiteralValue::Null]), T::Array(Box::new(T::Int64)));
     check(list.clone().cast(T::Array(Box::new(T::String))), "[1, NULL]");
     check(list.cast(T::Array(Box::new(T::Float64))), "[1.0, NULL]");
 }

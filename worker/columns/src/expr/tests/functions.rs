@@ -45,7 +45,11 @@ fn each_function_accepts_its_declared_arguments() {
     let map = |key: Expr, value: Expr| call(MapFromArrays, vec![array(vec![key]), array(vec![value])]);
     let mut pool = vec![null(DataType::Null), int(1), int(-7), float(0.5), decimal(150, 6, 2), boolean(true)];
     pool.extend(["DAY", "UTC", "$", "NULL", "7", "EXPR$0", "yyyy", "UTF-8", "2026-03-14"].map(text));
-    pool.extend([timestamp("2026-03-14"), null(DataType::TimestampLtz(TimestampUnit::Milli)), null(DataType::Interval)]);
+    pool.extend([
+        timestamp("2026-03-14"),
+        null(DataType::TimestampLtz(TimestampUnit::Milli)),
+        null(DataType::Interval),
+    ]);
     pool.extend([
         array(vec![int(3), int(1)]),
         array(vec![text(r#"{"a":1}"#)]),
@@ -55,7 +59,8 @@ fn each_function_accepts_its_declared_arguments() {
     ]);
     pool.extend([map(text("a"), int(1)), map(int(1), Expr::literal(LiteralValue::Int(2), DataType::Int32))]);
     pool.extend([Expr::literal(LiteralValue::Bytes(vec![1; 4]), DataType::Bytes), null(DataType::Null)]);
-    let (schema, rows) = batch(vec![(&DataType::Int64, column(&DataType::Int64, &[LiteralValue::Int(1), LiteralValue::Int(2)]))]);
+    let (schema, rows) =
+        batch(vec![(&DataType::Int64, column(&DataType::Int64, &[LiteralValue::Int(1), LiteralValue::Int(2)]))]);
     let mut rng = SmallRng::seed_from_u64(7);
     for function in Builtin::ALL {
         let mut evaluated = 0;

@@ -10,7 +10,7 @@ mod standard;
 mod zones;
 
 use super::value::{concat, constant};
-use super::{CompiledCalc, EvalContext, CompiledExpr};
+use super::{CompiledCalc, CompiledExpr, EvalContext};
 use crate::error::Result;
 use arrow_array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
@@ -103,8 +103,9 @@ fn shown(array: &ArrayRef, ty: &DataType) -> Vec<String> {
 /// Moves a tree's literals into columns, so that the same expression has nothing to fold.
 fn unfold(expr: &Expr, columns: &mut Vec<(DataType, ArrayRef)>) -> Expr {
     let mut expr = expr.clone();
-    let fixed =
-        |kind: &ExprKind| matches!(kind, ExprKind::Literal(LiteralValue::Null)) || !matches!(kind, ExprKind::Literal(_));
+    let fixed = |kind: &ExprKind| {
+        matches!(kind, ExprKind::Literal(LiteralValue::Null)) || !matches!(kind, ExprKind::Literal(_))
+    };
     match &mut expr.kind {
         ExprKind::Literal(value) => {
             columns.push((expr.ty.clone(), column(&expr.ty, &[value.clone(), value.clone(), value.clone()])));

@@ -82,8 +82,10 @@ fn logic_has_three_values() {
 #[test]
 fn rows_that_a_branch_does_not_take_cannot_fail_in_it() {
     let ty = DataType::Int64;
-    let (schema, rows) =
-        batch(vec![(&ty, column(&ty, &[LiteralValue::Int(0), LiteralValue::Int(5), LiteralValue::Null, LiteralValue::Int(2)]))]);
+    let (schema, rows) = batch(vec![(
+        &ty,
+        column(&ty, &[LiteralValue::Int(0), LiteralValue::Int(5), LiteralValue::Null, LiteralValue::Int(2)]),
+    )]);
     let x = || Expr::column(0, DataType::Int64);
     let quotient = || binary(Div, int(10), x());
     let not_zero = || binary(NotEq, x(), int(0));
@@ -190,7 +192,8 @@ fn decimals_are_exact_and_null_where_their_type_cannot_hold_them() {
 
 #[test]
 fn intervals_move_times_and_times_differ_by_intervals() {
-    let interval = |months, days, nanos| Expr::literal(LiteralValue::Interval { months, days, nanos }, DataType::Interval);
+    let interval =
+        |months, days, nanos| Expr::literal(LiteralValue::Interval { months, days, nanos }, DataType::Interval);
     check(binary(Sub, timestamp("2026-03-14 06:59:00"), interval(0, 0, 5_000_000_000)), "2026-03-14 06:58:55.000");
     check(binary(Add, timestamp("2026-01-31 12:00:00"), interval(1, 0, 0)), "2026-02-28 12:00:00.000");
     check(binary(Add, timestamp("2026-12-31 12:00:00"), interval(0, 1, 0)), "2027-01-01 12:00:00.000");
@@ -204,7 +207,14 @@ fn intervals_move_times_and_times_differ_by_intervals() {
 #[test]
 fn a_field_is_null_where_its_row_is() {
     let row = DataType::Row(vec![Field::new("a", DataType::Int64, true)]);
-    let values = column(&row, &[LiteralValue::List(vec![LiteralValue::Int(4)]), LiteralValue::Null, LiteralValue::List(vec![LiteralValue::Null])]);
+    let values = column(
+        &row,
+        &[
+            LiteralValue::List(vec![LiteralValue::Int(4)]),
+            LiteralValue::Null,
+            LiteralValue::List(vec![LiteralValue::Null]),
+        ],
+    );
     let (schema, rows) = batch(vec![(&row, values)]);
     let input = Box::new(Expr::column(0, row));
     let field = Expr { kind: ExprKind::Field { input, index: 0 }, ty: DataType::Int64 };

@@ -96,7 +96,9 @@ mod against_the_library {
             T::Int8 => LiteralValue::Int(rng.random::<i8>().into()),
             T::Int64 => LiteralValue::Int(rng.random::<i64>() >> rng.random_range(0..64)),
             T::Decimal { .. } => LiteralValue::Decimal(rng.random_range(-99_999..99_999)),
-            T::Array(item) => LiteralValue::List((0..rng.random_range(0..3)).map(|_| scalar(item, is_ascii, rng)).collect()),
+            T::Array(item) => {
+                LiteralValue::List((0..rng.random_range(0..3)).map(|_| scalar(item, is_ascii, rng)).collect())
+            }
             T::Row(fields) => LiteralValue::List(fields.iter().map(|field| scalar(&field.ty, is_ascii, rng)).collect()),
             _ => LiteralValue::Null,
         }

@@ -145,9 +145,11 @@ fn dates_and_times_parse_and_print() {
     assert_eq!(parse_time(b"23:59:59.1239"), Some(86_399_123));
     assert_eq!(parse_time(b"07:05"), Some(25_500_000));
     assert_eq!(parse_time(b"7"), None);
-    for (fraction, expected) in
-        [(FractionDigits::Full, "07:05:00.120"), (FractionDigits::Short, "07:05:00.12"), (FractionDigits::Digits(1), "07:05:00.1")]
-    {
+    for (fraction, expected) in [
+        (FractionDigits::Full, "07:05:00.120"),
+        (FractionDigits::Short, "07:05:00.12"),
+        (FractionDigits::Digits(1), "07:05:00.1"),
+    ] {
         let mut text = Vec::new();
         write_time(&mut text, 25_500_120, fraction);
         assert_eq!(text, expected.as_bytes());

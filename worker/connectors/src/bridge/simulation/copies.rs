@@ -1,7 +1,7 @@
 //! Copies of one disk that run at the same time and take turns on the link. The rows of each copy must be read exactly once.
 
 use super::site::SimulatedBridgeSite;
-use crate::bridge::receiver::{self, Action, ReceivedChunk, BridgeReceiver};
+use crate::bridge::receiver::{self, Action, BridgeReceiver, ReceivedChunk};
 use crate::bridge::sender;
 use bytes::Bytes;
 use ef_proto::connector::BridgeGapPolicy;

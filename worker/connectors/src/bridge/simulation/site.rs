@@ -85,7 +85,20 @@ impl SimulatedBridgeSite {
         let sender = BridgeSender::new("s", "a", *generation, starts.clone(), 0);
         let (first, dropped, synced, generation) = (*first, *dropped, *synced, *generation);
         let (prepared, link, fenced) = (None, None, false);
-        SimulatedBridgeSite { rows, ends, first, dropped, synced, prepared, completed, generation, starts, sender, link, fenced }
+        SimulatedBridgeSite {
+            rows,
+            ends,
+            first,
+            dropped,
+            synced,
+            prepared,
+            completed,
+            generation,
+            starts,
+            sender,
+            link,
+            fenced,
+        }
     }
 
     /// Deletes the older half of the chunks before `end`, as a full log does. Returns the new start of the log.

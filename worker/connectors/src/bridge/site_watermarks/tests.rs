@@ -37,7 +37,12 @@ impl World {
         World::with(&["a", "b"], max_hold_ms, kept, now_ms)
     }
 
-    fn with(awaited: &[&str], max_hold_ms: Option<i64>, kept: Option<BTreeMap<String, SiteTimeSnapshot>>, now_ms: i64) -> World {
+    fn with(
+        awaited: &[&str],
+        max_hold_ms: Option<i64>,
+        kept: Option<BTreeMap<String, SiteTimeSnapshot>>,
+        now_ms: i64,
+    ) -> World {
         let awaited: Vec<String> = awaited.iter().map(|site| site.to_string()).collect();
         let partitions = SiteWatermarks::new(true, max_hold_ms.map(|most| most as u64), kept, &awaited, now_ms);
         let mut world = World {
@@ -186,7 +191,11 @@ fn site_that_joins_a_running_job_moves_event_time_neither_back_nor_stops_it() {
     world.pass(HOUR);
     // A site that sends nothing.
     world.partitions.meet("silent", world.now_ms);
-    assert_eq!([world.reports("a", 10.0), world.reports("b", 10.0)], [Some(9.0); 2], "it may be about to say something");
+    assert_eq!(
+        [world.reports("a", 10.0), world.reports("b", 10.0)],
+        [Some(9.0); 2],
+        "it may be about to say something"
+    );
     assert_eq!(world.pass(NEAR_MS), Some(10.0));
     // A site with a day of old files.
     world.partitions.meet("old", world.now_ms);

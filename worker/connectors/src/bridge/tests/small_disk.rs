@@ -3,8 +3,8 @@
 use super::super::CHUNK_BYTES;
 use super::super::dropped::DroppedRecords;
 use super::*;
-use crate::journal::JournalReader;
 use crate::disk_budget::DiskUse;
+use crate::journal::JournalReader;
 use ef_proto::rpc::SubtaskStallKind;
 use ef_store::DiskSpace;
 use std::sync::atomic::AtomicU64;
@@ -144,7 +144,8 @@ fn sink_reports_a_full_disk_until_there_is_space() {
     let (at, directory) = (Rendezvous::port(), tempfile::tempdir().expect("a temporary directory"));
     let others = Arc::default();
     let (room, _) = small(directory.path(), &others);
-    let place = SubtaskContext { durable: Some(directory.path().join("a")), room, bridges: at.bridges.clone(), ..place() };
+    let place =
+        SubtaskContext { durable: Some(directory.path().join("a")), room, bridges: at.bridges.clone(), ..place() };
     let options = connector::BridgeSinkOptions { log_bytes: 1 << 30, ..options("a", &at.address) };
     let mut sink = BridgeSink::open(&options, &schema(), &place, &SinkRestore::default()).expect("it opens");
     write(&mut sink, 1, 0..1);
@@ -197,7 +198,8 @@ fn sink_without_a_backlog_does_not_wait_for_space() {
     let (at, directory) = (Rendezvous::service(), tempfile::tempdir().expect("a temporary directory"));
     let others = Arc::default();
     let (room, _) = small(directory.path(), &others);
-    let place = SubtaskContext { durable: Some(directory.path().join("a")), room, bridges: at.bridges.clone(), ..place() };
+    let place =
+        SubtaskContext { durable: Some(directory.path().join("a")), room, bridges: at.bridges.clone(), ..place() };
     let mut sink = BridgeSink::open(&options("a", ""), &schema(), &place, &SinkRestore::default()).expect("it opens");
     write(&mut sink, 1, 0..1);
     others.store(15 * MB, Ordering::Relaxed);

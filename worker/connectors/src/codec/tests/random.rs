@@ -35,7 +35,9 @@ fn sql_type(kind: u32, depth: u32, rng: &mut SmallRng) -> schema::DataType {
         11 => T::Date,
         12 => T::Time,
         13 => T::Timestamp([TimestampUnit::Milli, TimestampUnit::Micro, TimestampUnit::Nano][rng.random_range(0..3)]),
-        14 => T::TimestampLtz([TimestampUnit::Milli, TimestampUnit::Micro, TimestampUnit::Nano][rng.random_range(0..3)]),
+        14 => {
+            T::TimestampLtz([TimestampUnit::Milli, TimestampUnit::Micro, TimestampUnit::Nano][rng.random_range(0..3)])
+        }
         15 => T::Interval,
         16 => {
             let fields = (0..rng.random_range(0..3)).map(|i| Field::new(format!("f{i}"), below(rng), rng.random()));

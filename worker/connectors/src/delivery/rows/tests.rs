@@ -1,7 +1,7 @@
 //! Tests of which rows a request contains.
 
 use super::*;
-use crate::delivery::options::{WebSinkOptions, NAMES, URL};
+use crate::delivery::options::{NAMES, URL, WebSinkOptions};
 use crate::delivery::testing::options;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;

@@ -9,8 +9,11 @@ use std::sync::Arc;
 
 #[test]
 fn a_row_is_a_document_whose_id_is_its_key() {
-    let columns =
-        schema(&[("site", DataType::String), ("id", DataType::Int64), ("ts", DataType::Timestamp(TimestampUnit::Milli))]);
+    let columns = schema(&[
+        ("site", DataType::String),
+        ("id", DataType::Int64),
+        ("ts", DataType::Timestamp(TimestampUnit::Milli)),
+    ]);
     let primary_key = ["site".to_owned(), "id".to_owned()];
     let table = TableDeclaration { name: "t", columns: &columns, primary_key: &primary_key, changelog: true };
     let pairs = [("hosts", "http://h"), ("index", "r-{ts|yyyy-MM-dd}")];

@@ -45,8 +45,9 @@ fn answers(got: &ReceivedRequest, status: impl Fn(&str) -> u16) -> MockResponse 
 
 #[test]
 fn only_what_the_service_was_too_busy_for_is_sent_again() {
-    let does =
-        |count: usize, got: &ReceivedRequest| answers(got, |id| if count < 2 && (id == "2" || id == "4") { 429 } else { 201 });
+    let does = |count: usize, got: &ReceivedRequest| {
+        answers(got, |id| if count < 2 && (id == "2" || id == "4") { 429 } else { 201 })
+    };
     let (sent, dropped, error) = write(does, &[]);
     assert_eq!((sent, dropped, error), (vec!["1 2 3 4 5".into(), "2 4".into(), "2 4".into()], 0, None));
 }

@@ -4,8 +4,8 @@
 
 use super::FilesystemSource;
 use crate::PollResult;
-use crate::error::{ErrorContext, Error, Result};
-use crate::filesystem::input::{InputFile, FilePartition};
+use crate::error::{Error, ErrorContext, Result};
+use crate::filesystem::input::{FilePartition, InputFile};
 use crate::filesystem::listing::{self, FileCodec};
 use crate::filesystem::reader::FileChunkReader;
 use std::io::ErrorKind;

@@ -1,7 +1,7 @@
 //! Decodes rows of one file at a time into the open batch.
 
 use super::FilesystemSource;
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use crate::filesystem::reader::{BufferFillResult, FileChunkReader};
 use crate::format::decode::{DecodeError, LINE_BYTES};
 use crate::format::{DecodeStartPosition, DecodeStopReason};
@@ -52,7 +52,8 @@ impl FilesystemSource {
                     Err(error) => return self.bad_row(index, error.line + 1, DecodeError { fatal: true, ..*error }),
                 };
                 let found = input.form.iter().flat_map(|form| &form.notes);
-                self.notes.extend(found.map(|what| SourceNotice { place: input.file.path.clone(), what: what.clone() }));
+                self.notes
+                    .extend(found.map(|what| SourceNotice { place: input.file.path.clone(), what: what.clone() }));
                 is_continued = false;
             }
             if input.form.is_some() && std::mem::take(&mut input.seeks) {
@@ -62,7 +63,8 @@ impl FilesystemSource {
             let chunk = &mut input.chunks[0];
             if let Some(form) = input.form.as_ref().filter(|_| !is_continued) {
                 let grows = grows || !input.file.regular;
-                self.decoder.begin(form, DecodeStartPosition { offset: reader.offset, layout: chunk.layout.as_deref(), grows });
+                self.decoder
+                    .begin(form, DecodeStartPosition { offset: reader.offset, layout: chunk.layout.as_deref(), grows });
             }
             let (from, lines) = (reader.offset, chunk.lines);
             let mut last = false;

@@ -4,7 +4,7 @@
 //! widened as Avro allows. What cannot be resolved is an error before any row is read; in a union it is an error only
 //! when that branch occurs.
 
-use super::schema::{AvroLogicalType, AvroNamedType, ParsedAvroSchema, AvroType};
+use super::schema::{AvroLogicalType, AvroNamedType, AvroType, ParsedAvroSchema};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 
 /// How a value is read into its column.
@@ -61,7 +61,11 @@ pub fn rows(schema: &ParsedAvroSchema, columns: &[Field]) -> Result<ResolvedAvro
     }
 }
 
-fn record(schema: &ParsedAvroSchema, fields: &[(String, AvroType)], columns: &[Field]) -> Result<ResolvedAvroRecord, String> {
+fn record(
+    schema: &ParsedAvroSchema,
+    fields: &[(String, AvroType)],
+    columns: &[Field],
+) -> Result<ResolvedAvroRecord, String> {
     let mut steps = Vec::with_capacity(fields.len());
     for (name, ty) in fields {
         let step = match columns.iter().position(|column| column.name == *name) {
@@ -85,7 +89,12 @@ fn record(schema: &ParsedAvroSchema, fields: &[(String, AvroType)], columns: &[F
     Ok(ResolvedAvroRecord { steps, missing })
 }
 
-fn node(schema: &ParsedAvroSchema, ty: &AvroType, column: &DataType, nullable: bool) -> Result<AvroValueReader, String> {
+fn node(
+    schema: &ParsedAvroSchema,
+    ty: &AvroType,
+    column: &DataType,
+    nullable: bool,
+) -> Result<AvroValueReader, String> {
     use DataType as T;
     let refused = || Err(format!("a {} cannot be in a column of {column}", schema.name_of(ty)));
     let whole = matches!(column, T::Int8 | T::Int16 | T::Int32 | T::Int64);
@@ -109,7 +118,9 @@ fn node(schema: &ParsedAvroSchema, ty: &AvroType, column: &DataType, nullable: b
         (AvroType::Boolean, T::Boolean) => AvroValueReader::Boolean,
         (AvroType::Int(AvroLogicalType::None), _) if whole => AvroValueReader::Whole,
         (AvroType::Long(AvroLogicalType::None), T::Int64) => AvroValueReader::Whole,
-        (AvroType::Int(AvroLogicalType::None) | AvroType::Long(AvroLogicalType::None), _) if float => AvroValueReader::WholeToFloat,
+        (AvroType::Int(AvroLogicalType::None) | AvroType::Long(AvroLogicalType::None), _) if float => {
+            AvroValueReader::WholeToFloat
+        }
         (AvroType::Float, _) if float => AvroValueReader::Float,
         (AvroType::Double, T::Float64) => AvroValueReader::Double,
         (AvroType::String | AvroType::Bytes(AvroLogicalType::None), T::String) => AvroValueReader::Text,
@@ -126,9 +137,13 @@ fn node(schema: &ParsedAvroSchema, ty: &AvroType, column: &DataType, nullable: b
             AvroValueReader::Decimal(None, rescale(*from, *scale)?)
         }
         (AvroType::Array(item), T::Array(to)) => AvroValueReader::Array(node(schema, item, to, true)?.into()),
-        (AvroType::Map(value), T::Map(key, to)) if **key == T::String => AvroValueReader::Map(node(schema, value, to, true)?.into()),
+        (AvroType::Map(value), T::Map(key, to)) if **key == T::String => {
+            AvroValueReader::Map(node(schema, value, to, true)?.into())
+        }
         (AvroType::Named(at), _) => match (&schema.named[*at], column) {
-            (AvroNamedType::Record(fields), T::Row(columns)) => AvroValueReader::Record(record(schema, fields, columns)?),
+            (AvroNamedType::Record(fields), T::Row(columns)) => {
+                AvroValueReader::Record(record(schema, fields, columns)?)
+            }
             (AvroNamedType::Enum(symbols), T::String) => AvroValueReader::Enum(symbols.clone()),
             (AvroNamedType::Fixed(size, AvroLogicalType::Decimal { scale: from, .. }), T::Decimal { scale, .. }) => {
                 AvroValueReader::Decimal(Some(*size), rescale(*from, *scale)?)

@@ -219,7 +219,9 @@ fn logical(object: &Map<String, Value>) -> AvroLogicalType {
         Some("timestamp-micros" | "local-timestamp-micros") => AvroLogicalType::Timestamp(TimestampUnit::Micro),
         Some("timestamp-nanos" | "local-timestamp-nanos") => AvroLogicalType::Timestamp(TimestampUnit::Nano),
         Some("decimal") => match (number("precision"), number("scale").unwrap_or(0)) {
-            (Some(precision), scale) if precision > 0 && scale <= precision => AvroLogicalType::Decimal { precision, scale },
+            (Some(precision), scale) if precision > 0 && scale <= precision => {
+                AvroLogicalType::Decimal { precision, scale }
+            }
             _ => AvroLogicalType::None,
         },
         _ => AvroLogicalType::None,

@@ -3,7 +3,7 @@
 
 use super::wire::{write_bytes, write_long};
 use super::{RegistryError, SchemaRegistry, schema};
-use crate::format::decode::{DecodeError, RowDecoder, NulledFieldErrors};
+use crate::format::decode::{DecodeError, NulledFieldErrors, RowDecoder};
 use crate::format::encode::{self, encoder};
 use crate::format::{decoder, registered};
 use arrow_array::RecordBatch;
@@ -11,7 +11,9 @@ use arrow_avro::reader::ReaderBuilder;
 use arrow_avro::schema::{AvroSchema, Fingerprint, FingerprintAlgorithm, FingerprintStrategy, SchemaStore};
 use arrow_avro::writer::WriterBuilder;
 use arrow_avro::writer::format::AvroSoeFormat;
-use ef_proto::connector::{self, AvroConfluentOptions, EpochUnit, TableFormat, JsonOptions, OnError, SchemaRegistryAuth};
+use ef_proto::connector::{
+    self, AvroConfluentOptions, EpochUnit, JsonOptions, OnError, SchemaRegistryAuth, TableFormat,
+};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use proptest::prelude::*;
 use rand::rngs::SmallRng;

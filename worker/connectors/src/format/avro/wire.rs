@@ -1,6 +1,6 @@
 //! Avro's binary encoding. Each length is checked against the available bytes.
 
-use super::schema::{AvroNamedType, ParsedAvroSchema, AvroType};
+use super::schema::{AvroNamedType, AvroType, ParsedAvroSchema};
 use crate::format::records::{FieldParseResult, problem};
 use crate::format::varint::{self, unzigzag, zigzag};
 

@@ -24,7 +24,12 @@ pub(super) fn is_null_word(text: &str) -> bool {
 
 /// Reads a field that is not in the usual notation. If it cannot be read, the column is unchanged.
 #[cold]
-pub(super) fn other_cell(column: &mut DecoderColumn, text: &[u8], decimal: Option<DecimalMark>, options: &CsvOptions) -> CsvCellResult {
+pub(super) fn other_cell(
+    column: &mut DecoderColumn,
+    text: &[u8],
+    decimal: Option<DecimalMark>,
+    options: &CsvOptions,
+) -> CsvCellResult {
     if is_text(&column.ty) {
         return CsvCellResult::Bad(None);
     }

@@ -1,6 +1,6 @@
 //! Infers a file's decimal separator, and its order of day and month, from its values.
 
-use super::layout::{CsvLayoutDetector, CsvLayout, is_number};
+use super::layout::{CsvLayout, CsvLayoutDetector, is_number};
 use super::number;
 use super::record::{CsvRecord, CsvSplitResult};
 use crate::time::lenient;
@@ -67,7 +67,9 @@ impl CsvLayoutDetector<'_> {
         let places: Vec<usize> = columns.map(|(column, _)| layout.place(column)).collect();
         let (marks, mut record, mut at) = (self.marks(layout.delimiter), CsvRecord::default(), 0);
         while at < text.len() && !places.is_empty() {
-            let (CsvSplitResult::Record(length) | CsvSplitResult::Broken(length, _)) = record.split(&marks, &text[at..], whole) else {
+            let (CsvSplitResult::Record(length) | CsvSplitResult::Broken(length, _)) =
+                record.split(&marks, &text[at..], whole)
+            else {
                 return;
             };
             for place in places.iter().filter(|place| **place < record.fields.len()) {

@@ -5,9 +5,9 @@
 //! instead of having other values in them.
 
 use super::cell::is_null_word;
-use super::layout::{ABSENT, DELIMITERS, CsvLayout, is_text, name, reads};
+use super::layout::{ABSENT, CsvLayout, DELIMITERS, is_text, name, reads};
 use super::names;
-use super::record::{CsvSyntax, CsvRecord, CsvSplitResult, without_line_end};
+use super::record::{CsvRecord, CsvSplitResult, CsvSyntax, without_line_end};
 use super::{CsvDecoder, CsvFieldError};
 use ef_proto::schema::{DataType, Field};
 

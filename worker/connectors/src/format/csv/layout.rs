@@ -6,11 +6,11 @@
 
 use super::super::column::DecoderColumn;
 use super::super::decode::{DecodeError, FileHead};
-use super::super::scalar;
 use super::super::notation::ValueNotation;
+use super::super::scalar;
 use super::names;
 use super::number::{self, NormalizedNumber};
-use super::record::{CsvSyntax, CsvRecord, CsvSplitResult, without_line_end};
+use super::record::{CsvRecord, CsvSplitResult, CsvSyntax, without_line_end};
 use super::units::is_units_line;
 use crate::error::Result;
 use crate::time::lenient;
@@ -368,7 +368,8 @@ impl CsvLayoutDetector<'_> {
         let below: Vec<Vec<CsvValueShape>> = below.iter().take(AGREEING).map(SampledCsvLine::kinds).collect();
         let is_alike = |line: &&&SampledCsvLine| {
             let kinds = line.kinds();
-            let in_order = |row: &Vec<CsvValueShape>| places.iter().map(|place| row.get(*place)).eq(kinds.iter().map(Some));
+            let in_order =
+                |row: &Vec<CsvValueShape>| places.iter().map(|place| row.get(*place)).eq(kinds.iter().map(Some));
             below.is_empty() || below.contains(&kinds) || below.iter().any(in_order)
         };
         above.iter().filter(is_alike).count() <= if self.options.header { TITLE_ROWS } else { 0 }

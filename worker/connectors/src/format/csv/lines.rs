@@ -1,7 +1,7 @@
 //! Lines of a file that are not rows: empty lines, headers with titles and units, and a final line of text.
 
 use super::CsvDecoder;
-use super::layout::{HEADING, CsvLayout, UNITS_NOTE, is_text, name};
+use super::layout::{CsvLayout, HEADING, UNITS_NOTE, is_text, name};
 use super::record::without_line_end;
 use super::units::is_units_line;
 
@@ -56,7 +56,8 @@ impl CsvDecoder {
         if self.layout.heading > 0 {
             let texts: Vec<String> = self.record.texts().map(name).collect();
             let heading = self.layout.heading;
-            if heading < HEADING && is_units_line(&self.fields, |column| self.layout.place(column), &texts, heading > 1) {
+            if heading < HEADING && is_units_line(&self.fields, |column| self.layout.place(column), &texts, heading > 1)
+            {
                 self.layout.heading += 1;
                 self.keep_layout();
                 self.note(SkippedLineKind::Units, || UNITS_NOTE.into());
@@ -82,7 +83,9 @@ impl CsvDecoder {
                 // Rows may be appended much later, so a bad row is reported now.
                 None if !self.grows => return CsvRecordKind::Open,
                 Some(true) => {
-                    self.note(SkippedLineKind::Title, || "left out lines above a header in the middle of the file".into());
+                    self.note(SkippedLineKind::Title, || {
+                        "left out lines above a header in the middle of the file".into()
+                    });
                     return CsvRecordKind::Other;
                 }
                 _ => {}
@@ -99,7 +102,9 @@ impl CsvDecoder {
     /// Uses this header for the columns from here on.
     fn enter(&mut self, layout: CsvLayout, record: &[u8]) {
         if layout.places == self.layout.places && layout.delimiter == self.layout.delimiter {
-            self.note(SkippedLineKind::Header, || "left out a line that repeats the header, as in files that were joined".into());
+            self.note(SkippedLineKind::Header, || {
+                "left out a line that repeats the header, as in files that were joined".into()
+            });
         } else {
             self.agrees = false;
             let shown: String = String::from_utf8_lossy(record).trim().chars().take(200).collect();

@@ -1,9 +1,9 @@
 //! Decodes CSV messages: one record each, or a small file with a header above its rows.
 
-use super::layout::{DELIMITERS, CsvLayoutDetector};
+use super::layout::{CsvLayoutDetector, DELIMITERS};
 use super::record::CsvSplitResult;
 use super::{CsvDecoder, CsvFieldError};
-use crate::format::decode::{DecodeError, RowDecoder, FileHead, NulledFieldErrors, DecodeStopReason};
+use crate::format::decode::{DecodeError, DecodeStopReason, FileHead, NulledFieldErrors, RowDecoder};
 use ef_proto::connector::{CsvOptions, CsvReadOptions};
 
 type CsvRowResult = std::result::Result<Option<(u64, CsvFieldError)>, CsvFieldError>;

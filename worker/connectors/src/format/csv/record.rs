@@ -121,7 +121,12 @@ impl CsvRecord {
                             at += 1;
                             break;
                         }
-                        _ => return CsvSplitResult::Broken(first_line(input), "a quoted field ends after an escape character"),
+                        _ => {
+                            return CsvSplitResult::Broken(
+                                first_line(input),
+                                "a quoted field ends after an escape character",
+                            );
+                        }
                     }
                 }
                 if input.get(at) == Some(&b' ') && delimiter != b' ' {
@@ -177,7 +182,10 @@ impl CsvRecord {
             if input.get(at) != Some(&delimiter) {
                 let end = memchr::memchr(b'\n', &input[at..]).map(|run| at + run + 1);
                 let Some(end) = end.or(last.then_some(input.len())) else { return CsvSplitResult::Part };
-                return CsvSplitResult::Broken(end, "after a closing quote, expected a delimiter or the end of the line");
+                return CsvSplitResult::Broken(
+                    end,
+                    "after a closing quote, expected a delimiter or the end of the line",
+                );
             }
             let null = !quoted && literal == Some(&input[begin..at]);
             fields.push(CsvField { end: content.len(), quoted, null });

@@ -7,18 +7,26 @@ use super::*;
 use arrow_array::Array;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int64Type};
-use ef_proto::connector::{TextCharset, CsvReadOptions, TableFormat};
+use ef_proto::connector::{CsvReadOptions, TableFormat, TextCharset};
 use ef_proto::schema::TimestampUnit;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
-const STRICT: CsvReadOptions =
-    CsvReadOptions { charset: TextCharset::Auto, find_delimiter: false, find_header: false, skip_lines: 0, decimal: None };
+const STRICT: CsvReadOptions = CsvReadOptions {
+    charset: TextCharset::Auto,
+    find_delimiter: false,
+    find_header: false,
+    skip_lines: 0,
+    decimal: None,
+};
 
 /// The options of a table that sets none, so that everything is detected.
 fn open() -> CsvOptions {
-    CsvOptions { reading: CsvReadOptions { find_delimiter: true, find_header: true, ..STRICT }, ..CsvOptions::default() }
+    CsvOptions {
+        reading: CsvReadOptions { find_delimiter: true, find_header: true, ..STRICT },
+        ..CsvOptions::default()
+    }
 }
 
 fn with_header() -> CsvOptions {
@@ -32,7 +40,11 @@ fn table(columns: &[(&str, DataType)]) -> Schema {
 
 /// The schema (ts, name, value).
 fn readings() -> Schema {
-    table(&[("ts", DataType::Timestamp(TimestampUnit::Milli)), ("name", DataType::String), ("value", DataType::Float64)])
+    table(&[
+        ("ts", DataType::Timestamp(TimestampUnit::Milli)),
+        ("name", DataType::String),
+        ("value", DataType::Float64),
+    ])
 }
 
 /// Decodes a file into rows as strings, and the decoder's notes; or returns the first error with its line.

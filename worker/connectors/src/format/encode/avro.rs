@@ -1,7 +1,7 @@
 //! `avro`: encodes a row as a binary datum of the schema derived from the columns. `avro-confluent` prefixes it with
 //! the schema's id in the registry.
 
-use super::view::{TypedValuesView, TypedColumnView};
+use super::view::{TypedColumnView, TypedValuesView};
 use crate::error::{Error, Result};
 use crate::format::avro::MAGIC;
 use crate::format::avro::wire::{write_bytes, write_long};
@@ -70,7 +70,9 @@ fn write_value(ty: &DataType, view: &TypedColumnView, row: usize, out: &mut Vec<
         (TypedValuesView::Boolean(v), _) => out.push(v.value(row) as u8),
         (TypedValuesView::Int8(v), _) => write_long(out, v[row].into()),
         (TypedValuesView::Int16(v), _) => write_long(out, v[row].into()),
-        (TypedValuesView::Int32(v) | TypedValuesView::Date(v) | TypedValuesView::Time(v), _) => write_long(out, v[row].into()),
+        (TypedValuesView::Int32(v) | TypedValuesView::Date(v) | TypedValuesView::Time(v), _) => {
+            write_long(out, v[row].into())
+        }
         (TypedValuesView::Int64(v) | TypedValuesView::Timestamp(v, ..), _) => write_long(out, v[row]),
         (TypedValuesView::Float32(v), _) => out.extend_from_slice(&v[row].to_le_bytes()),
         (TypedValuesView::Float64(v), _) => out.extend_from_slice(&v[row].to_le_bytes()),

@@ -2,7 +2,7 @@
 //! or a line break, begins or ends with a space, is empty, or looks like the NULL literal. NULL is not quoted, except
 //! in the first field of a row that would otherwise be empty, because readers skip empty lines.
 
-use super::view::{self, TypedValuesView, TypedColumnView};
+use super::view::{self, TypedColumnView, TypedValuesView};
 use crate::error::{Error, Result};
 use crate::time::civil::{FractionDigits, write_date, write_time, write_timestamp};
 use arrow_array::RecordBatch;
@@ -98,7 +98,11 @@ impl CsvEncoder {
     }
 
     /// Writes several scalar values as one field, with a separator between them.
-    fn write_parts<'a>(&self, parts: impl Iterator<Item = (&'a TypedColumnView<'a>, usize)>, out: &mut Vec<u8>) -> Option<()> {
+    fn write_parts<'a>(
+        &self,
+        parts: impl Iterator<Item = (&'a TypedColumnView<'a>, usize)>,
+        out: &mut Vec<u8>,
+    ) -> Option<()> {
         let mut text = Vec::new();
         for (number, (view, row)) in parts.enumerate() {
             if number > 0 {

@@ -3,7 +3,7 @@
 //! Decimals are written with all their digits as numbers, bytes as base64, NaN and the infinities as strings (as
 //! Jackson does), map keys as strings.
 
-use super::view::{self, TypedValuesView, TypedColumnView};
+use super::view::{self, TypedColumnView, TypedValuesView};
 use crate::error::{Error, Result};
 use crate::time::civil::{FractionDigits, write_date, write_time, write_timestamp};
 use arrow_array::RecordBatch;

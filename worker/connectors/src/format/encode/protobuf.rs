@@ -1,14 +1,14 @@
 //! `protobuf`: encodes a row as a message. A NULL field is omitted. Arrays and maps cannot hold NULL, so there it
 //! becomes the type's default, or the value of `'protobuf.write-null-string-literal'`.
 
-use super::view::{TypedValuesView, TypedColumnView};
+use super::view::{TypedColumnView, TypedValuesView};
 use crate::error::{Error, Result};
 use crate::format::protobuf::{compile, wire};
 use crate::format::records::{FieldParseError, problem};
 use crate::time::civil;
 use arrow_array::RecordBatch;
 use ef_proto::connector::ProtobufOptions;
-use ef_proto::connector::protobuf::{ProtobufType, ProtobufMessage, MessageField, ProtobufFieldShape};
+use ef_proto::connector::protobuf::{MessageField, ProtobufFieldShape, ProtobufMessage, ProtobufType};
 use ef_proto::schema::{Schema, TimestampUnit};
 
 pub(super) struct ProtobufEncoder {

@@ -1,6 +1,6 @@
 //! `raw`: the only column's value is the payload; NULL is an empty one. BOOLEAN and numbers are binary or text.
 
-use super::view::{self, TypedValuesView, TypedColumnView};
+use super::view::{self, TypedColumnView, TypedValuesView};
 use crate::error::{Error, Result};
 use arrow_array::RecordBatch;
 use ef_proto::connector::RawOptions;

@@ -4,7 +4,7 @@
 //! 06:59:00.000`, base64 for bytes. Nested values are JSON.
 
 use super::json::JsonObjectWriter;
-use super::view::{TypedValuesView, TypedColumnView};
+use super::view::{TypedColumnView, TypedValuesView};
 use crate::error::Result;
 use arrow_array::RecordBatch;
 use ef_proto::connector::TimestampFormat;

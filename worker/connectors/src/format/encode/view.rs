@@ -56,7 +56,9 @@ impl<'a> TypedColumnView<'a> {
             DataType::Int64 => ticks::<Int64Type>(array).map(TypedValuesView::Int64),
             DataType::Float32 => ticks::<Float32Type>(array).map(TypedValuesView::Float32),
             DataType::Float64 => ticks::<Float64Type>(array).map(TypedValuesView::Float64),
-            DataType::Decimal { scale, .. } => ticks::<Decimal128Type>(array).map(|v| TypedValuesView::Decimal(v, *scale)),
+            DataType::Decimal { scale, .. } => {
+                ticks::<Decimal128Type>(array).map(|v| TypedValuesView::Decimal(v, *scale))
+            }
             DataType::String => array.as_string_opt::<i32>().map(TypedValuesView::String),
             DataType::Bytes => array.as_binary_opt::<i32>().map(TypedValuesView::Bytes),
             DataType::Date => ticks::<Date32Type>(array).map(TypedValuesView::Date),
@@ -68,11 +70,16 @@ impl<'a> TypedColumnView<'a> {
             }
             .map(|v| TypedValuesView::Timestamp(v, *unit, matches!(ty, DataType::TimestampLtz(_)))),
             DataType::Row(fields) => match array.as_struct_opt() {
-                Some(row) if row.num_columns() == fields.len() => Some(TypedValuesView::Row(TypedColumnView::all(row.columns(), fields)?)),
+                Some(row) if row.num_columns() == fields.len() => {
+                    Some(TypedValuesView::Row(TypedColumnView::all(row.columns(), fields)?))
+                }
                 _ => None,
             },
             DataType::Array(item) => match array.as_list_opt::<i32>() {
-                Some(list) => Some(TypedValuesView::Array(list.value_offsets(), Box::new(TypedColumnView::new(list.values(), item)?))),
+                Some(list) => Some(TypedValuesView::Array(
+                    list.value_offsets(),
+                    Box::new(TypedColumnView::new(list.values(), item)?),
+                )),
                 None => None,
             },
             DataType::Map(key, value) => match array.as_map_opt() {

@@ -2,8 +2,8 @@
 //! base64 of an integer.
 
 use super::super::column::{DecoderColumn, ValueBuffers};
-use super::super::scalar;
 use super::super::notation::{ConnectLogicalType, ValueNotation};
+use super::super::scalar;
 use super::cursor::JsonCursor;
 use crate::format::records::FieldParseResult;
 use serde_json::Value;
@@ -83,7 +83,11 @@ pub(super) fn decimal(text: &[u8], scale: i16) -> Option<String> {
 
 /// Reads `{"scale":3,"value":"z8c="}`, a decimal with its own scale. False: the value has another form.
 #[cold]
-pub(super) fn variable_decimal(column: &mut DecoderColumn, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<bool> {
+pub(super) fn variable_decimal(
+    column: &mut DecoderColumn,
+    cursor: &mut JsonCursor,
+    depth: u32,
+) -> FieldParseResult<bool> {
     cursor.open(depth + 1)?;
     let (mut first, mut name, mut text) = (true, Vec::new(), Vec::new());
     let (mut scale, mut value) = (None, None);

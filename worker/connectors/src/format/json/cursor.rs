@@ -1,7 +1,7 @@
 //! Scans JSON text: white space, digits, strings, values to be skipped. It is strict. In files a line end is not white
 //! space, so that a broken row ends with its line; in messages it is.
 
-use crate::format::records::{FieldParseResult, FieldParseError, problem};
+use crate::format::records::{FieldParseError, FieldParseResult, problem};
 use ef_proto::connector::NonFinitePolicy;
 use std::fmt::Write;
 

@@ -6,8 +6,8 @@
 //! the message's payload, or from an option.
 
 use super::super::column::{DecoderColumn, ValueBuffers};
-use super::super::records::{NulledFields, FieldParseResult, RecordParser, RecordDecoder, problem};
 use super::super::notation::ValueNotation;
+use super::super::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, problem};
 use super::cursor::JsonCursor;
 use super::{JsonKeyIndex, connect, value};
 use crate::error::{Error, Result};
@@ -116,7 +116,13 @@ impl RecordParser for DebeziumParser {
 }
 
 impl DebeziumParser {
-    fn change(&mut self, input: &[u8], columns: &mut [DecoderColumn], rows: usize, nulled: &mut NulledFields) -> FieldParseResult<usize> {
+    fn change(
+        &mut self,
+        input: &[u8],
+        columns: &mut [DecoderColumn],
+        rows: usize,
+        nulled: &mut NulledFields,
+    ) -> FieldParseResult<usize> {
         let mut start = JsonCursor::new(input);
         start.space();
         if start.at == input.len() {
@@ -217,7 +223,9 @@ impl DebeziumParser {
                 nulled.first = cursor.first_nulled.map(|problem| problem.within(name));
             }
         }
-        let ValueBuffers::Int8(kinds) = &mut op.values else { return Err(problem("the kind of a row is not a TINYINT")) };
+        let ValueBuffers::Int8(kinds) = &mut op.values else {
+            return Err(problem("the kind of a row is not a TINYINT"));
+        };
         kinds.push(kind as i8);
         op.valid();
         Ok(())

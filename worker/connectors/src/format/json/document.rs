@@ -4,7 +4,7 @@
 //! white space and brackets of the root may follow a row. Only the end of the file shows whether an array was closed,
 //! so the bytes after its last row are left for the last call.
 
-use super::super::decode::{DecodeError, DecodeProgress, FileHead, NulledFieldErrors, DecodeStopReason, line_ends};
+use super::super::decode::{DecodeError, DecodeProgress, DecodeStopReason, FileHead, NulledFieldErrors, line_ends};
 use super::JsonDecoder;
 use super::cursor::JsonCursor;
 use super::rows::JsonRowsLocation;

@@ -26,9 +26,9 @@ pub(crate) use document::JsonFileLayout;
 pub(crate) use keys::JsonKeyIndex;
 
 use super::column::{DecoderColumn, take_batch};
-use super::decode::{self, DecodeError, DecodeProgress, RowDecoder, FileHead, NulledFieldErrors, DecodeStopReason};
-use super::records::FieldParseResult;
+use super::decode::{self, DecodeError, DecodeProgress, DecodeStopReason, FileHead, NulledFieldErrors, RowDecoder};
 use super::notation::ValueNotation;
+use super::records::FieldParseResult;
 use crate::error::Result;
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use arrow_array::RecordBatch;
@@ -37,7 +37,7 @@ use cursor::JsonCursor;
 use ef_proto::connector::{JsonOptions, NonFinitePolicy, OnError};
 use ef_proto::schema::Schema;
 use records::DetectedRowsPath;
-use rows::{JsonRowsLocation, JsonRowBuilder};
+use rows::{JsonRowBuilder, JsonRowsLocation};
 use std::sync::Arc;
 
 pub struct JsonDecoder {
@@ -172,7 +172,8 @@ impl RowDecoder for JsonDecoder {
         self.form = form.json;
         if self.is_found || !form.records.is_empty() {
             self.is_found = !form.records.is_empty();
-            self.rows = if self.is_found { JsonRowsLocation::Behind(form.records.clone()) } else { JsonRowsLocation::Root };
+            self.rows =
+                if self.is_found { JsonRowsLocation::Behind(form.records.clone()) } else { JsonRowsLocation::Root };
         }
     }
 
@@ -221,7 +222,11 @@ impl RowDecoder for JsonDecoder {
 
     /// Reads a value over any number of lines, and further ones after a line end.
     #[inline]
-    fn decode_record(&mut self, payload: &[u8], nulled: &mut NulledFieldErrors) -> std::result::Result<usize, Box<DecodeError>> {
+    fn decode_record(
+        &mut self,
+        payload: &[u8],
+        nulled: &mut NulledFieldErrors,
+    ) -> std::result::Result<usize, Box<DecodeError>> {
         let rows = self.table.rows;
         let mut cursor = JsonCursor { multiline: true, whole: "message", ..self.cursor(payload) };
         if let Err(problem) = self.message(&mut cursor) {

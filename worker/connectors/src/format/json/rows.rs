@@ -72,7 +72,11 @@ impl JsonRowsLocation {
 }
 
 /// Calls `each` with the object at the cursor, or with every object of the array and its nested arrays.
-fn objects(cursor: &mut JsonCursor, depth: u32, each: &mut dyn FnMut(&mut JsonCursor, u32) -> FieldParseResult<()>) -> FieldParseResult<()> {
+fn objects(
+    cursor: &mut JsonCursor,
+    depth: u32,
+    each: &mut dyn FnMut(&mut JsonCursor, u32) -> FieldParseResult<()>,
+) -> FieldParseResult<()> {
     match cursor.peek() {
         b'{' => each(cursor, depth),
         b'[' => {
@@ -95,7 +99,13 @@ fn objects(cursor: &mut JsonCursor, depth: u32, each: &mut dyn FnMut(&mut JsonCu
 
 /// Reads rows from the object at the cursor, or from the value at `keys`. If a row has no key for a column, the
 /// enclosing objects are searched, the innermost first.
-fn behind(keys: &[String], table: &mut JsonRowBuilder, outer: &mut EnclosingMembers, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<()> {
+fn behind(
+    keys: &[String],
+    table: &mut JsonRowBuilder,
+    outer: &mut EnclosingMembers,
+    cursor: &mut JsonCursor,
+    depth: u32,
+) -> FieldParseResult<()> {
     let Some((key, inner)) = keys.split_first() else { return row(table, outer, cursor, depth) };
     let around = outer.len();
     let (mut first, mut name, mut next) = (true, Vec::new(), None);
@@ -127,7 +137,12 @@ fn behind(keys: &[String], table: &mut JsonRowBuilder, outer: &mut EnclosingMemb
 }
 
 /// Reads the array at the cursor as a row, or each array in it.
-fn arrays(table: &mut JsonRowBuilder, outer: &EnclosingMembers, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<()> {
+fn arrays(
+    table: &mut JsonRowBuilder,
+    outer: &EnclosingMembers,
+    cursor: &mut JsonCursor,
+    depth: u32,
+) -> FieldParseResult<()> {
     if cursor.peek() != b'[' {
         return Err(cursor.unexpected("a JSON array, as 'json.items' is set"));
     }
@@ -145,7 +160,12 @@ fn arrays(table: &mut JsonRowBuilder, outer: &EnclosingMembers, cursor: &mut Jso
     if has_rows { Ok(()) } else { complete(table, outer, cursor, depth) }
 }
 
-fn row(table: &mut JsonRowBuilder, outer: &EnclosingMembers, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<()> {
+fn row(
+    table: &mut JsonRowBuilder,
+    outer: &EnclosingMembers,
+    cursor: &mut JsonCursor,
+    depth: u32,
+) -> FieldParseResult<()> {
     let JsonRowBuilder { columns, keys, rows, scratch, .. } = table;
     if value::members(columns, keys, *rows, cursor, scratch, depth)? < columns.len() {
         return complete(table, outer, cursor, depth);
@@ -155,7 +175,12 @@ fn row(table: &mut JsonRowBuilder, outer: &EnclosingMembers, cursor: &mut JsonCu
 }
 
 /// Ends a row: the columns that it lacks come from the enclosing objects, or are NULL.
-fn complete(table: &mut JsonRowBuilder, outer: &EnclosingMembers, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<()> {
+fn complete(
+    table: &mut JsonRowBuilder,
+    outer: &EnclosingMembers,
+    cursor: &mut JsonCursor,
+    depth: u32,
+) -> FieldParseResult<()> {
     let JsonRowBuilder { columns, rows, scratch, .. } = table;
     let end = cursor.at;
     for (index, column) in columns.iter_mut().enumerate().filter(|(_, column)| column.len == *rows) {

@@ -3,7 +3,7 @@
 mod random;
 
 use super::JsonDecoder;
-use crate::format::decode::{RowDecoder, FileHead, NulledFieldErrors, DecodeStartPosition, DecodeStopReason};
+use crate::format::decode::{DecodeStartPosition, DecodeStopReason, FileHead, NulledFieldErrors, RowDecoder};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, RecordBatch};
@@ -369,7 +369,8 @@ fn a_message_may_be_an_array_or_lines_of_objects() {
 fn records_lie_behind_a_path_and_have_the_fields_around_them() {
     let fields = ["site", "t", "id", "v"].map(|name| Field::new(name, DataType::String, true));
     let read = |path: &[&str], text: &str| {
-        let options = JsonOptions { records: path.iter().map(|key| key.to_string()).collect(), ..JsonOptions::default() };
+        let options =
+            JsonOptions { records: path.iter().map(|key| key.to_string()).collect(), ..JsonOptions::default() };
         let mut decoder = JsonDecoder::new(&Schema::new(fields.to_vec()), &options).unwrap();
         decoder.decode_record(text.as_bytes(), &mut NulledFieldErrors::default()).map_err(|error| error.to_string())?;
         let batch = decoder.take().unwrap();

@@ -1,12 +1,12 @@
 //! Reads one JSON value into a column: the common forms here, all others in [`rare`].
 
 use super::super::column::{DecoderColumn, ValueBuffers, pay_nulls};
-use super::super::scalar;
 use super::super::notation::ConnectLogicalType;
+use super::super::scalar;
 use super::connect;
 use super::cursor::{JsonCursor, POW10};
 use super::keys::JsonKeyIndex;
-use crate::format::records::{FieldParseResult, FieldParseError, problem};
+use crate::format::records::{FieldParseError, FieldParseResult, problem};
 use crate::time::civil;
 use ef_proto::connector::NonFinitePolicy;
 use std::collections::HashMap;
@@ -79,7 +79,12 @@ pub(super) fn absent(columns: &mut [DecoderColumn], row: usize) -> FieldParseRes
 }
 
 #[inline(always)]
-pub(super) fn value(column: &mut DecoderColumn, cursor: &mut JsonCursor, scratch: &mut Vec<u8>, depth: u32) -> FieldParseResult<()> {
+pub(super) fn value(
+    column: &mut DecoderColumn,
+    cursor: &mut JsonCursor,
+    scratch: &mut Vec<u8>,
+    depth: u32,
+) -> FieldParseResult<()> {
     let start = cursor.at;
     match &mut column.values {
         ValueBuffers::Float64(values) => {
@@ -154,7 +159,12 @@ fn whole(cursor: &mut JsonCursor) -> Option<i64> {
 }
 
 #[inline(never)]
-fn rare(column: &mut DecoderColumn, cursor: &mut JsonCursor, scratch: &mut Vec<u8>, depth: u32) -> FieldParseResult<()> {
+fn rare(
+    column: &mut DecoderColumn,
+    cursor: &mut JsonCursor,
+    scratch: &mut Vec<u8>,
+    depth: u32,
+) -> FieldParseResult<()> {
     let (start, len, nulled) = (cursor.at, column.len, cursor.nulled);
     match exact(column, cursor, scratch, depth) {
         Err(problem) if cursor.lenient && column.nullable => {
@@ -174,7 +184,12 @@ fn rare(column: &mut DecoderColumn, cursor: &mut JsonCursor, scratch: &mut Vec<u
 }
 
 #[inline]
-fn exact(column: &mut DecoderColumn, cursor: &mut JsonCursor, scratch: &mut Vec<u8>, depth: u32) -> FieldParseResult<()> {
+fn exact(
+    column: &mut DecoderColumn,
+    cursor: &mut JsonCursor,
+    scratch: &mut Vec<u8>,
+    depth: u32,
+) -> FieldParseResult<()> {
     let start = cursor.at;
     let is_string = matches!(column.values, ValueBuffers::String(_));
     let kept = match cursor.peek() {
@@ -288,7 +303,13 @@ fn refused(column: &DecoderColumn, text: &[u8], cursor: &mut JsonCursor, start: 
 }
 
 /// Reads the object at the cursor as the entries of a MAP. The last of several equal keys wins.
-fn map(keys: &mut DecoderColumn, values: &mut DecoderColumn, cursor: &mut JsonCursor, scratch: &mut Vec<u8>, depth: u32) -> FieldParseResult<()> {
+fn map(
+    keys: &mut DecoderColumn,
+    values: &mut DecoderColumn,
+    cursor: &mut JsonCursor,
+    scratch: &mut Vec<u8>,
+    depth: u32,
+) -> FieldParseResult<()> {
     let (start, before, nulled) = (cursor.at, keys.len, cursor.nulled);
     cursor.open(depth)?;
     let mut first = true;
@@ -305,7 +326,9 @@ fn map(keys: &mut DecoderColumn, values: &mut DecoderColumn, cursor: &mut JsonCu
             return large_map(keys, values, before, start, cursor, scratch, depth);
         }
         let name = |keys: &DecoderColumn| match &keys.values {
-            ValueBuffers::String(texts) => String::from_utf8_lossy(&texts.bytes[texts.offsets[last] as usize..]).into_owned(),
+            ValueBuffers::String(texts) => {
+                String::from_utf8_lossy(&texts.bytes[texts.offsets[last] as usize..]).into_owned()
+            }
             _ => String::new(),
         };
         value(values, cursor, scratch, depth).map_err(|problem| problem.within(&name(keys)))?;

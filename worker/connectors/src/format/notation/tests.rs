@@ -110,7 +110,8 @@ fn dates_are_days_and_times_are_times() {
 fn a_refusal_names_the_option_that_would_help() {
     let time = DataType::Timestamp(MILLI);
     let unknown = by(None, None);
-    let words = |spelling: &ValueNotation, ty: &DataType, text: &str| spelling.expected(ty, text.as_bytes()).into_owned();
+    let words =
+        |spelling: &ValueNotation, ty: &DataType, text: &str| spelling.expected(ty, text.as_bytes()).into_owned();
     assert_eq!(
         words(&unknown, &time, "01/02/2026 07:00"),
         "a date whose order of day and month is set by 'json.date-order' = 'day-first' or 'month-first'"

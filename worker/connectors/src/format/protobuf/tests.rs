@@ -1,11 +1,11 @@
 //! Tests Protobuf against prost-reflect as the oracle: its messages, concatenated messages (which must merge), and
 //! truncated and corrupted ones.
 
-use crate::format::decode::{DecodeError, RowDecoder, NulledFieldErrors};
+use crate::format::decode::{DecodeError, NulledFieldErrors, RowDecoder};
 use crate::format::decoder;
 use crate::format::encode::{encoder, view};
 use arrow_array::RecordBatch;
-use ef_proto::connector::{TableFormat, JsonOptions, OnError, ProtobufOptions, protobuf};
+use ef_proto::connector::{JsonOptions, OnError, ProtobufOptions, TableFormat, protobuf};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use proptest::prelude::*;
 use prost::Message as _;

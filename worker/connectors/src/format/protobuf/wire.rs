@@ -1,6 +1,6 @@
 //! Protobuf's wire format: varints, fixed numbers and byte ranges, each checked against the available bytes.
 
-use crate::format::records::{FieldParseResult, FieldParseError, problem};
+use crate::format::records::{FieldParseError, FieldParseResult, problem};
 use crate::format::varint;
 pub(crate) use crate::format::varint::{unzigzag, write as write_varint, zigzag};
 use ef_proto::connector::protobuf::ProtobufType;

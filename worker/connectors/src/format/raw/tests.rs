@@ -1,11 +1,11 @@
 //! Round-trips values through the `raw` format in both byte orders, as messages and as lines.
 
 use super::{DecoderColumn, RawParser, misread};
-use crate::format::decode::{NulledFieldErrors, DecodeStopReason};
+use crate::format::decode::{DecodeStopReason, NulledFieldErrors};
 use crate::format::decoder;
 use crate::format::encode::encoder;
 use arrow_array::*;
-use ef_proto::connector::{self, TableFormat, OnError};
+use ef_proto::connector::{self, OnError, TableFormat};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::sync::Arc;
 

@@ -66,13 +66,15 @@ fn request(stream: &TcpStream) -> Option<String> {
 }
 
 fn options(url: &str, auth: SchemaRegistryAuth) -> AvroConfluentOptions {
-    let avro = ef_proto::connector::AvroOptions { on_error: ef_proto::connector::OnError::Fail, legacy_timestamps: true };
+    let avro =
+        ef_proto::connector::AvroOptions { on_error: ef_proto::connector::OnError::Fail, legacy_timestamps: true };
     AvroConfluentOptions { avro, url: url.into(), subject: Some("a/b-value".into()), auth }
 }
 
 /// Opens a client that does not pause between retries for an unknown id.
 fn open(url: &str) -> Result<HttpSchemaRegistry> {
-    HttpSchemaRegistry::open(&options(url, SchemaRegistryAuth::None), &place(), OPEN).map(|http| HttpSchemaRegistry { pause: |_| {}, ..http })
+    HttpSchemaRegistry::open(&options(url, SchemaRegistryAuth::None), &place(), OPEN)
+        .map(|http| HttpSchemaRegistry { pause: |_| {}, ..http })
 }
 
 #[test]
@@ -129,7 +131,9 @@ fn denied_registry_address_is_not_contacted() {
     let closed = AddressGuard { denies_private: true };
     let by_name = server.url.replace("127.0.0.1", "localhost");
     for url in [server.url.as_str(), by_name.as_str()] {
-        let error = HttpSchemaRegistry::open(&options(url, SchemaRegistryAuth::None), &place(), closed).err().expect("it is denied");
+        let error = HttpSchemaRegistry::open(&options(url, SchemaRegistryAuth::None), &place(), closed)
+            .err()
+            .expect("it is denied");
         let expected = "which this worker does not speak to";
         assert!(error.code == ErrorCode::Invalid && error.message.contains(expected), "{}", error.message);
     }
@@ -164,8 +168,11 @@ fn credentials_come_from_secrets_and_rejection_is_reported() {
     std::fs::write(folder.path().join("registry"), "u:p\n").unwrap();
     let place = SubtaskContext { secrets: SecretResolver::new(Some(folder.path().to_path_buf())), ..place() };
     let user = ef_proto::secret::SecretTemplate::parse("${secret:registry}").unwrap();
-    assert!(HttpSchemaRegistry::open(&options(&server.url, SchemaRegistryAuth::Basic(user.clone())), &place, OPEN).is_ok());
+    assert!(
+        HttpSchemaRegistry::open(&options(&server.url, SchemaRegistryAuth::Basic(user.clone())), &place, OPEN).is_ok()
+    );
     std::fs::write(folder.path().join("registry"), "u").unwrap();
-    let error = HttpSchemaRegistry::open(&options(&server.url, SchemaRegistryAuth::Basic(user)), &place, OPEN).err().unwrap();
+    let error =
+        HttpSchemaRegistry::open(&options(&server.url, SchemaRegistryAuth::Basic(user)), &place, OPEN).err().unwrap();
     assert!(error.message.contains("user:password"), "{}", error.message);
 }

@@ -67,13 +67,21 @@ fn request_has_the_rows_the_headers_and_a_key() {
 #[test]
 fn temporary_errors_are_retried_and_permanent_ones_reported() {
     for (does, again, expected) in [
-        (MockResponse::Responds(503, "retry-after: 7\r\n", "busy".into()), Some(Some(7_000)), "503 Service Unavailable: busy"),
+        (
+            MockResponse::Responds(503, "retry-after: 7\r\n", "busy".into()),
+            Some(Some(7_000)),
+            "503 Service Unavailable: busy",
+        ),
         (MockResponse::Responds(429, "", String::new()), Some(None), "429 Too Many Requests"),
         (MockResponse::HangsUp, Some(None), "POST 'http://127.0.0.1:"),
         (MockResponse::BreaksOff, Some(None), "POST 'http://127.0.0.1:"),
         (MockResponse::Waits, Some(None), "timed out"),
         (MockResponse::Responds(400, "", "no such column".into()), None, "400 Bad Request: no such column"),
-        (MockResponse::Responds(302, "location: http://127.0.0.1/\r\n", String::new()), None, "redirects are not followed"),
+        (
+            MockResponse::Responds(302, "location: http://127.0.0.1/\r\n", String::new()),
+            None,
+            "redirects are not followed",
+        ),
     ] {
         let waits = matches!(does, MockResponse::Waits);
         let (url, said) = service(move |_, _| does.clone());
@@ -120,7 +128,10 @@ fn conflict_after_an_unanswered_attempt_is_retried() {
 
 #[test]
 fn conflict_is_a_refusal_where_no_key_is_sent() {
-    let (url, _said) = service(|count, _| if count == 0 { MockResponse::HangsUp } else { MockResponse::Responds(409, "", String::new()) });
+    let (url, _said) =
+        service(
+            |count, _| if count == 0 { MockResponse::HangsUp } else { MockResponse::Responds(409, "", String::new()) },
+        );
     let options = HttpSinkOptions { idempotency_header: None, ..options(&url) };
     let mut hook = poster(&options, &place(), OPEN).expect("it opens");
     assert!(matches!(hook.carry(&mut request("{}")), DeliveryOutcome::Retry { .. }));

@@ -5,7 +5,7 @@ use super::*;
 use crate::Sink;
 use crate::stdout::tests::place;
 use arrow_array::{ArrayRef, Int64Array};
-use ef_proto::connector::{TableFormat, HttpBody, JsonOptions, OnClientError, SinkConnector};
+use ef_proto::connector::{HttpBody, JsonOptions, OnClientError, SinkConnector, TableFormat};
 use ef_proto::schema::{DataType, Field};
 use std::sync::Arc;
 use std::time::Duration;

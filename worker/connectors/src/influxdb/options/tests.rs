@@ -59,9 +59,12 @@ fn what_does_not_fit_is_refused_with_key_found_and_expected() {
         let message = refusal(&InfluxDbConnector, &table, pairs).expect(expected);
         assert!(message.contains(expected) && !message.contains("hunter2"), "{expected}: {message}");
     }
-    let columns =
-        schema(&[("ts", DataType::Timestamp(TimestampUnit::Nano)), ("n", DataType::Decimal { precision: 16, scale: 2 })]);
+    let columns = schema(&[
+        ("ts", DataType::Timestamp(TimestampUnit::Nano)),
+        ("n", DataType::Decimal { precision: 16, scale: 2 }),
+    ]);
     let table = TableDeclaration { columns: &columns, ..without };
-    let message = refusal(&InfluxDbConnector, &table, &[("url", "http://h"), ("tags", "")]).expect("it would be rounded");
+    let message =
+        refusal(&InfluxDbConnector, &table, &[("url", "http://h"), ("tags", "")]).expect("it would be rounded");
     assert!(message.contains("column `n`: a field holds 15 digits"), "{message}");
 }

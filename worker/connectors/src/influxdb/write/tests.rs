@@ -58,7 +58,8 @@ fn the_row_that_is_refused_is_named_and_the_others_arrive() {
 #[test]
 fn rows_of_a_partial_write_are_counted() {
     let answer = r#"{"error":"partial write: field type conflict dropped=2"}"#;
-    let (got, dropped, error) = write(|_, _| MockResponse::Responds(400, "", answer.into()), &[("sink.on-client-error", "drop")]);
+    let (got, dropped, error) =
+        write(|_, _| MockResponse::Responds(400, "", answer.into()), &[("sink.on-client-error", "drop")]);
     assert_eq!((got.len(), dropped, error), (1, 2, None), "the others are there");
     let (_, _, error) = write(|_, _| MockResponse::Responds(400, "", answer.into()), &[]);
     assert!(error.expect("it fails the job").contains("field type conflict dropped=2"));

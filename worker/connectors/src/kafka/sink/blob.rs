@@ -81,7 +81,7 @@ impl KafkaSinkState {
 
 #[cfg(test)]
 mod tests {
-    use super::super::spool::{SpooledBytes, SpoolSegment};
+    use super::super::spool::{SpoolSegment, SpooledBytes};
     use super::*;
 
     /// A blob written by a build that sent every epoch in one transaction.
@@ -103,8 +103,8 @@ mod tests {
         let [inline, file] = &slot.segments[..] else { panic!("{blob:?}") };
         assert_eq!((file.epoch, file.file.as_str()), (6, "p-j-1-0-1.00000000000000000006.rows"));
         let nowhere = std::path::PathBuf::new();
-        let segment =
-            SpoolSegment::restore(inline.clone(), None, nowhere, SpooledBytes::default()).expect("its rows are in the blob");
+        let segment = SpoolSegment::restore(inline.clone(), None, nowhere, SpooledBytes::default())
+            .expect("its rows are in the blob");
         let mut rows = Vec::new();
         let read = segment.each(|record| {
             rows.push((record.key.map(<[u8]>::to_vec), record.value.map(<[u8]>::to_vec)));

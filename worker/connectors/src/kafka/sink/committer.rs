@@ -9,7 +9,7 @@ use super::slot::{Action, Event, SlotOutcome, TransactionSlot};
 use super::spool::SpoolSegment;
 use super::transaction::TransactionalProducer;
 use crate::PublishProgress;
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::sync::{lock, unpoisoned};
 use ef_proto::ids::Epoch;
 use std::collections::VecDeque;
@@ -70,7 +70,9 @@ impl KafkaCommitterState {
     pub fn published(&self) -> Result<PublishProgress> {
         match (&self.failed, self.oldest()) {
             (Some(error), _) => Err(error.clone()),
-            (None, Some(oldest)) if oldest <= self.permitted => Ok(PublishProgress::UpTo(Epoch(oldest.saturating_sub(1)))),
+            (None, Some(oldest)) if oldest <= self.permitted => {
+                Ok(PublishProgress::UpTo(Epoch(oldest.saturating_sub(1))))
+            }
             (None, _) => Ok(PublishProgress::All),
         }
     }
@@ -103,7 +105,8 @@ impl KafkaCommitter {
         let of_thread = shared.clone();
         let thread = std::thread::Builder::new().name(format!("commit {name}"));
         let run = move || {
-            let mut targets: Vec<TransactionalProducer> = lock(&of_thread.state).slots.iter().map(&mut connect).collect();
+            let mut targets: Vec<TransactionalProducer> =
+                lock(&of_thread.state).slots.iter().map(&mut connect).collect();
             of_thread.run(&mut targets);
         };
         // The thread ends soon after the stop flag is set. The task does not join it, because it may be waiting for a broker.

@@ -47,7 +47,10 @@ impl CommitPosition {
     }
 
     pub fn from_stored(whole: u64, next_bytes: Option<u64>) -> CommitPosition {
-        next_bytes.map_or(CommitPosition::whole(whole), |bytes| CommitPosition { epoch: whole + 1, part: EpochPart::Bytes(bytes) })
+        next_bytes.map_or(CommitPosition::whole(whole), |bytes| CommitPosition {
+            epoch: whole + 1,
+            part: EpochPart::Bytes(bytes),
+        })
     }
 
     /// The mark as an offset with metadata, to be committed to a group.
@@ -82,7 +85,14 @@ mod tests {
     #[test]
     fn marks_are_ordered_and_read_back_and_an_offset_alone_is_a_whole_epoch() {
         let part = |epoch, bytes| CommitPosition { epoch, part: EpochPart::Bytes(bytes) };
-        let ascending = [CommitPosition::whole(0), part(1, 5), part(1, 70), CommitPosition::whole(1), part(2, 1), CommitPosition::whole(7)];
+        let ascending = [
+            CommitPosition::whole(0),
+            part(1, 5),
+            part(1, 70),
+            CommitPosition::whole(1),
+            part(2, 1),
+            CommitPosition::whole(7),
+        ];
         assert!(ascending.is_sorted());
         for mark in ascending {
             let (offset, metadata) = mark.to_offset();

@@ -34,15 +34,15 @@ mod transaction;
 
 use super::client;
 use crate::bugs::{self, KafkaBugs as Bugs};
+use crate::disk_budget::{DiskBudget, DiskUse};
 use crate::error::{Error, Result};
 use crate::metrics::StallReporter;
-use crate::disk_budget::{DiskUse, DiskBudget};
-use crate::staged::{StagedContent, StagedSnapshot, StagedFile, DiskSyncStatus};
-use crate::{CommitPermit, SubtaskContext, PublishProgress, Sink, SinkRestore};
+use crate::staged::{DiskSyncStatus, StagedContent, StagedFile, StagedSnapshot};
+use crate::{CommitPermit, PublishProgress, Sink, SinkRestore, SubtaskContext};
 use arrow_array::RecordBatch;
 use blob::{KafkaSinkState, SlotState};
 use budget::TransactionBudget;
-use committer::{KafkaCommitter, OwnedSlot, KafkaCommitterState};
+use committer::{KafkaCommitter, KafkaCommitterState, OwnedSlot};
 use deliveries::{KafkaDeliveryReports, KafkaSinkIdentity};
 use direct::DirectKafkaSink;
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
@@ -58,7 +58,7 @@ use refusal::RejectionRetryState;
 use rows::KafkaRecordEncoder;
 use sender::KafkaRecordSender;
 use slot::TransactionSlot;
-use spool::{SpooledBytes, SpoolSegment, KafkaSpool};
+use spool::{KafkaSpool, SpoolSegment, SpooledBytes};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
@@ -112,7 +112,11 @@ pub fn sink(
     }
     // Within a transaction, sends are retried until the transaction ends.
     producer.set("acks", "all");
-    let fresh = NewSlotSettings { budget: TransactionBudget::new(transaction_ms), tolerance: RejectionRetryState::new(batch_bytes(&producer)), bugs };
+    let fresh = NewSlotSettings {
+        budget: TransactionBudget::new(transaction_ms),
+        tolerance: RejectionRetryState::new(batch_bytes(&producer)),
+        bugs,
+    };
     let consumer = client::config(&options.client, KafkaClientKind::Consumer, &place.secrets)?;
     let held = SpooledBytes::default();
     let directory = place.scratch.join("spool");
@@ -125,8 +129,13 @@ pub fn sink(
     let connect = move |slot: &OwnedSlot| {
         let whose = KafkaSinkIdentity { topic: slot.topic.clone(), id: slot.id.clone(), ..of_slot.clone() };
         let partitions = KafkaPartitioner::new(partitioner, slot.subtask);
-        let transactions =
-            TransactionalProducer::new(whose, producer.clone(), consumer.clone(), partitions, CommitTimeouts::default());
+        let transactions = TransactionalProducer::new(
+            whose,
+            producer.clone(),
+            consumer.clone(),
+            partitions,
+            CommitTimeouts::default(),
+        );
         if bugs.lose_answers { transactions.losing_answers() } else { transactions }
     };
     let name = format!("{}/{}", place.table, place.index);
@@ -246,7 +255,9 @@ impl ExactlyOnceKafkaSink {
         }
         match disk_is_full() {
             true => self.shortage.meets(SubtaskStallKind::Disk, self.room.shortage()),
-            false => self.shortage.meets(SubtaskStallKind::Room, "too many rows wait for Kafka ('sink.spool.max-size')"),
+            false => {
+                self.shortage.meets(SubtaskStallKind::Room, "too many rows wait for Kafka ('sink.spool.max-size')")
+            }
         }
         let waited = self.committer.wait(&self.left, |state| !is_full() || !state.is_sending());
         self.shortage.clear();

@@ -76,7 +76,10 @@ impl UnacknowledgedRecords {
     }
 
     /// Calls `f` with each record, its number and its partition, from the oldest on.
-    pub fn each<E>(&self, mut f: impl FnMut(usize, Option<i32>, KafkaProducerRecord<'_>) -> Result<(), E>) -> Result<(), E> {
+    pub fn each<E>(
+        &self,
+        mut f: impl FnMut(usize, Option<i32>, KafkaProducerRecord<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
         let mut rest = &self.bytes[self.start..];
         for (number, waiting) in (self.first..).zip(&self.records) {
             let (record, length) = KafkaProducerRecord::read(rest).expect("written by `push`");

@@ -123,7 +123,11 @@ pub fn send(
 }
 
 /// The number of the topic's partitions; an error if the topic does not exist.
-pub fn partition_count(producer: &BaseProducer<KafkaDeliveryReports>, topic: &str, timeout: Duration) -> Result<i32, KafkaError> {
+pub fn partition_count(
+    producer: &BaseProducer<KafkaDeliveryReports>,
+    topic: &str,
+    timeout: Duration,
+) -> Result<i32, KafkaError> {
     let metadata = producer.client().fetch_metadata(Some(topic), timeout)?;
     let unknown = || KafkaError::MetadataFetch(RDKafkaErrorCode::UnknownTopicOrPartition);
     let found = metadata.topics().iter().find(|found| found.name() == topic).ok_or_else(unknown)?;

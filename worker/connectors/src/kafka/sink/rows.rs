@@ -6,7 +6,7 @@ use crate::format::encode::{RowEncoder, row_kinds};
 use crate::{SubtaskContext, format_factory};
 use arrow_array::{Array, RecordBatch};
 use arrow_buffer::NullBuffer;
-use ef_proto::connector::{TableFormat, KafkaSinkOptions};
+use ef_proto::connector::{KafkaSinkOptions, TableFormat};
 use ef_proto::schema::{Field, RowKind, Schema};
 
 pub struct KafkaRecordEncoder {
@@ -69,7 +69,13 @@ impl RecordPartEncoder {
 
 impl KafkaRecordEncoder {
     /// `schema` excludes `_op`; `changelog`: batches have that column.
-    pub fn new(options: &KafkaSinkOptions, schema: &Schema, changelog: bool, bytes_max: usize, place: &SubtaskContext) -> Result<KafkaRecordEncoder> {
+    pub fn new(
+        options: &KafkaSinkOptions,
+        schema: &Schema,
+        changelog: bool,
+        bytes_max: usize,
+        place: &SubtaskContext,
+    ) -> Result<KafkaRecordEncoder> {
         let table = &place.table;
         let at = |name: &String| {
             let found = schema.index_of(name);
@@ -82,7 +88,13 @@ impl KafkaRecordEncoder {
                 let name = field.name.strip_prefix(&options.key_prefix).unwrap_or(&field.name);
                 Field::new(name, field.ty.clone(), field.nullable)
             };
-            RecordPartEncoder::new(format, Schema::new(keys.iter().map(bare).collect()), Some(keys.clone()), false, place)
+            RecordPartEncoder::new(
+                format,
+                Schema::new(keys.iter().map(bare).collect()),
+                Some(keys.clone()),
+                false,
+                place,
+            )
         });
         let key = key.transpose()?;
         let inside = |at: &usize| options.value_has_key || !keys.contains(at);
@@ -91,12 +103,22 @@ impl KafkaRecordEncoder {
         // Changelog formats need the kind of each row; other formats have no column for it.
         let with_op = changelog && !options.upsert;
         let whole = columns.len() == schema.len() && (with_op || !changelog);
-        let value = RecordPartEncoder::new(&options.value_format, Schema::new(fields), (!whole).then_some(columns), with_op, place)?;
+        let value = RecordPartEncoder::new(
+            &options.value_format,
+            Schema::new(fields),
+            (!whole).then_some(columns),
+            with_op,
+            place,
+        )?;
         Ok(KafkaRecordEncoder { key, value, upsert: options.upsert, bytes_max, table: table.clone() })
     }
 
     /// Calls `f` with each record of the batch, in order.
-    pub fn each(&mut self, batch: &RecordBatch, mut f: impl FnMut(KafkaProducerRecord<'_>) -> Result<()>) -> Result<()> {
+    pub fn each(
+        &mut self,
+        batch: &RecordBatch,
+        mut f: impl FnMut(KafkaProducerRecord<'_>) -> Result<()>,
+    ) -> Result<()> {
         let kinds = if self.upsert && self.has_op(batch) { Some(row_kinds(batch)?) } else { None };
         if let Some(key) = &mut self.key {
             key.encode(batch)?;
@@ -104,7 +126,9 @@ impl KafkaRecordEncoder {
         self.value.encode(batch)?;
         for row in 0..batch.num_rows() {
             let kind = |row: usize| kinds.as_ref().and_then(|kinds| kinds.get(row).copied());
-            let replaced = |key: &RecordPartEncoder| kind(row + 1) == Some(RowKind::UpdateAfter) && key.row(row) == key.row(row + 1);
+            let replaced = |key: &RecordPartEncoder| {
+                kind(row + 1) == Some(RowKind::UpdateAfter) && key.row(row) == key.row(row + 1)
+            };
             let deleted = match (kind(row), &self.key) {
                 (Some(RowKind::UpdateBefore), Some(key)) if replaced(key) => continue,
                 (kind, _) => matches!(kind, Some(RowKind::Delete | RowKind::UpdateBefore)),

@@ -8,7 +8,7 @@ use super::producer::{KafkaPartitioner, batch_bytes, partition_count, send};
 use super::record::KafkaProducerRecord;
 use super::refusal::RejectionRetryState;
 use super::{START, client};
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use ef_proto::connector::SinkPartitioner;
 use rdkafka::config::ClientConfig;
 use rdkafka::error::KafkaError;

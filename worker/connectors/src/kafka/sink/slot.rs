@@ -126,7 +126,12 @@ pub struct TransactionSlot {
 
 impl TransactionSlot {
     /// `committed`: the marker as the checkpoint has it.
-    pub fn new(committed: Option<CommitPosition>, on_lost: MarkerLostPolicy, budget: TransactionBudget, bugs: Bugs) -> TransactionSlot {
+    pub fn new(
+        committed: Option<CommitPosition>,
+        on_lost: MarkerLostPolicy,
+        budget: TransactionBudget,
+        bugs: Bugs,
+    ) -> TransactionSlot {
         TransactionSlot {
             phase: Phase::Cold,
             pending: VecDeque::new(),

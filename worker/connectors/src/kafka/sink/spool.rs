@@ -7,7 +7,7 @@
 
 use super::blob::SegmentState;
 use super::record::{KafkaProducerRecord, torn};
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use bytes::Bytes;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -119,7 +119,12 @@ impl Drop for KafkaSpool {
 
 impl SpoolSegment {
     /// Restores a segment of a checkpoint. Its file, if it has one, is moved from `downloaded` to `path`.
-    pub fn restore(state: SegmentState, downloaded: Option<&Path>, path: PathBuf, held: SpooledBytes) -> Result<SpoolSegment> {
+    pub fn restore(
+        state: SegmentState,
+        downloaded: Option<&Path>,
+        path: PathBuf,
+        held: SpooledBytes,
+    ) -> Result<SpoolSegment> {
         let SegmentState { epoch, rows, bytes, crc32, file, inline } = state;
         let content = if file.is_empty() {
             Content::Inline(inline)
@@ -267,7 +272,9 @@ mod tests {
         let rows = (0..count).map(|i| (Some(i.to_string().into_bytes()), (i % 7 > 0).then(|| vec![i as u8; bytes])));
         let rows: Vec<_> = rows.collect();
         for (key, value) in &rows {
-            spool.append(KafkaProducerRecord { key: key.as_deref(), value: value.as_deref() }).expect("a writable directory");
+            spool
+                .append(KafkaProducerRecord { key: key.as_deref(), value: value.as_deref() })
+                .expect("a writable directory");
         }
         rows
     }

@@ -7,7 +7,7 @@ use super::deliveries::{KafkaDeliveryReports, KafkaSinkFailure, KafkaSinkIdentit
 use super::mark::{CommitPosition, EpochPart};
 use super::producer::{KafkaPartitioner, number, partition_count, send};
 use super::spool::SpoolSegment;
-use crate::error::{ErrorCode, Error};
+use crate::error::{Error, ErrorCode};
 use ef_proto::connector::SinkPartitioner;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerGroupMetadata};
@@ -111,7 +111,8 @@ impl TransactionalProducer {
         self.producer_config.set("batch.size", batch_bytes.to_string());
         let deliveries = KafkaDeliveryReports::new(&self.whose);
         let created = self.producer_config.create_with_context(deliveries);
-        let producer: BaseProducer<KafkaDeliveryReports> = created.map_err(|e| KafkaSinkFailure::Forever(client::not_created(&e)))?;
+        let producer: BaseProducer<KafkaDeliveryReports> =
+            created.map_err(|e| KafkaSinkFailure::Forever(client::not_created(&e)))?;
         insist(&self.whose, PATIENCE, &producer, stop, || producer.init_transactions(PIECE))?;
         if self.partitions.by != SinkPartitioner::Default {
             let count = partition_count(&producer, &self.whose.topic, PIECE * 40);
@@ -126,7 +127,8 @@ impl TransactionalProducer {
         // This consumer never subscribes; it only names the group.
         let context = KafkaClientContext::new(self.whose.name.clone(), self.whose.now_ms);
         let created = self.consumer_config.create_with_context(context);
-        let consumer: BaseConsumer<KafkaClientContext> = created.map_err(|e| KafkaSinkFailure::Forever(client::not_created(&e)))?;
+        let consumer: BaseConsumer<KafkaClientContext> =
+            created.map_err(|e| KafkaSinkFailure::Forever(client::not_created(&e)))?;
         self.group = consumer.group_metadata();
         let mut wanted = TopicPartitionList::new();
         wanted.add_partition(&self.whose.topic, 0);
@@ -143,8 +145,8 @@ impl TransactionalProducer {
         };
         let found = consumer.committed_offsets(wanted, PIECE * 40).map_err(&failed)?;
         let marker = found.find_partition(&self.whose.topic, 0);
-        let marker =
-            marker.ok_or_else(|| KafkaSinkFailure::ForNow(format!("no answer about the marker of `{}`", self.whose.id)))?;
+        let marker = marker
+            .ok_or_else(|| KafkaSinkFailure::ForNow(format!("no answer about the marker of `{}`", self.whose.id)))?;
         marker.error().map_err(&failed)?;
         match marker.offset() {
             Offset::Offset(offset) => match CommitPosition::from_offset(offset, marker.metadata()) {
@@ -155,7 +157,10 @@ impl TransactionalProducer {
                         "group \"{group}\": offset {offset} has the metadata `{metadata}`, which this version \
                                         of EdgeFlow does not know: the rows were written by a newer one"
                     );
-                    Err(KafkaSinkFailure::Forever(Error::new(ErrorCode::Conflict, format!("{}: {what}", self.whose.name))))
+                    Err(KafkaSinkFailure::Forever(Error::new(
+                        ErrorCode::Conflict,
+                        format!("{}: {what}", self.whose.name),
+                    )))
                 }
             },
             Offset::Invalid => Ok(None),
@@ -178,7 +183,13 @@ impl TransactionalProducer {
 
     /// Commits the rows of these segments up to the mark, without the first `skip` bytes, together with the marker.
     /// Returns where the rows ended. Err: the result is unknown.
-    pub fn commit(&mut self, skip: u64, upto: CommitPosition, segments: &[Arc<SpoolSegment>], stop: &AtomicBool) -> Done<CommitPosition> {
+    pub fn commit(
+        &mut self,
+        skip: u64,
+        upto: CommitPosition,
+        segments: &[Arc<SpoolSegment>],
+        stop: &AtomicBool,
+    ) -> Done<CommitPosition> {
         let lost = || KafkaSinkFailure::ForNow(format!("the producer of `{}` is not ready", self.whose.id));
         let producer = self.producer.take().ok_or_else(lost)?;
         let group = self.group.take().ok_or_else(lost)?;
@@ -308,7 +319,9 @@ impl TransactionalProducer {
                 Err(mpsc::RecvTimeoutError::Timeout) if stop.load(Ordering::Relaxed) => break,
                 Err(mpsc::RecvTimeoutError::Timeout) => {}
                 Err(mpsc::RecvTimeoutError::Disconnected) => {
-                    return Err(KafkaSinkFailure::ForNow("the call that sends the marker has ended without an answer".into()));
+                    return Err(KafkaSinkFailure::ForNow(
+                        "the call that sends the marker has ended without an answer".into(),
+                    ));
                 }
             }
         }

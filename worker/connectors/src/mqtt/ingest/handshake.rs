@@ -1,6 +1,6 @@
 //! The first and last packets of a source's connection: what it subscribes to, and whether the session at the broker is kept.
 
-use super::{Connection, FILTER_ID, GOODBYE, SUBSCRIBE_ID, MqttSubscription, UNSUBSCRIBE_ID};
+use super::{Connection, FILTER_ID, GOODBYE, MqttSubscription, SUBSCRIBE_ID, UNSUBSCRIBE_ID};
 use crate::mqtt::inbox::Event;
 use crate::mqtt::link::{BrokerLink, read_some};
 use crate::mqtt::packet::{self, ConnAck};

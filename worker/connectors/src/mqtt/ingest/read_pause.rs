@@ -18,7 +18,12 @@ pub struct ReadPauseTimer {
 impl ReadPauseTimer {
     pub fn new(round_trip: Duration, pauses: bool) -> ReadPauseTimer {
         let now = Instant::now();
-        ReadPauseTimer { gather: pauses.then(|| AdaptiveReadPause::new(round_trip)), connected: now, ready: now, until: None }
+        ReadPauseTimer {
+            gather: pauses.then(|| AdaptiveReadPause::new(round_trip)),
+            connected: now,
+            ready: now,
+            until: None,
+        }
     }
 
     /// Whether a pause is in progress, so that the socket must not be read.

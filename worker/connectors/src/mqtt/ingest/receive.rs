@@ -3,9 +3,11 @@
 
 use super::{CHUNK_BYTES, CUT_BYTES, Connection, FILTER_ID, SUBSCRIBE_ID};
 use crate::mqtt::inbox::{Action, Event};
-use crate::mqtt::link::{READ_BYTES, MqttConnectionError};
-use crate::mqtt::log::record::{IngestChunk, IngestRecordKind, IngestRecord, fingerprint};
-use crate::mqtt::packet::{self, FRONT_BYTES, FixedHeader, PACKET_BYTES, MqttPacket, MqttProperties, MqttPublish, MqttPropertyValue, property};
+use crate::mqtt::link::{MqttConnectionError, READ_BYTES};
+use crate::mqtt::log::record::{IngestChunk, IngestRecord, IngestRecordKind, fingerprint};
+use crate::mqtt::packet::{
+    self, FRONT_BYTES, FixedHeader, MqttPacket, MqttProperties, MqttPropertyValue, MqttPublish, PACKET_BYTES, property,
+};
 use crate::mqtt::reason;
 use bytes::{Buf, BytesMut};
 
@@ -39,13 +41,15 @@ impl Connection {
             }
             let body = &rest[frame.head..needed];
             let taken = if frame.is_publish() {
-                packet::publish(version, frame.first, body).map_err(MqttConnectionError::from).and_then(|mut publish| {
-                    if oversize {
-                        publish.payload = &publish.payload[..publish.payload.len().min(CUT_BYTES)];
-                        self.warn_oversize(&publish, frame.body);
-                    }
-                    self.publish(&publish, oversize, now_ms)
-                })
+                packet::publish(version, frame.first, body).map_err(MqttConnectionError::from).and_then(
+                    |mut publish| {
+                        if oversize {
+                            publish.payload = &publish.payload[..publish.payload.len().min(CUT_BYTES)];
+                            self.warn_oversize(&publish, frame.body);
+                        }
+                        self.publish(&publish, oversize, now_ms)
+                    },
+                )
             } else {
                 packet::read(version, frame, body)
                     .map_err(MqttConnectionError::from)
@@ -64,7 +68,12 @@ impl Connection {
     }
 
     #[inline]
-    fn publish(&mut self, publish: &MqttPublish, cut: bool, received_ms: i64) -> std::result::Result<(), MqttConnectionError> {
+    fn publish(
+        &mut self,
+        publish: &MqttPublish,
+        cut: bool,
+        received_ms: i64,
+    ) -> std::result::Result<(), MqttConnectionError> {
         if !self.filter_ids.is_empty() && self.is_copy(publish) {
             self.inbox.owe(publish.qos, publish.pkid);
             return Ok(());
@@ -73,7 +82,9 @@ impl Connection {
         match self.inbox.publish(publish.qos, publish.pkid, publish.dup, content) {
             Action::Record => {}
             Action::HangUp => {
-                return Err(MqttConnectionError::Passing("the broker sends without waiting for acknowledgements".into()));
+                return Err(MqttConnectionError::Passing(
+                    "the broker sends without waiting for acknowledgements".into(),
+                ));
             }
             _ => return Ok(()),
         }
@@ -129,9 +140,15 @@ impl Connection {
                         self.dialler.client_id
                     );
                 }
-                Err(if reason::stays_refused(reason) { MqttConnectionError::Lasting(words) } else { MqttConnectionError::Passing(words) })
+                Err(if reason::stays_refused(reason) {
+                    MqttConnectionError::Lasting(words)
+                } else {
+                    MqttConnectionError::Passing(words)
+                })
             }
-            other => Err(MqttConnectionError::Passing(format!("the broker sent {other:?} to a client that only receives"))),
+            other => {
+                Err(MqttConnectionError::Passing(format!("the broker sent {other:?} to a client that only receives")))
+            }
         }
     }
 
@@ -147,14 +164,18 @@ impl Connection {
             if *code >= 0x80 {
                 let meaning = reason::meaning(version, *code);
                 let place = self.place();
-                return Err(MqttConnectionError::Lasting(format!("{place}: refused to subscribe to `{filter}`: {meaning}")));
+                return Err(MqttConnectionError::Lasting(format!(
+                    "{place}: refused to subscribe to `{filter}`: {meaning}"
+                )));
             }
             if *code < self.subscription.qos {
                 tracing::warn!("{}: the broker grants QoS {code} for `{filter}`", self.name);
             }
         }
         if codes.len() != asked.len() {
-            return Err(MqttConnectionError::Passing("the broker answered SUBSCRIBE with another number of filters".into()));
+            return Err(MqttConnectionError::Passing(
+                "the broker answered SUBSCRIBE with another number of filters".into(),
+            ));
         }
         self.answered += codes.len();
         self.welcome |= self.answered >= all.len();
@@ -163,7 +184,9 @@ impl Connection {
 
     pub(super) fn record_change(&mut self, action: &Action, now_ms: i64) {
         match action {
-            Action::RecordRelease(pkid) => self.append(&IngestRecord::change(IngestRecordKind::Released, *pkid, now_ms)),
+            Action::RecordRelease(pkid) => {
+                self.append(&IngestRecord::change(IngestRecordKind::Released, *pkid, now_ms))
+            }
             Action::RecordSessionLost => self.append(&IngestRecord::change(IngestRecordKind::SessionLost, 0, now_ms)),
             _ => {}
         }

@@ -9,7 +9,10 @@ pub mod record;
 mod tests;
 
 use crate::error::Result;
-use crate::journal::{CHUNK_HEAD, JournalStorage, RecoveredItem, DurableLog, JournalOpenReport, JournalLimits, JournalSyncMode, JournalWriteResult};
+use crate::journal::{
+    CHUNK_HEAD, DurableLog, JournalLimits, JournalOpenReport, JournalStorage, JournalSyncMode, JournalWriteResult,
+    RecoveredItem,
+};
 use record::UnreleasedPacketIds;
 use std::io;
 
@@ -35,19 +38,20 @@ impl<D: JournalStorage> IngestLog<D> {
     /// Opens the log, or creates one with `new_id`.
     pub fn open(disk: D, new_id: u64, size: impl Into<JournalLimits>) -> Result<(IngestLog<D>, JournalOpenReport)> {
         let mut outstanding = UnreleasedPacketIds::new();
-        let (journal, opened) = DurableLog::open_with(disk, new_id, size.into(), JournalSyncMode::Each, &mut |found| match found {
-            // The file header has no fingerprints.
-            RecoveredItem::Head(ids) => {
-                outstanding = ids.chunks_exact(2).map(|id| (u16::from_le_bytes([id[0], id[1]]), 0)).collect();
-            }
-            RecoveredItem::Chunk(chunk) => {
-                let mut at = CHUNK_HEAD;
-                while let Some((record, behind)) = record::record(chunk, at) {
-                    record.apply(&mut outstanding);
-                    at = behind;
+        let (journal, opened) =
+            DurableLog::open_with(disk, new_id, size.into(), JournalSyncMode::Each, &mut |found| match found {
+                // The file header has no fingerprints.
+                RecoveredItem::Head(ids) => {
+                    outstanding = ids.chunks_exact(2).map(|id| (u16::from_le_bytes([id[0], id[1]]), 0)).collect();
                 }
-            }
-        })?;
+                RecoveredItem::Chunk(chunk) => {
+                    let mut at = CHUNK_HEAD;
+                    while let Some((record, behind)) = record::record(chunk, at) {
+                        record.apply(&mut outstanding);
+                        at = behind;
+                    }
+                }
+            })?;
         Ok((IngestLog { journal, outstanding }, opened))
     }
 

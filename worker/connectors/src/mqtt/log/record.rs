@@ -53,7 +53,18 @@ impl IngestRecord<'_> {
     pub fn change(kind: IngestRecordKind, pkid: u16, received_ms: i64) -> IngestRecord<'static> {
         let none: &[u8] = &[];
         let (topic, properties, payload) = (none, none, none);
-        IngestRecord { kind, qos: 0, retain: false, dup: false, cut: false, pkid, received_ms, topic, properties, payload }
+        IngestRecord {
+            kind,
+            qos: 0,
+            retain: false,
+            dup: false,
+            cut: false,
+            pkid,
+            received_ms,
+            topic,
+            properties,
+            payload,
+        }
     }
 
     /// Applies the record to the QoS 2 packet ids that were received and not released.

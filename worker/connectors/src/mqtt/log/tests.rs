@@ -4,16 +4,16 @@
 //! Negative control: acknowledging when a chunk is handed over, before the sync, must be caught.
 
 use super::super::dedup::MqttDeduplicator;
-use super::super::inbox::{Action, Event, AckTracker};
+use super::super::inbox::{AckTracker, Action, Event};
 use super::super::packet::AckPacketType;
 use super::super::shared::SharedSlotState;
 use super::super::writer::{self, LogWriterReport, LogWriterRequest};
-use super::record::{IngestChunk, IngestRecordKind, UnreleasedPacketIds, IngestRecord, fingerprint, record};
+use super::record::{IngestChunk, IngestRecord, IngestRecordKind, UnreleasedPacketIds, fingerprint, record};
 use super::{IngestAppendResult, IngestLog};
+use crate::disk_budget::DiskBudget;
 use crate::journal::CHUNK_HEAD;
 use crate::journal::sim::SimDisk;
 use crate::metrics::StallReporter;
-use crate::disk_budget::DiskBudget;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeSet, VecDeque};
@@ -105,7 +105,8 @@ impl World {
     }
 
     fn start(&mut self) {
-        let (log, _) = IngestLog::open(self.disk.clone(), 9, 1_u64 << 30).expect("a crash damages nothing that was synced");
+        let (log, _) =
+            IngestLog::open(self.disk.clone(), 9, 1_u64 << 30).expect("a crash damages nothing that was synced");
         self.inbox = AckTracker::new(log.journal.next(), log.outstanding().clone());
         self.chunk = IngestChunk::new(log.journal.next(), 0);
         self.log = Some(log);
@@ -319,7 +320,14 @@ fn chunk_is_written_once_a_full_disk_has_space() {
     drop(work);
     let (sender, mut reports) = tokio::sync::mpsc::channel(4);
     disk.fail_next(true);
-    writer::run("a slot", (log, DiskBudget::default()), &queue, &sender, &SharedSlotState::new(0), &StallReporter::default());
+    writer::run(
+        "a slot",
+        (log, DiskBudget::default()),
+        &queue,
+        &sender,
+        &SharedSlotState::new(0),
+        &StallReporter::default(),
+    );
     assert_eq!(reports.try_recv(), Ok(LogWriterReport::Durable(1)), "nothing is lost that the broker would send again");
     assert_eq!(disk.chunks(1).unwrap().len(), 1);
 }
@@ -332,7 +340,10 @@ fn files_before_the_floor_are_deleted_and_the_rest_opens() {
     for first in 0..8 {
         let mut chunk = IngestChunk::new(first, 0);
         chunk.push(&IngestRecord { payload: &payload, ..IngestRecord::change(IngestRecordKind::Message, 0, 0) });
-        assert!(matches!(log.append(&chunk.seal(), &UnreleasedPacketIds::from([(first as u16, 1)])), IngestAppendResult::Durable(_)));
+        assert!(matches!(
+            log.append(&chunk.seal(), &UnreleasedPacketIds::from([(first as u16, 1)])),
+            IngestAppendResult::Durable(_)
+        ));
     }
     log.journal.floor(5).unwrap();
     assert_eq!(disk.firsts(), [4, 6]);

@@ -36,7 +36,8 @@ impl MockBroker {
         };
         stream.set_nonblocking(false).expect("a socket can do that");
         stream.set_read_timeout(Some(PATIENCE)).expect("a socket can do that");
-        let mut client = MockBrokerConnection { stream, version: MqttVersion::V5, id: String::new(), clean_start: false };
+        let mut client =
+            MockBrokerConnection { stream, version: MqttVersion::V5, id: String::new(), clean_start: false };
         let (kind, body) = client.packet().expect("a CONNECT");
         assert_eq!(kind, 0x10, "a CONNECT");
         client.version = if body[6] == 5 { MqttVersion::V5 } else { MqttVersion::V311 };

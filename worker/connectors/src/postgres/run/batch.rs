@@ -1,7 +1,7 @@
 //! Batches of rows that are written together. For a table with a key, only the last row of each key is written.
 
 use crate::delivery::DeliveryPayload;
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use bytes::Bytes;
 use foldhash::HashSet;
 use std::ops::Range;

@@ -34,13 +34,22 @@ const COLUMNS: &str = "SELECT a.attname::text,
 /// All columns of the table. Fails with the server's error if there is no such table.
 pub async fn columns(session: &PostgresSession, table: &TableName) -> Result<Vec<DatabaseColumn>, PostgresCallError> {
     let rows = session.query(COLUMNS, &[&table.to_string()]).await?;
-    let real =
-        |row: &tokio_postgres::Row| DatabaseColumn { name: row.get(0), ty: row.get(1), not_null: row.get(2), unique: row.get(3) };
+    let real = |row: &tokio_postgres::Row| DatabaseColumn {
+        name: row.get(0),
+        ty: row.get(1),
+        not_null: row.get(2),
+        unique: row.get(3),
+    };
     Ok(rows.iter().map(real).collect())
 }
 
 /// Rejects a declared column that the table lacks, or whose values could not be transferred without loss.
-pub fn check(table: &TableName, declared: &[Field], real: &[DatabaseColumn], way: TransferDirection) -> Result<(), Error> {
+pub fn check(
+    table: &TableName,
+    declared: &[Field],
+    real: &[DatabaseColumn],
+    way: TransferDirection,
+) -> Result<(), Error> {
     for field in declared {
         let found = find(table, &field.name, real)?;
         if !fits(&field.ty, &found.ty, way) {

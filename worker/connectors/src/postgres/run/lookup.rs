@@ -1,7 +1,7 @@
 //! Lookups: one query requests many keys, and the rows of each key are returned as a JSON array.
 
 use super::columns::{DatabaseColumn, TransferDirection, check, columns, find, from_text, json_row};
-use super::session::{PostgresDialler, PostgresCallError, PostgresSession};
+use super::session::{PostgresCallError, PostgresDialler, PostgresSession};
 use crate::error::Result;
 use crate::lookup::rounds::{self, BatchLookupServer};
 use crate::lookup::{LookupChannels, RawLookupValue};
@@ -62,7 +62,10 @@ impl Postgres {
         ))
     }
 
-    async fn prepare(&self, session: PostgresSession) -> std::result::Result<(PostgresSession, Statement), PostgresCallError> {
+    async fn prepare(
+        &self,
+        session: PostgresSession,
+    ) -> std::result::Result<(PostgresSession, Statement), PostgresCallError> {
         let real = columns(&session, &self.table).await?;
         check(&self.table, &self.values, &real, TransferDirection::Read)?;
         // The key type may be narrower or wider: a key that the column cannot hold simply has no row.

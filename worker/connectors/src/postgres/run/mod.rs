@@ -9,7 +9,6 @@
 
 mod batch;
 mod columns;
-mod uncommitted;
 mod lookup;
 mod pages;
 mod refusal;
@@ -17,6 +16,7 @@ mod row;
 mod session;
 mod sink;
 mod source;
+mod uncommitted;
 mod writer;
 
 pub use lookup::lookup;

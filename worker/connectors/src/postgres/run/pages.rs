@@ -6,10 +6,10 @@
 //! missed: its transaction held a lock on the table before a larger value existed.
 
 use super::columns::{DatabaseColumn, TransferDirection, check, columns, find, from_text, json_row};
-use super::session::{PostgresDialler, PostgresCallError, PostgresSession};
+use super::session::{PostgresCallError, PostgresDialler, PostgresSession};
 use crate::error::{Error, Result};
 use crate::metrics::StallReporter;
-use crate::net::retry::{RetryAttempts, RetryPolicy, AttemptError};
+use crate::net::retry::{AttemptError, RetryAttempts, RetryPolicy};
 use crate::postgres::name::{TableName, quoted};
 use ef_proto::rpc::SubtaskStallKind;
 use ef_proto::schema::Field;

@@ -6,7 +6,7 @@ use super::columns::item;
 use crate::error::Result;
 use crate::format::encode::row_kinds;
 use crate::format::encode::text::PlainTextFormatter;
-use crate::format::encode::view::{TypedValuesView, TypedColumnView};
+use crate::format::encode::view::{TypedColumnView, TypedValuesView};
 use arrow_array::RecordBatch;
 use ef_proto::schema::{DataType, Field, RowKind, Schema};
 

@@ -3,7 +3,7 @@
 
 use super::refusal::PostgresServerError;
 use crate::SubtaskContext;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::net::guard::AddressGuard;
 use crate::net::mask::SecretMasks;
 use crate::net::retry::AttemptError;

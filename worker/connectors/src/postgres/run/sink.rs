@@ -2,16 +2,16 @@
 //! barrier waits until they are written. With `'exactly-once'` they wait for their checkpoint instead, and no barrier
 //! waits for the server.
 
-use super::batch::{PostgresWriteBatch, CopyChunk, CopyBuffer};
-use super::uncommitted::{BYTES_MAX, UncommittedEpochs, unique};
+use super::batch::{CopyBuffer, CopyChunk, PostgresWriteBatch};
 use super::row::CopyRowEncoder;
+use super::uncommitted::{BYTES_MAX, UncommittedEpochs, unique};
 use super::writer::PostgresWriter;
 use crate::delivery::{DeliveryQueue, start};
-use crate::error::{ErrorContext, Error, Result};
+use crate::error::{Error, ErrorContext, Result};
 use crate::net::retry::RetryPolicy;
 use crate::postgres::options::PostgresSettings;
-use crate::staged::{StagedContent, StagedSnapshot, StagedFile, DiskSyncStatus};
-use crate::{CommitPermit, SubtaskContext, PublishProgress, Sink, SinkRestore};
+use crate::staged::{DiskSyncStatus, StagedContent, StagedFile, StagedSnapshot};
+use crate::{CommitPermit, PublishProgress, Sink, SinkRestore, SubtaskContext};
 use arrow_array::RecordBatch;
 use ef_proto::checkpoint::KeyedStateLayout;
 use ef_proto::ids::Epoch;

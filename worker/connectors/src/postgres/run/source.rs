@@ -4,7 +4,7 @@
 use super::pages::{ScanPage, ScanPosition, TableScanner};
 use super::session::PostgresDialler;
 use crate::connector::OpenContext;
-use crate::error::{ErrorCode, ErrorContext, Error, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::format::decode::{DecodeProgress, DecodeStopReason};
 use crate::format::{RowDecoder, decoder};
 use crate::net::retry::jitter;
@@ -12,7 +12,7 @@ use crate::postgres::options::PostgresSettings;
 use crate::{PollResult, Source, SourceBatch, check_version};
 use arrow_array::RecordBatch;
 use arrow_select::concat::concat_batches;
-use ef_proto::connector::{TableFormat, JsonOptions};
+use ef_proto::connector::{JsonOptions, TableFormat};
 use ef_proto::plan;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;

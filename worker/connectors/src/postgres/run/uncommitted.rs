@@ -5,8 +5,8 @@
 //! Each start of a subtask writes under a unique name. So the marks of different jobs, of different subtasks, and of
 //! two jobs that start from one savepoint never collide.
 
-use super::batch::{PostgresWriteBatch, CopyChunk, PostgresCommitMark};
-use crate::error::{ErrorContext, Error, Result};
+use super::batch::{CopyChunk, PostgresCommitMark, PostgresWriteBatch};
+use crate::error::{Error, ErrorContext, Result};
 use bytes::Bytes;
 use ef_proto::ids::Epoch;
 use serde::{Deserialize, Serialize};
@@ -124,7 +124,8 @@ impl UncommittedEpochs {
         let (mut body, mut epochs) = (Vec::with_capacity(self.bytes()), Vec::new());
         for UncommittedEpoch { epoch, chunks, .. } in &self.epochs {
             chunks.iter().for_each(|chunk| body.extend_from_slice(&chunk.text));
-            let head = |chunk: &CopyChunk| ChunkHead { bytes: chunk.text.len(), rows: chunk.rows, deletes: chunk.deletes };
+            let head =
+                |chunk: &CopyChunk| ChunkHead { bytes: chunk.text.len(), rows: chunk.rows, deletes: chunk.deletes };
             let chunks = chunks.iter().map(head).collect();
             epochs.push(EpochHead { writer: self.writer.clone(), epoch: *epoch, chunks });
         }

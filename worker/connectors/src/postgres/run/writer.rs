@@ -7,12 +7,12 @@
 //! Other rows are written again after a failure. So before a connection writes, this job's stale connections are
 //! terminated: anything that they might still write is older than the new rows.
 
-use super::batch::{PostgresWriteBatch, PostgresCommitMark};
+use super::batch::{PostgresCommitMark, PostgresWriteBatch};
 use super::columns::{TransferDirection, check, columns};
-use super::session::{PostgresDialler, PostgresCallError, PostgresSession};
+use super::session::{PostgresCallError, PostgresDialler, PostgresSession};
 use crate::SubtaskContext;
 use crate::delivery::{DeliveryClient, DeliveryOutcome};
-use crate::error::{ErrorCode, Error, Result};
+use crate::error::{Error, ErrorCode, Result};
 use crate::net::retry::AttemptError;
 use crate::postgres::name::{TableName, quoted};
 use crate::postgres::options::PostgresSettings;
@@ -198,7 +198,11 @@ impl PostgresWriter {
         Err(PostgresCallError::Io("connections of earlier deployments do not end".into()))
     }
 
-    async fn write(&self, connection: &Connection, batch: &PostgresWriteBatch) -> std::result::Result<(), PostgresCallError> {
+    async fn write(
+        &self,
+        connection: &Connection,
+        batch: &PostgresWriteBatch,
+    ) -> std::result::Result<(), PostgresCallError> {
         let Connection { session, copy } = connection;
         let keyed = self.target.keys > 0;
         if let ([chunk], None, false) = (&batch.chunks[..], &batch.mark, keyed) {
@@ -224,9 +228,14 @@ impl PostgresWriter {
     }
 
     /// Inserts the commit mark. False: the rows were already written.
-    async fn mark(&self, session: &PostgresSession, PostgresCommitMark { writer, epoch }: &PostgresCommitMark) -> std::result::Result<bool, PostgresCallError> {
+    async fn mark(
+        &self,
+        session: &PostgresSession,
+        PostgresCommitMark { writer, epoch }: &PostgresCommitMark,
+    ) -> std::result::Result<bool, PostgresCallError> {
         let marks = self.marks.as_ref();
-        let marks = marks.ok_or_else(|| Error::new(ErrorCode::Internal, "rows have a mark and there is no table for it"))?;
+        let marks =
+            marks.ok_or_else(|| Error::new(ErrorCode::Internal, "rows have a mark and there is no table for it"))?;
         let sql = format!(
             "INSERT INTO {marks} AS m (writer, epoch) VALUES ($1, $2) ON CONFLICT (writer) DO UPDATE \
              SET epoch = EXCLUDED.epoch, written_at = now() WHERE m.epoch < EXCLUDED.epoch RETURNING true"

@@ -59,7 +59,12 @@ fn json() -> TableFormat {
 }
 
 /// The commands for a batch, each as one line of words.
-fn sent(options: &RedisSinkOptions, format: Option<&TableFormat>, keys: &[usize], batch: &RecordBatch) -> Result<Vec<String>> {
+fn sent(
+    options: &RedisSinkOptions,
+    format: Option<&TableFormat>,
+    keys: &[usize],
+    batch: &RecordBatch,
+) -> Result<Vec<String>> {
     let mut rows = RedisRowEncoder::new(options, format, &schema(), keys, true, "t")?;
     let mut pending = RedisCommandBuffer::new(options.mode.upserts());
     let prepared = rows.prepare(batch)?;

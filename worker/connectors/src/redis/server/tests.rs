@@ -176,12 +176,15 @@ fn wrong_password_is_an_error_that_does_not_show_it() {
     let password = Some(SecretTemplate::parse("${secret:pw}").expect("well-formed"));
     let options = RedisServerOptions { port, password, ..options(RedisMode::Hash).server };
     let place = SubtaskContext { secrets: SecretResolver::new(Some(directory.path().into())), ..place() };
-    let outcome = RedisSinkClient::new(&options, &place).expect("the secret is there").carry(&mut batch(&[&["SET", "k", "1"]]));
+    let outcome =
+        RedisSinkClient::new(&options, &place).expect("the secret is there").carry(&mut batch(&[&["SET", "k", "1"]]));
     let DeliveryOutcome::Failed(error) = outcome else { panic!("{outcome:?}") };
     assert!(error.message.contains("authentication failed") && !error.message.contains("hunter2"), "{error}");
 
     let missing = Some(SecretTemplate::parse("${secret:none}").expect("well-formed"));
-    let error = RedisSinkClient::new(&RedisServerOptions { password: missing, ..options }, &place).err().expect("told at the start");
+    let error = RedisSinkClient::new(&RedisServerOptions { password: missing, ..options }, &place)
+        .err()
+        .expect("told at the start");
     assert!(error.message.contains("secret 'none'"), "{error}");
 }
 

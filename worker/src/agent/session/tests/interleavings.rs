@@ -131,7 +131,10 @@ impl World {
                 *over = (*over).max(*epoch);
                 self.wanted.retain(|(of, epoch, _)| of != id || *epoch > self.over[id]);
             }
-            AgentCommand::Trigger { .. } | AgentCommand::Prepare(_) | AgentCommand::Sample { .. } | AgentCommand::Stop { .. } => {}
+            AgentCommand::Trigger { .. }
+            | AgentCommand::Prepare(_)
+            | AgentCommand::Sample { .. }
+            | AgentCommand::Stop { .. } => {}
         }
     }
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::testing::{authority, credentials};
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::{Hello, Up, up};
-use ef_tls::{CertificateAuthority, TlsCredentials, PinnedTransport, MemberRole, ClientTransport};
+use ef_tls::{CertificateAuthority, ClientTransport, MemberRole, PinnedTransport, TlsCredentials};
 use tonic::transport::Endpoint;
 
 fn current(authority: &CertificateAuthority, role: MemberRole, name: &str) -> ReloadableCredentials {
@@ -65,9 +65,10 @@ fn only_workers_of_the_cluster_are_accepted() {
     let two = two_known(&own, current(&own, MemberRole::Worker, "w1"));
     let without = TlsCredentials::default();
     assert!(ReloadableCredentials::new(without).is_err(), "a certificate is needed");
-    for way in
-        [current(&own, MemberRole::Coordinator, "1").way(MemberRole::Worker), current(&own, MemberRole::Site, "s").way(MemberRole::Worker)]
-    {
+    for way in [
+        current(&own, MemberRole::Coordinator, "1").way(MemberRole::Worker),
+        current(&own, MemberRole::Site, "s").way(MemberRole::Worker),
+    ] {
         let status = two.runtime.block_on(call_by(&two, &way)).expect("they have met");
         assert_eq!(status.code(), tonic::Code::PermissionDenied, "{status:?}");
     }
@@ -86,7 +87,8 @@ fn site_rows_are_accepted_only_from_the_clusters_coordinator() {
     let hello = || Hello { stream: "s".into(), site: "a".into(), ..Hello::default() };
     let call = async |role| {
         let endpoint = Endpoint::from_shared(format!("http://{}", two.receiver.local_addr())).expect("an URL");
-        let connection = current(&own, role, "1").way(MemberRole::Worker).connect(&endpoint).await.expect("they have met");
+        let connection =
+            current(&own, role, "1").way(MemberRole::Worker).connect(&endpoint).await.expect("they have met");
         let hello = futures::stream::iter([Up { body: Some(up::Body::Hello(hello())) }]);
         BridgeClient::new(connection).link(hello).await.expect_err("there is no source")
     };

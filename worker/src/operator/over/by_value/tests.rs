@@ -2,10 +2,10 @@
 //! restarts and spills.
 
 use super::*;
-use crate::operator::testing::{TestValue, OperatorTestEnv, restart, rows_of, sorted};
+use crate::operator::testing::{OperatorTestEnv, TestValue, restart, rows_of, sorted};
 use crate::state::StateStoreKind;
 use arrow_array::Int64Array;
-use ef_proto::plan::{AggregateCall, AggregateFunction, OverFrame, FramedAggregate, SortColumn, OverCall};
+use ef_proto::plan::{AggregateCall, AggregateFunction, FramedAggregate, OverCall, OverFrame, SortColumn};
 use ef_proto::schema::{DataType, Field};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -63,7 +63,8 @@ fn folded(changes: Vec<Vec<TestValue>>) -> Vec<Vec<TestValue>> {
 fn each_row_aggregates_the_rows_up_to_its_sort_position() {
     let call = |function, arg: Option<usize>, unit| {
         let ty = DataType::Int64;
-        let aggregate = AggregateCall { function, own: None, arg, arg_ty: ty.clone(), filter: None, distinct: false, ty };
+        let aggregate =
+            AggregateCall { function, own: None, arg, arg_ty: ty.clone(), filter: None, distinct: false, ty };
         OverCall::Framed(FramedAggregate { aggregate, frame: OverFrame { unit, preceding: None } })
     };
     for (seed, store) in (0..40).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {

@@ -107,7 +107,8 @@ impl NaivePattern {
 
     /// The matches in one key's rows, in output order.
     pub fn matches(&self, rows: &[NaivePatternRow]) -> Vec<NaivePartialMatch> {
-        let (mut runs, mut done, mut found): (Vec<NaivePartialMatch>, Vec<NaivePartialMatch>, Vec<NaivePartialMatch>) = Default::default();
+        let (mut runs, mut done, mut found): (Vec<NaivePartialMatch>, Vec<NaivePartialMatch>, Vec<NaivePartialMatch>) =
+            Default::default();
         for number in 0..=rows.len() {
             let is_over = |run: &NaivePartialMatch| match (rows.get(number), self.within) {
                 (None, _) => true,
@@ -140,7 +141,12 @@ impl NaivePattern {
         found
     }
 
-    fn release(&self, runs: &mut Vec<NaivePartialMatch>, done: &mut Vec<NaivePartialMatch>, found: &mut Vec<NaivePartialMatch>) {
+    fn release(
+        &self,
+        runs: &mut Vec<NaivePartialMatch>,
+        done: &mut Vec<NaivePartialMatch>,
+        found: &mut Vec<NaivePartialMatch>,
+    ) {
         done.sort_by_key(|(start, of)| (*start, of.len()));
         while let Some(first) = done.first().cloned()
             && runs.iter().all(|run| run.0 >= first.0)

@@ -16,7 +16,8 @@ fn paused(window: WindowKind, feeds: bool, kind: StateStoreKind) -> (WindowAggre
 fn made(window: &WindowKind, feeds: bool) -> WindowAggregateOperator {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let plan = plan(window, &[0], AggregationPhase::Single, &count);
-    let mut operator = WindowAggregateOperator::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
+    let mut operator =
+        WindowAggregateOperator::new(&plan, &input(), &output(&[0], &count, &BOUNDS), 16, 0..16).unwrap();
     operator.set_position(IdleEventTime::new(0, feeds));
     operator
 }

@@ -68,7 +68,8 @@ fn slice_is_emitted_once_at_its_end_and_never_at_a_barrier() {
 
 #[test]
 fn idle_input_flushes_its_slices_before_downstream_advances() {
-    let (mut below, mut out) = (made(&HOP, AggregationPhase::Slices, 0..16), OperatorTestEnv::new(StateStoreKind::Memory));
+    let (mut below, mut out) =
+        (made(&HOP, AggregationPhase::Slices, 0..16), OperatorTestEnv::new(StateStoreKind::Memory));
     below.on_batch(0, rows(1, &[1, 11]), &mut out.scope()).unwrap();
     below.on_pause(Some(0));
     assert!(!below.clocked());
@@ -103,7 +104,8 @@ fn slices_of_two_sites_give_complete_windows_for_any_cloud_rescale() {
             (above, out, groups)
         };
         let mut cloud: Vec<_> = (0..before).map(|index| start(index, before, &BTreeMap::new(), &[])).collect();
-        let mut sites = [(); 2].map(|()| (made(&HOP, AggregationPhase::Slices, 0..16), OperatorTestEnv::new(StateStoreKind::Disk)));
+        let mut sites =
+            [(); 2].map(|()| (made(&HOP, AggregationPhase::Slices, 0..16), OperatorTestEnv::new(StateStoreKind::Disk)));
         let mut found = Vec::new();
         for slice in 0..=slices {
             if slice == slices / 2 {

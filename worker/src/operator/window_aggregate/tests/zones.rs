@@ -72,7 +72,8 @@ fn windows_of_the_processing_clock_follow_the_zone_too() {
     let count = aggregates(true).drain(..1).collect::<Vec<_>>();
     let mut plan = plan(&WindowKind::Tumble { size_ms: HOUR, offset_ms: 0 }, &[], AggregationPhase::Single, &count);
     (plan.time, plan.ltz, plan.zone) = (TimeDomain::Processing, true, Some("Europe/Oslo".into()));
-    let mut operator = WindowAggregateOperator::new(&plan, &input(), &output(&[], &count, &local()), 16, 0..16).unwrap();
+    let mut operator =
+        WindowAggregateOperator::new(&plan, &input(), &output(&[], &count, &local()), 16, 0..16).unwrap();
     let mut out = OperatorTestEnv::new(StateStoreKind::Memory);
     let change = ef_proto::connector::parse_instant_ms("2025-10-26 01:00:00").expect("a time");
     // Every half hour from 01:30 local time: 02:00 and 02:30 occur twice.

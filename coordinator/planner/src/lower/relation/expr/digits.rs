@@ -1,7 +1,7 @@
 //! Fractional-second precisions that [`DataType`] cannot express: TIMESTAMP(0), which is formatted without a fraction,
 //! TIMESTAMP(2), and TIME(3), which has a fraction.
 
-use super::scope::{LoweredExprResult, ExprLowering};
+use super::scope::{ExprLowering, LoweredExprResult};
 use crate::contract::edition::{PlannerEdition, since};
 use crate::logical::catalog::WHOLE_SECONDS;
 use crate::logical::opaque::{self, OpaqueOperation, OpaqueUdf};

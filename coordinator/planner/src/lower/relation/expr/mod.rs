@@ -23,7 +23,7 @@ use datafusion_expr::{Expr as DfExpr, ExprSchemable, Operator};
 use ef_proto::expr::{BinaryOp, DEPTH_MAX, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
-use scope::{LoweredExprResult, ExprLowering};
+use scope::{ExprLowering, LoweredExprResult};
 
 /// Lowers `expr` over a plan node's output `schema`; columns become positions in it.
 pub fn lower(expr: &DfExpr, schema: &DFSchema) -> LoweredExprResult {
@@ -101,10 +101,9 @@ impl ExprLowering<'_> {
     }
 
     fn column(&self, column: &Column) -> LoweredExprResult {
-        let index = self
-            .schema
-            .index_of_column(column)
-            .map_err(|_| PlannerError::new(format!("column `{}` does not exist", column.flat_name()), SqlSpan::UNKNOWN))?;
+        let index = self.schema.index_of_column(column).map_err(|_| {
+            PlannerError::new(format!("column `{}` does not exist", column.flat_name()), SqlSpan::UNKNOWN)
+        })?;
         let arrow = self.schema.field(index).data_type();
         Ok(Expr::column(index, closed(arrow, &column.name, SqlSpan::UNKNOWN)?))
     }
@@ -282,7 +281,9 @@ impl ExprLowering<'_> {
                 (OpaqueOperation::Like { .. }, [input, pattern]) => self.like(opaque, input, pattern).map_err(located),
                 (OpaqueOperation::StartsWith, [text, start]) => self.starts_with(text, start).map_err(located),
                 (OpaqueOperation::Overlaps, [a, b, c, d]) => self.overlaps([a, b, c, d]).map_err(located),
-                (OpaqueOperation::NullIf, [value, other]) => self.null_if(value, other, self.ty(whole)?).map_err(located),
+                (OpaqueOperation::NullIf, [value, other]) => {
+                    self.null_if(value, other, self.ty(whole)?).map_err(located)
+                }
                 _ => Err(fail(format!("{name} with {} arguments", call.args.len()))),
             };
         }

@@ -2,7 +2,7 @@
 //! its start, in whichever order they are written.
 
 use super::alike;
-use super::scope::{LoweredExprResult, ExprLowering};
+use super::scope::{ExprLowering, LoweredExprResult};
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_expr::{Expr as DfExpr, Operator};
 use ef_proto::expr::{BinaryOp, Expr};

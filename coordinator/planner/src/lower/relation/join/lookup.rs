@@ -5,18 +5,18 @@
 //! Which of the latter are used is known only at the end.
 
 use super::side;
-use crate::logical::catalog::{ColumnKind, CatalogTable};
+use crate::logical::catalog::{CatalogTable, ColumnKind};
 use crate::logical::lookup::LookupSource;
 use crate::lower::graph::columns::{below, column_of};
 use crate::lower::relation::expr::{self, to_type};
-use crate::lower::relation::rel::{ProjectionBuilder, PendingRelation};
+use crate::lower::relation::rel::{PendingRelation, ProjectionBuilder};
 use crate::lower::relation::{RelationLowering, fields};
 use crate::text::diagnose::datafusion;
 use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::{DFSchema, JoinType, NullEquality};
 use datafusion_expr::{Join, LogicalPlan, TableScan};
 use ef_proto::connector::lookup::{LookupConnector, LookupOptions};
-use ef_proto::connector::{DeferredOptions, OptionError, CommonTableOptions};
+use ef_proto::connector::{CommonTableOptions, DeferredOptions, OptionError};
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue, UnaryOp};
 use ef_proto::plan::{JoinKind, LookupJoin, LookupKey, LookupKeyValue, OperatorKind};
 use ef_proto::schema::{DataType, Field, Schema};
@@ -215,7 +215,11 @@ impl RelationLowering<'_> {
 }
 
 /// Splits the join condition into equalities on the table's columns and the remaining conditions.
-fn comparisons(join: &Join, right: &LookupSide, visible: usize) -> Result<(Vec<KeyComparison>, Vec<Expr>), PlannerError> {
+fn comparisons(
+    join: &Join,
+    right: &LookupSide,
+    visible: usize,
+) -> Result<(Vec<KeyComparison>, Vec<Expr>), PlannerError> {
     let shifted = |expr: Expr| expr.map_columns(&|at| visible + at);
     let (mut compared, mut conjuncts) = (Vec::new(), Vec::new());
     for (l, r) in &join.on {

@@ -20,7 +20,7 @@ use datafusion_expr::{Join, LogicalPlan};
 use ef_proto::expr::{BinaryOp, Expr, UnaryOp};
 use ef_proto::plan::JoinKind;
 use ef_proto::schema::DataType;
-use side::{MaterializedJoinInputs, JoinInputColumns, span};
+use side::{JoinInputColumns, MaterializedJoinInputs, span};
 
 /// The two inputs of a regular or window join.
 pub struct JoinInputs<'a> {
@@ -149,7 +149,11 @@ impl JoinInputs<'_> {
 }
 
 /// The join's non-equi condition, over the columns of both inputs.
-fn condition(join: &Join, plans: [&LogicalPlan; 2], both: &MaterializedJoinInputs) -> Result<Option<Expr>, PlannerError> {
+fn condition(
+    join: &Join,
+    plans: [&LogicalPlan; 2],
+    both: &MaterializedJoinInputs,
+) -> Result<Option<Expr>, PlannerError> {
     let Some(filter) = &join.filter else { return Ok(None) };
     let mut joined = plans[0].schema().as_ref().clone();
     joined.merge(plans[1].schema());

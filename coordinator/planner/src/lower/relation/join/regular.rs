@@ -20,7 +20,8 @@ impl RelationLowering<'_> {
         let mut keys = inputs.keys();
         let excluding = inputs.excluding(&mut keys)?;
         if keys.is_empty() {
-            let ends = |rel: &PendingRelation, plan: &LogicalPlan| self.graph.ends(&rel.ports) || subquery::has_one_row(plan);
+            let ends =
+                |rel: &PendingRelation, plan: &LogicalPlan| self.graph.ends(&rel.ports) || subquery::has_one_row(plan);
             let is_small = ends(&inputs.left, inputs.plans[0]) || ends(&inputs.right, inputs.plans[1]);
             if excluding.is_none() && !is_small {
                 let is_cross = join.on.is_empty() && join.filter.is_none();

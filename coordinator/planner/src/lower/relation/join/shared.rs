@@ -1,6 +1,6 @@
 //! Lowers `FOR SYSTEM_TIME AS OF o.proc_time` on a source table, whose newest rows are broadcast to all subtasks.
 
-use super::side::{MaterializedJoinInputs, JoinInputColumns, push_keys};
+use super::side::{JoinInputColumns, MaterializedJoinInputs, push_keys};
 use super::temporal::{condition, keys};
 use crate::logical::temporal::TemporalNode;
 use crate::lower::relation::rel::PendingRelation;

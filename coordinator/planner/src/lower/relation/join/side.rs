@@ -68,7 +68,10 @@ pub struct MaterializedJoinInputs {
 }
 
 impl MaterializedJoinInputs {
-    pub fn make([left, right]: [JoinInputColumns; 2], lowering: &mut RelationLowering) -> Result<MaterializedJoinInputs, PlannerError> {
+    pub fn make(
+        [left, right]: [JoinInputColumns; 2],
+        lowering: &mut RelationLowering,
+    ) -> Result<MaterializedJoinInputs, PlannerError> {
         let names = left.rel.names.iter().chain(&right.rel.names).cloned().collect();
         let roles = left.roles().chain(right.roles()).collect();
         let (of_left, of_right) = (left.rel.columns.len(), right.rel.columns.len());
@@ -96,7 +99,13 @@ impl MaterializedJoinInputs {
     }
 
     /// Adds the join operator. A semi join or anti join outputs only the left input's columns.
-    pub fn joined(&self, kind: JoinKind, node: OperatorKind, changelog: bool, graph: &mut OperatorGraph) -> PendingRelation {
+    pub fn joined(
+        &self,
+        kind: JoinKind,
+        node: OperatorKind,
+        changelog: bool,
+        graph: &mut OperatorGraph,
+    ) -> PendingRelation {
         let width = self.width();
         let is_half = matches!(kind, JoinKind::Semi | JoinKind::Anti);
         let mut schema = if is_half { self.left.schema.clone() } else { self.schema.clone() };

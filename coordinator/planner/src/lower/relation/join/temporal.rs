@@ -1,6 +1,6 @@
 //! Lowers event-time temporal joins.
 
-use super::side::{MaterializedJoinInputs, JoinInputColumns, push_keys};
+use super::side::{JoinInputColumns, MaterializedJoinInputs, push_keys};
 use crate::logical::catalog::scanned;
 use crate::logical::temporal::{TemporalNode, TemporalVersion};
 use crate::lower::graph::columns::column_of;
@@ -119,8 +119,14 @@ impl RelationLowering<'_> {
 }
 
 /// The equi-join keys, as expressions over the base of each side.
-pub fn keys(node: &TemporalNode, left: &PendingRelation, right: &PendingRelation) -> Result<Vec<(Expr, Expr)>, PlannerError> {
-    let key = |expr, plan: &LogicalPlan, rel: &PendingRelation| expr::lower(expr, plan.schema()).map(|key| rel.over_base(key));
+pub fn keys(
+    node: &TemporalNode,
+    left: &PendingRelation,
+    right: &PendingRelation,
+) -> Result<Vec<(Expr, Expr)>, PlannerError> {
+    let key = |expr, plan: &LogicalPlan, rel: &PendingRelation| {
+        expr::lower(expr, plan.schema()).map(|key| rel.over_base(key))
+    };
     node.on.iter().map(|(l, r)| Ok((key(l, &node.left, left)?, key(r, &node.right, right)?))).collect()
 }
 

@@ -14,7 +14,8 @@ impl JoinInputs<'_> {
     pub fn windowing(&self) -> Result<Option<RelationWindowing>, PlannerError> {
         let keys = self.keys();
         let has = |wanted: ColumnTimeRole| keys.iter().any(|pair| self.role(pair) == Some(wanted));
-        let is_windowed = has(ColumnTimeRole::Start) && has(ColumnTimeRole::End) && !self.left.changelog && !self.right.changelog;
+        let is_windowed =
+            has(ColumnTimeRole::Start) && has(ColumnTimeRole::End) && !self.left.changelog && !self.right.changelog;
         let (Some(l), Some(r)) = (&self.left.windowing, &self.right.windowing) else { return Ok(None) };
         if !is_windowed || self.join.null_equality == NullEquality::NullEqualsNull {
             return Ok(None);
@@ -44,10 +45,16 @@ impl JoinInputs<'_> {
 }
 
 impl RelationLowering<'_> {
-    pub fn window_join(&mut self, inputs: JoinInputs, windowing: RelationWindowing) -> Result<PendingRelation, PlannerError> {
+    pub fn window_join(
+        &mut self,
+        inputs: JoinInputs,
+        windowing: RelationWindowing,
+    ) -> Result<PendingRelation, PlannerError> {
         let kind = inputs.kind;
         let mut keys = inputs.keys();
-        keys.retain(|pair| !matches!(inputs.role(pair), Some(ColumnTimeRole::Start | ColumnTimeRole::End | ColumnTimeRole::WindowTime)));
+        keys.retain(|pair| {
+            !matches!(inputs.role(pair), Some(ColumnTimeRole::Start | ColumnTimeRole::End | ColumnTimeRole::WindowTime))
+        });
         let excluding = inputs.excluding(&mut keys)?;
         let bound = |role: ColumnTimeRole| {
             let place = |rel: &PendingRelation| rel.with_role(role).expect("checked to carry windows");
@@ -72,7 +79,8 @@ impl RelationLowering<'_> {
         };
         for column in columns {
             let role = both.roles[column];
-            out.roles[both.visible[column]] = if role == ColumnTimeRole::Rowtime { ColumnTimeRole::Plain } else { role };
+            out.roles[both.visible[column]] =
+                if role == ColumnTimeRole::Rowtime { ColumnTimeRole::Plain } else { role };
         }
         out.windowing = Some(windowing);
         Ok(out)

@@ -15,7 +15,9 @@ fn site_is_notified_of_its_jobs_and_of_their_end() {
     assert_eq!((cut.job.as_str(), cut.here, cut.tiers), (job.as_str(), Tier::Cloud, vec![Tier::Gateway, Tier::Cloud]));
     assert_eq!(gateway.wanted(), [(job.clone(), 1)]);
     let wanted = SiteRevision { job: job.clone(), revision: 1, ..SiteRevision::default() };
-    let Ok(LeaderResponse::SiteText(text)) = answer(&mut cluster, LeaderRequest::SiteText(wanted.clone())) else { panic!() };
+    let Ok(LeaderResponse::SiteText(text)) = answer(&mut cluster, LeaderRequest::SiteText(wanted.clone())) else {
+        panic!()
+    };
     let request = text.request.expect("a text");
     assert_eq!((request.sql.as_str(), request.name.as_str(), request.parallelism), (SQL, "pumps", None));
     let (tiers, version) = (vec!["gateway".into(), "cloud".into()], crate::planner::VERSION.into());

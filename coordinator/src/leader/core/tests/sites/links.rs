@@ -4,10 +4,10 @@ use super::super::script::{ScriptedCluster, plan_of};
 use super::{ScriptedSite, answer, divided, sites};
 use crate::leader::core::LeaderEvent;
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
-use ef_proto::error::{ErrorCode, Error};
+use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{OperatorId, WorkerId};
 use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
-use ef_proto::rpc::{self, WorkerLoad, WorkerMessage, SubtaskLoad};
+use ef_proto::rpc::{self, SubtaskLoad, WorkerLoad, WorkerMessage};
 use ef_proto::wire::generated::control::*;
 use ef_tls::MemberRole;
 
@@ -54,7 +54,9 @@ fn backlog_of_an_offline_site_survives_a_restart() {
     let reports_event = |cluster: &mut ScriptedCluster, rows| {
         let backlog = Some(Backlog { rows, ..Backlog::default() });
         let said = SiteJob { job: job.clone(), revision: 1, state: "RUNNING".into(), backlog, ..SiteJob::default() };
-        gateway.reports_event(cluster, SiteState { jobs: vec![said], free_bytes: 9, ..SiteState::default() }).expect("heard");
+        gateway
+            .reports_event(cluster, SiteState { jobs: vec![said], free_bytes: 9, ..SiteState::default() })
+            .expect("heard");
     };
     reports_event(&mut cluster, 3);
     let remembered = cluster.log.len();
@@ -173,7 +175,8 @@ fn child_sites_of_a_site_are_awaited_and_excluded_like_others() {
     reports_event(&mut cluster, &["gateway"], Some(sites));
     let mut job = cluster.job(&id).clone();
     let selector = SiteSelector::parse("plant=a").expect("a selector");
-    job.part.as_mut().expect("it is divided").places = vec![PlacementConstraint { tier: Some(Tier::Gateway), selector }];
+    job.part.as_mut().expect("it is divided").places =
+        vec![PlacementConstraint { tier: Some(Tier::Gateway), selector }];
     job.revision = 2;
     let bridge = OperatorId(1);
     let named = |cluster: &ScriptedCluster| {
@@ -229,7 +232,8 @@ fn long_site_outage_is_one_event_per_outage() {
         (run.regions[0].deployment.clone().expect("deployed"), run.subtasks(Some(0)).pop_first().expect("one"))
     };
     let mut said = |since_ms: Option<i64>, let_go| {
-        let absence = |since_ms| rpc::SiteAbsence { site: "plant-a".into(), since_ms, let_go, joined: false, late_rows: 0 };
+        let absence =
+            |since_ms| rpc::SiteAbsence { site: "plant-a".into(), since_ms, let_go, joined: false, late_rows: 0 };
         let load = SubtaskLoad {
             absent: since_ms.into_iter().map(absence).collect(),
             ..SubtaskLoad::new(deployment.clone(), subtask)

@@ -1,7 +1,7 @@
 //! Tests of a coordinator that is itself a site: jobs from its parent, and the rows that it sends there.
 
-use super::super::script::{ScriptedCluster, SQL, plan, plan_of};
-use super::{PARENT_MIRROR, EVERY_SECOND, OTHER, answer, from_above, submit, text};
+use super::super::script::{SQL, ScriptedCluster, plan, plan_of};
+use super::{EVERY_SECOND, OTHER, PARENT_MIRROR, answer, from_above, submit, text};
 use crate::access::{ApiCaller, PARENT};
 use crate::leader::core::LeaderEvent;
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse, StreamSourceLocation};
@@ -9,7 +9,7 @@ use crate::meta::JobState;
 use ef_proto::error::ErrorCode;
 use ef_proto::ids::{Epoch, JobId, WorkerId};
 use ef_proto::placement::Tier;
-use ef_proto::rpc::{self, WorkerLoad, WorkerMessage, SubtaskLoad};
+use ef_proto::rpc::{self, SubtaskLoad, WorkerLoad, WorkerMessage};
 use ef_proto::wire::generated::control::*;
 use std::sync::Arc;
 
@@ -31,7 +31,9 @@ fn sql_from_the_parent_is_submitted_once_then_replaced() {
     let by_hand = SubmitRequest { replace: job.clone(), ..text(SQL) };
     let rescale = RescaleJobRequest { job: job.clone(), parallelism: Some(2), ..RescaleJobRequest::default() };
     let cancel = CancelJobRequest { job: job.clone(), dry_run: false };
-    for request in [LeaderRequest::Submit(by_hand), LeaderRequest::RescaleJob(rescale), LeaderRequest::CancelJob(cancel.clone())] {
+    for request in
+        [LeaderRequest::Submit(by_hand), LeaderRequest::RescaleJob(rescale), LeaderRequest::CancelJob(cancel.clone())]
+    {
         let error = answer(&mut cluster, request).expect_err("decided above");
         assert!(
             error.code == ErrorCode::Conflict && error.message.contains("`pumps-1` of this site's parent coordinator"),
@@ -90,10 +92,15 @@ fn bad_parts_are_refused() {
 fn source_of_a_stream_is_where_it_is_deployed() {
     use ef_proto::connector::SourceConnector::Bridge;
     let mut plan = plan_of(PARENT_MIRROR, 1, &[]);
-    let source = |cluster: &mut ScriptedCluster| answer(cluster, LeaderRequest::SourceOf { stream: "pumps-1/00ab".into() });
+    let source =
+        |cluster: &mut ScriptedCluster| answer(cluster, LeaderRequest::SourceOf { stream: "pumps-1/00ab".into() });
     let mut cluster = ScriptedCluster::new();
     cluster.submit("by-hand", &plan);
-    assert_eq!(source(&mut cluster), Ok(LeaderResponse::Source(StreamSourceLocation::Above)), "it has an address of its own");
+    assert_eq!(
+        source(&mut cluster),
+        Ok(LeaderResponse::Source(StreamSourceLocation::Above)),
+        "it has an address of its own"
+    );
     for op in &mut plan.operators {
         if let ef_proto::plan::OperatorKind::Source(source) = &mut op.kind
             && let Bridge(bridge) = &mut source.connector

@@ -8,7 +8,7 @@
 use super::document::{self, write_number, write_text};
 use crate::expr::cast::text::{WriteValueFn, write_float, writer};
 use crate::expr::functions::LiteralArguments;
-use crate::expr::value::{CellReader, Kernel, ColumnOrConstant, build_texts, map_texts, write_joined};
+use crate::expr::value::{CellReader, ColumnOrConstant, Kernel, build_texts, map_texts, write_joined};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{Array, ArrayRef, ListArray, StringArray};
@@ -120,7 +120,14 @@ fn parts(
 }
 
 /// Writes a row's value. Returns false if it is NULL and is omitted.
-fn put(part: &JsonArgument, column: &ArrayRef, row: usize, absent: bool, scratch: &mut Vec<u8>, out: &mut Vec<u8>) -> bool {
+fn put(
+    part: &JsonArgument,
+    column: &ArrayRef,
+    row: usize,
+    absent: bool,
+    scratch: &mut Vec<u8>,
+    out: &mut Vec<u8>,
+) -> bool {
     match part {
         _ if is_null(column, row) => {
             if !absent {
@@ -246,7 +253,9 @@ impl JsonValueWriter {
         Ok(match ty {
             DataType::Null => JsonValueWriter::Null,
             DataType::Boolean => JsonValueWriter::Flag,
-            DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => JsonValueWriter::Whole(ty.clone(), printed()?),
+            DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => {
+                JsonValueWriter::Whole(ty.clone(), printed()?)
+            }
             DataType::Float32 => JsonValueWriter::Float32,
             DataType::Float64 => JsonValueWriter::Float64,
             DataType::Decimal { .. } => JsonValueWriter::Decimal(ty.clone(), printed()?),
@@ -265,7 +274,9 @@ impl JsonValueWriter {
                 JsonValueWriter::Row(order.into_iter().map(field).collect::<Result<_, String>>()?)
             }
             DataType::Array(item) => JsonValueWriter::Array(Box::new(JsonValueWriter::of(item)?)),
-            DataType::Map(key, value) if **key == DataType::String => JsonValueWriter::Map(Box::new(JsonValueWriter::of(value)?)),
+            DataType::Map(key, value) if **key == DataType::String => {
+                JsonValueWriter::Map(Box::new(JsonValueWriter::of(value)?))
+            }
             DataType::Map(..) => return Err(no_text()),
         })
     }
@@ -278,7 +289,9 @@ impl JsonValueWriter {
         scratch.clear();
         match self {
             JsonValueWriter::Null => out.extend_from_slice(b"null"),
-            JsonValueWriter::Flag => out.extend_from_slice(if column.as_boolean().value(row) { b"true" } else { b"false" }),
+            JsonValueWriter::Flag => {
+                out.extend_from_slice(if column.as_boolean().value(row) { b"true" } else { b"false" })
+            }
             JsonValueWriter::Whole(ty, write) => write(column, row, ty, out),
             JsonValueWriter::Float32 => float(column.as_primitive::<Float32Type>().value(row).into(), scratch, out),
             JsonValueWriter::Float64 => float(column.as_primitive::<Float64Type>().value(row), scratch, out),

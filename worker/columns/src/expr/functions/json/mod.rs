@@ -10,12 +10,12 @@ mod path;
 pub(super) mod variant;
 
 use super::{LiteralArguments, ParsedArgumentCache};
-use crate::expr::value::{Kernel, ColumnOrConstant, build_texts, map_texts, write_joined, write_some};
+use crate::expr::value::{ColumnOrConstant, Kernel, build_texts, map_texts, write_joined, write_some};
 use arrow_array::{ArrayRef, BooleanArray};
 use document::JsonValueKind;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
-use path::{PathMatch, JsonPath};
+use path::{JsonPath, PathMatch};
 use serde_json::value::RawValue;
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@
 
 use super::document::{self, JsonValueKind};
 use crate::expr::cast::text::write_float;
-use crate::expr::value::{Kernel, I64Reader, build_texts, write_some};
+use crate::expr::value::{I64Reader, Kernel, build_texts, write_some};
 use arrow_array::BooleanArray;
 use ef_proto::schema::DataType;
 use serde_json::value::RawValue;

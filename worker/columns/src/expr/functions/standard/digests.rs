@@ -1,6 +1,6 @@
 //! MD5 and SHA-2 of strings and bytes, and their hexadecimal form.
 
-use crate::expr::value::{Kernel, ColumnOrConstant, build_texts};
+use crate::expr::value::{ColumnOrConstant, Kernel, build_texts};
 use arrow_array::builder::BinaryBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, BinaryArray};

@@ -103,7 +103,11 @@ pub(crate) fn compile(
             _ => cast(name, arg, place, node)?,
         });
     }
-    Ok(Some(CompiledCall::Kernel { kernel, args: nodes, pure: !matches!(function, StandardFunction::Random | StandardFunction::Uuid) }))
+    Ok(Some(CompiledCall::Kernel {
+        kernel,
+        args: nodes,
+        pure: !matches!(function, StandardFunction::Random | StandardFunction::Uuid),
+    }))
 }
 
 #[inline(never)]
@@ -123,7 +127,9 @@ fn kernel(function: StandardFunction, args: &[Expr], ty: &DataType) -> Option<(K
     let array = |item: &DataType| T::Array(Box::new(item.clone()));
     let map = |key: &DataType, value: &DataType| vec![T::Map(Box::new(key.clone()), Box::new(value.clone()))];
     Some(match (function, types.as_slice(), ty) {
-        (StandardFunction::Text(least, most, write), _, T::String) if are_texts && (least..=most).contains(&types.len()) => {
+        (StandardFunction::Text(least, most, write), _, T::String)
+            if are_texts && (least..=most).contains(&types.len()) =>
+        {
             (strings::kernel(write), all(&T::String))
         }
         (StandardFunction::Upper, [_], T::String) if are_texts => {
@@ -146,7 +152,9 @@ fn kernel(function: StandardFunction, args: &[Expr], ty: &DataType) -> Option<(K
         }
         (StandardFunction::Float(double, _), [_], T::Float64) if are_numbers => (numbers::doubles(double), all(ty)),
         (StandardFunction::Float(_, single), [_], T::Float32) if are_numbers => (numbers::singles(single), all(ty)),
-        (StandardFunction::Atan2, [_, _], T::Float32 | T::Float64) if are_numbers => (numbers::atan2(ty.clone()), all(ty)),
+        (StandardFunction::Atan2, [_, _], T::Float32 | T::Float64) if are_numbers => {
+            (numbers::atan2(ty.clone()), all(ty))
+        }
         (StandardFunction::Pi, [], T::Float64) => (numbers::pi(), vec![]),
         (StandardFunction::Random, [], T::Float64) => (numbers::random(), vec![]),
         (StandardFunction::Uuid, [], T::String) => (numbers::uuid(), vec![]),

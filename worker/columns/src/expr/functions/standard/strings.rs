@@ -1,6 +1,6 @@
 //! String functions. A NULL argument gives NULL; positions count characters; case conversion follows Unicode, without a locale.
 
-use crate::expr::value::{Kernel, ColumnOrConstant, build, build_texts};
+use crate::expr::value::{ColumnOrConstant, Kernel, build, build_texts};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_array::{Array, BooleanArray, StringArray};

@@ -258,15 +258,19 @@ pub fn scalar(rng: &mut SmallRng, ty: &DataType) -> LiteralValue {
             0 => pick(rng, &[0, 1, 999, 1000, DAY / 2, DAY - 1]),
             _ => rng.random_range(0..DAY),
         }),
-        DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => LiteralValue::Int(match (rng.random_range(0..4), unit) {
-            (0, _) => pick(rng, &[-1, 0, 1, -1000, 999, DAY, -DAY, 86_399_999]),
-            (1, TimestampUnit::Nano) => rng.random(),
-            (_, TimestampUnit::Nano) => rng.random_range(-80_000..80_000) * DAY * 1_000_000 + rng.random_range(0..DAY),
-            (_, unit) => {
-                (rng.random_range(DAYS) * DAY + rng.random_range(0..DAY)) * unit.per_milli()
-                    + rng.random_range(0..unit.per_milli())
-            }
-        }),
+        DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => {
+            LiteralValue::Int(match (rng.random_range(0..4), unit) {
+                (0, _) => pick(rng, &[-1, 0, 1, -1000, 999, DAY, -DAY, 86_399_999]),
+                (1, TimestampUnit::Nano) => rng.random(),
+                (_, TimestampUnit::Nano) => {
+                    rng.random_range(-80_000..80_000) * DAY * 1_000_000 + rng.random_range(0..DAY)
+                }
+                (_, unit) => {
+                    (rng.random_range(DAYS) * DAY + rng.random_range(0..DAY)) * unit.per_milli()
+                        + rng.random_range(0..unit.per_milli())
+                }
+            })
+        }
         DataType::Interval => {
             let small = rng.random();
             LiteralValue::Interval {

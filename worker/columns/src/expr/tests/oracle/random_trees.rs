@@ -356,7 +356,8 @@ impl RandomTreeGenerator<'_> {
                 let mut interval = self.expr(&DataType::Interval, d.min(1));
                 if *ty == DataType::Date {
                     // Use whole days: the planner decides how hours apply to a date.
-                    let LiteralValue::Interval { months, days, .. } = data::scalar(self.rng, &DataType::Interval) else {
+                    let LiteralValue::Interval { months, days, .. } = data::scalar(self.rng, &DataType::Interval)
+                    else {
                         unreachable!("the type is INTERVAL")
                     };
                     interval = Expr::literal(LiteralValue::Interval { months, days, nanos: 0 }, DataType::Interval);

@@ -178,7 +178,14 @@ impl DataFusionTranslator {
         cast(input, &Arrow::Decimal256(76, scale))
     }
 
-    fn compare(&self, of: BinaryOp, left: DataFusionExpr, lt: &DataType, right: DataFusionExpr, rt: &DataType) -> DataFusionExpr {
+    fn compare(
+        &self,
+        of: BinaryOp,
+        left: DataFusionExpr,
+        lt: &DataType,
+        right: DataFusionExpr,
+        rt: &DataType,
+    ) -> DataFusionExpr {
         if let (DataType::Decimal { scale: a, .. }, DataType::Decimal { scale: b, .. }) = (lt, rt) {
             let scale = (*a).max(*b);
             return op(self.widened(left, scale), operator(of), self.widened(right, scale));
@@ -380,13 +387,19 @@ impl DataFusionTranslator {
         let arrow = ty.to_arrow();
         let time = match ty {
             DataType::Timestamp(TimestampUnit::Nano) => time,
-            DataType::Timestamp(TimestampUnit::Micro) | DataType::TimestampLtz(TimestampUnit::Micro) => cast(time, &MICROS),
+            DataType::Timestamp(TimestampUnit::Micro) | DataType::TimestampLtz(TimestampUnit::Micro) => {
+                cast(time, &MICROS)
+            }
             _ => cast(time, &MILLIS),
         };
         let trunc = |time: DataFusionExpr| match ty {
-            DataType::Timestamp(TimestampUnit::Nano) => self.function("date_trunc", vec![literal(unit.to_lowercase()), time]),
+            DataType::Timestamp(TimestampUnit::Nano) => {
+                self.function("date_trunc", vec![literal(unit.to_lowercase()), time])
+            }
             // Rule: any year is supported; DataFusion uses nanoseconds, which cover only 1677 to 2262.
-            DataType::Timestamp(TimestampUnit::Micro) | DataType::TimestampLtz(TimestampUnit::Micro) => rules::trunc(time, unit, true),
+            DataType::Timestamp(TimestampUnit::Micro) | DataType::TimestampLtz(TimestampUnit::Micro) => {
+                rules::trunc(time, unit, true)
+            }
             _ => rules::trunc(time, unit, false),
         };
         // Rule: weeks begin on Sunday (Flink's FLOOR), not on Monday.

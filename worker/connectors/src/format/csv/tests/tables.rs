@@ -145,7 +145,8 @@ fn four_header_lines_of_a_logger_are_not_rows() {
 #[test]
 fn a_message_may_be_a_small_file_with_a_header() {
     for on_error in [OnError::Fail, OnError::Null] {
-        let mut decoder = decoder(&TableFormat::Csv(CsvOptions { on_error, ..open() }), &readings()).expect("columns of text");
+        let mut decoder =
+            decoder(&TableFormat::Csv(CsvOptions { on_error, ..open() }), &readings()).expect("columns of text");
         let mut nulled = NulledFieldErrors::default();
         for (payload, made) in [
             ("2026-03-14 06:59:00,Inlet,21.5", 1),
@@ -193,7 +194,8 @@ impl Layout {
 
 #[test]
 fn tables_in_random_layouts_are_read_back_from_every_position() {
-    let columns = [("value", DataType::Float64), ("name", DataType::String), ("ts", DataType::Timestamp(TimestampUnit::Milli))];
+    let columns =
+        [("value", DataType::Float64), ("name", DataType::String), ("ts", DataType::Timestamp(TimestampUnit::Milli))];
     let schema = table(&columns);
     for seed in 0..400 {
         let mut rng = SmallRng::seed_from_u64(seed);

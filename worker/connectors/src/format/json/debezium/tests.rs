@@ -1,18 +1,21 @@
 //! Tests decoding Debezium's change events: what is accepted, what is rejected, and that no partial row remains.
 
-use crate::format::decode::{RowDecoder, NulledFieldErrors, DecodeStopReason};
+use crate::format::decode::{DecodeStopReason, NulledFieldErrors, RowDecoder};
 use crate::format::encode::encoder;
 use crate::format::{DecodeError, decoder};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int8Type, Int64Type};
 use arrow_array::{Array, RecordBatch};
-use ef_proto::connector::{self, DebeziumJsonOptions, EpochUnit, TableFormat, JsonOptions, OnError};
+use ef_proto::connector::{self, DebeziumJsonOptions, EpochUnit, JsonOptions, OnError, TableFormat};
 use ef_proto::schema::{DataType, Field, RowKind, Schema, TimestampUnit};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 fn format(on_error: OnError, schema_include: bool) -> TableFormat {
-    TableFormat::DebeziumJson(DebeziumJsonOptions { json: JsonOptions { on_error, ..JsonOptions::default() }, schema_include })
+    TableFormat::DebeziumJson(DebeziumJsonOptions {
+        json: JsonOptions { on_error, ..JsonOptions::default() },
+        schema_include,
+    })
 }
 
 fn columns() -> Schema {

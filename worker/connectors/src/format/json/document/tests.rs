@@ -48,13 +48,19 @@ fn decoder(form: JsonFileLayout, on_error: OnError) -> JsonDecoder {
         Field::new("s", DataType::String, true),
         Field::new("items", DataType::Array(Box::new(inner)), true),
     ];
-    let mut decoder = JsonDecoder::new(&Schema::new(fields), &JsonOptions { on_error, ..JsonOptions::default() }).expect("columns");
+    let mut decoder =
+        JsonDecoder::new(&Schema::new(fields), &JsonOptions { on_error, ..JsonOptions::default() }).expect("columns");
     decoder.form = form;
     decoder
 }
 
 /// Decodes `text`, and returns the rows, the errors with their lines, and the number of line ends consumed.
-fn read(text: &str, form: JsonFileLayout, on_error: OnError, rng: &mut SmallRng) -> (Vec<RecordBatch>, Vec<String>, u64) {
+fn read(
+    text: &str,
+    form: JsonFileLayout,
+    on_error: OnError,
+    rng: &mut SmallRng,
+) -> (Vec<RecordBatch>, Vec<String>, u64) {
     let mut reader = decoder(form, on_error);
     let (mut batches, mut errors, mut at, mut end, mut lines) = (vec![], vec![], 0, 0, 0);
     loop {
@@ -129,7 +135,10 @@ fn bad_row_of_a_document_is_reported_and_others_are_read() {
         let error = "5: column \"n\": expected an integer of at most 64 bits, found \"x\"".to_owned();
         assert_eq!(told(typed, JsonFileLayout::Items), (2, vec![error]));
         let broken = "[{\"n\": 1},\n{\"n\" 2},\n{\"n\": 3}]";
-        assert_eq!(told(broken, JsonFileLayout::Items), (2, vec!["2: expected a colon after the key, found 2".to_owned()]));
+        assert_eq!(
+            told(broken, JsonFileLayout::Items),
+            (2, vec!["2: expected a colon after the key, found 2".to_owned()])
+        );
         for cut in ["[{\"n\": 1},\n{\"n\": 2}", "[{\"n\": 1},\n{\"n\": 2}\n", "[{\"n\": 1},\n{\"n\": 2},"] {
             let (rows, errors) = told(cut, JsonFileLayout::Items);
             assert_eq!((rows, errors.len()), (2, 1), "{cut:?} {errors:?}");

@@ -2,7 +2,7 @@
 
 use super::*;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, StringArray};
-use ef_proto::connector::{TableOptions, SinkConnector};
+use ef_proto::connector::{SinkConnector, TableOptions};
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 

@@ -29,7 +29,13 @@ impl World {
             now_ms: 1_772_323_200_000,
             server: Default::default(),
         };
-        let sender = KafkaRecordSender::open(config, whose, KafkaPartitioner::new(SinkPartitioner::Default, 0), false, Some(START));
+        let sender = KafkaRecordSender::open(
+            config,
+            whose,
+            KafkaPartitioner::new(SinkPartitioner::Default, 0),
+            false,
+            Some(START),
+        );
         World { cluster, sender: sender.expect("the topic is there"), sent: 0 }
     }
 

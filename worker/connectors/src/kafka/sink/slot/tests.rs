@@ -124,7 +124,11 @@ impl Owner {
             });
             let taken: Vec<u64> = taken.copied().collect();
             let whole = taken.len() == of.len();
-            reached = if whole { CommitPosition::whole(*epoch) } else { CommitPosition { epoch: *epoch, part: EpochPart::Bytes(position) } };
+            reached = if whole {
+                CommitPosition::whole(*epoch)
+            } else {
+                CommitPosition { epoch: *epoch, part: EpochPart::Bytes(position) }
+            };
             let mut start = 0;
             for row in taken {
                 if start >= from {
@@ -360,7 +364,8 @@ fn checkpointed_part_is_not_resent_when_the_marker_is_lost() {
 
 #[test]
 fn marker_for_an_epoch_staged_before_the_first_read_is_ours() {
-    let mut slot = TransactionSlot::new(None, MarkerLostPolicy::Fail, budget(), Bugs::default()).restored_from(6, Some(5));
+    let mut slot =
+        TransactionSlot::new(None, MarkerLostPolicy::Fail, budget(), Bugs::default()).restored_from(6, Some(5));
     slot.add(6, 1);
     slot.step(Action::Fence, Event::Fenced, 0);
     let found = Some(CommitPosition::whole(6));
@@ -410,7 +415,12 @@ fn large_epoch_is_split_into_several_transactions() {
 #[test]
 fn small_epochs_go_together_and_attempts_back_off() {
     let most = budget().bytes();
-    let mut slot = TransactionSlot::new(None, MarkerLostPolicy::Fail, TransactionBudget::within(most, most, most, 1000), Bugs::default());
+    let mut slot = TransactionSlot::new(
+        None,
+        MarkerLostPolicy::Fail,
+        TransactionBudget::within(most, most, most, 1000),
+        Bugs::default(),
+    );
     for (epoch, bytes) in [(1, most + 1), (2, 1), (3, most), (5, 1)] {
         slot.add(epoch, bytes);
     }
@@ -461,7 +471,8 @@ fn quiet_slot_refreshes_its_marker_soon_after_a_start() {
 #[test]
 fn rewind_before_the_marker_is_refused_until_an_older_marker_was_seen() {
     let start = |found| {
-        let slot = TransactionSlot::new(Some(CommitPosition::whole(4)), MarkerLostPolicy::Fail, budget(), Bugs::default());
+        let slot =
+            TransactionSlot::new(Some(CommitPosition::whole(4)), MarkerLostPolicy::Fail, budget(), Bugs::default());
         let mut slot = slot.restored_from(5, Some(5));
         slot.step(Action::Fence, Event::Fenced, 0);
         assert_eq!(slot.unchecked(), Some(5), "a checkpoint before the look says so");

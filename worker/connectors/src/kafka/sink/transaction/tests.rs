@@ -1,7 +1,7 @@
 //! Tests against librdkafka's mock broker, which can inject the errors that a real broker returns only briefly.
 
 use super::super::refusal::{BATCH_BYTES, RetriableRejection};
-use super::super::spool::{SpooledBytes, KafkaSpool};
+use super::super::spool::{KafkaSpool, SpooledBytes};
 use super::*;
 use crate::kafka::sink::record::KafkaProducerRecord;
 use rdkafka::mocking::MockCluster;
@@ -28,7 +28,13 @@ fn transactions(cluster: &Cluster, patience: CommitTimeouts) -> TransactionalPro
         now_ms: 1_772_323_200_000,
         server: Default::default(),
     };
-    TransactionalProducer::new(whose, config.clone(), config, KafkaPartitioner::new(SinkPartitioner::Default, 0), patience)
+    TransactionalProducer::new(
+        whose,
+        config.clone(),
+        config,
+        KafkaPartitioner::new(SinkPartitioner::Default, 0),
+        patience,
+    )
 }
 
 /// Makes a group's coordinator unreachable at the wrong moment, with no later connection change to signal its recovery.
