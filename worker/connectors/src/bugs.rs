@@ -22,11 +22,11 @@ pub struct PlantedWorkerBugs {
 /// Planted bugs of the exactly-once Kafka sink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KafkaBugs {
-    /// The sink ignores the commit marker.
+    /// The sink ignores the commit marker, which records the rows that are already in Kafka.
     pub no_marker: bool,
-    /// After a commit without an answer the sink sends the rows again, without reading the marker.
+    /// After a commit without a response, the sink sends the rows again without reading the commit marker.
     pub blind_retry: bool,
-    /// Slots that a subtask has taken over are not fenced, and their rows are not sent.
+    /// Transactional ids that a subtask has taken over from an old subtask are not fenced, and their rows are not sent.
     pub no_fence: bool,
     /// A fault instead of a bug, which the sink must survive: the answer to every fifth commit is lost.
     pub lose_answers: bool,

@@ -51,7 +51,7 @@ pub struct SourceProperties {
     pub text: String,
     /// Identifies the data that stored positions refer to. A running job accepts a new revision only if this is unchanged.
     pub identity: String,
-    /// The source ends by itself.
+    /// The source is bounded: it ends when its input is exhausted.
     pub bounded: bool,
     pub format: Option<TableFormat>,
 }
@@ -60,7 +60,7 @@ pub struct SourceProperties {
 #[derive(Clone, Debug)]
 pub struct SinkProperties {
     pub text: String,
-    /// Identifies the target of rows that wait in a checkpoint; empty if the sink stores no rows there.
+    /// Identifies the destination of the unpublished rows that the sink stores in checkpoints; empty if it stores none.
     pub identity: String,
     pub changelog: SinkChangelogMode,
     pub guarantee: SinkGuarantee,
@@ -73,7 +73,7 @@ pub struct LookupProperties {
     pub text: String,
     /// Key columns that the options name. Empty: the PRIMARY KEY, or else the join keys.
     pub keys: Vec<String>,
-    /// None: the server returns each column as a string.
+    /// The format of the server's responses. None: the server returns each column as a string.
     pub format: Option<TableFormat>,
 }
 
@@ -143,7 +143,7 @@ pub trait Connector: Sync {
         Err(self.not_built(&opening))
     }
 
-    /// Opens the lookup, and returns the body of the thread that queries the server.
+    /// Opens the lookup table, and returns the body of the thread that queries the server.
     fn open_lookup(
         &self,
         opening: OpenContext<'_>,

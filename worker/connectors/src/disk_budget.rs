@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Rows for the parent site leave one part in this many of the disk free, within these bounds.
+/// The logs of rows for the parent site leave 1/`KEPT_PART` of the disk free, clamped to the bounds below.
 const KEPT_PART: u64 = 16;
 const KEPT_MIN: u64 = 4 << 20;
 const KEPT_MAX: u64 = 64 << 20;
-/// At most one part in this many of the disk is reserved for checkpoints, however large they are.
+/// At most 1/`KEPT_PART_MAX` of the disk is reserved for checkpoints, however large they are.
 const KEPT_PART_MAX: u64 = 4;
 
 /// A log file's size is the log's limit or the disk size divided by this, so that a full log can be truncated in small steps.
@@ -42,8 +42,8 @@ pub struct DiskReserves {
 }
 
 impl DiskReserves {
-    /// Bytes that a log of `held` bytes must leave free. A small log leaves half as much, so that a few alarms do not
-    /// wait for a large backlog.
+    /// Disk space that a log whose current size is `held` bytes must leave free. A small log leaves half as much, so
+    /// that its few rows, such as alarms, are not blocked by another log's large backlog.
     pub fn keep(&self, need: DiskUse, held: u64) -> u64 {
         let usual = (self.total / KEPT_PART).clamp(KEPT_MIN, KEPT_MAX);
         let kept = usual.max(self.checkpoints).min(self.total / KEPT_PART_MAX);
@@ -59,7 +59,7 @@ impl DiskReserves {
         held < 2 * self.file_bytes(u64::MAX)
     }
 
-    /// File size for a log with this limit.
+    /// The size of each segment file of a log whose maximum size is `limit`.
     pub fn file_bytes(&self, limit: u64) -> u64 {
         (limit.min(self.total) / FILE_PART).clamp(FILE_MIN, FILE_MAX)
     }
@@ -80,7 +80,7 @@ struct Shared {
     checkpoints: AtomicU64,
     /// Bytes written for the parent site since the process started.
     uplink: AtomicU64,
-    /// See [`DiskBudget::log_lasts`].
+    /// The shortest predicted time until a log for the parent site is full; see [`DiskBudget::log_lasts`].
     log_lasts_ms: AtomicU64,
 }
 
@@ -133,7 +133,7 @@ impl DiskBudget {
         DiskReserves { total, checkpoints }
     }
 
-    /// Bytes that a log of `held` bytes may write now.
+    /// Bytes that a log whose current size is `held` bytes may write now.
     pub fn left(&self, need: DiskUse, held: u64) -> u64 {
         let Some(DiskSpace { total, free }) = self.space() else { return u64::MAX };
         free.saturating_sub(self.pool(total).keep(need, held))
@@ -146,7 +146,7 @@ impl DiskBudget {
         self.left(need, held)
     }
 
-    /// File size for a log with this limit.
+    /// The size of each segment file of a log whose maximum size is `limit`.
     pub fn file_bytes(&self, limit: u64) -> u64 {
         self.pool(self.space().map_or(u64::MAX, |disk| disk.total)).file_bytes(limit)
     }
@@ -156,7 +156,7 @@ impl DiskBudget {
     pub fn between_checkpoints(&self) -> u64 {
         let Some(DiskSpace { total, free }) = self.space() else { return u64::MAX };
         let kept = self.pool(total).keep(DiskUse::Uplink, u64::MAX);
-        // Even with one more chunk and the sources' input, this leaves space for the checkpoint itself.
+        // Even after one more log chunk and the input that sources store, this limit leaves space for the checkpoint itself.
         (free.saturating_sub(kept) / 16).max(kept / 8)
     }
 
@@ -168,7 +168,7 @@ impl DiskBudget {
         let _ = shared.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, taken);
     }
 
-    /// Adds bytes that wait for the parent site.
+    /// Adds to the count of bytes written to logs for the parent site.
     pub fn uplink(&self, bytes: u64) {
         if let Some(shared) = &self.0 {
             shared.uplink.fetch_add(bytes, Ordering::Relaxed);
@@ -201,7 +201,7 @@ impl DiskBudget {
         }
     }
 
-    /// Whether the size of the whole data directory has to be measured.
+    /// Whether the data directory has a size limit, so that its total size has to be measured.
     pub fn is_limited(&self) -> bool {
         self.0.as_ref().is_some_and(|shared| shared.limit.is_some())
     }

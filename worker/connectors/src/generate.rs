@@ -14,7 +14,8 @@ use std::ops::Range;
 
 /// Rows that are assigned to a subtask at a time.
 const BLOCK: u64 = 1024;
-/// A rate-limited source generates the rows for this interval at once, because the overhead of a batch equals a hundred rows.
+/// A rate-limited source generates this many milliseconds' worth of rows at once, because each batch costs as much as a
+/// hundred rows.
 const SLICE_MILLIS: u64 = 10;
 
 /// The processing-time clock, in ms since the Unix epoch.
@@ -31,9 +32,9 @@ pub(super) trait RowGenerator: Send {
 struct AssignedRows {
     index: u32,
     parallelism: u32,
-    /// The first block that is assigned round-robin.
+    /// The first block of row numbers that is assigned to the subtasks round-robin.
     origin: u64,
-    /// The next row in the blocks from `origin` on.
+    /// The next row number to generate from this subtask's round-robin blocks.
     next: u64,
     left: Vec<Range<u64>>,
     started_ms: i64,
@@ -85,7 +86,12 @@ impl AssignedRows {
         let complete = old.len() == first.parallelism as usize
             && old.iter().enumerate().all(|(i, share)| share.index as usize == i && share.origin == first.origin);
         if !complete {
-            let what = format!("source `{}`: {} positions of {} subtasks", place.table, old.len(), first.parallelism);
+            let what = format!(
+                "source `{}`: the checkpoint has {} positions, which do not form a complete set for {} subtasks",
+                place.table,
+                old.len(),
+                first.parallelism
+            );
             return Err(Error::corrupt(what));
         }
         let started_ms = old.iter().map(|share| share.started_ms).min().expect("not empty");

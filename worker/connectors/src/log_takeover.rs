@@ -44,7 +44,8 @@ pub fn adopt(own: &Path, id: u64) -> Result<LogTakeover> {
     let Some(lock) = FileLock::take(&directory.join("lock")).unavailable(failed)? else {
         return Ok(LogTakeover::InUse(job));
     };
-    let parent = own.parent().ok_or_else(|| Error::new(ErrorCode::Internal, "a log lies in a directory"))?;
+    let parent =
+        own.parent().ok_or_else(|| Error::new(ErrorCode::Internal, "the log's directory has no parent directory"))?;
     ef_store::create_directory(parent).unavailable(failed)?;
     if own.exists() {
         // Without a log the directory has only a lock file, or a log that was never synced.

@@ -31,7 +31,7 @@ pub struct OperatorMetrics {
     pub field_error: OnceLock<String>,
     /// A source's notices about its input, without duplicates.
     notes: Mutex<Vec<SourceNotice>>,
-    /// The timestamp of the first row that was too far ahead to advance the watermark.
+    /// The timestamp of the first row that was so far in the future that it was not allowed to advance the watermark.
     pub ahead_ms: AtomicI64,
     /// Rows that a sink has accepted and that wait on this machine.
     backlog: Mutex<Option<SinkBacklog>>,
@@ -79,6 +79,7 @@ pub struct LabelledMetrics {
     pub metrics: Arc<OperatorMetrics>,
 }
 
+/// Whether an operator is a source or a sink, and of which table, for labelling its metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OperatorRole {
     Source { table: String },

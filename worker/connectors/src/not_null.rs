@@ -21,6 +21,7 @@ pub enum NotNullAction {
     Drop,
 }
 
+/// Wraps a sink, and fails on or drops the rows that have NULL in a NOT NULL column.
 pub struct NotNullSink {
     sink: Box<dyn Sink>,
     table: String,
@@ -53,8 +54,9 @@ impl Sink for NotNullSink {
             return Err(Error::new(ErrorCode::Invalid, message));
         }
         let whole = missing.fold(None, |all, (_, nulls)| NullBuffer::union(all.as_ref(), Some(&nulls)));
-        let whole =
-            whole.map(NullBuffer::into_inner).ok_or_else(|| Error::new(ErrorCode::Internal, "no row is missing"))?;
+        let whole = whole
+            .map(NullBuffer::into_inner)
+            .ok_or_else(|| Error::new(ErrorCode::Internal, "the NOT NULL check found no null mask"))?;
         let kept = arrow_select::filter::filter_record_batch(batch, &BooleanArray::new(whole, None));
         let kept = kept.map_err(|e| Error::new(ErrorCode::Internal, format!("rows without NULL: {e}")))?;
         self.dropped += (batch.num_rows() - kept.num_rows()) as u64;

@@ -93,13 +93,13 @@ pub fn sink(
         SinkConnector::Bridge(_) if !Feature::Site.is_built() => return Err(Feature::Site.missing()),
         SinkConnector::Bridge(options) => Box::new(BridgeSink::open(options, schema, place, &restore)?),
         #[cfg(not(all(feature = "http", feature = "kafka", feature = "mqtt", feature = "redis")))]
-        #[allow(unreachable_patterns, reason = "those that this build has are above")]
+        #[allow(unreachable_patterns, reason = "the arms above cover the connectors that this build has")]
         other => {
             return Err(Error::not_built(&format!("table \"{}\": connector '{}'", spec.table, other.name())));
         }
     };
     if enforcer.answers {
-        let unreached = |e: Error| e.with_message(format!("the server of the sink is not reached: {e}"));
+        let unreached = |e: Error| e.with_message(format!("the server of the sink cannot be reached: {e}"));
         sink.reach(ANSWER).map_err(unreached)?;
     }
     Ok(enforced(sink, &spec.table, schema, enforcer.nulls))

@@ -69,7 +69,7 @@ pub(crate) fn connector(name: &str) -> error::Result<&'static dyn Connector> {
     found.copied().ok_or_else(|| Error::invalid(format!("this version of EdgeFlow has no connector '{name}'")))
 }
 
-/// Finds the table's connector. None: it is one of the connectors whose options have their own type in the plan.
+/// Finds the table's connector in `CONNECTORS`. None: it is a built-in connector whose options have their own type in the plan.
 fn find(options: &mut TableOptions, wanted: TableUse) -> Result<Option<&'static dyn Connector>, OptionError> {
     let names: Vec<String> =
         all().filter(|about| about.uses.contains(&wanted)).map(|about| format!("'{}'", about.name)).collect();

@@ -10,14 +10,15 @@ use ef_proto::ids::Epoch;
 use ef_proto::rpc::SinkBacklog;
 use std::time::Duration;
 
-/// The proof that an epoch's manifest is recorded. A sink publishes only with it.
+/// Proof that the checkpoint of an epoch has completed: its manifest is recorded. A sink may publish rows only with this permit.
 #[derive(Clone, Copy, Debug)]
 pub struct CommitPermit {
     epoch: Epoch,
 }
 
 impl CommitPermit {
-    /// Only for recorded manifests: called when the leader sends `Complete`, and for the manifest of a restore.
+    /// Creates the permit for a checkpoint whose manifest is recorded: when the leader sends `Complete`, or on restore
+    /// from that manifest.
     pub fn for_recorded(epoch: Epoch) -> CommitPermit {
         CommitPermit { epoch }
     }
@@ -27,6 +28,7 @@ impl CommitPermit {
     }
 }
 
+/// How far a sink has published the epochs that it was asked to commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PublishProgress {
     /// Everything that `commit` was called for is published.

@@ -24,8 +24,8 @@ pub enum PollResult {
     Closed(usize),
     /// This subtask has no input for now. Its watermark must not hold back the others.
     Idle,
-    /// The partitions are delivering old rows. The job's other inputs do not wait for them until the next `Watermark`
-    /// of a partition.
+    /// This source is catching up on old rows. The job's other inputs do not wait for it until the next `Watermark` of
+    /// one of its partitions.
     Apart,
     /// No rows now; the task polls again after at most this many milliseconds.
     Wait(u64),
@@ -33,6 +33,7 @@ pub enum PollResult {
     End,
 }
 
+/// Rows that a source has read from one partition, with the rows and fields that it could not decode.
 #[derive(Debug)]
 pub struct SourceBatch {
     pub lane: usize,
@@ -57,7 +58,7 @@ pub trait EventTimeExtractor {
     fn delay_ms(&self) -> i64;
 }
 
-/// A source's own knowledge of the event time of its partitions.
+/// Event-time information that a source has about its partitions beyond the rows it returns: look-ahead and stored watermarks.
 pub trait PartitionTimes {
     /// Scans a bounded input for rows that are far out of order, a little at each call. True: the scan is done. Called
     /// before the first `poll`, unless the job counts late rows of bounded inputs.
@@ -65,7 +66,7 @@ pub trait PartitionTimes {
         Ok(true)
     }
 
-    /// Whether `look_ahead` finds all rows that are far out of order.
+    /// Whether `look_ahead` scans the whole input, and so finds every row that is far out of order.
     fn sees_ahead(&self) -> bool {
         false
     }

@@ -21,7 +21,7 @@ pub struct DownloadedState {
 pub struct StagedSnapshot {
     /// Sequence number of this snapshot within its store.
     pub sequence: u64,
-    /// Identifies this open store; part of the paths of uploaded files.
+    /// Identifies this instance of the state store or sink; part of the paths of uploaded files.
     pub db_uid: String,
     pub layout: KeyedStateLayout,
     pub key_groups: Range<u16>,
@@ -48,12 +48,13 @@ impl DiskSyncStatus {
         if !self.failed.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let message = "its state could not be synced to disk, so that no further checkpoint can be taken of it; it resumes \
-         from the last one";
+        let message = "the operator's state could not be synced to disk, so no further checkpoint of it can be taken; the \
+         job resumes from the last checkpoint";
         Err(Error::new(ErrorCode::Unavailable, message))
     }
 }
 
+/// One file of a snapshot that is ready for upload to the checkpoint store.
 #[derive(Debug)]
 pub struct StagedFile {
     /// The file's name in the store's directory.
@@ -61,6 +62,7 @@ pub struct StagedFile {
     pub content: StagedContent,
 }
 
+/// Where the content of a snapshot's file is: in memory, on local disk, or already in the checkpoint store.
 #[derive(Debug)]
 pub enum StagedContent {
     /// New since the last confirmed snapshot: these bytes are uploaded.

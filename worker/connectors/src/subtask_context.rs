@@ -21,7 +21,7 @@ pub struct SubtaskContext {
     pub operator: OperatorId,
     /// The number of the job's deployment. It grows with every start, so that no name from an earlier deployment is reused.
     pub incarnation: u64,
-    /// Milliseconds since the epoch when the task started.
+    /// When the task started, in Unix milliseconds.
     pub now_ms: i64,
     /// The secrets available on this worker.
     pub secrets: SecretResolver,

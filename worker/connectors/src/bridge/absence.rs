@@ -6,10 +6,11 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Interval between two checks.
+/// Interval between two checks of which sites are offline.
 const LOOK_MS: i64 = 100;
 
-/// Maximum time that counts between two checks, so that no site times out because the clock was set or the machine was suspended.
+/// Maximum waiting time that one check adds for an offline site, so that no site times out because the clock was set or
+/// the machine was suspended.
 const STEP_MS_MAX: i64 = 10_000;
 
 /// Since when a site is offline, and how long the other sites have waited for it.
@@ -17,10 +18,11 @@ const STEP_MS_MAX: i64 = 10_000;
 pub struct OfflineTime {
     /// When the site disconnected, for messages.
     pub since_ms: i64,
-    /// How long the other sites have waited for it.
+    /// How long the other sites have waited for the offline site.
     pub waited_ms: u64,
 }
 
+/// Tracks how long event time has waited for each offline site of one input, and which sites have timed out.
 #[derive(Debug)]
 pub struct OfflineSites {
     /// Maximum time to wait for an offline site. None: no limit.
@@ -63,7 +65,7 @@ impl OfflineSites {
         self.away.get(site).copied()
     }
 
-    /// Whether the other sites may wait this long.
+    /// Whether `ms` is within the maximum time that event time waits for an offline site.
     pub fn may_wait(&self, ms: i64) -> bool {
         self.max_hold_ms.is_some_and(|limit| ms <= limit as i64)
     }
@@ -87,7 +89,7 @@ mod tests {
         (0..count).map(|site| format!("site {site}")).collect()
     }
 
-    /// Runs a check every second for `ms` milliseconds.
+    /// Advances time by `ms` milliseconds, checking for offline sites every second.
     fn pass(absences: &mut OfflineSites, from_ms: i64, ms: i64, sites: &[(&str, bool)]) {
         pass_with(absences, from_ms, ms, sites, false);
     }

@@ -49,7 +49,7 @@ pub struct RateLimitShare {
 }
 
 impl RateLimitShare {
-    /// Returns when a chunk of this size may be sent. If the call is cancelled, the sink keeps its place in the queue.
+    /// Waits until the rate limit allows a chunk of this size. If the future is dropped, the sink keeps its place in the queue.
     pub async fn turn(&self, bytes: u64) {
         loop {
             let now_us = self.sending.began.elapsed().as_micros() as u64;
@@ -74,7 +74,7 @@ impl Drop for RateLimitShare {
 #[derive(Clone, Debug)]
 pub struct ParentEndpoint {
     by: EndpointSecurity,
-    /// The addresses to connect to, in turn.
+    /// The URLs that lead to the parent site, tried in turn.
     pub urls: Vec<String>,
     /// After this time without traffic a ping is sent.
     pub keepalive: Duration,
@@ -144,7 +144,7 @@ impl BridgeRegistry {
         sources.hubs.values().for_each(|hub| sources.share_site_status(hub));
     }
 
-    /// Routes the calls of this stream to this hub, replacing any hub that was registered before.
+    /// Routes the gRPC calls for this stream to the source that owns `hub`, replacing any source that was registered before.
     pub(super) fn register(&self, stream: &str, hub: SharedReceiverHub) -> SourceRegistration {
         let mut sources = lock(&self.sources.0);
         sources.share_site_status(&hub);
@@ -163,10 +163,10 @@ pub struct BridgeSourceService(Arc<Mutex<RegisteredSources>>);
 
 #[derive(Debug, Default)]
 struct RegisteredSources {
-    /// The hub of each source, by stream name.
+    /// The state that each bridge source shares with its gRPC calls, by stream name.
     hubs: BTreeMap<String, Arc<Mutex<ReceiverHub>>>,
     deleted: Arc<BTreeSet<String>>,
-    /// Some site is connected.
+    /// At least one child site is connected.
     connected: bool,
 }
 
@@ -184,7 +184,8 @@ impl bridge_server::Bridge for BridgeSourceService {
     async fn link(&self, request: Request<Streaming<Up>>) -> Result<Response<BridgeAnswerStream>, Status> {
         let mut messages = request.into_inner();
         let first = tokio::time::timeout(HELLO, messages.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("a call without a Hello"))??;
+        let first =
+            first.map_err(|_| Status::deadline_exceeded("the site has not sent its Hello message in time"))??;
         let Some(Up { body: Some(Body::Hello(hello)) }) = &first else {
             return Err(Status::invalid_argument("the first message of a call is its Hello"));
         };
@@ -195,7 +196,7 @@ impl bridge_server::Bridge for BridgeSourceService {
     }
 }
 
-/// Keeps a source registered. Dropping it ends the calls.
+/// Keeps a bridge source registered with the shared gRPC service. Dropping it ends the sites' calls to that source.
 #[derive(Debug)]
 pub struct SourceRegistration {
     stream: String,

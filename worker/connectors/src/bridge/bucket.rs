@@ -14,6 +14,7 @@ const WAIT_US: u64 = 1_000_000;
 /// Time until a bridge polls again when another bridge is next.
 const TURN_US: u64 = 5_000;
 
+/// Shares one limit in bytes per second fairly among the bridge sinks of a process. Urgent sinks send first.
 #[derive(Debug, Default)]
 pub struct FairRateLimiter {
     bridges: BTreeMap<u64, Bridge>,
@@ -34,7 +35,8 @@ struct Bridge {
 struct PriorityClass {
     /// The earliest time at which the rate allows the next chunk.
     free_us: u64,
-    /// Total bytes that the most recent sender had sent before its latest chunk.
+    /// Total bytes that the most recent sender had sent before its latest chunk: the baseline that keeps idle bridges
+    /// from earning credit.
     sent_bytes: u64,
 }
 

@@ -94,7 +94,7 @@ fn kind(ty: &DataType) -> DataType {
     }
 }
 
-/// Reinterprets the column's bytes as another type.
+/// Reinterprets the column's bytes as another Arrow type, without converting values.
 fn cast(column: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     let data = column.to_data().into_builder().data_type(to.clone()).build();
     Ok(make_array(data.corrupt(|| format!("values of type {to}"))?))
@@ -165,7 +165,7 @@ fn primitive<T: ArrowPrimitiveType>(values: Vec<T::Native>) -> ArrayRef {
     Arc::new(PrimitiveArray::<T>::new(values.into(), None))
 }
 
-/// Narrow integers are encoded as 64 bits, which takes no more space.
+/// Widens narrow integers to 64 bits before compressing them; the compressed result is no larger.
 fn write_integers<T: ArrowPrimitiveType<Native: Into<i64>>>(column: &ArrayRef, into: &mut Vec<u8>) -> Result<()> {
     let values: Vec<i64> = column.as_primitive::<T>().values().iter().map(|value| (*value).into()).collect();
     write_numbers(&values, into)
@@ -178,7 +178,7 @@ fn read_integers<T: ArrowPrimitiveType<Native: TryFrom<i64>>>(count: usize, inpu
 
 fn write_numbers<T: Number>(values: &[T], into: &mut Vec<u8>) -> Result<()> {
     if values.is_empty() {
-        // Happens for the dictionary indices when all strings are distinct.
+        // There is nothing to write. This happens for the dictionary indices when all strings are distinct.
         return Ok(());
     }
     let pages = PagingSpec::Exact(vec![values.len()]);
@@ -237,7 +237,7 @@ fn read_strings(count: usize, input: &mut Input<'_>) -> Result<ArrayRef> {
     take(&strings, &UInt32Array::from(which), None).corrupt(|| "its strings".into())
 }
 
-/// Writes nested types.
+/// Writes a column of a nested type as an Arrow IPC message.
 fn write_other(column: ArrayRef, into: &mut Vec<u8>) -> Result<()> {
     let schema = alone(column.data_type());
     let mut encoder = IpcBatchEncoder::new(schema.clone(), BatchCompression::Zstd)?;
@@ -275,7 +275,7 @@ fn write_bytes(bytes: &[u8], into: &mut Vec<u8>) -> Result<()> {
 
 struct Input<'a> {
     bytes: &'a [u8],
-    /// Number of bytes that may still be allocated.
+    /// Number of bytes that the decoder may still allocate for this message.
     budget_bytes: u64,
 }
 
@@ -289,7 +289,7 @@ impl<'a> Input<'a> {
         Ok(*self.bytes.split_off_first().ok_or_else(damaged)?)
     }
 
-    /// Reads the number of items, each of which takes `size` bytes.
+    /// Reads a count of items, and checks that this many items of `size` bytes fit the allocation limit.
     fn count(&mut self, size: u64) -> Result<usize> {
         let count = decode_varint(&mut self.bytes).map_err(|_| damaged())?;
         match count.checked_mul(size).is_some_and(|bytes| bytes <= self.budget_bytes) {
@@ -330,7 +330,7 @@ impl<'a> Input<'a> {
     }
 }
 
-/// Arrow needs buffers that are aligned for wide numbers.
+/// Turns the bytes into an Arrow buffer that is aligned for wide numeric types.
 fn aligned(bytes: Vec<u8>) -> Buffer {
     Buffer::from_slice_ref(bytes)
 }
@@ -402,7 +402,7 @@ mod tests {
             for batch in [whole.slice(0, rows), whole.slice(5, rows)] {
                 let bytes = written(&batch);
                 let read = read(&batch.schema(), &bytes).expect("it reads back");
-                // NaN is not equal to itself.
+                // Compare the debug output, because NaN is not equal to itself.
                 assert_eq!(format!("{read:?}"), format!("{batch:?}"), "{rows} rows");
             }
         }

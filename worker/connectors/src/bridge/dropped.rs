@@ -12,22 +12,23 @@ use std::path::Path;
 
 const FILE: &str = "dropped.json";
 
-/// Largest number of remembered spans. If there are more, the oldest ones count as rows.
+/// Maximum number of remembered ranges of deleted non-row records (such as watermarks). Older ranges beyond it count as rows.
 const SPANS: usize = 4096;
 
+/// Counts the rows that a bridge sink has deleted unsent from its full log. Stored beside the log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DroppedRecords {
     /// Deleted rows since the log was created.
     pub rows: u64,
-    /// Spans of records that were not rows: the first record, and the one after the last.
+    /// Ranges of deleted records that were not rows, such as watermarks: the first record, and the one after the last.
     silent: Vec<(u64, u64)>,
-    /// Records below this number are counted, even if a crash has left their file.
+    /// Records below this number are already counted as dropped, even if a crash kept their file from being deleted.
     #[serde(default)]
     upto: u64,
 }
 
 impl DroppedRecords {
-    /// Reads the stored count. `end`: the record from which the log is rewritten.
+    /// Reads the stored count of dropped rows. `end`: the record from which the restored job rewrites the log.
     pub fn read(directory: &Path, end: u64) -> Result<DroppedRecords> {
         let mut dropped: DroppedRecords = read_stored(directory, FILE)?.unwrap_or_default();
         dropped.silent.retain(|(_, to)| *to <= end);
@@ -35,7 +36,7 @@ impl DroppedRecords {
         Ok(dropped)
     }
 
-    /// Returns when the file is durable.
+    /// Stores the count of dropped rows, and returns when the file is durable.
     pub fn write(&self, directory: &Path) -> Result<()> {
         write_durably(directory, FILE, self)
     }
@@ -48,7 +49,7 @@ impl DroppedRecords {
         while next < end {
             let chunk = log.chunk(next).ok();
             let Some((first, count, body)) = chunk.as_deref().and_then(body) else {
-                // The records can no longer be read.
+                // The records can no longer be read, so count all of them as rows.
                 self.rows += end - next;
                 return;
             };

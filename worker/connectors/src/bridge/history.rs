@@ -10,31 +10,31 @@ use serde::{Deserialize, Serialize};
 /// The read position in a log, with the log's history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LogReadPosition {
-    /// The log's history, including starts that the site no longer stores.
+    /// The log's history: one entry per start of the sending job, including entries that the site no longer stores.
     pub starts: Vec<Start>,
-    /// The next record.
+    /// The number of the next record to read.
     pub next: u64,
 }
 
 impl LogReadPosition {
-    /// The end of the records that the log with history `own` shares with what was read here. None: the histories have
-    /// no start in common.
+    /// The record number up to which the log with history `own` matches what was read up to this position. None: the
+    /// two histories share no job start.
     pub fn common(&self, own: &[Start]) -> Option<u64> {
         let is_known = own.iter().any(|start| self.starts.contains(start));
         is_known.then(|| agreed(own, &self.starts, self.next))
     }
 }
 
-/// The end of the records that the log with history `own` shares with the records before `next` of the log with history `known`.
+/// The record number, at most `next`, up to which two logs with the histories `own` and `known` have the same records.
 pub fn agreed(own: &[Start], known: &[Start], next: u64) -> u64 {
     let place = |start: &Start| known.iter().position(|other| other == start);
     let common = own.iter().enumerate().rev().find_map(|(at, start)| Some((at + 1, place(start)? + 1)));
-    // If the histories have no start in common, the logs agree only before the first start of `own`.
+    // If the histories share no job start, the logs agree only before the first job start in `own`.
     let (own, known) = common.map_or((own, &known[..0]), |(at, place)| (&own[at..], &known[place..]));
     own.iter().chain(known).map(|start| start.from).fold(next, u64::min)
 }
 
-/// The half of a start's id that it shares with earlier starts at the same record.
+/// Mask for the upper half of a job start's id, which is shared with earlier starts at the same log record.
 const FAMILY: u64 = !0 << 32;
 
 /// Adds a start of the job, which rewrites the log from record `from` on. If several starts in a row begin at the same
@@ -52,12 +52,12 @@ fn is_same(a: &Start, b: &Start) -> bool {
     a.from == b.from && (a.id ^ b.id) & FAMILY == 0
 }
 
-/// Number of starts that the parent site stores for each site. An old copy of the site's disk is recognised if it is at
-/// most this many starts behind.
+/// Number of job starts in the log history that the parent site stores for each site. An old copy of the site's disk is
+/// recognised if it is at most this many starts behind.
 const REMEMBERED: usize = 100;
 
-/// Adds the history `own` to the `known` history. A site deletes acknowledged starts, but an old copy of its disk still
-/// has them, and they identify that copy.
+/// Merges a site's log history `own` into the history `known` at the parent. A site deletes acknowledged job starts
+/// from its history, but an old copy of its disk still has them, and they identify that copy.
 pub fn remember(known: &mut Vec<Start>, own: Vec<Start>) {
     let before = own.first().and_then(|first| known.iter().position(|start| is_same(start, first)));
     known.truncate(before.unwrap_or_default());
@@ -79,7 +79,7 @@ pub fn follows(own: &[Start], known: &[Start]) -> bool {
 mod tests {
     use super::*;
 
-    /// Builds a history in which each id is a separate family.
+    /// Builds a log history from (id, first record) pairs. No two ids share their upper half (`FAMILY`).
     fn history(starts: &[(u64, u64)]) -> Vec<Start> {
         starts.iter().map(|(id, from)| Start { id: *id << 32, from: *from }).collect()
     }
@@ -92,10 +92,10 @@ mod tests {
             // A restart at the same record, and a restart at an earlier record.
             (&[(1, 0), (2, 50), (3, 80), (4, 100)], 100, 100),
             (&[(1, 0), (2, 50), (3, 80), (4, 70)], 100, 70),
-            // An old image that has never seen start 3, and has grown since.
+            // An old disk image that has never seen job start 3, and whose log has grown since.
             (&[(1, 0), (2, 50), (5, 60), (6, 90)], 100, 60),
             (&[(1, 0), (2, 50), (5, 95)], 100, 80),
-            // A history without its acknowledged starts.
+            // A history from which the site has deleted the acknowledged job starts.
             (&[(3, 80), (4, 90)], 85, 85),
             // A new log, and a log that continues the record numbers of a lost log.
             (&[(7, 0)], 100, 0),

@@ -1,5 +1,5 @@
-//! The identity that a site stores beside its log: the stream and site that the rows belong to, their generation, and
-//! the log's history.
+//! The identity that a site stores beside its log: the stream and site that the rows belong to, the log's generation (a
+//! fencing token from the parent site), and the log's history of job starts.
 
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::connector::BridgeSinkOptions as Options;
@@ -13,11 +13,12 @@ use std::path::Path;
 
 const FILE: &str = "site.json";
 
+/// Identifies a bridge sink's log to the parent site: its stream, site, fencing generation and history of job starts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StreamIdentity {
     pub stream: String,
     pub site: String,
-    /// 0: the parent site has not assigned one yet.
+    /// The log's fencing token. 0: the parent site has not assigned one yet.
     pub generation: u64,
     pub starts: Vec<Start>,
 }
@@ -31,7 +32,7 @@ impl StreamIdentity {
         read_stored(directory, FILE)
     }
 
-    /// Returns when the file is durable.
+    /// Stores the log's identity, and returns when the file is durable.
     pub fn write(&self, directory: &Path) -> Result<()> {
         write_durably(directory, FILE, self)
     }
@@ -43,7 +44,7 @@ impl StreamIdentity {
             return Ok(());
         }
         Err(Error::invalid(format!(
-            "the log on this machine is of stream '{}' and site '{}', and has rows that may not have \
+            "the log on this machine belongs to stream '{}' and site '{}', and has rows that may not have \
              arrived; leave the options as they were, or start the job from scratch in another state \
              directory",
             was.0, was.1

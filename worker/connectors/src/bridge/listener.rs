@@ -44,11 +44,11 @@ pub struct ReceiverHub {
     stream: String,
     sessions: BTreeMap<u64, Session>,
     last_session: u64,
-    /// Why the source accepts no more calls.
+    /// Set when the source has ended: the reason with which gRPC calls of sites are rejected.
     over: Option<&'static str>,
 }
 
-/// Pending messages to a site.
+/// One connection of a site, with the messages that wait to be sent on it.
 #[derive(Debug, Default)]
 struct Session {
     /// At most one message of each kind: a new one replaces the old one.
@@ -125,7 +125,7 @@ impl ReceiverHub {
         }
     }
 
-    /// Ends all present and future calls.
+    /// Ends the current gRPC calls of all sites, and rejects future ones, with this reason.
     pub fn end(&mut self, why: &'static str) {
         self.over = Some(why);
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
@@ -173,7 +173,7 @@ impl BridgeListener {
                     () = stopped.notified() => {}
                 }
             });
-            // This also ends all connections.
+            // Dropping the runtime also closes the connections of all sites.
             drop(runtime);
         };
         let thread = std::thread::Builder::new().name("bridge-down".into()).spawn(run);
@@ -227,7 +227,7 @@ impl bridge_server::Bridge for Service {
     }
 }
 
-/// Passes the messages of a call to the source: `first`, which was already read, and all that follow.
+/// Passes the messages of a site's gRPC call to the source: `first`, which was already read, and all that follow.
 pub fn attend(hub: SharedReceiverHub, first: Option<Up>, mut messages: Streaming<Up>) -> BridgeAnswerStream {
     let session = {
         let mut hub = lock(&hub);

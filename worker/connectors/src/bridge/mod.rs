@@ -37,7 +37,7 @@ mod tests;
 mod uplink;
 mod waiting;
 
-/// The state machines, exported for the fleet simulation, which has its own drivers.
+/// The bridge's sender and receiver state machines, exported for the fleet simulation, which drives them itself.
 pub mod rules {
     pub mod above {
         pub use super::super::read_order::next;

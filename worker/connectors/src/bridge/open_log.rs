@@ -26,7 +26,7 @@ pub fn go_back(
     let is_there = known.is_none_or(|known| known == journal.id());
     if is_there && (journal.first()..=journal.next()).contains(&end) {
         match journal.rewind(end) {
-            // The log was rewritten from another checkpoint since, and has other rows there.
+            // Since this checkpoint, the log was rewritten from another one, and has different rows at this position.
             Err(error) if error.code == ErrorCode::Corrupt => tracing::warn!("{name}: {error}"),
             rewound => return rewound.map_err(failed).map(|()| journal),
         }
@@ -44,7 +44,7 @@ pub fn go_back(
     Ok(journal)
 }
 
-/// A random number that identifies a start.
+/// A random id for one start of the job, for the log's history.
 pub fn random_id() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }

@@ -11,7 +11,7 @@ const LEAST_MS: u64 = 10_000;
 /// Rows and bytes of the last hour in which the sink ran, by minute.
 #[derive(Debug, Default)]
 pub struct HourlyWriteRate {
-    /// When counting began.
+    /// When the sink began to count written rows.
     began_ms: u64,
     /// Number of the minute since 1970, with its rows and bytes. Minutes without rows are missing.
     minutes: VecDeque<(u64, u64, u64)>,
@@ -36,9 +36,9 @@ impl HourlyWriteRate {
         }
     }
 
-    /// Rows and bytes per hour. 0: there were none, or not enough time has passed.
+    /// Rows and bytes written per hour. 0: there were none, or the sink has not run long enough for an estimate.
     pub fn per_hour(&self, now_ms: u64) -> (u64, u64) {
-        // Starts at a whole minute, so that no minute counts in part.
+        // Begin the one-hour window at a whole minute, because rows are counted per minute.
         let from_ms = (now_ms.saturating_sub(HOUR_MS) / MINUTE_MS * MINUTE_MS).max(self.began_ms);
         let span_ms = now_ms.saturating_sub(from_ms);
         if span_ms < LEAST_MS {

@@ -1,4 +1,4 @@
-//! Chooses the site that is read next. No I/O.
+//! Chooses the site whose rows a bridge source reads next. No I/O.
 
 use super::receiver::BridgeReceiver;
 use super::site_watermarks::SiteWatermarks;

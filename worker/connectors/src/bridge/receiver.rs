@@ -3,7 +3,8 @@
 //!
 //! For each site a [`SiteCursor`] records what the job has read. It is part of every checkpoint, so a restored job requests
 //! the rows again. Rows are acknowledged to a site when all retained checkpoints cover them, never merely because they
-//! were received. Of two logs that both send for a site, the one with the lower generation is fenced. A generation is
+//! were received. Of two logs that both send for a site, the one with the lower generation (a fencing token that the
+//! receiver assigns) is fenced. A generation is
 //! sent to a site only when a completed checkpoint holds it, so that no restart loses it.
 
 use super::history::{LogReadPosition, agreed, follows, is_related, remember};
@@ -19,7 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// Positions of at least this many completed checkpoints are retained, because the newest one may turn out to be unreadable.
 const RETAINED: usize = 2;
 
-/// Number of former logs that are remembered for each site.
+/// Maximum number of read positions in superseded versions of a site's log that are remembered.
 const GIVEN_UP: usize = 16;
 
 /// The job's read position in a site's log.
@@ -28,8 +29,8 @@ pub struct SiteCursor {
     pub generation: u64,
     #[serde(flatten)]
     pub read: LogReadPosition,
-    /// Other rows that were read with the same record numbers. The site has rewritten its log since, but an old copy
-    /// of its disk may send them again.
+    /// Read positions in superseded versions of the site's log, which had other rows under the same record numbers. An
+    /// old copy of the site's disk may send those rows again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub given_up: Vec<LogReadPosition>,
     /// Rows that the site had deleted before they were read.
@@ -38,13 +39,13 @@ pub struct SiteCursor {
 }
 
 impl SiteCursor {
-    /// The first unread record of a log with this history.
+    /// The first record that the job has not read from the version of the site's log whose history is `own`.
     pub fn next_of(&self, own: &[Start]) -> u64 {
         let now = agreed(own, &self.read.starts, self.read.next);
         self.given_up.iter().filter_map(|read| read.common(own)).fold(now, u64::max)
     }
 
-    /// Switches to the site's log with this history, whose records from `end` on are new.
+    /// Moves the cursor to the version of the site's log whose history is `own`. Its records from `end` on are new.
     fn turn_to(&mut self, own: Vec<Start>, end: u64) {
         let next = self.next_of(&own).min(end);
         // The log that was read before may return, even if this one continues at the same number: two copies of a disk
@@ -60,6 +61,7 @@ impl SiteCursor {
     }
 }
 
+/// A chunk of a site's log, records `first..end`, that has arrived and waits to be read.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReceivedChunk {
     pub first: u64,
@@ -81,11 +83,12 @@ pub enum Event {
     Lost {
         session: u64,
     },
-    /// The checkpoint of this epoch stores the cursors in their present state.
+    /// The checkpoint of this epoch stores the current read positions of all sites.
     Snapshot(Epoch),
     Completed(Epoch),
 }
 
+/// An action that the receiver state machine asks its driver to execute.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     Say {
@@ -102,7 +105,7 @@ pub enum Action {
         site: String,
         from: u64,
         to: u64,
-        /// The number of rows: some records are not rows.
+        /// The number of lost rows. It may be lower than the number of records, because some records hold only a watermark.
         rows: u64,
     },
 }
@@ -110,16 +113,16 @@ pub enum Action {
 #[derive(Debug)]
 struct Site {
     cursor: SiteCursor,
-    /// The cursor before the last chunk was taken.
+    /// The site's read position before the last chunk was taken, restored if that chunk cannot be read.
     before: Option<SiteCursor>,
-    /// The highest generation in a completed checkpoint.
+    /// The highest generation (fencing token) of the site's log that a completed checkpoint holds.
     durable_generation: u64,
     session: Option<Session>,
     snapshots: VecDeque<(Epoch, AckPosition)>,
     kept: VecDeque<AckPosition>,
 }
 
-/// The position that is sent to the site to acknowledge a cursor.
+/// A checkpointed read position, in the form in which it is acknowledged to the site.
 #[derive(Clone, Copy, Debug)]
 struct AckPosition {
     generation: u64,
@@ -132,7 +135,7 @@ struct Session {
     id: u64,
     /// The end of the site's log when it connected.
     end: u64,
-    /// The end of the received records. None: the site has not received its start position yet.
+    /// The number after the last record received on this connection. None: the site has not received its resume position yet.
     received: Option<u64>,
     queue: VecDeque<ReceivedChunk>,
     queued_bytes: u64,
@@ -142,18 +145,20 @@ struct Session {
     acked: Option<Acked>,
 }
 
+/// The state machine of a bridge's receiving end: tracks each site's connection, read position and acknowledgements.
 #[derive(Debug)]
 pub struct BridgeReceiver {
     sites: BTreeMap<String, Site>,
     on_gap: BridgeGapPolicy,
-    /// This run of the job assigns only generations higher than this number.
+    /// This run of the job assigns only log generations (fencing tokens) higher than this number.
     generations: u64,
     /// The positions of this many completed checkpoints are retained: a job may start from any of them.
     retained: usize,
 }
 
 impl BridgeReceiver {
-    /// `incarnation` grows with each start of the job. So no generation is assigned twice, even if the job returns to
+    /// `incarnation` grows with each start of the job. So no log generation (fencing token) is assigned twice, even if
+    /// the job returns to
     /// a checkpoint from before the assignment.
     pub fn new(cursors: BTreeMap<String, SiteCursor>, on_gap: BridgeGapPolicy, incarnation: u64) -> BridgeReceiver {
         let sites = cursors.into_iter().map(|(name, cursor)| (name, Site::new(cursor))).collect();
@@ -185,7 +190,7 @@ impl BridgeReceiver {
         self.sites.get(site).is_some_and(of)
     }
 
-    /// Whether a site waits until its generation is in a checkpoint.
+    /// Whether a site cannot send until a checkpoint has stored the generation (fencing token) newly assigned to its log.
     pub fn wants_checkpoint(&self) -> bool {
         self.sites.values().any(|site| site.is_waiting())
     }
@@ -196,7 +201,7 @@ impl BridgeReceiver {
         self.sites.iter().filter(move |(_, site)| has_rows(site)).map(|(name, _)| name)
     }
 
-    /// Takes the site's next chunk. Records below the returned number were read before.
+    /// Takes the site's next chunk. Its records below the returned number are duplicates that the job has already read.
     pub fn take(&mut self, site: &str) -> Option<(ReceivedChunk, u64, Action)> {
         let Site { cursor, before, session, .. } = self.sites.get_mut(site)?;
         let session = session.as_mut()?;
@@ -212,7 +217,8 @@ impl BridgeReceiver {
     /// Puts back a chunk that could not be read, so that it is requested again. Returns the connection to close.
     pub fn give_back(&mut self, site: &str) -> Option<u64> {
         let Site { cursor, before, session, .. } = self.sites.get_mut(site)?;
-        // The cursor returns to its state before the last Hello, and the next Hello changes it again.
+        // Roll the cursor back to before the chunk was taken. That also undoes the effect of any Hello since, which the
+        // next Hello repeats.
         if let Some(before) = before.take() {
             *cursor = SiteCursor { generation: cursor.generation, ..before };
         }
@@ -250,7 +256,8 @@ impl BridgeReceiver {
             return vec![Action::Close { session, why: "a Hello without a start" }];
         };
         let site = self.sites.entry(hello.site.clone()).or_insert_with(|| {
-            // Nothing is missing from a new site, unless its log has sent rows elsewhere before.
+            // A site seen for the first time is read from the start of its log, or from its oldest remaining record if
+            // the log has sent rows elsewhere before.
             let next = if hello.generation == 0 { hello.starts[0].from } else { hello.first };
             let read = LogReadPosition { starts: vec![last], next };
             Site::new(SiteCursor { generation: 0, read, given_up: Vec::new(), lost: 0 })
@@ -258,7 +265,7 @@ impl BridgeReceiver {
         let say = |answer| Action::Say { session, answer };
         let known = &mut site.cursor;
         let (generation, is_ours) = (hello.generation, follows(&hello.starts, &known.read.starts));
-        // An old copy of the log, or a log that was replaced. Of two copies only one may send.
+        // A lower generation means an old copy of the log, or a log that was replaced. Of two copies only one may send.
         let is_old = generation > 0 && generation < known.generation && !is_ours;
         let other = site.session.as_ref().is_some_and(|other| other.id != session);
         if is_old && (other || !is_related(&hello.starts, &known.read.starts)) {
@@ -268,10 +275,10 @@ impl BridgeReceiver {
             actions.push(Action::Close { session: old.id, why: "the site has connected again" });
         }
         let next = known.next_of(&hello.starts);
-        // The site has lost rows that were read here without noticing it, or is a copy of a log that has advanced since.
+        // Detects a site whose disk has silently lost rows that were already read here, or an outdated copy of the log.
         let is_behind = generation == known.generation && (!is_ours || hello.end < next);
         let renews = match generation {
-            // The message with this log's generation may have been lost.
+            // The log has no generation yet, possibly because the message that assigned one was lost.
             0 => known.generation == 0 || !is_ours,
             _ => is_behind || is_old,
         };
@@ -315,10 +322,10 @@ impl BridgeReceiver {
         let of = self.sites.values_mut().filter_map(|site| site.session.as_mut()).find(|of| of.id == session);
         let close = |why| Some(Action::Close { session, why });
         let Some(Session { received: Some(received), queue, queued_bytes, taken_bytes, .. }) = of else {
-            return close("rows without a resume");
+            return close("the site has sent rows before it received its resume position");
         };
         if chunk.first > *received {
-            return close("rows are missing in between");
+            return close("rows are missing between two chunks");
         }
         let bytes = chunk.bytes.len() as u64;
         if chunk.end > *received {
@@ -328,7 +335,11 @@ impl BridgeReceiver {
         } else {
             *taken_bytes += bytes;
         }
-        if *queued_bytes > WINDOW_BYTES + CHUNK_BYTES_MAX { close("more rows than its window") } else { None }
+        if *queued_bytes > WINDOW_BYTES + CHUNK_BYTES_MAX {
+            close("the site has sent more than its flow-control window allows")
+        } else {
+            None
+        }
     }
 }
 

@@ -45,18 +45,20 @@ impl SiteEventTime {
     }
 }
 
-/// Largest size of the columns' names and types.
+/// Maximum size of a chunk's encoded schema (column names and types).
 const SCHEMA_BYTES_MAX: usize = 1 << 20;
 
-/// The encoding of the rows in a chunk. The reader supports both.
+/// The encoding of the rows in a log chunk. `ChunkDecoder` reads both variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChunkEncoding {
     /// An Arrow IPC message with zstd, which all versions can read.
     Message,
-    /// The encoding of [`columns`], after an empty message. A chunk with only event time has no schema either.
+    /// The column-wise encoding of [`columns`], preceded by an empty IPC message. A chunk with only event time also
+    /// omits the schema.
     Columns,
 }
 
+/// Encodes rows and the site's event time as the body of a chunk of the bridge's log.
 pub struct ChunkEncoder {
     schema: Vec<u8>,
     rows: SchemaRef,
@@ -67,7 +69,7 @@ pub struct ChunkEncoder {
 impl ChunkEncoder {
     pub fn new(schema: &Schema, form: ChunkEncoding) -> Result<ChunkEncoder> {
         let rows = schema.to_arrow();
-        // This also checks the types.
+        // Creating the IPC encoder also checks that the column types can be encoded.
         let encoder = Some(IpcBatchEncoder::new(rows.clone(), BatchCompression::Zstd)?)
             .filter(|_| form == ChunkEncoding::Message);
         let mut schema = wire::Schema::from(schema).encode_to_vec();
@@ -129,12 +131,14 @@ enum ChunkColumnOrigin {
     Site,
 }
 
+/// Decodes the chunks that sites send, and maps their columns by name to those of the source table.
 pub struct ChunkDecoder {
     schema: SchemaRef,
     source: plan::Source,
-    /// Both ends belong to one job, of which the site may run an older revision.
+    /// Both ends of the bridge belong to one job that is split across sites. The sending site may run an older revision of it.
     is_part: bool,
-    /// The columns of the last chunk, their Arrow schema, and the source of each of this table's columns.
+    /// Cached from the last chunk: its encoded schema, that schema in Arrow form, and where each of this table's
+    /// columns comes from.
     known: Option<(Bytes, SchemaRef, Vec<ChunkColumnOrigin>)>,
 }
 
@@ -243,7 +247,7 @@ fn cast(sent: &Schema, at: usize, to: &Field) -> Result<CompiledExpr> {
     CompiledExpr::compile(&Expr { kind: ExprKind::Cast { input, safe: true }, ty: to.ty.clone() }, sent)
 }
 
-/// Reads a length and that many bytes.
+/// Reads a length-prefixed byte string.
 fn part(bytes: &mut Bytes) -> Result<Bytes> {
     let length = bytes.first_chunk::<4>().map(|length| u32::from_le_bytes(*length) as usize).ok_or_else(damaged)?;
     let end = length.checked_add(4).filter(|end| *end <= bytes.len()).ok_or_else(damaged)?;

@@ -9,6 +9,7 @@ use super::history::agreed;
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::{Acked, Hello, Start};
 
+/// An input of the sender state machine: a change of the connection or the log, or an answer of the parent site.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// The site is connected. `first`: the oldest record of the log.
@@ -28,10 +29,11 @@ pub enum Event {
     },
 }
 
+/// An action that the sender state machine asks its driver to execute.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     Say(Hello),
-    /// Persist this state. It must be durable before the following actions run.
+    /// Persist the log's generation and history. They must be durable before the following actions run.
     Keep {
         generation: u64,
         starts: Vec<Start>,
@@ -42,7 +44,7 @@ pub enum Action {
     Release(u64),
     /// The parent site needs this record, which is deleted. Connect again later.
     Gap(u64),
-    /// Another log sends for the site. Do not connect again.
+    /// This log is fenced: another log now sends under the site's name. Do not connect again.
     Fenced(u64),
 }
 
@@ -54,6 +56,7 @@ enum Phase {
     Fenced,
 }
 
+/// The state machine of a bridge's sending end: decides which records are sent, and which may be deleted.
 #[derive(Debug)]
 pub struct BridgeSender {
     stream: String,
@@ -61,7 +64,7 @@ pub struct BridgeSender {
     generation: u64,
     starts: Vec<Start>,
     first: u64,
-    /// The end of the committed records at the last Hello.
+    /// The end of the committed records, as reported to the parent site in the last Hello message.
     end: u64,
     said: u64,
     released: u64,
@@ -69,9 +72,9 @@ pub struct BridgeSender {
 }
 
 impl BridgeSender {
-    /// `starts`: the log's history, including the present start.
+    /// `starts`: the log's history, one entry per start of the job, including the current one.
     pub fn new(stream: &str, site: &str, generation: u64, starts: Vec<Start>, end: u64) -> BridgeSender {
-        assert!(!starts.is_empty(), "a log begins with a start");
+        assert!(!starts.is_empty(), "a log's history has at least one job start");
         let (stream, site) = (stream.to_owned(), site.to_owned());
         BridgeSender { stream, site, generation, starts, first: 0, end, said: end, released: 0, phase: Phase::Offline }
     }
@@ -113,7 +116,7 @@ impl BridgeSender {
 
     fn answered(&mut self, answer: Answer, actions: &mut Vec<Action>) {
         match (answer, &mut self.phase) {
-            // The record was deleted after the Hello.
+            // The record that the parent requests was deleted after the Hello was sent.
             (Answer::Resume(next), Phase::Greeting) if next < self.first => actions.push(self.hello()),
             (Answer::Resume(next), phase @ Phase::Greeting) => {
                 *phase = Phase::Sending { next, sent_bytes: 0, taken_bytes: 0, busy: false };
@@ -134,19 +137,19 @@ impl BridgeSender {
             (Answer::TakenBytes(bytes), Phase::Sending { taken_bytes, .. }) => *taken_bytes = bytes.max(*taken_bytes),
             (Answer::Acked(Acked { start, next }), _) => {
                 let Some(at) = self.starts.iter().position(|known| known.id == start) else { return };
-                // Checkpoints of the parent site do not need older starts any more.
+                // Drop the older job starts from the log's history: no checkpoint of the parent site needs them any more.
                 self.starts.drain(..at);
                 let next = agreed(&self.starts, &self.starts[..1], next).min(self.end);
                 if next > self.released {
                     self.released = next;
                     actions.push(Action::Release(next));
                 }
-                // Persist only after the release, which frees disk space.
+                // Persist the shortened history only after old records are released, which frees the disk space for writing it.
                 if at > 0 {
                     actions.push(self.keep());
                 }
             }
-            // A repeated or late answer.
+            // Ignore a repeated or late answer of the parent site.
             (Answer::Resume(_) | Answer::Renew(_) | Answer::Gap(_) | Answer::Fenced(_) | Answer::TakenBytes(_), _) => {}
         }
     }
@@ -164,7 +167,7 @@ impl BridgeSender {
             starts: self.starts.clone(),
             first: self.first,
             end: self.end,
-            // The driver fills in these spans.
+            // The driver fills in the ranges of deleted records that were not rows.
             silent: Vec::new(),
         })
     }

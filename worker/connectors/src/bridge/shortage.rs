@@ -2,21 +2,22 @@
 //!
 //! Rows for the parent site leave a part of the disk in reserve, and use that reserve only if nothing else would free any space.
 
-/// Which space is exhausted.
+/// Which limit leaves a bridge sink without space for its next chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExhaustedSpace {
     /// The part of the disk that rows for the parent site may use.
     Share,
     /// The whole disk: a write has failed, without losing anything.
     Disk,
-    /// The log has reached its limit.
+    /// The log has reached its configured maximum size.
     Log,
 }
 
+/// A bridge sink's reaction when there is no space for the next chunk of its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShortageRemedy {
     DropOldest,
-    /// Write anyway, into the reserved space.
+    /// Write the chunk anyway, into the disk space that is reserved for checkpoints.
     TakeKept,
     /// Wait until rows are sent, or space was freed elsewhere.
     Wait,
@@ -29,11 +30,11 @@ pub enum ShortageRemedy {
 pub struct LogShortage {
     /// Rows may be deleted before they are sent.
     pub drops: bool,
-    /// A completed checkpoint has all rows of the oldest file, which is not the last one.
+    /// The log's oldest file could be dropped: a completed checkpoint covers all its rows, and it is not the only file.
     pub has_old: bool,
-    /// Rows are being sent, which will free space.
+    /// Rows are being sent to the parent site, which will free space in the log.
     pub sends: bool,
-    /// The chunk belongs to an unfinished checkpoint, and fits into the space reserved for that.
+    /// The chunk is needed to finish a checkpoint in progress, and fits into the disk space reserved for checkpoints.
     pub is_kept: bool,
 }
 
@@ -41,7 +42,7 @@ impl LogShortage {
     pub fn remedy(self, lack: ExhaustedSpace) -> ShortageRemedy {
         match lack {
             _ if self.drops && self.has_old => ShortageRemedy::DropOldest,
-            // After that the next checkpoint has rows to send or to delete.
+            // Use the reserve: the next checkpoint then commits rows that can be sent or deleted to free space.
             ExhaustedSpace::Share if self.is_kept || self.drops || !self.sends => ShortageRemedy::TakeKept,
             ExhaustedSpace::Log if self.drops || !self.sends => ShortageRemedy::Fail,
             ExhaustedSpace::Share | ExhaustedSpace::Disk | ExhaustedSpace::Log => ShortageRemedy::Wait,

@@ -38,9 +38,9 @@ enum Bug {
     DropsUncommitted,
     /// The sender is not notified that rows were dropped.
     DropsSilently,
-    /// Records that were not rows count as lost rows.
+    /// Dropped records that were not rows, such as watermarks, are counted as lost rows.
     CountsRecords,
-    /// The read positions in logs that were rewritten since are lost whenever the parent's job restarts.
+    /// The read positions in superseded versions of a site's log are lost whenever the parent's job restarts.
     ForgetsGivenUp,
 }
 
@@ -70,15 +70,15 @@ struct World {
     incarnation: u64,
     sessions: u64,
     next_row: u64,
-    /// Rows that a completed checkpoint of a site has covered, and the disk image that wrote them.
+    /// Maps each row that a completed checkpoint of a site covers to the disk image that wrote it.
     committed: BTreeMap<u64, usize>,
-    /// The disk image that a checkpoint of the parent has accepted.
+    /// The index of the site's disk image that a checkpoint of the parent has accepted as the sender.
     accepted: usize,
     faults: bool,
     acknowledged: u64,
     /// Number of checkpoints that sites completed while offline.
     alone: u64,
-    /// The highest generation that the receiver has had since the parent's job started.
+    /// The highest log generation (fencing token) that the receiver has had since the parent's job started.
     generation: u64,
     /// An old copy of the newest disk.
     image: Option<SimulatedBridgeSite>,
@@ -155,7 +155,7 @@ impl World {
         self.check()
     }
 
-    // The site.
+    // Steps of the sending site.
 
     fn write(&mut self, at: usize) -> Checked {
         let (rows, silent) = match self.rng.random_range(0..6) {
@@ -187,7 +187,7 @@ impl World {
         self.notify_sender(at, sender::Event::Committed(end))
     }
 
-    /// Only rows that a checkpoint of the site covers may be dropped.
+    /// Makes a site drop its oldest rows. Only rows that a checkpoint of the site covers may be dropped.
     fn drop_oldest(&mut self, at: usize) -> Checked {
         let site = &mut self.sites[at];
         let end = if self.bug == Bug::DropsUncommitted { site.synced } else { site.committed() };
@@ -203,13 +203,14 @@ impl World {
         self.committed.extend(site.rows[..end as usize].iter().map(|row| (*row, at)));
     }
 
-    /// The disk keeps what was synced, and any part of the rest. The job resumes from its newest checkpoint, or from an
+    /// Crashes a site. Its disk keeps what was synced, and any part of the rest. The job resumes from its newest
+    /// checkpoint, or from an
     /// older one that the user has chosen.
     fn crash_site(&mut self, at: usize) -> Checked {
         if self.rng.random_bool(0.3)
             && let Some(end) = self.sites[at].prepared.take()
         {
-            // The manifest was written, but the sink was not notified.
+            // The checkpoint's manifest was written before the crash, but the sink was not notified.
             self.record(at, end);
         }
         let (older, copies) = (self.rng.random_ratio(1, 4), self.rng.random_ratio(1, 4));
@@ -238,7 +239,8 @@ impl World {
         if self.bug == Bug::ForgetsGivenUp { self.crash_parent() } else { Ok(()) }
     }
 
-    /// The site starts from scratch while the old disk keeps running. Without generations the two would be indistinguishable.
+    /// The site starts from scratch on a new disk while its job on the old disk keeps running. Only the logs'
+    /// generations distinguish the two.
     fn new_disk(&mut self) {
         if self.sites.last().is_none_or(|site| site.generation == 0) {
             return;
@@ -252,7 +254,7 @@ impl World {
         if self.sites[at].link.is_some() {
             return Ok(());
         }
-        // The job fails and restarts once the parent has noticed that the last connection is lost.
+        // A fenced site's job fails, and restarts once the parent has noticed that its last connection is lost.
         if at + 1 == self.sites.len() && std::mem::take(&mut self.sites[at].fenced) {
             (1..=self.sessions).for_each(|session| drop(self.receiver.step(receiver::Event::Lost { session })));
             let (site, random_id) = (&mut self.sites[at], self.rng.random());
@@ -320,7 +322,7 @@ impl World {
         Ok(())
     }
 
-    // The network.
+    // Steps of the network.
 
     /// Delivers one message in either direction.
     fn carry(&mut self, at: usize) -> Checked {
@@ -392,13 +394,13 @@ impl World {
         Ok(())
     }
 
-    // The parent.
+    // Steps of the parent site.
 
     fn read(&mut self) -> Checked {
         let Some((chunk, from, action)) = self.receiver.take("a") else { return Ok(()) };
         if self.one_in(30) {
             let (lost, counted) = (self.state.lost.clone(), self.lost);
-            // The table rejects these rows. Their site may send a Hello before that is known.
+            // The table rejects these rows. Their site may reconnect with a Hello before the receiver learns of the rejection.
             self.answer(vec![action])?;
             if self.one_in(2) {
                 let last = self.sites.len() - 1;
@@ -441,7 +443,7 @@ impl World {
         self.snapshots.push_back((Epoch(self.epoch), self.state.clone()));
     }
 
-    /// Some checkpoints fail.
+    /// Ends the parent's checkpoint in progress, which randomly completes or fails.
     fn publish(&mut self) -> Checked {
         if self.one_in(4) {
             self.snapshots.pop_front();
@@ -479,7 +481,7 @@ impl World {
         self.check_rows()
     }
 
-    /// Without faults, every row must arrive and be deleted at the site.
+    /// Runs on without faults, and checks that every row arrives and is deleted at the site.
     fn settle(&mut self) -> Checked {
         self.faults = false;
         let last = self.sites.len() - 1;

@@ -40,17 +40,18 @@ const VERSION: u32 = 1;
 /// Interval at which the free space is measured for the metrics.
 const LOOK_MS: u64 = 1000;
 
-/// After this time without a shortage the next one is logged again.
+/// After this time without a shortage of space, the next shortage is logged again.
 const QUIET_MS: u64 = 60_000;
 
-/// The sink's checkpointed state. The identity is needed if the job resumes on a machine without the log.
+/// The bridge sink's checkpointed state. It includes the log's identity, which is needed if the job resumes on a
+/// machine without the log.
 #[derive(Debug, Serialize, Deserialize)]
 struct Position {
     version: u32,
     log: u64,
     end: u64,
     identity: StreamIdentity,
-    /// The end of the records that the parent site had acknowledged, and since when the oldest other row has waited.
+    /// The end of the records that the parent site had acknowledged, and since when the oldest unacknowledged row has waited.
     #[serde(default)]
     released: u64,
     #[serde(default)]
@@ -61,29 +62,30 @@ struct Position {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BridgeInputEnd {
     No,
-    /// The job will not be started again: rows are published when the parent site has them.
+    /// The job will not be started again, so rows count as published only once the parent site has them.
     ForGood,
     /// The job was stopped, and another one may continue the log.
     Stopped,
-    /// The site's part of a job was stopped. It ends when the parent site has all its rows.
+    /// The site's part of a job that is split across sites was stopped. It ends when the parent site has all its rows.
     Delivers,
 }
 
+/// The sending end of a bridge: a transactional sink that stores rows in a local log until the parent site has them.
 pub struct BridgeSink {
     /// The table's name, for messages.
     name: String,
     /// The directory of the log and the identity file.
     directory: PathBuf,
-    /// The sink belongs to the site's part of a job.
+    /// The sink belongs to the site's part of a job that is split across sites, not to a bridge that the user declared.
     is_part: bool,
-    /// See [`SubtaskContext::last`].
+    /// Set when the job cannot be resumed after this deployment; see [`SubtaskContext::last`].
     last: Arc<AtomicBool>,
     journal: DurableLog<JournalDirectory>,
     packer: ChunkEncoder,
     /// Rows that are not in the log yet.
     waiting: Vec<RecordBatch>,
     waiting_bytes: usize,
-    /// The ends of unfinished checkpoints in the log.
+    /// For each unfinished checkpoint: its epoch, and the end of the log at its barrier.
     prepared: VecDeque<(Epoch, u64)>,
     ended: BridgeInputEnd,
     /// The current event time, and the last one written to the log.
@@ -92,7 +94,7 @@ pub struct BridgeSink {
     bytes: u64,
     unacknowledged: BacklogTracker,
     rate: HourlyWriteRate,
-    /// Counts dropped rows. None: the job waits when there is no space.
+    /// Counts rows that were deleted unsent to free space. None: rows are never dropped, and the job waits for space instead.
     dropped: Option<DroppedRecords>,
     limit_bytes: u64,
     room: DiskBudget,
@@ -100,14 +102,14 @@ pub struct BridgeSink {
     held_bytes: u64,
     /// Free space for waiting rows at the last measurement.
     free_bytes: u64,
-    /// Bytes since the last barrier, and the number at which a checkpoint is requested.
+    /// Bytes written since the last barrier, and the threshold at which an early checkpoint is requested.
     fresh_bytes: u64,
     fresh_bytes_max: u64,
     /// A checkpoint was requested, and its barrier has not arrived.
     asked: bool,
     /// When space last ran out.
     short_ms: Option<u64>,
-    /// New rows belong to an unfinished checkpoint.
+    /// A barrier is being handled: the rows written now are needed to finish its checkpoint.
     at_barrier: bool,
     /// Reports that rows wait because the log or the disk is full.
     shortage: StallReporter,
@@ -184,7 +186,8 @@ impl BridgeSink {
             BridgeSender::new(&options.stream, &options.site, identity.generation, identity.starts.clone(), end);
         let dropped = DroppedRecords::read(directory, end)?;
         let progress = Arc::new(SharedProgress::new(end, released, journal.first(), dropped.silent(), identity));
-        // All parts of a job run compatible versions. The other end of a manual bridge may be older.
+        // The parts of one job run compatible versions, so they use the newer column-wise encoding. The other end of a
+        // user-declared bridge may be older.
         let form = if options.address.is_empty() { ChunkEncoding::Columns } else { ChunkEncoding::Message };
         let now_ms = place.now_ms.max(0) as u64;
         let (first, mut unacknowledged) = (released.max(journal.first()), BacklogTracker::default());
@@ -255,7 +258,8 @@ impl BridgeSink {
         Ok(())
     }
 
-    /// `bytes`: size of the next chunk. `released`: the end of the records that the parent site has.
+    /// Decides what to do about a lack of space. `bytes`: size of the next chunk. `released`: the end of the records
+    /// that the parent site has.
     fn remedy(&self, lack: ExhaustedSpace, bytes: u64, released: u64) -> ShortageRemedy {
         let committed = self.progress.committed();
         let shortage = LogShortage {
@@ -277,9 +281,12 @@ impl BridgeSink {
         let before = dropped.rows;
         dropped.add(&mut JournalReader::new(self.directory.join("log")), first.max(released), end, released);
         if let Err(error) = dropped.write(&self.directory) {
-            tracing::warn!("{}: the count of its dropped rows is written later: {error}", self.name);
+            tracing::warn!(
+                "{}: the count of its dropped rows cannot be saved now, and will be saved later: {error}",
+                self.name
+            );
         }
-        // Logged each time the number has doubled, not for each file.
+        // Log only when the count of dropped rows has doubled, not for each deleted file.
         if dropped.rows >= (2 * before).max(1) {
             tracing::warn!(
                 "{}: there is no free space; its oldest rows are deleted unsent, {} so far",
@@ -295,7 +302,7 @@ impl BridgeSink {
         Ok(())
     }
 
-    /// Reports a shortage. It is logged once, even if space becomes free in between.
+    /// Reports that space has run out. Shortages in quick succession are logged only once.
     fn report_shortage(&mut self, lack: ExhaustedSpace) {
         let (kind, what) = match (lack, self.is_part) {
             (ExhaustedSpace::Share | ExhaustedSpace::Disk, _) => (SubtaskStallKind::Disk, self.room.shortage()),
@@ -360,8 +367,8 @@ impl BridgeSink {
                 ShortageRemedy::Fail => {
                     let option = if self.is_part { "offline.max-size" } else { "log.max-size" };
                     return Err(Error::invalid(format!(
-                        "{}: '{option}' is less than the rows between two checkpoints; make it larger, or the checkpoints more \
-                         frequent",
+                        "{}: '{option}' is too small for the rows between two checkpoints; make it larger, \
+                         or the checkpoints more frequent",
                         self.name
                     )));
                 }
@@ -378,7 +385,7 @@ impl BridgeSink {
     }
 
     fn floor(&mut self, released: u64) {
-        // Deleting a file that failed is retried on the next call.
+        // If a file cannot be deleted, the next call retries.
         if let Err(error) = self.journal.floor(released) {
             tracing::warn!("{}: a file of its log cannot be deleted: {error}", self.name);
         }
@@ -417,7 +424,7 @@ impl Sink for BridgeSink {
         if batch.num_rows() == 0 {
             return Ok(());
         }
-        // Slices share their buffers.
+        // Count only the batch's own rows: a sliced array shares larger buffers.
         let bytes = batch.columns().iter().filter_map(|column| column.to_data().get_slice_memory_size().ok());
         self.waiting_bytes += bytes.sum::<usize>();
         self.waiting.push(batch.clone());
@@ -461,8 +468,8 @@ impl Sink for BridgeSink {
         Ok(())
     }
 
-    /// Rows count as published when they may be sent. After its last rows the job is not started again, so then they
-    /// must reach the parent site first.
+    /// Rows normally count as published once they may be sent. After the end of the input the job is not started again,
+    /// so the last rows count as published only when the parent site has them.
     fn published(&mut self) -> Result<PublishProgress> {
         self.progress.check()?;
         self.floor(self.progress.released());
@@ -508,8 +515,8 @@ impl Sink for BridgeSink {
         self.fresh_bytes > self.fresh_bytes_max && !std::mem::replace(&mut self.asked, true)
     }
 
-    /// If the task waits because of this method, and not in `write`, checkpoints continue. They allow rows to be sent
-    /// or deleted, and other sinks to publish.
+    /// Whether the task should hold back rows for lack of space. While it waits here instead of in `write`, checkpoints
+    /// continue, which allow rows to be sent or deleted, and other sinks to publish.
     fn lacks_space(&mut self) -> Result<bool> {
         let next_bytes = (self.waiting_bytes + CHUNK_BYTES / 2) as u64;
         loop {
@@ -532,7 +539,7 @@ impl Sink for BridgeSink {
                     self.floor(released);
                     return Ok(true);
                 }
-                // Wait only once enough was written to request a checkpoint.
+                // Only a checkpoint can free space, so wait only once enough was written to request one.
                 ShortageRemedy::TakeKept | ShortageRemedy::Fail => self.fresh_bytes > self.fresh_bytes_max,
             };
             if !waits {

@@ -22,10 +22,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// A site that lags by at most this much has caught up. A site that joins has the same time to report its event time.
 const NEAR_MS: i64 = 60_000;
 
-/// A site that has held back the others for this long is reported to the user.
+/// A site that has held back event time for this long is reported to the user.
 const LONG_MS: i64 = 600_000;
 
-/// Largest number of sites in a report.
+/// Maximum number of absent sites that are reported to the user.
 const REPORTED_MAX: usize = 100;
 
 /// The checkpointed event-time state of one site.
@@ -48,7 +48,7 @@ pub struct SiteTimeSnapshot {
     /// `behind`, which is set as well.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     joins: bool,
-    /// The site holds back the watermark of a detached input, which the job's other inputs do not wait for.
+    /// The site counts only for the watermark of its own input, which is detached: the job's other inputs do not wait for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     apart: bool,
 }
@@ -65,7 +65,7 @@ pub struct SiteLinkStatus {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct SitePartition {
-    /// The partition number. None: the partition is closed.
+    /// The number of the site's partition in the source. None: the partition is closed.
     number: Option<usize>,
     kept: SiteTimeSnapshot,
     /// Everything that the site has sent was read. A site whose last report was idle counts as idle only then: if it
@@ -73,7 +73,7 @@ struct SitePartition {
     is_read: bool,
     /// When the site joined a running job. None: it has reported its event time since.
     joined_ms: Option<i64>,
-    /// When the site was found to lag far behind after joining, and the event time of the other sites at that moment.
+    /// When the site was found to lag far behind after joining the job, and the event time of the other sites at that moment.
     late: Option<(i64, i64)>,
     /// An earlier measurement of the site's lag: when it was taken, and the lag.
     lag: Option<(i64, i64)>,
@@ -81,15 +81,15 @@ struct SitePartition {
     reported: (Option<i64>, bool),
     /// Rows that were read since the site's last report of event time.
     fresh: u64,
-    /// Event time has passed the site, which has not caught up since.
+    /// The job's event time has advanced past this site, which has not caught up since.
     returns: bool,
-    /// The event time that the site has to reach.
+    /// The event time that a lagging site has to reach to count as caught up.
     passed_ms: Option<i64>,
     /// The site has never sent anything.
     is_new: bool,
     /// Late rows of the site that were not reported yet.
     overdue: u64,
-    /// When late rows were last reported, and their number since the site has returned.
+    /// When late rows of the site were last reported, and how many it has sent since it reconnected.
     came_late: Option<(i64, u64)>,
 }
 
@@ -99,7 +99,7 @@ impl SitePartition {
         self.number.is_some() && !self.kept.behind
     }
 
-    /// Counts the rows of a returning site. `passed_ms`: event time of the other sites.
+    /// Counts the late rows of a site that has reconnected behind the others. `passed_ms`: event time of the other sites.
     fn count(&mut self, passed_ms: Option<i64>, now_ms: i64) {
         let rows = std::mem::take(&mut self.fresh);
         if !self.returns {
@@ -136,16 +136,17 @@ impl SitePartition {
     }
 }
 
+/// Tracks the event time of each site of a bridge source, and produces the partition and watermark events for its task.
 pub struct SiteWatermarks {
     partitions: BTreeMap<String, SitePartition>,
-    /// The sites' watermarks are used, because the table declares none.
+    /// The watermarks that the sites send are used, because the table declares no WATERMARK.
     hears: bool,
     /// Events that the task has not polled yet.
     said: VecDeque<PollResult>,
     /// The merged watermark, as the task computes it.
     reached: WatermarkMerger,
     absences: OfflineSites,
-    /// Sites that appear after this time join a running job.
+    /// The end of the job's startup period. A site that first appears later is treated as joining a running job.
     settled_ms: i64,
     /// No partition is open, and this input was reported to the task as idle.
     rests: bool,
@@ -232,7 +233,7 @@ impl SiteWatermarks {
         self.open(site);
     }
 
-    /// Opens a partition for the site, with the lowest free number.
+    /// Opens a source partition for the site, with the lowest free partition number.
     fn open(&mut self, site: &str) {
         let taken: BTreeSet<usize> = self.partitions.values().filter_map(|partition| partition.number).collect();
         let number = (0..).find(|number| !taken.contains(number)).unwrap_or_default();
@@ -295,7 +296,7 @@ impl SiteWatermarks {
             }
             let (since_ms, before_ms) = *partition.lag.get_or_insert((now_ms, lag_ms));
             let is_time = now_ms.saturating_sub(since_ms) >= LONG_MS;
-            // The site does not catch up, because its clock is wrong or its rows always arrive late.
+            // Detects a site that will never catch up, because its clock is wrong or its rows always arrive late.
             let stays = is_time && lag_ms >= before_ms && self.absences.may_wait(lag_ms);
             if is_time {
                 partition.lag = Some((now_ms, lag_ms));
@@ -311,8 +312,9 @@ impl SiteWatermarks {
         self.report(site);
     }
 
-    /// A detached input holds back event time again when one of its sites is near the other inputs, or when no old rows
-    /// are left. Sites that still lag far behind then have to catch up on their own.
+    /// Reattaches a detached input, so that the job's other inputs wait for it again. That happens when one of its
+    /// sites is near their event time, or when no old rows are left. Sites that still lag far behind then have to catch
+    /// up on their own.
     fn catch_up(&mut self, is_near: bool, others_ms: Option<i64>) {
         let is_read =
             || self.partitions.values().filter(|partition| partition.counts()).all(|partition| partition.is_read);

@@ -49,6 +49,7 @@ struct SitePosition {
     lane: SiteTimeSnapshot,
 }
 
+/// The receiving end of a bridge: a replayable source with one partition for each sending site.
 pub struct BridgeSource {
     table: String,
     stream: String,
@@ -60,7 +61,7 @@ pub struct BridgeSource {
     /// The metrics of the job's other inputs.
     others: Vec<Arc<OperatorMetrics>>,
     clock: ProcessingClock,
-    /// A checkpoint was requested.
+    /// The source has already requested an early checkpoint.
     asked: bool,
     hub: SharedReceiverHub,
     /// Either the source's own listener or its registration with the shared service.
@@ -80,9 +81,9 @@ impl BridgeSource {
             let position: Position = serde_json::from_slice(blob).corrupt(|| "position of a bridge".into())?;
             check_version("a bridge", position.version, VERSION)?;
             if position.stream != options.stream && options.listen.is_empty() {
-                // The savepoint belongs to another job, whose sites have ended their part.
+                // The savepoint belongs to another job, whose parts at the sites have ended, so its read positions do not apply.
                 tracing::info!(
-                    "stream '{}' starts from scratch: the checkpoint has '{}'",
+                    "stream '{}' starts from scratch: the checkpoint belongs to stream '{}'",
                     options.stream,
                     position.stream
                 );
@@ -159,7 +160,7 @@ impl BridgeSource {
         reached.filter(|reached| !matches!(*reached, i64::MIN | END_OF_TIME)).max()
     }
 
-    /// Rows that do not fit this table stay at their site, and do not hold up other sites.
+    /// Rejects a chunk whose rows do not fit this table. They stay at their site, and do not hold up other sites.
     fn refuse(&mut self, site: &str, chunk: &ReceivedChunk, from: u64, error: &Error) {
         let (table, first, last) = (&self.table, chunk.first.max(from), chunk.end - 1);
         let what = format!("table \"{table}\" cannot take rows {first} to {last}, which wait at the site: {error}");
@@ -207,7 +208,7 @@ impl Source for BridgeSource {
         let Some(site) = site else { return Ok(PollResult::Wait(WAIT_MS)) };
         self.last.clone_from(&site);
         let Some(number) = self.partitions.number(&site) else {
-            // The site was deleted, or its input had ended.
+            // Reopen the site's partition, which was closed because the site was deleted or its input had ended.
             self.partitions.meet(&site, now_ms);
             return Ok(self.partitions.next_event().unwrap_or(PollResult::Wait(WAIT_MS)));
         };
@@ -251,7 +252,7 @@ impl Source for BridgeSource {
 
     fn snapshot(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
         let hub = self.hub.clone();
-        // Locked for both steps, so that no message of a site is handled between them.
+        // Hold the lock across the following steps, so that no message of a site is handled between them.
         let mut hub = lock(&hub);
         self.meet(&hub.receiver);
         let position = self.position_at(&hub.receiver)?;
@@ -265,7 +266,7 @@ impl Source for BridgeSource {
         Ok(())
     }
 
-    /// A new site starts to send when a checkpoint includes it.
+    /// Requests a checkpoint for a new site, which may send only once a checkpoint includes it.
     fn wants_checkpoint(&mut self) -> bool {
         let wants = lock(&self.hub).receiver.wants_checkpoint();
         wants && !std::mem::replace(&mut self.asked, true)

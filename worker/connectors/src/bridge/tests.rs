@@ -37,7 +37,7 @@ fn rows(numbers: impl IntoIterator<Item = i64>) -> RecordBatch {
     RecordBatch::try_new(schema().to_arrow(), vec![column]).expect("the column matches")
 }
 
-/// `'offline.max-hold'`.
+/// The value of `'offline.max-hold'`: how long event time waits for an offline site.
 const HOLD_MS: i64 = 60_000;
 
 /// How the two ends of the bridge find each other.
@@ -55,7 +55,7 @@ impl Rendezvous {
         Rendezvous { address: port.address.to_string(), bridges: BridgeRegistry::default(), _kept: (Some(port), None) }
     }
 
-    /// Both ends are in one process, whose service stands in for a coordinator.
+    /// Both ends are in one process, whose bridge gRPC service stands in for a coordinator.
     fn service() -> Rendezvous {
         let (client, server) = ef_tls::inside();
         let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(client), vec!["http://coordinator".into()])));
@@ -332,7 +332,7 @@ fn full_log_drops_its_oldest_rows_and_both_ends_count_them() {
             sink.write(&rows((written..written + ROWS).map(incompressible))).expect("there is always room");
             written += ROWS;
             complete(sink, epoch - 1);
-            // A record that is not a row.
+            // Write a log record that holds only a watermark.
             sink.on_watermark(epoch as i64);
             let blob = complete(sink, epoch);
             if written == 40 * ROWS {
@@ -344,7 +344,7 @@ fn full_log_drops_its_oldest_rows_and_both_ends_count_them() {
     let (epoch, blob) = fill(&mut sink, 50).expect("forty pieces");
     let dropped = sink.backlog().expect("it has a log").dropped_rows as i64;
     assert!(dropped > 10 * ROWS && dropped % ROWS == 0, "{dropped} of 6 MB into 4");
-    // The count outlives the process.
+    // The count of dropped rows survives a restart.
     drop(sink);
     let mut sink = open(&options, &schema(), &at, directory.path(), Some((epoch, &blob))).expect("it goes on");
     assert_eq!(sink.backlog().expect("it has a log").dropped_rows as i64, dropped);
@@ -384,7 +384,7 @@ fn ends_without_an_address_meet_through_the_process_and_event_time_crosses() {
     let mut sink = below(&at, directory.path(), None).expect("it opens");
     sink.on_watermark(100);
     write(&mut sink, 1, 0..5);
-    // Rows that have waited for a source.
+    // The rows were written before any source existed.
     let mut above = Above::open(&at, BridgeGapPolicy::Fail, &[]);
     above.read(|above| above.times == [Some(100)]).expect("they come");
     assert_eq!(above.rows, [0, 1, 2, 3, 4]);
@@ -502,12 +502,12 @@ fn site_offline_for_too_long_stops_holding_back_event_time() {
     };
     wait(&mut above, HOLD_MS / 2);
     assert_eq!(above.times.last(), Some(&Some(300)), "it is waited for");
-    // The waiting time continues from its checkpointed value.
+    // The time waited for the offline site continues from its checkpointed value.
     let position = above.checkpoint();
     drop(above);
     let mut above = Above::open(&at, BridgeGapPolicy::Continue, &[position]);
     above.read(|above| above.times == [Some(100), Some(300)]).expect("as it was");
-    // The waiting time counts while the other site is connected.
+    // The wait for the offline site counts while the other site is connected.
     write(&mut b, 3, 2..3);
     above.read(|above| above.rows == [2]).expect("it is");
     wait(&mut above, HOLD_MS * 2 / 3);

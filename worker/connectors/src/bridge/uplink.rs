@@ -28,10 +28,10 @@ const CONNECT: Duration = Duration::from_secs(10);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// How often a sink without space checks again.
+/// Interval at which a sink that waits for free space checks again.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Number of different errors that are logged before one is repeated.
+/// Maximum number of distinct connection errors that are remembered so that each is logged only once.
 const REASONS: usize = 16;
 
 /// State shared by the sink's task and the sender's thread.
@@ -48,9 +48,9 @@ struct State {
     committed: u64,
     released: u64,
     first: u64,
-    /// Deleted records that were not rows, see [`Dropped`](super::dropped::Dropped).
+    /// Ranges of deleted records that were not rows, see [`DroppedRecords`](super::dropped::DroppedRecords).
     silent: Vec<Span>,
-    /// The identity as it is on the disk.
+    /// The log's identity as it is stored on disk.
     identity: StreamIdentity,
     /// The task was cancelled: no call waits for space any more.
     left: bool,
@@ -112,7 +112,7 @@ impl SharedProgress {
         lock(&self.state).released
     }
 
-    /// The oldest record of the log, and the end of those that may be sent.
+    /// The log's oldest record, and the end of the committed records, which may be sent.
     fn holds(&self) -> (u64, u64) {
         let state = lock(&self.state);
         (state.first, state.committed)
@@ -146,13 +146,14 @@ impl SharedProgress {
     }
 }
 
+/// The thread of a bridge sink that connects to the parent site and sends the committed chunks of the log.
 pub struct BridgeUplink {
     /// The table's name, for messages.
     pub name: String,
     pub above: ParentEndpoint,
     pub share: RateLimitShare,
     pub progress: Arc<SharedProgress>,
-    /// Reports the state of the parent site. A disconnected one does not stop the job: its rows wait on the disk.
+    /// Reports whether the parent site is reachable. The job keeps running without it, and rows wait on the disk.
     pub server: StallReporter,
     pub sender: BridgeSender,
     pub reader: JournalReader,
@@ -236,7 +237,7 @@ impl BridgeUplink {
         Up { body: Some(Body::Hello(Hello { silent: lock(&self.progress.state).silent.clone(), ..hello })) }
     }
 
-    /// Runs one connection to its end. `resumed`: whether rows could be sent.
+    /// Runs one connection to the parent site until it ends. `resumed` is set once rows could be sent on it.
     async fn talk(&mut self, url: &str, resumed: &mut bool) -> std::result::Result<Infallible, DisconnectReason> {
         let endpoint = Endpoint::from_shared(url.to_owned()).invalid(|| format!("address `{url}`"))?;
         let endpoint = endpoint.connect_timeout(CONNECT).tcp_nodelay(true);
@@ -251,7 +252,7 @@ impl BridgeUplink {
             }
             None => DisconnectReason::ForNow(status.message().to_owned()),
         };
-        // The state machine limits what is sent. Two messages are enough to keep the connection busy.
+        // The sender state machine limits the data in flight, so a channel of two messages is enough to keep the connection busy.
         let (up, messages) = mpsc::channel(2);
         let (mut first, mut committed) = self.progress.holds();
         // The Hello reports the backlog, including rows committed since the last connection.
@@ -270,7 +271,7 @@ impl BridgeUplink {
                 match action {
                     Action::Say(hello) => {
                         waits = None;
-                        // The call has ended, and its answer has the reason.
+                        // If sending fails, the gRPC call has ended, and its response has the reason.
                         if up.send(self.hello(hello)).await.is_err() {
                             break;
                         }
@@ -283,7 +284,8 @@ impl BridgeUplink {
                             Ok(chunk) => {
                                 waits = Some((ChunkHeader::read(&chunk).map_or(next, |head| head.end()), chunk))
                             }
-                            // The record was deleted to free space, which the sender learns next.
+                            // The record was deleted to free space. The sender state machine is notified of that in the
+                            // next step.
                             Err(_) if lock(&self.progress.state).first > next => {}
                             Err(error) => return Err(error.into()),
                         }
@@ -291,9 +293,14 @@ impl BridgeUplink {
                     Action::Keep { generation, starts } => {
                         let identity = StreamIdentity { generation, starts, ..self.progress.identity() };
                         match identity.write(&self.directory) {
-                            // Only older starts were removed: on a full disk this can be saved later.
+                            // Only old job starts were removed from the log's history, so on a full disk saving the
+                            // identity can wait.
                             Err(error) if self.progress.identity().generation == generation => {
-                                tracing::warn!("{}: its identity is written later: {error}", self.name);
+                                tracing::warn!(
+                                    "{}: the identity file of its log cannot be saved now, and will be saved \
+                                 later: {error}",
+                                    self.name
+                                );
                             }
                             written => written.map_err(DisconnectReason::Forever)?,
                         }
@@ -307,7 +314,10 @@ impl BridgeUplink {
                         self.progress.released.notify_all();
                     }
                     Action::Gap(next) => {
-                        let what = format!("it requests row {next}, but the log begins after it; see 'on-gap' there");
+                        let what = format!(
+                            "the parent site requests row {next}, which is no longer in the log; see 'on-gap' at \
+                         the parent site"
+                        );
                         return Err(DisconnectReason::ForNow(what));
                     }
                     Action::Fenced(generation) => {
@@ -336,8 +346,8 @@ impl BridgeUplink {
                 }
                 answer = answers.message() => match answer.map_err(refused)? {
                     Some(Down { answer: Some(answer) }) => actions.extend(self.sender.step(Event::Answered(answer))),
-                    Some(Down { answer: None }) => return Err(DisconnectReason::ForNow("it has sent an answer that this version does not know".into())),
-                    None => return Err(DisconnectReason::ForNow("it has ended the connection".into())),
+                    Some(Down { answer: None }) => return Err(DisconnectReason::ForNow("the parent site has sent an answer that this version does not know".into())),
+                    None => return Err(DisconnectReason::ForNow("the parent site has ended the connection".into())),
                 },
                 () = self.progress.changed.notified() => {}
             }

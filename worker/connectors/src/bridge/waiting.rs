@@ -16,6 +16,7 @@ struct BacklogSample {
     bytes: u64,
 }
 
+/// Estimates the rows and bytes in a site's log that wait for the parent site, and the age of the oldest.
 #[derive(Debug, Default)]
 pub struct BacklogTracker {
     moments: VecDeque<BacklogSample>,

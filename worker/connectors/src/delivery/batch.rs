@@ -30,6 +30,7 @@ pub(crate) trait PayloadBuilder: Send {
     }
 }
 
+/// A sink that buffers rows, and hands them to its delivery thread by size, by age or at a barrier.
 pub(crate) struct BatchSink<G: PayloadBuilder> {
     pub gather: G,
     pub outbox: DeliveryQueue<G::Parcel>,

@@ -11,9 +11,15 @@
 
 #[cfg(any(feature = "redis", feature = "http"))]
 mod batch;
-#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "the planner only checks them"))]
+#[cfg_attr(
+    not(feature = "http"),
+    allow(dead_code, reason = "without this feature, options are only validated by the planner")
+)]
 pub(super) mod names;
-#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "the planner only checks them"))]
+#[cfg_attr(
+    not(feature = "http"),
+    allow(dead_code, reason = "without this feature, options are only validated by the planner")
+)]
 pub(super) mod options;
 #[cfg(any(feature = "redis", feature = "http"))]
 mod outbox;

@@ -27,7 +27,7 @@ pub struct WebOptionNames {
     pub request: OptionSpec,
 }
 
-/// The option names of the `http` sink, in the same order.
+/// The names that the `http` sink uses for the shared options of web sinks.
 pub const NAMES: WebOptionNames = WebOptionNames {
     rows: OptionSpec::new(
         "sink.batch.max-rows",
@@ -65,7 +65,10 @@ pub const NAMES: WebOptionNames = WebOptionNames {
 
 /// The address, login, batching and retry options that all sinks for web services have.
 #[derive(Clone, Debug)]
-#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "the planner only checks them"))]
+#[cfg_attr(
+    not(feature = "http"),
+    allow(dead_code, reason = "without this feature, options are only validated by the planner")
+)]
 pub struct WebSinkOptions {
     pub url: SecretTemplate,
     pub login: Option<(String, SecretTemplate)>,
@@ -89,7 +92,7 @@ impl WebSinkOptions {
         let bytes = names
             .bytes
             .get(options, |text| parse_memory_bytes(text).filter(|bytes| (1..=BYTES_MAX).contains(bytes)))?;
-        // A timeout of 0 would leave no time for a response.
+        // Reject a timeout of 0, which would leave no time for a response.
         let timeout = |options: &mut TableOptions, opt: &OptionSpec| {
             opt.get(options, |text| parse_duration_ms(text).filter(|ms| *ms > 0))
         };

@@ -213,7 +213,11 @@ impl<C: DeliveryClient> DeliveryThread<C> {
             let (why, after_ms) = match self.carrier.carry(parcel) {
                 DeliveryOutcome::Delivered => {
                     if attempts.failures > 0 {
-                        tracing::info!("{}: delivered again, after {} failed attempts", self.name, attempts.failures);
+                        tracing::info!(
+                            "{}: delivery has resumed after {} failed attempts",
+                            self.name,
+                            attempts.failures
+                        );
                     }
                     return Ok(());
                 }

@@ -75,7 +75,7 @@ pub(crate) trait RequestRowEncoder: Send {
         None
     }
 
-    /// Whether the next row replaces this one, so that a request must not end between them.
+    /// Whether the next row replaces this one, as +U does after -U. A request must not end between the two.
     fn is_replaced(&self, _: &Self::Batch<'_>, _row: usize) -> bool {
         false
     }

@@ -50,6 +50,7 @@ pub trait WebService: Send + 'static {
     fn judge(&mut self, parcel: &mut Self::Parcel, answer: &WebResponse) -> DeliveryOutcome;
 }
 
+/// Delivers payloads to a web service over HTTP. `S` builds the request bodies and interprets the responses.
 pub struct WebClient<S> {
     service: S,
     target: WebTarget,
@@ -75,6 +76,7 @@ pub struct WebResponse {
     masks: SecretMasks,
 }
 
+/// The meaning of an HTTP status for a delivery: success, retry, redirect or permanent rejection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StatusClass {
     Delivered,
@@ -102,7 +104,7 @@ impl WebResponse {
         self.masks.hide(&String::from_utf8_lossy(words))
     }
 
-    /// A message for users with the request, the status and `words`.
+    /// A message for users with the request, the response status and the explanation in `words`.
     pub fn describe(&self, words: &str) -> String {
         let colon = if words.is_empty() { "" } else { ": " };
         format!("{}: {}{colon}{words}", self.at, self.status)

@@ -12,6 +12,7 @@ use arrow_array::RecordBatch;
 use ef_proto::connector::TableFormat;
 use ef_proto::schema::{RowKind, Schema};
 
+/// Encodes a row as one item of an Elasticsearch bulk request: its action line and its document.
 pub struct BulkActionEncoder {
     index: NameTemplate,
     /// Positions of the PRIMARY KEY's columns.
@@ -25,6 +26,7 @@ pub struct BulkActionEncoder {
     plain: Vec<u8>,
 }
 
+/// A batch whose rows are already encoded as JSON documents, ready to become items of a bulk request.
 pub struct PreparedDocuments<'a> {
     views: Vec<TypedColumnView<'a>>,
     kinds: Option<Vec<RowKind>>,

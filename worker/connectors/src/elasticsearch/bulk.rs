@@ -41,7 +41,7 @@ struct Bulk {
 impl WebService for Bulk {
     type Parcel = EncodedRows;
 
-    /// Large, because each item may have an error reason.
+    /// Maximum bytes read of a bulk response. Large, because each item may have an error reason.
     const ANSWER_BYTES: usize = 16 << 20;
 
     fn body(&self, rows: &EncodedRows, _: &mut HeaderMap) -> Bytes {

@@ -66,7 +66,10 @@ pub static ABOUT: ConnectorInfo = ConnectorInfo {
     metadata: &[],
 };
 
-#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "the planner only checks them"))]
+#[cfg_attr(
+    not(feature = "http"),
+    allow(dead_code, reason = "without this feature, options are only validated by the planner")
+)]
 pub struct ElasticsearchOptions {
     pub common: WebSinkOptions,
     /// The `'index'` option as the user wrote it.

@@ -113,7 +113,7 @@ impl HttpBodyBuilder {
 
 struct IdempotencyKeys {
     job: u64,
-    /// Replaces `job` in keys until the first barrier, if the job started without a checkpoint.
+    /// Used in idempotency keys instead of `job` until the first barrier, if the job started without a checkpoint.
     start: Option<u64>,
     subtask: u32,
     /// The epoch of the last barrier.

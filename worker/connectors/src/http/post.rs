@@ -15,9 +15,11 @@ use ef_proto::connector::{HttpBody, HttpMethod, HttpSinkOptions, OnClientError};
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Method, StatusCode};
 
-/// With the backoff this is about three minutes, longer than a service takes to process one request.
+/// Maximum retries of a request after status 409. With the backoff they last about three minutes, longer than a service
+/// takes to process one request.
 const CONFLICTS_MAX: u32 = 26;
 
+/// The part of the `http` sink that builds each request and decides what its response means.
 pub struct WebhookService {
     idempotency_header: Option<HeaderName>,
     on_client_error: OnClientError,

@@ -15,6 +15,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 
+/// Encodes the rows of the `http` sink, and buffers them until a request body is full.
 pub struct HttpSinkBuffer {
     encoder: Box<dyn RowEncoder>,
     /// Encoded rows, and where each ends. The buffers are reused.

@@ -35,7 +35,8 @@ pub fn ok() -> MockResponse {
     MockResponse::Responds(200, "", String::new())
 }
 
-/// Starts the service. Returns its address and the requests that it receives. `does` gets the number of the request.
+/// Starts the mock service. Returns its address and the requests that it receives. `does` chooses each response, given
+/// the request's number.
 pub fn service(
     does: impl Fn(usize, &ReceivedRequest) -> MockResponse + Send + Sync + 'static,
 ) -> (String, Receiver<ReceivedRequest>) {

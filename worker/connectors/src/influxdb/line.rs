@@ -32,7 +32,7 @@ impl LineProtocolEncoder {
         let names: Vec<String> = schema.fields.iter().map(|field| field.name.clone()).collect();
         let key = |at: usize| {
             let mut key = Vec::new();
-            // Names have no backslash.
+            // This cannot fail: column names with a backslash were rejected earlier.
             write_plain(names[at].as_bytes(), b",= ", None, &mut key).expect("`check` has seen it");
             key.push(b'=');
             key

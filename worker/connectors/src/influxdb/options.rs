@@ -64,7 +64,10 @@ pub static ABOUT: ConnectorInfo = ConnectorInfo {
 };
 
 /// The parsed options of an InfluxDB table.
-#[cfg_attr(not(feature = "http"), allow(dead_code, reason = "the planner only checks them"))]
+#[cfg_attr(
+    not(feature = "http"),
+    allow(dead_code, reason = "without this feature, options are only validated by the planner")
+)]
 pub struct InfluxDbOptions {
     pub common: WebSinkOptions,
     pub measurement: NameTemplate,
@@ -188,7 +191,7 @@ impl LineProtocolDialect {
     ];
 }
 
-/// A DOUBLE represents every number with this many digits exactly.
+/// A DOUBLE represents every decimal number of up to this many digits without loss.
 const DIGITS_MAX: u8 = 15;
 
 /// Whether a column can be a tag or a field. Err: what is wrong with it.

@@ -74,7 +74,7 @@ impl WebService for Points {
 #[derive(Debug, PartialEq, Eq)]
 enum RejectedRows {
     Row(usize),
-    /// This many rows were rejected, and the others are written.
+    /// The server has rejected this many rows, and has written the others.
     Count(u64),
     Unknown,
 }
@@ -83,7 +83,7 @@ enum RejectedRows {
 /// all versions of InfluxDB `partial write: … dropped=2`.
 fn blame(rows: &EncodedRows, body: &[u8]) -> RejectedRows {
     let parsed_body: Value = serde_json::from_slice(body).unwrap_or_default();
-    // Line numbers do not count line breaks inside strings.
+    // The server's line numbers do not count line breaks inside strings.
     let line =
         parsed_body["line"].as_u64().or_else(|| parsed_body["data"][0]["line_number"].as_u64()).unwrap_or_default();
     if (1..=rows.rows()).contains(&line) {

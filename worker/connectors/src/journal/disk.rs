@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+/// The file operations that a `DurableLog` needs, so that tests can substitute a simulated disk.
 pub trait JournalStorage {
     /// Names of all files.
     fn list(&self) -> io::Result<Vec<String>>;
@@ -80,7 +81,7 @@ impl JournalStorage for JournalDirectory {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        // If the file has grown, its length is synced with the data.
+        // `sync_data` is enough: if the file has grown, it also syncs the new length.
         self.open.as_ref().ok_or(ErrorKind::NotConnected)?.sync_data()?;
         if let Some(name) = &self.begun {
             std::fs::rename(self.path.join(BEGUN), self.path.join(name))?;

@@ -21,7 +21,7 @@ use segment::{SegmentHead, name_of, numbers};
 use segment_index::{Action, Event, SegmentIndex};
 use std::io;
 
-/// The state machine, exported for the fleet simulation, which has its own disks.
+/// The log's segment index state machine, exported for the fleet simulation, which has its own disks.
 pub mod rules {
     pub use super::segment_index::{Action, Event, JournalSegment, SegmentIndex};
 }
@@ -34,6 +34,7 @@ pub use reader::JournalReader;
 pub use segment::id_of;
 pub use segment_index::JournalLimits;
 
+/// An append-only log of numbered records, stored in segment files on the worker's disk.
 pub struct DurableLog<D> {
     disk: D,
     index: SegmentIndex,
@@ -45,7 +46,7 @@ pub struct DurableLog<D> {
 pub enum JournalWriteResult {
     /// The chunk is durable after the next successful sync.
     Ok,
-    /// The log is full until the floor rises. Earlier chunks are not affected.
+    /// The log is full until [`DurableLog::floor`] allows old records to be deleted. Earlier chunks are not affected.
     Full,
     /// The log ends at [`DurableLog::durable`] again: all chunks since the last sync are lost.
     Failed(io::Error),
@@ -57,7 +58,8 @@ impl<D: JournalStorage> DurableLog<D> {
         Self::open_with(disk, id, size.into(), JournalSyncMode::Many, &mut |_| {})
     }
 
-    /// Like `open`, and calls `found` with the last file's header and chunks, from which the owner restores its state.
+    /// Like `open`, and calls `found` with the last file's header and chunks, from which the connector that owns the
+    /// log restores its state.
     pub fn open_with(
         mut disk: D,
         id: u64,
@@ -74,12 +76,12 @@ impl<D: JournalStorage> DurableLog<D> {
         self.id
     }
 
-    /// The oldest record, or the next one if there is none.
+    /// The number of the oldest record, or of the next one to be written if the log is empty.
     pub fn first(&self) -> u64 {
         self.index.first()
     }
 
-    /// The end of the oldest file, if all its records are below `upto` and there is another file.
+    /// The number after the last record of the oldest file, if all its records are below `upto` and it is not the only file.
     pub fn old(&self, upto: u64) -> Option<u64> {
         self.index.old(upto)
     }
@@ -104,7 +106,8 @@ impl<D: JournalStorage> DurableLog<D> {
         self.write_with(chunk, &Vec::new)
     }
 
-    /// Like `write`. `owner`: the owner's state, stored in the file header if a new file begins with this chunk,
+    /// Like `write`. `owner`: the state of the connector that owns the log, stored in the file header if a new file
+    /// begins with this chunk,
     /// because older files may be deleted. It must have an even number of bytes.
     pub fn write_with(&mut self, chunk: &[u8], owner: &dyn Fn() -> Vec<u8>) -> JournalWriteResult {
         let head = ChunkHeader::read(chunk).filter(|head| head.bytes == chunk.len() && head.count > 0);
@@ -168,8 +171,8 @@ impl<D: JournalStorage> DurableLog<D> {
         Ok(self.durable())
     }
 
-    /// Removes the chunks of a failed write. If this fails as well, the next file begins with their number and
-    /// replaces them.
+    /// Removes the chunks of a failed write. If the removal fails too, the next file begins at their first record
+    /// number and supersedes them.
     fn fall_back(&mut self) {
         for action in self.index.step(Event::Failed) {
             let _ = self.shorten(action);
@@ -187,8 +190,8 @@ impl<D: JournalStorage> DurableLog<D> {
         }
     }
 
-    /// Deletes all newer files, including those that could not be deleted before. The newest is deleted first, so that
-    /// a crash leaves no gap.
+    /// Deletes all files after `segment`, including those that could not be deleted before. The newest is deleted
+    /// first, so that a crash leaves no gap.
     fn delete_behind(&mut self, segment: Option<u64>) -> io::Result<()> {
         let files = numbers(&self.disk)?.into_iter().rev();
         for behind in files.take_while(|first| Some(*first) > segment) {
@@ -245,7 +248,7 @@ impl<D: JournalStorage> DurableLog<D> {
         Ok(())
     }
 
-    /// Continues at this number, because the disk has lost records that the owner has read.
+    /// Continues the record numbering at `next`, because the disk has lost records that the connector has already read.
     pub fn skip_to(&mut self, next: u64) {
         self.index.step(Event::Skip(next));
     }

@@ -20,7 +20,7 @@ pub enum JournalSyncMode {
 
 /// An item read from the newest file when the log is opened.
 pub enum RecoveredItem<'a> {
-    /// The owner's state in the file header.
+    /// The state that the connector which owns the log has stored in the file header.
     Head(&'a [u8]),
     Chunk(&'a [u8]),
 }
@@ -28,7 +28,7 @@ pub enum RecoveredItem<'a> {
 /// Statistics from opening a log: truncated bytes and number of files.
 #[derive(Debug, PartialEq, Eq)]
 pub struct JournalOpenReport {
-    /// Number of bytes removed from an incomplete end.
+    /// Number of bytes of an incomplete write that were removed from the end of the log.
     pub cut: u64,
     pub files: usize,
 }
@@ -76,7 +76,7 @@ pub fn open<D: JournalStorage>(
     Ok((segments, id, JournalOpenReport { cut, files: heads.len() }))
 }
 
-/// Finds the end of the last complete chunk, and ends `last` there.
+/// Scans the newest file for the end of its last complete chunk, and sets the end of `last` to it.
 fn scan<D: JournalStorage>(
     disk: &D,
     last: &mut JournalSegment,
@@ -112,8 +112,8 @@ fn scan<D: JournalStorage>(
     Ok(())
 }
 
-/// A record number greater than `expected`, if a complete chunk in these bytes proves that the records before that
-/// number were durable.
+/// Searches the bytes after a damaged chunk for a complete chunk that proves that records from `expected` on were
+/// durable. Returns the end of those records.
 fn durable_in(bytes: &[u8], expected: u64, syncs: JournalSyncMode) -> Option<u64> {
     memchr::memmem::find_iter(bytes, chunk::MAGIC).find_map(|at| {
         let head = ChunkHeader::read(&bytes[at..])?;

@@ -1,4 +1,4 @@
-//! Reads the log's files from any record on, chunk by chunk, while the [`Journal`](super::Journal) writes them.
+//! Reads the log's files from any record on, chunk by chunk, while the [`DurableLog`](super::DurableLog) writes them.
 
 use super::chunk::{self, CHUNK_HEAD, ChunkHeader};
 use super::disk;
@@ -8,6 +8,7 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
+/// Reads the chunks of a `DurableLog` from its files, possibly on another thread than the writer.
 #[derive(Debug)]
 pub struct JournalReader {
     directory: PathBuf,

@@ -9,21 +9,22 @@ use std::path::Path;
 const MAGIC: &[u8; 4] = b"EFMs";
 const VERSION: u16 = 1;
 /// Size of the fixed header: magic number, version, log id, number of the first record, and half the length of the
-/// owner's state. That state and a checksum follow.
+/// owning connector's state. That state and a checksum follow.
 const FIXED: usize = 26;
 const SUFFIX: &str = ".log";
 
-/// Largest size of the owner's state: two bytes for each packet id of MQTT.
+/// Maximum size of the connector state in a file header: two bytes for each possible MQTT packet id.
 const OWNER_MAX: usize = 2 * 65_536;
 
 /// Maximum size of a file header.
 pub const SEGMENT_FRONT: usize = FIXED + OWNER_MAX + 4;
 
+/// The header of a log's segment file: the log's id, the file's first record number, and the owning connector's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentHead {
     pub log: u64,
     pub first: u64,
-    /// The owner's state before this file, because older files may be deleted.
+    /// The owning connector's state at the start of this file. It is stored here because older files may be deleted.
     pub owner: Vec<u8>,
 }
 

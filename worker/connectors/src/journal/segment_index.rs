@@ -1,5 +1,5 @@
 //! The log's segment index: which files exist, where the next chunk is written, when the log is full, and what may be
-//! deleted. A pure state machine, `step(event) -> actions`; [`Journal`](super::Journal) executes the actions.
+//! deleted. A pure state machine, `step(event) -> actions`; [`DurableLog`](super::DurableLog) executes the actions.
 //!
 //! Rules: a record is durable only after a successful sync. After a failed write or sync the file is truncated to its
 //! durable part and never written or synced again: the kernel may have marked its pages clean, so a second sync would
@@ -10,6 +10,7 @@
 use super::open::JournalSyncMode;
 use std::collections::VecDeque;
 
+/// One file of a log: its range of records and its size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalSegment {
     /// Number of the first record, which is also the file's name.
@@ -32,6 +33,7 @@ impl From<u64> for JournalLimits {
     }
 }
 
+/// An input of the segment index: a request of the log's owner, or the result of a file operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A sealed chunk is to be written.
@@ -50,13 +52,14 @@ pub enum Event {
     Floor(u64),
     /// The oldest file was deleted.
     Deleted,
-    /// The next record gets this number, if it is higher.
+    /// The next record gets this number, unless the log has already passed it.
     Skip(u64),
 }
 
+/// A file operation or verdict that the segment index returns to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Sync, and then repeat the event.
+    /// Sync the open file, then pass the same event to the index again.
     Sync,
     /// Create a file that begins with this record, and write its header.
     Begin {
@@ -68,7 +71,7 @@ pub enum Action {
     },
     /// Append the chunk.
     Write,
-    /// The log is full: the chunk has to wait until the floor rises.
+    /// The log is full: the chunk has to wait until old records may be deleted.
     Full,
     /// A rewind was interrupted: nothing may be written.
     Refuse,
@@ -82,6 +85,7 @@ pub enum Action {
     },
 }
 
+/// The state machine that tracks a log's files, and decides where chunks are written and which files are deleted.
 #[derive(Clone, Debug)]
 pub struct SegmentIndex {
     segments: VecDeque<JournalSegment>,
@@ -228,7 +232,7 @@ impl SegmentIndex {
         self.segments.front().map_or(self.next, |segment| segment.first)
     }
 
-    /// The end of the oldest file, if all its records are below `upto` and there is another file.
+    /// The number after the last record of the oldest file, if all its records are below `upto` and it is not the only file.
     pub fn old(&self, upto: u64) -> Option<u64> {
         self.segments.get(1).map(|segment| segment.first).filter(|end| *end <= upto)
     }

@@ -38,13 +38,14 @@ struct SimDiskState {
 }
 
 impl SimDiskState {
-    /// Decides whether a call takes effect, and what it returns.
+    /// Decides whether a file operation takes effect, and whether it reports an error.
     fn fate(&mut self) -> (bool, io::Result<()>) {
         let Some(rng) = &mut self.flaky else { return (true, Ok(())) };
         if rng.random_bool(0.9) { (true, Ok(())) } else { (rng.random(), Err(io::Error::other("EIO"))) }
     }
 }
 
+/// An in-memory disk for tests, which loses unsynced data in a crash and fails on demand. Clones share it.
 #[derive(Clone, Default)]
 pub struct SimDisk(Rc<RefCell<SimDiskState>>);
 

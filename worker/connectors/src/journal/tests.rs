@@ -29,13 +29,13 @@ fn read(chunk: &[u8]) -> (u64, (u32, u32)) {
 
 #[derive(Default)]
 struct Model {
-    /// First record → number of records, id.
+    /// The expected chunks: the number of records and the test id, by first record number.
     chunks: BTreeMap<u64, (u32, u32)>,
     /// Chunks that may or may not survive a crash.
     loose: BTreeSet<u32>,
     durable: u64,
     floor: u64,
-    /// The log's id, once something was durable.
+    /// The log's id, known once the first record was durable.
     log: Option<u64>,
 }
 
@@ -48,7 +48,7 @@ struct World {
     starts: u64,
     full: usize,
     failed: usize,
-    /// Rewinds that have deleted files.
+    /// Number of rewinds that have deleted files.
     rewound: usize,
 }
 
@@ -248,7 +248,7 @@ fn damage_of_durable_records_is_an_error_with_their_numbers_and_a_torn_batch_is_
     let chunk = CHUNK_HEAD + 4;
     let disk = SimDisk::default();
     drop(six_records(&disk));
-    // Nothing shows that the last batch was synced.
+    // No sync mark follows the last batch, so damage to it looks like an incomplete write.
     disk.damage(0, chunk + 1);
     assert_eq!(open(&disk).expect("its end is torn").next(), 4);
     let disk = SimDisk::default();

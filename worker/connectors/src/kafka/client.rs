@@ -140,7 +140,7 @@ pub struct KafkaErrorReport {
 pub struct KafkaClientContext {
     /// The prefix of each log line, like `table "t"`.
     name: String,
-    /// Milliseconds since the epoch, set by the thread that polls.
+    /// The current time in Unix milliseconds, set by the thread that polls the client.
     now_ms: AtomicI64,
     log: Mutex<LogRateLimit>,
     last: Mutex<Option<KafkaErrorReport>>,
@@ -185,7 +185,7 @@ impl KafkaClientContext {
     pub fn commit_failed(&self, error: &KafkaError) {
         self.commit_failures.fetch_add(1, Ordering::Relaxed);
         self.warn(&format!(
-            "the offsets of a checkpoint were not committed to the group (they are safe in it): {error}"
+            "the offsets of a checkpoint were not committed to the group (the checkpoint still has them): {error}"
         ));
     }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// partitions each still gets [`QUEUE_BYTES_MIN`].
 const BUFFER_BYTES: usize = 32 << 20;
 const QUEUE_BYTES_MIN: usize = 64 << 10;
-/// librdkafka needs some 400 bytes for each record besides its content.
+/// Maximum number of fetched records that a subtask buffers: librdkafka needs some 400 bytes for each besides its content.
 const BUFFER_RECORDS: usize = 64 << 10;
 const QUEUE_RECORDS_MIN: usize = 128;
 
@@ -54,7 +54,7 @@ pub fn connect(
         ("queued.min.messages", records.to_string()),
         ("max.partition.fetch.bytes", queue_bytes.min(1 << 20).to_string()),
         ("fetch.max.bytes", (BUFFER_BYTES / 2).to_string()),
-        // A full queue is filled again after this time, instead of after a second.
+        // Resume fetching into a full queue after 5 ms, instead of the default of one second.
         ("fetch.queue.backoff.ms", "5".to_owned()),
         ("fetch.wait.max.ms", "100".to_owned()),
     ] {
@@ -79,7 +79,7 @@ pub fn assign(
     let all: Vec<_> =
         partitions.iter().map(|(of, at)| (*of, PartitionOffsets { leader_epoch: epoch(at), ..*at })).collect();
     client.incremental_assign(&list(&all)?).internal(|| "partitions cannot be assigned".into())?;
-    // librdkafka sends the epoch to the broker only after a seek.
+    // librdkafka sends the leader epoch to the broker only after a seek.
     let known: Vec<_> = all.into_iter().filter(|(_, at)| at.leader_epoch.is_some()).collect();
     if known.is_empty() { Ok(()) } else { seek(client, &known) }
 }

@@ -18,7 +18,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// A call blocks for this time, and is then retried unless the error is permanent.
+/// Timeout of one attempt of a broker request. The request is then retried unless the error is permanent.
 const SLICE: Duration = Duration::from_secs(1);
 const QUICK: Duration = Duration::from_millis(100);
 
@@ -87,7 +87,7 @@ impl<'a> KafkaMetadataClient<'a> {
             if Instant::now() >= deadline || hopeless || !may_pass(&error) {
                 return Err(explained);
             }
-            // Limits the rate of calls that fail at once.
+            // Wait briefly, so that a call that fails at once is not retried in a busy loop.
             self.client.poll(QUICK);
         }
     }
@@ -117,7 +117,8 @@ impl<'a> KafkaMetadataClient<'a> {
             return Ok(Vec::new());
         }
         let what = format!("topic \"{}\"", of[0].topic);
-        // The protocol encodes the beginning and the end as the times that have the numbers of these `Offset`s.
+        // Kafka's protocol requests the beginning and the end as special timestamps, which equal the numeric values of
+        // these `Offset`s.
         let list = self.patiently(&what, |slice| self.client.offsets_for_times(list(of, at)?, slice))?;
         let mut offsets = Vec::with_capacity(of.len());
         for of in of {

@@ -2,7 +2,8 @@
 //!
 //! `client` builds a client from a table's properties and translates its errors into clear messages. In the source,
 //! `assign` assigns partitions to subtasks, `position` is the checkpointed state, `topic` distinguishes a topic from a
-//! recreated one of the same name, `finder` discovers partitions and offsets on its own thread (`ask` sends and retries
+//! recreated one of the same name, `partition_discovery` finds partitions and offsets on its own thread
+//! (`metadata_client` sends and retries
 //! the requests), `consumer` starts reading, `queue` takes records out of librdkafka, `record` turns them into rows,
 //! `pace` chooses the next partition to read, and `source` combines them. The sink has its own folder.
 

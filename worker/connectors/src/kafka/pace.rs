@@ -42,6 +42,7 @@ pub struct PartitionCandidate<'a> {
     pub watermark: i64,
 }
 
+/// The Kafka source's next step: read the partition with this index, or wait this many milliseconds.
 #[derive(Debug, PartialEq, Eq)]
 pub enum PartitionChoice {
     Read(usize),

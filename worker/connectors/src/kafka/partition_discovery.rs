@@ -37,7 +37,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A result of partition discovery, sent to the source.
 pub enum DiscoveryResult {
-    /// New partitions of this subtask. The first report, which may be empty, completes the start.
+    /// New partitions of this subtask. The first such result, which may be empty, completes the source's startup.
     Found(BTreeMap<KafkaTopicPartition, PartitionOffsets>),
     /// Partitions that are being read, but whose topics were deleted and recreated, with their new start offsets.
     Recreated(BTreeMap<KafkaTopicPartition, PartitionOffsets>),
@@ -45,6 +45,7 @@ pub enum DiscoveryResult {
     Failed(Error),
 }
 
+/// The thread of a Kafka source that finds the subtask's partitions and their start and end offsets.
 pub struct PartitionDiscovery {
     pub options: KafkaSourceOptions,
     pub secrets: SecretResolver,
@@ -260,8 +261,8 @@ impl PartitionDiscovery {
         let Some(first) = recreated.first() else { return Ok(recreated) };
         let Some(reset) = self.options.reset else {
             let what = format!(
-                "topic {} has been deleted and made again: what was read of its partition {} is not in it; to read the new \
-                 topic set 'properties.auto.offset.reset' to 'earliest' or 'latest'",
+                "topic {} has been deleted and made again: the offset of its partition {} refers to the old \
+                 topic; to read the new topic set 'properties.auto.offset.reset' to 'earliest' or 'latest'",
                 first.topic, first.number
             );
             return Err(Error::new(ErrorCode::Conflict, what));
@@ -312,7 +313,11 @@ impl PartitionDiscovery {
                     match self.partitions(ask, name, first) {
                         Ok(partitions) => all.extend(partitions),
                         Err(error) if error.code == ErrorCode::NotFound && (kept || first.is_none()) => {
-                            tracing::warn!("{}: {}; its partitions are waited for", self.name, error.message);
+                            tracing::warn!(
+                                "{}: {}; waiting for the topic's partitions to appear",
+                                self.name,
+                                error.message
+                            );
                         }
                         Err(error) => return Err(error),
                     }

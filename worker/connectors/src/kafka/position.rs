@@ -59,12 +59,13 @@ struct Blob {
     /// This subtask, or one of an earlier deployment, has finished its first partition discovery.
     started: bool,
     partitions: Vec<Entry>,
-    /// Owners that had not finished their first partition discovery ([`RestoredKafkaState::waiting`]).
+    /// The subtasks of earlier deployments that had not finished their first partition discovery
+    /// ([`RestoredKafkaState::waiting`]).
     #[serde(default, skip_serializing_if = "UndiscoveredOwners::is_empty")]
     waiting: UndiscoveredOwners,
 }
 
-/// Subtasks, each with its parallelism.
+/// A set of subtasks, each as its index and the parallelism of its deployment.
 type Owners = BTreeSet<(u32, u32)>;
 type UndiscoveredOwners = BTreeSet<Owners>;
 
@@ -102,8 +103,8 @@ pub struct RestoredKafkaState {
 /// Which subtasks had finished their first partition discovery at the checkpoint.
 #[derive(Clone, Debug, Default)]
 pub struct DiscoveryProgress {
-    /// Subtasks that had not finished it. After several unfinished deployments, a partition is undiscovered if its
-    /// owner in each of them had not finished.
+    /// Subtasks that had not finished their first partition discovery. After several such deployments, a partition is
+    /// undiscovered if the subtask that owned it in each of them had not finished.
     waiting: UndiscoveredOwners,
     /// At least one subtask had finished its first discovery.
     started: bool,
@@ -132,7 +133,7 @@ impl RestoredKafkaState {
         Ok(restored)
     }
 
-    /// Whether the partition was created after its owner's last discovery.
+    /// Whether the partition was created after the last partition discovery of the subtask that owns it.
     pub fn is_new(&self, of: &KafkaTopicPartition) -> bool {
         let owner = |parallelism| assign::owner(&of.topic, of.number, parallelism);
         let waits = |owners: &Owners| owners.iter().all(|(index, parallelism)| owner(*parallelism) == *index);

@@ -19,6 +19,7 @@ pub type KafkaConsumerClient = BaseConsumer<KafkaClientContext>;
 /// Number of records that are taken out of librdkafka at once.
 const TAKE: usize = 512;
 
+/// librdkafka's queue of the fetched records of one partition.
 pub struct PartitionQueue {
     queue: NonNull<sys::rd_kafka_queue_t>,
     topic: CString,

@@ -34,6 +34,7 @@ enum RecordPart {
     Metadata(usize),
 }
 
+/// Decodes the values, keys and metadata of Kafka records into batches of the table's rows.
 pub struct KafkaRecordDecoder {
     table: String,
     schema: SchemaRef,
@@ -41,13 +42,13 @@ pub struct KafkaRecordDecoder {
     value: Box<dyn RowDecoder>,
     key: Option<KafkaKeyDecoder>,
     metadata: Vec<KafkaMetadataColumn>,
-    /// Rows of the value's batch that have to be removed.
+    /// Rows already decoded from record values that must be removed, because their keys could not be decoded.
     dropped: Vec<u32>,
     /// A record without a value is a row whose only column is NULL.
     null_is_row: bool,
-    /// Rows of the value's batch that come from records without a value.
+    /// Indices of the decoded rows that come from records without a value, and are set to NULL.
     null_rows: Vec<u32>,
-    /// Set if records without a value delete rows.
+    /// Builds the deletion rows for tombstones. None: the plan does not need them.
     gone: Option<TombstoneRows>,
     errors: ErrorRows,
     nulled: NulledFieldErrors,
@@ -76,7 +77,7 @@ struct KafkaKeyDecoder {
     decoder: Box<dyn RowDecoder>,
     /// A NOT NULL column of the key, for the error message if a record has no key.
     not_null: Option<String>,
-    /// For each row of the batch, its row in the key's batch; None while the indices are equal.
+    /// For each row of the batch, its index among the decoded keys; None as long as both indices are equal.
     rows: Option<Vec<Option<u32>>>,
 }
 
@@ -87,7 +88,7 @@ impl KafkaRecordDecoder {
         place: &SubtaskContext,
     ) -> Result<KafkaRecordDecoder> {
         let deletes = source.metadata.iter().any(|(_, name)| name == ROW_KIND);
-        // A column that the value also has is read from the value.
+        // If the record's value contains the key columns too, they are read from the value, and the key is not decoded.
         let key = options.key.as_ref().filter(|_| !options.value_has_key);
         let format = source.format.as_ref().ok_or_else(|| Error::invalid("a Kafka source needs a 'format'"))?;
         let fields = &source.physical.fields;

@@ -36,7 +36,7 @@ const SNAPSHOTS_MAX: usize = 64;
 /// How long a task waits for its client to close.
 const CLOSE: Duration = Duration::from_secs(1);
 
-/// Timeout for reading the range of offsets after an error.
+/// Timeout for fetching a partition's first and last offset after an out-of-range error.
 const RANGE: Duration = Duration::from_secs(5);
 
 pub fn source(
@@ -72,7 +72,7 @@ struct KafkaSourceReader {
     options: KafkaSourceOptions,
     place: SubtaskContext,
     rows: KafkaRecordDecoder,
-    /// Without watermarks a batch may have rows of several partitions.
+    /// A batch may mix rows of several partitions, because the table has no watermark.
     mixes: bool,
     assigned: Vec<AssignedPartition>,
     /// Created when the partitions are known. Dropped after `assigned`, whose queues belong to this client.
@@ -252,13 +252,13 @@ impl KafkaSourceReader {
                         last.as_ref(),
                     ));
                 }
-                // The context has counted and logged the error; librdkafka retries.
+                // The client's callback has counted and logged the error; librdkafka retries.
                 Err(_) => {}
             }
         }
         let errors = client.context().errors();
         if std::mem::replace(&mut self.errors, errors) != errors {
-            // One pending signal is enough.
+            // If the channel is full, the discovery thread already has a pending signal.
             let _ = self.finder.try_send(());
         }
         Ok(())
@@ -363,7 +363,9 @@ impl KafkaSourceReader {
                         format!("records before offset {wanted} have been lost and replaced by others ({reason})")
                     }
                     Ok((low, high)) if low == high => {
-                        format!("offset {wanted} is out of range, it is empty and continues at {high}")
+                        format!(
+                            "offset {wanted} is out of range: the partition is empty and continues at offset {high}"
+                        )
                     }
                     Ok((low, high)) => format!("offset {wanted} is out of range, it has {low} to {}", high - 1),
                     Err(_) => format!("offset {wanted} is out of range, {reason}"),

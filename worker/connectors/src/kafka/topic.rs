@@ -103,7 +103,7 @@ pub fn ids(
     }
 }
 
-/// Sets the epoch in which the record before the partition's offset was written. librdkafka then checks with the
+/// Sets the leader epoch in which the record before the partition's offset was written. librdkafka then checks with the
 /// broker whether records were lost that had been read.
 pub fn set_leader_epoch(list: &mut TopicPartitionList, topic: &str, partition: i32, epoch: i32) {
     let Ok(topic) = CString::new(topic) else { return };

@@ -16,6 +16,7 @@ use ef_proto::plan::LookupJoin;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
 
+/// Decodes a server's raw responses for looked-up keys into rows.
 pub(super) struct LookupDecoder {
     values: Schema,
     schema: SchemaRef,
@@ -41,7 +42,8 @@ impl LookupDecoder {
         let values = spec.values();
         let several = !matches!(spec.connector, LookupConnector::Redis(_));
         let how = match &spec.format {
-            // Except with Redis, the document determines the number of rows, so it is decoded even if no column is requested.
+            // If a key can have several rows (every connector but Redis), the document determines the number of rows,
+            // so it is decoded even if no column is requested.
             Some(format) if several || !values.is_empty() => {
                 LookupDecoding::Documents { decoder: decoder(format, &values)?, several }
             }

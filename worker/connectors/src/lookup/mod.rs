@@ -53,7 +53,7 @@ pub enum RawLookupValue {
     Missing,
     /// A value, or the body of a response.
     Document(Vec<u8>),
-    /// The fields of a hash, in the order of the value columns.
+    /// The fields of a Redis hash, in the order of the value columns.
     #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only Redis has hashes"))]
     Fields(Vec<Option<Vec<u8>>>),
 }
@@ -83,6 +83,7 @@ impl LookupByteCount {
     }
 }
 
+/// The keys of one lookup request, with the server's undecoded value for each, or the error.
 pub struct RawLookupResponse {
     asked: LookupKeys,
     raw: Result<Vec<RawLookupValue>>,
@@ -131,7 +132,7 @@ pub fn lookup(spec: &LookupJoin, place: &SubtaskContext, clock: ProcessingClock)
         server: place.stall_reasons.reporter(),
     });
     let (requests, from_task) = mpsc::channel(REQUESTS_MAX);
-    // One slot for each request that may be open, so the queue is never full.
+    // The queue holds one response for each request that may be open, so it is never full.
     let (answers, from_server) = sync_channel(REQUESTS_MAX);
     let driver = LookupChannels { requests: from_task, answers, shared: shared.clone() };
     let run: Box<dyn FnOnce() + Send> = match &spec.connector {
@@ -185,7 +186,7 @@ impl LookupTable for AsyncLookup {
         let views = self.texts.views(&keys)?;
         let text = |row, column| {
             let text = self.texts.text(&views, column, row);
-            text.ok_or_else(|| Error::new(ErrorCode::Internal, "a lookup of NULL"))
+            text.ok_or_else(|| Error::new(ErrorCode::Internal, "a lookup key is NULL"))
         };
         let key = |row| (0..views.len()).map(|column| text(row, column)).collect::<Result<Vec<String>>>();
         let keys = (0..keys.num_rows()).map(key).collect::<Result<Vec<_>>>()?;

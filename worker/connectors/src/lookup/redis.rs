@@ -16,7 +16,7 @@ use ef_proto::connector::lookup::{RedisLookupMode, RedisLookupOptions};
 use ef_proto::plan::LookupJoin;
 use redis::{Connection, ErrorKind, RedisResult};
 
-/// Maximum number of keys in one type check.
+/// Maximum number of missing keys whose Redis type is checked at once.
 const TYPES_MAX: usize = 100;
 
 struct Redis {

@@ -47,7 +47,7 @@ struct ReportedStall {
 pub struct StallReporter {
     stall_reasons: StallReasons,
     number: u64,
-    /// Lets a caller that clears the stall reason with each row avoid the lock.
+    /// Whether a stall is currently reported. It lets a caller that clears the stall reason with each row skip the lock.
     is_met: AtomicBool,
     is_state_store: bool,
 }
@@ -73,7 +73,8 @@ impl StallReasons {
         }
     }
 
-    /// A reporter for the state store, which needs another remedy than the server of a table.
+    /// A reporter for stalls of the state store. They are marked as such, because their remedy differs from that for a
+    /// table's server.
     pub fn state_store_reporter(&self) -> StallReporter {
         let mut reporter = self.reporter();
         reporter.is_state_store = true;

@@ -13,10 +13,11 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// Samples the rows that pass through a source or sink, for users to inspect.
 #[derive(Debug, Default)]
 pub struct SampleTap {
     is_open: AtomicBool,
-    /// None: the operator has no table.
+    /// The sampling state of the source's or sink's table. None: no table is attached, as for other operators.
     table: Mutex<Option<Box<Table>>>,
 }
 
@@ -27,7 +28,7 @@ struct Table {
     changelog: bool,
     /// Maximum number of sampled rows between two heartbeats.
     rows_max: usize,
-    /// Heartbeats until the tap closes. None: it stays open.
+    /// Number of heartbeats until sampling stops. None: it never stops.
     heartbeats: Option<u32>,
     /// How many of the table's first rows are still wanted. These are never displaced by newer rows.
     first_wanted: usize,
@@ -57,7 +58,7 @@ impl SampleTap {
         self.is_open.store(always, Ordering::Relaxed);
     }
 
-    /// Opens the tap for the next [`RowSample::HEARTBEATS`].
+    /// Starts sampling for the next [`RowSample::HEARTBEATS`] heartbeats.
     pub fn open(&self, rows: u32) {
         if let Some(table) = lock(&self.table).as_mut().filter(|table| table.heartbeats.is_some()) {
             (table.rows_max, table.heartbeats) = (rows.clamp(1, RowSample::ROWS) as usize, Some(RowSample::HEARTBEATS));
@@ -77,7 +78,7 @@ impl SampleTap {
         }
     }
 
-    /// Takes the rows sampled since the last call, up to `bytes_max` bytes. None: the operator has no table.
+    /// Takes the rows sampled since the last call, up to `bytes_max` bytes. None: no source or sink table is attached.
     pub fn take(&self, bytes_max: usize) -> Option<RowSample> {
         let mut guard = lock(&self.table);
         let table = guard.as_mut()?;

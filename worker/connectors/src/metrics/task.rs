@@ -63,7 +63,7 @@ struct Times {
 #[derive(Debug)]
 struct Checkpoint {
     epoch: u64,
-    /// The last phase that has ended, and when.
+    /// The last checkpoint phase that has ended, and when.
     passed: Option<Counter>,
     at: Instant,
     parts: CounterValues,

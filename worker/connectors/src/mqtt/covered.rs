@@ -1,4 +1,4 @@
-//! Records how far completed checkpoints have read the log of a slot. A job that is started without a checkpoint
+//! Records how far completed checkpoints have read the ingest log of a broker session. A job that is started without a checkpoint
 //! (`efctl run --fresh`) resumes from there: earlier messages have been processed, and only later ones would be lost.
 //!
 //! The file is not synced. If a power loss has damaged it, it is ignored, and messages are read again.

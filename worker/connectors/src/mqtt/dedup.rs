@@ -13,11 +13,12 @@
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 
-/// Memory used by one entry, in both containers together.
+/// Memory used by one remembered key, in the hash map and the queue together.
 const ENTRY_BYTES: u64 = 96;
 
+/// Remembers the keys of recent MQTT messages, to drop duplicates.
 pub struct MqttDeduplicator {
-    /// Two hashers for 128 bits: with 64 bits a false match would be likely within a year of heavy use.
+    /// Two hashers give a 128-bit hash of each key: with 64 bits a collision would be likely within a year of heavy use.
     hashers: [RandomState; 2],
     /// The number of the last record with each key.
     seen: HashMap<u128, u64>,

@@ -12,21 +12,21 @@ use std::time::Duration;
 const STEP: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// A broker has a wide window once it has had this many messages in flight. Until then pauses are half as long: with a
-/// narrow window, a burst waits in the broker's short queue until the pauses have shrunk.
+/// A broker's in-flight window counts as wide once it has had this many unacknowledged messages. Until then read pauses
+/// are half as long: with a narrow window, a burst waits in the broker's short queue until the pauses have shrunk.
 const WIDE: usize = 128;
 
-/// A wait for messages of this length counts as a silence.
+/// If no message arrives for this long, the connection counts as silent, and the next message is read without a pause.
 const SILENCE: Duration = Duration::from_millis(5);
 
-/// How long pauses are suspended after even the shortest pause has hit the broker's limit.
+/// How long read pauses are suspended after even the shortest one has filled the broker's in-flight window.
 const RESPITE: Duration = Duration::from_millis(250);
 
-/// A round of this size is cheap enough, and fits into the smallest usual TCP window.
+/// Reading this many bytes per sync is efficient enough, and fits into the smallest usual TCP window.
 const ENOUGH_BYTES: usize = 48 << 10;
 
-/// A broker with a longer round trip may be at its limit unnoticed, because some of its messages are on the wire.
-/// Pauses are used with it only after it has shown a wide window.
+/// A broker with a longer round trip may have a full in-flight window unnoticed, because some of its messages are on
+/// the wire. Reads from it are paused only after it has shown a wide window.
 const NEAR: Duration = Duration::from_millis(2);
 
 /// Statistics of one read round: the messages that share one sync.
@@ -34,7 +34,7 @@ const NEAR: Duration = Duration::from_millis(2);
 pub struct ReadRound {
     /// Time since the connection was made.
     pub at: Duration,
-    /// Time for which the connection was ready for the round, and had no message.
+    /// Time for which the connection waited for the first message of this read round.
     pub waited: Duration,
     /// Number of unacknowledged messages.
     pub owed: usize,
@@ -48,7 +48,7 @@ pub struct AdaptiveReadPause {
     pause: Duration,
     most_owed: usize,
     most_bytes: usize,
-    /// End of the [`RESPITE`].
+    /// When read pauses resume after they were suspended for [`RESPITE`].
     resumes_at: Duration,
 }
 
@@ -57,7 +57,7 @@ impl AdaptiveReadPause {
         AdaptiveReadPause { is_far: round_trip > NEAR, ..AdaptiveReadPause::default() }
     }
 
-    /// The pause after the last round.
+    /// How long to wait after the last read round before reading again.
     pub fn pause(&self) -> Duration {
         self.pause
     }

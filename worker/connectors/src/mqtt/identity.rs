@@ -6,19 +6,21 @@
 //! if another client takes the id over later. Some brokers accept only one id for each device: if `<id>-out` is
 //! refused, or fails repeatedly while the table's id is accepted, the sink falls back to the table's id.
 
-/// Number of failed connections under `<id>-out` after which the table's id is used, if that was accepted each time.
+/// After this many failed connections under the client id `<id>-out`, the sink falls back to the table's id, provided
+/// that the broker accepted that id each time.
 const FAILURES_MAX: u8 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// Connect with the table's id, without discarding an existing session.
     Asks,
-    /// Connect with `<id>-out`.
+    /// Connect with the client id `<id>-out`, leaving the table's id to a source.
     Aside,
     /// Connect with the table's id, because no other is accepted; or with an id that only this sink uses.
     Insists,
 }
 
+/// Chooses the client id of an MQTT sink, so that it does not take over the session of a source with the same id.
 #[derive(Debug)]
 pub struct SinkClientId {
     id: String,

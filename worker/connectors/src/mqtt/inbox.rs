@@ -22,6 +22,7 @@ use std::collections::VecDeque;
 /// More outstanding acknowledgements than this indicate a broker error: there are only 65535 packet ids.
 const OWED_MAX: usize = 200_000;
 
+/// An input of the acknowledgement tracker: a change of the connection or the log, or a PUBREL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Released {
@@ -41,11 +42,12 @@ pub enum Event {
     },
 }
 
+/// An action that the acknowledgement tracker asks the connection to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Append the message to the log under the next number.
     Record,
-    /// The message was received before.
+    /// The message is a duplicate, and is not recorded again.
     Known,
     RecordRelease(u16),
     RecordSessionLost,
@@ -54,15 +56,16 @@ pub enum Action {
     HangUp,
 }
 
+/// Tracks the acknowledgements owed to the MQTT broker, and releases each once its message is durable.
 #[derive(Debug, Default)]
 pub struct AckTracker {
     next: u64,
     outstanding: UnreleasedPacketIds,
     /// Pending acknowledgements, each with the record that must be durable first.
     owed: VecDeque<(u64, AckPacketType, u16)>,
-    /// The number after the record of a lost session, until that record is durable.
+    /// The record number after the log's session-lost record, until that record is durable.
     unsettled: Option<u64>,
-    /// The record of a lost session was itself lost.
+    /// The log record that marks the broker session as lost could not be written, and must be written again.
     stale: bool,
 }
 
@@ -85,7 +88,7 @@ impl AckTracker {
         self.owed.len()
     }
 
-    /// Whether subscribing has to wait.
+    /// Whether subscribing has to wait until the loss of the old broker session is durable in the log.
     pub fn hold(&self) -> bool {
         self.unsettled.is_some()
     }
@@ -125,7 +128,7 @@ impl AckTracker {
                 self.owed.push_back((self.next, AckPacketType::Pubcomp, pkid));
                 vec![Action::RecordRelease(pkid)]
             }
-            // The release was answered before, but the answer was lost.
+            // This PUBREL was answered before, but the PUBCOMP was lost.
             Event::Released { pkid } => {
                 self.owed.push_back((self.next, AckPacketType::Pubcomp, pkid));
                 vec![]
@@ -244,7 +247,12 @@ mod tests {
             assert_eq!(inbox.publish(2, 7, dup, 78), Action::Known);
         }
         let mut inbox = AckTracker::new(0, UnreleasedPacketIds::from([(7, 0), (8, 0)]));
-        assert_eq!(inbox.publish(2, 7, true, 77), Action::Known, "of before a restart only the id is known");
+        assert_eq!(
+            inbox.publish(2, 7, true, 77),
+            Action::Known,
+            "The client id of a broker session: the table's, that of the restored session, or a new one. It is \
+         unique among subtasks. `directory`: the log's directory."
+        );
         assert_eq!(inbox.publish(2, 8, false, 77), Action::Record);
     }
 

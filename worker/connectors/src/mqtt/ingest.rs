@@ -1,4 +1,4 @@
-//! Receives the messages of one slot: a client id with its session at the broker, a connection thread and a log thread.
+//! Receives the messages of one session slot: a client id with its session at the broker, a connection thread and a log thread.
 //!
 //! The connection thread parses packets in place, appends them to the open chunk, hands the chunk over as soon as the
 //! writer is idle (so messages that arrive during one fsync share the next), and sends the acknowledgements that a sync
@@ -43,7 +43,7 @@ const CHUNK_BYTES: usize = 128 << 10;
 /// A connection that lasted this long counts as successful.
 const GOOD_MS: i64 = 10_000;
 
-/// Number of bytes retained of a message that is too long.
+/// Number of payload bytes that are kept of a message that exceeds the size limit.
 const CUT_BYTES: usize = 4_096;
 
 const SUBSCRIBE_ID: u16 = 1;
@@ -55,6 +55,7 @@ const FILTER_ID: u16 = 3;
 const LEAVE: Duration = Duration::from_millis(500);
 const GOODBYE: Duration = Duration::from_millis(500);
 
+/// The processing-time clock, shared by the threads of an MQTT source.
 pub type SharedClock = Arc<Mutex<ProcessingClock>>;
 
 /// The topic filters and QoS that a connection subscribes to.
@@ -65,7 +66,7 @@ pub struct MqttSubscription {
     /// Filters of an earlier revision of the job that the session still has. They stay until a checkpoint has
     /// completed, because the job may be restored to that revision.
     pub old_filters: Vec<String>,
-    /// The filters that the earlier revision did not have.
+    /// The topic filters that the job's earlier revision did not have.
     pub new_filters: Vec<String>,
     pub qos: u8,
     /// The table's options, if several of its filters can match the same topic.
@@ -83,7 +84,7 @@ pub enum IngestAckMode {
     Receipt,
 }
 
-/// Receives the messages of one slot. Dropping it ends its threads, and waits for them.
+/// Receives the messages of one broker session. Dropping it ends its threads, and waits for them.
 pub struct MqttIngest {
     pub shared: Arc<SharedSlotState>,
     work: Option<SyncSender<LogWriterRequest>>,
@@ -156,7 +157,7 @@ impl MqttIngest {
     pub fn trim(&self, floor: u64) {
         self.shared.raise_floor(floor);
         if let Some(work) = &self.work {
-            // If the queue is full, the writer reads the new floor with its next item anyway.
+            // If the queue is full, the writer learns which records may be deleted with its next item anyway.
             let _ = work.try_send(LogWriterRequest::Trim);
         }
     }
@@ -191,10 +192,10 @@ struct Connection {
     chunk: IngestChunk,
     /// Capacity of the next chunk, based on the size of the last.
     capacity: usize,
-    /// Number of QoS 0 messages in the open chunk, and in the writer's.
+    /// Number of QoS 0 messages in the open chunk, and in the chunk that is being written.
     qos0: u64,
     writing_qos0: u64,
-    /// Bytes of the input that are skipped when they arrive.
+    /// Remaining bytes of an oversized message, which are discarded as they arrive.
     skip: usize,
     clock: SharedClock,
     /// The subscription identifier of each filter; empty if none are used.
@@ -205,7 +206,7 @@ struct Connection {
     logged_expiry: Option<u32>,
     /// The broker has accepted the client and its filters at least once.
     welcome: bool,
-    /// The old filters are still to be removed on this connection.
+    /// The topic filters of an earlier job revision are still to be unsubscribed on this connection.
     sheds: bool,
 }
 
@@ -257,7 +258,7 @@ impl Connection {
         }
     }
 
-    /// Waits, and writes received messages meanwhile. True: the slot is stopped.
+    /// Waits, and writes received messages to the log meanwhile. True: the source has stopped this session.
     async fn pause(&mut self, pause: Duration) -> bool {
         let shared = self.shared.clone();
         let until = tokio::time::sleep(pause);
@@ -275,13 +276,13 @@ impl Connection {
         }
     }
 
-    /// Receives until the connection fails. Ok: the slot was stopped.
+    /// Receives until the connection fails. Ok: the source has stopped this session.
     async fn serve(&mut self, mut link: BrokerLink) -> std::result::Result<(), MqttConnectionError> {
         self.skip = 0;
         let mut subscribe = self.greet(&link.ack);
         let mut leave_by = None;
-        // No pauses for messages that wait for a checkpoint or a release: they use up the broker's window in ways that
-        // a round does not reveal.
+        // Do not pause reading for messages that wait for a checkpoint or a PUBREL: they fill the broker's in-flight
+        // window in ways that the statistics of a read round do not show.
         let mut rest =
             ReadPauseTimer::new(link.round_trip, self.acks != IngestAckMode::Checkpoint && self.subscription.qos < 2);
         loop {
@@ -321,7 +322,7 @@ impl Connection {
             let open = self.is_open() && !rest.is_on();
             let wake = self.shared.clone();
             tokio::select! {
-                // Biased, so that the last timer is not even set when the acknowledgements are sent at once.
+                // Poll in order, so that the last branch's timer is not even set when the acknowledgements can be sent at once.
                 biased;
                 () = wake.wake.notified() => {}
                 () = at(leave_by) => {}
@@ -389,7 +390,7 @@ impl Connection {
                     self.writing = true;
                     self.writing_qos0 = std::mem::take(&mut self.qos0);
                 }
-                // The queue can only be full of trim requests, which finish soon.
+                // The queue can only be full of requests to delete old files, which finish soon.
                 Err(TrySendError::Full(LogWriterRequest::Chunk(sealed, _))) => self.chunk = IngestChunk::unseal(sealed),
                 Err(_) => self.shared.fail(Error::new(ErrorCode::Internal, "the thread of the ingest log has ended")),
             },
@@ -431,7 +432,7 @@ impl Connection {
     }
 }
 
-/// Returns when the slot is stopped. Other wake-ups are handled when there is a connection.
+/// Returns when the source stops this session. Other wake-ups are handled once there is a connection.
 async fn stopped(shared: &SharedSlotState) {
     while !shared.stopped.get() {
         shared.wake.notified().await;

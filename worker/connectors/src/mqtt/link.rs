@@ -27,9 +27,11 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of the read buffer, unless a packet is longer. A few hundred messages share the cost of a read.
 pub const READ_BYTES: usize = 32 << 10;
 
+/// A byte stream to an MQTT broker: TCP, with or without TLS.
 pub trait BrokerStream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> BrokerStream for S {}
 
+/// An established connection to an MQTT broker, with its input and output buffers.
 pub struct BrokerLink {
     pub reading: ReadHalf<Box<dyn BrokerStream>>,
     pub writing: WriteHalf<Box<dyn BrokerStream>>,
@@ -38,7 +40,7 @@ pub struct BrokerLink {
     /// Outgoing packets, of which the first `sent` bytes are written.
     pub out: Vec<u8>,
     sent: usize,
-    /// TLS may still hold written bytes.
+    /// The TLS layer may still buffer written bytes, so a flush is needed.
     unflushed: bool,
     pub ack: ConnAck,
     /// An upper bound for the round-trip time to the broker.
@@ -83,7 +85,7 @@ impl BrokerLink {
         tokio::select! {
             read = read_some(&mut self.reading, &mut self.input), if reads => {
                 if read.map_err(|error| error.to_string())? == 0 {
-                    return Err("the broker has hung up".into());
+                    return Err("the broker has closed the connection".into());
                 }
                 self.heard = Instant::now();
             }
@@ -97,7 +99,7 @@ impl BrokerLink {
                 if !reads {
                     self.heard = Instant::now();
                 } else if self.heard.elapsed() > self.keep_alive.mul_f32(1.5) {
-                    return Err(format!("nothing heard for {} s", self.heard.elapsed().as_secs()));
+                    return Err(format!("the broker has sent nothing for {} s", self.heard.elapsed().as_secs()));
                 }
                 self.out.extend_from_slice(&packet::PINGREQ);
             }
@@ -294,14 +296,16 @@ impl MqttDialler {
                 let packet = packet::read(connection.version, frame, &input[frame.head..frame.bytes()])?;
                 let MqttPacket::ConnAck(ack) = packet else {
                     return Err(MqttConnectionError::Passing(
-                        "it does not answer a CONNECT with a CONNACK; is it an MQTT broker?".into(),
+                        "the server does not answer a CONNECT with a CONNACK; is it an MQTT broker?".into(),
                     ));
                 };
                 input.advance(frame.bytes());
                 break ack;
             }
             if input.len() > PACKET_BYTES {
-                return Err(MqttConnectionError::Passing("its answer is not a CONNACK; is it an MQTT broker?".into()));
+                return Err(MqttConnectionError::Passing(
+                    "the server's answer is not a CONNACK; is it an MQTT broker?".into(),
+                ));
             }
             if stream.read_buf(&mut input).await.map_err(passing)? == 0 {
                 // Some brokers close the connection when they do not support the version, others when they do not
@@ -310,7 +314,9 @@ impl MqttDialler {
                     MqttVersion::V5 => "; does it speak MQTT 5, or only 3.1.1 ('protocol.version')?",
                     MqttVersion::V311 => "",
                 };
-                return Err(MqttConnectionError::Passing(format!("it hung up on the CONNECT{why}")));
+                return Err(MqttConnectionError::Passing(format!(
+                    "the broker closed the connection after the CONNECT{why}"
+                )));
             }
         };
         if ack.reason != 0 {
@@ -345,13 +351,14 @@ impl MqttDialler {
 }
 
 /// Performs the TLS handshake. An invalid certificate is a permanent error; a broken connection is not. The future is
-/// boxed, because the states of a future are linked into the binary even if they are unreachable.
+/// boxed so that a build without TLS omits its code: inlined in the caller's future, it would be linked even if
+/// unreachable.
 fn encrypt(
     config: ClientConfig,
     host: &str,
     socket: TcpStream,
 ) -> BoxFuture<'_, std::result::Result<Box<dyn BrokerStream>, MqttConnectionError>> {
-    assert!(Feature::Tls.is_built(), "there is no configuration without it");
+    assert!(Feature::Tls.is_built(), "a build without TLS has no TLS configuration");
     Box::pin(async move {
         let name = ServerName::try_from(host.to_owned());
         let name =

@@ -18,13 +18,14 @@ const PROCESSES_MAX: usize = 256;
 /// Only this user may access the directory.
 const MODE: u32 = 0o700;
 
+/// An MQTT client id that this process has reserved by locking the file that stores it.
 #[derive(Debug)]
 pub struct LockedClientId {
     pub client_id: String,
     _lock: FileLock,
 }
 
-/// The directory for these files, created if necessary.
+/// The directory of the files that store client ids, created if necessary.
 pub fn directory() -> io::Result<PathBuf> {
     // SAFETY: `geteuid` has no preconditions and cannot fail.
     let user = unsafe { libc::geteuid() };

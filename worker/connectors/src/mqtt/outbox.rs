@@ -12,6 +12,7 @@ use std::sync::Arc;
 /// An encoded PUBLISH packet, with space for its packet id.
 pub type PublishPacket = Arc<Vec<u8>>;
 
+/// An input of the publish queue: a change of the connection, or a response of the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The client has connected. `max`: how many unacknowledged messages the broker allows.
@@ -40,12 +41,14 @@ pub enum Event {
     },
 }
 
+/// A packet that the publish queue asks the connection to send: a PUBLISH or a PUBREL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     Send { message: PublishPacket, pkid: u16, dup: bool },
     Release { pkid: u16 },
 }
 
+/// The messages of an MQTT sink that the broker has not accepted yet, and the order in which they are sent.
 #[derive(Debug, Default)]
 pub struct PublishQueue {
     qos: u8,

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 const VERSION: u32 = 1;
 
+/// The checkpointed state of one broker session of an MQTT source: its log, read position and QoS 2 packet ids.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotPosition {
     pub slot: u32,
@@ -25,7 +26,7 @@ pub struct SlotPosition {
     pub keep: u64,
     /// QoS 2 packet ids that were received and not released, if there is no log with them.
     pub outstanding: Vec<u16>,
-    /// The fingerprints of their messages, in the same order. Absent: they are not known.
+    /// The fingerprints of the messages in `outstanding`, in the same order. Absent: they are not known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fingerprints: Vec<u32>,
     /// The client id of the session. Absent: the table sets it, or it is derived from the job's id.
@@ -90,10 +91,10 @@ pub fn read(blobs: &[Vec<u8>], ack: MqttAckMode) -> Result<RestoredMqttState> {
     Ok(restored)
 }
 
-/// The slots that are assigned to one subtask.
+/// The session slots (broker sessions with their logs) that are assigned to one subtask.
 pub fn deal(restored: &RestoredMqttState, shared: bool, index: u32, parallelism: u32) -> Vec<u32> {
     let known = restored.slots.keys().next_back().map_or(0, |last| last + 1);
-    // Without a shared group every slot would get all messages.
+    // Without a shared subscription every session would get all messages, so only one is used.
     let wanted = if shared { parallelism } else { 1 };
     (0..known.max(wanted)).filter(|slot| slot % parallelism == index).collect()
 }

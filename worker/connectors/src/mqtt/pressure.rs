@@ -6,14 +6,17 @@
 //! requested when messages are waiting for it and no more arrive: soon if they stop at the same count as before the
 //! last checkpoint, which must then be the limit, and after a longer wait at any other count.
 
-/// With fewer messages no stall is detected: it would look like a quiet topic.
+/// With fewer unacknowledged messages than this, a pause in arrivals counts as a quiet topic, not as a broker at its
+/// in-flight limit.
 const LEAST: u64 = 16;
 
-/// Time without messages that counts as a stall: at the same number of messages as at the last checkpoint, and at any
-/// other number.
+/// Time without new messages after which the broker is assumed to be at its in-flight limit: if the unacknowledged
+/// count equals that at the last checkpoint, and (next constant) if it differs.
 const STALL_AGAIN_MS: i64 = 50;
 const STALL_MS: i64 = 500;
 
+/// Decides when an MQTT source that acknowledges on checkpoints requests one early, before the broker's in-flight limit
+/// stalls it.
 #[derive(Debug)]
 pub struct EarlyCheckpointTrigger {
     half: u64,

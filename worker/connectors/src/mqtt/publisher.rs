@@ -40,7 +40,7 @@ const OUT_BYTES: usize = 1 << 20;
 struct State {
     queue: VecDeque<PublishPacket>,
     queued_bytes: usize,
-    /// Number and bytes of the messages in the outbox, after its last step.
+    /// Number and bytes of the messages in the `PublishQueue`, as of its last update.
     outbox: (usize, usize),
     /// Counts the messages that the broker has accepted.
     taken: u64,
@@ -262,10 +262,10 @@ impl Publisher {
         }
     }
 
-    /// Closes the connection, and leaves the session as it was.
+    /// Closes the connection without changing the broker session, which may belong to a source.
     async fn step_aside(&self, link: BrokerLink) {
         tracing::info!(
-            "{}: the broker has a session of client id `{}`, which may be a source's; the sink takes `{}`",
+            "{}: the broker has a session of client id `{}`, which may be a source's; the sink connects as `{}`",
             self.name,
             self.dialler.client_id,
             self.identity.client_id()
@@ -370,7 +370,10 @@ impl Publisher {
                 Action::Send { message, pkid, dup } => {
                     if message.len() > self.packet_max {
                         let (found, max) = (message.len(), self.packet_max);
-                        let what = format!("{}: a message has {found} bytes, the broker accepts {max}", self.name);
+                        let what = format!(
+                            "{}: a message has {found} bytes, the broker accepts {max} bytes at most",
+                            self.name
+                        );
                         self.outgoing.fail(Error::invalid(what));
                         continue;
                     }

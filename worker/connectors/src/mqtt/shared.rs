@@ -1,4 +1,4 @@
-//! State shared by the threads of one slot: how far the log is durable, its newest chunks in memory, and status flags.
+//! State shared by the threads of one broker session: how far the log is durable, its newest chunks in memory, and status flags.
 //!
 //! With a log, memory is only a cache: chunks that the task has not taken in time are evicted and later read from disk.
 //! Without a log (acknowledgement on checkpoints) they exist nowhere else, so the connection is not read while the ring
@@ -19,6 +19,7 @@ const RING_BYTES: usize = 1 << 20;
 /// Memory for the newest chunks of a log: two full ones. A task that is further behind reads from the page cache.
 const COPIES_BYTES: usize = 320 << 10;
 
+/// A chunk of the ingest log, records `first..end`, held in memory for the source's task.
 #[derive(Debug)]
 pub struct BufferedChunk {
     pub first: u64,
@@ -34,10 +35,11 @@ struct State {
     failed: Option<Error>,
 }
 
+/// State that the task, the connection thread and the log writer of one broker session share.
 #[derive(Debug, Default)]
 pub struct SharedSlotState {
     state: Mutex<State>,
-    /// Signalled when the log's floor has risen, or the slot is stopped.
+    /// Signalled when more of the log's records may be deleted, or the session is stopped.
     space_freed: Condvar,
     /// Wakes the connection's thread.
     pub wake: Notify,
@@ -57,7 +59,7 @@ pub struct SharedSlotState {
     pub short: AtomicFlag,
     /// The connection has stopped reading.
     pub paused: AtomicFlag,
-    /// All messages that were received before the pause are durable.
+    /// The connection has stopped reading, and all messages that it had received are durable.
     pub settled: AtomicFlag,
     pub stopped: AtomicFlag,
     /// The broker is to delete the session when the connection ends.
@@ -82,6 +84,7 @@ impl AtomicFlag {
     }
 }
 
+/// Where the source's task finds the chunk with its next record: in memory, on disk, or nowhere yet.
 pub enum NextChunk {
     Chunk(Arc<Vec<u8>>),
     /// The chunk is on disk, and no longer in memory.
@@ -130,7 +133,7 @@ impl SharedSlotState {
                 None => Ok(NextChunk::Nothing),
             };
         }
-        // The connection waits for the task only when the ring is full.
+        // The connection waits for the task only when the in-memory chunk buffer is full.
         let was_full = state.ring_bytes >= RING_BYTES;
         while let Some(front) = state.ring.front() {
             if front.first > next {
@@ -189,7 +192,7 @@ impl SharedSlotState {
         self.wake.notify_one();
     }
 
-    /// Blocks until the floor is above `floor`, the slot is stopped, or a short time has passed.
+    /// Blocks until records at or above `floor` may be deleted, the session is stopped, or a short time has passed.
     pub fn wait_for_space(&self, floor: u64) {
         let state = lock(&self.state);
         if self.floor() <= floor && !self.stopped.get() {
@@ -197,7 +200,7 @@ impl SharedSlotState {
         }
     }
 
-    /// Stops the slot. `forget`: the session will never be resumed.
+    /// Stops the session's threads. `forget`: the broker session will never be resumed.
     pub fn stop(&self, forget: bool) {
         self.forgotten.set(forget);
         self.stopped.set(true);

@@ -26,7 +26,7 @@ use std::sync::Arc;
 /// messages.
 const ORPHAN_MS: u64 = 10 * 60_000;
 
-/// Records that are retained only for their deduplication keys may use one part in this many of the disk: a checkpoint
+/// Records that are retained only for their deduplication keys may use 1/`KEYS_PART_OF_DISK` of the disk: a checkpoint
 /// does not free them.
 const KEYS_PART_OF_DISK: u64 = 8;
 
@@ -39,17 +39,17 @@ pub struct MqttSessionSlot {
     /// The directory of the log.
     directory: Option<PathBuf>,
     pub(super) ingest: MqttIngest,
-    /// Declared after the connection, which must be closed before another process may use the id.
+    /// The lock on the client id. Declared after the connection, which must be closed before another process may use the id.
     _orphan: Option<orphan::LockedClientId>,
     pub(super) reader: Option<JournalReader>,
     /// The next record to read, and the first record whose row is emitted.
     pub(super) next: u64,
     pub(super) emit_from: u64,
-    /// The first record whose key was needed at the restored position.
+    /// The first record whose deduplication key was needed at the restored position.
     pub(super) keep: u64,
     pub(super) chunk: Option<(Arc<Vec<u8>>, usize)>,
     pub(super) dedup: Option<MqttDeduplicator>,
-    /// First record and size of each chunk whose keys are retained, and the total size.
+    /// First record and size of each chunk that is retained for its deduplication keys, and their total size.
     pub(super) spans: VecDeque<(u64, u64)>,
     pub(super) spans_bytes: u64,
     /// Upper bound of `spans_bytes`.
@@ -60,9 +60,9 @@ pub struct MqttSessionSlot {
     /// The client id, unless the table sets it.
     pub(super) client: Option<String>,
     pub(super) acks: IngestAckMode,
-    /// Position and floor of unfinished checkpoints.
+    /// For each unfinished checkpoint: its epoch, its read position, and the oldest record that it needs.
     pub(super) snapshots: VecDeque<(Epoch, u64, u64)>,
-    /// Floors of the last completed checkpoints.
+    /// The oldest record that each of the last completed checkpoints needs.
     pub(super) floors: VecDeque<u64>,
 }
 
@@ -296,7 +296,7 @@ fn open_log(
     }
     let Some(old) = old else { return Ok(log) };
     let is_successor = opened.files > 0 && log.journal.id() == begun;
-    // All messages of such a log are newer than the checkpoint.
+    // If the log was created after the checkpoint, all its messages are unread.
     let next = if is_successor { 0 } else { old.next };
     let gap = if opened.files == 0 && (old.unread == Some(0) || (old.next == 0 && !is_new)) {
         // The source was stopped after it had read everything, and later messages wait at the broker; or there never
@@ -307,8 +307,9 @@ fn open_log(
         let what =
             if opened.files == 0 { "there is none".into() } else { format!("here is log {:016x}", log.journal.id()) };
         Some(format!(
-            "the checkpoint reads log {wanted:016x} from message {} on, and {what}: it is on the disk of the worker that \
-             ran this subtask before; what was acknowledged there and is in no checkpoint is only there",
+            "the checkpoint reads log {wanted:016x} from message {} on, and {what}: that log is on the disk \
+             of the worker that ran this subtask before, and holds the only copy of messages that were \
+             acknowledged after the checkpoint",
             old.next
         ))
     } else if next < log.journal.first() {
@@ -321,7 +322,8 @@ fn open_log(
     } else {
         if next > log.journal.next() {
             tracing::warn!(
-                "{}: it ends with message {}, the checkpoint has read {next}; the disk has lost what is read already",
+                "{}: the log ends at message {}, but the checkpoint has read up to {next}; the disk has lost \
+                 only messages that were already read",
                 shown(),
                 log.journal.next()
             );
@@ -338,7 +340,7 @@ fn open_log(
         (Some(gap), MqttGapPolicy::Fail) => Err(Error::new(
             ErrorCode::Invalid,
             format!(
-                "{}: {gap}. Bring it back, or set 'ingest.log.on-gap' = 'continue' to continue without it",
+                "{}: {gap}. Restore the log, or set 'ingest.log.on-gap' = 'continue' to continue without it",
                 shown()
             ),
         )),
@@ -362,8 +364,8 @@ fn warn(name: &str, options: &Options, acks: IngestAckMode) {
     }
 }
 
-/// The client id for a slot of a job that cannot be resumed, if an abandoned session would cost messages. None: a new
-/// id is used.
+/// A locked, reusable client id for a job that cannot be resumed, if an abandoned broker session would keep receiving
+/// messages. None: a new id is used.
 fn orphan(options: &Options, place: &SubtaskContext, slot: u32) -> Option<orphan::LockedClientId> {
     let group = options.group.as_ref()?;
     let connection = &options.connection;
@@ -382,8 +384,8 @@ fn orphan(options: &Options, place: &SubtaskContext, slot: u32) -> Option<orphan
         .ok()
 }
 
-/// The client id of a slot: the table's, that of the restored session, or a new one. It is unique among subtasks.
-/// `directory`: the log's directory.
+/// The client id of a broker session: the table's, that of the restored session, or a new one. It is unique among
+/// subtasks. `directory`: the log's directory.
 fn session(
     options: &Options,
     place: &SubtaskContext,
@@ -398,8 +400,8 @@ fn session(
     };
     if let (LogTakeover::InUse(job), MqttGapPolicy::Fail) = (&adopted, options.on_gap) {
         let what = format!(
-            "the savepoint reads the ingest log of job `{job}`, which still runs: stop it first, or start without its messages \
-             by 'ingest.log.on-gap' = 'continue'"
+            "the savepoint reads the ingest log of job `{job}`, which still runs: stop it first, or set \
+             'ingest.log.on-gap' = 'continue' to start without the messages in that log"
         );
         return Err(Error::new(ErrorCode::Conflict, what));
     }

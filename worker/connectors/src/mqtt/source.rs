@@ -1,4 +1,4 @@
-//! The source's subtask: reads the logs of its slots, decodes one row per message, and drops duplicates.
+//! The source's subtask: reads the ingest logs of its broker sessions, decodes one row per message, and drops duplicates.
 //!
 //! A position is a record's number, so a restored job continues in the log. Files are deleted when two completed
 //! checkpoints no longer need them: if the newer checkpoint is damaged, the older one can be used. If keys are
@@ -69,7 +69,7 @@ pub struct MqttSourceReader {
     metadata: MqttMetadataColumns,
     key: DedupKeySource,
     slots: Vec<MqttSessionSlot>,
-    /// The slot to be read next.
+    /// Index of the broker session whose log is read next.
     turn: usize,
     events: VecDeque<PollResult>,
     /// Record number and receive time of each row in the open batch.
@@ -183,7 +183,7 @@ impl MqttSourceReader {
         })
     }
 
-    /// Reads records of one slot into the open batch. True: there were some.
+    /// Reads records from the log of one broker session into the open batch. True: there were some.
     fn read(&mut self, at: usize, bytes: &mut u64) -> Result<bool> {
         let slot = &mut self.slots[at];
         let mut any = false;
@@ -225,7 +225,7 @@ impl MqttSourceReader {
                                 let topic = String::from_utf8_lossy(record.topic);
                                 let what = format!("message {number} of `{}` on topic `{topic}`: {error}", slot.name);
                                 self.failed = Some(Error::invalid(what));
-                                // The message is not the cause: a restart reads it again.
+                                // The error is not caused by the message, so a restart reads the message again.
                                 slot.chunk = None;
                                 return Ok(true);
                             }
@@ -272,8 +272,9 @@ impl MqttSourceReader {
         let evicted = slot.dedup.as_mut().map_or(0, MqttDeduplicator::take_evicted);
         if evicted > 0 {
             tracing::warn!(
-                "{}: {evicted} keys were evicted from 'mqtt.dedup.window' early; 'mqtt.dedup.max-size' is \
-                 too small for it, or half of 'ingest.log.max-size', which holds the messages of all keys",
+                "{}: {evicted} keys were evicted from 'mqtt.dedup.window' early; the window's keys do not \
+                 fit into 'mqtt.dedup.max-size', or their messages do not fit into half of \
+                 'ingest.log.max-size'",
                 slot.name
             );
         }
@@ -475,7 +476,7 @@ impl Source for MqttSourceReader {
 }
 
 impl Drop for MqttSourceReader {
-    /// Stops all connections at once; dropping each slot then waits for its own connection.
+    /// Signals all connections to stop at once; dropping each session then waits for its own connection.
     fn drop(&mut self) {
         let forget = self.last.load(Ordering::Acquire);
         self.slots.iter().for_each(|slot| slot.ingest.shared.stop(forget));

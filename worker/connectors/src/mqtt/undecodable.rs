@@ -14,6 +14,7 @@ use ef_proto::connector::OnError;
 /// Number of characters of a message that are shown.
 const SHOWN_CHARS: usize = 100;
 
+/// Skips, counts or stores the MQTT messages that cannot become rows, or marks one to fail the job.
 #[derive(Default)]
 pub struct UndecodableMessages {
     /// The job has an error table for these messages.
@@ -29,16 +30,16 @@ pub struct UndecodableMessages {
 
 /// An undecodable message that fails the job after the next checkpoint that includes it.
 pub struct FatalMessage {
-    /// Index of the slot that received the message.
+    /// Index of the broker session that received the message.
     pub slot: usize,
     pub number: u64,
     pub error: Error,
 }
 
-/// The table, slot and sequence number of a message.
+/// The table, broker session and sequence number of a message.
 pub struct MessageOrigin<'a> {
     pub table: &'a str,
-    /// Index and name of the slot.
+    /// Index and name of the broker session.
     pub slot: (usize, &'a str),
     pub number: u64,
 }

@@ -15,13 +15,15 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use tokio::sync::mpsc::Sender;
 
+/// A request from the MQTT connection's thread to the thread that writes the ingest log.
 pub enum LogWriterRequest {
     /// A sealed chunk, with the QoS 2 packet ids that are outstanding after it.
     Chunk(Vec<u8>, UnreleasedPacketIds),
-    /// The log's floor has risen, so old files may be deleted.
+    /// More records are no longer needed, so old log files may be deleted.
     Trim,
 }
 
+/// The result of writing a chunk to the ingest log, sent back to the connection's thread.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LogWriterReport {
     /// All records below this number are durable.
@@ -30,7 +32,7 @@ pub enum LogWriterReport {
     Lost { next: u64, outstanding: UnreleasedPacketIds },
 }
 
-/// Runs until the connection's thread ends. `name`: the slot, for log lines. `room`: the disk budget. `disk` reports a
+/// Runs until the connection's thread ends. `name`: the broker session, for log lines. `room`: the disk budget. `disk` reports a
 /// full log or disk.
 pub fn run<D: JournalStorage>(
     name: &str,

@@ -7,6 +7,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+/// Decides which IP addresses a table may make this worker connect to, to prevent server-side request forgery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AddressGuard {
     pub denies_private: bool,
@@ -15,7 +16,7 @@ pub struct AddressGuard {
 /// Cloud metadata services with addresses in ranges that are otherwise allowed.
 const METADATA_V4: [Ipv4Addr; 2] = [Ipv4Addr::new(100, 100, 100, 200), Ipv4Addr::new(168, 63, 129, 16)];
 const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254);
-/// The prefix of another cloud's internal services: metadata and container credentials.
+/// The IPv6 prefix of AWS's internal services: metadata and container credentials.
 const METADATA_V6_PREFIX: [u16; 2] = [0xfd00, 0xec2];
 
 impl AddressGuard {
@@ -48,7 +49,7 @@ impl AddressGuard {
             return Err("link-local, or a cloud's metadata service");
         }
         if a == 0 || v4.is_multicast() || v4.is_broadcast() || a >= 240 {
-            return Err("no address of one machine");
+            return Err("not a unicast address");
         }
         let shared = a == 100 && b & 0xc0 == 64;
         let special = (a == 192 && b == 0 && c == 0) || (a == 198 && b & 0xfe == 18);
@@ -63,7 +64,7 @@ impl AddressGuard {
             return Err("link-local, or a cloud's metadata service");
         }
         if v6.is_unspecified() || v6.is_multicast() {
-            return Err("no address of one machine");
+            return Err("not a unicast address");
         }
         let site_local = v6.segments()[0] & 0xffc0 == 0xfec0;
         if self.denies_private && (v6.is_loopback() || v6.is_unique_local() || site_local) {

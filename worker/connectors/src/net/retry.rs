@@ -21,8 +21,9 @@ pub struct RetryPolicy {
 #[derive(Debug)]
 #[cfg_attr(
     not(any(feature = "redis", feature = "postgres")),
-    expect(dead_code, reason = "others sort answers of HTTP")
+    expect(dead_code, reason = "the other connectors classify HTTP responses instead")
 )]
+/// Why an attempt has failed: temporarily, so that it is retried, or permanently.
 pub enum AttemptError {
     /// A temporary error: a retry may succeed.
     Later(String),

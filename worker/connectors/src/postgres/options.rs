@@ -119,6 +119,7 @@ pub struct PostgresServerOptions {
     pub command_timeout_ms: u64,
 }
 
+/// The options for writing a PostgreSQL table: batching, retries and delivery guarantee.
 #[derive(Clone, Debug)]
 #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "nothing is opened without the client library"))]
 pub struct SinkSettings {
@@ -131,6 +132,7 @@ pub struct SinkSettings {
     pub max_retries: Option<u32>,
 }
 
+/// The options for reading a PostgreSQL table: its ordering column and polling.
 #[derive(Clone, Debug)]
 #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "nothing is opened without the client library"))]
 pub struct ScanSettings {

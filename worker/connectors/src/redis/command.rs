@@ -1,7 +1,7 @@
 //! Encodes commands in the Redis protocol (RESP), where a command is an array of byte strings. They are parsed back
 //! only as far as an error message needs.
 
-/// Appends the header of a command with this many words.
+/// Appends the RESP array header of a command with this many words, including its name.
 pub fn begin(out: &mut Vec<u8>, words: usize) {
     number(out, b'*', words);
 }

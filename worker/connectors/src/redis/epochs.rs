@@ -21,6 +21,7 @@ const BLOB_BYTES_MAX: usize = 3 << 20;
 
 const VERSION: u8 = 1;
 
+/// The command batches of an exactly-once Redis sink that wait for their checkpoint to complete.
 #[derive(Default)]
 pub struct UncommittedRedisBatches {
     held: Vec<(u64, RedisCommandBatch)>,
@@ -66,7 +67,7 @@ impl UncommittedRedisBatches {
 
     /// Decodes the batches of one subtask's checkpointed state, in order.
     pub fn decode(blob: &[u8]) -> Result<Vec<RedisCommandBatch>> {
-        let damaged = || Error::corrupt("the checkpoint's rows for Redis do not read back".to_owned());
+        let damaged = || Error::corrupt("the checkpoint's rows for Redis cannot be decoded".to_owned());
         let Some((version, packed)) = blob.split_first() else { return Ok(Vec::new()) };
         if *version != VERSION {
             return Err(damaged());

@@ -5,7 +5,7 @@
 /// The name of a Redis connection, which identifies its owner: `edgeflow:<job and operator>:<incarnation>:<subtask>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedisClientName {
-    /// A digest of the job and the operator.
+    /// A hash of the job and operator ids, shared by all connections of this sink.
     pub family: u64,
     pub incarnation: u64,
     pub subtask: u32,
@@ -26,6 +26,7 @@ impl RedisClientName {
     }
 }
 
+/// The other Redis connections of the same sink: stale ones to kill, and any of a newer deployment.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct CompetingConnections {
     /// Ids of connections that must be killed before this one writes.

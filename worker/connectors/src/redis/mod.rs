@@ -7,7 +7,7 @@
 //! appeared only in intermediate results. Streams and channels receive the rows since the last checkpoint again.
 //!
 //! `row` turns rows into commands, `pending` merges them into a batch, `server` is the connection to the server, and
-//! `rival` stops stale connections from writing after the current one.
+//! `fencing` stops stale connections from writing after the current one.
 
 mod command;
 mod epochs;

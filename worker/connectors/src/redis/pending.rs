@@ -14,7 +14,7 @@ pub struct RedisCommandBuffer {
     keys: Vec<u8>,
     entries: Vec<Entry>,
     index: HashTable<usize>,
-    /// Bytes of replaced commands.
+    /// Bytes of the buffered commands that a later row with the same key has replaced.
     dead: usize,
 }
 
@@ -176,7 +176,7 @@ mod tests {
         }
     }
 
-    /// Applies a batch to the map. Each key may occur at most once in it.
+    /// Applies a batch's commands to a map that stands in for Redis. Each key may occur at most once in the batch.
     fn apply(batch: &RedisCommandBatch, to: &mut BTreeMap<String, String>) {
         let text = std::str::from_utf8(&batch.commands).expect("text");
         let pairs: Vec<_> = text.split_terminator(';').map(|pair| pair.split_once('=').expect("a pair")).collect();

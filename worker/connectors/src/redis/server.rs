@@ -13,6 +13,7 @@ use ef_proto::connector::RedisServerOptions;
 use ef_proto::keys::hash_bytes;
 use redis::{Connection, ErrorKind, RedisError, Value};
 
+/// The Redis sink's connection, which reconnects on demand and kills the sink's stale connections.
 pub struct RedisSinkClient {
     dialler: RedisDialler,
     name: RedisClientName,
@@ -64,7 +65,7 @@ impl RedisSinkClient {
         let (name, key) = command::nth(&batch.commands, at).unwrap_or_default();
         let what = format!("{name} of key `{key}`: {refusal}");
         if refusal.passes() {
-            // Retry on a new connection, which may reach another server: a demoted primary will not be promoted again soon.
+            // Retry on a new connection, which may reach the new primary: a demoted primary will not be promoted again soon.
             return Err(self.dialler.later(what));
         }
         Err(self.dialler.never(refusal.code(), what))
@@ -76,7 +77,11 @@ impl RedisSinkClient {
             Ok(None) => Ok(()),
             Ok(Some(newer)) => Err(self.dialler.never(
                 ErrorCode::Conflict,
-                format!("deployment {newer} of this job writes there, and this one is {}", self.name.incarnation),
+                format!(
+                    "deployment {newer} of this job already writes to this server, and this is the older \
+                 deployment {}",
+                    self.name.incarnation
+                ),
             )),
             Err(error) => {
                 let code = error.code().unwrap_or_default().to_owned();

@@ -52,7 +52,7 @@ impl Turns {
         let session = self.session;
         let site = &mut self.copies[at];
         let mut events = VecDeque::from([sender::Event::Connected { first: site.first }]);
-        // Enough rounds for answers that wait for two checkpoints.
+        // Run enough rounds for the receiver's answers that are sent only after two checkpoints.
         for _ in 0..6 {
             let mut answers = Vec::new();
             while let Some(event) = events.pop_front() {

@@ -4,7 +4,7 @@ use super::site::{SILENT, SimulatedBridgeSite};
 use super::{Action, Bug, Checked, State, World};
 use std::collections::HashSet;
 
-/// The first record of the site that a job with this state would ask for.
+/// The first record that the parent's job would request from the site if it were restored with this state.
 fn next(site: &SimulatedBridgeSite, state: &State) -> Option<u64> {
     Some(state.cursors.get("a")?.next_of(&site.starts))
 }
@@ -25,7 +25,7 @@ impl World {
                 ));
             }
         }
-        // The generation of a site never decreases while the parent's job runs.
+        // The generation (fencing token) of a site's log never decreases while the parent's job runs.
         let generation = self.receiver.cursors().map(|(_, cursor)| cursor.generation).max().unwrap_or_default();
         if generation < self.generation {
             return Err(format!("generation {generation} after {}", self.generation));
@@ -68,13 +68,13 @@ impl World {
         if rows.len() < self.state.rows.len() {
             return Err("a row is read twice".into());
         }
-        // Without cursors there is nothing to compare with.
+        // This planted bug ignores cursors, so the rows cannot be compared with one.
         if self.bug == Bug::DedupsByTime {
             return Ok(());
         }
         let site = self.sites.last().expect("there is one");
         let state = State { cursors: self.cursors(), ..State::default() };
-        // The default is for a site that has not connected since its disk was replaced.
+        // A site that has not connected since its disk was replaced has no cursor, so use 0.
         let next = next(site, &state).unwrap_or_default() as usize;
         let own: HashSet<u64> = site.rows.iter().copied().collect();
         let read: Vec<u64> = self.state.rows.iter().copied().filter(|row| own.contains(row)).collect();

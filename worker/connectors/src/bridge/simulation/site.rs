@@ -7,7 +7,7 @@ use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::{Span, Start};
 use std::collections::VecDeque;
 
-/// A record with this bit is not a row.
+/// Marks a simulated record that is not a row, such as a watermark.
 pub const SILENT: u64 = 1 << 63;
 
 /// A simulated site: a log on its disk, and the job that writes it. Rows are unique numbers.
@@ -27,10 +27,11 @@ pub struct SimulatedBridgeSite {
     pub starts: Vec<Start>,
     pub sender: BridgeSender,
     pub link: Option<SimulatedBridgeLink>,
-    /// Another log sends for the site.
+    /// This log is fenced: another log now sends under the site's name.
     pub fenced: bool,
 }
 
+/// A simulated connection between a site and its parent, with the messages in flight in each direction.
 pub struct SimulatedBridgeLink {
     pub session: u64,
     pub up: VecDeque<receiver::Event>,
@@ -62,7 +63,7 @@ impl SimulatedBridgeSite {
         self.synced = self.synced.min(to);
     }
 
-    /// The disk keeps the synced records, and the unsynced ones before `left`.
+    /// Stops the site's job. The disk keeps the synced records, and the unsynced ones before `left`.
     pub fn stop(&mut self, left: u64) {
         self.cut(left);
         (self.prepared, self.link) = (None, None);
@@ -109,7 +110,7 @@ impl SimulatedBridgeSite {
         Some(first)
     }
 
-    /// Dropped records that were not rows.
+    /// The ranges of dropped records that were not rows, such as watermarks.
     pub fn silent(&self) -> Vec<Span> {
         let is_silent = |at: &u64| self.rows[*at as usize] & SILENT != 0;
         (0..self.dropped).filter(is_silent).map(|at| Span { from: at, to: at + 1 }).collect()
@@ -120,7 +121,7 @@ impl SimulatedBridgeSite {
         *self.completed.last().expect("the first is kept")
     }
 
-    /// The start of the job that has written a record. None: the history no longer goes back so far.
+    /// The id of the job start that wrote this record. None: the log's history no longer goes back so far.
     pub fn start_of(&self, record: u64) -> Option<u64> {
         self.starts.iter().rev().find(|start| start.from <= record).map(|start| start.id)
     }

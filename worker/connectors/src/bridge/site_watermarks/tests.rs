@@ -17,7 +17,7 @@ fn hours(ms: i64) -> f64 {
 struct World {
     partitions: SiteWatermarks,
     task: WatermarkMerger,
-    /// The watermark changes that the task has emitted downstream since they were last read.
+    /// The watermark changes that the task has emitted downstream since the test last read them.
     reported: Vec<WatermarkChange>,
     now_ms: i64,
     max_hold_ms: Option<i64>,
@@ -343,7 +343,7 @@ fn late_rows_of_a_returning_site_are_counted_until_it_catches_up() {
     union.reports(1, "b", 1.0);
     (union.inputs[1].away, union.inputs[1].deleted) = (vec!["b"], vec!["b"]);
     union.pass(1000);
-    // A bit less than a minute.
+    // The other input is ahead by a bit less than a minute (the unit is hours).
     let others = 1.0 + 1.0 / 64.0;
     assert_eq!(union.reports(0, "a", others), Some(others));
     (union.inputs[1].away, union.inputs[1].deleted) = (vec![], vec![]);
@@ -373,7 +373,7 @@ fn site_that_joins_an_idle_input_is_awaited_for_a_minute() {
     let now_ms = union.inputs[1].now_ms;
     union.inputs[1].partitions.meet("b", now_ms);
     assert_eq!([union.reached(), union.reports(0, "a", 2.0)], [Some(1.0); 2], "from its connection on");
-    // A restart of the job resets the one-minute wait.
+    // A restart of the job resets the one-minute wait for a joining site.
     union.pass(NEAR_MS / 2);
     let mut union = union.restart();
     assert_eq!([union.reports(0, "a", 2.0), union.pass(NEAR_MS - 1000)], [None; 2]);
@@ -395,7 +395,7 @@ fn lone_timed_out_site_holds_back_no_input_until_its_backlog_is_read() {
         assert_eq!([union.reads(1, "b", 1.1, true), union.reports(0, "a", 10.0)], [Some(9.0), Some(10.0)]);
         assert_eq!([union.reads(1, "b", 4.0, true), union.reports(0, "a", 11.0)], [Some(10.0), Some(11.0)]);
         assert_eq!(union.inputs[1].reached(), Some(4.0), "a window over its rows alone goes on");
-        // As after a failure.
+        // Restart the job, as after a failure.
         let mut union = union.restart();
         union.reached();
         union.reports(0, "a", 11.0);

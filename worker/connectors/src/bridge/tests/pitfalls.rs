@@ -82,7 +82,7 @@ fn site_that_goes_back_to_an_old_copy_of_its_disk_loses_and_doubles_nothing() {
         acknowledged(&mut above, &mut sink);
     }
     let before = above.rows.clone();
-    // The second time, the copy connects with an outdated generation.
+    // In the second round, the disk copy connects with an outdated log generation.
     for from in [100, 200] {
         std::fs::remove_dir_all(&disk).expect("it was there");
         copy(&image, &disk);

@@ -113,7 +113,7 @@ fn uncheckpointed_rows_request_a_checkpoint_before_the_disk_is_full() {
         }
     }
     assert!((10..40).contains(&epoch), "{epoch} checkpoints for 24 MB");
-    // 1 GB for 160 kB a second.
+    // The log's limit is 1 GB, and it grows by 160 kB a second.
     let lasts_ms = room.take_log_lasts_ms().expect("rows came");
     assert!((5_000_000..8_000_000).contains(&lasts_ms) && room.take_log_lasts_ms().is_none(), "{lasts_ms}");
     assert!(sink.backlog().expect("it has a log").dropped_rows > 0);

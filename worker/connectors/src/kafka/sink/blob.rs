@@ -7,6 +7,8 @@ use prost::Message;
 
 const VERSION: u32 = 1;
 
+/// The checkpointed state of one subtask of the exactly-once Kafka sink: its transactional ids and their unpublished
+/// rows.
 #[derive(Clone, PartialEq, Message)]
 pub struct KafkaSinkState {
     #[prost(uint32, tag = "1")]
@@ -23,7 +25,7 @@ pub struct SlotState {
     /// The subtask that writes with this id.
     #[prost(uint32, tag = "2")]
     pub subtask: u32,
-    /// The job that the slot belongs to. A job that starts from its savepoint reads the slot.
+    /// The job that the transactional id belongs to. A job that starts from its savepoint takes the id over.
     #[prost(string, tag = "3")]
     pub job: String,
     /// The topic for which the commit marker is stored.
@@ -32,10 +34,10 @@ pub struct SlotState {
     /// The newest epoch that is known to be completely in Kafka.
     #[prost(uint64, optional, tag = "5")]
     pub committed: Option<u64>,
-    /// In ascending order of epochs.
+    /// The unpublished rows, one segment per epoch, in ascending order.
     #[prost(message, repeated, tag = "6")]
     pub segments: Vec<SegmentState>,
-    /// The checkpoint that the slot was restored from, until the marker in Kafka has been checked against it.
+    /// The epoch of the restored checkpoint, until the commit marker in Kafka has been checked against it.
     #[prost(uint64, optional, tag = "7")]
     pub unchecked: Option<u64>,
     /// Bytes of the epoch after `committed` that are known to be in Kafka as well.
@@ -43,6 +45,7 @@ pub struct SlotState {
     pub next_bytes: Option<u64>,
 }
 
+/// The unpublished rows of one epoch as a checkpoint stores them: inline, or as the name of a file.
 #[derive(Clone, PartialEq, Message)]
 pub struct SegmentState {
     #[prost(uint64, tag = "1")]
@@ -73,7 +76,7 @@ impl KafkaSinkState {
         let corrupt = |what: String| Error::corrupt(format!("the checkpoint's state of a kafka sink: {what}"));
         let blob = <KafkaSinkState as Message>::decode(bytes).map_err(|e| corrupt(e.to_string()))?;
         if blob.version != VERSION {
-            return Err(corrupt(format!("version {} is not known, {VERSION} is", blob.version)));
+            return Err(corrupt(format!("version {} is not supported, expected version {VERSION}", blob.version)));
         }
         Ok(blob)
     }
@@ -84,7 +87,7 @@ mod tests {
     use super::super::spool::{SpoolSegment, SpooledBytes};
     use super::*;
 
-    /// A blob written by a build that sent every epoch in one transaction.
+    /// Checkpointed sink state from an older build, which never split an epoch across transactions.
     const BEFORE_PARTS: &str = "\
         080112670a09702d6a2d312d302d311a016a22036f75742804321a08051001180c2081d89e8802320c03010000006b02\
         0000007631323208061090bf0518c096b102204d2a23702d6a2d312d302d312e30303030303030303030303030303030\
@@ -138,7 +141,7 @@ mod tests {
         assert_eq!(KafkaSinkState::decode(&blob.encode()), Ok(blob.clone()));
         let later = KafkaSinkState { version: 2, ..blob.clone() };
         let error = KafkaSinkState::decode(&later.encode()).expect_err("unknown");
-        assert!(error.message.ends_with("version 2 is not known, 1 is"), "{error}");
+        assert!(error.message.ends_with("version 2 is not supported, expected version 1"), "{error}");
         assert!(KafkaSinkState::decode(&blob.encode()[..20]).is_err(), "torn");
     }
 }

@@ -7,6 +7,7 @@ const FIRST_BYTES_A_MS: u64 = 64;
 const BYTES_MIN: u64 = 256 << 10;
 const BYTES_MAX: u64 = 256 << 20;
 
+/// Adapts the size of Kafka transactions to the measured throughput, so that they finish before their timeout.
 #[derive(Clone, Copy, Debug)]
 pub struct TransactionBudget {
     bytes: u64,
@@ -34,7 +35,7 @@ impl TransactionBudget {
         took_ms >= self.time_ms
     }
 
-    /// Records a successful transaction. One that was much smaller than allowed reveals nothing about the link.
+    /// Records a successful transaction. One that was much smaller than allowed reveals nothing about the link's throughput.
     pub fn carried(&mut self, bytes: u64, took_ms: u64) {
         if bytes < self.bytes / 2 {
             return;
@@ -48,7 +49,7 @@ impl TransactionBudget {
 
     /// Records a failed transaction, whatever the reason: the next one has half the size.
     pub fn failed(&mut self, bytes: u64) {
-        // A transaction without rows has only a marker.
+        // A transaction without rows carries only the commit marker, so its failure does not change the size.
         if bytes > 0 {
             self.bytes = (bytes.min(self.bytes) / 2).max(self.bytes_min);
         }

@@ -1,5 +1,6 @@
-//! A background thread that writes the rows of completed checkpoints to Kafka: it executes the actions of the state
-//! machine in `slot`, one at a time, and reports the results to the sink. It waits for brokers as long as necessary, so
+//! A background thread that writes the rows of completed checkpoints to Kafka: it executes the actions of each
+//! transactional id's state machine (`slot`), one at a time, and reports the results to the sink. It waits for brokers
+//! as long as necessary, so
 //! that the task need not.
 
 use super::deliveries::{KafkaSinkFailure, marker_group};
@@ -23,7 +24,7 @@ pub struct OwnedSlot {
     pub subtask: u32,
     pub job: String,
     pub topic: String,
-    /// The slot was taken over from another subtask or job. It is dropped when its rows are in Kafka.
+    /// The transactional id was taken over from another subtask or job. It is dropped when its rows are in Kafka.
     pub inherited: bool,
     pub rules: TransactionSlot,
     /// Rows that are not known to be in Kafka, in ascending order of epochs.
@@ -32,7 +33,7 @@ pub struct OwnedSlot {
 }
 
 impl OwnedSlot {
-    /// Whether a slot that was taken over can be dropped.
+    /// Whether this transactional id was taken over from another subtask and has no work left, so that it can be dropped.
     fn is_done_with(&self, permitted: u64) -> bool {
         self.inherited && self.rules.is_settled(permitted)
     }
@@ -43,6 +44,7 @@ impl OwnedSlot {
     }
 }
 
+/// State shared by the Kafka sink's task and its committer thread: the transactional ids and their pending rows.
 #[derive(Default)]
 pub struct KafkaCommitterState {
     pub slots: Vec<OwnedSlot>,
@@ -90,12 +92,13 @@ struct Shared {
     stop: AtomicBool,
 }
 
+/// A handle on the background thread that writes the rows of completed checkpoints to Kafka in transactions.
 pub struct KafkaCommitter {
     shared: Arc<Shared>,
 }
 
 impl KafkaCommitter {
-    /// `connect` creates the executor for the slot with this id, subtask and topic.
+    /// Starts the committer thread. `connect` creates the transactional producer for a transactional id, subtask and topic.
     pub fn start(
         state: KafkaCommitterState,
         name: &str,
@@ -148,7 +151,7 @@ impl Drop for KafkaCommitter {
     }
 }
 
-/// The next action of a slot.
+/// The next action to execute for one transactional id.
 struct SlotWork {
     at: usize,
     action: Action,
@@ -183,7 +186,11 @@ impl Shared {
                     if !self.stop.load(Ordering::Relaxed) {
                         targets[job.at].report_stall(Some(&reason));
                         let is_over = matches!(job.action, Action::Commit { .. }) && slot.rules.is_over(took_ms);
-                        let why = if is_over { "; 'properties.transaction.timeout.ms' is over" } else { "" };
+                        let why = if is_over {
+                            "; the transaction has exceeded 'properties.transaction.timeout.ms'"
+                        } else {
+                            ""
+                        };
                         tracing::warn!(
                             slot = job.id,
                             "kafka sink: {} failed, and is tried again: {reason}{why}",
@@ -237,7 +244,7 @@ impl Shared {
         self.changed.notify_all();
     }
 
-    /// Waits for the next job; None: the sink was dropped.
+    /// Waits for the next action of any transactional id; None: the sink was dropped.
     fn next(&self, now_ms: &impl Fn() -> u64) -> Option<SlotWork> {
         let mut state = lock(&self.state);
         loop {

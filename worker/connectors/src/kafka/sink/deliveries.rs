@@ -119,7 +119,7 @@ fn is_permanent(code: RDKafkaErrorCode) -> bool {
 pub struct KafkaDeliveryReports {
     whose: KafkaSinkIdentity,
     context: KafkaClientContext,
-    /// The context's number of errors at the last response of a broker.
+    /// The client's error count at the time of the last response from a broker.
     errors: AtomicU64,
     delivered: AtomicU64,
     failures: AtomicU64,
@@ -203,7 +203,7 @@ impl ClientContext for KafkaDeliveryReports {
 }
 
 impl ProducerContext for KafkaDeliveryReports {
-    /// The record's number; 0 if its delivery is not reported.
+    /// The record's sequence number in the sink; 0 if its delivery is not reported.
     type DeliveryOpaque = usize;
 
     fn delivery(&self, result: &DeliveryResult<'_>, number: usize) {

@@ -11,6 +11,7 @@ use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
 use std::sync::atomic::Ordering;
 
+/// The Kafka sink without transactions, for the guarantees at-least-once and `none`.
 pub struct DirectKafkaSink {
     rows: KafkaRecordEncoder,
     sender: KafkaRecordSender,

@@ -1,4 +1,4 @@
-//! The position up to which the rows of a slot are in Kafka, as stored in the commit marker and in the checkpoint.
+//! The position up to which the rows of a transactional id are in Kafka, as stored in the commit marker and in the checkpoint.
 //!
 //! Both store the newest epoch that is completely in Kafka. If an epoch is sent in several transactions, they also
 //! store how many bytes of the next epoch's spool are there. A marker or checkpoint without that number means zero
@@ -13,14 +13,15 @@ pub struct CommitPosition {
     pub part: EpochPart,
 }
 
+/// How much of an epoch's rows is in Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EpochPart {
-    /// The records in the first this many bytes of the epoch's spool.
+    /// The records within this many bytes from the start of the epoch's spooled rows.
     Bytes(u64),
     Whole,
 }
 
-/// The prefix of the byte count in the metadata of the marker's offset.
+/// Prefix of the byte count that the commit marker stores in the metadata of its consumer group offset.
 const NEXT_BYTES: &str = "next-epoch-bytes=";
 
 impl CommitPosition {
@@ -28,7 +29,7 @@ impl CommitPosition {
         CommitPosition { epoch, part: EpochPart::Whole }
     }
 
-    /// The bytes of this epoch's spool before the mark; `u64::MAX`: all.
+    /// How many bytes of this epoch's spooled rows lie before the commit position; `u64::MAX`: all.
     pub fn end_in(self, epoch: u64) -> u64 {
         match self.part {
             _ if epoch < self.epoch => u64::MAX,
@@ -38,7 +39,8 @@ impl CommitPosition {
         }
     }
 
-    /// The newest complete epoch, and the bytes of the next one. Epochs begin at 1.
+    /// The position as it is stored: the newest epoch that is completely in Kafka, and how many bytes of the next one
+    /// are. Epochs begin at 1.
     pub fn stored(self) -> (u64, Option<u64>) {
         match self.part {
             EpochPart::Whole => (self.epoch, None),
@@ -53,7 +55,7 @@ impl CommitPosition {
         })
     }
 
-    /// The mark as an offset with metadata, to be committed to a group.
+    /// The commit position as an offset with metadata, to be committed to the marker's consumer group.
     pub fn to_offset(self) -> (i64, String) {
         let (whole, next_bytes) = self.stored();
         (whole as i64, next_bytes.map_or(String::new(), |bytes| format!("{NEXT_BYTES}{bytes}")))

@@ -10,7 +10,8 @@
 //! Pending rows from an exactly-once checkpoint are sent first. [`sender`] resends rows that a broker rejects only
 //! temporarily.
 //!
-//! Ownership after a restore: subtask s of parallelism p takes over the slots of the old subtasks s, s + p, s + 2p … If
+//! Ownership after a restore: subtask s of parallelism p takes over the slots (transactional ids) of the old subtasks
+//! s, s + p, s + 2p … If
 //! that is more than its own slot, or the parallelism has changed, keys have moved: the subtask fences the
 //! transactional ids and sends the restored rows before a checkpoint with its own rows can complete, so the rows of one
 //! key stay in order. A job that starts from another job's savepoint does the same under that job's ids: rows that the
@@ -66,14 +67,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use transaction::{CommitTimeouts, TransactionalProducer};
 
-/// Timeout of transactions. One that is left open by a crash ends when its slot is fenced, or after this time.
+/// Timeout of transactions. One that is left open by a crash ends when its transactional id is fenced, or after this time.
 const TRANSACTION_TIMEOUT_MS: u64 = 300_000;
 
 /// Connections of an abandoned producer are closed as idle after this time. Brokers would close them after ten
 /// minutes.
 const IDLE_MS: &str = "240000";
 
-/// Timeout for the broker and the topic at a fresh start.
+/// How long a fresh start waits for a broker to respond and for the topic to be found.
 const START: Duration = Duration::from_secs(30);
 
 /// Limit for rows in memory and in the checkpoint's manifest. Above it, even a small epoch is written to a file.
@@ -191,7 +192,7 @@ pub fn sink(
     }))
 }
 
-/// The initial state of a slot.
+/// The initial settings of a transactional id's state machine.
 #[derive(Clone, Copy)]
 struct NewSlotSettings {
     budget: TransactionBudget,
@@ -265,7 +266,7 @@ impl ExactlyOnceKafkaSink {
     }
 }
 
-/// The checkpoint's slots that this subtask takes over, and the checkpoint's epoch.
+/// The transactional ids, with their pending rows, that this subtask takes over from the checkpoint, and the checkpoint's epoch.
 fn owned(
     options: &KafkaSinkOptions,
     restore: &SinkRestore<'_>,
@@ -278,7 +279,7 @@ fn owned(
     let mut slots = Vec::new();
     for (number, state) in inheritance(restore, place)?.into_iter().enumerate() {
         let unchecked = (!options.allow_rewind).then(|| state.unchecked.unwrap_or(permitted));
-        // A slot whose marker belongs to another topic gets no new rows.
+        // A transactional id whose commit marker belongs to another topic gets no new rows.
         let inherited = state.job != place.job || state.subtask != place.index || state.topic != options.topic;
         let SlotState { id, subtask, job, topic, committed, segments, unchecked: _, next_bytes } = state;
         let committed = committed.map(|whole| CommitPosition::from_stored(whole, next_bytes));
@@ -288,7 +289,7 @@ fn owned(
         let mut slot = OwnedSlot { inherited, rules, segments: segments_left, id, subtask, job, topic, tolerance };
         let directory = directory.join(format!("restored-{number}"));
         for (number, state) in segments.into_iter().enumerate() {
-            // File names contain the slot's id, so each file is in only one of the directories.
+            // File names contain the transactional id, so each file is in only one of the old subtasks' directories.
             let downloaded = restore.files.iter().map(|old| old.directory.path());
             let downloaded = downloaded.into_iter().find(|path| path.join(&state.file).exists());
             let to = directory.join(format!("{number:08}.rows"));
@@ -302,7 +303,7 @@ fn owned(
     Ok((slots, permitted))
 }
 
-/// The slots of old subtasks that this subtask takes over.
+/// The transactional ids of old subtasks, with their pending rows, that this subtask takes over.
 fn inheritance(restore: &SinkRestore<'_>, place: &SubtaskContext) -> Result<Vec<SlotState>> {
     let mut slots = Vec::new();
     for blob in restore.blobs.iter().filter(|blob| !blob.is_empty()) {
@@ -339,9 +340,11 @@ impl Sink for ExactlyOnceKafkaSink {
         if let Some(error) = &state.failed {
             return Err(error.clone());
         }
-        // Only the subtask's own slot gets new rows; slots that were taken over do not.
+        // Only the subtask's own transactional id gets new rows; ids that were taken over do not.
         let own = state.slots.iter_mut().find(|slot| !slot.inherited);
-        let own = own.ok_or_else(|| Error::new(crate::error::ErrorCode::Internal, "a kafka sink without a slot"))?;
+        let own = own.ok_or_else(|| {
+            Error::new(crate::error::ErrorCode::Internal, "the Kafka sink has no transactional id of its own")
+        })?;
         if let Some(segment) = segment {
             own.add(segment);
         }

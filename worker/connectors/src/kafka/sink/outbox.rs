@@ -7,6 +7,8 @@ use std::collections::VecDeque;
 /// Acknowledged rows are removed from memory when they exceed this size and half of the buffer.
 const LEFT_BYTES: usize = 256 << 10;
 
+/// The records that the Kafka sink retains, from the oldest unacknowledged one on, so that a new producer can resend
+/// them.
 #[derive(Debug)]
 pub struct UnacknowledgedRecords {
     /// The number of the oldest record.

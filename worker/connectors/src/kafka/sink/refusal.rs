@@ -3,15 +3,16 @@
 //! A broker that has just started may not know a topic yet, and the library then fails the rows for this topic. And a
 //! topic's 'max.message.bytes' limits whole batches, so the rows may fit into smaller batches.
 
-/// How long a topic that existed may be unknown: a rolling restart of the brokers takes minutes.
+/// How long the sink retries while brokers report an existing topic as unknown: a rolling restart takes minutes.
 const UNKNOWN_MS: u64 = 5 * 60 * 1000;
 
 /// The library's 'batch.size', unless the table sets it.
 pub const BATCH_BYTES: usize = 1_000_000;
 
-/// Below this size a batch has one record.
+/// Lower bound when 'batch.size' is reduced: below this size a batch holds only one record.
 const BATCH_BYTES_MIN: usize = 1024;
 
+/// A broker's rejection of records that a new producer may avoid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetriableRejection {
     /// The broker does not know the topic or the partition.
@@ -37,7 +38,7 @@ impl RejectionRetryState {
         self.batch_bytes
     }
 
-    /// Resets the timer after the rejected rows were delivered.
+    /// Resets the unknown-topic timer after the rejected rows were delivered.
     pub fn settled(&mut self) {
         self.unknown_since_ms = None;
     }
@@ -46,7 +47,7 @@ impl RejectionRetryState {
     pub fn allows(&mut self, refusal: RetriableRejection, now_ms: u64) -> bool {
         match refusal {
             RetriableRejection::Unknown => now_ms - *self.unknown_since_ms.get_or_insert(now_ms) < UNKNOWN_MS,
-            // The record was alone in its batch.
+            // The record was alone in its batch, so smaller batches cannot help.
             RetriableRejection::TooLarge { record } if record > self.batch_bytes || self.batch_bytes == 1 => false,
             RetriableRejection::TooLarge { .. } => {
                 let smaller = self.batch_bytes / 4;

@@ -9,6 +9,7 @@ use arrow_buffer::NullBuffer;
 use ef_proto::connector::{KafkaSinkOptions, TableFormat};
 use ef_proto::schema::{Field, RowKind, Schema};
 
+/// Encodes rows as the keys and values of Kafka records.
 pub struct KafkaRecordEncoder {
     key: Option<RecordPartEncoder>,
     value: RecordPartEncoder,
@@ -27,9 +28,9 @@ struct RecordPartEncoder {
     encoder: Box<dyn RowEncoder>,
     buffer: Vec<u8>,
     ends: Vec<usize>,
-    /// The column of format 'raw'. NULL gives no value, instead of an empty one.
+    /// With format 'raw': the index of its only column. NULL there gives an absent key or value, not an empty one.
     raw: Option<usize>,
-    /// The NULLs of this column in the present batch.
+    /// With format 'raw': the null mask of its column in the current batch.
     nulls: Option<NullBuffer>,
 }
 
@@ -155,7 +156,7 @@ impl KafkaRecordEncoder {
             (None, value) => format!("that begins {}", beginning(value.unwrap_or_default())),
         };
         Error::invalid(format!(
-            "table `{}`: a row {shown} makes a record of {} bytes, more than {}; \
+            "table `{}`: a row {shown} makes a record of {} bytes, more than {} bytes; \
              'properties.max.request.size' and the topic's 'max.message.bytes' limit its size",
             self.table,
             record.bytes(),

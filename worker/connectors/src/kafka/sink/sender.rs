@@ -26,6 +26,7 @@ const PIECE: Duration = Duration::from_millis(100);
 /// With guarantee 'none' a barrier still waits this many `PIECE` intervals, so that a job that ends normally loses no rows.
 const LOSSY_PIECES: u32 = 100;
 
+/// Sends records to Kafka without transactions, and resends them with a new producer after a temporary rejection.
 pub struct KafkaRecordSender {
     config: ClientConfig,
     producer: BaseProducer<KafkaDeliveryReports>,

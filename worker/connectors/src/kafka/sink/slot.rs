@@ -22,11 +22,12 @@ use ef_proto::connector::MarkerLostPolicy;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// Interval at which the marker is rewritten. Offsets of groups without members expire after
-/// `offsets.retention.minutes`, a week by default.
+/// Interval at which the commit marker is rewritten. It is a consumer group offset, and offsets of groups without
+/// members expire after `offsets.retention.minutes`, a week by default.
 const REFRESH_MS: u64 = 24 * 3600 * 1000;
 
-/// Delay of the first refresh after a start, so that a job that is restarted daily and has nothing to send keeps its markers too.
+/// Delay before the commit marker is first rewritten after a start, so that a job that is restarted daily and has
+/// nothing to send keeps its markers too.
 const REFRESH_FIRST_MS: u64 = 60 * 1000;
 
 /// Pause between two attempts; it doubles up to the maximum.
@@ -37,19 +38,20 @@ const BACKOFF_MAX_MS: u64 = 10_000;
 enum Phase {
     /// Another producer may be writing with the same transactional id.
     Cold,
-    /// The transactional id is fenced: no other producer can write the marker.
+    /// The transactional id is fenced: no other producer can write the commit marker.
     Fenced,
-    /// The marker was read.
+    /// The commit marker was read, so rows may be sent.
     Ready,
 }
 
+/// A request to Kafka that the state machine of a transactional id asks the committer to make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Drops the producer, if there is one, and initialises a new one, which fences the id.
     Fence,
     ReadMarker,
-    /// Sends the rows of pending epochs up to this mark, and the marker, in one transaction. The first `skip` bytes of
-    /// the oldest epoch are already in Kafka. If the mark is inside an epoch, the record that reaches it is the last.
+    /// Sends the pending rows up to position `upto`, and the commit marker, in one transaction. The first `skip` bytes
+    /// of the oldest epoch are already in Kafka. If `upto` is inside an epoch, the record that reaches it is the last.
     Commit {
         skip: u64,
         upto: CommitPosition,
@@ -59,19 +61,20 @@ pub enum Action {
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Action::Fence => f.write_str("the start of a producer"),
-            Action::ReadMarker => f.write_str("the reading of the marker"),
+            Action::Fence => f.write_str("starting a producer"),
+            Action::ReadMarker => f.write_str("reading the commit marker"),
             Action::Commit { upto, .. } => write!(f, "the transaction with the rows up to {upto}"),
         }
     }
 }
 
+/// The result of a request to Kafka, passed back to the state machine of a transactional id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     Fenced,
     Marker(Option<CommitPosition>),
-    /// The transaction was committed up to this mark, and took this long. `twice`: a duplicate request to end it may
-    /// still reach Kafka.
+    /// The transaction was committed with the rows up to this position, and took this long. `twice`: a duplicate
+    /// request to end it may still reach Kafka.
     Committed {
         upto: CommitPosition,
         took_ms: u64,
@@ -81,37 +84,38 @@ pub enum Event {
     Unknown,
 }
 
-/// The result of a slot's step: progress in Kafka, or a conflict.
+/// The result of one step of a transactional id's state machine: progress in Kafka, or a conflict with the commit marker.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SlotOutcome {
     Nothing,
-    /// Rows up to this mark are in Kafka.
+    /// Rows up to this position are in Kafka.
     Stored(CommitPosition),
-    /// Kafka has lost the marker, because its group has expired or its topic was deleted: it is unknown whether these
+    /// Kafka has lost the commit marker, because its group has expired or its topic was deleted: it is unknown whether these
     /// epochs are in Kafka.
     MarkerLost {
         known: CommitPosition,
         found: Option<CommitPosition>,
     },
-    /// The job was restored to a checkpoint older than the marker, and would write rows again.
+    /// The job was restored to a checkpoint older than the commit marker in Kafka, and would write rows twice.
     Rewound {
         restored: u64,
         found: CommitPosition,
     },
 }
 
+/// The state machine that writes the rows of one transactional id to Kafka exactly once.
 #[derive(Clone, Debug)]
 pub struct TransactionSlot {
     phase: Phase,
     /// Epochs with rows that are not known to be in Kafka, in ascending order, with the bytes of each.
     pending: VecDeque<(u64, u64)>,
-    /// The newest marker that is known to be in Kafka.
+    /// The position in the newest commit marker that is known to be in Kafka.
     committed: Option<CommitPosition>,
-    /// Rows up to this mark are in Kafka, even if the marker was lost.
+    /// Rows up to this position are in Kafka, even if the commit marker was lost.
     reached: Option<CommitPosition>,
-    /// The slot was fenced at least once in this incarnation.
+    /// The transactional id was fenced at least once in this deployment.
     settled: bool,
-    /// The epoch of the restored checkpoint, until the marker in Kafka has been compared with it.
+    /// The epoch of the restored checkpoint, until the commit marker in Kafka has been compared with it.
     unchecked: Option<u64>,
     on_lost: MarkerLostPolicy,
     /// Rows up to this epoch may be in Kafka already, sent by another producer.
@@ -125,7 +129,7 @@ pub struct TransactionSlot {
 }
 
 impl TransactionSlot {
-    /// `committed`: the marker as the checkpoint has it.
+    /// `committed`: the position of the commit marker, as stored in the checkpoint.
     pub fn new(
         committed: Option<CommitPosition>,
         on_lost: MarkerLostPolicy,
@@ -149,14 +153,15 @@ impl TransactionSlot {
         }
     }
 
-    /// Restores the slot from checkpoint `epoch`. A marker in Kafka newer than `unchecked` is an error. None: the job
-    /// may be rewound.
+    /// Marks the state as restored from checkpoint `epoch`. A commit marker in Kafka newer than epoch `unchecked` is an
+    /// error; None skips that check, so the job may write rows again.
     pub fn restored_from(mut self, epoch: u64, unchecked: Option<u64>) -> TransactionSlot {
         (self.sent, self.unchecked) = (Some(epoch), unchecked);
         self
     }
 
-    /// The epoch that the marker has yet to be checked against. It is stored in the next checkpoint, so that a later
+    /// The epoch that the commit marker in Kafka has yet to be checked against. It is stored in the next checkpoint, so
+    /// that a later
     /// deployment does the check if this one does not.
     pub fn unchecked(&self) -> Option<u64> {
         self.unchecked
@@ -182,7 +187,7 @@ impl TransactionSlot {
         self.budget.is_over(took_ms)
     }
 
-    /// Whether the slot is fenced, and all rows up to epoch `permitted` are in Kafka.
+    /// Whether the transactional id is fenced, and all rows up to epoch `permitted` are in Kafka.
     pub fn is_settled(&self, permitted: u64) -> bool {
         self.settled && !self.may_send(permitted)
     }
@@ -199,7 +204,7 @@ impl TransactionSlot {
         }
     }
 
-    /// Bytes of pending epochs up to a mark.
+    /// Bytes of the pending epochs' rows up to this commit position.
     fn bytes_upto(&self, upto: CommitPosition) -> u64 {
         self.pending.iter().map(|(epoch, bytes)| upto.end_in(*epoch).min(*bytes)).sum()
     }
@@ -283,8 +288,8 @@ impl TransactionSlot {
         if self.bugs.no_marker || (self.bugs.blind_retry && known_before) {
             return SlotOutcome::Nothing;
         }
-        // A marker for an epoch that is pending here was written by this job after the checkpoint, so it does not
-        // indicate a rewind.
+        // A commit marker for an epoch that is still pending here was written by this job after the checkpoint, so it
+        // does not mean that the job was restored to an outdated checkpoint.
         let ours = |found: CommitPosition| self.pending.iter().any(|(epoch, _)| *epoch == found.epoch);
         if let (Some(found), Some(restored)) = (found, self.unchecked)
             && found.epoch > restored
@@ -306,7 +311,7 @@ impl TransactionSlot {
                     }
                     (Some(sent), MarkerLostPolicy::AssumeCommitted) => {
                         let stored = self.stored(CommitPosition::whole(sent));
-                        // From here on the marker in Kafka is authoritative.
+                        // From here on the commit marker in Kafka is authoritative.
                         self.committed = found;
                         return stored;
                     }

@@ -24,6 +24,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// Bytes of a subtask's unpublished rows, in memory and in files.
 pub type SpooledBytes = Arc<AtomicU64>;
 
+/// Buffers a subtask's records of the current epoch, in memory or in a file, until a barrier seals them.
 pub struct KafkaSpool {
     directory: PathBuf,
     files: u64,
@@ -44,7 +45,7 @@ pub struct SpoolSegment {
     crc32: u32,
     content: Content,
     held: SpooledBytes,
-    /// The whole segment was read once, and its checksum was right.
+    /// The epoch's spooled rows were read completely once, and their checksum was right.
     is_intact: AtomicBool,
 }
 
@@ -87,7 +88,8 @@ impl KafkaSpool {
         Ok(())
     }
 
-    /// Seals the rows since the last call as a segment; None: there are none. `inline`: a small segment may stay in memory.
+    /// Seals the rows since the last call as the spool segment of this epoch; None: there are none. `inline`: a small
+    /// segment may stay in memory.
     pub fn seal(&mut self, epoch: u64, inline: bool) -> Result<Option<SpoolSegment>> {
         if self.rows == 0 {
             return Ok(None);
@@ -118,7 +120,8 @@ impl Drop for KafkaSpool {
 }
 
 impl SpoolSegment {
-    /// Restores a segment of a checkpoint. Its file, if it has one, is moved from `downloaded` to `path`.
+    /// Restores the spooled rows of one epoch from a checkpoint. Their file, if there is one, is moved from
+    /// `downloaded` to `path`.
     pub fn restore(
         state: SegmentState,
         downloaded: Option<&Path>,
@@ -147,7 +150,7 @@ impl SpoolSegment {
         Ok(SpoolSegment { epoch, rows, bytes, crc32, content, held, is_intact: AtomicBool::new(false) })
     }
 
-    /// The segment as it is stored in the blob. `name`: the name of its staged file, if it has one.
+    /// The epoch's rows as the checkpointed state stores them. `name`: the name of their staged file, if there is one.
     pub fn state(&self, name: &str) -> SegmentState {
         let (file, inline) = match &self.content {
             Content::Inline(bytes) => (String::new(), bytes.clone()),
@@ -156,7 +159,7 @@ impl SpoolSegment {
         SegmentState { epoch: self.epoch, rows: self.rows, bytes: self.bytes, crc32: self.crc32, file, inline }
     }
 
-    /// Bytes of rows in memory, which are also stored in the blob.
+    /// Bytes of rows that are held in memory, and stored inline in the checkpointed state.
     pub fn inline_bytes(&self) -> usize {
         match &self.content {
             Content::Inline(bytes) => bytes.len(),
@@ -192,7 +195,7 @@ impl SpoolSegment {
         if from == 0 && upto >= self.bytes {
             return self.each(f).map(|()| self.bytes);
         }
-        // A part has no checksum, so the whole file is checked before the first part is read.
+        // The checksum covers only the whole file, so verify it before the first partial read.
         if !self.is_intact.load(Ordering::Relaxed) {
             self.each(|_| Ok(()))?;
         }

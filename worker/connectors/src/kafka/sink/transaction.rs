@@ -1,6 +1,6 @@
-//! The requests of one slot to Kafka: fences the transactional id, reads the marker, and commits rows together with the
-//! marker. Temporary errors are distinguished from those that the user must fix. `slot` decides the order of the
-//! requests.
+//! The requests to Kafka for one transactional id: fences the id, reads its commit marker, and commits rows together
+//! with the marker. Temporary errors are distinguished from those that the user must fix. `slot` decides the order of
+//! the requests.
 
 use super::super::client::{self, KafkaClientContext};
 use super::deliveries::{KafkaDeliveryReports, KafkaSinkFailure, KafkaSinkIdentity, marker_group};
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 /// Calls to a broker are split into waits of this length, so that a cancelled task ends soon.
 const PIECE: Duration = Duration::from_millis(250);
 
-/// Number of waits before a call times out. The producer is then dropped, and the slot starts again.
+/// Number of `PIECE` waits before a call times out. The producer is then dropped, and the transactional id is fenced again.
 const PATIENCE: u32 = 240;
 
 /// How long to poll for the client's events.
@@ -42,12 +42,13 @@ pub struct CommitTimeouts {
 
 impl Default for CommitTimeouts {
     fn default() -> CommitTimeouts {
-        // librdkafka applies no timeout to the call for the marker: while it looks for the group's coordinator it
+        // librdkafka applies no timeout to the call that sends the commit marker: while it looks for the group's coordinator it
         // waits for a change of its connections, even minutes after the broker has recovered.
         CommitTimeouts { marker: 60, commit: PATIENCE }
     }
 }
 
+/// The Kafka clients of one transactional id: they fence the id, read its commit marker, and commit rows.
 pub struct TransactionalProducer {
     whose: KafkaSinkIdentity,
     producer_config: ClientConfig,
@@ -74,7 +75,7 @@ impl TransactionalProducer {
             let wanted_ms: u64 = number(&producer, name).unwrap_or_default();
             producer.set(name, wanted_ms.max(REPEATS_MS).to_string());
         }
-        // Otherwise the long backoff would also delay the discovery of new partition leaders.
+        // Set explicitly, or the long retry backoff would also delay the discovery of new partition leaders.
         producer.set("topic.metadata.refresh.fast.interval.ms", "100");
         consumer.set("group.id", marker_group(&whose.id)).set("isolation.level", "read_committed");
         consumer.set("enable.auto.commit", "false");
@@ -122,7 +123,7 @@ impl TransactionalProducer {
         Ok(())
     }
 
-    /// Reads how far the rows are in Kafka; None: there is no marker.
+    /// Reads the commit marker, which records how far the rows are in Kafka; None: there is no marker.
     pub fn read_marker(&mut self) -> Done<Option<CommitPosition>> {
         // This consumer never subscribes; it only names the group.
         let context = KafkaClientContext::new(self.whose.name.clone(), self.whose.now_ms);
@@ -181,7 +182,7 @@ impl TransactionalProducer {
         (self.producer, self.group) = (None, None);
     }
 
-    /// Commits the rows of these segments up to the mark, without the first `skip` bytes, together with the marker.
+    /// Commits the spooled rows up to position `upto`, without the first `skip` bytes, together with the commit marker.
     /// Returns where the rows ended. Err: the result is unknown.
     pub fn commit(
         &mut self,
@@ -288,7 +289,7 @@ impl TransactionalProducer {
         Ok(reached)
     }
 
-    /// Adds the marker to the transaction. The call runs on its own thread with everything that it needs. If it does
+    /// Adds the commit marker to the transaction. The call runs on its own thread with everything that it needs. If it does
     /// not return in time, thread and producer are abandoned: the next fence makes the producer harmless, and both end
     /// when the library closes the idle connection ('connections.max.idle.ms').
     fn send_marker(

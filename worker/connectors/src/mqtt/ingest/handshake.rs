@@ -9,7 +9,7 @@ use ef_proto::connector::MqttVersion;
 use tokio::io::AsyncWriteExt;
 
 impl Connection {
-    /// Returns the first packets of a connection, to be sent as soon as [`Inbox::hold`] allows it.
+    /// Returns the first packets of a connection, to be sent as soon as [`AckTracker::hold`] allows it.
     pub(super) fn greet(&mut self, ack: &ConnAck) -> Option<Vec<u8>> {
         let version = self.dialler.connection.version;
         let (now_ms, seen) = (self.now_ms(), self.inbox.next());
@@ -20,7 +20,8 @@ impl Connection {
         self.look_at(ack);
         if !ack.session_present && (self.welcome || seen > 0) {
             tracing::warn!(
-                "{}: the broker does not know our session any more; what it has received for us since we left is lost there",
+                "{}: the broker has lost this client's session; messages that it received while the client \
+                 was disconnected are lost",
                 self.name
             );
         }

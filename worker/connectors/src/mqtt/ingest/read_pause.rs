@@ -6,6 +6,7 @@
 use crate::mqtt::gather::{AdaptiveReadPause, ReadRound};
 use tokio::time::{Duration, Instant};
 
+/// Parks an MQTT connection's thread between reads, so that more messages share one sync.
 pub struct ReadPauseTimer {
     /// None: the connection never pauses.
     gather: Option<AdaptiveReadPause>,

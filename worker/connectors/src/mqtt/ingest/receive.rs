@@ -202,6 +202,9 @@ impl Connection {
 
     fn warn_oversize(&self, publish: &MqttPublish, bytes: usize) {
         let topic = String::from_utf8_lossy(publish.topic);
-        tracing::warn!("{}: a message of {bytes} bytes on `{topic}` is too long; only its front is kept", self.name);
+        tracing::warn!(
+            "{}: a message of {bytes} bytes on `{topic}` is too long; only its beginning is kept",
+            self.name
+        );
     }
 }

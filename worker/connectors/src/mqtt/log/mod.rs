@@ -16,10 +16,11 @@ use crate::journal::{
 use record::UnreleasedPacketIds;
 use std::io;
 
+/// The durable log in which an MQTT source stores messages before it acknowledges them.
 pub struct IngestLog<D> {
     /// Chunks are written through [`IngestLog::append`] only.
     pub journal: DurableLog<D>,
-    /// The packet ids after the last durable record.
+    /// The unreleased QoS 2 packet ids after the last durable record.
     outstanding: UnreleasedPacketIds,
 }
 
@@ -40,7 +41,7 @@ impl<D: JournalStorage> IngestLog<D> {
         let mut outstanding = UnreleasedPacketIds::new();
         let (journal, opened) =
             DurableLog::open_with(disk, new_id, size.into(), JournalSyncMode::Each, &mut |found| match found {
-                // The file header has no fingerprints.
+                // The file header stores only the packet ids, not the fingerprints of their messages.
                 RecoveredItem::Head(ids) => {
                     outstanding = ids.chunks_exact(2).map(|id| (u16::from_le_bytes([id[0], id[1]]), 0)).collect();
                 }

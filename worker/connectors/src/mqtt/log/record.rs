@@ -22,6 +22,7 @@ pub fn fingerprint(topic: &[u8], payload: &[u8]) -> u32 {
     hasher.finalize().max(1)
 }
 
+/// Whether a record of the ingest log is a message or a change of the QoS 2 packet ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IngestRecordKind {
     Message,

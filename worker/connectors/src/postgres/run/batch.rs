@@ -27,7 +27,7 @@ pub struct CopyChunk {
     pub text: Bytes,
     pub rows: u64,
     pub deletes: bool,
-    /// The text is compressed.
+    /// The COPY lines are compressed.
     pub packed: bool,
 }
 

@@ -17,6 +17,7 @@ pub struct DatabaseColumn {
     pub unique: bool,
 }
 
+/// Whether a PostgreSQL table is read or written, which decides the type conversions that are lossless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferDirection {
     Read,

@@ -23,7 +23,7 @@ use std::time::Duration;
 /// Interval for polling the transactions that are still writing.
 const LOOK_MS: u64 = 50;
 
-/// Transactions that are awaited for this long are reported to the user.
+/// If the scan waits this long for open transactions, the wait is reported to the user.
 const LONG_MS: u64 = 5_000;
 const HELD_UP: &str = "new rows wait for a transaction that writes to the table and may have older ones";
 
@@ -51,6 +51,7 @@ pub struct ScanPage {
     pub position: ScanPosition,
 }
 
+/// Reads a PostgreSQL table page by page, in the order of an increasing column, on its own thread.
 pub struct TableScanner {
     pub dialler: PostgresDialler,
     pub table: TableName,
@@ -82,7 +83,7 @@ enum ScanPoll {
     Nothing,
 }
 
-/// The value up to which rows may be read now.
+/// The value of the scan column up to which rows may be read now.
 #[derive(Clone, Debug)]
 struct Bound {
     value: String,

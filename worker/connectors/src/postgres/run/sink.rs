@@ -31,7 +31,7 @@ pub struct PostgresSink {
     /// With exactly-once, the rows that wait for their checkpoint.
     held: Option<UncommittedEpochs>,
     written: Arc<AtomicU64>,
-    /// Rows restored from the checkpoint may not be written yet.
+    /// Rows restored from the checkpoint may still be waiting to be written.
     restored: bool,
     settings: PostgresSettings,
     table: String,

@@ -21,12 +21,13 @@ const BYTES_MANY: usize = 64 << 20;
 
 const VERSION: u32 = 1;
 
+/// The rows of an exactly-once PostgreSQL sink that wait for their checkpoint to complete, by epoch.
 pub struct UncommittedEpochs {
     writer: String,
     /// Rows since the last barrier.
     open: Vec<CopyChunk>,
     epochs: VecDeque<UncommittedEpoch>,
-    /// A checkpoint was requested.
+    /// An early checkpoint was already requested.
     asked: bool,
 }
 
@@ -60,9 +61,9 @@ struct ChunkHead {
     deletes: bool,
 }
 
-/// A writer name that no other start of any sink has.
+/// A name for the sink's commit marks that is unique to this start of this subtask.
 pub fn unique(job: &str, subtask: u32) -> String {
-    // The standard library's hashers have random keys.
+    // The standard library's hashers are randomly seeded, so they serve as a source of randomness.
     let random = || RandomState::new().hash_one(job);
     format!("{job}/{subtask}/{:016x}{:016x}", random(), random())
 }
@@ -142,7 +143,7 @@ impl UncommittedEpochs {
         if blob.is_empty() {
             return Ok(Vec::new());
         }
-        let damaged = || Error::corrupt("the checkpoint's rows for PostgreSQL do not read back".to_owned());
+        let damaged = || Error::corrupt("the checkpoint's rows for PostgreSQL cannot be decoded".to_owned());
         let mut heads = serde_json::Deserializer::from_slice(blob).into_iter::<Head>();
         let head = heads.next().and_then(std::result::Result::ok).filter(|head| head.version == VERSION);
         let head = head.ok_or_else(damaged)?;

@@ -25,6 +25,7 @@ use tokio_postgres::Statement;
 /// The temporary table that stages changed rows. Each connection has its own.
 const STAGE: &str = "pg_temp.edgeflow_rows";
 
+/// The client that writes batches to a PostgreSQL table, on the sink's delivery thread.
 pub struct PostgresWriter {
     dialler: PostgresDialler,
     connection: Option<Connection>,
@@ -32,9 +33,9 @@ pub struct PostgresWriter {
     marks: Option<TableName>,
     rivals: String,
     incarnation: u64,
-    /// The newest epoch of this writer that is written.
+    /// The newest epoch of this sink instance whose rows are committed in PostgreSQL.
     written: Arc<AtomicU64>,
-    /// The name in this writer's own marks, whose epochs `written` tracks.
+    /// The name under which this sink instance writes its commit marks. `written` tracks their epochs.
     writer: String,
 }
 
@@ -187,7 +188,11 @@ impl PostgresWriter {
             let found = session.query(&self.rivals, &[]).await?;
             let (ended, newer): (i64, Option<i64>) = (found[0].get(0), found[0].get(1));
             if let Some(newer) = newer {
-                let what = format!("deployment {newer} of this job writes there, and this one is {}", self.incarnation);
+                let what = format!(
+                    "deployment {newer} of this job already writes to this server, and this is the older \
+                 deployment {}",
+                    self.incarnation
+                );
                 return Err(Error::new(ErrorCode::Conflict, what).into());
             }
             if ended == 0 {
@@ -195,7 +200,7 @@ impl PostgresWriter {
             }
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
-        Err(PostgresCallError::Io("connections of earlier deployments do not end".into()))
+        Err(PostgresCallError::Io("connections of earlier deployments could not be terminated".into()))
     }
 
     async fn write(

@@ -4,7 +4,7 @@ use super::*;
 
 /// Interval between two rows of a site.
 const STEP_MS: i64 = 10_000;
-/// `'offline.max-hold'`.
+/// The value of `'offline.max-hold'`: how long event time waits for an offline site.
 const LIMIT_MS: i64 = 600_000;
 /// Number of rows that arrive together.
 const CHUNK: usize = 20;

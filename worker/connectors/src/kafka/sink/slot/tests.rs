@@ -1,4 +1,5 @@
-//! Simulates owners of one slot that crash, hang and return, against a model of Kafka's transactions in which responses
+//! Simulates sink instances (owners) of one transactional id that crash, hang and return, against a model of Kafka's
+//! transactions in which responses
 //! get lost and requests arrive late. Every row must be in the log once, in order, and each planted bug must be caught.
 
 use super::*;
@@ -48,7 +49,7 @@ fn bytes(row: u64) -> u64 {
     1 + row % 3
 }
 
-/// The checkpointed state from which a new owner starts.
+/// The checkpointed state from which a new sink instance starts.
 #[derive(Clone, Default)]
 struct Checkpoint {
     epoch: u64,
@@ -59,11 +60,11 @@ struct Checkpoint {
     next_row: u64,
 }
 
-/// Planted bugs of the owners.
+/// Planted bugs of the simulated sink instances.
 #[derive(Clone, Copy, Debug, Default)]
 struct Faults {
     bugs: Bugs,
-    /// Only the complete epochs of a marker are read, not the partial one.
+    /// The commit marker's byte count for a partly written epoch is ignored.
     forgets_parts: bool,
     /// A producer whose transaction has succeeded is reused for the next one, even if requests are still in flight.
     trusts_success: bool,
@@ -111,7 +112,7 @@ impl Owner {
         }
     }
 
-    /// The rows of a transaction, and the mark after the last row.
+    /// The rows of a transaction, and the commit position after the last row.
     fn rows(&self, skip: u64, upto: CommitPosition) -> (Vec<u64>, CommitPosition) {
         let (mut rows, mut reached) = (Vec::new(), upto);
         for (at, (epoch, of)) in self.segments.iter().filter(|(epoch, _)| *epoch <= upto.epoch).enumerate() {
@@ -140,7 +141,7 @@ impl Owner {
         (rows, reached)
     }
 
-    /// Executes the next action, if there is one. Err: the slot cannot continue.
+    /// Executes the state machine's next action, if there is one. Err: the sink cannot continue.
     fn act(&mut self, kafka: &mut Kafka, now: u64, rng: &mut SmallRng, healthy: bool) -> Result<(), SlotOutcome> {
         let Some(action) = self.slot.next(self.permitted, now) else { return Ok(()) };
         let took_ms = rng.random_range(0..TIME_MS);
@@ -221,7 +222,7 @@ fn run(seed: u64, faults: Faults) -> Result<(), String> {
         if step == upgrade {
             owners = vec![Owner::new(&last, budget, faults)];
         }
-        // The newest owner is the job's current one; the others are zombies.
+        // The newest sink instance is the job's current one; the others are zombies.
         let youngest = owners.len() - 1;
         match rng.random_range(0..100) {
             0..25 => {
@@ -234,10 +235,10 @@ fn run(seed: u64, faults: Faults) -> Result<(), String> {
             25..45 => {
                 epoch += 1;
                 let checkpoint = owners[youngest].checkpoint(epoch);
-                // Otherwise the checkpoint is aborted, and its rows become part of the next one.
+                // One checkpoint in four is aborted, and its rows become part of the next one.
                 if rng.random_range(0..4) > 0 {
                     last = checkpoint;
-                    // The completion notification may never reach the owner.
+                    // The notification that the checkpoint has completed may never reach the sink.
                     if rng.random_range(0..4) > 0 {
                         owners[youngest].permitted = epoch;
                     }
@@ -257,7 +258,7 @@ fn run(seed: u64, faults: Faults) -> Result<(), String> {
                 let which = rng.random_range(0..owners.len());
                 match owners[which].act(&mut kafka, now, &mut rng, false) {
                     Ok(()) => {}
-                    // The owner learns that it is a zombie.
+                    // An older sink instance learns from the commit marker that it is a zombie.
                     Err(SlotOutcome::Rewound { .. }) if which < youngest => drop(owners.remove(which)),
                     Err(stopped) => return Err(format!("{stopped:?}")),
                 }
@@ -304,7 +305,7 @@ fn each_bug_is_caught() {
         Faults { trusts_success: true, ..Faults::default() },
     ] {
         let caught = SEEDS.filter(|seed| run(*seed, faults).is_err()).count();
-        // A late request after a success does harm only if the next transaction has sent half of its rows.
+        // Fewer seeds catch this bug: a late commit request does harm only if the next transaction has sent half of its rows.
         let least = if faults.trusts_success { 20 } else { 100 };
         assert!(caught > least, "{faults:?} is seen by {caught} seeds");
     }
@@ -344,7 +345,7 @@ fn lost_marker_stops_the_slot_only_if_rows_depend_on_it() {
     assert_eq!(lost(&[7], MarkerLostPolicy::Fail).0, SlotOutcome::Nothing);
     let (outcome, mut slot) = lost(&[6, 7], MarkerLostPolicy::AssumeCommitted);
     assert_eq!((outcome, slot.oldest(), slot.committed()), (six, Some(7), None));
-    // A failed attempt does not raise the doubt again: the marker read after it is correct.
+    // A failed attempt does not count as a lost marker again: the commit marker read after it is trusted.
     slot.step(commit(7), Event::Unknown, 0);
     slot.step(Action::Fence, Event::Fenced, 0);
     assert_eq!(slot.step(Action::ReadMarker, Event::Marker(None), 0), SlotOutcome::Nothing);
@@ -442,7 +443,7 @@ fn small_epochs_go_together_and_attempts_back_off() {
         }
     }
     assert!(slot.is_settled(9));
-    // A day later the marker is rewritten, or it would expire.
+    // A day later the commit marker is rewritten, or it would expire.
     assert_eq!(slot.next(9, REFRESH_MS - 1), None);
     let refresh = commit(5);
     assert_eq!(slot.next(9, REFRESH_MS), Some(refresh));
@@ -478,7 +479,7 @@ fn rewind_before_the_marker_is_refused_until_an_older_marker_was_seen() {
         assert_eq!(slot.unchecked(), Some(5), "a checkpoint before the look says so");
         (slot.step(Action::ReadMarker, Event::Marker(Some(found)), 0), slot)
     };
-    // A partly written epoch also counts as a rewind.
+    // A partly written epoch after the checkpoint also shows that the job would write rows twice.
     for found in [CommitPosition::whole(7), CommitPosition { epoch: 6, part: EpochPart::Bytes(1) }] {
         let (outcome, slot) = start(found);
         assert_eq!(outcome, SlotOutcome::Rewound { restored: 5, found });
@@ -487,7 +488,7 @@ fn rewind_before_the_marker_is_refused_until_an_older_marker_was_seen() {
     for found in [CommitPosition::whole(5), CommitPosition::whole(4)] {
         let (outcome, mut slot) = start(found);
         assert_eq!((outcome, slot.unchecked()), (SlotOutcome::Stored(found), None));
-        // From here on the slot's own markers may be newer than the checkpoint.
+        // From here on the sink's own commit markers may be newer than the checkpoint.
         slot.add(6, 1);
         slot.step(commit(6), Event::Unknown, 0);
         slot.step(Action::Fence, Event::Fenced, 0);
