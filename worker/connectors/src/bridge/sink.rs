@@ -367,8 +367,8 @@ impl BridgeSink {
                 ShortageRemedy::Fail => {
                     let option = if self.is_part { "offline.max-size" } else { "log.max-size" };
                     return Err(Error::invalid(format!(
-                        "{}: '{option}' is too small for the rows between two checkpoints; make it larger, \
-                         or the checkpoints more frequent",
+                        "{}: '{option}' is less than the size of the rows between two checkpoints; raise it, \
+                         or make checkpoints more frequent",
                         self.name
                     )));
                 }
