@@ -67,7 +67,7 @@ fn decode_messages(decoder: &mut dyn RowDecoder, (bytes, ends): &(Vec<u8>, Vec<u
     rows
 }
 
-/// The Protobuf format of a sensor reading.
+/// The Protobuf table format for sensor readings.
 fn reading(folder: &std::path::Path) -> TableFormat {
     let source = "syntax = \"proto3\"; import \"google/protobuf/timestamp.proto\"; message Reading { string device_id = 1; \
                   google.protobuf.Timestamp ts = 2; double temperature = 3; double vibration = 4; double pressure = 5; }";

@@ -12,7 +12,7 @@ use ef_worker::state::KeyedStateStore;
 use std::time::Duration;
 
 const ROWS: u64 = 300_000;
-/// Batches between two checkpoints, or two spills.
+/// Number of input batches between two checkpoints, or between two spills of state to disk.
 const BATCHES: usize = 8;
 
 fn windows(c: &mut Criterion) {
@@ -51,12 +51,12 @@ fn feed(
     out.0
 }
 
-/// The action between two runs of batches.
+/// The action that the benchmark performs on the operator after each series of input batches.
 #[derive(Clone, Copy)]
 enum Between {
     Nothing,
     Checkpoint,
-    /// Simulates memory pressure: all hash tables are spilled to disk, so every key is looked up again.
+    /// Simulates memory pressure: all hash tables are spilled to disk, so every key is looked up in the state store again.
     Spill,
 }
 

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Time for the first checkpoints and the remaining handshakes to finish.
+/// Time to wait before measuring, so that the first checkpoints and the remaining handshakes finish.
 const SETTLES: Duration = Duration::from_secs(60);
 const MONTH_SECONDS: f64 = 30.0 * 86_400.0;
 

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// A running eKuiper server, the edge stream processor that the benchmarks compare with.
 pub struct KuiperProcess {
     pub process: TestProcess,
     /// Size of `kuiperd`.
@@ -73,7 +74,7 @@ impl KuiperProcess {
         Ok(kuiper)
     }
 
-    /// Returns how many messages the rule has read and how many rows it has written.
+    /// Returns how many messages the eKuiper rule (its query) has read and how many rows it has written.
     pub fn rows(&self) -> Result<(u64, u64)> {
         let status: Value = serde_json::from_str(&self.ask("GET /rules/pump/status", &Value::Null)?)?;
         let total = |kind: &str| {

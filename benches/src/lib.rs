@@ -1,5 +1,5 @@
 //! Code shared by the benchmarks: the sensor file, the SQL of each query, single operators of a planned job, MQTT
-//! broker and publisher, other engines, cloud and site processes, and process resource usage.
+//! broker and publisher, the engines to compare with (Flink, eKuiper), cloud and site processes, and process resource usage.
 
 pub mod flink;
 pub mod idle;

@@ -134,7 +134,7 @@ pub fn free_port() -> Result<u16> {
     Ok(TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port())
 }
 
-/// Appends a PUBLISH without properties.
+/// Appends an MQTT PUBLISH packet without properties to `out`.
 pub fn publish(out: &mut Vec<u8>, topic: &str, pkid: u16, payload: &[u8]) {
     out.push(0x32);
     let mut rest = 2 + topic.len() + 2 + 1 + payload.len();

@@ -58,7 +58,7 @@ fn memory_mb(pid: u32, field: &str) -> Result<u64> {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemorySamples {
     pub resident_bytes: u64,
-    /// The peak recorded by the kernel (VmHWM), which includes startup.
+    /// The peak resident memory recorded by the kernel (VmHWM), which includes startup.
     pub peak_bytes: u64,
     /// Heap, stacks and modified pages of the binary (RssAnon).
     pub anonymous_bytes: u64,

@@ -60,7 +60,7 @@ impl SensorMessages {
         SensorMessages { parts: (0..10_007).map(part).collect(), per_second, payload: Vec::new() }
     }
 
-    /// Appends the PUBLISH of message `number`.
+    /// Appends the MQTT PUBLISH packet of message `number` to `out`.
     pub fn write(&mut self, out: &mut Vec<u8>, number: u64, pkid: u16) {
         let (topic, front, back) = &self.parts[number as usize % self.parts.len()];
         let ts = BASE_MS + (number * 1_000 / self.per_second) as i64;

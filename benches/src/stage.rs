@@ -133,7 +133,7 @@ pub fn read(source: &plan::Source, output: &Schema) -> Vec<RecordBatch> {
     deliver(source).into_iter().filter_map(project).collect()
 }
 
-/// The context for the only subtask of a source or sink that stores nothing on disk.
+/// The subtask context for a source or sink with parallelism 1 that stores nothing on disk.
 pub fn place() -> SubtaskContext {
     SubtaskContext {
         table: "t".into(),

@@ -1,4 +1,5 @@
-//! The audit log: one JSON line for each decision that a caller caused. The author is stored in the same replicated log
+//! The audit log: one JSON line for each change to the cluster (a decision of the leader) that an API caller caused.
+//! The author is stored in the same replicated log
 //! entry as the decision, so no decision can lack one.
 //!
 //! Each line contains the hash of the previous line, and the replicated state contains the hash of the last line, so an
@@ -16,7 +17,7 @@ use std::path::{Path, PathBuf};
 /// Upper bound on a line's length, far above a line with the longest names.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
-/// The caller that caused a decision.
+/// The API caller that caused a change, as recorded in the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditAuthor {
     pub name: String,
@@ -28,7 +29,7 @@ pub struct AuditAuthor {
 /// The end of the audit log's hash chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditChainHead {
-    /// The replicated log index of the last line.
+    /// The index of the replicated log entry that the last audit line was derived from.
     pub index: u64,
     pub hash: String,
 }
@@ -47,7 +48,8 @@ struct Line {
 }
 
 impl AuditChainHead {
-    /// Builds the next line and advances the chain. Only the kind and the subject are taken from `command`, never its SQL.
+    /// Builds the next audit line and advances the hash chain. Only the kind and the subject are taken from `command`,
+    /// never its SQL.
     pub fn extend(&mut self, index: u64, author: &AuditAuthor, command: &impl Serialize) -> String {
         let command = serde_json::to_value(command).expect("plain data always serializes");
         let (what, on) = summary(&command);
@@ -81,7 +83,7 @@ fn summary(command: &serde_json::Value) -> (String, String) {
 pub struct AuditLog {
     path: PathBuf,
     file: File,
-    /// The replicated log index of the last line passed to `write`.
+    /// The index of the replicated log entry behind the last audit line passed to `write`.
     index: u64,
     bytes: u64,
     /// Lines that could not be written yet, for example because the disk is full.
@@ -154,16 +156,16 @@ pub fn read(
     for text in BufReader::new(file).lines() {
         let text = text.map_err(|e| Error::corrupt(format!("cannot read {}: {e}", path.display())))?;
         let line = serde_json::from_str::<Line>(&text);
-        // This line was appended after the head was fetched.
+        // This audit line was appended after the caller fetched `head`, the end of the hash chain.
         if line.as_ref().is_ok_and(|line| line.index > head.index) {
             break;
         }
         (number, last) = (number + 1, line.as_ref().map_or(last, |line| line.index));
         let fault = match line {
-            Err(_) => "it is not as it was written".into(),
-            Ok(line) if line.before != before => "a line before it was altered, taken out or added".into(),
+            Err(_) => "this line was altered after it was written".into(),
+            Ok(line) if line.before != before => "a line before this one was altered, taken out or added".into(),
             Ok(line) if line.index == head.index && fingerprint(text.as_bytes()).to_string() != head.hash => {
-                "it was altered: the log knows another last line".into()
+                "this line was altered: the replicated log records a different last line".into()
             }
             Ok(_) => String::new(),
         };

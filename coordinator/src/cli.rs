@@ -62,7 +62,7 @@ struct Args {
 
 fn duration(text: &str) -> Result<u64, String> {
     let parsed = ef_proto::connector::parse_duration_ms(text).filter(|ms| *ms > 0);
-    parsed.ok_or_else(|| format!("`{text}` is not a duration; `1s` and `500ms` are"))
+    parsed.ok_or_else(|| format!("`{text}` is not a duration; use a value such as `1s` or `500ms`"))
 }
 
 pub fn main() -> std::process::ExitCode {
@@ -71,7 +71,7 @@ pub fn main() -> std::process::ExitCode {
     tracing_subscriber::registry().with(log.layer("info")).init();
     match ef_store::raise_descriptors() {
         Ok(most) => tracing::info!("{most} files and connections may be open at a time"),
-        Err(error) => tracing::warn!(%error, "the limit of open files stays as it is"),
+        Err(error) => tracing::warn!(%error, "cannot raise the limit of open files"),
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,

@@ -1,4 +1,5 @@
-//! The coordinator of a device: a site that listens on no port. It has a leader and an uplink like any site, but its
+//! The coordinator of a device: a site that listens on no port. It has a leader and an uplink (its connection to the
+//! parent coordinator) like any site, but its
 //! decision log is a single file, and its parent does the planning.
 
 use crate::file_log::FileLog;
@@ -19,10 +20,12 @@ use tonic::transport::Server;
 /// File name of the device's decision log in its data directory.
 pub const DECISIONS: &str = "decisions";
 
+/// The minimal coordinator inside a device's standalone binary: a leader and a connection to the parent, without
+/// listeners.
 pub struct DeviceCoordinator {
     pub handle: LeaderHandle,
     leading: JoinHandle<Result<(), Error>>,
-    /// The uplink tasks, which are aborted on drop.
+    /// The tasks that maintain the connection to the parent coordinator. They are aborted on drop.
     _uplink: JoinSet<()>,
     _models: Option<JoinSet<()>>,
 }

@@ -25,7 +25,7 @@ const FRAME: usize = 8;
 enum Record {
     /// The leader's state as of this index.
     Snapshot(u64, Bytes),
-    /// A new term, written at each start of the process.
+    /// A new leader term, written at each start of the process.
     Term(u64),
     Entry(u64, Bytes),
 }
@@ -77,6 +77,7 @@ enum WriterRequest {
     Compact(u64, Bytes),
 }
 
+/// A device's log of leader decisions, stored in a single file without replication.
 pub struct FileLog(mpsc::Sender<WriterRequest>);
 
 impl FileLog {

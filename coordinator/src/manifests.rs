@@ -1,4 +1,5 @@
-//! A job's checkpoints in the object store: manifests, incarnations, and garbage collection.
+//! A job's checkpoints in the object store: manifests, incarnations (numbered claims that fence off earlier processes),
+//! and garbage collection.
 //!
 //! All objects are numbered and written create-only. Nothing is overwritten, so a conflict between two writers can only
 //! cause an error. An unreadable manifest is never skipped: it may be the latest checkpoint, and garbage collection
@@ -27,7 +28,7 @@ pub use describe::{contents, describe};
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// Maximum number of empty directories that one sweep deletes. Earlier versions left one behind for each checkpoint.
+/// Maximum number of empty directories that one garbage collection deletes. Earlier versions left one behind for each checkpoint.
 const DIRECTORIES_MAX: usize = 1000;
 
 /// Reads and writes one job's checkpoint manifests, in the job's root directory of a store.
@@ -39,12 +40,12 @@ pub struct ManifestStore {
     claim: Option<ExclusiveClaim>,
 }
 
-/// This process's exclusive claim on a job's root, which fences off other processes.
+/// This process's exclusive claim on a job's checkpoint directory, which fences off other processes.
 #[derive(Debug)]
 struct ExclusiveClaim {
     /// The file lock, held for as long as this process uses the directory.
     lock: Option<FileLock>,
-    /// The last incarnation that this process has claimed.
+    /// The last incarnation (deployment attempt number) that this process has claimed.
     incarnation: Mutex<Incarnation>,
 }
 
@@ -80,7 +81,8 @@ impl ManifestStore {
     /// Fails if another process has claimed the job since this one did.
     async fn check_claim(&self) -> Result<()> {
         let Some(claim) = &self.claim else { return Ok(()) };
-        // The mutex is held while this process claims a new incarnation itself. Incarnations are numbered without gaps.
+        // The mutex is held while this process claims a new incarnation, so its own claim is not mistaken for
+        // another's. Incarnations are numbered without gaps, so only the next one needs checking.
         let next = Incarnation(claim.incarnation.lock().await.0 + 1);
         if !self.root.exists(&incarnation(next)).await? {
             return Ok(());
@@ -159,11 +161,12 @@ impl ManifestStore {
             match self.root.create(&name, format!("{nonce:016x}").into()).await? {
                 CreateOutcome::Ours => {
                     claimed.iter_mut().for_each(|claimed| **claimed = next);
-                    // Delete old claims only with the file lock. Without it, a fenced process may still check for the
-                    // claim after its own.
+                    // Delete old incarnation claims only while holding the file lock. Without that lock, an earlier
+                    // process may still be running, and it detects that it is fenced off by finding the claim that
+                    // follows its own.
                     if self.claim.as_ref().is_some_and(|claim| claim.lock.is_some()) {
                         for old in taken {
-                            // If this fails, the next claim retries it.
+                            // If the deletion fails, it is retried when the next incarnation is claimed.
                             let _ = self.root.delete(&old).await;
                         }
                     }
@@ -195,7 +198,8 @@ impl ManifestStore {
         Ok(())
     }
 
-    /// Deletes the leftover directories of deleted manifests, in stores that keep them. Otherwise every sweep and every
+    /// Deletes the leftover directories of deleted manifests, in stores that keep them. Otherwise every garbage
+    /// collection and every
     /// start would list them.
     async fn delete_empty_directories(&self, past: impl Fn(Epoch) -> bool) -> Result<()> {
         for name in self.root.empty_directories("chk").await?.into_iter().take(DIRECTORIES_MAX) {

@@ -29,6 +29,7 @@ use tonic::transport::Server;
 /// Grace period for open streams at shutdown. Anything still running is abandoned.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
+/// The settings for starting a coordinator in this process.
 pub struct CoordinatorOptions {
     pub listen: SocketAddr,
     /// The HTTP address. None means the default address, or a free port if that is taken.
@@ -53,20 +54,21 @@ pub struct CoordinatorOptions {
     pub nonce: u64,
     /// The parent coordinator, if this is a site.
     pub parent: Option<UplinkConfig>,
-    /// With a worker in this process: the in-process connection to its bridge sources. `inside` receives the
-    /// connections from its bridge sinks.
+    /// If a worker runs in this process: the in-process connection to that worker's bridge sources. `inside` receives
+    /// the connections from its bridge sinks.
     pub local: Option<ClientTransport>,
     pub inside: Option<InProcessListener>,
 }
 
+/// A coordinator that has been started in this process, with its leader and API servers.
 pub struct RunningCoordinator {
     pub handle: LeaderHandle,
-    /// The "ready" line to print, with the bound addresses.
+    /// The line to print once the coordinator is ready, with the bound addresses.
     pub ready: String,
     stop: watch::Sender<bool>,
     leading: JoinHandle<Result<(), Error>>,
     serving: JoinHandle<Result<(), Error>>,
-    /// The uplink tasks, which are aborted on drop.
+    /// The tasks that maintain the connection to the parent coordinator. They are aborted on drop.
     _uplink: Option<JoinSet<()>>,
     _models: JoinSet<()>,
 }
@@ -89,7 +91,9 @@ impl RunningCoordinator {
         let open =
             insecure || (!always && listen.ip().is_loopback() && http.is_none_or(|http| http.ip().is_loopback()));
         if open && !insecure && had_login(&data_dir) {
-            tracing::warn!("no login is needed on {listen}, though this coordinator has had one; --tls turns it on");
+            tracing::warn!(
+                "no login is needed on {listen}, though this coordinator has required one before; --tls turns it on"
+            );
         }
         let security = match certificates {
             Some(_) if insecure => {
@@ -120,7 +124,7 @@ impl RunningCoordinator {
         let security = security.map(Arc::new);
         if let Some(security) = &security {
             let whole = data_dir.canonicalize().unwrap_or_else(|_| data_dir.clone());
-            tracing::info!("TLS is on; `efctl login {}` on this machine makes its user admin", whole.display());
+            tracing::info!("TLS is on; run `efctl login {}` on this machine to log in as admin", whole.display());
             tokio::spawn(security.clone().keep());
         }
         let hosts = (!insecure).then_some(names);
@@ -149,7 +153,7 @@ impl RunningCoordinator {
         };
         let (stop, stopped) = watch::channel(false);
         let until = |mut stopped: watch::Receiver<bool>| async move {
-            // The sender lives as long as the coordinator.
+            // The watch channel cannot close early: its sender lives as long as the coordinator.
             let _ = stopped.wait_for(|stopped| *stopped).await;
         };
         let leading = tokio::spawn(leader.run(until(stopped.clone())));

@@ -19,7 +19,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How often the coordinator checks its certificate. A machine's clock may be wrong after boot until the network sets
 /// it, and no peer accepts the certificate until it is reissued.
 const LOOK: Duration = Duration::from_secs(60);
-/// Tolerance for the clock moving backwards in normal operation.
+/// How far the clock may be set back before the coordinator's certificate counts as issued in the future and is renewed.
 const BACK_MS: u64 = 3_600_000;
 
 /// Certificate lifetimes by role. Each certificate is renewed halfway through its lifetime.
@@ -27,7 +27,7 @@ const BACK_MS: u64 = 3_600_000;
 pub struct CertificateLifetimes {
     pub coordinator: Duration,
     pub worker: Duration,
-    /// Long, because a site may be switched off for months.
+    /// The lifetime of a site's certificate. It is long, because a site may be switched off for months.
     pub site: Duration,
 }
 
@@ -70,13 +70,14 @@ pub fn had_login(directory: &Path) -> bool {
     directory.join(AUTHORITY).exists()
 }
 
+/// The coordinator's TLS credentials, and the built-in authority or external files that they come from.
 pub struct CoordinatorCertificates {
     source: CertificateSource,
     pub current: ReloadableCredentials,
     clock: LeaderClock,
     /// Number of new credentials that could not be used.
     failures: Arc<AtomicU64>,
-    /// The root that currently signs certificates.
+    /// The root certificate that currently signs new certificates.
     signs: watch::Sender<Option<Fingerprint>>,
 }
 
@@ -103,7 +104,7 @@ impl CoordinatorCertificates {
         let path = directory.join(AUTHORITY);
         let authority = match std::fs::read_to_string(&path) {
             Ok(text) => serde_json::from_str(&text)
-                .map_err(|e| Error::corrupt(format!("{} does not read back: {e}", path.display())))?,
+                .map_err(|e| Error::corrupt(format!("{} cannot be parsed: {e}", path.display())))?,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
                 let id = ef_tls::TokenSecret::new()?.hash().to_string();
                 let id: String = id.chars().filter(char::is_ascii_alphanumeric).take(12).collect();
@@ -144,13 +145,14 @@ impl CoordinatorCertificates {
         match &self.source {
             CertificateSource::Own { authority, .. } => Ok(authority.lock().expect("nothing panics while it is held")),
             CertificateSource::Files(_) => {
-                let message = "this coordinator has its certificate from files and signs none; workers bring their own";
+                let message = "this coordinator reads its certificate from files and issues no certificates; workers must \
+                 bring their own";
                 Err(Error::new(ErrorCode::Conflict, message))
             }
         }
     }
 
-    /// The root that currently signs certificates. None with externally issued certificates.
+    /// The root certificate that currently signs new certificates. None with externally issued certificates.
     pub fn root(&self) -> Option<Fingerprint> {
         *self.signs.borrow()
     }
@@ -167,12 +169,12 @@ impl CoordinatorCertificates {
         self.current.get().credentials.roots.clone()
     }
 
-    /// The root that is being replaced.
+    /// The root certificate that is being replaced.
     pub fn old_root(&self) -> Result<Option<Fingerprint>, Error> {
         self.authority()?.old_root()
     }
 
-    /// The root that the next rotation drops.
+    /// The root certificate that the next rotation drops.
     pub fn oldest_root(&self) -> Result<Option<Fingerprint>, Error> {
         self.authority()?.oldest_root()
     }
@@ -251,8 +253,9 @@ impl CoordinatorCertificates {
     }
 }
 
-/// Whether renewal is due: half of the certificate's lifetime has passed, or the clock was ahead when it was issued. In
-/// that case this process would keep trusting the wrong time, by which members' certificates have expired.
+/// Whether renewal is due: half of the certificate's lifetime has passed, or the clock was ahead when it was issued.
+/// Without a renewal in the second case, this process would keep trusting that future time, and treat members'
+/// certificates as expired.
 fn is_due(credentials: &TlsCredentials, now_ms: u64) -> bool {
     now_ms >= credentials.renew_at_ms() || now_ms + BACK_MS < credentials.issued_at_ms
 }

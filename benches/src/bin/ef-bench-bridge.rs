@@ -28,7 +28,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The same allocator as in efctl.
+/// Benchmarks use the same allocator as efctl, so that their results apply to it.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -67,8 +67,8 @@ fn main() -> Result<()> {
     }
 }
 
-/// Plans both jobs here, so that the planner does not count towards either end's memory, then starts the sender and the
-/// receiver in turn.
+/// Plans the sender's and the receiver's job in this process, so that the planner does not count towards their memory,
+/// then starts the two processes in turn.
 fn both(args: &Args) -> Result<()> {
     let own = tempfile::tempdir()?;
     let directory = args.directory.as_deref().unwrap_or(own.path());
@@ -196,7 +196,7 @@ fn above(args: &Args, plan: &Path) -> Result<()> {
     let (mut began, mut before) = (now(), usage());
     let (mut epoch, mut kept) = (Epoch(0), now());
     let (mut rows, mut memory) = (0, Vec::new());
-    // Run until killed: the sender still has to learn that the last rows are checkpointed.
+    // Keep the receiver running until it is killed: the sender still has to learn that the last rows are checkpointed.
     loop {
         match source.poll(&[i64::MIN])? {
             PollResult::Batch(polled) => {

@@ -56,7 +56,8 @@ struct Args {
     slots: u32,
     #[arg(long, default_value_t = 0)]
     viewers: usize,
-    /// Number of rounds that alternate between measuring without and with viewers; the load drifts by more than the viewers cost
+    /// Number of rounds that alternate between measuring without and with web UI tabs; one round is not enough, because
+    /// the coordinator's load drifts by more than the tabs cost
     #[arg(long, default_value_t = 1)]
     rounds: u32,
     #[arg(long)]
@@ -183,7 +184,7 @@ impl Drop for Tab {
     }
 }
 
-/// The control stream of a site without jobs.
+/// Simulates the control stream of a site that runs no jobs.
 async fn site(url: String, number: u32) -> Result<()> {
     let (reports, sent) = mpsc::channel(4);
     let (site, tier) = (format!("plant-{}/line-{number}", number / 10), "gateway".into());

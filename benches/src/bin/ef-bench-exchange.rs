@@ -24,7 +24,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// The same allocator as in efctl.
+/// Benchmarks use the same allocator as efctl, so that their results apply to it.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -175,7 +175,8 @@ fn send(args: &Args, exchange: &NetworkExchange, receiver: Option<TlsCredentials
     let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
     let mut line = || lines.next().context("the receiving process has ended")?.context("cannot read its output");
     let address = line()?;
-    // Generate the batches before the clock starts, so that only the exchange is measured. They exceed any CPU cache.
+    // Generate the batches before the clock starts, so that only the exchange is measured. Together they are larger
+    // than any CPU cache.
     let batches: Vec<Vec<RecordBatch>> = (0..args.senders)
         .map(|sender| {
             let rng = &mut SmallRng::seed_from_u64(u64::from(sender));

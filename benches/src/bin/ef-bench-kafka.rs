@@ -103,7 +103,7 @@ fn rows(numbers: std::ops::Range<u64>) -> Vec<TestProducerRecord> {
     numbers.map(row).collect()
 }
 
-/// The SQL that both engines run, without the options that only Flink needs.
+/// The SQL that both EdgeFlow and Flink run, without the options that only Flink needs.
 fn sql() -> Result<String> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("flink/job.sql");
     let sql = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
@@ -165,7 +165,7 @@ fn windows(client: &TestKafkaClient, topic: &str) -> Result<BTreeMap<(String, St
     Ok(windows)
 }
 
-/// Polling interval for the files and the topic.
+/// Polling interval for checkpoint manifest files and the Kafka output topic.
 const LOOK: Duration = Duration::from_millis(1);
 
 /// Measures the commit latency of each checkpoint: from the time its manifest was written until the last record seen

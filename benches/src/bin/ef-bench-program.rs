@@ -35,7 +35,7 @@ const BACKLOG_MESSAGES: u64 = 3_000_000;
 const FILE_ROWS: u64 = 10_000_000;
 const STARTS: usize = 21;
 
-/// Time for a started job to subscribe.
+/// Time that a started job is given to subscribe to its MQTT topic.
 const SETTLES: Duration = Duration::from_secs(1);
 const SAMPLE: Duration = Duration::from_millis(20);
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -118,7 +118,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// One measurement of the job in one run mode.
+/// One measurement of the job, either as a standalone binary or in `efctl run`.
 struct Bench<'a> {
     args: &'a Args,
     efctl: &'a Path,

@@ -50,7 +50,7 @@ struct Args {
 }
 
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Time until windows and checkpoints reach a steady state.
+/// Time before the measurement starts, in which windows and checkpoints reach a steady state.
 const WARM_UP: Duration = Duration::from_secs(15);
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -164,7 +164,7 @@ fn name(number: usize) -> String {
     format!("plant-{}/line-{number}", number / 10)
 }
 
-/// The control stream of a site.
+/// Simulates one site's control stream to the cloud.
 async fn site(url: String, number: usize, heard: Arc<ReceivedBySites>) -> Result<()> {
     // Stagger the connections: real sites that lose their parent reconnect over several seconds, not all at once.
     tokio::time::sleep(Duration::from_millis(number as u64)).await;

@@ -10,7 +10,7 @@ use ef_client::resources::usage;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// The same allocator as in efctl.
+/// Benchmarks use the same allocator as efctl, so that their results apply to it.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,5 +1,5 @@
-//! Authorization: callers, and the permission that each call requires. No I/O: `api` identifies the caller, and the
-//! leader applies the job name patterns.
+//! Authorization: the kinds of API callers, and the permission that each call requires. No I/O: `api` identifies the
+//! caller, and the leader restricts it to the jobs that match its job name patterns.
 
 mod table;
 
@@ -36,6 +36,7 @@ impl UserRole {
     }
 }
 
+/// The kind of an API caller: a user with a role, a worker or site of the cluster, or a local caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallerRole {
     /// The caller is not authenticated.
@@ -46,6 +47,7 @@ pub enum CallerRole {
     Local,
 }
 
+/// The identity and permissions of the user, machine or process that made an API call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiCaller {
     pub name: String,
@@ -61,7 +63,7 @@ pub struct ApiCaller {
 /// The error message for a caller without credentials. `efctl` replaces `URL` with the address.
 pub const UNKNOWN: &str = "the caller is not known; log in with `efctl login URL`";
 
-/// The caller name of a site's own reconciler, which applies the state that the parent coordinator requests.
+/// The caller name under which a site submits and changes the jobs that its parent coordinator requests.
 pub const PARENT: &str = "the parent";
 
 /// The permission that a call requires.
@@ -69,7 +71,7 @@ pub const PARENT: &str = "the parent";
 pub enum RequiredPermission {
     Nothing,
     Level(UserRole),
-    /// The operator role without job patterns, because the call affects all jobs.
+    /// The operator role, not restricted to certain job names, because the call affects all jobs.
     EveryJob,
     Member(MemberRole),
     /// The certificate of any worker or site of the cluster.
@@ -182,7 +184,7 @@ mod tests {
     #[test]
     fn permission_table_matches_grpc_methods() {
         for method in ef_proto::wire::METHODS {
-            // Only workers serve this method, to each other.
+            // The exchange methods are not served by the coordinator: workers call them on each other.
             let served = !method.starts_with("/edgeflow.exchange.");
             assert_eq!(
                 needs(method).is_some(),

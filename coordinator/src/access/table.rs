@@ -5,7 +5,7 @@ use super::{RequiredPermission, UserRole};
 use ef_tls::MemberRole;
 
 pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
-    // These methods check the token, certificate or key themselves.
+    // These methods need no prior login, because they check the token, certificate or key themselves.
     (RequiredPermission::Nothing, &["/edgeflow.access.v1.Access/Enrol", "/edgeflow.access.v1.Access/WhoAmI"]),
     (RequiredPermission::Member(MemberRole::Worker), &["/edgeflow.agent.v1.Agents/Session"]),
     (
@@ -16,7 +16,7 @@ pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
         RequiredPermission::Member(MemberRole::Site),
         &["/edgeflow.control.v1.SiteModels/Follow", "/edgeflow.control.v1.SiteModels/Fetch"],
     ),
-    // Carries rows from sites and from local workers to the next tier.
+    // This method carries rows from sites and from local workers to the next tier.
     (RequiredPermission::Machine, &["/edgeflow.bridge.v1.Bridge/Link"]),
     (
         RequiredPermission::Level(UserRole::Viewer),
@@ -45,7 +45,7 @@ pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
     (
         RequiredPermission::Level(UserRole::Operator),
         &[
-            // Explain plans arbitrary SQL, which costs time and memory.
+            // Explain changes nothing, but it plans arbitrary SQL, which costs time and memory.
             "/edgeflow.control.v1.Control/Explain",
             "/edgeflow.control.v1.Control/Submit",
             "/edgeflow.control.v1.Control/StopJob",

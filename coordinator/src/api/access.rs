@@ -1,4 +1,5 @@
-//! The gRPC service for enrolment, tokens, members, the certificate authority and the audit log.
+//! The gRPC service for enrolling machines, and for tokens, members (enrolled workers and sites), the certificate
+//! authority and the audit log.
 
 use super::ask::ask;
 use super::{guard, limits};
@@ -24,6 +25,7 @@ type Result<T> = std::result::Result<Response<T>, Status>;
 /// Number of audit log lines buffered for one reader.
 const AHEAD: usize = 64;
 
+/// The gRPC service for tokens, enrolment of machines, certificates and the audit log.
 #[derive(Clone)]
 pub struct AccessService {
     pub handle: LeaderHandle,
@@ -40,8 +42,8 @@ impl AccessService {
 
     fn security(&self) -> std::result::Result<&Arc<CoordinatorCertificates>, Error> {
         self.security.as_ref().ok_or_else(|| {
-            let message = "this coordinator works without TLS, so there is no login and no joining; it uses TLS when \
-             --listen is an address that other machines reach";
+            let message = "this coordinator works without TLS, so users cannot log in and machines cannot join; it uses \
+             TLS when --listen is an address that other machines reach";
             Error::new(ErrorCode::Conflict, message)
         })
     }
@@ -65,7 +67,9 @@ impl AccessService {
 
 fn role(text: &str) -> std::result::Result<MemberRole, Error> {
     let known = MemberRole::parse(text).filter(|role| *role != MemberRole::Coordinator);
-    known.ok_or_else(|| Error::invalid(format!("`{text}` cannot join; worker and site can")))
+    known.ok_or_else(|| {
+        Error::invalid(format!("a machine cannot join with the role `{text}`; worker and site are accepted"))
+    })
 }
 
 fn check_member(role: MemberRole, name: &str) -> std::result::Result<(), Error> {
@@ -222,8 +226,8 @@ impl access_server::Access for AccessService {
         let ends = !now.old_root.is_empty();
         if ends && !force && !now.waiting_for.is_empty() {
             let message = format!(
-                "the root is being replaced, and these still have a certificate of the old one: {}; they renew it as soon as \
-                 they are connected",
+                "the root certificate is being replaced, and these members still have a certificate signed \
+                 by the old root: {}; they renew it as soon as they are connected",
                 now.waiting_for.join(", ")
             );
             return Err(Error::new(ErrorCode::Conflict, message).into());

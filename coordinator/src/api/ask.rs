@@ -1,4 +1,4 @@
-//! Sends a request to the leader and checks that the response is of the matching kind. Used by both services.
+//! Sends an API request to the leader and checks that the response is of the matching kind. Shared by the gRPC and HTTP services.
 
 use crate::leader::LeaderResponse;
 use ef_proto::error::{Error, ErrorCode};
@@ -20,5 +20,8 @@ pub(super) use ask;
 pub(super) fn mismatch(answer: &LeaderResponse) -> Error {
     let answer = format!("{answer:?}");
     let kind: String = answer.chars().take_while(|c| c.is_alphanumeric()).collect();
-    Error::new(ErrorCode::Internal, format!("the coordinator answered with `{kind}`, which is not what was asked for"))
+    Error::new(
+        ErrorCode::Internal,
+        format!("the coordinator's response is of the kind `{kind}`, which does not match the request"),
+    )
 }

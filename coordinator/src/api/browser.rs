@@ -39,7 +39,9 @@ pub fn check(method: &Method, uri: &Uri, headers: &HeaderMap, hosts: Option<&[St
     // the browser hides the response.
     if matches!(text("sec-fetch-site"), Some("cross-site" | "same-site")) && text("sec-fetch-dest") != Some("document")
     {
-        return denied("a page of another site may link to this coordinator, and not load anything from it".into());
+        return denied(
+            "a page of another website may link to this coordinator, but may not load anything from it".into(),
+        );
     }
     if *method != Method::GET && *method != Method::HEAD && !headers.contains_key(OWN_HEADER) {
         return denied("a request that changes something needs the header `X-EdgeFlow: 1`".into());
@@ -93,7 +95,7 @@ mod tests {
             ("localhost:", true),
             ("Edge-7:7071", true),
             ("edge-7.", true),
-            // A request without the header comes from a script: browsers always send it.
+            // A request without a Host header comes from a script: browsers always send it.
             ("", true),
             ("evil.example:7071", false),
             ("evil.example.", false),

@@ -13,6 +13,7 @@ pub const ID_HEADER: &str = "x-request-id";
 /// Maximum length of a stored refusal reason, which may quote the caller's input.
 const REASON_CHARS_MAX: usize = 200;
 
+/// Assigns request ids to API calls, and counts the calls that were refused for invalid credentials.
 pub struct CallTracker {
     /// The next request id. Starts at a random number, so that ids differ across restarts.
     next: AtomicU64,

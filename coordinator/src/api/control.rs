@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 
 type Result<T> = std::result::Result<Response<T>, Status>;
 
+/// The gRPC service through which `efctl` and other tools manage jobs, workers and sites.
 #[derive(Clone, Debug)]
 pub struct ControlService {
     handle: LeaderHandle,

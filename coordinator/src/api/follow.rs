@@ -23,7 +23,7 @@ const AHEAD: usize = 64;
 
 type Items<T> = ReceiverStream<Result<T, Status>>;
 
-/// The leader's items after a given sequence number.
+/// One poll's result: the events or log lines that the leader has after a given sequence number.
 struct ItemPage<T> {
     items: Vec<T>,
     /// The sequence number after which to poll next.

@@ -178,17 +178,18 @@ where
                 // Only browsers send an Origin header, and web pages may not call gRPC methods.
                 if parts.headers.contains_key(header::ORIGIN) {
                     return Err(
-                        Error::new(ErrorCode::Denied, "a browser may not call this; there is an HTTP API").into()
+                        Error::new(ErrorCode::Denied, "a browser may not call gRPC methods; use the HTTP API").into()
                     );
                 }
-                // This status code lets newer clients detect that the method does not exist yet.
+                // Refuse unknown methods as `Unimplemented`, so that newer clients can detect that this version lacks the method.
                 let needs = needs(path).ok_or_else(|| Status::unimplemented(format!("there is no method `{path}`")))?;
                 gate.admit(parts.extensions.get::<PeerInfo>(), &parts.headers, needs).await.map_err(Status::from)
             };
             match admitted.await {
                 Ok(caller) => {
                     let id = http::HeaderValue::from_str(&caller.call);
-                    // A joining machine sends its token in the message, so a refusal only shows in the response.
+                    // A joining machine sends its token in the request body, not in a header, so this middleware can
+                    // only detect a refusal from the response.
                     let joins =
                         parts.extensions.get::<PeerInfo>().filter(|_| parts.uri.path().ends_with("/Enrol")).cloned();
                     parts.extensions.insert(Arc::new(caller));

@@ -1,4 +1,5 @@
-//! Combines the leader's findings with those that only the API layer knows, for the web UI, Prometheus and `efctl why`.
+//! Combines the leader's findings (diagnosed problems) with those that only the API layer knows, for the web UI,
+//! Prometheus and `efctl why`.
 
 use super::ask::mismatch;
 use super::calls::CallTracker;
@@ -11,7 +12,8 @@ use ef_proto::error::Error;
 use ef_proto::wire::generated::control::{Finding, Findings, JobGraph, Overview, WhyRequest, insight_server};
 use std::sync::Arc;
 
-/// `look!(handle, Look::Fleet, Seen::Fleet)` sends a read-only query to the leader and returns a `Result` of the
+/// `look!(handle, InsightQuery::Overview, InsightResponse::Overview)` sends a read-only query to the leader and returns
+/// a `Result` of the
 /// response's content.
 macro_rules! look {
     ($handle:expr, $look:expr, $seen:path) => {
@@ -46,7 +48,7 @@ impl ApiContext {
         Arc::new(ApiContext { api_config: api_config.clone(), calls: gate.calls.clone() })
     }
 
-    /// Returns the overview with its findings removed, and the complete list of findings.
+    /// Returns the cluster overview and, separately, all findings (diagnosed problems): the leader's and the API layer's.
     pub async fn survey(&self, handle: &LeaderHandle) -> Result<(Overview, Vec<Finding>), Error> {
         let mut overview = look!(handle, InsightQuery::Overview, InsightResponse::Overview)?;
         let (mut findings, now_ms) = (overview.findings.take().unwrap_or_default().findings, now_ms());
@@ -78,6 +80,7 @@ impl ApiContext {
     }
 }
 
+/// The gRPC service for diagnostics, used by `efctl why`.
 pub struct InsightService {
     pub handle: LeaderHandle,
     pub context: Arc<ApiContext>,

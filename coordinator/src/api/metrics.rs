@@ -28,6 +28,7 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JOB_STATES: [&str; 9] =
     ["PENDING", "DEPLOYING", "RUNNING", "RESTARTING", "STOPPING", "CANCELLING", "FINISHED", "CANCELLED", "FAILED"];
 
+/// All values that one scrape of `/metrics` renders.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterMetrics {
     pub cluster: ClusterResponse,
@@ -42,6 +43,7 @@ pub struct ClusterMetrics {
     pub health: HealthMetrics,
 }
 
+/// The expiry of the coordinator's TLS certificate, and the number of failed replacements.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CertificateMetrics {
     /// Expiry time of the certificate, or 0 if unknown.
@@ -50,6 +52,7 @@ pub struct CertificateMetrics {
     pub failures: u64,
 }
 
+/// The values that `/metrics` renders for one job.
 #[derive(Clone, Debug, Default)]
 pub struct JobMetrics {
     pub job: Job,
@@ -60,7 +63,7 @@ pub struct JobMetrics {
     /// The slowest task in the latest checkpoint.
     pub slowest: Option<SlowestTask>,
     pub operators: Vec<OperatorStatus>,
-    /// Only collected when Flink's metric names are requested.
+    /// Per-task metrics, which are only collected when Flink's metric names are requested.
     pub tasks: Vec<FlinkTaskMetrics>,
 }
 
@@ -252,9 +255,10 @@ fn stalls(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
     }
 }
 
-/// Writes the counters of lost rows. Local counts reset with each leader and the counts of sites do not, so each gets
-/// its own sample to stay a valid counter. No sample is written until all contributors have reported: a partial sum
-/// would look like a counter reset, and their later reports like new losses.
+/// Writes the counters of lost rows. Counts from this cluster reset with each leader and counts from sites do not, so
+/// they are separate samples (`at="here"`, `at="sites"`), each a valid Prometheus counter. No sample is written until
+/// all subtasks and sites have reported: a partial sum would look like a counter reset, and their later reports like
+/// new losses.
 fn losses(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
     for counter in Counter::ALL.into_iter().filter(|counter| counter.is_told()) {
         let name = counter.metric();

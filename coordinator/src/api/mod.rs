@@ -75,7 +75,7 @@ struct Keepalive {
     interval: Duration,
     /// How long the peer may take to answer a ping. A mobile link can stall for several seconds.
     timeout: Duration,
-    /// How long a worker, which reports every second, may be silent.
+    /// How long a worker may be silent before it is disconnected. Workers report every second.
     worker: Duration,
 }
 
@@ -91,12 +91,13 @@ const SITE_STREAMS: u32 = 12;
 const STREAM_BYTES: u32 = 1 << 20;
 const CONNECTION_BYTES: u32 = (SITE_STREAMS + 4) * STREAM_BYTES;
 
+/// The bound sockets on which the coordinator serves gRPC and HTTP.
 pub struct ApiListeners {
     pub grpc: TcpListener,
     pub http: TcpListener,
     /// The Unix socket for the owner of the data directory.
     pub socket: Option<UnixListener>,
-    /// The "ready" line to print, with the bound addresses.
+    /// The line to print once the coordinator is ready, with the bound addresses.
     pub ready: String,
 }
 

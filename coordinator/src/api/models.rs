@@ -32,17 +32,18 @@ const VERSION_BYTES_MAX: usize = 512 << 10;
 /// Maximum size of a site's report, which may cover thousands of child sites.
 pub const REPORT_BYTES_MAX: usize = 16 << 20;
 
-/// Idle timeout of an upload.
+/// Idle timeout of a model file upload.
 const SILENCE: Duration = Duration::from_secs(60);
 
-/// Limits concurrent uploads, because each file is held in memory.
+/// Limits concurrent model uploads, because each file is held in memory.
 static UPLOADS: Semaphore = Semaphore::const_new(2);
 
-/// The files that are being sent, by hash. A new version is sent to all sites at once, and they share one copy in memory.
+/// The model files that are being sent, by hash. A new version is sent to all sites at once, and they share one copy in memory.
 static SENT: Mutex<BTreeMap<String, Weak<Bytes>>> = Mutex::const_new(BTreeMap::new());
 
 static STREAMS: AtomicU64 = AtomicU64::new(0);
 
+/// The gRPC service for the model registry and for distributing model versions to sites.
 #[derive(Clone)]
 pub struct ModelsService {
     pub handle: LeaderHandle,
@@ -152,7 +153,9 @@ async fn upload(
     mut parts: Streaming<RegisterPart>,
 ) -> std::result::Result<ModelVersion, Status> {
     let mut next = async || {
-        let silent = |_| Status::deadline_exceeded(format!("no part of the file within {} s", SILENCE.as_secs()));
+        let silent = |_| {
+            Status::deadline_exceeded(format!("no part of the model file has arrived within {} s", SILENCE.as_secs()))
+        };
         timeout(SILENCE, parts.message()).await.map_err(silent)?
     };
     let RegisterPart { request, mut data } = next().await?.unwrap_or_default();
@@ -160,8 +163,11 @@ async fn upload(
     let version = ModelVersion { by, at_ms: models.now_ms(), checkpoint: String::new(), ..version.unwrap_or_default() };
     check_name("model", &version.model).map_err(Error::invalid)?;
     if version.bytes > FILE_BYTES_MAX || version.encoded_len() > VERSION_BYTES_MAX {
-        let message =
-            format!("a model has at most {} MB, and its profile {} kB", FILE_BYTES_MAX >> 20, VERSION_BYTES_MAX >> 10);
+        let message = format!(
+            "a model file may have at most {} MB, and its profile at most {} kB",
+            FILE_BYTES_MAX >> 20,
+            VERSION_BYTES_MAX >> 10
+        );
         return Err(Error::invalid(message).into());
     }
     let _turn = UPLOADS.acquire().await.expect("the semaphore is never closed");

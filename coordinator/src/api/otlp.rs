@@ -19,6 +19,7 @@ const SETTLED_MS: u64 = 2_500;
 const PATIENCE: Duration = Duration::from_secs(10);
 const TRACES_IN_A_REQUEST: usize = 200;
 
+/// Sends the traces of checkpoints and job changes to an OpenTelemetry collector.
 pub struct OtlpExporter {
     client: reqwest::Client,
     url: reqwest::Url,
@@ -71,7 +72,7 @@ impl OtlpExporter {
                 Ok(()) => (from_ms, has_failed) = (to_ms, has_failed && ended.traces.is_empty()),
                 Err(error) if !std::mem::replace(&mut has_failed, true) => {
                     tracing::warn!(
-                        "the collector accepts no traces, and older ones are dropped: {}",
+                        "the OpenTelemetry collector does not accept traces, so older ones are dropped: {}",
                         causes(&error.without_url())
                     );
                 }

@@ -17,7 +17,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 const FILE: &str = "charts.tsv";
 
-/// A file below this size is not rewritten.
+/// The file of chart metrics is not compacted while it is smaller than this.
 const SMALL_BYTES: usize = 64 << 10;
 
 pub async fn record(handle: LeaderHandle, history: Arc<Mutex<MetricHistory>>, data_dir: Option<PathBuf>) {
@@ -61,7 +61,7 @@ fn read(path: &Path) -> MetricHistory {
 
 struct ChartFile {
     path: PathBuf,
-    /// Bytes that may be appended before the file is rewritten.
+    /// Bytes that may still be appended before the file of chart metrics is compacted by rewriting it.
     append_budget: usize,
     has_failed: bool,
 }

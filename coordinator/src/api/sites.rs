@@ -35,13 +35,15 @@ const REPORT_INTERVAL_MS: u64 = 10_000;
 /// Maximum size of a report, which lists the site's jobs and possibly thousands of child sites with their labels.
 const REPORT_BYTES_MAX: usize = 16 << 20;
 
-/// SQL for devices is planned one request at a time, because a new revision reaches thousands of them at once.
+/// Limits planning on behalf of devices to one request at a time, because a new job revision reaches thousands of
+/// devices at once.
 static PLANNING: Semaphore = Semaphore::const_new(1);
 
+/// The gRPC service that child sites connect to, to receive their jobs and report their state.
 pub struct SitesService {
     pub handle: LeaderHandle,
     pub closing: watch::Receiver<bool>,
-    /// The root that signs certificates. When it changes, sites are made to reconnect so that they learn the new one.
+    /// The root certificate that currently signs. When it changes, sites are made to reconnect so that they learn the new one.
     pub signs: watch::Receiver<Option<Fingerprint>>,
 }
 
@@ -70,7 +72,7 @@ impl sites_server::Sites for SitesService {
             let stop = async {
                 tokio::select! {
                     () = closing => unavailable("the coordinator is going down"),
-                    Ok(()) = signs.changed() => unavailable("the coordinator has a new root; dial again"),
+                    Ok(()) = signs.changed() => unavailable("the coordinator has a new root certificate; reconnect"),
                 }
             };
             let end = session.run(request.into_inner(), &mut site, stop).await;
@@ -129,12 +131,12 @@ impl Session {
         if let Err(refused) = self.handle.call(Ask::SiteHello { hello, link: link.clone() }).await {
             return refused;
         }
-        tracing::info!(site, "a site has dialled in");
+        tracing::info!(site, "a site has connected");
         let end = tokio::select! {
             end = self.serve(reports, site, &link, wanted_updates) => end.err(),
             end = &mut stop => Some(end),
         };
-        // This fails only when the leader has ended too.
+        // Notifying the leader fails only if the leader has stopped too.
         let _ = self.handle.call(Ask::SiteLost { site: site.clone(), link }).await;
         end.unwrap_or_else(|| Error::new(ErrorCode::Unavailable, "the site ended the stream"))
     }
@@ -166,7 +168,7 @@ impl Session {
         self.send(Order::Welcome(welcome)).await?;
         let publish_state = |state| self.handle.call(Ask::SiteState { site: site.into(), link: link.clone(), state });
         let Some(Report::State(first)) = next(&mut reports).await? else {
-            return Err(Error::invalid("a site answers the Welcome with its state"));
+            return Err(Error::invalid("a site must answer the Welcome with its state"));
         };
         let has = first.jobs.iter().map(|job| (job.job.clone(), job.revision)).collect();
         publish_state(first).await?;
@@ -228,7 +230,7 @@ impl Session {
 /// Reads the next report. None if the site has closed the stream.
 async fn next(reports: &mut Streaming<SiteReport>) -> Result<Option<Report>, Error> {
     let report = reports.message().await.map_err(|status| Error::from_status(&status))?;
-    let empty = || Error::invalid("a report without content");
+    let empty = || Error::invalid("the site has sent a report without content");
     report.map(|report| report.body.ok_or_else(empty)).transpose()
 }
 

@@ -15,6 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tower::ServiceExt;
 
+/// The requests that a fake leader has received.
 pub(super) type RecordedRequests = Arc<Mutex<Vec<LeaderRequest>>>;
 
 /// A fake leader that responds immediately and records the requests.

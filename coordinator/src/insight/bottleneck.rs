@@ -77,7 +77,8 @@ impl<'a> TaskLoad<'a> {
         };
         let mut shares: Vec<(OperatorId, f64)> = task.operators.iter().map(own).collect();
         shares.sort_by(|a, b| b.1.total_cmp(&a.1));
-        // Subtract the blocked time from the operators that send to other tasks, and any remainder from the task's source.
+        // Time spent blocked is not work: subtract it from the operators that send to other tasks, and any remainder
+        // from the task's source.
         let mut blocked = pace.blocked;
         let sends = |id: OperatorId| plan.outputs_of(id).any(|edge| !is_inside(&edge));
         for waits in [&sends as &dyn Fn(OperatorId) -> bool, &|id| id == task.root] {
@@ -96,7 +97,7 @@ pub struct JobLoad<'a> {
     plan: &'a Plan,
     tasks: &'a TaskGraph,
     paces: RecentRates<'a>,
-    /// In the plan's order, upstream first.
+    /// The task loads in the plan's order, upstream first.
     pub loads: Vec<TaskLoad<'a>>,
 }
 
@@ -180,7 +181,7 @@ impl<'a> JobLoad<'a> {
         Some(Finding { operator: op.id.to_string(), ..finding })
     }
 
-    /// Builds the finding for a blocked task that has no busy task downstream.
+    /// Builds the diagnosis for a backpressured task that has no busy task downstream.
     fn blocked(&self, job: FindingSubject<'_>, load: &TaskLoad<'_>, sends: bool) -> Option<Finding> {
         let operators = || load.task.operators.iter().filter_map(|id| self.plan.operator(*id));
         let sink = operators().find(|op| matches!(op.kind, OperatorKind::Sink(_))).filter(|_| !sends);

@@ -1,4 +1,5 @@
-//! Findings that do not concern a job: workers, versions, certificates, refused calls, and the coordinator's disk.
+//! Findings (diagnosed problems) that do not concern a job: workers, versions, certificates, refused calls, and the
+//! coordinator's disk.
 
 use super::finding::{FindingSeverity, FindingSubject};
 use super::formatting::{counted, quoted, size, span};
@@ -12,7 +13,7 @@ pub const DISK_REMEDY: &str = "Free up space on the disk of --data-dir; `du` sho
  finished files of tables elsewhere, or dispose of old savepoints. Delete nothing else in the data \
  directory. Jobs resume automatically.";
 
-/// Refused calls are reported for this long after the last one.
+/// `efctl why` reports refused API calls for this long after the last one.
 const REFUSED_MS: u64 = 300_000;
 
 /// The coordinator's disk is low on space when it is below both of these thresholds.

@@ -1,4 +1,5 @@
-//! A job's failures and their causes, parsed from its events, which are in the replicated log and so survive a leader change.
+//! A job's failures and their causes, parsed from the job's events, which are in the replicated log and so survive a
+//! leader change.
 
 use crate::meta::{EventDetail, JobEventRecord};
 use ef_proto::failure::{FailureDetail, JobFailure};

@@ -5,10 +5,10 @@ use ef_proto::wire::generated::control::{Finding, Findings};
 /// Maximum number of findings in a list. A single cause, such as a lost state store, produces a finding for every job.
 const LISTED_MAX: usize = 50;
 
-/// The severity of a finding, worst first.
+/// The severity of a finding (a problem that `efctl why` reports), worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FindingSeverity {
-    /// Results are missing now, or will be soon.
+    /// A job's results are missing now, or will be soon.
     Critical,
     Warning,
     Notice,

@@ -1,4 +1,4 @@
-//! Formats numbers and names for the messages of findings.
+//! Formats numbers and names for the diagnoses that `efctl why` shows.
 
 /// Formats a duration: `42 s`, `7 min`, `5 h`, `3 days`.
 pub fn span(ms: u64) -> String {

@@ -10,7 +10,7 @@ const FINE_MS: u64 = 600_000;
 const COARSE_STEP_MS: u64 = 30_000;
 const KEPT_MS: u64 = 3_600_000;
 
-/// Maximum number of series. Jobs and sites beyond this have no charts.
+/// Maximum number of chart series, one per job or site. Jobs and sites beyond this have no charts.
 const SERIES_MAX: usize = 5_000;
 
 /// The metric values of one chart point. NaN means not measured.
@@ -20,7 +20,7 @@ pub const CLUSTER: &str = "cluster";
 pub const JOB: &str = "job/";
 pub const SITE: &str = "site/";
 
-/// The names of the values of each kind of series.
+/// The metric names in a chart point, for each kind of series: cluster, job and site.
 const NAMES: [(&str, &[&str]); 3] = [
     (CLUSTER, &["rows_in", "rows_out", "jobs_running", "workers_ready", "sites_connected"]),
     (JOB, &["rows_in", "rows_out", "busy", "blocked", "lag_ms", "waiting_rows", "checkpoint_ms", "checkpoint_bytes"]),
@@ -35,7 +35,7 @@ pub fn values(known: &[Option<f64>]) -> ChartValues {
 #[derive(Debug, Default)]
 struct Series {
     coarse: VecDeque<(u64, ChartValues)>,
-    /// Number of fine points averaged into the last coarse point.
+    /// Number of 5 s (fine) points averaged into the last 30 s (coarse) point.
     merged: f32,
     fine: VecDeque<(u64, ChartValues)>,
 }
@@ -64,6 +64,7 @@ impl Series {
     }
 }
 
+/// The last hour of metrics of the cluster, each job and each site, for the web UI's charts.
 #[derive(Debug, Default)]
 pub struct MetricHistory(BTreeMap<String, Series>);
 

@@ -9,10 +9,11 @@ use ef_proto::job_state::JobState;
 use ef_proto::stall::StallKind;
 use ef_proto::wire::generated::control::Finding;
 
+/// The facts about one job from which `efctl why` diagnoses it.
 pub struct JobDiagnosisInput<'a> {
     pub job: FindingSubject<'a>,
     pub state: JobState,
-    /// This field and the next have the same meaning as `Job.reason` and `Job.waits`.
+    /// Why the job is in its state or is stalled, as in the API's `Job.reason`. `waits` is the kind of stall, as in `Job.waits`.
     pub reason: &'a str,
     pub waits: Option<StallKind>,
     /// The kind of error behind `reason`. It selects the remedy.
@@ -23,9 +24,9 @@ pub struct JobDiagnosisInput<'a> {
     pub is_changing: bool,
     /// The load of the tasks. None if the job has not run under this leader.
     pub loads: Option<&'a JobLoad<'a>>,
-    /// Loss counters that have grown recently, each with its total and the first bad row.
+    /// The counters of lost rows that have grown recently, each with its total and the first bad row.
     pub losses: Vec<(Counter, u64, Option<&'a str>)>,
-    /// The findings about the job's sites.
+    /// The problems diagnosed at the job's sites.
     pub sites: Vec<Finding>,
 }
 
@@ -187,13 +188,13 @@ fn well(facts: &JobDiagnosisInput<'_>) -> Finding {
     let loads = facts.loads.filter(|_| facts.state == JobState::Running);
     let (kind, text) = match loads.map(|loads| (loads.busiest(), loads.rows().0, loads.loads.len())) {
         Some((Some(_), rows, _)) if rows.is_none_or(|rows| rows < 0.005) => {
-            ("idle", "The job is idle: no rows come.".into())
+            ("idle", "The job is idle: no rows are arriving.".into())
         }
         Some((Some(busy), _, tasks)) => {
             let (busy, tasks) = (super::formatting::percent(busy), counted(tasks as u64, "task"));
             ("keeps_up", format!("The job keeps up: it has {tasks}, busy for at most {busy} of the time."))
         }
-        Some((None, ..)) => ("unmeasured", "The job runs; no load is measured here.".into()),
+        Some((None, ..)) => ("unmeasured", "The job is running; no load is measured in this cluster.".into()),
         None if facts.reason.is_empty() => ("state", format!("The job is {}.", facts.state.name().to_lowercase())),
         None => ("state", format!("The job is {}: {}.", facts.state.name().to_lowercase(), facts.reason)),
     };

@@ -9,6 +9,7 @@ pub const ROWS_MAX: usize = 300;
 const BYTES_MAX: usize = 32 << 20;
 const TABLE_BYTES_MAX: usize = 256 << 10;
 
+/// Recent rows sampled from one source or sink, for display in the web UI.
 #[derive(Debug, Default)]
 pub struct SampledRows {
     pub rows: VecDeque<String>,

@@ -6,10 +6,11 @@ use ef_proto::backlog::{BacklogAccuracy, by_now, full_in_ms};
 use ef_proto::stall::StallKind;
 use ef_proto::wire::generated::control::{Finding, Site, SiteJob, SiteRow};
 
-/// An offline site gets a disk finding when its space is estimated to run out within this time.
+/// An offline site's disk is reported as a problem when its space is estimated to run out within this time.
 const SOON_MS: u64 = 6 * 3_600_000;
 
-/// A connected site gets a disk finding when one of its logs is this full, or its free space is below `FREE_BYTES_MIN`.
+/// A connected site's disk is reported as a problem when one of its logs of unsent rows is this full, or its free space
+/// is below `FREE_BYTES_MIN`.
 const FILLED: f64 = 0.5;
 const FREE_BYTES_MIN: u64 = 8 << 20;
 
@@ -86,12 +87,13 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     let logs = jobs.iter().filter_map(|job| job.backlog).filter(|log| log.limit_bytes > 0);
     let filled = logs.map(|log| log.bytes as f64 / log.limit_bytes as f64).fold(0.0, f64::max);
     if filled >= FILLED {
-        let text = format!("The disk of site `{name}` fills: its log of waiting rows is {} full.", percent(filled));
+        let text =
+            format!("The disk of site `{name}` is filling up: its log of waiting rows is {} full.", percent(filled));
         let mend = format!("Its link is too slow, or the job here does not accept the rows. {disk_remedy}");
         return Some(subject.finds(FindingSeverity::Warning, "site_disk", text, &mend, &[describe()]));
     }
     if (1..FREE_BYTES_MIN).contains(&site.free_bytes) {
-        let text = format!("The disk of site `{name}` fills: {} are free.", size(site.free_bytes));
+        let text = format!("The disk of site `{name}` is filling up: {} are free.", size(site.free_bytes));
         return Some(subject.finds(
             FindingSeverity::Warning,
             "site_disk",
@@ -101,7 +103,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         ));
     }
     (site.state == "CLONED").then(|| {
-        let text = format!("Two machines dial as site `{name}`.");
+        let text = format!("Two machines connect as site `{name}`.");
         let mend = "Give one of them another --site and an empty data directory.";
         subject.finds(FindingSeverity::Warning, "site_cloned", text, mend, &[describe()])
     })

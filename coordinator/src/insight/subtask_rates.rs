@@ -12,7 +12,7 @@ const MEMORY_MS: f64 = 2_500.0;
 /// Minimum measured time before a rate is shown.
 const MEASURED_MS: f64 = 500.0;
 
-/// A subtask's rows per second, and the shares of its time, from 0 to 1.
+/// A subtask's rows per second, and the shares of its time (0 to 1) that it is busy or blocked.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct SubtaskRates {
     pub rows_in: f64,
@@ -45,6 +45,7 @@ struct MovingAverages {
     elapsed_ms: f64,
 }
 
+/// Tracks moving averages of each subtask's row rates and busy time, from its heartbeats.
 #[derive(Debug, Default)]
 pub struct RateTracker(BTreeMap<SubtaskId, MovingAverages>);
 
@@ -75,6 +76,7 @@ impl RateTracker {
     }
 }
 
+/// A view of a [`RateTracker`] that includes only the subtasks that have reported recently.
 #[derive(Clone, Copy, Debug)]
 pub struct RecentRates<'a> {
     paces: &'a RateTracker,
@@ -104,7 +106,7 @@ impl<'a> RecentRates<'a> {
     }
 }
 
-/// Rounds a rate to about three digits, which also removes the decaying remainder of old rows.
+/// Rounds a rate to about three digits. This also hides the tiny remainder of old rows in a moving average.
 pub fn rounded(rate: f64) -> f64 {
     let scale = if rate >= 100.0 { 1.0 } else { 100.0 };
     (rate * scale).round() / scale

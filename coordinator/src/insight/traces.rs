@@ -18,17 +18,17 @@ const PARTS: [(Counter, &str); 4] = [
     (Counter::Upload, "upload"),
 ];
 
-/// A traced step of the coordinator. Each starts when the previous one ends.
+/// A step in the trace of a checkpoint or a job change. Each starts when the previous one ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TraceStep {
-    /// The steps of a checkpoint. They end when all tasks have acknowledged, the manifest is stored, the log has
-    /// recorded it, and the sinks have committed.
+    /// The four steps of a checkpoint, from `Tasks` to `Commit`. They end, in turn, when all tasks have acknowledged,
+    /// the manifest is stored, the decision log has recorded it, and the sinks have committed.
     Tasks,
     Manifest,
     Record,
     Commit,
-    /// The steps of a job change. They end when the SQL is planned, the log has recorded the change, its checkpoint is
-    /// complete, the tasks are placed, and all tasks are running.
+    /// The steps of a job change, from `Plan` to `Start`. They end, in turn, when the SQL is planned, the decision log
+    /// has recorded the change, its checkpoint is complete, the tasks are placed, and all tasks are running.
     Plan,
     Decide,
     Checkpoint,
@@ -53,13 +53,14 @@ impl TraceStep {
     }
 }
 
+/// The timed steps of one checkpoint or job change.
 #[derive(Debug, Default)]
 pub struct RecordedTrace {
     kind: &'static str,
     epoch: u64,
     request: String,
     start_ms: u64,
-    /// 0 while the trace is in progress.
+    /// The end time, or 0 while the trace is in progress.
     end_ms: u64,
     error: String,
     ended: Vec<(TraceStep, u64)>,
@@ -126,6 +127,7 @@ impl RecordedTrace {
     }
 }
 
+/// The traces of one job's recent checkpoints and changes.
 #[derive(Debug, Default)]
 pub struct JobTraces {
     checkpoints: VecDeque<RecordedTrace>,
@@ -178,7 +180,7 @@ impl JobTraces {
 
     pub fn change_passed(&mut self, step: TraceStep, now_ms: u64) {
         let Some(steps) = self.changes.back_mut().filter(|steps| steps.end_ms == 0) else { return };
-        // Accept a step only right after its predecessor: the previous revision's tasks are still running and may
+        // Record a step of the trace only right after the preceding step: the previous revision's tasks are still running and may
         // restart after a failure.
         let before = match step {
             TraceStep::Place if steps.kind == "submit" => TraceStep::Decide,

@@ -1,4 +1,4 @@
-//! Requests that need the planner or the store. They run in background tasks, outside the leader's loop, on copies of
+//! Requests that need the planner or the checkpoint store. They run in background tasks, outside the leader's loop, on copies of
 //! the data they need.
 
 use super::core::{DescribeTarget, LeaderEvent, RequestId};
@@ -37,7 +37,7 @@ const SQL_BYTES_MAX: usize = 256 << 10;
 /// Maximum size of a submission's encoded plan.
 const PLAN_BYTES_MAX: usize = 384 << 10;
 
-/// The inputs of planning: SQL, variables, model files and planner edition.
+/// The inputs of planning: SQL, variables, model files and planner edition (the version of the planning rules).
 #[derive(Default)]
 struct PlanInput {
     sql: String,
@@ -61,7 +61,8 @@ impl PlanInput {
         })
     }
 
-    /// A job's planning input, with the planner edition that reproduces the job's current operators and streams.
+    /// A job's planning input, with the planner edition (version of the planning rules) that reproduces the job's
+    /// current operators and streams.
     async fn dated(job: &JobRecord, cut: Option<JobPartSpec>, planner: PlannerBackend) -> Result<PlanInput> {
         let mut text = PlanInput::of(job, planner)?;
         let Ok(plan) = Plan::decode(&job.plan) else { return Ok(text) };
@@ -70,12 +71,12 @@ impl PlanInput {
             let has = |op: &PlanOperator| !op.kind.has_state() || planned.plan.operator(op.id).is_some();
             [0, bridges::fingerprint(&planned.bridges)].contains(&streams) && plan.operators.iter().all(has)
         };
-        // Ignore errors: if this version rejects the SQL, no edition can plan it.
+        // Ignore errors: if this EdgeFlow version rejects the SQL, no earlier edition of its planning rules can plan it either.
         let _ = text.date(&PlanOptions { cut, ..PlanOptions::default() }, fits).await;
         Ok(text)
     }
 
-    /// Selects the newest planner edition whose plan satisfies `fits`, if there is one.
+    /// Selects the newest planner edition (version of the planning rules) whose plan satisfies `fits`, if there is one.
     async fn date(&mut self, options: &PlanOptions, fits: impl Fn(&PlannedJob) -> bool) -> Result<()> {
         let planned = self.plan(options.clone()).await?;
         if !planned.is_corrected || fits(&planned) {
@@ -235,7 +236,7 @@ pub async fn submit(
     Ok(LeaderEvent::Planned { id, dry_run, submitted: Box::new(submitted), response })
 }
 
-/// The effect of a new revision on the previous revision's state.
+/// The state that a job would lose by switching to a new revision of its SQL.
 #[derive(Default)]
 struct StateLossReport {
     mapping: Vec<StateMapping>,
@@ -279,7 +280,7 @@ fn check_length(what: &str, bytes: usize, most: usize) -> Result<()> {
     }
 }
 
-/// Hex-encodes the model metadata for storage in the log.
+/// Hex-encodes the model metadata for storage in the decision log.
 fn written(models: &BTreeMap<String, Vec<u8>>) -> BTreeMap<String, String> {
     models.iter().map(|(path, model)| (path.clone(), hex::encode(model))).collect()
 }
@@ -325,7 +326,10 @@ pub async fn replan(
     let mut planned = text.plan(options).await?.plan;
     planned.heirs = old.heirs;
     if planned.max_parallelism != old.max_parallelism {
-        return Err(Error::new(ErrorCode::Internal, "the number of key groups has changed; it cannot"));
+        return Err(Error::new(
+            ErrorCode::Internal,
+            "replanning has changed the job's number of key groups, which must stay the same",
+        ));
     }
     let plan = planned.encode();
     let change = Box::new(PlanChange { plan, parallelism, overrides, text: None });

@@ -20,6 +20,7 @@ pub(super) struct DecisionEntry {
     pub command: MetaCommand,
 }
 
+/// An output of the decision log, with its entry or snapshot decoded.
 pub(super) type DecisionLogOutput = LogOutput<Box<DecisionEntry>, Box<ClusterMetadata>>;
 
 /// Like [`DecisionLog`], but with typed entries instead of bytes.
@@ -29,10 +30,11 @@ pub(super) trait TypedDecisionLog: Send + Sync {
 
     fn compact(&self, index: u64, state: &ClusterMetadata);
 
-    /// Polls the log's next output. None if the log has shut down.
+    /// Polls the decision log's next output. None if the log has shut down.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<DecisionLogOutput, Error>>>;
 }
 
+/// Adapts a decision log of bytes to typed entries and snapshots by encoding them as JSON.
 pub(super) struct JsonDecisionLog<L> {
     pub log: L,
     pub outputs: mpsc::Receiver<LogOutput>,
@@ -42,7 +44,7 @@ impl<L: DecisionLog> TypedDecisionLog for JsonDecisionLog<L> {
     fn propose(&self, entry: Box<DecisionEntry>) -> Result<(), Box<DecisionEntry>> {
         match self.log.propose(serde_json::to_vec(&entry).expect("plain data always serializes").into()) {
             Err(error) if error.code == ErrorCode::Unavailable => return Err(entry),
-            Err(error) => tracing::error!(%error, "the log refuses a decision"),
+            Err(error) => tracing::error!(%error, "the decision log has rejected an entry"),
             Ok(()) => {}
         }
         Ok(())

@@ -1,5 +1,5 @@
-//! The leader's event loop: feeds events one at a time into [`LeaderCore`], and executes its effects on the log, the workers,
-//! the store and the callers. Slow work runs in background tasks and returns its result as an event.
+//! The leader's event loop: feeds events one at a time into [`LeaderCore`], and executes its effects on the decision
+//! log, the workers, the store and the callers. Slow work runs in background tasks and returns its result as an event.
 
 use super::background::{self, TierSplitContext};
 use super::core::{JobProgress, LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, ProposalId, RequestId};
@@ -34,12 +34,13 @@ const MAILBOX: usize = 8192;
 /// Capacity of the queue of background task results. Each result belongs to an effect, and few effects are pending at a time.
 const RESULTS: usize = 1024;
 
-/// Number of entries after which the log is compacted into a snapshot.
+/// Number of entries after which the decision log is compacted into a snapshot.
 const COMPACT_ENTRIES: u64 = 4096;
 
 /// A monotonic clock, in milliseconds since the Unix epoch.
 pub type LeaderClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
+/// The inputs for starting the leader's event loop: its settings, clock and random seed.
 pub struct LeaderOptions {
     pub config: LeaderConfig,
     /// Seed for random ids and jitter.
@@ -49,9 +50,10 @@ pub struct LeaderOptions {
     pub nonce: u64,
 }
 
-/// How long a single-job process waits at exit for the last sweep of its checkpoints. Anything left is swept at its next start.
+/// How long a single-job process waits at exit for the last garbage collection of its checkpoints. Anything left is
+/// deleted at its next start.
 const LAST_SWEEP: Duration = Duration::from_secs(5);
-/// Polling interval while waiting for an earlier sweep to finish.
+/// Polling interval while waiting for an earlier garbage collection of checkpoint files to finish.
 const SWEEP_PAUSE: Duration = Duration::from_millis(20);
 
 /// A call that has not been answered.
@@ -60,6 +62,7 @@ struct PendingCall {
     reply: oneshot::Sender<Result<LeaderResponse, Error>>,
 }
 
+/// The event loop that feeds events to [`LeaderCore`] and executes the effects that it returns.
 pub struct LeaderLoop {
     core: LeaderCore,
     log: Box<dyn TypedDecisionLog>,
@@ -70,7 +73,7 @@ pub struct LeaderLoop {
     requests: u64,
     unproposed: VecDeque<Box<DecisionEntry>>,
     stores: Arc<CheckpointStores>,
-    /// The new location of jobs whose checkpoints have moved, until the log has recorded it.
+    /// The new location of jobs whose checkpoints have moved, until the decision log has recorded it.
     moved: HashMap<JobId, String>,
     options: LeaderOptions,
     applied: u64,
@@ -132,7 +135,7 @@ impl LeaderLoop {
         progress
     }
 
-    /// Runs the event loop until `stop` resolves or the log fails.
+    /// Runs the event loop until `stop` resolves or the decision log fails.
     pub async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), Error> {
         let mut stop = std::pin::pin!(stop);
         let mut tick = tokio::time::interval(TICK);
@@ -164,7 +167,8 @@ impl LeaderLoop {
         let retained = self.core.retained(job);
         while let (Ok(place), last @ Some(_)) = (self.place(job), retained.last().copied()) {
             match self.stores.sweep(job, place, &retained, last).await {
-                // An earlier sweep is still running. Wait and retry, because it does not cover the job's last checkpoints.
+                // An earlier garbage collection is still running. Wait and retry, because it does not cover the job's
+                // last checkpoints.
                 Err(error) if error.code == ErrorCode::Conflict => tokio::time::sleep(SWEEP_PAUSE).await,
                 Err(error) => return tracing::warn!(%error, "old checkpoints are not cleaned up yet"),
                 Ok(_) => return,
@@ -201,7 +205,7 @@ impl LeaderLoop {
                 }
                 None
             }
-            // With one voter there is no other leader; with three, this process restarts as a follower.
+            // Leadership was lost. With one Raft voter there is no other leader; with three, this process restarts as a follower.
             LogOutput::Follower { term } => {
                 tracing::info!(term, "this coordinator follows");
                 None
@@ -259,7 +263,7 @@ impl LeaderLoop {
     fn execute(&mut self, effect: LeaderEffect, author: Option<&AuditAuthor>) {
         match effect {
             LeaderEffect::Propose { id, command } => {
-                // The presence of a site or a worker is not a change by a user, so it is not audited.
+                // A site or worker connecting or disconnecting is not a change by a user, so it is not audited.
                 let is_seen = matches!(
                     command,
                     MetaCommand::Site { .. } | MetaCommand::TermsAbove(_) | MetaCommand::WorkerTiers(_)
@@ -289,8 +293,8 @@ impl LeaderLoop {
                     let epoch = manifest.epoch;
                     let result = async { stores.job(&job, place?).await?.put(&manifest).await }.await;
                     if linger {
-                        // Widen the window between the manifest and its log entry, so that the test with the injected
-                        // bug crashes there often enough.
+                        // Widen the window between writing the manifest and recording it in the decision log, so that
+                        // the test with the injected `reuse_epoch` bug crashes there often enough.
                         tokio::time::sleep(std::time::Duration::from_millis(30)).await;
                     }
                     LeaderEvent::Stored { job, epoch, result }
@@ -430,8 +434,8 @@ impl LeaderLoop {
         self.hand_over();
     }
 
-    /// Passes queued decisions to the log in order; those that it cannot accept yet stay queued. The queue stays
-    /// bounded while the disk stalls, because no reply, checkpoint or deployment proceeds before its decision is
+    /// Passes queued decisions to the decision log in order; those that it cannot accept yet stay queued. The queue
+    /// stays bounded while the disk stalls, because no reply, checkpoint or deployment proceeds before its decision is
     /// committed.
     fn hand_over(&mut self) {
         while let Some(entry) = self.unproposed.pop_front() {
@@ -489,8 +493,9 @@ impl LeaderLoop {
     }
 }
 
-/// A new revision and a rescale are the same kind of command, so a replacement is marked by a suffix on the request id.
-/// Audit lines are regenerated from the log, even by older versions, which copy the id unchanged.
+/// Returns the author to record in the audit log. Replacing a job's SQL and rescaling it are the same kind of command,
+/// so a replacement is marked by the suffix `/replace` on the request id. This also works when an older version
+/// regenerates audit lines from the decision log, because it copies the id unchanged.
 fn author_of(author: &AuditAuthor, command: &MetaCommand) -> AuditAuthor {
     let mut author = author.clone();
     if let MetaCommand::Rescale { text: Some(_), .. } = command {

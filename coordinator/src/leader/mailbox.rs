@@ -24,6 +24,7 @@ pub struct SessionId(pub u64);
 #[derive(Clone, Debug)]
 pub struct SiteChannel(Arc<watch::Sender<SiteJobListUpdate>>);
 
+/// The latest list of jobs that a site should run, or the error that ends its stream.
 pub type SiteJobListUpdate = Result<SiteWanted, Error>;
 
 impl SiteChannel {
@@ -155,7 +156,7 @@ pub enum LeaderRequest {
         unknown: bool,
         at_ms: u64,
     },
-    /// Records that this root signs certificates from now on.
+    /// Records that this root certificate signs all certificates from now on.
     NoteRoot {
         id: String,
     },
@@ -238,7 +239,7 @@ pub struct ModelJob {
     pub desired: DesiredModelVersions,
     pub scoring: JobModelVersions,
     pub refusals: Vec<RejectedModelVersions>,
-    /// The rollout guards' counts in the job's latest checkpoint.
+    /// The row counts of the model rollout guards (the checks that decide on a rollout) in the job's latest checkpoint.
     pub tallies: Vec<Tally>,
 }
 
@@ -260,10 +261,11 @@ pub enum StreamSourceLocation {
     Here,
     /// On the worker with this data address.
     Worker(String),
-    /// Not in this cluster, but in an ancestor.
+    /// The source runs not in this cluster, but in that of an ancestor coordinator.
     Above,
 }
 
+/// The leader's reply to a [`LeaderRequest`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum LeaderResponse {
     Submit(SubmitResponse),
@@ -292,7 +294,7 @@ pub enum LeaderResponse {
     Caller(ApiCaller),
     Token(Token),
     Tokens(Vec<Token>),
-    /// The enrolled member, as recorded in the log.
+    /// The enrolled member, as recorded in the decision log.
     Enrolled(Box<MemberRecord>),
     Member(access::Member),
     Members(Vec<access::Member>),
@@ -312,6 +314,7 @@ pub enum LeaderResponse {
     },
 }
 
+/// A message in the leader's mailbox: an API request, or an event on a worker's stream.
 #[derive(Debug)]
 pub enum LeaderMessage {
     Request {

@@ -1,5 +1,5 @@
-//! The leader, an actor with a single mailbox: messages from workers, users and the log go in, and effects come out.
-//! `core` is the state machine; [`LeaderLoop`] delivers messages to it and executes its effects.
+//! The leader, an actor with a single mailbox: messages from workers, users and the decision log go in, and effects
+//! come out. `core` is the state machine; [`LeaderLoop`] delivers messages to it and executes its effects.
 
 mod background;
 mod core;

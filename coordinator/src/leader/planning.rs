@@ -18,6 +18,7 @@ pub use in_process::plan_here;
 pub type RemotePlanFn =
     Arc<dyn Fn(PlanRequest) -> Pin<Box<dyn Future<Output = Result<PlannedJob, Error>> + Send>> + Send + Sync>;
 
+/// Where SQL is planned: in this process or, for a device, by its parent coordinator.
 #[derive(Clone, Default)]
 pub enum PlannerBackend {
     #[default]

@@ -1,7 +1,8 @@
 //! Runs a single job in one process (`efctl run`), with the same leader logic as a cluster but an in-memory log.
 //! Everything durable is in the state directory, where the checkpoint manifests are the job's record.
 //!
-//! Two decisions write an object there before they take effect. A deployment claims its incarnation, so that a process
+//! Two decisions write an object there before they take effect. A deployment claims its incarnation (attempt number),
+//! so that a process
 //! that ran the job earlier learns that it has been replaced. The end of the job is recorded, so that the next start
 //! has nothing to do.
 
@@ -22,7 +23,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// The term is constant, because the process has only one leader in its lifetime.
+/// The leader's term is constant, because the process has only one leader in its lifetime.
 const TERM: u64 = 1;
 
 /// Capacity of the queue of proposed decisions. The leader buffers those that do not fit.
@@ -39,13 +40,13 @@ const NOTE: Duration = Duration::from_secs(5);
 pub struct SingleJob {
     pub submitted: SubmittedJob,
     pub manifests: Arc<ManifestStore>,
-    /// The incarnation that this process has claimed for the first deployment.
+    /// The incarnation (deployment attempt number) that this process has claimed for the first deployment.
     pub incarnation: Incarnation,
     /// The checkpoint to restore from. None starts with empty state.
     pub start: Option<Manifest>,
     /// The completed checkpoints in the state directory, in ascending order.
     pub completed: Vec<Epoch>,
-    /// The highest epoch ever assigned, including failed checkpoints.
+    /// The highest checkpoint epoch ever assigned, including failed checkpoints.
     pub last_epoch: Epoch,
 }
 
@@ -116,7 +117,7 @@ impl TypedDecisionLog for SingleJobLog {
 struct DecisionRecorder {
     manifests: Arc<ManifestStore>,
     nonce: u64,
-    /// The last incarnation that was claimed.
+    /// The last incarnation (deployment attempt number) that this process has claimed in the state directory.
     incarnation: Incarnation,
     newest: Option<Epoch>,
 }

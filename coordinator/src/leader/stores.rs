@@ -1,4 +1,5 @@
-//! The leader's access to the object store: manifests, garbage collection and savepoints. Keeps one open root per job.
+//! The leader's access to the object store: manifests, garbage collection and savepoints. Keeps each job's root
+//! directory in the store open.
 
 use crate::manifests::ManifestStore;
 use crate::manifests::savepoint::{self, SavepointMetadata};
@@ -12,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// Maximum number of jobs whose store roots are kept open.
+/// Maximum number of jobs whose checkpoint directories in the store are kept open.
 const OPEN_MAX: usize = 4096;
 
 /// The location of a job's checkpoints, with the options to open it.
@@ -77,11 +78,12 @@ impl CheckpointLocation {
     }
 }
 
+/// The leader's cache of open checkpoint stores, one per job.
 pub struct CheckpointStores {
-    /// The nonce of this process.
+    /// A random number that identifies this process as the creator of objects in the store.
     nonce: u64,
     jobs: Mutex<HashMap<JobId, Arc<ManifestStore>>>,
-    /// Jobs with a sweep in progress.
+    /// Jobs whose checkpoint files are being garbage collected.
     sweeping: Mutex<HashSet<JobId>>,
     /// Locations that have been verified to support create-only puts.
     checked: Mutex<HashSet<String>>,
@@ -89,6 +91,7 @@ pub struct CheckpointStores {
     own: Option<SingleJobStart>,
 }
 
+/// Where the job of a single-job process (`efctl run`) resumed from, which limits what garbage collection may delete.
 pub struct SingleJobStart {
     /// The checkpoint that the job starts from, which may belong to another job.
     pub start: Option<Manifest>,
@@ -124,7 +127,7 @@ impl CheckpointStores {
         let manifests = Arc::new(ManifestStore::open_shared(&place.state()?, job.clone())?);
         let mut jobs = lock(&self.jobs);
         if jobs.len() >= OPEN_MAX {
-            jobs.clear(); // roots are reopened on demand
+            jobs.clear(); // each job's store is reopened on demand
         }
         jobs.insert(job.clone(), manifests.clone());
         Ok(manifests)
@@ -151,7 +154,10 @@ impl CheckpointStores {
         last_completed: Option<Epoch>,
     ) -> Result<usize> {
         if !lock(&self.sweeping).insert(job.clone()) {
-            return Err(Error::new(ErrorCode::Conflict, "another sweep of the job is in progress"));
+            return Err(Error::new(
+                ErrorCode::Conflict,
+                "another garbage collection of the job's checkpoints is in progress",
+            ));
         }
         let swept = self.sweep_now(job, place, kept, last_completed).await;
         lock(&self.sweeping).remove(job);
@@ -175,7 +181,7 @@ impl CheckpointStores {
         let manifests = self.job(job, place.clone()).await?;
         let mut retained: Vec<Manifest> = Vec::new();
         for epoch in kept {
-            // An unreadable manifest aborts the sweep, which might otherwise delete its files.
+            // An unreadable manifest aborts the garbage collection, which might otherwise delete that checkpoint's files.
             retained.push(self.manifest(job, place.clone(), *epoch).await?);
         }
         let gone = manifests.sweep(&retained, last_completed).await?;

@@ -42,7 +42,7 @@ pub(super) fn bytes(state: &OperatorState) -> u64 {
 /// The workers' counts of what an operator's state contains. None if there is nothing that users would miss.
 pub fn contents(state: &OperatorState) -> Option<StateSummary> {
     let of = |subtask: &SubtaskState| match subtask.contents {
-        // An older worker wrote this state without counts.
+        // An older worker version wrote this state without counting its contents.
         None if !subtask.keyed.is_empty() => Some(StateSummary { at_least: true, ..StateSummary::default() }),
         counted => counted,
     };

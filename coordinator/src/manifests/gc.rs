@@ -31,9 +31,9 @@ pub struct CheckpointGarbage {
     pub files: Vec<String>,
 }
 
-/// Finds a job's garbage. `retained` are the manifests that the log retains, including pinned ones and the last
-/// completed one. `objects` are the existing state files, and `on_disk` the existing manifests. `last_completed` is
-/// None for a job that has ended and so has no future epochs.
+/// Finds a job's garbage. `retained` are the manifests that the decision log retains, including those being copied to a
+/// savepoint and the last completed one. `objects` are the existing state files, and `on_disk` the existing manifests.
+/// `last_completed` is None for a job that has ended and so has no future epochs.
 pub fn sweep(
     retained: &[Manifest],
     objects: Vec<String>,

@@ -22,8 +22,8 @@ pub fn check(manifest: &Manifest, plan: &Plan) -> Result<()> {
     )))
 }
 
-/// Replaces the plan with that of an earlier planner edition, if only that has an operator for all of the checkpoint's
-/// state. Returns true if it did.
+/// Replaces the plan with that of an earlier planner edition (version of the planning rules), if only the earlier plan
+/// has an operator for all of the checkpoint's state. Returns true if it did.
 pub fn date_back(plan: &mut Plan, manifest: &Manifest) -> bool {
     let fits = |plan: &Plan| state_mapping::lost(manifest, plan).next().is_none();
     let earlier = std::mem::take(&mut plan.earlier);
@@ -31,7 +31,7 @@ pub fn date_back(plan: &mut Plan, manifest: &Manifest) -> bool {
         return false;
     }
     let Some(earlier) = earlier.into_iter().find(fits) else { return false };
-    // Replace only the graph: settings changed since planning apply to every edition.
+    // Replace only the operator graph, and keep the settings: those changed since planning apply to the earlier plan too.
     (plan.operators, plan.edges) = (earlier.operators, earlier.edges);
     true
 }
@@ -47,7 +47,8 @@ impl ManifestStore {
             plan.operators.iter().map(|operator| (operator.id.to_string(), json!(operator.name))).collect();
         let job = json!({ "job": self.job.0, "name": plan.name, "created_at_ms": now_ms, "operators": operators });
         let bytes = format!("{job:#}\n").into_bytes();
-        // The file may exist from a start that completed no checkpoint. Different SQL cannot lose any state then.
+        // `job.json` may already exist from a start that completed no checkpoint. That is fine even if the SQL differs,
+        // because there is no state to lose.
         self.root.create("job.json", bytes.into()).await.map(drop)
     }
 }

@@ -37,7 +37,7 @@ impl ManifestStore {
         Ok(manifest)
     }
 
-    /// Whether `place` is this job's root.
+    /// Whether `place` is this job's own checkpoint directory.
     fn is_at(&self, place: &StoreLocation, state: &StoreLocation) -> bool {
         let canonical = |path: &Path| std::fs::canonicalize(path).ok();
         match (place, state) {

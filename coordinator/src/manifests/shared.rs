@@ -66,7 +66,8 @@ mod tests {
             new.put(&manifest(1, 1, [])).await.expect("the same again");
             let error = new.put(&manifest(1, 2, [])).await.expect_err("another content");
             assert_eq!(error.code, ErrorCode::Conflict);
-            // A claimed incarnation would fence off an exclusive `put`, but has no effect on a shared root.
+            // A newly claimed incarnation would fence off a store that was opened exclusively, but has no effect on one
+            // opened as shared.
             old.next_incarnation(1).await.expect("claims");
             new.next_incarnation(2).await.expect("claims");
             old.put(&manifest(2, 1, [])).await.expect("the log decides");
@@ -117,7 +118,7 @@ mod tests {
         assert_eq!(gone.files.len(), 2, "{gone:?}");
         assert_eq!(there(), [[false; 2], [false; 2], [true; 2]], "of 4 a put may be under way");
         assert!(!root.join("chk/00000000000000000002").exists());
-        // Once the job has ended, no put can be in flight.
+        // Once the job has ended, no manifest write can be in flight.
         manifests.sweep(std::slice::from_ref(&newest), None).await.expect("sweeps");
         assert_eq!(there(), [[false; 2]; 3]);
         assert_eq!(manifests.get(Epoch(3)).await, Ok(newest));

@@ -8,7 +8,7 @@ use ef_proto::plan::{OperatorKind, Plan, PlanOperator, StateInheritance};
 use ef_proto::wire::generated::control::StateMapping;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The hint on how to start operators without state in a resumed job.
+/// The advice, appended to error messages, on how to start operators without state in a resumed job.
 pub(super) const FRESH_START_HINT: &str = "let it start from scratch with --allow-non-restored-state";
 
 /// One entry for every operator that has or may have state: first those of the plan, in order, then those whose state

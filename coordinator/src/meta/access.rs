@@ -1,4 +1,5 @@
-//! Tokens and members as stored in the replicated log, with only hashes of secrets and keys. The enrolment rules are
+//! Tokens and members (enrolled workers and sites) as stored in the replicated log, with only hashes of secrets and
+//! keys. The enrolment rules are
 //! here because they must hold in log order: if two machines race for a token's last use, the winner is decided when
 //! the commands are applied.
 
@@ -16,6 +17,7 @@ const TOKEN_SHOWN_MS: u64 = 30 * 24 * 3_600_000;
 /// Maximum number of members, and of tokens. Each entry adds a few hundred bytes to every snapshot.
 const KEPT_MAX: usize = 20_000;
 
+/// The replicated access control state: tokens, and the workers and sites that have enrolled.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AccessState {
     pub tokens: BTreeMap<String, TokenRecord>,
@@ -23,6 +25,7 @@ pub struct AccessState {
     pub members: BTreeMap<String, MemberRecord>,
 }
 
+/// An access token as stored in the replicated state, with only the hash of its secret.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TokenRecord {
     pub id: String,
@@ -69,7 +72,7 @@ pub struct MemberRecord {
     /// Hash of the key with which the member requested this certificate. It keeps using that key if the response is lost.
     #[serde(default)]
     pub previous_key: String,
-    /// The root that signed the member's certificate.
+    /// The root certificate that signed the member's certificate.
     pub root: String,
     pub issued_at_ms: u64,
     pub expires_at_ms: u64,
@@ -79,6 +82,7 @@ pub struct MemberRecord {
     pub revoked: bool,
 }
 
+/// A replicated change to the tokens, the enrolled machines or the root certificate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AccessChange {
@@ -89,7 +93,7 @@ pub enum AccessChange {
     /// Records a member with its new certificate, either the first or a renewal.
     Enrol(MemberRecord),
     RevokeMember(MemberRecord),
-    /// This root signs certificates from now on.
+    /// This root certificate signs all certificates from now on.
     Root {
         id: String,
     },
@@ -161,7 +165,7 @@ impl TokenRecord {
         }
         if self.revoked {
             let holder = match &self.grants {
-                TokenGrant::Call { name, .. } => format!("; it was that of `{name}`"),
+                TokenGrant::Call { name, .. } => format!("; it belonged to `{name}`"),
                 TokenGrant::Join { .. } => String::new(),
             };
             return Err(denied(format!("token `{}` has been revoked{holder}", self.id)));
@@ -229,7 +233,10 @@ impl AccessState {
         }
         let now = member.issued_at_ms;
         if self.members.values().filter(|known| !known.is_over(now)).count() >= KEPT_MAX {
-            return Err(Error::new(ErrorCode::Conflict, format!("there are {KEPT_MAX} members, which is the most")));
+            return Err(Error::new(
+                ErrorCode::Conflict,
+                format!("the cluster already has the maximum of {KEPT_MAX} members"),
+            ));
         }
         Ok(())
     }
@@ -237,7 +244,10 @@ impl AccessState {
     pub fn check_token(&self, now_ms: u64) -> Result<(), Error> {
         match self.tokens.values().filter(|token| !token.is_over(now_ms)).count() < KEPT_MAX {
             true => Ok(()),
-            false => Err(Error::new(ErrorCode::Conflict, format!("there are {KEPT_MAX} tokens, which is the most"))),
+            false => Err(Error::new(
+                ErrorCode::Conflict,
+                format!("the cluster already has the maximum of {KEPT_MAX} tokens"),
+            )),
         }
     }
 
@@ -336,7 +346,8 @@ mod tests {
         assert!(access.check_enrol(&member("w1", "k2", "t", 0)).is_err(), "another machine of the same name");
     }
 
-    /// Decisions that a leader has accepted are either in its log or lost with it, and machines that get no response retry.
+    /// Enrolments that a leader has accepted are either in its log or lost when it fails, and machines that get no
+    /// response retry.
     #[test]
     fn last_use_of_a_token_admits_one_machine_across_leader_changes() {
         for seed in 0..1000 {

@@ -26,7 +26,8 @@ impl ClusterMetadata {
             MetaCommand::Access(change) => self.access.apply(*change),
             MetaCommand::TermsAbove(term) => {
                 self.terms_above = self.terms_above.max(term);
-                // A cancelled part may have been restarted since the backup, so its data must be kept.
+                // This coordinator was restored from a backup. A job that the backup shows as cancelled may have been
+                // restarted since, so workers must keep its data.
                 self.jobs.values_mut().for_each(|job| job.abandoned = false);
             }
             MetaCommand::WorkerTiers(tiers) => self.worker_tiers = tiers,
@@ -46,8 +47,8 @@ impl ClusterMetadata {
             }
             MetaCommand::SavepointDisposed { id, at_ms } => {
                 if let Some(savepoint) = self.savepoints.remove(&id) {
-                    // Only a completed savepoint releases the site parts. Otherwise another job may still resume from
-                    // the last checkpoint.
+                    // Only disposing of a completed savepoint releases the job's parts at sites. If the savepoint did
+                    // not complete, another job may still resume them from the last checkpoint.
                     let is_last = savepoint.state == SavepointState::Completed;
                     let held = self.jobs.get(&savepoint.job).filter(|job| is_last && job.is_held_for(&id));
                     if let Some(line) = held.and_then(|job| job.part.as_ref()).map(|part| part.job.clone()) {
@@ -119,7 +120,7 @@ impl ClusterMetadata {
                 }
                 job.checkpoints.push(checkpoint);
                 if job.parts == SitePartsMode::Claimed && !job.awaits_sites() {
-                    job.event(at_ms, "SITE", "it has the parts at the sites from now on");
+                    job.event(at_ms, "SITE", "the job has taken over the parts at the sites");
                     let line = job.part.as_ref().map(|part| part.job.clone());
                     line.iter().for_each(|line| self.release(line));
                 }
@@ -152,7 +153,7 @@ impl ClusterMetadata {
                 let held = self.jobs.get(&job).filter(|job| job.state.has_ended() && job.parts == SitePartsMode::Held);
                 if let Some(line) = held.and_then(|job| job.part.as_ref()).map(|part| part.job.clone()) {
                     self.release(&line);
-                    return self.event(&job, at_ms, "SITE", "sites delete their parts of it".into());
+                    return self.event(&job, at_ms, "SITE", "the sites delete their parts of the job".into());
                 }
                 self.set_state(&job, at_ms, JobState::Cancelled, "cancelled".into(), None);
             }
@@ -201,10 +202,11 @@ impl ClusterMetadata {
         let inherited = part.as_ref().filter(|part| part.is_inherited(&id));
         let (incarnation, reserved, revision) = match (self.jobs.get(&id), inherited) {
             (Some(job), _) if !job.state.has_ended() => return,
-            // A job from the parent may restart under the same id. Its old objects are still in the store, so epochs
-            // and incarnations continue.
+            // A job from the parent may restart under the same id. Its old objects are still in the store, so its
+            // checkpoint epochs and incarnation numbers continue instead of resetting.
             (Some(job), _) => (job.incarnation, job.reserved, job.next_revision()),
-            // Continue the predecessor's revision numbers, because sites identify its SQL by them.
+            // Continue the revision numbers of the job whose parts at sites are taken over, because sites identify SQL
+            // by revision number.
             (None, Some(part)) => match self.held(&part.job) {
                 Some(before) => (before.incarnation, Epoch(0), before.next_revision()),
                 None => return,
@@ -214,7 +216,8 @@ impl ClusterMetadata {
         let parts = if inherited.is_some() { SitePartsMode::Claimed } else { SitePartsMode::Follow };
         let (restored_from, checkpoints) = match (restore, self.jobs.get(&id)) {
             (Some((from, record)), _) => (from, vec![record]),
-            // A parent's part that has read all its inputs keeps its checkpoints, so that a new revision does not read
+            // This site's part of a parent's job that has read all its inputs keeps its checkpoints, so that a new
+            // revision does not read
             // them again.
             (None, Some(job)) if job.state == JobState::Finished => (String::new(), job.checkpoints.clone()),
             (None, _) => (String::new(), Vec::new()),
@@ -257,7 +260,7 @@ impl ClusterMetadata {
         };
         let from = if job.restored_from.is_empty() { String::new() } else { format!(" from {}", job.restored_from) };
         job.event(at_ms, "STATE", format!("submitted{from}"));
-        // A job without operators here completes no checkpoint, so it takes over the site parts immediately.
+        // A job without operators here completes no checkpoint, so it takes over the earlier job's parts at sites immediately.
         let takes_over =
             job.parts == SitePartsMode::Claimed && Plan::decode(&job.plan).is_ok_and(|p| p.operators.is_empty());
         let line = job.part.as_ref().filter(|_| takes_over).map(|part| part.job.clone());
@@ -268,7 +271,7 @@ impl ClusterMetadata {
 
     fn forget_old_jobs(&mut self) {
         let is_over = |job: &&JobRecord| job.state.has_ended() && job.parts != SitePartsMode::Held;
-        // Previews have their own limit, so that they do not displace jobs.
+        // Ended previews have their own retention limit, so that they do not displace ended jobs from the list.
         for (is_preview, kept) in [(false, ENDED_MAX), (true, ENDED_PREVIEWS_MAX)] {
             let ended = self.jobs.values().filter(is_over).filter(|job| job.id.is_preview() == is_preview);
             let mut ended: Vec<(u64, JobId)> = ended.map(|job| (job.since_ms, job.id.clone())).collect();
@@ -306,12 +309,13 @@ impl ClusterMetadata {
             job.end_changes(at_ms, &format!("the job is {}", state.name()));
             job.abandoned = state == JobState::Cancelled && !is_saved;
             let is_continued = state == JobState::Finished && job.stopping.is_some() && !job.awaits_sites();
-            // A successor may also continue a failed job, from its last checkpoint.
+            // Another job may also take over a failed job's parts at sites, by starting from its last checkpoint.
             let has_failed = state == JobState::Failed && job.parts == SitePartsMode::Follow && job.newest().is_some();
             let holds = (is_continued || has_failed) && job.part.is_some() && job.above().is_none();
             job.parts = if holds { SitePartsMode::Held } else { SitePartsMode::Follow };
             if holds && has_failed {
-                let kept = "sites keep what they have of it, for a job that starts from its last checkpoint; to delete it, cancel the job";
+                let kept = "the sites keep their state and rows for a job that starts from this job's last checkpoint; \
+                 to delete them, cancel the job";
                 job.event(at_ms, "SITE", kept);
             }
         }
@@ -340,7 +344,7 @@ impl ClusterMetadata {
 
     fn create_savepoint(&mut self, id: String, job: JobId, path: String, at_ms: u64) {
         let Some(of) = self.jobs.get_mut(&job) else { return };
-        of.event(at_ms, "SAVEPOINT", format!("savepoint {id} is taken"));
+        of.event(at_ms, "SAVEPOINT", format!("savepoint {id} is being taken"));
         let savepoint = SavepointRecord {
             id: id.clone(),
             job_name: of.name.clone(),

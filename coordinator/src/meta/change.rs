@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::mem::replace;
 
+/// A plan that a job switches to in a rescale or a replacement of its SQL, or back to in a rollback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanChange {
     #[serde(with = "hex")]
@@ -21,9 +22,10 @@ pub struct PlanChange {
     pub text: Option<JobRevision>,
 }
 
+/// One numbered version of a job's SQL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRevision {
-    /// The revision number, counted over all SQL that the job was given. The first is 1.
+    /// The revision number, which increases with each replacement of the job's SQL. The first is 1.
     pub revision: u32,
     pub sql: String,
     pub vars: BTreeMap<String, String>,
@@ -42,12 +44,13 @@ pub struct ReplacementStatus {
     pub stage: ReplacementStage,
 }
 
+/// How far the replacement of a job's SQL by a new revision has progressed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplacementStage {
     /// The revision waits for the checkpoint that it starts from.
     Waiting,
-    /// The revision is on trial until it has completed a checkpoint.
+    /// The revision is on trial: until it has completed a checkpoint, a failure rolls it back.
     Starting,
     Running,
     /// The replacement was aborted or rolled back, for this reason.
@@ -125,11 +128,12 @@ impl JobRecord {
         let before = self.change(change);
         if let Some(revision) = revision {
             self.regions.clear();
-            self.cause.clear(); // the cause belonged to the previous revision
-            // Keep an existing rollback target: a revision that was itself on trial is skipped.
+            self.cause.clear(); // the failure cause belonged to the previous revision
+            // Keep an existing rollback target: if the replaced revision never completed a checkpoint itself, a
+            // rollback skips it.
             self.before.get_or_insert_with(|| Box::new(before));
             self.settle(revision, ReplacementStage::Starting);
-            // A plan without operators takes no checkpoint that could end the trial.
+            // A plan without operators takes no checkpoint that could confirm the new revision, so confirm it now.
             if Plan::decode(&self.plan).is_ok_and(|plan| plan.operators.is_empty()) {
                 self.before = None;
                 self.settle(revision, ReplacementStage::Running);
@@ -137,7 +141,7 @@ impl JobRecord {
         }
     }
 
-    /// Confirms the revision on trial, which has completed a checkpoint.
+    /// Confirms a new revision that has completed its first checkpoint, so that it is no longer rolled back on failure.
     pub fn confirm(&mut self, at_ms: u64, epoch: Epoch) {
         if self.before.take().is_some() {
             let revision = self.revision;
@@ -147,7 +151,8 @@ impl JobRecord {
         }
     }
 
-    /// Removes the state transfers from the plan, now that this revision's operators have written their own state.
+    /// Removes the plan's instructions to take over state from the previous revision, now that this revision's
+    /// operators have written their own state.
     pub fn end_inheritance(&mut self) {
         if let Ok(mut plan) = Plan::decode(&self.plan)
             && !plan.heirs.is_empty()
@@ -157,7 +162,7 @@ impl JobRecord {
         }
     }
 
-    /// Rolls back to the previous revision after the revision on trial has failed.
+    /// Rolls back to the previous revision after the new one has failed before its first checkpoint.
     pub fn go_back(&mut self, at_ms: u64, cause: &str) {
         let Some(before) = self.before.take() else { return };
         let failed = self.revision;
@@ -176,7 +181,7 @@ impl JobRecord {
         self.settle(failed, ReplacementStage::GivenUp(cause.into()));
     }
 
-    /// Aborts any pending change and any trial when the job ends.
+    /// Aborts any pending change, and any new revision that is not confirmed yet, when the job ends.
     pub fn end_changes(&mut self, at_ms: u64, reason: &str) {
         self.give_up(at_ms, reason);
         if self.before.take().is_some() {

@@ -10,6 +10,7 @@ use ef_proto::placement::Tier;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A decision of the leader: an entry of the decision log that changes the cluster's durable state when applied.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MetaCommand {
@@ -27,7 +28,7 @@ pub enum MetaCommand {
         at_ms: u64,
         state: JobState,
         reason: String,
-        /// Set for `Failed` and `Restarting`, except in entries of release 0.1.0.
+        /// The details of the failure. Set for `Failed` and `Restarting`, except in log entries written by release 0.1.0.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         detail: Option<FailureDetail>,
     },
@@ -50,7 +51,7 @@ pub enum MetaCommand {
         at_ms: u64,
         regions: Vec<u32>,
         cause: String,
-        /// Absent in entries of release 0.1.0.
+        /// The details of the failure. Absent in log entries written by release 0.1.0.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         detail: Option<FailureDetail>,
         delay_ms: u64,
@@ -165,7 +166,8 @@ pub enum MetaCommand {
         cordoned: bool,
     },
     Access(Box<access::AccessChange>),
-    /// Raises the term sent to workers past this one, which workers remember but a log restored from a backup does not.
+    /// Raises the leader term sent to workers above this value. Needed after a restore from a backup, when workers
+    /// remember a higher term than the restored log.
     TermsAbove(u64),
     /// Only in logs of older versions: the lower tiers in which this coordinator has workers.
     WorkerTiers(BTreeSet<Tier>),

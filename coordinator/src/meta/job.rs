@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// Number of events retained per job.
 pub const EVENTS_MAX: usize = 200;
 
+/// The durable, replicated record of one job: its SQL, plan, state, placement, checkpoints and events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobRecord {
     pub id: JobId,
@@ -35,9 +36,9 @@ pub struct JobRecord {
     pub since_ms: u64,
     /// The placement of each deployed region, by region number.
     pub regions: BTreeMap<u32, DeployedRegion>,
-    /// The last incarnation that was assigned.
+    /// The last incarnation (deployment attempt number) that was assigned.
     pub incarnation: Incarnation,
-    /// Epochs up to this one may have been used.
+    /// Checkpoint epochs up to this one are reserved and may have been used.
     pub reserved: Epoch,
     /// The retained completed checkpoints, in ascending order.
     pub checkpoints: Vec<CheckpointRecord>,
@@ -94,6 +95,7 @@ pub struct DeployedRegion {
     pub restore: Option<Epoch>,
 }
 
+/// A completed checkpoint, as recorded in the decision log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointRecord {
     pub epoch: Epoch,
@@ -103,11 +105,12 @@ pub struct CheckpointRecord {
     /// The total size of the files that the checkpoint refers to. `new_bytes` is the newly uploaded part.
     pub bytes: u64,
     pub new_bytes: u64,
-    /// The generation of models that the checkpoint's barrier carried.
+    /// The generation number of the model versions that the checkpoint's barrier carried.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u32,
 }
 
+/// How a job was asked to stop: with draining, with a savepoint, and whether to wait for its sites.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopParameters {
     pub drain: bool,
@@ -131,18 +134,19 @@ pub struct PendingJobChange {
     pub message: String,
 }
 
+/// One entry in a job's event history, as `efctl events` shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobEventRecord {
     pub sequence: u64,
     pub at_ms: u64,
     pub kind: String,
     pub message: String,
-    /// Absent in snapshots of release 0.1.0, and in events that only users read.
+    /// The event's machine-readable facts. Absent in snapshots of release 0.1.0, and in events that only users read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<EventDetail>,
 }
 
-/// The facts of an event from which the list of a job's failures is built.
+/// The machine-readable facts of a job event, from which the list of the job's failures is built.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventDetail {
     /// `is_final`: the failure has ended the job.
@@ -152,7 +156,7 @@ pub enum EventDetail {
 }
 
 impl JobEventRecord {
-    /// The event's detail. That of an event of release 0.1.0 is parsed from its message.
+    /// The event's machine-readable facts. For an event of release 0.1.0 they are parsed from its message.
     pub fn detail(&self) -> Option<EventDetail> {
         let failed = |message: &str, is_final| {
             Some(EventDetail::Failed { failure: Box::new(JobFailure::from_log(message.into(), None)), is_final })

@@ -34,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub const ENDED_MAX: usize = 200;
 const ENDED_PREVIEWS_MAX: usize = 8;
 
+/// The cluster's durable, replicated state: jobs, savepoints, sites and access control.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClusterMetadata {
     pub jobs: BTreeMap<JobId, JobRecord>,
@@ -50,10 +51,11 @@ pub struct ClusterMetadata {
     /// Unused. Older versions kept sites out of the tiers in which this cluster has workers.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub worker_tiers: BTreeSet<Tier>,
-    /// The root ids of multi-tier jobs that ended long ago and were removed from `jobs`.
+    /// The ids, as known to sites, of multi-tier jobs that ended long ago and were removed from `jobs`.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub forgotten: VecDeque<JobId>,
-    /// The offset added to the log's term in commands to workers.
+    /// The offset added to the Raft term in commands to workers. It is raised after a restore from a backup, when
+    /// workers remember a higher term.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub terms_above: u64,
     #[serde(default, skip_serializing_if = "access::AccessState::is_empty")]
@@ -67,6 +69,7 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
+/// A savepoint as stored in the replicated state: its job, location and progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavepointRecord {
     pub id: String,

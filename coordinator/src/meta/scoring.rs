@@ -5,6 +5,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::model::ModelAssignment;
 use serde::{Deserialize, Serialize};
 
+/// The model versions that a job currently uses, and those that it is switching to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobModelVersions {
     /// The model versions used for the rows after the latest checkpoint.
@@ -13,17 +14,18 @@ pub struct JobModelVersions {
     pub since: Epoch,
     /// The versions that workers are loading and that a barrier may carry. They become `current` with that barrier's checkpoint.
     pub next: Option<ModelAssignment>,
-    /// The last generation that was assigned.
+    /// The last generation number that was assigned. Each new set of model versions for the job gets the next one.
     pub generation: u32,
 }
 
+/// A replicated change to the model versions assigned to a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ModelAssignmentChange {
-    /// Sets the initial versions, before the first deployment of a revision with different model references.
+    /// Sets the initial model versions, before the first deployment of a revision with different model references.
     Start(ModelAssignment),
     Next(ModelAssignment),
-    /// Abandons `next`, which no barrier has carried or will carry. The string is the reason.
+    /// Abandons the model versions in `next`, which no barrier has carried or will carry. The string is the reason.
     Drop(String),
 }
 
@@ -53,7 +55,7 @@ impl JobRecord {
         message.into_iter().for_each(|message| self.event(at_ms, "MODEL", message));
     }
 
-    /// Makes `next` current when a checkpoint completes whose barrier carried its generation.
+    /// Makes the `next` model versions current when a checkpoint completes whose barrier carried their generation number.
     pub(super) fn switch(&mut self, at_ms: u64, epoch: Epoch, generation: u32) {
         let Some(next) = self.scoring.next.take_if(|next| next.generation == generation) else { return };
         self.event(at_ms, "MODEL", format!("generation {generation} after checkpoint {epoch}: {next}"));

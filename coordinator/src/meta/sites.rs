@@ -21,7 +21,7 @@ pub struct SiteRecord {
     pub first_seen_ms: u64,
     /// When the site was last seen. Rounded down to the hour while it is connected.
     pub seen_ms: u64,
-    /// The id of the site's latest start. `before` is the id of the previous one.
+    /// The id of the site's latest process start. `before` is the id of the previous start.
     pub boot: u64,
     pub before: u64,
     /// The tiers of the site's descendants.
@@ -51,13 +51,13 @@ pub struct DescendantSite {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TierSplit {
     /// The job's id at the coordinator that it was submitted to. Jobs that start from its savepoint and take over its
-    /// site parts keep this id, so their rows continue in the same streams.
+    /// parts at sites keep this id, so their rows continue in the same streams.
     pub job: JobId,
     /// The tiers that run parts of the job, lowest first. The last is the tier of the coordinator that it was submitted to.
     pub tiers: Vec<Tier>,
     /// The placement constraints of the parts that run in lower tiers.
     pub places: Vec<PlacementConstraint>,
-    /// See the field of the same name in the planner's `Cut`.
+    /// Whether sites send partial window aggregates instead of rows, as in `JobPartSpec::slices`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub slices: bool,
     /// The fingerprint of the streams between the parts, or 0 if unknown. `version` is the EdgeFlow version that planned them.
@@ -65,10 +65,10 @@ pub struct TierSplit {
     pub bridges: u64,
     #[serde(default)]
     pub version: String,
-    /// See the field of the same name in the planner's `Cut`.
+    /// Bridges that continue those of an earlier revision and keep their ids, as in `JobPartSpec::continued`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub continued: BTreeMap<OperatorId, OperatorId>,
-    /// See the field of the same name in the planner's `Cut`.
+    /// The column names under which rows cross continued bridges, as in `JobPartSpec::columns`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub columns: BTreeMap<OperatorId, Vec<String>>,
     /// Which sites send the rows of each bridge. Empty if unknown, as for jobs stored by an older version.
@@ -79,7 +79,7 @@ pub struct TierSplit {
     pub labels: BTreeMap<String, BTreeSet<PlacementConstraint>>,
 }
 
-/// How a job's parts at sites relate to the job's lifecycle.
+/// Whether a job's parts at sites end with the job, or are retained for a job that resumes from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SitePartsMode {
@@ -89,8 +89,8 @@ pub enum SitePartsMode {
     /// The parts keep their state and rows for a successor job, which starts from this job's stop savepoint or, if it
     /// failed, from its last checkpoint. At a site: the part is stopped, or stops at the next checkpoint.
     Held,
-    /// The parts are still held for the predecessor, whose savepoint this job started from, until this job completes a
-    /// checkpoint.
+    /// The parts at sites still belong to the earlier job whose savepoint this job started from, until this job
+    /// completes a checkpoint.
     Claimed,
 }
 
@@ -106,7 +106,7 @@ impl TierSplit {
         id.0.strip_prefix(&self.job.0).is_some_and(|rest| rest.starts_with('.'))
     }
 
-    /// Whether the job `id` has taken over the site parts of an earlier job.
+    /// Whether the job `id` has taken over an earlier job's parts at sites.
     pub fn is_inherited(&self, id: &JobId) -> bool {
         self.job != *id && !self.is_from_above(id)
     }
@@ -173,7 +173,7 @@ impl JobRecord {
         self.part.as_ref().filter(|part| part.is_from_above(&self.id)).map(|part| &part.job)
     }
 
-    /// Whether the job's site parts wait for a successor that starts from this savepoint.
+    /// Whether the job's parts at sites are retained for a job that starts from this savepoint.
     pub fn is_held_for(&self, savepoint: &str) -> bool {
         let of_stop = self.stopping.as_ref().and_then(|stopping| stopping.savepoint.as_deref());
         self.parts == SitePartsMode::Held && self.state.has_ended() && of_stop == Some(savepoint)
@@ -223,15 +223,15 @@ impl ClusterMetadata {
         }
     }
 
-    /// The job whose site parts are waiting for a successor from its savepoint. None if another job has taken them over
-    /// or is about to.
+    /// The ended job whose parts at sites are retained for a job that starts from its savepoint. None if another job
+    /// has taken them over or is about to.
     pub fn held(&self, line: &JobId) -> Option<&JobRecord> {
         let mut jobs = self.jobs.values().filter(|job| job.part.as_ref().is_some_and(|part| part.job == *line));
         let is_claimed = jobs.clone().any(|job| !job.state.has_ended());
         jobs.find(|job| job.parts == SitePartsMode::Held && !is_claimed)
     }
 
-    /// Releases the held site parts of a job, because another job has taken them over or none will.
+    /// Stops retaining an ended job's parts at sites, because another job has taken them over or none will.
     pub(super) fn release(&mut self, line: &JobId) {
         for job in self.jobs.values_mut().filter(|job| job.part.as_ref().is_some_and(|part| part.job == *line)) {
             job.parts = SitePartsMode::Follow;
@@ -267,7 +267,8 @@ impl ClusterMetadata {
         excluded.filter(|name| !concerned.contains(*name) && !has_below(name)).cloned().collect()
     }
 
-    /// Whether a job that a site runs, given by its root id, was ever submitted here or forwarded through here.
+    /// Whether a job that a site runs was ever submitted here or forwarded through here. `job` is its id at the
+    /// coordinator that it was submitted to.
     pub fn knows(&self, job: &str) -> bool {
         let has = |known: &JobRecord| known.id.0 == job || known.part.as_ref().is_some_and(|part| part.job.0 == job);
         self.jobs.values().any(has) || self.forgotten.iter().any(|forgotten| forgotten.0 == job)

@@ -21,24 +21,25 @@ use tonic::transport::Channel;
 /// Delay before retrying a failed stream while the connection is still up.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// Outside a rollout, a report that has only new counts is delayed by this long, because the link may be metered.
+/// Outside a model rollout, a report to the parent in which only the row counts have changed is delayed by this long,
+/// because the link may be metered.
 const COUNTS: Duration = Duration::from_secs(10);
 
-/// Number of versions and log entries that the mirror retains per model, in addition to those in use.
+/// Number of versions and log entries that a site's mirror of the model registry retains per model, in addition to those in use.
 const KEPT: usize = 3;
 
 struct Mirror {
     models: ModelCoordinator,
     /// The SHA-256 and the bytes received so far of an interrupted download.
     begun: (String, Vec<u8>),
-    /// For each model, the versions that its latest change needs.
+    /// For each model, the versions that the latest entry of its registry log refers to.
     needed: BTreeMap<String, BTreeSet<u32>>,
 }
 
 pub(super) async fn run(models: ModelCoordinator, mut up: watch::Receiver<Option<ParentConnection>>) {
     let mut upward = models.0.upward.subscribe();
     let mut mirror = Mirror { models, begun: Default::default(), needed: BTreeMap::new() };
-    // A site without models never opens the stream.
+    // A site whose jobs use no models never opens the model stream to its parent.
     if upward.wait_for(|upward| !upward.report.references.is_empty()).await.is_err() {
         return;
     }
@@ -78,7 +79,7 @@ async fn report(models: &ModelCoordinator, reports: mpsc::Sender<ModelReport>) {
             true => *report != sent,
             false => (&report.references, &report.uses) != (&sent.references, &sent.uses),
         };
-        // The sender lives as long as `models`.
+        // The watch channel cannot close here: its sender lives as long as `models`.
         let _ = timeout(COUNTS, async { upward.wait_for(is_urgent).await.is_ok() }).await;
         let _ = upward.wait_for(|upward| upward.report != sent).await.is_ok();
     }

@@ -1,5 +1,5 @@
-//! The model service, between the registry and the leader. It sends the leader the versions that each job should use, sums
-//! the counts of jobs and sites, and advances rollouts. It has no durable state.
+//! The model service, between the model registry and the leader. It sends the leader the model versions that each job
+//! should use, sums the rollout guards' row counts from jobs and sites, and advances rollouts. It has no durable state.
 //!
 //! Jobs from the parent use a mirror of the parent's registry on the site's own disk, so they keep running while the
 //! site is offline.
@@ -28,6 +28,7 @@ enum RegistryKind {
     Mirror,
 }
 
+/// The settings of the model service: the registry's location, and the connection to the parent coordinator.
 pub struct ModelServiceSettings {
     /// The directory or URL of the registry. `options` configures access to it.
     pub registry: String,
@@ -42,7 +43,7 @@ pub struct ModelServiceSettings {
 #[derive(Clone, Debug, Default)]
 pub struct ModelUsageSnapshot {
     pub uses: Vec<ModelUse>,
-    /// The rollout guards' counts, summed over all jobs and sites.
+    /// The row counts of the model rollout guards, summed over all jobs and sites.
     pub tallies: Vec<Tally>,
     /// For each model, what its rollout is waiting for.
     pub waits: BTreeMap<String, String>,
@@ -51,7 +52,7 @@ pub struct ModelUsageSnapshot {
 /// The last model report of a child site.
 struct ChildSiteReport {
     report: ModelReport,
-    /// Distinguishes the successive streams of a site.
+    /// The number of the stream that delivered the report, to distinguish a site's successive connections.
     stream: u64,
     /// When the site went offline. None while it is connected.
     away_since_ms: Option<u64>,
@@ -61,12 +62,13 @@ struct ChildSiteReport {
 #[derive(Clone, Debug, Default, PartialEq)]
 struct ParentReport {
     report: ModelReport,
-    /// A rollout is in progress, so new counts are sent immediately.
+    /// A model rollout is in progress, so new row counts are sent to the parent immediately.
     is_rolled_out: bool,
     /// The versions that local jobs use or are loading, as (model, version) pairs.
     in_use: BTreeSet<(String, u32)>,
 }
 
+/// A handle to the model service, which chooses the model versions that jobs use and advances rollouts.
 #[derive(Clone)]
 pub struct ModelCoordinator(Arc<Shared>);
 
@@ -74,7 +76,7 @@ struct Shared {
     settings: ModelServiceSettings,
     /// Opened lazily, so that a coordinator without models never accesses the store for them.
     registries: [OnceLock<ModelRegistry>; 2],
-    /// Wakes the reconciler early.
+    /// Wakes the model reconciler task before its next poll.
     nudge: Notify,
     below: Mutex<BTreeMap<String, ChildSiteReport>>,
     view: Mutex<Arc<ModelUsageSnapshot>>,
@@ -167,7 +169,7 @@ impl ModelCoordinator {
         self.nudge();
     }
 
-    /// Marks a site as offline when its stream ends. Its counts are retained.
+    /// Marks a site as offline when its stream ends. Its row counts for model rollouts are retained.
     pub fn lose(&self, site: &str, stream: u64) {
         if let Some(below) = lock(&self.0.below).get_mut(site).filter(|below| below.stream == stream) {
             below.away_since_ms = Some(self.now_ms());

@@ -15,18 +15,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Polling intervals for a registry that others (learners, `efctl model --registry`) may change. An object store is
+/// Polling intervals for a model registry that other processes (jobs that train models, `efctl model --registry`) may
+/// change. An object store is
 /// polled less often because it charges per request.
 const LOCAL: Duration = Duration::from_millis(250);
 const REMOTE: Duration = Duration::from_secs(2);
 
-/// Minimum pause between two passes, per reporting site, because each pass sums the reports of all sites.
+/// Minimum pause between two passes of the model reconciler, per reporting site, because each pass sums the reports of all sites.
 const PAUSE_FOR_SITE: Duration = Duration::from_micros(500);
 
-/// The counts of a site that is offline for longer than this are dropped.
+/// The model rollout counts of a site that is offline for longer than this are dropped.
 const OFFLINE_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
 
-/// The author name of registry log entries created by rollout guards.
+/// The author name in the model registry's log for changes made automatically by rollout guards.
 const GUARDS: &str = "the guards";
 
 type Key = (RegistryKind, String);
@@ -36,7 +37,7 @@ type Key = (RegistryKind, String);
 struct CachedModel {
     /// The last entry of the model's log.
     change: ModelChange,
-    /// The versions that have been fetched since that entry.
+    /// The model versions that have been fetched since the last entry of the model's log.
     versions: BTreeMap<u32, ModelVersion>,
     /// The error from the last attempt to read the model's log.
     read_error: Option<String>,
@@ -48,7 +49,7 @@ struct ModelConsumers {
     uses: Vec<ModelUse>,
     tallies: Vec<Tally>,
     references: BTreeSet<ModelReference>,
-    /// The references from child sites.
+    /// The references to this model from child sites.
     below: BTreeSet<ModelReference>,
 }
 
@@ -176,7 +177,7 @@ impl ModelReconciler {
         self.models.0.settings.parent.as_ref().is_some_and(|(_, up)| up.borrow().is_some())
     }
 
-    /// Resolves a reference to its versions, or to the reason why it has none. None while the parent's answer is pending.
+    /// Resolves a model reference to its versions, or to the reason why it has none. None while the parent's answer is pending.
     async fn resolve(&mut self, key: &Key, reference: &ModelReference) -> Option<Result<ServedModel, String>> {
         let (known, model, is_mirror) = (self.known.get(key)?, &reference.model, key.0 == RegistryKind::Mirror);
         match (known.change.number, &known.read_error) {
@@ -290,7 +291,7 @@ impl ModelReconciler {
         let numbers: BTreeSet<u32> =
             references.iter().flat_map(|it| ServingVersions::of(it, &state, None).versions()).collect();
         for number in numbers {
-            // Skip a missing version: the site waits for it and reports that.
+            // Skip a model version that is missing here: the child site waits for it and reports that it is waiting.
             versions.extend(self.version(key, number).await.ok());
         }
         Some(MirroredModel { model: key.1.clone(), change: Some(change), versions })
@@ -302,7 +303,8 @@ impl ModelReconciler {
         upward.is_rolled_out |= rollout.is_some();
         if rollout.is_some_and(|rollout| rollout.id == withdrawn) {
             for used in users.uses.iter_mut().filter(|used| used.refused_rollout == 0) {
-                (used.refused_rollout, used.reason) = (withdrawn, "the site has stopped it by its own counts".into());
+                (used.refused_rollout, used.reason) =
+                    (withdrawn, "the site has stopped the rollout, based on its own counts".into());
             }
         }
         let references: BTreeSet<String> =
@@ -313,7 +315,7 @@ impl ModelReconciler {
     }
 }
 
-/// Rolls back a rollout at this site, based on its own counts.
+/// Rolls back a model rollout at this site, based on the site's own guard counts.
 fn withdrawal(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Option<RolloutStep> {
     let active_rollout = next.state.rollout.clone().filter(|rollout| rollout.id != next.state.withdrawn)?;
     let why = rollout::harm(&active_rollout, champion(&next.state)?, evidence)?;

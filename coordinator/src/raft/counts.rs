@@ -1,4 +1,4 @@
-//! Write statistics of the log, for metrics and for the tests that enforce one synced write per round.
+//! Write statistics of the Raft log, for metrics and for the tests that enforce one synced write per round.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

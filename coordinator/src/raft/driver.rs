@@ -44,6 +44,7 @@ const FREE_BYTES: u64 = 128 << 10;
 /// Polling interval while the disk is full.
 const LOOK: Duration = Duration::from_millis(100);
 
+/// The loop around raft-rs: feeds it proposals and ticks, writes its entries to disk, and delivers the committed ones.
 pub struct RaftDriver {
     raft: RawNode<RaftStorage>,
     peers: RaftPeerTransport,
@@ -120,7 +121,7 @@ impl RaftDriver {
             self.raft.campaign().map_err(|e| internal("stand for election", &e))?;
         }
         let mut ticks = tokio::time::interval(tick);
-        // Do not catch up on missed ticks: they should count only the time in which this node could hear from others.
+        // Do not catch up on missed ticks: Raft's timeouts should count only the time in which this node could hear from others.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let busy = self.raft.has_ready();
@@ -132,7 +133,8 @@ impl RaftDriver {
                 () = self.inbox.changed(), if !busy => {}
                 () = std::future::ready(()), if busy => {}
             }
-            // Check this before taking work, so that proposals from a lost leadership are not forwarded to the next leader.
+            // Check for lost leadership before taking work from the inbox, so that old proposals are not forwarded to
+            // the next leader.
             self.watch_leadership().await?;
             self.take_work().await?;
             if self.raft.has_ready() {
@@ -163,7 +165,10 @@ impl RaftDriver {
         }
         if let Some((index, state)) = work.compaction {
             let applied = self.raft.raft.raft_log.applied;
-            assert!(index <= applied, "a state as of index {index}, but only {applied} has been put out");
+            assert!(
+                index <= applied,
+                "cannot compact up to index {index}: only entries up to {applied} have been delivered"
+            );
             self.await_disk_space(state.len()).await?;
             self.raft.mut_store().compact(index, &state)?;
         }
@@ -213,7 +218,7 @@ impl RaftDriver {
                 // has been delivered.
                 self.leads = Some(term);
                 self.inbox.lead();
-                tracing::info!(term, "leads the replicated log");
+                tracing::info!(term, "this node is now the leader of the replicated log");
                 self.put_out(LogOutput::Leader { term }).await?;
             }
         }
@@ -228,7 +233,7 @@ impl RaftDriver {
         }
         self.leads = None;
         let forgotten = self.inbox.follow();
-        tracing::warn!(term, forgotten, "lost the leadership of the replicated log, and the proposals that waited");
+        tracing::warn!(term, forgotten, "lost the leadership of the replicated log; queued proposals were dropped");
         self.put_out(LogOutput::Follower { term }).await
     }
 
@@ -293,7 +298,7 @@ mod tests {
         settle(driver).await;
     }
 
-    /// Steps a message from a node that is not in the single-node group. Replies are discarded.
+    /// Feeds raft-rs a message from a node outside the single-node group. Replies are discarded.
     async fn hear(driver: &mut RaftDriver, message: Message, kind: MessageType) {
         driver.raft.raft.step(Message { from: 2, to: 1, msg_type: kind as i32, ..message }).expect("is heard");
         settle(driver).await;

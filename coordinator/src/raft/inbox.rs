@@ -15,6 +15,7 @@ pub const PROPOSAL_BYTES_MAX: usize = 1 << 20;
 const QUEUE_BYTES_MAX: usize = 8 << 20;
 const PROPOSAL_OVERHEAD_BYTES: usize = 64;
 
+/// The work queue of the Raft node's thread: proposals, a compaction request, and the request to stop.
 #[derive(Debug, Default)]
 pub struct RaftInbox {
     state: Mutex<State>,
@@ -25,7 +26,7 @@ pub struct RaftInbox {
 #[derive(Debug, Default)]
 struct State {
     leading: bool,
-    /// The thread has ended, or is about to.
+    /// The Raft node's thread has ended, or is about to.
     ended: bool,
     proposals: VecDeque<Bytes>,
     proposal_bytes: usize,

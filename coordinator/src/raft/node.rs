@@ -22,6 +22,7 @@ use tokio::sync::mpsc;
 /// restored state may be larger.
 const OUTPUTS: usize = 16;
 
+/// The id and tick interval of a Raft node.
 #[derive(Clone, Debug)]
 pub struct RaftNodeConfig {
     /// This node's id in its group. Must not be zero, and must never be reused once its directory is lost.
@@ -89,7 +90,8 @@ impl RaftNode {
 }
 
 impl crate::log::DecisionLog for RaftNode {
-    /// Also fails with NotLeader, or with Invalid if `data` is empty or larger than [`super::PROPOSAL_BYTES_MAX`].
+    /// Besides the errors that the trait documents, fails with NotLeader, or with Invalid if `data` is empty or larger
+    /// than [`super::PROPOSAL_BYTES_MAX`].
     fn propose(&self, data: Bytes) -> Result<(), Error> {
         self.inbox.propose(data)
     }
@@ -116,7 +118,7 @@ fn or_abort(run: impl FnOnce() -> Result<(), Error>) {
         Ok(Ok(())) => return,
         Ok(Err(error)) => tracing::error!(%error, "the replicated log cannot continue: the process ends"),
         // The panic hook has already printed the details.
-        Err(_) => tracing::error!("the replicated log is in a state that must not be: the process ends"),
+        Err(_) => tracing::error!("the replicated log has hit an internal error, so the process exits"),
     }
     std::process::abort();
 }

@@ -7,6 +7,7 @@
 
 use raft::prelude::Message;
 
+/// A placeholder for the transport to other Raft nodes. There is only one node so far, so it sends nothing.
 #[derive(Debug, Default)]
 pub struct RaftPeerTransport;
 

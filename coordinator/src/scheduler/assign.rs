@@ -8,13 +8,14 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+/// The bipartite matching that assigns a region's task slots to workers.
 pub struct SlotMatching {
     groups: Vec<Group>,
     workers: Vec<Worker>,
 }
 
 struct Group {
-    /// For each worker, whether it satisfies the group's constraint.
+    /// For each worker, whether it satisfies the placement constraint of this group of task slots.
     fits: Vec<bool>,
     /// For each slot, the worker that it is assigned to.
     at: Vec<Option<usize>>,
@@ -34,7 +35,7 @@ impl Worker {
     }
 }
 
-/// Which slots may be moved to free capacity for another.
+/// Which task slots may be moved to another worker to free capacity for an unassigned one.
 #[derive(Clone, Copy, PartialEq)]
 enum Movable {
     New,
@@ -131,7 +132,8 @@ impl SlotMatching {
     /// Moves slots along the shortest chain so that a worker that fits the group has a free slot. Fails with the groups
     /// that such a chain could pass through; their slots fill all workers that fit any of them.
     fn free_a_slot(&mut self, group: usize, movable: Movable) -> Result<usize, Vec<usize>> {
-        // How the search reached each group: the previous group, and the worker that it needs from this one.
+        // For each group of slots, how the search reached it: the previous group, and the worker on which that group
+        // needs a slot from this one.
         let mut from: Vec<Option<(usize, usize)>> = vec![None; self.groups.len()];
         let mut seen = BTreeSet::from([group]);
         let mut queue = VecDeque::from([group]);
@@ -152,7 +154,8 @@ impl SlotMatching {
         Err(seen.into_iter().collect())
     }
 
-    /// Walks a chain back to its start, moving one slot of each group to the worker that has just been freed. Returns
+    /// Walks an augmenting path (a chain of slot moves) back to its start, moving one slot of each group to the worker
+    /// that has just been freed. Returns
     /// the worker that is free at the start.
     fn shift(&mut self, end: usize, free: usize, from: &[Option<(usize, usize)>], movable: Movable) -> usize {
         let (mut here, mut free) = (end, free);

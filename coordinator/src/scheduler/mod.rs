@@ -55,7 +55,7 @@ pub struct SchedulerPlacement {
 #[error("{0}")]
 pub struct PlacementError(pub String);
 
-/// Tasks with the same constraint, which share slots.
+/// Tasks with the same placement constraint, which share task slots.
 struct Group<'a> {
     constraint: &'a PlacementConstraint,
     tasks: Vec<&'a PlanTask>,

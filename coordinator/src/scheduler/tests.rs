@@ -78,7 +78,8 @@ fn tasks_of_different_constraints_share_no_slot() {
 fn largest_free_share_is_preferred() {
     let half = WorkerView { taken: 4, ..worker("half", 8) };
     let tasks = [task(1, 3, &anywhere())];
-    // Free shares: first 3 of 4, then a tie of 4 of 8 and 2 of 4, which goes to the worker without slots of this region.
+    // The scheduler picks the worker with the largest share of free slots: first the one with 3 of 4 free. Then 4 of 8
+    // ties with 2 of 4, and the worker without slots of this region wins.
     assert_eq!(slots_of(&fresh(&tasks, &[half, worker("whole", 4)])), [("half", 1), ("whole", 2)]);
 }
 
@@ -295,7 +296,7 @@ proptest! {
     fn nothing_moves_without_a_cause(tasks in any_tasks(), workers in any_workers(), order in any::<prop::sample::Index>()) {
         let Ok(first) = placed(&tasks, &workers, &SchedulerPlacement::default()) else { return Ok(()) };
         prop_assert_eq!(placed(&tasks, &workers, &first), Ok(first.clone()));
-        // The order of the inputs does not matter either.
+        // The placement does not depend on the order of the tasks and workers either.
         let (mut tasks, mut workers) = (tasks, workers);
         let by = order.index(tasks.len());
         tasks.rotate_left(by);

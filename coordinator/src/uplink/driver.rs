@@ -1,4 +1,5 @@
-//! Executes the actions of the [`SiteReconciler`]: writes the desired jobs to disk, calls the leader, and passes reports to the link.
+//! Executes the actions of the [`SiteReconciler`]: writes the desired jobs to disk, calls the leader, and passes
+//! reports to the connection to the parent.
 
 use super::link::ParentLink;
 use super::parent::UplinkConfig;

@@ -15,6 +15,7 @@ use std::path::Path;
 
 const SEEN: &str = "program.json";
 
+/// The job compiled into a device's standalone binary, with the variable values of this start.
 #[derive(Clone, Debug, Default)]
 pub struct DeviceEmbeddedJob {
     /// The job's name, SQL, models and fixed variables, and whether it may drop state.
@@ -70,7 +71,8 @@ impl DeviceEmbeddedJob {
         LastStartHashes { job: hash(&self.job), values: hash(&self.values) }
     }
 
-    /// Makes the reconciler submit the job again.
+    /// Updates the desired job after the embedded SQL or its variables have changed, so that the site's reconciler
+    /// submits it again.
     fn change(&self, before: LastStartHashes, wanted: &mut DesiredJobs) {
         for text in wanted.jobs.values_mut().filter(|text| text.request.name == self.job.name) {
             if before.job != self.seen().job {

@@ -46,6 +46,7 @@ const REPORTS: usize = 1;
 /// Maximum size of a command: a job's SQL with the metadata of its model files. The parent accepts 16 MiB from users.
 const ORDER_BYTES_MAX: usize = 32 << 20;
 
+/// A site's control connection to its parent coordinator, which reconnects forever.
 pub(super) struct ParentLink {
     pub parent: UplinkConfig,
     pub clocks: RenewalClocks,
@@ -106,7 +107,7 @@ impl ParentLink {
             std::future::pending().await
         };
         tokio::select! {
-            ended = self.talk(url, member, welcomed) => ended.err().unwrap_or_else(|| unavailable("it has ended the connection")),
+            ended = self.talk(url, member, welcomed) => ended.err().unwrap_or_else(|| unavailable("the parent has ended the connection")),
             () = replaced => unavailable("this site has a new certificate"),
         }
     }
@@ -120,14 +121,15 @@ impl ParentLink {
         let (channel, heard) = connected.map_err(|_| silent(CONNECT))?.map_err(broken)?;
         let (reports, sent) = mpsc::channel(REPORTS);
         let report = |body| SiteReport { body: Some(body) };
-        let gone = |_| unavailable("it accepts no reports");
+        let gone = |_| unavailable("the parent accepts no reports");
         reports.send(report(Body::Hello(self.parent.hello()))).await.map_err(gone)?;
         let mut client = SitesClient::new(channel.clone()).max_decoding_message_size(ORDER_BYTES_MAX);
         let opened = timeout(WELCOME, client.link(ReceiverStream::new(sent))).await.map_err(|_| silent(WELCOME))?;
         if let Some(member) = member {
             match &opened {
                 Ok(answer) => member.was_answered(answer.metadata().get(ROOT_KEY).and_then(|root| root.to_str().ok())),
-                // A status with a source is a local transport error: the connection broke after the parent saw the certificate.
+                // A gRPC status with an error source is a local transport error, not a reply: the connection broke
+                // after the parent saw the certificate.
                 Err(status) if std::error::Error::source(status).is_some() => member.was_refused(),
                 Err(_) => {}
             }
@@ -135,7 +137,7 @@ impl ParentLink {
         let mut orders = opened.map_err(|status| Error::from_status(&status))?.into_inner();
         let first = timeout(WELCOME, next(&mut orders)).await.map_err(|_| silent(WELCOME))??;
         let Some(Order::Welcome(welcome)) = first.and_then(|order| order.body) else {
-            return Err(unavailable("its first message is not a Welcome"));
+            return Err(unavailable("the parent's first message is not a Welcome"));
         };
         tracing::info!("connected with the parent at {url} as the site `{}`", self.parent.site);
         *welcomed = true;

@@ -209,7 +209,7 @@ impl StoredSiteIdentity {
         let path = directory.join("site.json");
         let damaged = |e: &dyn std::fmt::Display| {
             Error::corrupt(format!(
-                "{} does not read back: {e}; remove it and give --parent and --site again",
+                "{} cannot be parsed: {e}; remove it and give --parent and --site again",
                 path.display()
             ))
         };

@@ -39,6 +39,7 @@ pub struct DesiredJobs {
     pub ended: BTreeSet<String>,
 }
 
+/// The revision of a job that the parent wants this site to run, and how far the site has applied it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DesiredRevision {
@@ -46,7 +47,7 @@ pub struct DesiredRevision {
     pub request: SubmitRequest,
     /// The local id of the job that runs this revision. Empty if the leader has not accepted it yet.
     pub here: String,
-    /// The local leader's number for this revision.
+    /// The revision number that the site's own leader gave this SQL, which may differ from the parent's.
     pub number: u32,
     /// The revision that keeps running until the leader has accepted this one.
     pub before: u32,
@@ -56,11 +57,12 @@ pub struct DesiredRevision {
     pub stop: bool,
     /// The job should pause and keep its state.
     pub hold: bool,
-    /// The hash of the parent's SQL, if the request contains the SQL of a device's binary instead.
+    /// If a device's embedded SQL has replaced the parent's SQL in `request`: the hash of the parent's SQL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced: Option<u64>,
 }
 
+/// An input to the [`SiteReconciler`]: a message from the parent, a timer tick, or the result of its last action.
 #[derive(Clone, Debug)]
 pub enum SiteReconcilerEvent {
     /// The parent has sent its Welcome, and wants updated counters at this interval.
@@ -76,6 +78,7 @@ pub enum SiteReconcilerEvent {
     Done(Result<SiteActionResult, Error>),
 }
 
+/// The result of a successful [`SiteReconcilerAction`].
 #[derive(Clone, Debug)]
 pub enum SiteActionResult {
     Kept,
@@ -99,6 +102,8 @@ pub struct SiteReportDetails {
     pub below: Vec<SiteBelow>,
 }
 
+/// An action that the [`SiteReconciler`] asks its driver to do: store the desired jobs, call the local leader, or report to the
+/// parent.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SiteReconcilerAction {
     Keep(DesiredJobs),
@@ -142,6 +147,7 @@ struct ReportSchedule {
     last_sent: Option<(u64, SiteState)>,
 }
 
+/// The state machine that makes a site run the jobs that its parent coordinator requests.
 pub struct SiteReconciler {
     site: String,
     /// The desired jobs as currently stored on disk.
@@ -299,7 +305,7 @@ impl SiteReconciler {
                 );
                 self.failure(&job, revision, error.message, passes, now_ms);
             }
-            // The next job list shows the outcome.
+            // Nothing to do: the leader's next job list shows the outcome of the action.
             (PendingAction::ListJobs | PendingAction::Change | PendingAction::Submit { .. }, _) => {}
         }
     }
@@ -484,7 +490,8 @@ fn without_drift(state: &SiteState) -> SiteState {
     SiteState { jobs: state.jobs.iter().map(job).collect(), free_bytes: 0, ..state.clone() }
 }
 
-/// Clears the counters that change with every row and so do not trigger a report. Loss messages stay, because they do.
+/// Clears the counters that change with every row, so that comparing states does not trigger a report for them.
+/// Messages about lost rows are kept, because a new one should trigger a report.
 fn without_numbers(state: &SiteState) -> SiteState {
     let said = |losses: &Losses| Losses { said: losses.said.clone(), ..Losses::default() };
     let job = |job: &SiteJob| {
@@ -494,7 +501,7 @@ fn without_numbers(state: &SiteState) -> SiteState {
     SiteState { jobs: state.jobs.iter().map(job).collect(), free_bytes: 0, ..state.clone() }
 }
 
-/// The losses counted here since this site's leader started. The parent accumulates them.
+/// The lost rows counted here since this site's leader started. The parent accumulates them.
 fn counted(job: &Job) -> Losses {
     let (all, kept) = (job.losses.clone().unwrap_or_default(), job.kept_losses.clone().unwrap_or_default());
     Losses { said: all.said.clone(), ..Losses::new(&all.counts().with(&kept.counts(), u64::saturating_sub)) }

@@ -38,7 +38,7 @@ pub struct ParentConnection {
     pub way: ClientTransport,
     pub url: String,
     pub channel: Channel,
-    /// One permit for each stream that the channel may carry in addition to the control link.
+    /// One permit for each row stream that the shared connection to the parent may carry in addition to the control stream.
     pub stream_permits: Arc<Semaphore>,
 }
 
@@ -103,7 +103,7 @@ impl BridgeRelay {
             while let Some(message) = ups.message().await? {
                 check(&message, &stream, caller.as_deref())?;
                 if forward.send(message).await.is_err() {
-                    // The response stream will report the reason.
+                    // Sending has failed. Just wait: the next hop's response stream will report the reason.
                     std::future::pending::<()>().await;
                 }
             }
@@ -168,7 +168,8 @@ impl BridgeRelay {
         let above = up.borrow_and_update().clone().ok_or_else(|| Status::unavailable(none))?;
         let (channel, stream_permits) = match above.stream_permits.clone().try_acquire_owned() {
             Ok(stream_permits) => (above.channel, Some(stream_permits)),
-            // No keepalive is needed: the parent sends its own, and the stream ends with the link.
+            // This connection needs no keepalive: the parent sends its own, and the row stream ends when the control
+            // connection does.
             Err(_) => (dial(&above.way, &above.url, None).await?, None),
         };
         Ok(NextHop { channel, _permit: stream_permits, up: Some(up) })
@@ -190,14 +191,17 @@ async fn dial(way: &ClientTransport, url: &str, keepalive: Option<Duration>) -> 
 fn check(message: &Up, stream: &str, caller: Option<&ApiCaller>) -> Result<(), Status> {
     let Some(Body::Hello(hello)) = &message.body else { return Ok(()) };
     if hello.stream != stream {
-        return Err(Status::invalid_argument("another stream needs another call"));
+        return Err(Status::invalid_argument(
+            "a call may carry only one row stream; open another call for this stream",
+        ));
     }
     let Some(ApiCaller { right: CallerRole::Member(MemberRole::Site), name, .. }) = caller else { return Ok(()) };
     match is_within(&hello.site, name) {
         true => Ok(()),
-        false => {
-            Err(Status::permission_denied(format!("the site `{name}` does not speak for the site `{}`", hello.site)))
-        }
+        false => Err(Status::permission_denied(format!(
+            "the site `{name}` may not send rows on behalf of the site `{}`",
+            hello.site
+        ))),
     }
 }
 

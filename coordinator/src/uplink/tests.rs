@@ -44,8 +44,8 @@ fn clocks() -> RenewalClocks {
     RenewalClocks { wall: Arc::new(now_ms), steady: Arc::new(now_ms) }
 }
 
-/// A fake leader that accepts every job. A stream's name determines where it is read, at the latest in the top tier.
-/// The receiver holds the submitted SQL.
+/// A fake leader that accepts every job. A stream's name determines where its source runs; with `top`, streams meant
+/// for an ancestor are read here. The returned receiver holds the submitted SQL.
 fn leader(top: bool) -> (LeaderHandle, watch::Receiver<Vec<String>>) {
     let (sender, mut mailbox) = mpsc::channel(4);
     let (texts, given) = watch::channel(Vec::new());
@@ -283,7 +283,7 @@ async fn next(answers: &mut Streaming<Down>) -> Result<Option<u64>, Status> {
 
 #[tokio::test]
 async fn rows_pass_from_site_to_site_up_to_the_worker_that_reads_them() {
-    // The cloud has a worker in its process; the caller is a region with a certificate.
+    // The cloud has a worker in its process; the caller is a regional site with a certificate.
     let region = ApiCaller { right: CallerRole::Member(MemberRole::Site), ..ApiCaller::local("plant-a") };
     let mut cloud = relay(Some(source().await), None, Some(region)).await;
     let (ups, mut answers) = open(&mut cloud).await;
@@ -416,7 +416,8 @@ async fn message_waits_until_the_source_accepts_it() {
             counted.fetch_add(1, Ordering::Relaxed);
         }
     });
-    // Everything runs on this thread, so after this many turns without progress there will be none.
+    // Everything runs on this thread, so if nothing has been sent after this many yields to the runtime, the sender is
+    // blocked for good.
     let (mut last, mut turns) = (0, 0);
     while turns < 1_000 {
         tokio::task::yield_now().await;

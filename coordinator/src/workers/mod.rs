@@ -24,11 +24,13 @@ use tonic::{Request, Response, Status, Streaming};
 /// manifest in a Deploy, are as large, and workers accept the same size.
 pub const REPORT_BYTES_MAX: usize = 64 << 20;
 
+/// The gRPC service that accepts the control streams of workers.
 #[derive(Debug)]
 pub struct AgentsService {
     handle: LeaderHandle,
     closing: watch::Receiver<bool>,
-    /// The root that signs certificates. When it changes, sessions end, so that workers reconnect and learn the new one.
+    /// The root certificate that currently signs. When it changes, worker sessions end, so that workers reconnect and
+    /// learn the new one.
     signs: watch::Receiver<Option<Fingerprint>>,
     /// A worker that sends nothing for this long, not even pings, is disconnected.
     silence: Duration,
@@ -66,7 +68,7 @@ impl agents_server::Agents for AgentsService {
         let member =
             |caller: &Arc<ApiCaller>| matches!(caller.right, CallerRole::Member(_)).then(|| caller.name.clone());
         let name = request.extensions().get().and_then(member);
-        // Capacity 1: a command here has already left the session's queue, and HTTP/2 has its own buffers.
+        // Capacity 1 is enough: commands are buffered in the worker session's queue, and HTTP/2 has its own buffers.
         let (out, orders) = mpsc::channel(1);
         let (handle, closing, mut signs) = (self.handle.clone(), self.closing.clone(), self.signs.clone());
         let root = *signs.borrow_and_update();
@@ -88,7 +90,7 @@ pub async fn attach(
     mut reports: mpsc::Receiver<WorkerMessage>,
     orders: mpsc::Sender<CoordinatorMessage>,
 ) {
-    // Count down from the maximum, since the sessions of control streams count up.
+    // Number in-process sessions down from the maximum, so that they never collide with network sessions, which count up.
     let session = SessionId(u64::MAX - number);
     let Some(WorkerMessage::Hello(hello)) = reports.recv().await else { return };
     let worker = hello.worker.clone();

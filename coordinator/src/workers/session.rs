@@ -34,6 +34,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// pending is not reading.
 pub(super) const ORDERS: usize = 1024;
 
+/// The coordinator's end of one worker's control stream.
 pub(super) struct WorkerStreamSession {
     pub id: SessionId,
     /// The worker's network address.
@@ -78,7 +79,7 @@ impl WorkerStreamSession {
         let term = AtomicU64::new(hello.term);
         let own = self.name.as_ref().is_none_or(|name| *name == worker.0);
         let mismatch =
-            || Error::new(ErrorCode::Denied, format!("its certificate is for another worker than `{worker}`"));
+            || Error::new(ErrorCode::Denied, format!("the worker's certificate is for another worker than `{worker}`"));
         if let Err(error) = hello::check(&hello).and_then(|()| if own { Ok(()) } else { Err(mismatch()) }) {
             return self.farewell(SessionEnd::Refused(error), &format!("{:?}", worker.0), hello.term).await;
         }
@@ -92,11 +93,11 @@ impl WorkerStreamSession {
         let end = tokio::select! {
             end = inbound(&mut reports, forward) => end,
             end = outbound(queue, &self.out, &term) => end,
-            () = self.out.closed() => SessionEnd::Gone("it accepts no more commands".into()),
+            () = self.out.closed() => SessionEnd::Gone("the worker accepts no more commands".into()),
             () = closed(self.closing.clone()) => SessionEnd::Closing,
             Ok(()) = self.signs.changed() => SessionEnd::Replaced,
             () = silent(self.heard.as_ref(), self.silence) => {
-                SessionEnd::Gone(format!("nothing has come from it for {} s", self.silence.as_secs()))
+                SessionEnd::Gone(format!("the worker has sent nothing for {} s", self.silence.as_secs()))
             }
         };
         // This is the only sender of `Disconnected`. If sending fails, the leader has stopped too.
@@ -116,7 +117,7 @@ impl WorkerStreamSession {
                 return;
             }
             SessionEnd::Replaced => {
-                Err(Error::new(ErrorCode::Unavailable, "the coordinator has a new root; dial again").into())
+                Err(Error::new(ErrorCode::Unavailable, "the coordinator has a new root certificate; reconnect").into())
             }
             SessionEnd::Closing => Err(Error::new(ErrorCode::Unavailable, "the coordinator is going down").into()),
             SessionEnd::Refused(error) => {
@@ -154,7 +155,7 @@ async fn next(reports: &mut Streaming<wire::Report>) -> Result<WorkerMessage, Se
         // A status without a source is a decoding error, not a transport error.
         None => SessionEnd::Refused(Error::invalid(format!("a report does not decode: {}", status.message()))),
     })?;
-    let report = report.ok_or_else(|| SessionEnd::Gone("it ended the stream".into()))?;
+    let report = report.ok_or_else(|| SessionEnd::Gone("the worker ended the stream".into()))?;
     report.try_into().map_err(|fault: WireError| SessionEnd::Refused(Error::invalid(format!("report.{fault}"))))
 }
 
@@ -188,7 +189,7 @@ async fn outbound(
         loop {
             match timeout(CLOSE_TIMEOUT, &mut sent).await {
                 Ok(Ok(())) => break,
-                Ok(Err(_)) => return SessionEnd::Gone("it accepts no more commands".into()),
+                Ok(Err(_)) => return SessionEnd::Gone("the worker accepts no more commands".into()),
                 // A slow link may take longer, but do not wait for a worker whose session the leader has closed.
                 Err(_) if queue.sender_strong_count() == 0 => return SessionEnd::Dismissed,
                 Err(_) => {}

@@ -73,8 +73,9 @@ pub async fn list(job: FlinkJobPath) -> Answer {
 
 pub async fn details(job: FlinkJobPath) -> Answer {
     let found = all(&job).await?.into_iter().find(|checkpoint| checkpoint.epoch.to_string() == job.part("epoch"));
-    let checkpoint =
-        found.ok_or_else(|| Error::new(ErrorCode::NotFound, "this checkpoint is not among the newest of the job"))?;
+    let checkpoint = found.ok_or_else(|| {
+        Error::new(ErrorCode::NotFound, "this checkpoint is not in the job's history of recent checkpoints")
+    })?;
     let traces = look!(job.handle, InsightQuery::Traces { job: job.row.id.clone() }, InsightResponse::Traces)?.traces;
     let spans = traces.iter().filter(|trace| trace.epoch == checkpoint.epoch).flat_map(|trace| &trace.spans);
     let mut shown = statistics(&checkpoint, job.row.subtasks);

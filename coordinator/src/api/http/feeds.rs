@@ -1,5 +1,5 @@
-//! Caches the latest response of each watched topic. All viewers with the same permissions share it, so the leader's
-//! load does not grow with the number of viewers.
+//! Caches the latest response of each topic (an API route that web UI tabs subscribe to). All viewers with the same
+//! permissions share the response, so the leader's load does not grow with the number of viewers.
 
 use super::patch::patch;
 use crate::access::ApiCaller;
@@ -14,19 +14,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tower::ServiceExt;
 
-/// The share of a core that refreshing one topic may use. A topic is refreshed every second, or less often to stay
+/// The share of a core that refreshing one topic (an API route that web UI tabs subscribe to) may use. A topic is
+/// refreshed every second, or less often to stay
 /// within this share, but at least every `PAUSE_MAX`.
 const SHARE: f64 = 0.008;
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// Streams wake at the same point in each second, within this tolerance.
+/// The web UI's event streams wake at the same point in each second, within this tolerance.
 const JITTER: Duration = Duration::from_millis(400);
 
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// Cache key: the topic, and the role and job patterns of its viewers.
+/// Cache key: the subscribed API route (topic), and the role and job patterns of its viewers.
 type Key = (String, Option<&'static str>, Vec<String>);
 
+/// The cached responses of the API routes that web UI tabs subscribe to, by route and viewer permissions.
 #[derive(Default)]
 pub struct TopicFeeds(Mutex<HashMap<Key, Weak<tokio::sync::Mutex<TopicFeed>>>>);
 
@@ -43,6 +45,7 @@ impl TopicFeeds {
     }
 }
 
+/// The cached latest response of one API route that web UI tabs subscribe to.
 #[derive(Default)]
 pub struct TopicFeed {
     /// Incremented whenever the response changes. 0 means that there is no response yet.
@@ -51,7 +54,7 @@ pub struct TopicFeed {
     body: Bytes,
     /// The parsed body. None if the body is an error.
     value: Option<Value>,
-    /// The patch against the previous version, if it is shorter than the body.
+    /// The JSON patch from the previous response to this one, if it is shorter than the full body.
     patch: Option<String>,
     cost: Duration,
     due: Option<Instant>,
@@ -61,7 +64,7 @@ pub struct TopicFeed {
 pub struct TokenExpired;
 
 impl TopicFeed {
-    /// Fetches the topic's response again if a refresh is due.
+    /// Fetches the response of the subscribed API route again if a refresh is due.
     pub async fn refresh(
         &mut self,
         routes: &Router,
@@ -80,7 +83,8 @@ impl TopicFeed {
         if body != self.body || self.version == 0 {
             self.take(status, body);
         }
-        // Limit how fast the cost estimate rises, so that one slow response on a busy machine does not slow the topic down.
+        // Limit how fast the estimated cost of a refresh rises, so that one slow response on a busy machine does not
+        // make refreshes rare.
         self.cost = start.elapsed().min(self.cost * 2 + Duration::from_millis(4));
         self.due = Some(start + self.cost.div_f64(SHARE).clamp(Duration::from_secs(1), PAUSE_MAX));
         Ok(())
@@ -100,7 +104,8 @@ impl TopicFeed {
         (self.version, self.value) = (self.version + 1, value);
     }
 
-    /// Returns the update for a viewer at version `known`: the event's field name and its JSON. None if the viewer is up to date.
+    /// Returns the update for a viewer that has version `known` of the response: the server-sent event's field name and
+    /// its JSON. None if the viewer is up to date.
     pub fn news(&self, known: &mut u64) -> Option<(&'static str, &[u8])> {
         match (self.version - std::mem::replace(known, self.version), &self.patch) {
             (0, _) => None,

@@ -62,6 +62,7 @@ impl IntoResponse for ApiError {
     }
 }
 
+/// The result of an HTTP route: a JSON body or an error response.
 pub type ApiResult<T> = Result<Json<T>, ApiError>;
 
 pub async fn within<T>(limit: Duration, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {

@@ -4,7 +4,8 @@ use super::{HttpRoute, OPERATOR, VIEWER, control, insight_routes, stream, web_ui
 use crate::access::RequiredPermission;
 use axum::routing::{get, post};
 
-/// Routes whose response is the same for all callers with the same permissions. Each can be a topic of the event stream.
+/// Routes whose response is the same for all callers with the same permissions. The web UI can subscribe to each of
+/// them through `/api/v1/stream`.
 pub fn shared() -> Vec<HttpRoute> {
     vec![
         ("/overview", VIEWER, get(insight_routes::overview)),
@@ -19,7 +20,8 @@ pub fn shared() -> Vec<HttpRoute> {
         ("/jobs/{job}/events", VIEWER, get(control::events)),
         ("/jobs/{job}/logs", VIEWER, get(insight_routes::logs)),
         ("/jobs/{job}/operators/{operator}/subtasks", VIEWER, get(insight_routes::subtasks)),
-        // Viewers may see metrics but not rows. Operators can read any table with SQL anyway.
+        // Sampled rows need the operator role: viewers may see metrics but not data, while operators can read any table
+        // with SQL anyway.
         ("/jobs/{job}/operators/{operator}/rows", OPERATOR, get(insight_routes::rows)),
         ("/savepoints", VIEWER, get(control::savepoints)),
         ("/workers", VIEWER, get(control::workers)),

@@ -27,22 +27,24 @@ use tokio_stream::wrappers::ReceiverStream;
 
 const TOPICS_MAX: usize = 16;
 const STREAMS_OF_A_BROWSER: usize = 3;
-/// Maximum number of open streams. Further viewers fall back to polling.
+/// Maximum number of open server-sent event streams. Further web UI tabs fall back to polling.
 const STREAMS_MAX: usize = 500;
 
 /// A viewer that does not read an event within this time is disconnected.
 const SLOW: Duration = Duration::from_secs(30);
 
-/// How long the cached responses of an ended stream are retained, since its tab reconnects with the same or other topics.
+/// How long the cached responses of an ended event stream are retained, since its web UI tab soon reconnects and may
+/// subscribe to the same routes.
 const LINGER: Duration = Duration::from_secs(5);
 
 /// Becomes true when the coordinator shuts down.
 #[derive(Clone)]
 pub struct ApiShutdownSignal(pub watch::Receiver<bool>);
 
+/// The shared state of the web UI's server-sent event streams.
 pub struct EventStreams {
     gate: AuthGuard,
-    /// The routes that can be topics, each with its access check.
+    /// The routes that an event stream can subscribe to, each with its access check.
     routes: Router,
     feeds: TopicFeeds,
     /// The browser id of each open stream.
@@ -55,7 +57,7 @@ impl EventStreams {
     }
 }
 
-/// A permit to keep a stream open. Released on drop.
+/// A permit to keep a server-sent event stream open. Released on drop.
 struct StreamPermit(Arc<EventStreams>, String);
 
 impl StreamPermit {
@@ -154,7 +156,8 @@ impl Viewer {
                 return;
             }
             sleep(Duration::from_millis(1000 - now_ms() % 1000)).await;
-            // Check the token again: it may have been revoked, which would go unnoticed while other viewers refresh the topics.
+            // Check this viewer's token again. The cached responses may be refreshed with other viewers' tokens, so a
+            // revocation would otherwise go unnoticed.
             if self
                 .streams
                 .gate

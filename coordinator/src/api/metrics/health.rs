@@ -1,4 +1,5 @@
-//! The metrics that alerts are based on: findings, certificates, refused calls, the disk and the replicated log.
+//! The metrics that alerts are based on: findings (diagnosed problems), certificates, refused calls, the disk and the
+//! replicated log.
 
 use super::{ClusterMetrics, MetricsWriter, seconds};
 use ef_proto::wire::generated::access::Member;
@@ -6,6 +7,7 @@ use ef_proto::wire::generated::control::{Finding, SiteRow};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// The values behind the Prometheus metrics that alerts are based on.
 #[derive(Clone, Debug, Default)]
 pub struct HealthMetrics {
     pub findings: Vec<Finding>,

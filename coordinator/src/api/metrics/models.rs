@@ -1,4 +1,5 @@
-//! Model metrics: the versions in use, and each rollout guard's counts per version.
+//! Prometheus metrics of ML models: the versions in use, and the row counts per version of each guard (a check that
+//! decides whether a model rollout continues).
 
 use super::MetricsWriter;
 use crate::models::ModelUsageSnapshot;
@@ -6,7 +7,8 @@ use ef_proto::plan::Guard;
 use ef_proto::wire::generated::control::{ModelUse, Tally};
 use std::collections::BTreeMap;
 
-/// Names that other metric families already use. A guard with such a name gets no family of its own, only its sample in
+/// Names that other metric families already use. A model rollout guard with such a name gets no family of its own, only
+/// its sample in
 /// `bad_rows_total`.
 const TAKEN: [&str; 2] = ["judged_rows", "bad_rows"];
 
@@ -45,7 +47,7 @@ pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies
     of_tallies("edgeflow_model_bad_rows_total", "counter", "Rows that a guard has counted.", &all, |it| it.bad as f64);
     let mut by_guard: BTreeMap<String, Vec<&Tally>> = BTreeMap::new();
     for tally in tallies {
-        // Sanitize the guard name: a site may report any string.
+        // Sanitize the rollout guard's name for use in a metric name: a site may report any string.
         let name = tally.guard.replace(|c: char| !c.is_ascii_alphanumeric(), "_").to_lowercase();
         by_guard.entry(name).or_default().push(tally);
     }

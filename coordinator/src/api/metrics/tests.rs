@@ -108,7 +108,7 @@ fn metric_values() -> ClusterMetrics {
         losses: Some(Losses { late_rows: 81, bad_rows: 3, ..Losses::default() }),
         ..SiteJob::default()
     };
-    // This site's job is restarting and has not read its log yet.
+    // This site's job is restarting and has not read its log of rows for the parent yet.
     let restarts = SiteJob { losses: Some(Losses { dropped_rows: 7, ..Losses::default() }), ..SiteJob::default() };
     let site = |name: &str, state: &str, backlogs: &[(u64, u64)]| Site {
         name: name.into(),

@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
-/// The service on a free port, and the link of the connected site.
+/// A test fixture: the site service on a free port, and the leader's channel to the connected site.
 struct Rig {
     asked: RecordedRequests,
     link: Arc<Mutex<Option<SiteChannel>>>,

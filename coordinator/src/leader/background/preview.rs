@@ -8,10 +8,11 @@ use ef_proto::error::Error;
 use ef_proto::plan::{OperatorKind, Sink};
 use std::collections::BTreeMap;
 
-/// MQTT session expiry, after which the broker forgets a preview that was killed.
+/// MQTT session expiry, after which the broker forgets a preview job (a trial run of SQL) that was killed.
 const SESSION_MS: u64 = 60_000;
 
-/// The error for a preview with tables at sites: sites plan the SQL themselves and would write to its sinks.
+/// The error for a preview (a trial run without side effects) of SQL with tables at sites: sites plan the SQL
+/// themselves and would write to its sinks.
 pub fn at_sites() -> Error {
     Error::invalid("a preview has only tables of this cluster; preview the tables of a site in the web UI of that site")
 }
@@ -38,7 +39,7 @@ pub fn harmless(PlannedJob { plan, bridges, .. }: &mut PlannedJob) -> Result<()>
             _ => {}
         }
     }
-    plan.validate().map_err(|error| Error::invalid(format!("this SQL has no preview: {error}")))
+    plan.validate().map_err(|error| Error::invalid(format!("this SQL cannot be previewed: {error}")))
 }
 
 /// Makes a source read independently, outside any consumer group or shared session.
@@ -67,7 +68,7 @@ fn alone(table: &str, connector: &mut SourceConnector, options: &mut BTreeMap<St
         }
         SourceConnector::Bridge(_) => {
             return Err(Error::invalid(format!(
-                "table `{table}` has no preview: a bridge gives its rows to one reader"
+                "table `{table}` cannot be previewed: a bridge delivers its rows to only one reader"
             )));
         }
         // Reading from these sources has no side effects.

@@ -1,4 +1,4 @@
-//! Finds the operators of a new revision that take over state from the previous one.
+//! Finds the operators in a new revision of a job's SQL that take over state from the previous revision.
 
 use super::PlanInput;
 use crate::planner::{self, PlanOptions, PlannedJob};
@@ -13,7 +13,7 @@ pub async fn heirs(
     options: &PlanOptions,
     new: &PlannedJob,
 ) -> Vec<StateInheritance> {
-    // This version may no longer accept the old SQL, which must not prevent replacing it.
+    // This EdgeFlow version may no longer accept the old SQL, which must not prevent replacing it.
     let Ok(old) = old.plan(options.clone()).await else { return Vec::new() };
     let mut heirs = planner::heirs(&old, new);
     let older =

@@ -213,7 +213,7 @@ async fn plan_of_each_location_is_shown_lowest_tier_first() {
     let json: serde_json::Value = serde_json::from_str(&explained(DIVIDED, "json").await).expect("JSON");
     assert_eq!((json[0]["place"].as_str(), json.as_array().map(Vec::len)), (Some("gateway: a/1, a/2"), Some(3)));
     assert_eq!(explained(DIVIDED, "dot").await.matches("digraph").count(), 3);
-    // A job without site parts is explained as usual.
+    // A job with no parts at sites is explained as a single plan.
     let Ok(LeaderResponse::Explain(alone)) =
         explain(ExplainRequest { sql: SQL.into(), ..Default::default() }, None).await
     else {
@@ -234,7 +234,7 @@ async fn tier_split_is_stored_with_the_revision() {
     assert!(response.notices.iter().any(|notice| notice == waits), "{:?}", response.notices);
     let (change, _) = replaced_with(request(SQL), division(&["a"])).await.expect("it fits");
     assert_eq!(change.text.and_then(|text| text.part), None, "all of it runs here");
-    // A site keeps the part that it was given.
+    // A site does not split the job again: it keeps the part that its parent gave it.
     let mut given = division(&[]).expect("one");
     (given.cut.here, given.cut.site) = (Tier::Gateway, "a/1".into());
     let (change, _) = replaced_with(request(SQL), Some(given)).await.expect("it fits");
@@ -288,7 +288,7 @@ async fn added_table_gets_buffered_site_rows_and_no_table_loses_them() {
         (&[("o", 2), ("p", 2), ("q", 3)], Some("`o`, `p`, `q`")),
         (&[("o", 2), ("p", 2)], Some("`Sink(q)`")),
         (&[("o", 2), ("p", 3), ("q", 3)], Some("`o`, `p`, `q`")),
-        // The bridge of all three tables continues under the id that once belonged to `o` alone.
+        // One bridge now carries the rows of tables `o`, `p` and `q`, under the id of the earlier bridge that carried only `o`.
         (&[("o", 7), ("o", 2), ("p", 2), ("q", 2)], Some("`o`, `p`, `q`")),
         (&[("q", 4), ("p", 4), ("o", 4)], None),
     ];
@@ -413,7 +413,7 @@ async fn sites_without_a_label_that_a_table_needs_are_named() {
     let sites = &mut division.as_mut().expect("one").sites;
     sites.values_mut().next().expect("the first").labels.insert("rate".into(), "1".into());
     let mut lacking: Vec<String> = sites.keys().skip(1).cloned().collect();
-    // A child of another site lacks the label too.
+    // A site nested under another site lacks the required label too.
     let below = DescendantSite { tier: Tier::Gateway, labels: [("plant".to_string(), "b".to_string())].into() };
     let north = SiteRecord { tier: Tier::Regional, sites: [("north/1".into(), below)].into(), ..sites["b/2"].clone() };
     sites.insert("north".into(), north);
@@ -563,7 +563,7 @@ async fn slices_buffered_at_sites_reach_the_windows_of_later_revisions() {
         plan.operators.into_iter().find_map(source).expect("rows of sites")
     };
     let (begun, sent) = arrives(&job);
-    // The columns of a slice sent by the first revision: key, COUNT, SUM, slice end, row count.
+    // The columns of a partial window aggregate (slice) sent by the first revision: key, COUNT, SUM, slice end, row count.
     let steps: [(&str, &[Option<usize>]); 3] = [
         ("COUNT(*), SUM(v) + MAX(v)", &[Some(0), Some(1), Some(2), None, Some(3), Some(4)]),
         ("SUM(v), MAX(v)", &[Some(0), Some(2), None, Some(3), Some(4)]),

@@ -18,11 +18,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum number of sites named in a heading; the rest are only counted.
 const NAMED_MAX: usize = 3;
 
+/// The inputs that the planner needs to split a job between this coordinator and its sites.
 #[derive(Clone, Debug)]
 pub struct TierSplitContext {
     pub cut: JobPartSpec,
     pub sites: BTreeMap<String, SiteRecord>,
-    /// The predecessor job whose site parts are taken over.
+    /// The earlier job whose parts at sites the new job takes over.
     pub before: Option<JobRecord>,
     pub planner: PlannerBackend,
 }
@@ -168,7 +169,7 @@ pub async fn left(
 ) -> Result<ChangedSiteOperators> {
     let mut left = ChangedSiteOperators::new();
     for place in &part.places {
-        // This version may no longer accept the old SQL, which must not prevent replacing it.
+        // This EdgeFlow version may no longer accept the old SQL, which must not prevent replacing it.
         let Ok(before) = planned_at(old, place, cut).await else { return Ok(ChangedSiteOperators::new()) };
         let after = planned_at(new, place, cut).await?;
         let heirs = planner::heirs(&before, &after);
@@ -207,7 +208,7 @@ pub fn check_state(left: &ChangedSiteOperators) -> Result<()> {
     .or_kind(ErrorKind::StateLoss))
 }
 
-/// The state that each site would lose or hand over to another operator, according to its last report.
+/// The state that each site would lose or hand over to another operator, according to the site's last report.
 pub fn at_sites(left: &ChangedSiteOperators, division: &TierSplitContext) -> Vec<StateMapping> {
     let TierSplitContext { cut, sites, .. } = division;
     let mut lost: BTreeMap<(&str, OperatorId), StateMapping> = BTreeMap::new();
@@ -251,7 +252,7 @@ fn held(site_report: &SiteJob, op: &PlanOperator) -> Option<StateSummary> {
 /// revision's bridges.
 pub async fn inherit_state(old: &PlanInput, new: &PlanInput, cut: &mut JobPartSpec) -> Result<PlannedBridges> {
     let options = PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() };
-    // This version may no longer accept the old SQL, which must not prevent replacing it.
+    // This EdgeFlow version may no longer accept the old SQL, which must not prevent replacing it.
     let Ok(old) = old.plan(options.clone()).await else { return Ok(PlannedBridges::new()) };
     let new = new.plan(options).await?;
     let (heirs, columns) = planner::inherit_state(&old.meanings, &new.meanings, &cut.columns);
@@ -261,9 +262,10 @@ pub async fn inherit_state(old: &PlanInput, new: &PlanInput, cut: &mut JobPartSp
     Ok(old)
 }
 
-/// Like [`inherit_state`], but on a device, whose binary may bring SQL that its ancestors do not have. They read its rows as
-/// rows of an older revision, so it must send the same streams, with a value for each column. `runs` is the old
-/// revision's part. `wanted` is the parent's part; its fingerprint is cleared for such SQL.
+/// Like [`inherit_state`], but on a device, whose standalone binary may contain SQL that its ancestor coordinators do
+/// not have. They read the device's rows as rows of an older revision, so the new SQL must send the same streams, with
+/// a value for each column. `runs` is the old revision's split across tiers. `wanted` is the part that the parent
+/// requests; its stream fingerprint is cleared for such SQL.
 pub async fn keep_streams(
     old: &PlanInput,
     new: &PlanInput,
@@ -346,7 +348,8 @@ pub async fn show(
         }
     }
     let mut plans = Vec::new();
-    // Indirect child sites, and sites that have not connected yet, are in no group: each constraint gets its own plan.
+    // Indirect child sites, and sites that have not connected yet, are in no group of sites that share a plan, so show
+    // a plan for each placement constraint not covered yet.
     for place in part.places.iter().filter(|place| !groups.keys().any(|(_, known)| known.contains(place))) {
         plans.push((place.to_string(), plan_at(text, place, cut).await?));
     }

@@ -1,4 +1,4 @@
-//! The leader's handling of tokens, members and authentication.
+//! The leader's handling of tokens, members (enrolled workers and sites) and authentication.
 
 use super::{LeaderCore, LeaderEffect, RequestId};
 use crate::access::{ApiCaller, CallerRole};
@@ -24,7 +24,7 @@ impl LeaderCore {
                 Ok(ApiCaller { name, right: CallerRole::Person(*level), jobs, proof: id.into(), call: String::new() })
             }
             TokenGrant::Join { role, .. } => {
-                let message = format!("token `{id}` lets a {} join, and is not for calls", role.name());
+                let message = format!("token `{id}` lets a {} join, and cannot be used for API calls", role.name());
                 Err(Error::new(ErrorCode::Denied, message))
             }
         }
@@ -46,7 +46,7 @@ impl LeaderCore {
         match (self.meta.access.members.get(id), key) {
             (Some(member), _) if member.revoked => denied("has been revoked"),
             (None, Some(_)) => denied("is not a member; it needs a token to join"),
-            (Some(member), Some(key)) if !member.has_key(key) => denied("is another machine now"),
+            (Some(member), Some(key)) if !member.has_key(key) => denied("is now registered with another machine's key"),
             _ => Ok(()),
         }
     }
@@ -116,7 +116,9 @@ impl LeaderCore {
                 return Err(Error::new(ErrorCode::Denied, message));
             }
             if known.expires_at_ms + GRACE_MS <= now {
-                let message = format!("the certificate of `{name}` ended too long ago; it needs a token to join again");
+                let message = format!(
+                    "the certificate of `{name}` expired too long ago; the machine needs a token to join again"
+                );
                 return Err(Error::new(ErrorCode::Denied, message));
             }
             (member.tier, member.site) = (known.tier, known.site.clone());

@@ -13,8 +13,8 @@ use ef_proto::rpc;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-/// The log reserves epochs in blocks of this size, so one entry serves many checkpoints, and a new leader skips at most
-/// this many epochs.
+/// The decision log reserves checkpoint epochs in blocks of this size, so one entry serves many checkpoints, and a new
+/// leader skips at most this many epochs.
 const EPOCHS: u64 = 32;
 
 impl LeaderCore {
@@ -75,12 +75,12 @@ impl LeaderCore {
         run.in_flight = Some(in_flight);
         run.trace(|traces| traces.trigger(epoch, now));
         let Some(meta) = self.meta.jobs.get(job) else { return };
-        // After the terminal checkpoint there is nothing to redeploy.
+        // After a job's final checkpoint there is nothing to redeploy, so a pending change cannot start from it.
         if meta.pending.is_some() && run.change == ChangePhase::None && cause != CheckpointCause::Terminal {
             run.change = ChangePhase::AwaitsCheckpoint(epoch);
         }
         let reserved = meta.reserved;
-        // Reserve epochs in advance, so that triggers rarely wait for the log.
+        // Reserve epochs in advance, so that triggers rarely wait for the decision log.
         if epoch.0 + EPOCHS / 4 > run.reserving.0 {
             run.reserving = Epoch(epoch.0 + EPOCHS);
             let upto = run.reserving;
@@ -91,12 +91,12 @@ impl LeaderCore {
         }
     }
 
-    /// Sends the checkpoint trigger to the workers once the log has reserved its epoch, so that no later leader can
-    /// reuse the epoch.
+    /// Sends the checkpoint trigger to the workers once the decision log has reserved its epoch, so that no later
+    /// leader can reuse the epoch.
     pub(super) fn release_trigger(&mut self, job: &JobId) {
         let Some(reserved) = self.meta.jobs.get(job).map(|job| job.reserved) else { return };
         let is_due = |it: &PendingCheckpoint| matches!(it.phase, CheckpointPhase::AwaitsEpoch) && it.epoch <= reserved;
-        // Do not trigger after a failed model switch: the regions are about to restart.
+        // Do not trigger a checkpoint after a failed switch of model versions: the regions are about to restart.
         if !self.runs.get(job).is_some_and(|run| !run.switch.is_torn && run.in_flight.as_ref().is_some_and(is_due)) {
             return;
         }
@@ -166,12 +166,13 @@ impl LeaderCore {
             generation: manifest.models.generation,
         };
         run.trace(|traces| traces.checkpoint_passed(epoch, Traced::Manifest, now));
-        // Record the dropped state before `Complete`, which ends a new revision's trial period.
+        // Record the state that a new revision drops before proposing `Complete`, which ends the period in which that
+        // revision can be rolled back.
         self.note_dropped_state(job, now);
         self.propose(MetaCommand::Complete { job: job.clone(), at_ms: now, checkpoint });
     }
 
-    /// Handles a checkpoint that the log has recorded. Sinks may now commit.
+    /// Handles a checkpoint that the decision log has recorded. Sinks may now commit.
     pub(super) fn recorded(&mut self, job: &JobId, epoch: Epoch, now: u64) {
         let Some(run) = self.runs.get_mut(job).filter(|run| !run.is_over()) else { return };
         let Some(in_flight) = run.in_flight.take_if(|in_flight| in_flight.epoch == epoch) else { return };
@@ -198,7 +199,7 @@ impl LeaderCore {
             let reason = "a part of the job is to be redeployed".to_string();
             self.step_machine(job, Step::Restarting { subtasks: Vec::new(), reason }, now);
         }
-        // If the change cannot proceed yet, it waits until the sinks have committed.
+        // If the pending job change cannot proceed yet, it waits until the sinks have committed.
         let proceeds = starts_change && self.runs.get(job).is_some_and(|run| run.change == ChangePhase::Proceeds);
         self.step_machine(job, Step::ManifestPut { epoch }, now);
         if proceeds {
@@ -251,7 +252,7 @@ impl LeaderCore {
         let wanted = !run.savepoints.is_empty() || meta.pending.is_some();
         let regions: Vec<u32> = (0..run.tasks.regions).collect();
         if wanted {
-            self.request_checkpoint(job, now); // the new state machine has lost the old one's pending requests
+            self.request_checkpoint(job, now); // the new checkpoint state machine lacks the old one's pending requests
         }
         self.regions_failed(job, &regions, failure, true, now);
     }

@@ -37,10 +37,10 @@ impl LeaderCore {
         self.end(job, JobState::Finished, reason, now);
     }
 
-    /// Cancels a job's tasks once the log has recorded its end.
+    /// Cancels a job's tasks once the decision log has recorded its end.
     pub(super) fn ended(&mut self, job: &JobId, now: u64) {
         // A job cancelled without a savepoint cannot be resumed, so workers delete the data that they store for it. A
-        // failed job's state is retained for its author.
+        // failed job's state is retained for the user who submitted it.
         let meta = self.meta.jobs.get(job);
         let failed = meta.is_none_or(|meta| meta.state == JobState::Failed);
         let may_resume = self.meta.is_saved(job) || failed || self.config.alone;
@@ -57,7 +57,7 @@ impl LeaderCore {
                 region.workers.clear();
             }
             if abandoned && is_elsewhere {
-                // Notify all workers: those without a task of the job may also store files for it.
+                // Notify all workers of the job's end: those without a task of the job may also store files for it.
                 self.welcome_all();
             }
         }

@@ -1,4 +1,4 @@
-//! One job as the web UI shows it: its findings, its graph with the load of each task, and the subtasks of an operator.
+//! One job as the web UI shows it: its diagnosed problems, its graph with the load of each task, and the subtasks of an operator.
 
 use super::insight_queries::operator_of;
 use super::run::JobExecution;
@@ -15,10 +15,10 @@ use ef_proto::plan::{self, ExchangeStrategy, Plan, PlanOperator, PlanTask};
 use ef_proto::wire::generated::control::*;
 use std::collections::BTreeMap;
 
-/// A loss is reported as a finding for this long after its counter last grew.
+/// Lost rows are reported by `efctl why` for this long after their counter last grew.
 const LOSS_MS: u64 = 300_000;
 
-/// Maximum number of site findings per job, and of workers listed with the reason why they do not run a pending job.
+/// Maximum number of site problems reported per job, and of workers listed with the reason why they do not run a pending job.
 const SITE_FINDINGS_MAX: usize = 5;
 const REFUSALS_MAX: usize = 100;
 

@@ -58,7 +58,7 @@ impl LeaderCore {
         let plan = self.plan_of(job)?;
         let op = operator_of(&plan, operator)?;
         let without =
-            || Error::invalid(format!("`{}` has no table; only sources and sinks have rows to show", op.name));
+            || Error::invalid(format!("operator `{}` has no table; only sources and sinks have rows to show", op.name));
         let (table, changelog) = op.kind.table().ok_or_else(without)?;
         let columns = op.schema.fields[..op.schema.len() - usize::from(changelog)].iter();
         let mut shown = TableRows {
@@ -75,7 +75,7 @@ impl LeaderCore {
         let regions = &self.meta.jobs[&id].regions;
         let rows = observed.rows.entry(op.id).or_default();
         (shown.rows, shown.first, shown.skipped) = (rows.rows.iter().cloned().collect(), rows.first, rows.skipped);
-        // Renew the sampling command well before it expires on the workers, but not on every request.
+        // Workers sample rows only for a limited time. Renew the request well before it expires, but not on every query.
         if now < rows.asked_ms + self.config.heartbeat_interval_ms * u64::from(RowSample::HEARTBEATS) / 4 {
             return Ok(shown);
         }

@@ -2,7 +2,7 @@
 //!
 //! A subtask's counters reset with each deployment. The leader retains their earlier values for as long as it leads. A
 //! site's counters reset with the site's leader, so the parent accumulates them and stores the totals with the site in
-//! the log. The totals therefore survive restarts of the site and of this coordinator, and leader changes.
+//! the decision log. The totals therefore survive restarts of the site and of this coordinator, and leader changes.
 //!
 //! State that a new revision drops is reported in the same way.
 
@@ -17,19 +17,22 @@ use ef_proto::rpc::SubtaskLoad;
 use ef_proto::state_loss::{StateLoss, left, summary};
 use ef_proto::wire::generated::control::{Losses, SiteJob, StateMapping};
 
-/// The kind of job event that reports losses, and the number of rows that a source must read before one is reported.
+/// The kind of job event that reports lost rows. `NOTICE_ROWS` is the number of rows that a source must read before
+/// such an event is recorded.
 const LOSS: &str = "LOSS";
 const NOTICE_ROWS: u64 = 100;
 
-/// Maximum number of loss events that are forwarded to the parent coordinator.
+/// Maximum number of job events about lost rows that are forwarded to the parent coordinator.
 const FORWARDED_EVENTS_MAX: usize = 4;
 
-/// The prefix of a loss event about a site, and the maximum number of such events per job and hour. Without the limit,
+/// The prefix of a job event about rows lost at a site, and the maximum number of such events per job and hour. Without
+/// the limit,
 /// a large fleet would push out all other events.
 const AT_SITE: &str = "site `";
 const SITE_EVENTS_MAX: usize = 20;
 const HOUR_MS: u64 = 3_600_000;
-const MORE_SITES: &str = "more sites have rows that reach no result: `efctl describe site` counts those of each";
+const MORE_SITES: &str =
+    "more sites have rows that reach no result: `efctl describe site` shows the counts of each site";
 
 impl JobExecution {
     /// Stores the latest metrics of a subtask.
@@ -49,7 +52,7 @@ impl JobExecution {
         }
     }
 
-    /// The losses counted in this cluster under this leader.
+    /// The lost rows counted in this cluster, not at sites, since this process became the leader.
     pub(super) fn lost(&self) -> CounterValues {
         let mut sum = self.past;
         self.loads.values().for_each(|load| sum.add(&load.counts.only(Counter::is_told)));
@@ -83,7 +86,8 @@ impl LeaderCore {
         }
     }
 
-    /// Records a site's new loss messages as events of the job here. `said` pairs each message with the root job's id.
+    /// Records a site's new messages about lost rows as events of the job here. `said` pairs each message with the
+    /// job's id at the coordinator that it was submitted to.
     pub(super) fn note_losses_at(&mut self, site: &str, said: Vec<(String, String)>, now: u64) {
         for (line, text) in said {
             let has_part =
@@ -125,8 +129,9 @@ impl LeaderCore {
         }
     }
 
-    /// Returns all of a job's losses, and the subset that does not reset with this leader. The subset is None until
-    /// every subtask and site has reported, because a total that drops would look like a counter reset.
+    /// Returns all of a job's counts of lost rows, and the subset that survives a leader change (rows lost at sites or
+    /// dropped from backlogs). The subset is None until every subtask and site has reported, because a total that drops
+    /// would look like a counter reset.
     pub(super) fn losses_of(&self, job: &JobRecord, run: Option<&JobExecution>) -> (Losses, Option<Losses>) {
         let mut kept = counts(job.deleted_losses.as_ref());
         let backlogs = run.into_iter().flat_map(|run| run.loads.values()).filter_map(|load| load.backlog);
@@ -149,7 +154,8 @@ impl LeaderCore {
 pub(super) fn add_up(before: &[SiteJob], now: &mut [SiteJob]) {
     // If a counter has reset, its whole value is new.
     let counted_since = |before: u64, now: u64| if now < before { now } else { now - before };
-    // A `kept` count only drops when a log or a child site was removed, and its rows are already in the total.
+    // The `kept` counts survive restarts. They only drop when a log of unsent rows or a child site was removed, and
+    // those lost rows are already in the total.
     let kept_since = |before: u64, now: u64| now.saturating_sub(before);
     for job in now {
         let old = before.iter().find(|old| old.job == job.job).cloned().unwrap_or_default();
@@ -169,7 +175,8 @@ fn said(job: &SiteJob) -> &[String] {
     job.losses.as_ref().map_or(&[], |losses| &losses.said)
 }
 
-/// Returns the site's loss messages that are not in `before`, each with the root job's id.
+/// Returns the site's messages about lost rows that are not in `before`, each with the job's id at the coordinator that
+/// it was submitted to.
 pub(super) fn new_loss_messages(before: &[SiteJob], now: &[SiteJob]) -> Vec<(String, String)> {
     let mut fresh = Vec::new();
     for job in now {
@@ -179,9 +186,9 @@ pub(super) fn new_loss_messages(before: &[SiteJob], now: &[SiteJob]) -> Vec<(Str
     fresh
 }
 
-/// Whether the totals must be written to the log now: one has doubled, there is a new loss message, or a counter has
-/// reset, which could not be detected later. Writing only then stops a site that constantly loses rows from filling the
-/// log.
+/// Whether a site's totals of lost rows must be written to the decision log now: one has doubled, there is a new loss
+/// message, or a counter has reset, which could not be detected later. Writing only then stops a site that constantly
+/// loses rows from filling the log.
 pub(super) fn must_be_logged(remembered: &[SiteJob], now: &[SiteJob]) -> bool {
     let size = |job: &SiteJob| {
         let sums = counts(job.losses.as_ref());
@@ -226,7 +233,7 @@ mod tests {
         let mut older = vec![SiteJob { job: "a".into(), ..SiteJob::default() }];
         add_up(&known, &mut older);
         assert_eq!(older, known, "a site with an older version is silent, and so is a job that starts again");
-        // The site's log starts from scratch with a new revision.
+        // The site's log of unsent rows, and so its count of dropped rows, starts from scratch with a new revision.
         for (dropped, sum) in [(9, 9), (1, 9), (4, 12)] {
             let mut now = vec![said(2, dropped)];
             add_up(&older, &mut now);

@@ -56,12 +56,12 @@ impl LeaderCore {
                      them. Rows of closed windows are late"
                 ),
                 true => format!(
-                    "site `{site}`, offline since {since}, holds back event time no more, as set by \
+                    "site `{site}`, offline since {since}, no longer holds back event time, as set by \
                      'offline.max-hold'; its rows will be late"
                 ),
                 false => format!(
                     "site `{site}`, offline since {since}, holds back event time: windows wait for its rows. \
-                     `efctl delete site {site}` gives it up"
+                     `efctl delete site {site}` stops waiting for it"
                 ),
             }
         };

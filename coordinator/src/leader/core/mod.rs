@@ -1,9 +1,9 @@
 //! The leader's state machine, without I/O: `step(event, now) -> effects`. Covers job lifecycle, checkpoints, placement
 //! and recovery.
 //!
-//! Durable state is in [`ClusterMetadata`] and changes only when a command is applied from the log. Everything else here may be
-//! lost and is rebuilt from the workers' reports. So once all workers have sent Hello, a new leader knows as much as
-//! one that has led for a year.
+//! Durable state is in [`ClusterMetadata`] and changes only when a command is applied from the decision log. Everything
+//! else here may be lost and is rebuilt from the workers' reports. So once all workers have sent Hello, a new leader
+//! knows as much as one that has led for a year.
 //!
 //! A checkpoint must follow this order: acks (files are durable) → manifest (create-only) → recorded in the log →
 //! Complete sent to the workers (sinks commit) → old checkpoints are removed from the log → their objects are garbage
@@ -69,14 +69,15 @@ use workers::WorkerRegistry;
 pub struct RequestId(pub u64);
 
 impl RequestId {
-    /// The id for work that the leader starts itself, where no caller waits for a reply.
+    /// The request id for work that the leader starts itself, where no caller waits for a reply.
     pub const INTERNAL: RequestId = RequestId(u64::MAX);
 }
 
-/// Identifies a proposal until the log applies it.
+/// Identifies a command proposed to the decision log, until it is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ProposalId(pub u64);
 
+/// The settings of the leader's state machine: timeouts, the checkpoint location, and this coordinator's tier and site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderConfig {
     pub heartbeat_interval_ms: u64,
@@ -88,7 +89,7 @@ pub struct LeaderConfig {
     pub tier: Tier,
     pub site: String,
     pub labels: BTreeMap<String, String>,
-    /// The site name that messages use for tables read here: `site`, or the value of `--site` if there is no parent.
+    /// The site name that planning and messages use for tables read here: `site`, or the value of `--site` if there is no parent.
     pub rows_site: String,
     /// Set for `efctl run`, where this process runs a single job. Failure messages then name no worker, and after the
     /// job ends, connectors keep their state in external systems for the next start.
@@ -118,6 +119,7 @@ impl LeaderConfig {
     }
 }
 
+/// An input to the leader's state machine.
 #[derive(Clone, Debug)]
 pub enum LeaderEvent {
     /// A timer tick. Triggers and timeouts are late by at most the tick interval.
@@ -133,9 +135,9 @@ pub enum LeaderEvent {
     },
     /// The snapshot restored at startup, which the following log entries build on.
     Restored(Box<ClusterMetadata>),
-    /// Whether the log's disk is full. No decision can be recorded while it is.
+    /// Whether the decision log's disk is full. No decision can be recorded while it is.
     Full(bool),
-    /// A command was committed to the log. Commands arrive in log order.
+    /// A command was committed to the decision log. Commands arrive in log order.
     Applied {
         id: ProposalId,
         command: MetaCommand,
@@ -199,6 +201,7 @@ pub enum LeaderEvent {
     },
 }
 
+/// An I/O action that the leader's state machine asks its event loop to execute.
 #[derive(Clone, Debug)]
 pub enum LeaderEffect {
     Propose {
@@ -295,12 +298,15 @@ pub enum LeaderEffect {
     },
 }
 
+/// The savepoint or checkpoint whose contents a caller wants described.
 #[derive(Clone, Debug)]
 pub enum DescribeTarget {
     Savepoint(SavepointRequest, /* its path */ String),
     Checkpoint(CheckpointRequest, JobId),
 }
 
+/// The coordinator's central state machine, which manages jobs, workers and sites: it takes events and returns effects,
+/// without I/O.
 pub struct LeaderCore {
     config: LeaderConfig,
     /// The Raft term. None if this process is not the leader.
@@ -315,14 +321,14 @@ pub struct LeaderCore {
     /// The caller of the current request. Between requests it is the process itself.
     caller: Arc<ApiCaller>,
     proposals: u64,
-    /// Replies to send once their proposal is committed to the log.
+    /// Replies to send once their proposal is committed to the decision log.
     replies: HashMap<ProposalId, (RequestId, LeaderResponse)>,
     chance: SmallRng,
     started_at_ms: u64,
     ticked_ms: u64,
-    /// When the log's disk became full. None if it is not full.
+    /// When the decision log's disk became full. None if it is not full.
     full_ms: Option<u64>,
-    /// Jobs that ended under an earlier leader, which may have failed before deleting their objects.
+    /// Jobs that ended under an earlier leader, which may have failed before deleting their unneeded checkpoint files.
     unswept: BTreeSet<JobId>,
     swept_ms: u64,
     /// Failed savepoint copies that are being retried, by savepoint id.
@@ -344,7 +350,7 @@ impl LeaderEvent {
 }
 
 impl LeaderCore {
-    /// `chance` generates ids and jitter.
+    /// `chance` is the random number generator for ids and jitter.
     pub fn new(config: LeaderConfig, chance: SmallRng, now: u64) -> LeaderCore {
         LeaderCore {
             config,
@@ -406,7 +412,7 @@ impl LeaderCore {
             {
                 self.reply(
                     id,
-                    Err(Error::new(ErrorCode::Unavailable, "this coordinator does not lead yet; try again")),
+                    Err(Error::new(ErrorCode::Unavailable, "this coordinator is not the leader yet; try again")),
                 );
             }
             LeaderEvent::Tick => self.tick(now),
@@ -452,7 +458,7 @@ impl LeaderCore {
             self.meta.jobs.values().filter(|job| !job.state.has_ended()).map(|job| job.id.clone()).collect();
         for job in jobs {
             self.adopt(&job, now);
-            // The previous leader may have sent a barrier with the next model generation.
+            // The previous leader may have sent a barrier that switches the job to its next model versions.
             let switched = self.meta.jobs.get(&job).is_some_and(|job| job.scoring.next.is_some());
             self.runs.entry(job.clone()).and_modify(|run| run.switch.is_torn = switched);
             self.repair_switch(&job, now);
@@ -514,7 +520,7 @@ impl LeaderCore {
         id
     }
 
-    /// Proposes a command and sends `response` once the log has applied it.
+    /// Proposes a command and sends `response` once the decision log has applied it.
     fn propose_and_reply(&mut self, command: MetaCommand, request: RequestId, response: LeaderResponse) {
         let id = self.propose(command);
         self.replies.insert(id, (request, response));
@@ -529,7 +535,7 @@ impl LeaderCore {
         let seen = command.clone();
         self.meta.apply(command);
         if self.term.is_none() {
-            return; // replayed at startup, or decided under another leader
+            return; // the command is replayed at startup, or was decided under another leader
         }
         let changes = refused.is_none();
         if let Some((request, response)) = self.replies.remove(&id) {
@@ -543,11 +549,11 @@ impl LeaderCore {
         }
     }
 
-    /// Carries out a decision that the log has committed.
+    /// Carries out a decision once it is committed to the decision log.
     fn follow(&mut self, command: MetaCommand, now: u64) {
         match command {
             MetaCommand::Submit(submitted) => {
-                self.runs.remove(&submitted.job); // left over if an ended job restarts under the same id
+                self.runs.remove(&submitted.job); // stale state exists if an ended job restarts under the same id
                 self.adopt(&submitted.job, now);
                 self.schedule(now);
             }

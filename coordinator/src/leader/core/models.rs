@@ -1,8 +1,9 @@
 //! Switches a job's model versions at a checkpoint barrier.
 //!
-//! The model service reports the desired versions. The log assigns them a generation; all workers load it alongside the
-//! current one; the next barrier carries it; and that barrier's checkpoint makes it current. If the checkpoint fails,
-//! some subtasks have switched without a checkpoint, so the regions that use models restart from the last one.
+//! The model service reports the desired versions. The decision log gives this set of versions a generation number; all
+//! workers load that generation alongside the current one; the next barrier carries it; and that barrier's checkpoint
+//! makes it current. If the checkpoint fails, some subtasks have switched without a checkpoint, so the regions that use
+//! models restart from the last one.
 
 use super::run::{CheckpointPhase, JobExecution};
 use super::{LeaderCore, RequestId};
@@ -21,10 +22,10 @@ use ef_proto::wire::generated::control::{Tallies, Tally};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Delay before retrying versions that a worker could not fetch.
+/// Delay before retrying model versions that a worker could not fetch.
 const AGAIN_MS: u64 = 10_000;
 
-/// Delay before regions restart after a failed model switch.
+/// Delay before regions restart after a failed switch to new model versions.
 const TORN_MS: u64 = 200;
 
 /// The progress of one job's switch to new model versions.
@@ -32,15 +33,15 @@ const TORN_MS: u64 = 200;
 pub struct ModelSwitch {
     pub references: Vec<ModelReference>,
     desired: DesiredModelVersions,
-    /// An `Assign` has been proposed.
+    /// An `Assign` command with new model versions has been proposed to the decision log.
     is_proposed: bool,
-    /// The deployments that were asked to load the next generation, and whether each has loaded it.
+    /// The deployments that were asked to load the next model versions, and whether each has loaded them.
     asked: BTreeMap<(DeploymentId, WorkerId), bool>,
-    /// A checkpoint has been requested for the switch.
+    /// A checkpoint has been requested for the switch to the next model versions.
     is_requested: bool,
-    /// Versions that workers have rejected, each with the time until which it is not retried.
+    /// Model versions that workers have rejected, each with the time until which it is not retried.
     refusals: Vec<(RejectedModelVersions, u64)>,
-    /// Set if a barrier may have carried the next generation but its checkpoint will not complete.
+    /// Set if a barrier may have switched subtasks to the next model versions, but its checkpoint will not complete.
     pub is_torn: bool,
 }
 
@@ -57,7 +58,7 @@ impl ModelSwitch {
         ModelSwitch { references, ..ModelSwitch::default() }
     }
 
-    /// The desired versions of a reference, unless they are unresolved or were rejected by a worker.
+    /// The desired versions for a model reference in the job's SQL, unless they are unresolved or were rejected by a worker.
     fn available(&self, reference: &str, now: u64) -> Option<&ServedModel> {
         let served = self.desired.get(reference)?.as_ref().ok()?;
         let is_refused = self.refusals.iter().any(|(refusal, until_ms)| refusal.served == *served && now < *until_ms);
@@ -84,7 +85,7 @@ impl JobExecution {
         self.all_running() && self.deployments().all(|(id, _)| self.switch.asked.get(&id) == Some(&true))
     }
 
-    /// Whether the barrier of the in-flight checkpoint carries the next model generation.
+    /// Whether the barrier of the in-flight checkpoint switches the job to its next model versions.
     pub fn switches(&self, job: &JobRecord) -> bool {
         let sent = self.in_flight.iter().filter(|in_flight| !matches!(in_flight.phase, CheckpointPhase::AwaitsEpoch));
         sent.into_iter().any(|in_flight| in_flight.models.generation != job.scoring.current.generation)
@@ -102,10 +103,11 @@ impl LeaderCore {
         }
     }
 
-    /// Whether the log has the model versions that the job's regions start with; proposes them if not. The checkpoint's
-    /// versions take priority, so that replayed rows are scored by the same versions as before. Without a checkpoint
-    /// the desired champion is used, so a job whose first champion cannot be loaded recovers with the next. A candidate
-    /// is only added by a switch, where it can be rejected.
+    /// Whether the decision log has the model versions that the job's regions start with; proposes them if not. The
+    /// checkpoint's versions take priority, so that replayed rows are scored by the same versions as before. Without a
+    /// checkpoint the desired champion (the version in production) is used, so a job whose first champion cannot be
+    /// loaded recovers with the next. A candidate (a version being tried out) is only added by a switch at a barrier,
+    /// where it can be rejected.
     pub(super) fn has_models(&mut self, id: &JobId, now: u64) -> bool {
         let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get(id)) else { return false };
         let (switch, current) = (&run.switch, &job.scoring.current);
@@ -153,13 +155,13 @@ impl LeaderCore {
         self.propose(MetaCommand::Assign { job: job.clone(), at_ms: now, assigned });
     }
 
-    /// Handles an `Assign` that the log has committed.
+    /// Handles a new assignment of model versions (`Assign`) that the decision log has committed.
     pub(super) fn assigned(&mut self, id: &JobId, assigned: &ModelAssignmentChange, now: u64) {
         let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get_mut(id)) else { return };
         (run.switch.is_proposed, run.switch.is_requested) = (false, false);
         run.switch.asked.clear();
         if matches!(assigned, ModelAssignmentChange::Drop(_)) {
-            // Let workers free the versions that they loaded for the abandoned generation.
+            // Let workers free the model versions that they loaded for the abandoned switch.
             self.broadcast(id, &rpc::AgentCommand::Prepare(job.scoring.current.clone()));
         }
         self.schedule(now);
@@ -227,7 +229,8 @@ impl LeaderCore {
         }
     }
 
-    /// Forgets pending `Prepare` commands of a worker that has reconnected, so that they are resent: a command or its
+    /// Forgets pending `Prepare` commands (load these model versions) of a worker that has reconnected, so that they
+    /// are resent: a command or its
     /// reply may have been lost.
     pub(super) fn prepare_again(&mut self, job: &JobId, worker: &WorkerId) {
         let Some(run) = self.runs.get_mut(job) else { return };
@@ -266,7 +269,7 @@ impl LeaderCore {
             run.switch.refusals.retain(|(known, _)| known.served.reference != served.reference);
             run.switch.refusals.push((refusal, if is_final { u64::MAX } else { now + AGAIN_MS }));
         }
-        // Ask this worker again if the generation is not dropped.
+        // If the switch to these model versions is not abandoned, ask this worker to load them again.
         run.switch.asked.remove(&by);
         self.steer(&id, now);
         self.publish_model_uses();
@@ -304,7 +307,10 @@ impl LeaderCore {
     /// the next change.
     pub(super) fn watch_models(&mut self, id: RequestId, at_once: bool) {
         if let Some(earlier) = self.watcher.waiting.replace(id) {
-            self.reply(earlier, Err(Error::new(ErrorCode::Conflict, "another call waits for the jobs with models")));
+            self.reply(
+                earlier,
+                Err(Error::new(ErrorCode::Conflict, "another call is already watching the jobs that use models")),
+            );
         }
         if at_once || self.watcher.has_changes {
             self.publish_model_uses();
@@ -338,13 +344,13 @@ fn model_job(job: &JobRecord, run: &JobExecution) -> ModelJob {
     let states = run.manifest.iter().flat_map(|manifest| &manifest.operators).flat_map(|operator| &operator.subtasks);
     let counted = states.filter_map(|state| Tallies::decode(state.blob.strip_prefix(TALLIES)?).ok());
     let mut tallies: Vec<Tally> = counted.flat_map(|counted| counted.tallies).collect();
-    // List every guard, even with zero counts, so that a rollout waits for guards that have not judged a row yet.
+    // List every rollout guard, even with zero counts, so that a model rollout waits for guards that have not checked a row yet.
     for guard in kinds().filter_map(|kind| if let OperatorKind::Guard(guard) = kind { Some(guard) } else { None }) {
         let empty =
             |name: &String| Tally { model: guard.reference.model.clone(), guard: name.clone(), ..Tally::default() };
         tallies.extend(guard.guards.iter().map(empty));
     }
-    // Previews do not count towards a rollout.
+    // The rows of preview jobs do not count towards a model rollout.
     let counts = !job.id.is_preview();
     tallies.retain(|_| counts);
     ModelJob {

@@ -14,19 +14,20 @@ use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::rpc::SubtaskLoad;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Maximum number of traced changes that are being planned or waiting for the log. Any further change gets no trace.
+/// Maximum number of traced changes that are being planned or waiting for the decision log. Any further change gets no trace.
 const ASKED_MAX: usize = 64;
 
+/// The diagnostics that the leader collects for one job: subtask rates, sampled rows and traces.
 #[derive(Default)]
 pub struct JobDiagnostics {
     pub paces: RateTracker,
     pub rows: BTreeMap<OperatorId, SampledRows>,
     pub traces: JobTraces,
-    /// When each loss counter last grew.
+    /// When each counter of lost rows last grew.
     pub lost_at_ms: BTreeMap<Counter, u64>,
 }
 
-/// Traces of job changes that the log has not recorded yet.
+/// Traces of job changes that the decision log has not recorded yet.
 #[derive(Default)]
 pub struct PendingChangeTraces {
     /// Requests that are being planned, each with its arrival time.

@@ -1,4 +1,4 @@
-//! The cluster overview: a row for each job, all findings, and the current point of each chart.
+//! The cluster overview: a row for each job, all diagnosed problems, and the current point of each chart.
 
 use super::run::JobExecution;
 use super::{LeaderCore, view};
@@ -13,10 +13,10 @@ use ef_proto::counters::Counter;
 use ef_proto::stall::StallKind;
 use ef_proto::wire::generated::control::{ClusterResponse, Finding, Findings, JobRow, Overview, Site};
 
-/// A failed job is reported as a finding for this long, unless a newer job has the same name.
+/// A failed job is reported by `efctl why` for this long, unless a newer job has the same name.
 const FAILED_MS: u64 = 24 * 3_600_000;
 
-/// Grace period before a finding is reported: every job briefly waits for workers after submission, and a worker
+/// Grace period before `efctl why` reports a problem: every job briefly waits for workers after submission, and a worker
 /// reconnects after a broken stream.
 const MOMENT_MS: u64 = 3_000;
 

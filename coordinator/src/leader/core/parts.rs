@@ -26,7 +26,7 @@ impl LeaderCore {
     pub(super) fn submit_part(&mut self, id: RequestId, mut request: SubmitRequest) -> Result<()> {
         let Some(part) = &request.part else { return Ok(()) };
         if self.caller.right != CallerRole::Local {
-            return Err(Error::new(ErrorCode::Denied, "`part` is set by a site's own coordinator alone"));
+            return Err(Error::new(ErrorCode::Denied, "only a site's own coordinator may set `part` in a submission"));
         }
         let usable = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         if part.job.is_empty() || !part.job.chars().all(usable) {
@@ -54,7 +54,8 @@ impl LeaderCore {
             let parse = |tier: &String| Tier::parse(tier).ok_or_else(|| unknown(tier));
             let tiers = tiers.iter().map(parse).collect::<Result<Vec<Tier>>>()?;
             if tiers.last().is_none_or(|top| *top <= here) {
-                let message = format!("`part.tiers` ends with no tier above this site, which is in tier {here}");
+                let message =
+                    format!("`part.tiers` must end with a tier higher than that of this site, which is in tier {here}");
                 return Err(Error::invalid(message));
             }
             let (site, labels) = (self.config.site.clone(), self.config.labels.clone());
@@ -86,7 +87,7 @@ impl LeaderCore {
             here,
             site: self.config.rows_site.clone(),
             labels: BTreeMap::new(),
-            // A new revision must not change the kind of rows in a stream between parts.
+            // A new revision must not switch a stream between tiers from raw rows to partial aggregates (`slices`), or back.
             slices: part.is_none_or(|part| part.slices),
             continued: part.map(|part| part.continued.clone()).unwrap_or_default(),
             columns: part.map(|part| part.columns.clone()).unwrap_or_default(),
@@ -136,8 +137,8 @@ impl LeaderCore {
         self.meta.jobs.values().find(is_of)
     }
 
-    /// The predecessor job whose site parts are taken over by a job that starts from this savepoint, or from the
-    /// predecessor's last checkpoint. `from` is the savepoint's or checkpoint's path.
+    /// The earlier job that this savepoint or last checkpoint belongs to, if a job that starts from it takes over the
+    /// earlier job's parts at sites. `from` is the savepoint's or checkpoint's path.
     pub(super) fn job_before(&self, named: &str, from: &str) -> Option<&JobRecord> {
         let savepoint = self.savepoint(named).ok();
         let is_before = |job: &&JobRecord| {
@@ -147,14 +148,14 @@ impl LeaderCore {
             })
         };
         let before = self.meta.jobs.values().find(is_before)?;
-        // Another job may have taken over the parts in the meantime.
+        // Another job may have taken over the parts at sites in the meantime.
         self.meta.held(&before.part.as_ref()?.job).filter(|held| held.id == before.id)
     }
 
     /// Pauses (holds) this site's part of a parent's job at its next checkpoint, or resumes it.
     pub(super) fn hold(&mut self, id: RequestId, job: &JobId, hold: bool, now: u64) -> Result<()> {
         let Some(run) = self.runs.get(job).filter(|run| !run.is_over()) else {
-            return Err(Error::new(ErrorCode::NotFound, format!("job `{job}` does not run")));
+            return Err(Error::new(ErrorCode::NotFound, format!("job `{job}` is not running")));
         };
         let regions = (0..run.tasks.regions).collect();
         let (job, at_ms) = (job.clone(), now);

@@ -1,4 +1,5 @@
-//! Job changes that take effect at a checkpoint: a new parallelism, a new revision, or other workers. The affected
+//! Job changes that take effect at a checkpoint: a new parallelism, a new revision of the SQL, or a move to other
+//! workers. The affected
 //! regions are redeployed. [`ChangePhase`] tracks the progress of such a change.
 
 use super::LeaderCore;
@@ -11,9 +12,9 @@ use ef_proto::rpc::{self, CoordinatorMessageBody};
 use std::sync::Arc;
 
 impl LeaderCore {
-    /// Starts a change that the log has committed. It waits for a checkpoint, unless none of its regions is running:
-    /// then it starts immediately, because the job may only fit on the workers after the change. A new revision of a
-    /// partly running job also starts immediately, because such a job takes no checkpoints.
+    /// Starts a change that the decision log has committed. It waits for a checkpoint, unless none of its regions is
+    /// running: then it starts immediately, because the job may only fit on the workers after the change. A new
+    /// revision of a partly running job also starts immediately, because such a job takes no checkpoints.
     pub(super) fn begin_pending(&mut self, job: &JobId, now: u64) {
         let (Some(run), Some(meta)) = (self.runs.get_mut(job), self.meta.jobs.get(job)) else { return };
         run.rescaling = false;
@@ -39,7 +40,7 @@ impl LeaderCore {
         }
     }
 
-    /// Handles the log's decision to redeploy the regions of a change: cancels their tasks and switches to the new plan.
+    /// Handles the committed decision to redeploy the regions of a change: cancels their tasks and switches to the new plan.
     pub(super) fn proceed(&mut self, id: &JobId, now: u64) {
         let Some(job) = self.meta.jobs.get(id) else { return };
         if self.runs.get(id).is_some_and(|run| !run.is_over() && run.revision != job.revision) {
@@ -67,7 +68,7 @@ impl LeaderCore {
             (0..).zip(&regions).filter(|(number, _)| !deployed.contains(number)).map(|(n, _)| n).collect();
         run.regions = regions;
         let gone: Vec<SubtaskId> = restarting.iter().flat_map(|region| run.subtasks(Some(*region))).collect();
-        // Keep the counters of a held (paused) part: they show how many rows wait at this site.
+        // Keep the counters of a paused (held) part of a parent's job: they show how many rows wait at this site.
         for subtask in gone.iter().filter(|_| !job.is_held()) {
             run.let_go(subtask);
         }

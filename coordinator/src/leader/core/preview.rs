@@ -9,7 +9,7 @@ use ef_proto::plan::OperatorKind;
 use ef_proto::rpc::RowSample;
 use ef_proto::wire::generated::control::SubmitRequest;
 
-/// Time limit of a preview, long enough for a one-minute window.
+/// Time limit of a preview (a trial run of SQL that shows its first rows), long enough for a one-minute window.
 const PREVIEW_MS: u64 = 150_000;
 
 const PREVIEWS_MAX: usize = 8;

@@ -51,7 +51,7 @@ impl LeaderCore {
             Ok(parsed) => parsed,
             // The plan was valid at submission, so a newer version of EdgeFlow must have written it.
             Err(error) => {
-                let reason = format!("its plan cannot be read: {error}");
+                let reason = format!("the job's plan cannot be read: {error}");
                 self.propose(MetaCommand::failure(
                     id,
                     now,
@@ -76,7 +76,7 @@ impl LeaderCore {
         let last = match &old {
             Some(old) => old.machine.last(),
             None if self.config.reuse_epoch => newest,
-            // An earlier leader may have used all reserved epochs.
+            // An earlier leader may have used all reserved checkpoint epochs, so continue after them.
             None => job.reserved.max(newest),
         };
         let machine = CheckpointMachine::new(config.clone(), subtasks(&plan, |_| true), sinks(&plan), Some(last));
@@ -114,7 +114,7 @@ impl LeaderCore {
             absences_noted: BTreeSet::new(),
             clocks: SourceWatermarks::default(),
             watch: stall_detection::resumed(job, now),
-            // Failures during the time without a leader do not count.
+            // The time without a leader does not count towards a checkpoint stall.
             last_blocked_ms: now,
             sweep: GcSchedule { wanted: newest > Epoch(0), ..GcSchedule::default() },
             rates: JobRowRates::default(),
@@ -219,7 +219,8 @@ impl LeaderCore {
             let (state, reason) = (JobState::Running, String::new());
             self.propose(MetaCommand::State { job: job.clone(), at_ms: now, state, reason, detail: None });
         }
-        // No checkpoint may be in flight when the plan changes. For a revision on trial, `end_trial` requests the first
+        // No checkpoint may be in flight when the plan changes. For a new revision that can still be rolled back (on
+        // trial), `end_trial` requests the first
         // checkpoint.
         if !on_trial && self.runs.get(job).is_some_and(|run| !run.change.is_decided()) {
             self.step_machine(job, Step::Running, now);
@@ -231,7 +232,8 @@ impl LeaderCore {
         self.regions_failed(job, &[number], cause, false, now);
     }
 
-    /// Restarts failed regions. `blamed` means that the job's SQL may be the cause; a revision on trial is then rolled
+    /// Restarts failed regions. `blamed` means that the job's SQL may be the cause; a new revision that has not
+    /// completed a checkpoint yet is then rolled
     /// back to the previous one.
     pub(super) fn regions_failed(&mut self, job: &JobId, numbers: &[u32], cause: JobFailure, blamed: bool, now: u64) {
         self.restart(job, numbers, cause, RestartReason::Failure { blamed }, now);
@@ -242,7 +244,8 @@ impl LeaderCore {
         let chance: f64 = self.chance.random();
         let on_trial = self.meta.jobs.get(job).is_some_and(|job| job.before.is_some());
         let Some(run) = self.runs.get_mut(job).filter(|run| !run.is_over()) else { return };
-        // Do not roll back while a manifest is being written: that checkpoint may end the trial.
+        // Do not roll back the new revision while a manifest is being written: that checkpoint may complete and confirm
+        // the revision.
         let back = blamed && on_trial && !run.change.is_decided() && !run.machine.is_publishing();
         let all: Vec<u32> = (0..run.tasks.regions).collect();
         let numbers = if back { &all[..] } else { numbers };

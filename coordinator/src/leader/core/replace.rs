@@ -152,7 +152,8 @@ impl LeaderCore {
                 };
                 run.change = phase(run.plan.operators.iter().any(goes));
                 if let Some(manifest) = manifest.filter(|_| plan.operators.is_empty()) {
-                    // A job without operators in this cluster takes no checkpoints, so the revision has no trial period.
+                    // A job without operators in this cluster takes no checkpoints, so the revision is final at once,
+                    // without a trial period.
                     self.note_new_revision(job, epoch, &savepoint::mapping(&manifest, &plan), now);
                 }
                 true
@@ -165,12 +166,12 @@ impl LeaderCore {
         }
     }
 
-    /// Requests the checkpoint that ends a new revision's trial period.
+    /// Requests a new revision's first checkpoint, which ends the trial period in which it can be rolled back.
     pub(super) fn end_trial(&mut self, id: &JobId, now: u64) {
         let (Some(run), Some(job)) = (self.runs.get_mut(id), self.meta.jobs.get(id)) else { return };
         let is_due = now >= job.since_ms.max(run.trial_requested_ms) + TRIAL_MS;
         let runs = matches!(job.state, JobState::Running | JobState::Stopping);
-        // A job that takes over the site parts of an earlier job gets them with its first checkpoint.
+        // A job that takes over an earlier job's parts at sites gets them with its first checkpoint.
         let waits = job.before.is_some() || job.parts == SitePartsMode::Claimed;
         if waits && runs && is_due && run.machine.in_flight().is_none() {
             run.trial_requested_ms = now;
@@ -218,7 +219,8 @@ impl LeaderCore {
     }
 }
 
-/// Builds the plan to send to workers: marked if the revision is on trial, and listing the sites whose rows its windows wait for.
+/// Builds the plan to send to workers. It is marked if the revision can still be rolled back (on trial), and lists the
+/// sites whose rows its windows wait for.
 pub(super) fn plan_to_send(job: &JobRecord, meta: &ClusterMetadata) -> Vec<u8> {
     let on_trial = job.before.is_some();
     let Some(mut plan) = (on_trial || job.part.is_some()).then(|| Plan::decode(&job.plan).ok()).flatten() else {

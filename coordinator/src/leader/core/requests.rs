@@ -77,7 +77,8 @@ impl LeaderCore {
             LeaderRequest::StopJob(request) => return self.stop_job(id, request, now),
             LeaderRequest::CancelJob(request) => {
                 let job = match self.job(&request.job)? {
-                    // The job's site parts are retained for a successor job. Cancelling it deletes them.
+                    // The ended job's parts at sites are retained for a job that resumes from it. Cancelling the ended
+                    // job deletes them.
                     job if job.state.has_ended() && job.parts == SitePartsMode::Held => job,
                     _ => self.live(&request.job)?,
                 };
@@ -299,7 +300,7 @@ impl LeaderCore {
         // A second --force does not wait for connected sites either.
         let alone = request.force && job.stopping.as_ref().is_some_and(|stopping| !stopping.waits);
         let mut lost = String::new();
-        // With a savepoint, sites retain their rows, so they may be offline.
+        // A stop with a savepoint does not need the sites to be online, because they retain their unsent rows.
         if request.drain || request.savepoint.is_none() {
             match self.check_sites_are_there(&job) {
                 _ if alone => lost = self.unsent(&job, false),
@@ -422,7 +423,7 @@ impl LeaderCore {
         };
         let mut regions: Vec<u32> =
             new.operators.iter().filter(changed).filter_map(|op| Some(tasks.of(op.id)?.region)).collect();
-        // Also restart the regions of removed operators: the new plan may have no local aggregation.
+        // Also restart the regions of removed operators: at another parallelism, the plan may lack the local pre-aggregation.
         let before = old.tasks();
         let gone = old.operators.iter().filter(|op| new.operator(op.id).is_none());
         regions.extend(gone.filter_map(|op| Some(before.of(op.id)?.region)));

@@ -1,5 +1,5 @@
 //! The leader's in-memory state of one job: its regions, the in-flight checkpoint, and the progress of a change or of
-//! the job's end. A new leader rebuilds it from the log and from the workers' reports.
+//! the job's end. A new leader rebuilds it from the decision log and from the workers' reports.
 
 use super::models::ModelSwitch;
 use super::observe::JobDiagnostics;
@@ -20,6 +20,8 @@ use std::sync::Arc;
 /// Number of recent checkpoints that `efctl get checkpoints` shows in addition to the retained ones.
 pub const HISTORY_MAX: usize = 50;
 
+/// The leader's in-memory state of one job. Unlike the job's record in the decision log, it is rebuilt after a leader
+/// change.
 pub struct JobExecution {
     /// The job revision that the plan was created from.
     pub revision: u32,
@@ -30,29 +32,30 @@ pub struct JobExecution {
     pub restarts: RestartTracker,
     /// The regions, indexed by region number.
     pub regions: Vec<RegionExecution>,
-    /// The progress of the change that the log stores as [`Job::pending`](crate::meta::Job::pending).
+    /// The progress of the change that the decision log stores in the job's `pending` field.
     pub change: ChangePhase,
     pub end: JobEndPhase,
     pub suspension: SuspendPhase,
     pub switch: ModelSwitch,
     /// The manifest of the newest completed checkpoint.
     pub manifest: Option<Arc<Manifest>>,
-    /// A `Load` of the manifest is in flight.
+    /// The latest checkpoint's manifest is being read from the store.
     pub loading: bool,
-    /// The earliest time to retry after a failed `Load`.
+    /// The earliest time to retry after reading the checkpoint manifest has failed.
     pub load_at_ms: u64,
-    /// The slots taken by a proposed `Deploy`. The next placement must not assign them again.
+    /// The worker slots taken by a `Deploy` that is proposed but not committed yet. The next placement must not assign
+    /// them again.
     pub deploying: Option<BTreeMap<WorkerId, u32>>,
     /// A `Rescale` has been proposed, possibly while an earlier change waits for its checkpoint.
     pub rescaling: bool,
-    /// The reason for waiting that was last written to the job's events.
+    /// Why the job waits to be deployed, as last written to its events.
     pub reported_reason: String,
     pub in_flight: Option<PendingCheckpoint>,
-    /// The highest epoch that the log has been asked to reserve.
+    /// The highest checkpoint epoch that the decision log has been asked to reserve.
     pub reserving: Epoch,
     /// Savepoints that wait for a checkpoint to be triggered.
     pub savepoints: Vec<String>,
-    /// When a checkpoint was last requested to end a revision's trial, or to take over site parts.
+    /// When a checkpoint was last requested to confirm a new revision, or to take over an earlier job's parts at sites.
     pub trial_requested_ms: u64,
     pub history: VecDeque<CheckpointView>,
     pub failed: u64,
@@ -60,13 +63,13 @@ pub struct JobExecution {
     pub checkpoint_error: ErrorKind,
     /// The newest counters of each subtask.
     pub loads: BTreeMap<SubtaskId, SubtaskLoad>,
-    /// Losses that subtasks counted before they restarted.
+    /// The counts of lost rows from before subtasks restarted.
     pub past: CounterValues,
     /// How each task's thread spent its time between its last two heartbeats.
     pub times: BTreeMap<SubtaskId, TaskTime>,
     /// The slowest task in the latest checkpoint that tasks have reported on.
     pub slowest: Option<SlowestTask>,
-    /// Keys of the loss notices that have been recorded already.
+    /// Keys of the notices about lost rows that have already been recorded as job events.
     pub noted: BTreeSet<String>,
     /// The latest notices about offline sites.
     pub absences_noted: BTreeSet<String>,
@@ -81,7 +84,7 @@ pub struct JobExecution {
     pub observed: JobDiagnostics,
 }
 
-/// The progress of a job change: a new parallelism, a new revision, other workers, or a hold (pause).
+/// The progress of a job change: a new parallelism, a new revision, a move to other workers, or a pause (hold).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ChangePhase {
     /// No change is pending, or its checkpoint has not been triggered yet.
@@ -91,10 +94,11 @@ pub enum ChangePhase {
     AwaitsCheckpoint(Epoch),
     /// The checkpoint is complete. Sinks that the change removes must commit its rows by `until_ms`.
     Publishes { epoch: Epoch, until_ms: u64 },
-    /// A region failed before the removed sinks had committed. They commit after the restart, and the change waits for
+    /// A region failed before the sinks that the change removes had committed. They commit after the restart, and the
+    /// change waits for
     /// the next checkpoint.
     PublishesAfterRestart,
-    /// A `Proceed`, or a rollback to the previous revision, has been proposed.
+    /// The redeployment (`Proceed`), or a rollback to the previous revision, has been proposed to the decision log.
     Proceeds,
 }
 
@@ -110,7 +114,7 @@ impl ChangePhase {
 pub enum JobEndPhase {
     #[default]
     None,
-    /// The job is stopping, but its sites are still sending rows and need checkpoints here. The last one was requested
+    /// The job is stopping, but its sites are still sending rows and need checkpoints here. The last checkpoint was requested
     /// at `requested_ms`.
     AwaitsSites { requested_ms: u64 },
     /// The job's sites have sent all rows, so the sources here may stop.
@@ -124,12 +128,13 @@ pub enum JobEndPhase {
 pub enum SuspendPhase {
     #[default]
     None,
-    /// The next checkpoint that is triggered is the last.
+    /// The process exits after the next checkpoint that is triggered.
     AwaitsCheckpoint,
     /// All sinks have committed the last checkpoint.
     Published,
 }
 
+/// A job's input and output rows per second, with the totals and the time of the last measurement.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct JobRowRates {
     pub at_ms: u64,
@@ -172,17 +177,19 @@ impl PendingCheckpoint {
     }
 }
 
+/// How far an in-flight checkpoint has progressed.
 pub enum CheckpointPhase {
-    /// The log has not reserved the epoch yet, so no worker knows about the checkpoint.
+    /// The decision log has not reserved the epoch yet, so no worker knows about the checkpoint.
     AwaitsEpoch,
     /// Workers are taking snapshots and uploading them.
     Collects,
     /// All tasks have acknowledged; the manifest is being written to the store.
     Stores(Arc<Manifest>),
-    /// The manifest is in the store; the log was asked to record the checkpoint.
+    /// The manifest is in the store; the decision log was asked to record the checkpoint.
     Records(Arc<Manifest>),
 }
 
+/// One entry of a job's checkpoint history, as shown to users.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointView {
     pub epoch: Epoch,
@@ -195,6 +202,7 @@ pub struct CheckpointView {
     pub result: Option<Result<(), String>>,
 }
 
+/// The leader's in-memory state of one failover region: its deployment and the workers that run it.
 pub struct RegionExecution {
     pub phase: RegionPhase,
     pub deployment: Option<DeploymentId>,
@@ -204,6 +212,7 @@ pub struct RegionExecution {
     pub previous: BTreeMap<SubtaskId, WorkerId>,
 }
 
+/// Whether a failover region is waiting to be scheduled, being deployed, or running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegionPhase {
     /// The region waits to be scheduled, no earlier than `from_ms`.
@@ -217,6 +226,7 @@ pub enum RegionPhase {
     Running,
 }
 
+/// The progress of a region's deployment on one worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WorkerDeployState {
     /// The boot id of the worker process that received the Deploy. None if an earlier leader sent it.

@@ -11,10 +11,12 @@ use ef_proto::wire::generated::control::{CreateSavepointRequest, DisposeSavepoin
 
 type Result<T> = std::result::Result<T, Error>;
 
-/// A stopped job cannot take another savepoint, so the copy is retried for this long while the store is unavailable.
+/// A stopped job cannot take another savepoint, so copying its last checkpoint to the savepoint is retried for this
+/// long while the store is unavailable.
 const COPY_PATIENCE_MS: u64 = 60_000;
 const COPY_PAUSE_MS: u64 = 1_000;
 
+/// The retry state of a savepoint whose copy from its checkpoint has failed.
 pub(super) struct FailedCopy {
     first_ms: u64,
     /// When to retry. None while a copy is in progress.

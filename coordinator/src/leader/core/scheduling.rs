@@ -14,7 +14,7 @@ use ef_proto::rpc::{self, CoordinatorMessageBody, RegionPlacement};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Delay before a failed `Load` of a manifest is retried.
+/// Delay before a failed read of a checkpoint manifest is retried.
 const LOAD_AGAIN_MS: u64 = 1000;
 
 impl LeaderCore {
@@ -75,8 +75,8 @@ impl LeaderCore {
         let mut regions = BTreeMap::new();
         let mut slots: BTreeMap<WorkerId, u32> = BTreeMap::new();
         let restore = job.newest().map(|record| record.epoch);
-        // Workers ignore an incarnation lower than the one they run, and a coordinator restored from a backup may not
-        // know that incarnation.
+        // Take the workers' incarnations (deployment attempt numbers) into account: workers ignore a lower one than
+        // they run, and a coordinator restored from a backup may not know theirs.
         let held = self.workers.known.values().flat_map(|worker| &worker.hello.deployments);
         let held = held.filter(|held| held.deployment.job == *id).map(|held| held.deployment.incarnation).max();
         let mut incarnation = job.incarnation.max(held.unwrap_or_default());
@@ -107,7 +107,7 @@ impl LeaderCore {
         self.propose(MetaCommand::State { job: job.clone(), at_ms: now, state, reason, detail: None });
     }
 
-    /// Deploys regions once the log has committed their placement.
+    /// Deploys regions once the decision log has committed their placement.
     pub(super) fn deploy(&mut self, job: &JobId, regions: BTreeMap<u32, DeployedRegion>, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
         run.deploying = None;
@@ -118,7 +118,7 @@ impl LeaderCore {
             run.change = ChangePhase::None; // a sink commits its checkpoint's pending rows when it starts
         }
         run.reported_reason.clear();
-        // Set a deadline: a worker may have been lost while the log was committing the decision.
+        // Set a deadline: a worker may have been lost while the decision log was committing the decision.
         let by_ms = now + self.config.heartbeat_timeout_ms;
         for (number, deployed) in &regions {
             if let Some(region) = run.regions.get_mut(*number as usize) {

@@ -1,4 +1,4 @@
-//! Validates what a site reports about itself and its child sites: it must be consistent, and small enough for the log.
+//! Validates what a site reports about itself and its child sites: it must be consistent, and small enough for the decision log.
 
 use super::LeaderCore;
 use crate::meta;
@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 type Result<T> = std::result::Result<T, Error>;
 
 const LABELS_MAX: usize = 256;
-/// Maximum number of child sites that the log stores per site.
+/// Maximum number of child sites that the decision log stores per site.
 const SITES_BELOW_MAX: usize = 10_000;
-/// Longest accepted label or version.
+/// Maximum length in characters of a label or version that a site reports.
 const TEXT_CHARS_MAX: usize = 253;
 
 impl LeaderCore {

@@ -1,5 +1,5 @@
 //! Sites: the child coordinators of this one. Each connects, receives the list of jobs to run, and reports their state.
-//! The list is derived from [`Meta`](crate::meta::Meta) alone.
+//! The list is derived from [`ClusterMetadata`](crate::meta::ClusterMetadata) alone.
 
 mod job_end;
 mod job_lists;
@@ -39,7 +39,7 @@ pub struct SiteConnections {
 
 /// A site that has connected to this leader.
 struct KnownSite {
-    /// The site's record, as committed or proposed to the log.
+    /// The site's record, as committed or proposed to the decision log.
     site: meta::SiteRecord,
     link: Option<SiteChannel>,
     /// When the site last connected.
@@ -94,7 +94,8 @@ impl LeaderCore {
 
     pub(super) fn list_sites(&self, now: u64) -> ListSitesResponse {
         let jobs = self.meta.jobs.values();
-        // Several jobs may have owned the same parts in turn. Use the name of the current owner.
+        // Several jobs may have owned the same parts at sites in turn, each resuming from the previous one. Use the
+        // name of the current owner.
         let jobs = jobs.clone().chain(jobs.filter(|job| job.offered().is_some()));
         let names = jobs.filter_map(|job| Some((&job.part.as_ref()?.job.0, &job.name)));
         let names: BTreeMap<&String, &String> = names.collect();
@@ -152,8 +153,8 @@ impl LeaderCore {
         })?;
         if site.state != "AWAY" {
             let message = format!(
-                "site `{name}` is connected; stop EdgeFlow there first. `efctl revoke site {name}` shuts out one that cannot be \
-                 reached and has joined with a token"
+                "site `{name}` is connected; stop EdgeFlow there first. If you cannot reach the site and it \
+                 has joined with a token, `efctl revoke site {name}` locks it out"
             );
             return Err(Error::new(ErrorCode::Conflict, message));
         }

@@ -1,5 +1,6 @@
 //! Checks once a second why a running job is stalled: blocked tasks, checkpoints that do not complete, event time, and
-//! the reports of sites on their parts. Only the resulting events are written to the log; a new leader checks again.
+//! the reports of sites on their parts. Only the resulting events are written to the decision log; a new leader detects
+//! the stalls again.
 
 use super::LeaderCore;
 use super::run::{CheckpointPhase, JobEndPhase, JobExecution, PendingCheckpoint};
@@ -70,7 +71,7 @@ impl LeaderCore {
         }
     }
 
-    /// The stall caused by a full disk: no job can complete a checkpoint while the log cannot be written.
+    /// The stall caused by a full disk: no job can complete a checkpoint while the decision log cannot be written.
     pub(super) fn full_disk(&self, job: &JobRecord) -> Option<StallReason> {
         let since_ms = self.full_ms.filter(|_| !job.is_held() && !job.state.has_ended())?;
         let text = format!("the disk of the data directory is full, since {}", since(since_ms));

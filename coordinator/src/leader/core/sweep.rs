@@ -1,14 +1,14 @@
 //! Schedules garbage collection (a sweep) of a job's unused objects in the store: after old checkpoints are removed
-//! from the log, and after the job ends.
+//! from the decision log, and after the job ends.
 
 use super::{LeaderCore, LeaderEffect};
 use ef_proto::error::Error;
 use ef_proto::ids::JobId;
 
-/// Interval between the sweeps of different jobs that ended under an earlier leader.
+/// Interval between the garbage collections (sweeps) of different jobs that ended under an earlier leader.
 const SWEEP_ENDED_MS: u64 = 100;
 
-/// Minimum interval between two sweeps of a job, since each lists all of its objects.
+/// Minimum interval between two garbage collections (sweeps) of a job, since each lists all of its objects in the store.
 const SWEEP_MS: u64 = 5000;
 
 impl LeaderCore {
@@ -28,7 +28,8 @@ impl LeaderCore {
         self.sweep(job);
     }
 
-    /// Sweeps one of the jobs that ended under an earlier leader. There may be hundreds, so they are swept one at a time.
+    /// Garbage collects the checkpoint files of one job that ended under an earlier leader. There may be hundreds of
+    /// such jobs, so they are handled one at a time.
     pub(super) fn sweep_after_leaders(&mut self, now: u64) {
         if now.saturating_sub(self.swept_ms) >= SWEEP_ENDED_MS
             && let Some(job) = self.unswept.pop_first()
@@ -51,7 +52,8 @@ impl LeaderCore {
         self.out.push(LeaderEffect::Sweep { job: id.clone(), kept, last_completed });
     }
 
-    /// Handles the result of a sweep. A failed sweep is retried. So is an ended job's sweep that deleted objects,
+    /// Handles the result of a sweep (garbage collection of checkpoint files). A failed sweep is retried. So is an
+    /// ended job's sweep that deleted objects,
     /// because late uploads may follow and no later checkpoint triggers another sweep.
     pub(super) fn swept(&mut self, job: JobId, result: &Result<usize, Error>, now: u64) {
         let ended = self.meta.jobs.get(&job).is_some_and(|job| job.state.has_ended());
@@ -66,7 +68,8 @@ impl LeaderCore {
             }
             None if ended && again => {
                 self.unswept.insert(job);
-                // Retry after `SWEEP_MS`. The shorter interval is for jobs that were not swept yet.
+                // Retry the garbage collection after `SWEEP_MS`. The shorter `SWEEP_ENDED_MS` is for jobs that have not
+                // been tried yet.
                 self.swept_ms = now + SWEEP_MS;
             }
             None => {}

@@ -26,9 +26,10 @@ const SLEEP_MS: u64 = 500;
 /// A lost worker is forgotten after this time.
 const FORGET_MS: u64 = 24 * 3_600_000;
 
-/// Maximum number of characters of a task's error that are stored in the log.
+/// Maximum number of characters of a task's error that are stored in the decision log.
 const CAUSE_CHARS_MAX: usize = 600;
 
+/// The workers that have connected to this leader, and their recent log lines.
 #[derive(Default)]
 pub struct WorkerRegistry {
     pub known: BTreeMap<WorkerId, RegisteredWorker>,
@@ -36,6 +37,7 @@ pub struct WorkerRegistry {
     pub log_number: u64,
 }
 
+/// The leader's record of one worker: its Hello, its connection and its load.
 pub struct RegisteredWorker {
     pub hello: WorkerHello,
     /// The worker's control stream. None if it is not connected.
@@ -78,7 +80,7 @@ impl WorkerRegistry {
             at_ms,
             level: "WARN".into(),
             job: None,
-            message: format!("{lost} lines did not fit into the worker's buffer"),
+            message: format!("{lost} log lines were dropped because they did not fit into the worker's buffer"),
         });
         for line in lines.into_iter().chain(gap) {
             self.log_number += 1;
@@ -217,7 +219,7 @@ impl LeaderCore {
     pub(super) fn report(&mut self, worker: WorkerId, session: SessionId, report: WorkerMessage, now: u64) {
         let Some(known) = self.workers.known.get_mut(&worker) else { return };
         if known.session != Some(session) {
-            return; // from a stream that was replaced
+            return; // the report is from an old stream of a worker that has reconnected
         }
         known.seen_ms = now;
         match report {
@@ -334,7 +336,7 @@ impl LeaderCore {
                 return self.regions_failed(job, &[deployment.region], cause, operator != OperatorId(0), now);
             }
             DeploymentReport::Stopped => {
-                let cause = format!("tasks on worker `{worker}` have left");
+                let cause = format!("tasks on worker `{worker}` have shut down");
                 return self.region_failed(job, deployment.region, JobFailure::worker_lost(worker, cause), now);
             }
             DeploymentReport::Acked { epoch, subtask, state } => Step::Acked { epoch, subtask, state },
@@ -359,12 +361,12 @@ impl LeaderCore {
         let text = if self.config.alone { error.message.clone() } else { cut(&error.message) };
         let message = match () {
             _ if self.config.alone => text.clone(),
-            // The worker has named the operator already.
+            // The worker's error message already names the operator.
             _ if error.message.contains(name) => format!("on worker `{worker}`: {text}"),
             _ => format!("{name} on worker `{worker}`: {text}"),
         };
         let kind = match error.kind {
-            // A worker of release 0.1.0 sends no kind.
+            // A worker of release 0.1.0 sends no error kind, so derive it from the message.
             None => FailureDetail::from_legacy_message(&message).kind,
             Some(ErrorKind::Other) if op.is_some_and(|op| matches!(op.kind, OperatorKind::Source(_))) => {
                 ErrorKind::Input

@@ -1,4 +1,5 @@
-//! Plans SQL in this process, although the files that it refers to are on another machine.
+//! Plans SQL in this process. The model and descriptor files that it refers to are on the submitter's machine, so their
+//! details come with the request.
 
 use crate::planner::{self, ModelInspector, PlannedJob};
 use ef_proto::error::{Error, ErrorCode};
@@ -26,19 +27,24 @@ impl ModelInspector for SubmittedFiles {
         _options: &BTreeMap<String, String>,
     ) -> Result<ModelSpec, String> {
         let model = self.0.get(path);
-        let model =
-            model.ok_or_else(|| format!("nothing is known of `{path}`; submit with `efctl submit`, which reads it"))?;
+        let model = model.ok_or_else(|| {
+            format!("the submission does not include the file `{path}`; submit with `efctl submit`, which reads it")
+        })?;
         ModelSpec::decode(model).map_err(|error| error.message)
     }
 
     fn module(&self, path: &str) -> Result<Vec<u8>, String> {
         let found = self.0.get(&planner::module_key(path)).cloned();
-        found.ok_or_else(|| format!("nothing is known of `{path}`; submit with `efctl submit`, which reads it"))
+        found.ok_or_else(|| {
+            format!("the submission does not include the file `{path}`; submit with `efctl submit`, which reads it")
+        })
     }
 
     fn descriptor(&self, path: &str, message: &str) -> Result<String, String> {
         let found = self.0.get(&planner::descriptor_key(path, message)).cloned();
         let found = found.and_then(|text| String::from_utf8(text).ok());
-        found.ok_or_else(|| format!("nothing is known of `{path}`; submit with `efctl submit`, which reads it"))
+        found.ok_or_else(|| {
+            format!("the submission does not include the file `{path}`; submit with `efctl submit`, which reads it")
+        })
     }
 }

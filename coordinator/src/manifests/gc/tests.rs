@@ -20,7 +20,7 @@ enum Step {
     },
     /// The worker uploads one of the files.
     Upload,
-    /// The manifest is written. The following step, `Record`, records it in the log.
+    /// The manifest is written. The following step, `Record`, records it in the decision log.
     Put,
     Record,
     Abort,
@@ -31,7 +31,7 @@ enum Step {
     /// A savepoint copy of the latest checkpoint starts; `Unpin` ends it.
     Pin,
     Unpin,
-    /// A leader reads the log, for a sweep that it runs later.
+    /// A leader reads the retained checkpoints from the decision log, for a garbage collection that it runs later.
     Look,
     /// The leader's sweep deletes this many of the objects that it finds, and is then interrupted.
     Sweep {
@@ -67,7 +67,7 @@ struct InFlight {
 struct Model {
     objects: BTreeSet<String>,
     on_disk: BTreeMap<Epoch, Manifest>,
-    /// The completed checkpoints, as recorded in the log.
+    /// The completed checkpoints, as recorded in the decision log.
     completed: VecDeque<Epoch>,
     pinned: Vec<Epoch>,
     last_epoch: u64,
@@ -76,7 +76,7 @@ struct Model {
     confirmed: Vec<StateFile>,
     in_flight: Option<InFlight>,
     late: VecDeque<StateFile>,
-    /// A leader's possibly stale view of the log.
+    /// A leader's possibly stale view of the decision log.
     view: Option<(Vec<Manifest>, Epoch)>,
     keep: usize,
 }
@@ -123,7 +123,8 @@ impl Model {
                 let flight = self.in_flight.take().expect("just seen");
                 self.completed.push_back(flight.manifest.epoch);
                 self.confirmed = flight.manifest.files().cloned().collect();
-                // Retire in the same step, so that the retirement is in the log before any sweep acts on it.
+                // Drop old checkpoints from retention in the same step, so that this is in the decision log before any
+                // garbage collection acts on it.
                 while self.completed.len() > self.keep {
                     self.completed.pop_front();
                 }
@@ -211,7 +212,7 @@ proptest! {
     }
 }
 
-/// Checks the model itself: one that accepts everything would prove nothing.
+/// Checks that the test model detects faulty garbage collection: a model that accepts everything would prove nothing.
 #[test]
 fn model_catches_sweeps_that_break_one_rule_each() {
     let forgets_in_flight: Sweep = |retained, objects, on_disk, last| {

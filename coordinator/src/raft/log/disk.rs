@@ -37,8 +37,9 @@ const MANIFEST_BYTES: usize = 64 << 10;
 /// The file that holds the sequence number of the last synced write and its CRC-32, both big endian.
 const SYNCED: &str = "SYNCED";
 
+/// The RocksDB database that stores a Raft node's log, with the lock on its directory.
 pub struct RaftDatabase {
-    // Declared before the lock, so that it is closed first.
+    // The database is declared before the directory lock, so that it is closed before the lock is released.
     db: DB,
     note: File,
     directory: PathBuf,
@@ -88,7 +89,7 @@ impl RaftDatabase {
     fn note_synced(&self) {
         let number = self.db.latest_sequence_number().to_be_bytes();
         let content = [&number[..], &crc32fast::hash(&number).to_be_bytes()].concat();
-        // Ignore errors: an older value is still correct, and only detects slightly less damage.
+        // Ignore errors: an older sequence number in the `SYNCED` file is still correct, and only detects slightly less damage.
         let _ = self.note.write_all_at(&content, 0);
     }
 
@@ -162,7 +163,7 @@ fn damaged(directory: &Path, what: &dyn std::fmt::Display) -> Error {
     ))
 }
 
-/// Whether everything known to have been synced is readable despite the damage. Read-only.
+/// Whether a damaged write-ahead log still contains every write known to have been synced. Read-only.
 fn is_whole_as_synced(log: &Path) -> bool {
     let Some(synced) = read_note(&log.join(SYNCED)) else { return false };
     let (options, families) = options(log, DBRecoveryMode::PointInTime, false);

@@ -1,4 +1,4 @@
-//! One entry of the log. Key: its index, big endian, so that keys sort as the log does.
+//! The stored form of one Raft log entry. Key: its index, big endian, so that keys sort as the log does.
 //! Value: kind u8 (0: data), term u64, length of the context u32, context, data.
 
 use super::seal::{seal, unknown, unseal};

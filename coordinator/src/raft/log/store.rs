@@ -16,6 +16,7 @@ use rocksdb::WriteBatch;
 use std::path::Path;
 use std::sync::Arc;
 
+/// A Raft node's persistent log, which implements the `Storage` trait of raft-rs.
 pub struct RaftStorage {
     disk: RaftDatabase,
     hard_state: HardState,
@@ -125,7 +126,7 @@ impl RaftStorage {
     pub fn compact(&mut self, index: u64, state: &[u8]) -> Result<(), Error> {
         let (start, commit) = (self.terms.start(), self.hard_state.commit);
         if index <= start {
-            tracing::debug!(index, start, "a snapshot that is not newer than the one there is changes nothing");
+            tracing::debug!(index, start, "ignoring a snapshot that is not newer than the stored one");
             return Ok(());
         }
         assert!(index <= commit, "a state as of index {index}, but only {commit} is committed");
@@ -241,7 +242,8 @@ impl Storage for RaftStorage {
 
     fn snapshot(&self, request_index: u64, _: u64) -> raft::Result<Snapshot> {
         if self.terms.start() < request_index.max(1) {
-            // raft will ask again, and the consumer will eventually compact.
+            // No snapshot is available yet. raft-rs will ask again, and the log's consumer will eventually create one
+            // by compacting.
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
         self.read_snapshot().map_err(other)

@@ -460,7 +460,7 @@ fn changes_are_reported_at_most_once_per_second() {
     assert_eq!(reports(&settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 1_000)).len(), 1);
     let mut ticks = |seconds: std::ops::Range<u64>, rows: u64, free_bytes: u64| {
         leader.standing.backlogs.clear();
-        // The hourly rate falls while no rows arrive.
+        // The backlog's growth in rows per hour falls while no rows arrive.
         let backlog = rpc::SinkBacklog { rows, free_bytes, rows_per_hour: free_bytes, ..rpc::SinkBacklog::default() };
         leader.standing.backlogs.insert(JobId("a.s".into()), backlog);
         let actions =
@@ -576,7 +576,7 @@ fn reasons_and_losses_are_reported_immediately_and_counters_when_due() {
     assert_eq!(told(26, "disk", 8, &["late rows"]), report("disk", 8));
     assert_eq!(told(28, "", 8, &["late rows"]), report("", 8));
     assert_eq!(told(39, "", 81, &["late rows"]), report("", 81), "the interval is over");
-    // The job restarts, and its log's backlog is not known yet.
+    // The job restarts, and its backlog of unsent rows is not known yet.
     let job = &mut leader.jobs.get_mut("a.s").expect("it runs").0;
     (job.state, job.kept_losses) = ("RESTARTING".into(), None);
     let actions = settle(&mut reconciler, &mut leader, SiteReconcilerEvent::Tick, 41_000);

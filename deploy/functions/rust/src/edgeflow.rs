@@ -28,6 +28,7 @@ pub struct List {
     columns: u32,
 }
 
+/// One column in the module's memory: the addresses of its values, its string offsets and its validity bytes.
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub struct Column {
@@ -463,7 +464,7 @@ tuple!(A 0, B 1, C 2, D 3, E 4, F 5);
 tuple!(A 0, B 1, C 2, D 3, E 4, F 5, G 6);
 tuple!(A 0, B 1, C 2, D 3, E 4, F 5, G 6, H 7);
 
-/// Maps each type of a tuple to one column.
+/// Maps any type to [`Column`], so that a macro can declare one column for each type of a tuple.
 pub trait Keeps {
     type Column: Copy;
 }

@@ -14,7 +14,7 @@ use ef_proto::wire::generated::control::SiteJob;
 /// A connected site is expected to start stopping its part of a job within this time.
 const HEED_MS: u64 = 30_000;
 
-/// Minimum interval between the checkpoints that stopping sites wait for.
+/// Minimum interval between the checkpoints taken for a stopping job, which its sites wait for before they finish.
 const CHECKPOINT_PAUSE_MS: u64 = 200;
 
 impl LeaderCore {
@@ -62,7 +62,7 @@ impl LeaderCore {
 
     /// The sites that are still sending rows of a stopping job, and whether each is offline. A connected site whose
     /// part keeps running, or that has no part, is only awaited for [`HEED_MS`], because older versions do not support
-    /// this way of stopping.
+    /// sending their remaining rows and then stopping.
     pub(in super::super) fn sending(&self, job: &JobRecord, now: u64) -> Vec<(&str, bool)> {
         let (Some((_, part)), Some(stopping)) = (job.offered(), &job.stopping) else { return Vec::new() };
         if stopping.alone {
@@ -93,7 +93,7 @@ impl LeaderCore {
         let offline: Vec<&str> = sending.iter().filter(|(_, offline)| *offline).map(|(name, _)| *name).collect();
         let (waits, is_sent) = (!sending.is_empty(), offline.len() < sending.len());
         let reason = match offline.is_empty() {
-            true => "sites send what they have read".to_string(),
+            true => "the sites are sending the rows that they have read".to_string(),
             false => format!("waits for sites that are offline: {}; `efctl stop --force` does not", named(&offline)),
         };
         let Some(run) = self.runs.get_mut(job) else { return };

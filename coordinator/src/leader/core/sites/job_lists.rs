@@ -36,7 +36,7 @@ impl LeaderCore {
             let is_same = told.revision == reported.revision && !has_ended(&reported.state);
             is_same.then_some(SiteRevision { drain: !told.stop && !told.hold, ..told })
         };
-        // A site whose new labels no longer match the part first drains the rows that it has read.
+        // A site whose new labels no longer match its part of a job first sends the rows that it has already read.
         let (mut left, mut ended) = (BTreeMap::new(), BTreeSet::new());
         for reported in unwanted {
             match leaves(reported) {
@@ -58,7 +58,8 @@ impl LeaderCore {
         let of = |job: &&JobRecord| job.offered().is_some_and(|(number, part)| number == revision && part.job.0 == id);
         let missing = || Error::new(ErrorCode::NotFound, format!("job `{id}` no longer has revision {revision}"));
         let job = self.meta.jobs.values().find(of).ok_or_else(missing)?;
-        // The coordinator that received the SQL from its author has already checked state compatibility.
+        // Allow dropping state at the site: the coordinator that the user submitted the SQL to has already checked
+        // state compatibility.
         let request = SubmitRequest { allow_non_restored_state: true, ..request_of(job, job.settled())? };
         Ok(SiteText { job: id, revision, request: Some(request) })
     }

@@ -47,7 +47,7 @@ impl LeaderCore {
             free_bytes: remembered.map(|site| site.free_bytes).unwrap_or_default(),
             sites: remembered.map(|site| site.sites.clone()).unwrap_or_default(),
         };
-        // True for the known process, or for the next start on the same machine.
+        // True if the site is the process that is already known, or its next start on the same machine; false for a clone.
         let follows = remembered.is_none_or(|site| site.boot == boot || site.boot == before);
         let known = self.sites.known.entry(name.clone()).or_insert_with(|| KnownSite {
             site: site.clone(),
@@ -69,7 +69,7 @@ impl LeaderCore {
         known.refused_ms = None;
         (known.site, known.linked_ms, known.seen_ms, known.sent) = (site.clone(), now, now, None);
         if let Some(old) = known.link.replace(link) {
-            let told = Err(Error::new(ErrorCode::Unavailable, "the site has dialled again"));
+            let told = Err(Error::new(ErrorCode::Unavailable, "the site has reconnected on a new stream"));
             self.out.push(LeaderEffect::Tell { link: old, told });
         }
         if self.meta.sites.get(&name) != Some(&site) {
@@ -88,7 +88,7 @@ impl LeaderCore {
         now: u64,
     ) -> Result<()> {
         let known = self.sites.known.get_mut(name).filter(|known| known.link.as_ref() == Some(link));
-        let known = known.ok_or_else(|| Error::new(ErrorCode::Conflict, "the site has dialled again"))?;
+        let known = known.ok_or_else(|| Error::new(ErrorCode::Conflict, "the site has reconnected on a new stream"))?;
         let below: BTreeSet<Tier> = state.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();
         let sites = match state.below.take() {
             Some(reported) => sites_below(name, known.site.tier, reported),
@@ -186,8 +186,8 @@ impl LeaderCore {
     }
 }
 
-/// The fields of a report whose changes are logged immediately. Its counters are only logged hourly, and when the site
-/// disconnects.
+/// The fields of a site's job report whose changes are written to the decision log immediately. The counters are only
+/// written hourly, and when the site disconnects.
 fn stage(part: &SiteJob) -> (&str, u32, &str) {
     (&part.job, part.revision, &part.state)
 }

@@ -59,7 +59,7 @@ fn job_that_ends_waits_for_what_its_sites_have_read() {
             assert_eq!(stops(&cluster), over, "{state}: {:#?}", cluster.transcript);
             assert!(over || cluster.lines("trigger").len() > checkpoints, "the site's rows wait for checkpoints");
         }
-        // One site is offline, and one runs a version that does not support this way of stopping.
+        // One site is offline, and one runs an older version that cannot send its remaining rows and then stop.
         for force in [true, false] {
             let (mut cluster, gateway, job) = stopped(force);
             gateway.hang_up(&mut cluster);
@@ -89,7 +89,7 @@ fn job_that_ends_waits_for_what_its_sites_have_read() {
 fn site_parts_resume_in_the_first_job_started_from_the_savepoint() {
     let (mut cluster, gateway, job, savepoint) = saved();
     let again = || SubmitRequest { from_savepoint: savepoint.clone(), ..text(OTHER) };
-    // A successor job that ends before its first checkpoint changes nothing at the sites.
+    // A job that starts from the savepoint and ends before its first checkpoint changes nothing at the sites.
     let first = submit(&mut cluster, again()).expect("it starts").job;
     assert_eq!(cluster.cut.take().expect("divided").job, job, "its streams keep their names");
     assert_eq!(cluster.job(&first).above(), None);
@@ -100,7 +100,7 @@ fn site_parts_resume_in_the_first_job_started_from_the_savepoint() {
     answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: first, dry_run: false })).expect("cancelled");
     assert_eq!(held(&gateway), [(job.clone(), 1, true)]);
 
-    // The job's last checkpoint works as well as the savepoint.
+    // A job can take over the parts at sites from the last checkpoint just as from the savepoint.
     let newest = checkpoint_path(cluster.job(&job), cluster.job(&job).newest().expect("its last").epoch);
     let directory = newest.trim_end_matches("/manifest").to_string();
     for from_savepoint in [newest, directory] {

@@ -115,7 +115,7 @@ fn new_revision_starts_from_a_checkpoint_and_is_final_after_its_first() {
 
 #[test]
 fn revision_that_fails_before_its_first_checkpoint_is_rolled_back() {
-    // This also applies to a job whose restart strategy forbids restarts.
+    // A failing new revision is also rolled back in a job whose restart strategy forbids restarts.
     for settings in ["", "SET 'restart-strategy.type' = 'none';"] {
         let mut cluster = running(&[("w1", 2), ("w2", 2)]);
         let text = format!("{settings}{OTHER}");
@@ -139,7 +139,7 @@ fn lost_worker_does_not_cause_a_rollback() {
     let mut cluster = running(&[("w1", 4), ("w2", 4)]);
     replace(&mut cluster, OTHER);
     let lost = if cluster.places(0).contains("w1") { "w1" } else { "w2" };
-    // The other workers' tasks notice the loss first.
+    // The other workers' tasks notice the lost worker before the leader does.
     cluster.fails(lost, 0, "the channel from w3 broke");
     cluster.kill(lost);
     cluster.dial(lost);
@@ -413,7 +413,7 @@ fn stop_and_cancel_overtake_a_replacement() {
         let id = ask(&mut cluster, request(LESS));
         assert_eq!(cluster.replies[&id].as_ref().expect_err("too late").code, ErrorCode::Conflict);
     }
-    // During the trial, the previous revision finishes the job if the new one cannot.
+    // If the new revision fails before its first checkpoint, the previous revision finishes the job.
     let mut cluster = running(&[("w1", 4)]);
     replace(&mut cluster, OTHER);
     cluster.ask(LeaderRequest::StopJob(StopJobRequest { job: "j".into(), ..StopJobRequest::default() }));

@@ -1,5 +1,5 @@
-//! A scripted cluster around the leader's state machine. The log and the store respond immediately unless the test
-//! pauses them, workers do what the test specifies, and time only advances explicitly. Everything that happens is
+//! A scripted cluster around the leader's state machine. The decision log and the store respond immediately unless the
+//! test pauses them, workers do what the test specifies, and time only advances explicitly. Everything that happens is
 //! recorded in order, as lines of text.
 
 use super::super::{LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, ProposalId, RequestId};
@@ -60,6 +60,7 @@ pub fn plan_of(sql: &str, parallelism: u32, overrides: &[(&str, u32)]) -> Plan {
     make(overrides.iter().map(|(name, parallelism)| (id(name), *parallelism)).collect())
 }
 
+/// A fake worker whose responses to the leader the test controls.
 #[derive(Default)]
 pub struct ScriptedWorker {
     pub session: Option<SessionId>,
@@ -81,6 +82,7 @@ pub struct ScriptedWorker {
 
 const STEP_MS: u64 = 250;
 
+/// A test harness: the leader's state machine with a fake decision log, store, workers and clock.
 pub struct ScriptedCluster {
     pub core: LeaderCore,
     pub now: u64,
@@ -90,8 +92,8 @@ pub struct ScriptedCluster {
     log_is_paused: bool,
     proposed: VecDeque<(ProposalId, MetaCommand)>,
     store_is_paused: bool,
-    /// The results of the next sweeps: the number of deleted objects, or None if the store is unreachable. Once it is
-    /// empty, sweeps delete nothing.
+    /// The results of the next garbage collections (sweeps): the number of deleted objects, or None if the store is
+    /// unreachable. Once the queue is empty, they delete nothing.
     pub sweeps: VecDeque<Option<usize>>,
     puts: VecDeque<(JobId, Arc<Manifest>)>,
     pub store: BTreeMap<(JobId, Epoch), Arc<Manifest>>,
@@ -291,7 +293,7 @@ impl ScriptedCluster {
         self.log_is_paused = true;
     }
 
-    /// Resumes the log and commits everything that was proposed.
+    /// Resumes the decision log and commits everything that was proposed.
     pub fn start_log(&mut self) {
         self.log_is_paused = false;
         self.log_once();
@@ -580,7 +582,7 @@ impl ScriptedWorker {
     }
 }
 
-/// The tier split of a job that has a table in the lowest available tier.
+/// The split across tiers for a job that has a table in the lowest available tier.
 fn part(cut: &JobPartSpec) -> TierSplit {
     let place = PlacementConstraint {
         tier: cut.tiers.first().copied().filter(|tier| *tier < cut.here),

@@ -37,7 +37,7 @@ fn site_is_remembered_and_a_newer_stream_replaces_the_older() {
     old.dial(&mut cluster).expect("welcome");
     let mut new = ScriptedSite::new("plant-a", "gateway", 2, 1);
     new.dial(&mut cluster).expect("it has begun anew");
-    assert!(old.told.borrow().as_ref().is_err_and(|error| error.message.contains("dialled again")));
+    assert!(old.told.borrow().as_ref().is_err_and(|error| error.message.contains("reconnected on a new stream")));
     assert_eq!(old.reports_event(&mut cluster, SiteState::default()).expect_err("replaced").code, ErrorCode::Conflict);
     old.hang_up(&mut cluster);
     assert_eq!(sites(&mut cluster)[0].state, "CONNECTED");
