@@ -18,7 +18,7 @@ pub enum AlignmentStep {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
-    /// No alignment is in progress.
+    /// No barrier alignment is in progress.
     Open,
     /// Waiting for `epoch` on the channels that are not yet blocked.
     Aligning { epoch: Epoch, blocked: Vec<bool> },

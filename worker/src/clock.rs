@@ -49,7 +49,7 @@ fn wall_ns() -> i64 {
     now.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as i64)
 }
 
-/// The forward-only rule as pure state, without access to a clock.
+/// The state and arithmetic that keep the clock from going backwards, without access to a real clock.
 struct ForwardOnlyState {
     elapsed_ns: i64,
     now_ns: i64,

@@ -11,18 +11,20 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Upper limit for the default `worker.memory`, which is half of the machine's memory. It is lower for 32-bit processes
+/// Upper limit for the default `worker.memory`. That default is half of the machine's memory. It is lower for 32-bit processes
 /// because of their address space.
 pub const MEMORY_BYTES_MAX_DEFAULT: u64 = if usize::BITS == 32 { 1 << 30 } else { 4 << 30 };
 
 /// Bytes that may be queued on one channel between two tasks before the sender blocks.
 pub const CHANNEL_CREDIT_BYTES: usize = 4 << 20;
 
+/// A worker's resources, directories and site, as its deployments need them.
 #[derive(Clone, Debug)]
 pub struct WorkerConfig {
-    /// Memory budget for state: hot tables, RocksDB's caches and memtables. Excludes code, Arrow batches in flight and libraries.
+    /// Memory budget for state: the operators' in-memory tables, and RocksDB's caches and memtables. Excludes code,
+    /// Arrow batches in flight and libraries.
     pub memory_bytes: u64,
-    /// The number of slots. Memory is divided equally among them, and a deployment gets the share of its slots.
+    /// The number of task slots. Memory is divided equally among them, and a deployment gets the share of its slots.
     pub slots: u32,
     /// Scratch directory private to this process: live RocksDB directories and staged snapshots. Wiped at startup.
     pub work_dir: PathBuf,
@@ -32,7 +34,7 @@ pub struct WorkerConfig {
     pub secrets: SecretResolver,
     /// Directory for connector data that survives deployments and process restarts. None: nothing is persisted.
     pub durable_dir: Option<PathBuf>,
-    /// The budget of the disk that holds the worker's directories.
+    /// The free-space budget of the disk that holds the worker's directories.
     pub room: DiskBudget,
     /// Whether checkpoints outlive this process, so that another process can resume its jobs.
     pub resumable: bool,
@@ -40,13 +42,14 @@ pub struct WorkerConfig {
     pub bugs: PlantedWorkerBugs,
 }
 
+/// Where a job keeps its keyed state, as selected by `'state.backend'`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StateBackendKind {
     Memory,
     RocksDb,
 }
 
-/// `SET 'state.backend'` of a job; memory unless set.
+/// Returns the state backend that a job selects with `SET 'state.backend'`. The default is memory.
 pub fn backend(config: &BTreeMap<String, String>) -> Result<StateBackendKind, Error> {
     match config.get("state.backend").map(String::as_str) {
         None | Some("memory" | "hashmap") => Ok(StateBackendKind::Memory),
@@ -71,8 +74,9 @@ pub fn data_dir(root: bool, variable: impl Fn(&str) -> Option<OsString>) -> Resu
         true => Some("/var/lib".into()),
         false => directory("XDG_STATE_HOME").or_else(|| directory("HOME").map(|home| home.join(".local/state"))),
     };
-    let state =
-        state.ok_or_else(|| Error::invalid("there is no HOME to keep data in; set a directory with --data-dir DIR"))?;
+    let state = state.ok_or_else(|| {
+        Error::invalid("HOME is not set, so there is no default data directory; set one with --data-dir DIR")
+    })?;
     Ok(state.join("edgeflow/worker"))
 }
 
@@ -82,9 +86,9 @@ pub fn check_data_listen(listen: SocketAddr, insecure: bool) -> Result<(), Error
         return Ok(());
     }
     Err(Error::invalid(format!(
-        "--data-listen {listen}: other machines reach it, and what workers send each other is neither encrypted nor \
-         authenticated; join the cluster with --join TOKEN, give --insecure if the network is trusted, or listen on \
-         127.0.0.1"
+        "--data-listen {listen}: this address is reachable from other machines, and traffic between workers \
+         is neither encrypted nor authenticated; join the cluster with --join TOKEN, give --insecure if the \
+         network is trusted, or listen on 127.0.0.1"
     )))
 }
 
@@ -92,8 +96,8 @@ pub fn check_data_listen(listen: SocketAddr, insecure: bool) -> Result<(), Error
 pub fn data_address(given: Option<&str>, listens: SocketAddr) -> Result<String, Error> {
     match given {
         None if listens.ip().is_unspecified() => Err(Error::invalid(format!(
-            "--data-listen {listens} is every address of this machine; set the one that other workers \
-             connect to with --data-address HOST:PORT"
+            "--data-listen {listens} is a wildcard address; set the address that other workers connect to \
+             with --data-address HOST:PORT"
         ))),
         None => Ok(listens.to_string()),
         Some(given) => {

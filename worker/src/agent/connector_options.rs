@@ -185,7 +185,7 @@ mod tests {
             let SourceConnector::Filesystem(files) = &source.connector else { panic!("{source:?}") };
             assert_eq!(files.path, format!("/in/{value}/x"));
         }
-        // For this option, the connector resolves secrets itself.
+        // The connector resolves the secrets in this option itself, so they are not substituted here.
         let broker = [
             ("connector", "mqtt"),
             ("url", "mqtts://b"),

@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug)]
 pub struct WorkerDataDir {
-    /// None if the worker's id and term are not persisted.
+    /// The data directory's path. None if the worker's id and the coordinator's term are not persisted.
     directory: Option<PathBuf>,
     /// The parent of the deployments' work directories.
     pub work: PathBuf,
-    /// Directory for connector data that outlives deployments and this process. Created on first use.
+    /// Directory for the connector data that outlives deployments and this process. Created on first use.
     pub durable: Option<PathBuf>,
-    /// The budget of the disk that holds both `work` and `durable`.
+    /// The free-space budget of the disk that holds both `work` and `durable`.
     pub room: DiskBudget,
     /// The directory lock, held for the lifetime of the process.
     _lock: Option<FileLock>,
@@ -49,7 +49,8 @@ impl WorkerDataDir {
         Ok(WorkerDataDir { directory: Some(directory.to_path_buf()), work, durable, room, _lock: Some(lock) })
     }
 
-    /// For an embedded worker that lives only as long as its coordinator. No other process may use the directories.
+    /// Creates a data directory without a lock or a stored id, for an embedded worker that lives only as long as its
+    /// coordinator. No other process may use the directories.
     pub fn passing(work: PathBuf, durable: Option<PathBuf>) -> WorkerDataDir {
         let room = DiskBudget::on(&work, None);
         WorkerDataDir { directory: None, work, durable, room, _lock: None }
@@ -66,13 +67,13 @@ impl WorkerDataDir {
             check_id(&id).map_err(|e| Error::corrupt(format!("the file `id` of the data directory: {e}")))?;
             return Ok(WorkerId(id));
         }
-        // The keys of the standard library's hasher are random for every process.
+        // The generated id differs between processes, because `nonce` uses the standard library's randomly keyed hasher.
         let id = proposed.unwrap_or_else(|| format!("worker-{:012x}", nonce() >> 16));
         self.write("id", &id)?;
         Ok(WorkerId(id))
     }
 
-    /// The highest stored term, or 0 if none is stored.
+    /// The highest coordinator term that this worker has stored, or 0 if none is stored.
     pub fn term(&self) -> Result<u64> {
         let Some(text) = self.read("term")? else { return Ok(0) };
         text.parse().map_err(|_| {
@@ -82,7 +83,7 @@ impl WorkerDataDir {
         })
     }
 
-    /// Stores the term durably: on return it survives a crash and a power loss.
+    /// Stores the coordinator's term durably: on return it survives a crash and a power loss.
     pub fn keep_term(&self, term: u64) -> Result<()> {
         self.write("term", &term.to_string())
     }

@@ -48,7 +48,7 @@ pub(super) struct DeploymentContext {
     pub exchange: Option<Arc<NetworkExchange>>,
     pub bridges: BridgeRegistry,
     pub events: TaskEventSender,
-    /// Set if the job will not resume after this deployment; see `SubtaskContext::last`.
+    /// Set if the job will not resume after this deployment, so that this is its last one; see `SubtaskContext::last`.
     pub last: Arc<AtomicBool>,
 }
 
@@ -67,7 +67,7 @@ pub(super) struct StartedTask {
     pub control: TaskControlHandle,
     /// The operator subtasks that the task runs.
     pub subtasks: Vec<SubtaskId>,
-    /// Metrics of the first subtask, where the task's time is recorded.
+    /// Metrics of the task's first operator subtask, in which the whole task's time is recorded.
     pub metrics: Arc<OperatorMetrics>,
 }
 
@@ -83,7 +83,8 @@ pub(super) async fn deploy(
     if let (None, Some(what)) = (&command.restore, full_disk_notice::startup_notice(&plan)) {
         tracing::info!("{what}");
     }
-    // Register the channels first: other workers may connect long before the state is downloaded.
+    // Register the input channels before downloading state, because other workers may connect to them long before the
+    // download ends.
     let (wiring, registration) = TaskWiring::new(&with, &plan, command.placement.clone()).map_err(nowhere)?;
     let modules = plan.modules.clone();
     let modules = tokio::task::spawn_blocking(move || LoadedModules::load(&modules)).await;
@@ -123,7 +124,7 @@ pub(super) async fn deploy(
     Ok((started, metered, models))
 }
 
-/// Boxed because the compiler cannot prove that the future is `Send` through the streams in `download`.
+/// Wraps `download` in a boxed future, because the compiler cannot otherwise prove that a future with its streams is `Send`.
 fn download_boxed(
     root: StoreRoot,
     old: SubtaskState,
@@ -132,7 +133,8 @@ fn download_boxed(
     Box::pin(async move { download(&root, old, directory).await })
 }
 
-/// Pairs each new subtask on this worker with each old subtask whose key groups it takes over.
+/// Lists the checkpointed state to download: pairs each subtask on this worker with each checkpointed subtask whose key
+/// groups it takes over.
 fn to_download(command: &DeployRequest, plan: &Plan, wiring: &TaskWiring) -> Vec<(SubtaskId, SubtaskState)> {
     let mut wanted = Vec::new();
     for state in command.restore.iter().flat_map(|manifest| &manifest.operators) {
@@ -142,7 +144,8 @@ fn to_download(command: &DeployRequest, plan: &Plan, wiring: &TaskWiring) -> Vec
         for subtask in subtasks.filter(|subtask| wiring.is_here(*subtask)) {
             let range = range_of(subtask.index, op.parallelism, plan.max_parallelism);
             let old = state.subtasks.iter().filter(|old| match is_sink {
-                // Unpublished rows belong to the subtask that wrote them or, after rescaling, to the subtask that replaces it.
+                // A sink's state files hold rows that it has not published. They go to the subtask that wrote them or,
+                // after rescaling, to the subtask that replaces it.
                 true => !old.keyed.is_empty() && old.index % op.parallelism == subtask.index,
                 false => overlaps(&old.key_groups, &range),
             });
@@ -179,7 +182,7 @@ struct Builder<'a> {
     /// The number of completed checkpoints that the job retains.
     retained: usize,
     metered: Vec<LabelledMetrics>,
-    /// Stall reasons of subtasks whose connector is open but whose metrics are not created yet.
+    /// The reasons why each subtask is stalled, held here from when its connector is opened until its metrics are created.
     stall_reasons: HashMap<SubtaskId, StallReasons>,
     /// The remote output channels of the task that is being built.
     outlets: Vec<Arc<RemoteSendQueue>>,
@@ -341,13 +344,13 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Creates an empty set of stall reasons for a subtask.
+    /// Creates the empty set in which a subtask records why it is stalled.
     fn no_stall_reasons(&self) -> StallReasons {
         StallReasons::new(self.with.clock.clone(), self.values.hidden())
     }
 
     fn meter(&mut self, op: &PlanOperator, subtask: SubtaskId) -> Arc<OperatorMetrics> {
-        // A subtask without a connector can stall too, when its state is uploaded.
+        // A subtask without a connector also needs stall reasons, because the upload of its state can stall.
         let stall_reasons = self.stall_reasons.remove(&subtask).unwrap_or_else(|| self.no_stall_reasons());
         let metrics = OperatorMetrics::with(stall_reasons);
         let role = match &op.kind {
@@ -377,7 +380,7 @@ impl<'a> Builder<'a> {
         let mut positions = self.positions(op.id);
         let (mut parked, mut others) = (ParkedLateRows::default(), ParkedLateRows::default());
         for blob in &mut positions {
-            // Subtask 0 takes over all parked rows from the checkpoint.
+            // Subtask 0 takes over all late rows that the source was holding back ("parked") at the checkpoint.
             let into = if subtask.index == 0 { &mut parked } else { &mut others };
             into.take(blob, &op.schema.to_arrow())?;
         }
@@ -458,7 +461,7 @@ impl<'a> Builder<'a> {
                 let restored = self.inherited(op, subtask, &key_groups, restored).map_err(named)?;
                 store = self.stores.create(subtask, key_groups, restored).map_err(named)?;
             }
-            // A subtask that had already finished has an empty blob.
+            // Skip empty checkpoint blobs, which come from subtasks that had already finished.
             let blobs: Vec<Vec<u8>> = blobs.into_iter().filter(|blob| !blob.is_empty()).collect();
             operator.restore(store.as_mut(), &blobs).map_err(named)?;
             OperatorOrSink::Operator(operator)
@@ -538,7 +541,7 @@ fn keyed_here(plan: &Plan, is_here: impl Fn(SubtaskId) -> bool) -> usize {
     subtasks.filter(|subtask| is_here(*subtask)).count()
 }
 
-/// The share of the worker's memory for `slots` of its `of` slots.
+/// The share of `memory_bytes` for a deployment that uses `slots` task slots, on a worker with `of` slots in total.
 fn share(memory_bytes: u64, slots: u32, of: u32) -> u64 {
     let of = of.max(1);
     (u128::from(memory_bytes) * u128::from(slots.clamp(1, of)) / u128::from(of)) as u64

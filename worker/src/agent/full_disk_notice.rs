@@ -1,5 +1,5 @@
-//! Describes at startup what a site's job will do when the disk buffer for its rows to the cloud is full. Once it is
-//! full, the notice would come too late.
+//! Describes at startup what a site's job will do when the disk buffer for its rows to the cloud is full. The notice is
+//! logged in advance, because it would be too late to act on once the buffer is full.
 
 use ef_proto::connector::SinkConnector;
 use ef_proto::plan::{OperatorKind, Plan, Sink};

@@ -1,5 +1,6 @@
-//! The worker's main loop: passes commands from the link to the session, the session's actions to the agents, and the
-//! agents' events back. The session holds the rules; this module does their I/O: stream, disk and clock.
+//! The worker's main loop (the host). It passes commands from the coordinator connection (`link`) to the session state
+//! machine, the session's actions to the deployments' agents, and the agents' events back. The session holds the
+//! protocol rules; this module does their I/O: stream, disk and clock.
 //!
 //! No queue blocks on another: an agent whose mailbox is full is dropped, and reports are taken from the session only
 //! when the stream has capacity for them.
@@ -44,11 +45,13 @@ const GOODBYE: Duration = Duration::from_millis(300);
 /// Lower bound on the heartbeat interval that a coordinator may request, because heartbeats cost CPU time.
 const HEARTBEAT_MIN_MS: u64 = 50;
 
-/// Size limit for the sampled rows of all tables in one heartbeat. It is divided by at least `SAMPLES_USUAL` tables.
+/// Size limit for the sample rows of all tables in one heartbeat. The tables share it equally, and none gets more than
+/// `1 / SAMPLES_USUAL` of it.
 const SAMPLE_BYTES_MAX: usize = 1 << 20;
 const SAMPLES_USUAL: usize = 8;
 
-/// Each distinct connection error is logged once until the coordinator is back. At most this many are remembered.
+/// The maximum number of connection errors to remember, so that each distinct error is logged only once until the
+/// coordinator is reachable again.
 const LOGGED_ERRORS_MAX: usize = 64;
 
 /// A worker's identity and resources, from which its main loop is started.
@@ -58,16 +61,16 @@ pub struct WorkerHost {
     pub identity: WorkerHello,
     pub coordinator: CoordinatorEndpoint,
     pub clock: Arc<ForwardOnlyClock>,
-    /// The tasks' view of `clock`.
+    /// The same clock as `clock`, in the form in which tasks read processing time.
     pub task_clock: task::ProcessingTimeClock,
     pub logs: LogBufferLayer,
-    /// Listens at the identity's data address. None: there are no other workers.
+    /// The network exchange, which listens at this worker's data address. None if there are no other workers.
     pub exchange: Option<Arc<NetworkExchange>>,
     pub secrets: SecretResolver,
     pub bridges: BridgeRegistry,
     /// Whether checkpoints outlive this process.
     pub resumable: bool,
-    /// Receives the tasks' metrics if this process displays them itself.
+    /// Where the tasks' metrics are shared, if this process displays them itself instead of only sending them to the coordinator.
     pub seen: Option<SharedTaskMetrics>,
     pub bugs: PlantedWorkerBugs,
 }
@@ -148,13 +151,14 @@ async fn reserve_report(reports: Option<Reports>) -> Option<ReportPermit> {
 
 /// The host's handle to a running agent.
 struct RunningAgent {
-    /// Distinguishes this agent from an earlier agent of the same deployment.
+    /// A sequence number that distinguishes this agent from an earlier agent of the same deployment.
     number: u64,
     commands: mpsc::Sender<AgentCommand>,
     metered: Arc<Mutex<Vec<LabelledMetrics>>>,
 }
 
-/// An event from the agent with this number. None means that the agent has ended.
+/// An event from a deployment's agent: the agent's sequence number, its deployment and its report. No report means that
+/// the agent has ended.
 type AgentEvent = (u64, DeploymentId, Option<rpc::DeploymentReport>);
 
 struct HostLoop<'a> {
@@ -169,12 +173,12 @@ struct HostLoop<'a> {
     started: u64,
     events: mpsc::Sender<AgentEvent>,
     line: Option<ReportStream>,
-    /// Whether this worker closed the stream itself and already logged the reason.
+    /// Whether this worker itself closed the stream to the coordinator, and so has already logged the reason.
     hung_up: bool,
     heartbeat: Duration,
-    /// When the next heartbeat is due. None before the `Welcome`.
+    /// When the next heartbeat is due. None until the coordinator has sent its `Welcome`.
     heartbeat_at: Option<Instant>,
-    /// CPU seconds, and when they were read.
+    /// The CPU seconds that the process had used at the last measurement, and the time of that measurement.
     used: (f64, u64),
     logged_errors: BTreeSet<String>,
     seen: Option<SharedTaskMetrics>,
@@ -225,7 +229,7 @@ impl<'a> HostLoop<'a> {
         (run, host.coordinator)
     }
 
-    /// Steps the session and executes its actions in order.
+    /// Passes an event to the session state machine and executes the resulting actions in order.
     async fn step(&mut self, event: session::Event) {
         let mut actions = VecDeque::from(self.session.step(event, self.clock.steady_ms()));
         while let Some(action) = actions.pop_front() {
@@ -343,7 +347,7 @@ impl<'a> HostLoop<'a> {
         }
     }
 
-    /// Returns the stream's sender if reports are pending and the stream is open.
+    /// Returns the sender of the stream to the coordinator, if reports are pending and the stream is open.
     fn waiting_reports(&self) -> Option<Reports> {
         self.line.as_ref().filter(|_| self.session.has_reports()).map(|line| line.reports.clone())
     }
@@ -355,7 +359,7 @@ impl<'a> HostLoop<'a> {
                     permit.send(report);
                 }
             }
-            // The stream is closed; the link will report the reason.
+            // The stream to the coordinator is closed; the connection task (`link`) will report the reason.
             None => {
                 self.line = None;
                 self.step(session::Event::Disconnected).await;
@@ -425,7 +429,7 @@ impl<'a> HostLoop<'a> {
                     return;
                 }
             }
-            // Send errors are ignored: the host has already stopped.
+            // A send error only means that the worker's main loop has already stopped, so it is ignored.
             let _ = events.send((number, of, None)).await;
         });
         let (commands, metered) = (agent.commands, agent.metered);
@@ -449,7 +453,7 @@ impl<'a> HostLoop<'a> {
     }
 
     fn drop_agent(&mut self, id: &DeploymentId) {
-        // The agent is absent if it was lost and therefore already dropped.
+        // The deployment has no entry in `agents` if its agent ended unexpectedly and was dropped then.
         if self.agents.contains_key(id) {
             // Send the final metrics now: the job may end before the next heartbeat.
             self.heartbeat();
@@ -460,9 +464,10 @@ impl<'a> HostLoop<'a> {
 
     async fn agent(&mut self, (number, deployment, event): AgentEvent) {
         if self.agents.get(&deployment).is_none_or(|agent| agent.number != number) {
-            return; // a late event from a dropped agent
+            return; // Ignore a late event from an agent that was already dropped.
         }
-        // A process that displays the metrics itself also reports the failures itself.
+        // Log the failure, unless this process displays the tasks' metrics itself: such a process also reports failures
+        // to the user.
         if let Some(rpc::DeploymentReport::Failed { error, .. }) = &event
             && self.seen.is_none()
         {
@@ -492,7 +497,7 @@ impl<'a> HostLoop<'a> {
                 }
             }
         };
-        // On timeout, the coordinator detects the shutdown by the missing heartbeats.
+        // A timeout is ignored: the coordinator then detects the shutdown by the missing heartbeats.
         let _ = timeout(GOODBYE, words).await;
         drop(hangup);
     }

@@ -1,5 +1,6 @@
 //! The connection to the coordinator: tries its addresses in turn, indefinitely, and carries one session stream at a
-//! time. It holds no protocol rules: the host decides what is sent. A coordinator in the same process is reached
+//! time. It holds no protocol rules: the worker's main loop (`host`) decides what is sent. A coordinator in the same
+//! process is reached
 //! through channels instead. When the worker's certificate is replaced, the session restarts on a connection with the
 //! new one.
 //!
@@ -27,8 +28,8 @@ use tonic::Status;
 use tonic::transport::Endpoint;
 
 const CONNECT: Duration = Duration::from_secs(2);
-/// On a link saturated with rows, the keepalive response may take seconds. Interval plus timeout are just below the
-/// coordinator's default heartbeat timeout, after which the worker counts as lost anyway.
+/// The keepalive interval. On a network link saturated with rows, the response may take seconds. Interval plus timeout
+/// are just below the coordinator's default heartbeat timeout, after which the worker counts as lost anyway.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(2);
 const KEEPALIVE_ANSWER: Duration = Duration::from_secs(7);
 
@@ -38,14 +39,14 @@ const WELCOME: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Capacity of the report queue. Reports that do not fit wait in the session's state.
+/// Capacity of the queue of reports to the coordinator. Reports that do not fit wait in the session state machine.
 const REPORTS: usize = 32;
 
-/// Capacity of the queue of commands for the host.
+/// Capacity of the queue of coordinator commands for the worker's main loop.
 const ORDERS: usize = 32;
 
-/// Capacity of the in-process command queue. The leader never waits for a worker, so this exceeds what one worker's
-/// deployments ever need.
+/// Capacity of the command queue from a coordinator in the same process. The coordinator never waits for free space in
+/// it, so it is larger than one worker's deployments ever need.
 const ORDERS_HERE: usize = 1024;
 
 /// Size limit of a command. A deploy command contains a plan and the manifest to restore from.
@@ -53,21 +54,22 @@ const ORDER_BYTES_MAX: usize = 256 << 20;
 
 /// How the worker reaches the coordinator.
 pub enum CoordinatorEndpoint {
-    /// At these validated URLs, without TLS.
+    /// The coordinator is at these validated URLs, and is reached without TLS.
     At(Vec<String>),
-    /// At these URLs over TLS, authenticated as this cluster member.
+    /// The coordinator is at these URLs, and is reached over TLS with this cluster member's credentials.
     Known(Vec<String>, MemberHandle),
-    /// In this process; each new session is sent to this channel.
+    /// The coordinator is in this process; each new session is sent to it on this channel.
     Here(mpsc::Sender<InProcessSession>),
 }
 
-/// The coordinator's end of a session in one process. Dropping `orders` ends it.
+/// The coordinator's end of a session with a worker in the same process. Dropping `orders` ends the session.
 pub struct InProcessSession {
     /// The worker's reports, starting with a `Hello`.
     pub reports: mpsc::Receiver<WorkerMessage>,
     pub orders: mpsc::Sender<CoordinatorMessage>,
 }
 
+/// An event on the connection to the coordinator, delivered to the worker's main loop.
 pub(super) enum CoordinatorLinkEvent {
     /// A stream was opened. The first report on it must be a `Hello`.
     Open(ReportStream),
@@ -81,7 +83,7 @@ pub(super) enum CoordinatorLinkEvent {
     },
 }
 
-/// The sending end of a session stream. Dropping it closes the stream.
+/// The worker's end of the stream on which it sends reports to the coordinator. Dropping it closes the stream.
 pub(super) struct ReportStream {
     pub reports: mpsc::Sender<WorkerMessage>,
     /// Set once the coordinator has accepted this worker. The reconnect backoff is then reset.
@@ -89,7 +91,7 @@ pub(super) struct ReportStream {
     pub hangup: oneshot::Sender<()>,
 }
 
-/// Starts connecting in the background, until the receiver is dropped.
+/// Connects and reconnects to the coordinator in the background, until the returned receiver is dropped.
 pub(super) fn dial(coordinator: CoordinatorEndpoint, seed: u64) -> mpsc::Receiver<CoordinatorLinkEvent> {
     let (events, receiver) = mpsc::channel(ORDERS);
     match coordinator {
@@ -193,7 +195,7 @@ async fn session(
     welcomed: &Arc<AtomicBool>,
 ) -> Result<(), StreamEndReason> {
     let broken = |e: tonic::transport::Error| StreamEndReason::Broken(causes(&e));
-    // Subscribe before reading the certificate, so that no replacement is missed.
+    // Subscribe to certificate changes before reading the certificate, so that no replacement is missed.
     let mut changes = member.map(|member| member.current().changes());
     let endpoint = Endpoint::from_shared(url.to_string()).map_err(broken)?;
     let endpoint = endpoint
@@ -216,7 +218,8 @@ async fn session(
             if let Some(member) = member {
                 match &opened {
                     Ok(answer) => member.was_answered(answer.metadata().get(ROOT_KEY).and_then(|root| root.to_str().ok())),
-                    // A status with a source is a local error: the connection broke after the peer had seen the certificate.
+                    // A gRPC status with a source error was created locally, not sent by the peer: the connection broke
+                    // after the peer had seen this worker's certificate.
                     Err(status) if std::error::Error::source(status).is_some() => member.was_refused(),
                     Err(_) => {}
                 }
@@ -226,7 +229,7 @@ async fn session(
                 Err(status) => {
                     let error = Error::from_status(&status);
                     if error.code == ErrorCode::Denied {
-                        // Report it like a refusal from the leader.
+                        // Pass this error on in the same form as a refusal that the leader sends.
                         let refused = CoordinatorMessage { term: 0, body: CoordinatorMessageBody::Refused(error.clone()) };
                         events.send(CoordinatorLinkEvent::Order(refused)).await.map_err(|_| StreamEndReason::HostGone)?;
                     }
@@ -256,7 +259,7 @@ async fn replaced(changes: &mut Option<watch::Receiver<Arc<ActiveTlsConfig>>>) {
     }
 }
 
-/// How long to wait before the next attempt: longer with every round over all addresses.
+/// The delay before the next connection attempt, which grows with every round over all coordinator addresses.
 #[derive(Default)]
 struct Backoff {
     attempts: usize,

@@ -16,7 +16,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 use tracing_subscriber::registry::LookupSpan;
 
-/// Enough for a few minutes of a failing worker, and far below the message size limit.
+/// The maximum number of buffered log lines: enough for a few minutes of a failing worker, and far below the message size limit.
 const LINES_MAX: usize = 1_000;
 const BYTES_MAX: usize = 256 << 10;
 /// Longer log messages are truncated.

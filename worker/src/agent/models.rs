@@ -1,5 +1,5 @@
-//! A deployment's use of the model registry: loads the initial generation of models and those that the leader prepares
-//! later, and builds the operators that use them.
+//! A deployment's use of the model registry. It loads the initial generation (the set of model versions assigned to the
+//! job) and later ones that the leader announces, and builds the operators that use them.
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::metrics::StallReporter;
@@ -18,6 +18,7 @@ use ef_store::StoreOptions;
 use std::pin::Pin;
 use std::sync::Arc;
 
+/// A deployment's access to the model registry, and the model versions loaded for its operators.
 #[derive(Clone)]
 pub(super) struct DeploymentModels {
     registry: ModelRegistry,
@@ -26,7 +27,8 @@ pub(super) struct DeploymentModels {
     offered: OfferedGeneration,
 }
 
-/// Boxed, so that a build without the `learning` feature contains none of the loading code.
+/// A future that loads models. It is boxed so that callers' futures do not embed it, which lets a build without the
+/// `learning` feature omit the loading code.
 type Loading<T> = Pin<Box<dyn Future<Output = Result<T>> + Send>>;
 
 impl DeploymentModels {
@@ -40,7 +42,7 @@ impl DeploymentModels {
             |op: &&plan::PlanOperator| (0..op.parallelism).any(|index| is_here(SubtaskId { operator: op.id, index }));
         let operators = plan.operators.iter().filter(|op| op.kind.about().reference().is_some()).filter(runs_here);
         let operators = operators.map(|op| (op.id, op.kind.clone())).collect();
-        // The job's options configure its checkpoint store; they apply only if the registry is in that store.
+        // The job's options configure its checkpoint store; they apply only if the model registry is in that store.
         let options = match command.registry.starts_with(&command.state) {
             true => StoreOptions::parse(&plan.config),
             false => Ok(StoreOptions::default()),
@@ -66,7 +68,7 @@ impl DeploymentModels {
         self.offered.offer(generation);
     }
 
-    /// Creates the subtask of an operator that uses the registry. `switches_at_once` injects a bug for the tests to find.
+    /// Creates the subtask of an operator that uses the model registry. `switches_at_once` injects a bug for the tests to find.
     pub fn operator(
         &self,
         (plan, job): (&Plan, &JobId),

@@ -55,6 +55,7 @@ pub struct AgentContext {
     pub bridges: BridgeRegistry,
 }
 
+/// Runs one deployment on this worker: starts and cancels its tasks, relays checkpoint messages and uploads snapshots.
 pub struct DeploymentAgent {
     id: DeploymentId,
     agent_context: AgentContext,
@@ -62,10 +63,10 @@ pub struct DeploymentAgent {
     /// The sender for task events. It is moved to the deployment's tasks, so the channel closes when the last task has exited.
     tasks: Option<mpsc::Sender<TaskToAgentEvent>>,
     metered: Arc<Mutex<Vec<LabelledMetrics>>>,
-    /// Set if the job will not resume after this deployment; see `Place::last`.
+    /// Set if the job will not resume after this deployment, so that this is its last one; see `SubtaskContext::last`.
     last: Arc<AtomicBool>,
     stage: AgentStage,
-    /// The generation of models that is being loaded.
+    /// The next generation of model versions, while it is being loaded in the background.
     preparing: Option<Preparing>,
     /// A failure has been reported or the deployment was cancelled, so later errors are only consequences.
     leaving: bool,
@@ -75,7 +76,7 @@ type Preparing = (u32, Pin<Box<dyn Future<Output = Result<ModelGeneration>> + Se
 
 enum AgentStage {
     Idle,
-    /// State is being restored and tasks are being started. Their events wait until all of them run.
+    /// State is being restored and tasks are being started. Task events are not handled until all tasks run.
     Starting(JoinHandle<std::result::Result<DeployedTasks, OperatorFailure>>),
     Deployed {
         job: DeployedTasks,
@@ -126,7 +127,8 @@ impl DeploymentAgent {
             let out = tokio::select! {
                 command = commands.recv() => match command {
                     Some(command) => self.command(command),
-                    // The coordinator or the host is gone. Within one process it cannot come back.
+                    // The sender of commands (the coordinator or the worker's main loop) is gone, and an in-process
+                    // channel cannot reconnect.
                     None => break,
                 },
                 deployed = starting(&mut self.stage) => self.deployed(deployed),
@@ -149,7 +151,8 @@ impl DeploymentAgent {
         self.cancel();
     }
 
-    /// Whether to receive task events: once all tasks run, or the deployment has ended.
+    /// Whether the agent handles task events now. It does so once all tasks run or the deployment has ended, but not
+    /// while tasks are starting.
     fn hears_tasks(&self) -> bool {
         matches!(self.stage, AgentStage::Deployed { .. } | AgentStage::Gone)
     }
@@ -191,7 +194,7 @@ impl DeploymentAgent {
         Vec::new()
     }
 
-    /// Starts loading a generation of models, replacing any other load in progress.
+    /// Starts loading the model versions of a new assignment, replacing any other load in progress.
     fn prepare(&mut self, assignment: ModelAssignment) {
         let AgentStage::Deployed { job: DeployedTasks { models: Some(models), .. }, .. } = &self.stage else { return };
         let is_repeated = self.preparing.as_ref().is_some_and(|(generation, _)| *generation == assignment.generation);
@@ -214,8 +217,8 @@ impl DeploymentAgent {
         // If the `DeployRequest` has not arrived yet, this prevents the deployment from starting.
         self.tasks = None;
         match std::mem::replace(&mut self.stage, AgentStage::Gone) {
-            // A download is aborted. A build on a blocking thread completes, but its tasks are cancelled at once
-            // because its result is dropped: see `Drop for Started`.
+            // Aborting stops a state download. If the tasks are already being built on a blocking thread, that
+            // completes, but they are cancelled at once because the result is dropped: see `Drop for StartedTask`.
             AgentStage::Starting(starting) => starting.abort(),
             AgentStage::Deployed { job, uploads } => {
                 uploads.iter().for_each(|(_, upload)| upload.abort());
@@ -226,7 +229,8 @@ impl DeploymentAgent {
         }
     }
 
-    /// Aborts the uploads up to `epoch`. They are no longer needed, and would pile up if the store is unreachable.
+    /// Aborts the snapshot uploads of checkpoints up to `epoch`. They are no longer needed, and would pile up if the
+    /// checkpoint store is unreachable.
     fn abandon(&mut self, epoch: Epoch) {
         let AgentStage::Deployed { uploads, .. } = &mut self.stage else { return };
         for (_, upload) in uploads.extract_if(.., |(of, _)| *of <= epoch) {
@@ -289,7 +293,8 @@ impl DeploymentAgent {
         }
     }
 
-    /// Stateless and blob-only snapshots are acknowledged at once, others after their files are uploaded.
+    /// Acknowledges a subtask's snapshot: at once if it has no state files (no state, or only an inline blob),
+    /// otherwise after its files are uploaded.
     fn acknowledge(&mut self, epoch: Epoch, node: SubtaskSnapshot) -> Option<DeploymentReport> {
         let AgentStage::Deployed { job, uploads } = &mut self.stage else { return None };
         let SubtaskSnapshot { subtask, blob, staged, contents } = node;
@@ -313,7 +318,8 @@ impl DeploymentAgent {
             let upload = upload_boxed(root.clone(), staged, origin);
             let event = match reporting_stalls(upload, || root.last_error(), &server).await {
                 Ok(mut state) => {
-                    // Send this before the ack: the state store must know the file names when the checkpoint completes.
+                    // Send the uploaded files' names to the task before acknowledging the checkpoint: its state store
+                    // must know them when the checkpoint completes.
                     if let Some((control, metrics)) = task {
                         metrics.time.checkpoint_passed(epoch.0, Counter::Upload);
                         control.control(TaskControlMessage::Uploaded { subtask, sequence, files: state.keyed.clone() });
@@ -354,7 +360,7 @@ async fn starting(stage: &mut AgentStage) -> std::result::Result<DeployedTasks, 
     }
 }
 
-/// Waits until a generation of models is loaded. Never resolves if none is being loaded.
+/// Waits until the next generation of model versions is loaded. Never resolves if none is being loaded.
 async fn preparing(preparing: &mut Option<Preparing>) -> (u32, Result<ModelGeneration>) {
     match preparing {
         Some((generation, loading)) => (*generation, loading.await),
@@ -372,7 +378,8 @@ impl Drop for StartedTask {
 /// How often the store's error status is checked and reported during an upload.
 const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Awaits a store operation, and meanwhile reports the store's errors to `server` as a stall reason.
+/// Awaits an operation on the checkpoint store. While it is pending, the store's last error is reported through
+/// `server` as the reason why the subtask is stalled.
 async fn reporting_stalls<T>(
     work: impl Future<Output = T>,
     last_error: impl Fn() -> Option<String>,
@@ -391,7 +398,7 @@ async fn reporting_stalls<T>(
     }
 }
 
-/// Boxed because the compiler cannot prove that the future is `Send` through the streams in `upload`.
+/// Wraps `upload` in a boxed future, because the compiler cannot otherwise prove that a future with its streams is `Send`.
 fn upload_boxed(
     root: StoreRoot,
     staged: StagedSnapshot,

@@ -7,7 +7,8 @@ use std::path::Path;
 /// The maximum number of characters of a job's name that are used in the directory name.
 const NAME_CHARS_MAX: usize = 80;
 
-/// `<work_dir>/<job>-<region>-<incarnation>`; created on first write, removed when the value is dropped.
+/// Returns a deployment's work directory, `<work_dir>/<job>-<region>-<incarnation>`. It is created on first write and
+/// removed when the value is dropped.
 pub(super) fn scratch(work_dir: &Path, id: &DeploymentId) -> tempdir::OwnedTempDir {
     tempdir::OwnedTempDir::new(work_dir.join(name(id)))
 }

@@ -28,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// How long tasks may take to exit after they are cancelled.
 pub const LEAVE_MS: u64 = 1_000;
 
+/// An input to the worker's session state machine, from the coordinator connection, an agent or the clock.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
     /// A stream was opened. The next report pulled is the `WorkerHello`.
@@ -48,15 +49,16 @@ pub enum Event {
     Tick,
 }
 
+/// An effect that the session state machine asks the worker's main loop to carry out.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Persist the term, then step `TermKept`, or `Disconnected` if that fails.
+    /// Persist the coordinator's term, then pass `TermKept` to the session, or `Disconnected` if persisting fails.
     KeepTerm(u64),
     /// The coordinator has accepted this worker.
     Welcomed {
         heartbeat_interval_ms: u64,
     },
-    /// Update the list of deleted sites and whether any site is connected.
+    /// Pass on what the coordinator knows about edge sites: which were deleted, and whether any is connected.
     Sites {
         deleted: Vec<String>,
         connected: bool,
@@ -82,7 +84,7 @@ pub enum Action {
     },
 }
 
-/// A queued report. Its content is looked up only when it is sent.
+/// A report that is queued for the coordinator. It only identifies the report, whose content is looked up when it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum QueuedReport {
     Running(DeploymentId),
@@ -107,14 +109,15 @@ enum HandshakeState {
     Welcomed,
 }
 
+/// The worker's side of its protocol with the coordinator, as a state machine without I/O.
 #[derive(Clone, Debug)]
 pub struct CoordinatorSession {
     /// The worker's `WorkerHello` message; term and deployments are filled in when it is sent.
     identity: WorkerHello,
-    /// The highest term seen and persisted.
+    /// The highest coordinator term that this worker has seen and persisted.
     term: u64,
     stream: HandshakeState,
-    /// A command that waits until its new term is persisted.
+    /// A command with a new coordinator term, held back until that term is persisted.
     waiting: Option<CoordinatorMessage>,
     deployments: BTreeMap<DeploymentId, TrackedDeployment>,
     outbox: VecDeque<QueuedReport>,
@@ -150,7 +153,8 @@ impl CoordinatorSession {
             Event::Order(_) if self.stream == HandshakeState::Down || self.shutdown => {}
             Event::Order(order) => self.order(order, now_ms, &mut out),
             Event::TermKept => {
-                // No command is waiting if the stream broke meanwhile.
+                // Execute the command that waited for its term to be persisted, unless it was discarded because the
+                // stream broke meanwhile.
                 if let Some(order) = self.waiting.take() {
                     self.term = order.term;
                     self.obey(order.body, now_ms, &mut out);
@@ -238,9 +242,9 @@ impl CoordinatorSession {
                 let event = held(&id)?.prepared.clone()?;
                 (id, event)
             }
-            // Also sent for untracked deployments, as the response to a `Cancel`.
+            // `Stopped` is also sent for deployments that the session does not track, as the response to a `Cancel`.
             QueuedReport::Stopped(id) => (id, rpc::DeploymentReport::Stopped),
-            // Not resent on a new stream: a reconnected coordinator triggers its checkpoints on schedule.
+            // This request is not resent after a reconnect, because the coordinator then triggers its checkpoints on schedule.
             QueuedReport::CheckpointWanted(id) => {
                 held(&id)?;
                 (id, rpc::DeploymentReport::CheckpointWanted)
@@ -256,7 +260,8 @@ impl CoordinatorSession {
         self.queued.clear();
     }
 
-    /// Queues a report, unless the stream is down: the next stream gets all reports anyway.
+    /// Queues a report for the coordinator. Does nothing while the stream is down, because all reports are resent on
+    /// the next stream.
     fn queue_report(&mut self, item: QueuedReport) {
         if self.stream != HandshakeState::Down && self.queued.insert(item.clone()) {
             self.outbox.push_back(item);
@@ -269,7 +274,10 @@ impl CoordinatorSession {
             return self.refused(error, now_ms, out);
         }
         if order.term < self.term {
-            let message = format!("a command of term {} is refused: term {} was seen", order.term, self.term);
+            let message = format!(
+                "a command from coordinator term {} is refused, because this worker has seen the newer term {}",
+                order.term, self.term
+            );
             return out.push(match order.body {
                 CoordinatorMessageBody::Welcome { .. } => Action::Hangup(message),
                 CoordinatorMessageBody::Command { deployment, .. } => {
@@ -355,14 +363,14 @@ impl CoordinatorSession {
         self.start_if_free(&id.job, now_ms, out);
     }
 
-    /// The tracked deployments of the same region, the newest last.
+    /// The tracked deployments of the same job region as `id`, the newest last.
     fn region(&self, id: &DeploymentId) -> Vec<DeploymentId> {
         let at = |incarnation| DeploymentId { incarnation: Incarnation(incarnation), ..id.clone() };
         self.deployments.range(at(0)..=at(u64::MAX)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Starts a job's queued deployments, unless one of its deployments still has time to stop. This covers all
-    /// regions, because a new revision of the job may move an operator to another region.
+    /// Starts a job's queued deployments, unless a cancelled deployment of the job is still within its time to stop.
+    /// This check covers all regions of the job, because a new revision may move an operator to another region.
     fn start_if_free(&mut self, job: &JobId, now_ms: u64, out: &mut Vec<Action>) {
         let of_job = |(id, _): &(&DeploymentId, &mut TrackedDeployment)| id.job == *job;
         if self.deployments.iter_mut().filter(of_job).any(|(_, held)| held.late_at().is_some_and(|at| at > now_ms)) {

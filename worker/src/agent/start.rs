@@ -29,19 +29,20 @@ const ROUTE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The worker's command-line flags for identity and connection, not yet validated.
 #[derive(Clone, Debug, Default)]
 pub struct WorkerStartFlags {
-    /// If empty, the coordinator from the previous start is used.
+    /// The coordinator's addresses. If empty, those from the previous start are used.
     pub coordinator: Vec<String>,
     pub data_dir: Option<PathBuf>,
     pub id: Option<String>,
     pub tier: Option<Tier>,
     pub site: Option<String>,
-    /// A token, or the path of a file that holds it.
+    /// The token with which to join the cluster, or the path of a file that holds it.
     pub join: Option<String>,
     pub files: Option<TlsFiles>,
     pub data_listen: Option<SocketAddr>,
     pub insecure: bool,
 }
 
+/// Everything that a worker needs to run, resolved from its command-line flags and its data directory.
 pub struct ResolvedWorkerSetup {
     pub home: WorkerDataDir,
     pub worker: WorkerId,
@@ -72,8 +73,8 @@ impl WorkerStartFlags {
         let (urls, token) = reach.check(&kept)?;
         if urls.is_empty() {
             return Err(Error::invalid(
-                "the coordinator is not known: `ef-worker --join TOKEN HOST:PORT` joins it, with the token that `efctl \
-                 token create --role worker` prints",
+                "no coordinator address is known; join a cluster with `ef-worker --join TOKEN HOST:PORT`, \
+                 using the token that `efctl token create --role worker` prints",
             ));
         }
         if urls[0].starts_with("http:") {
@@ -161,11 +162,12 @@ impl WorkerStartFlags {
             (None, Some(before)) => before.name.clone(),
             (None, None) => home.id_or(resources::host_name().filter(|name| check_id(name).is_ok()))?.0,
         };
-        // Reset the term: terms are per cluster, and this may be a different cluster.
+        // Reset the stored coordinator term: terms are per cluster, and the worker may just have joined a different cluster.
         home.keep_term(0)?;
         let newcomer = Enrolment { directory, role: MemberRole::Worker, name: &name, urls, token };
         match newcomer.join(kept, clocks).await {
-            // The existing certificate may still be valid; if it is not, connecting will report the error.
+            // Joining failed, but the existing certificate may still be valid, so continue with it. If it is not valid,
+            // connecting will report the error.
             Err(error) if before.is_some() && error.code != ErrorCode::Invalid => {
                 tracing::warn!("the new token is not used: {error}; the worker continues with its current certificate");
                 Ok(())
@@ -219,7 +221,7 @@ async fn own_address(urls: &[String]) -> IpAddr {
 async fn route(url: &str) -> std::io::Result<IpAddr> {
     let uri: Uri = url.parse().map_err(std::io::Error::other)?;
     let host = uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']');
-    let mut last = std::io::Error::other("the name has no address");
+    let mut last = std::io::Error::other("the host name resolves to no address");
     for to in lookup_host((host, uri.port_u16().unwrap_or_default())).await? {
         let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         let socket = UdpSocket::bind((any, 0)).await?;

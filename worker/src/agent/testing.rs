@@ -15,7 +15,7 @@ pub fn plan(sink: SinkConnector) -> Plan {
     let source = Source {
         table: "numbers".into(),
         connector: SourceConnector::Datagen(DatagenOptions {
-            // Rate-limit the sources if the sink writes to disk; otherwise the gate is always full.
+            // Rate-limit the sources if the sink writes to disk. Without a limit, the sink's input gate is always full.
             rows_per_second: matches!(sink, SinkConnector::Filesystem(_)).then_some(10_000),
             number_of_rows: None,
             seed: 1,

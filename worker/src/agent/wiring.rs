@@ -20,9 +20,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-/// An input gate, and for each of its channels the index of the root operator's input that it feeds.
+/// A task's input gate, and for each of its channels the index of the input that it feeds at the task's first operator.
 type TaskGate = (InputGate<TaskControlMessage>, Vec<usize>);
 
+/// The input gates and channels that connect a deployment's tasks on this worker to each other and to other workers.
 pub(super) struct TaskWiring {
     pub tasks: TaskGraph,
     placement: RegionPlacement,
@@ -78,7 +79,7 @@ impl TaskWiring {
         Ok((wiring, registration))
     }
 
-    /// The subtasks of root operators on this worker.
+    /// The first (root) operator subtask of each task on this worker.
     pub fn roots(&self) -> Vec<SubtaskId> {
         self.gates.keys().copied().collect()
     }
@@ -90,7 +91,7 @@ impl TaskWiring {
             .is_some_and(|task| self.placement.is_here(SubtaskId { operator: task.root, index: subtask.index }))
     }
 
-    /// Takes the gate of a root subtask. Panics if called twice for it.
+    /// Takes the input gate of the task whose first operator subtask is `root`. Panics if called twice for the same task.
     pub fn take_gate(&mut self, root: SubtaskId) -> TaskGate {
         self.gates.remove(&root).expect("a gate for every root that runs here")
     }
@@ -104,7 +105,8 @@ impl TaskWiring {
         TaskControlHandle { gate, outlets }
     }
 
-    /// For each channel of a root's gate: the input that it feeds and, if it is remote, its schema and sender.
+    /// For each channel of the input gate of the task that starts at `root`: the operator input that it feeds and, if
+    /// the channel is remote, its schema and sender.
     fn channels(&self, plan: &Plan, root: SubtaskId) -> Result<(Vec<usize>, Vec<Option<RemoteInputChannel>>)> {
         let (mut inputs, mut channels) = (Vec::new(), Vec::new());
         for edge in plan.inputs_of(root.operator) {
@@ -153,7 +155,7 @@ impl TaskWiring {
     ) -> Result<Vec<OutputChannel<TaskControlMessage>>> {
         let edge = &plan.edges[position];
         let (from, to) = (operator(plan, edge.from)?, operator(plan, edge.to)?);
-        // All channels of this edge share an encoder, which needs scratch space for only one batch.
+        // All channels of this edge share one batch encoder, so that scratch space is needed for only one batch.
         let mut encoders: HashMap<BatchCompression, Arc<Mutex<IpcBatchEncoder>>> = HashMap::new();
         let mut channels = Vec::new();
         for target in targets {
@@ -205,7 +207,8 @@ impl TaskWiring {
 fn senders_of(edge: &PlanEdge, from: &PlanOperator, index: u32) -> Range<u32> {
     match edge.exchange {
         plan::ExchangeStrategy::Forward => index..index + 1,
-        // No channels: the task would wait forever for the end of a channel that has no sender.
+        // A gather sends only to subtask 0. The others get no channels, because they would wait forever for the end of
+        // a channel that has no sender.
         plan::ExchangeStrategy::Gather if index > 0 => 0..0,
         plan::ExchangeStrategy::Hash(_)
         | plan::ExchangeStrategy::Rebalance

@@ -15,13 +15,14 @@ pub enum SendError {
     Failed(Error),
 }
 
+/// The sending end of a channel to another task, in this process or on another worker.
 pub enum OutputChannel<C> {
     Local(GateSender<C>),
     Remote(RemoteSender),
 }
 
 impl<C> OutputChannel<C> {
-    /// Blocks until the receiver has credit.
+    /// Sends a frame, blocking until the channel has flow-control credit for it.
     pub fn send(&self, frame: StreamElement) -> Result<(), SendError> {
         match self {
             OutputChannel::Local(sender) => sender.send(frame).map_err(|_| SendError::Closed),

@@ -1,4 +1,5 @@
-//! The client side of a remote channel's gRPC call: opens it, sends the outlet's frames and reads the returned credit.
+//! The client side of a remote channel's gRPC call: opens it, sends the frames of the send queue (outlet) and reads the
+//! returned credit.
 
 use super::outlet::RemoteSendQueue;
 use super::peers::WorkerConnection;
@@ -35,8 +36,8 @@ pub(super) async fn run(outlet: Arc<RemoteSendQueue>, peer: Arc<WorkerConnection
     let mut guard = OutletGuard { outlet: outlet.clone(), peer: peer.clone(), what: Some(what) };
     let connection = tokio::select! {
         connection = peer.connection() => connection,
-        // The other worker does not know this channel yet, so a cancel can just return. Once the call is open, that
-        // worker may wait for the channel and must be notified.
+        // Before the gRPC call is open, the other worker does not know this channel, so on cancellation it is enough to
+        // return. Afterwards that worker may wait for the channel and must be notified.
         () = outlet.cancelled() => return guard.disarm(),
     };
     let ended = match connection {
@@ -45,12 +46,12 @@ pub(super) async fn run(outlet: Arc<RemoteSendQueue>, peer: Arc<WorkerConnection
     };
     match ended {
         Ok(()) if outlet.is_over() => guard.disarm(),
-        Ok(()) => guard.fail("the receiver ended it early"),
+        Ok(()) => guard.fail("the receiver ended the call early"),
         Err(ChannelCallError::Refused(status)) if status.code() == TASK_LEFT => {
             outlet.close();
             guard.disarm();
         }
-        // A status with a source comes from the connection; one without was sent by the other side.
+        // A gRPC status with a source error comes from the local connection; one without was sent by the other worker.
         Err(ChannelCallError::Refused(status)) => match std::error::Error::source(&status) {
             Some(source) => guard.give_up(&causes(source)),
             None => guard.fail(status.message()),
@@ -79,7 +80,8 @@ async fn talk(
     Ok(())
 }
 
-/// Fails the outlet if the channel's future is dropped or panics; otherwise the task would wait for credit forever.
+/// Fails a channel's send queue (outlet) if the future that drains it is dropped or panics. Otherwise the sending task
+/// would wait for credit forever.
 struct OutletGuard {
     outlet: Arc<RemoteSendQueue>,
     peer: Arc<WorkerConnection>,

@@ -7,23 +7,23 @@ use crate::frame::StreamElement;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// Why a frame was not put into the queue.
+/// Why a frame from another worker was not put into an input gate's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GatePushError {
-    /// The task has ended.
+    /// The receiving task has ended.
     Closed,
-    /// The sender has sent more than twice its credit.
+    /// The sender has sent more than twice its credit, the bytes that it may have in flight.
     Overrun,
 }
 
 /// The next feedback message to a sender on another worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CreditFeedback {
-    /// The total bytes that the task has consumed.
+    /// The total bytes that the receiving task has consumed from the channel.
     Taken(u64),
     /// The channel has ended.
     Done,
-    /// The task has ended. The task's worker reports the reason.
+    /// The receiving task has ended. Its own worker reports the reason to the coordinator.
     Closed,
     Broken(String),
 }
@@ -33,14 +33,14 @@ pub trait GateInlet: Send + Sync {
     /// Opens a channel: from now on `poll_feedback` reports how much the task consumes from it.
     fn open(&self, channel: usize);
 
-    /// Never blocks. A watermark replaces a watermark at the end of the queue, so watermarks cannot fill a queue that
-    /// the task does not read.
+    /// Queues a frame on a channel without blocking. A watermark replaces a watermark at the end of the queue, so
+    /// watermarks cannot fill a queue that the task does not read.
     fn push(&self, channel: usize, frame: StreamElement, bytes: usize) -> Result<(), GatePushError>;
 
-    /// The sending task was cancelled. Nothing follows, and this task has not failed.
+    /// Records that the channel's sending task was cancelled. No more frames follow, and the receiving task does not fail.
     fn left(&self, channel: usize);
 
-    /// The channel broke, and the task fails with this error.
+    /// Records that the channel broke, which makes the receiving task fail with this error.
     fn fail(&self, channel: usize, error: Error);
 
     fn poll_feedback(&self, channel: usize, context: &mut Context<'_>) -> Poll<CreditFeedback>;

@@ -31,11 +31,12 @@ pub enum GateInput<C> {
     Timeout,
 }
 
+/// The frames that one channel has delivered to an input gate and that the task has not read yet.
 pub(super) struct ChannelQueue {
     pub frames: VecDeque<(StreamElement, usize)>,
     pub bytes: usize,
     sender_waits: bool,
-    /// Set when the sender is on another worker.
+    /// The credit and status to report to the channel's sender. None if the sender is in this process.
     pub line: Option<RemoteSenderState>,
 }
 
@@ -56,6 +57,7 @@ pub(super) struct RemoteSenderState {
     pub waker: Option<Waker>,
 }
 
+/// An input gate's queues and control messages, protected by the gate's lock.
 pub(super) struct GateState<C> {
     pub queues: Vec<ChannelQueue>,
     control: VecDeque<C>,
@@ -69,6 +71,7 @@ pub(super) struct GateState<C> {
     pub closed: bool,
 }
 
+/// The part of an input gate that the receiving task and its senders share.
 pub(super) struct SharedGate<C> {
     state: Mutex<GateState<C>>,
     readable: Condvar,
@@ -80,7 +83,8 @@ pub(super) struct SharedGate<C> {
 }
 
 impl<C> GateState<C> {
-    /// Closes the gate. The returned wakers inform remote senders.
+    /// Closes the input gate. Returns the wakers of remote senders' connections, which the caller must wake so that the
+    /// senders are notified.
     fn close(&mut self) -> Vec<Waker> {
         self.closed = true;
         let mut wakers = Vec::new();
@@ -99,7 +103,7 @@ impl<C> SharedGate<C> {
         lock(&self.state)
     }
 
-    /// Wakes the task: there is a frame or a message.
+    /// Wakes the receiving task because a frame or a control message has arrived.
     pub fn wake(&self, state: &mut GateState<C>) {
         if state.receiver_waits {
             state.receiver_waits = false;
@@ -109,8 +113,8 @@ impl<C> SharedGate<C> {
 }
 
 impl ChannelQueue {
-    /// Whether the taken bytes are to be reported to the sender now: after a quarter of the credit, and whenever the
-    /// queue is empty, because a frame larger than the remaining credit waits for an empty queue.
+    /// Whether to report the consumed bytes to the remote sender now. They are reported after a quarter of the credit,
+    /// and whenever the queue is empty, because a frame larger than the remaining credit waits for an empty queue.
     pub fn is_credit_due(&self, credit_bytes: usize) -> bool {
         let Some(line) = &self.line else { return false };
         let unreported = line.taken - line.reported;
@@ -142,7 +146,7 @@ impl<C> Clone for GateSender<C> {
     }
 }
 
-/// A gate with `channels` queues of `credit_bytes` each. `GateSender`s by channel number from [`InputGate::sender`].
+/// Creates an input gate with `channels` queues of `credit_bytes` each. [`InputGate::sender`] returns the sender for a channel.
 pub fn gate<C>(channels: usize, credit_bytes: usize) -> InputGate<C> {
     let queue = || ChannelQueue { frames: VecDeque::new(), bytes: 0, sender_waits: false, line: None };
     InputGate {
@@ -164,7 +168,7 @@ pub fn gate<C>(channels: usize, credit_bytes: usize) -> InputGate<C> {
     }
 }
 
-/// Bytes of credit that a frame uses.
+/// The bytes that a frame counts against its channel's flow-control credit.
 pub(super) fn frame_bytes(frame: &StreamElement) -> usize {
     match frame {
         StreamElement::Data(batch) => batch.get_array_memory_size(),
@@ -199,8 +203,8 @@ impl<C> GateSender<C> {
         }
     }
 
-    /// Sends a control message to the task without blocking. The protocol bounds their number to a few for each
-    /// checkpoint.
+    /// Sends a control message to the task without blocking. Their queue needs no limit, because there are only a few
+    /// for each checkpoint.
     pub fn control(&self, message: C) {
         let mut state = self.shared.lock();
         state.control.push_back(message);
@@ -278,7 +282,8 @@ impl<C> InputGate<C> {
                 let queue = &mut state.queues[channel];
                 if let Some((frame, bytes)) = queue.frames.pop_front() {
                     let waker = queue.taken(bytes, self.shared.credit_bytes);
-                    // Wake the sender at half its credit rather than at the first free byte, to reduce context switches.
+                    // Wake a blocked sender only once half its credit is free, rather than at the first free byte, to
+                    // reduce context switches.
                     if queue.sender_waits && queue.bytes <= self.shared.credit_bytes / 2 {
                         queue.sender_waits = false;
                         self.shared.writable[channel].notify_one();

@@ -1,7 +1,7 @@
 //! Data exchange between tasks: partitioning by key group, bounded in-process channels, and gRPC calls to other workers
 //! with the same bound.
 //!
-//! A task sends on a [`OutputChannel`] and receives from a [`InputGate`], whether or not there is a network in between. The
+//! A task sends on an [`OutputChannel`] and receives from an [`InputGate`], whether or not there is a network in between. The
 //! network path is `outlet` → `dial` … `service` → `inlet`.
 
 mod channel;

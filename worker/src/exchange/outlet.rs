@@ -54,7 +54,8 @@ struct State {
     /// Bytes of all accepted frames, and of those that the receiving task has taken.
     sent: u64,
     taken: u64,
-    /// Whether the receiver has found the gate. No frame is sent before that, so the receiver need not buffer any.
+    /// Whether the receiving worker has found the target task's input gate. No frame is sent before that, so that
+    /// worker need not buffer any.
     accepted: bool,
     sender_waits: bool,
     /// Wakes the connection when there are frames to send.
@@ -75,7 +76,7 @@ enum Phase {
 }
 
 impl RemoteSender {
-    /// The channels of one task may share an `encoder`: they never use it at the same time.
+    /// Creates the sender. The channels of one task may share an `encoder`, because they never use it at the same time.
     pub(super) fn new(outlet: Arc<RemoteSendQueue>, encoder: Arc<Mutex<IpcBatchEncoder>>) -> RemoteSender {
         RemoteSender { outlet, encoder }
     }
@@ -113,11 +114,11 @@ impl RemoteSender {
         // Reserve 64 bytes for the message's own fields.
         if message_bytes + 64 > MESSAGE_BYTES_MAX {
             return Err(SendError::Failed(Error::invalid(format!(
-                "{rows} rows of {message_bytes} bytes are too large for another worker; {MESSAGE_BYTES_MAX} bytes are \
-                 possible"
+                "{rows} rows take {message_bytes} bytes, which is too large to send to another worker; the \
+                 limit is {MESSAGE_BYTES_MAX} bytes"
             ))));
         }
-        // The size of a split batch is an estimate, so charge at least its size on the wire.
+        // The in-memory size of a split batch is only an estimate, so count at least its size on the wire against the credit.
         let credit_bytes = bytes.max(body.len()) as u64;
         self.outlet.put(Body::Data(Data { metadata, body, credit_bytes }), credit_bytes)
     }
@@ -173,8 +174,8 @@ impl RemoteSendQueue {
         Ok(())
     }
 
-    /// The task has ended or is cancelled: a blocked `send` returns. Frames that wait are dropped, unless the last one
-    /// was `End`.
+    /// Closes the queue because the sending task has ended or is cancelled, so that a blocked `send` returns. Queued
+    /// frames are dropped, unless the last one was `End`.
     pub fn cancel(&self) {
         let mut state = self.lock();
         if state.phase == Phase::Open {
@@ -204,7 +205,7 @@ impl RemoteSendQueue {
     pub(super) fn taken(&self, bytes: u64) {
         let mut state = self.lock();
         state.taken = bytes.clamp(state.taken, state.sent);
-        // Wake the sender at half its credit, as an in-process gate does.
+        // Wake a blocked sender only once half its credit is free, as an in-process input gate does.
         if state.sender_waits && state.in_flight() <= self.credit_bytes / 2 {
             state.sender_waits = false;
             self.writable.notify_all();

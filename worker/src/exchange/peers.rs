@@ -15,14 +15,16 @@ use tonic::transport::{Channel, Endpoint};
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// This worker's connections to other workers, one per address.
 pub(super) struct WorkerConnectionPool {
     timing: ExchangeTimeouts,
     /// This worker's TLS credentials. None: connections are not encrypted.
     own: Option<ReloadableCredentials>,
-    /// A connection is kept as long as a channel uses it.
+    /// The connections by address. The references are weak, so a connection is kept only as long as a channel uses it.
     known: Mutex<HashMap<String, Weak<WorkerConnection>>>,
 }
 
+/// A connection to another worker, opened on first use and shared by all channels to that worker.
 pub(super) struct WorkerConnection {
     address: String,
     timing: ExchangeTimeouts,

@@ -1,7 +1,7 @@
 //! A registry of the input gates of all deployments on this worker, where calls from other workers look them up.
 //!
 //! A call may arrive before its gate exists, because workers deploy concurrently; it then waits. A call from an older
-//! incarnation is refused: its data belongs to a run that the job has rolled back.
+//! incarnation (run) of a deployment is refused: its data belongs to a run that the job has rolled back.
 
 use super::inlet::GateInlet;
 use crate::connector::sync::lock;
@@ -39,6 +39,7 @@ pub(super) struct ClaimedChannel {
     pub incoming: RemoteInputChannel,
 }
 
+/// The input gates of all deployments on this worker, where channels from other workers look them up.
 #[derive(Default)]
 pub(super) struct GateRegistry {
     deployments: Mutex<HashMap<DeploymentId, HashMap<SubtaskId, RegisteredGate>>>,
@@ -76,7 +77,9 @@ impl GateRegistry {
         if let Some(newest) = newest(&deployments, id)
             && newest >= id.incarnation
         {
-            let message = format!("deployment {id} is registered too late: this worker has incarnation {newest} of it");
+            let message = format!(
+                "deployment {id} is registered too late: this worker already has its newer incarnation {newest}"
+            );
             return Err(Error::new(ErrorCode::Conflict, message));
         }
         let gates = gates.into_iter().map(|(task, inbound)| {
@@ -105,7 +108,7 @@ impl GateRegistry {
         let found = tokio::time::timeout(patience, async {
             loop {
                 let mut changed = std::pin::pin!(self.changed.notified());
-                // Enable the notification before the lookup, so that a change in between is not missed.
+                // Subscribe to registry changes before looking for the gate, so that a gate registered in between is not missed.
                 changed.as_mut().enable();
                 if let Some(found) = self.find(&id, task, open.channel as usize, caller) {
                     return found;
@@ -131,7 +134,9 @@ impl GateRegistry {
         if let Some(newest) = newest(&deployments, id)
             && newest > id.incarnation
         {
-            return Some(Err(refused(format!("deployment {id} is over: this worker has incarnation {newest} of it"))));
+            return Some(Err(refused(format!(
+                "deployment {id} is over: this worker already has its newer incarnation {newest}"
+            ))));
         }
         let gate = deployments.get_mut(id)?.get_mut(&task);
         let found = gate.and_then(|gate| {
@@ -157,13 +162,13 @@ impl GateRegistry {
     }
 }
 
-/// The highest incarnation of the same region.
+/// The highest incarnation (restart count) among the deployments of the same job region as `id`.
 fn newest<V>(deployments: &HashMap<DeploymentId, V>, id: &DeploymentId) -> Option<Incarnation> {
     let same = deployments.keys().filter(|other| other.job == id.job && other.region == id.region);
     same.map(|other| other.incarnation).max()
 }
 
-/// A permanent refusal: the caller does not try again.
+/// Builds the gRPC status for a permanent refusal, after which the caller does not try again.
 fn refused(message: String) -> Status {
     Status::failed_precondition(message)
 }

@@ -2,7 +2,7 @@
 //!
 //! There is one per process, shared by all deployments. A worker with credentials uses TLS and talks only to workers of
 //! its cluster; otherwise it uses plain HTTP/2, for trusted networks. The coordinator forwards rows from sites to the
-//! same port, where the worker's [`BridgeRegistry`] receive them.
+//! same port, where the worker's [`BridgeRegistry`] receives them.
 
 use super::dial;
 use super::outlet::{MESSAGE_BYTES_MAX, RemoteSendQueue, RemoteSender};
@@ -27,16 +27,18 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
-/// HTTP/2 flow control only covers the bytes on the wire: the reader never stops reading, and credit limits what is queued.
+/// The HTTP/2 flow-control window of one stream. It only needs to cover the bytes on the wire: the receiver never stops
+/// reading, and the channel's credit limits what is queued.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 
-/// Large frames cost less per byte, but all channels of a connection wait while one frame is written.
+/// The HTTP/2 frame size. Large frames cost less per byte, but all channels of a connection wait while one frame is written.
 const HTTP2_FRAME_BYTES: u32 = 256 << 10;
 
 /// Largest number of concurrent channels from one worker.
 const STREAMS_MAX: u32 = 4096;
 
+/// A worker's endpoint for rows: accepts channels from other workers and opens channels to them.
 pub struct NetworkExchange {
     address: SocketAddr,
     registry: Arc<GateRegistry>,
@@ -59,7 +61,7 @@ pub struct RemoteChannelTarget {
 }
 
 impl NetworkExchange {
-    /// Binds and serves on the current tokio runtime, until it is dropped.
+    /// Binds to `listen` and serves on the current tokio runtime, until the returned exchange is dropped.
     pub fn start(listen: SocketAddr) -> Result<Arc<NetworkExchange>> {
         NetworkExchange::start_with(listen, ExchangeTimeouts::default(), None)
     }
@@ -116,7 +118,7 @@ impl NetworkExchange {
         self.address
     }
 
-    /// The bridges whose sources the coordinator reaches at this address.
+    /// The registry of this worker's bridge sources, which receive the rows that the coordinator forwards from edge sites.
     pub fn bridges(&self) -> BridgeRegistry {
         self.bridges.clone()
     }

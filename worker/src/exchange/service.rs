@@ -26,13 +26,13 @@ pub(super) const TASK_LEFT: tonic::Code = tonic::Code::Aborted;
 /// Timeouts and keepalive intervals of connections between workers.
 #[derive(Clone, Copy, Debug)]
 pub struct ExchangeTimeouts {
-    /// Without traffic for this interval a ping is sent, and the answer must come within the same time. The ping waits
-    /// behind rows in the socket's buffer: up to 4 MB, which take half a minute at 1 Mbit/s.
+    /// A ping is sent after this interval without traffic, and its response must arrive within the same time. The ping
+    /// waits behind rows in the socket's buffer: up to 4 MB, which take half a minute at 1 Mbit/s.
     pub keepalive_interval: Duration,
     pub keepalive_timeout: Duration,
     /// Timeout for connecting to a worker, which may still be starting.
     pub connect: Duration,
-    /// How long a call waits for its deployment.
+    /// How long an incoming channel waits for its deployment to start on this worker.
     pub deploy: Duration,
 }
 
@@ -47,6 +47,7 @@ impl Default for ExchangeTimeouts {
     }
 }
 
+/// The gRPC service that receives channels from other workers, one per call.
 pub(super) struct ExchangeService {
     pub registry: Arc<GateRegistry>,
     pub timing: ExchangeTimeouts,
@@ -83,7 +84,8 @@ impl exchange_server::Exchange for ExchangeService {
         let caller = caller(self.own.as_ref(), MemberRole::Worker, request.extensions().get())?.map(WorkerId);
         let mut frames = request.into_inner();
         let first = tokio::time::timeout(self.timing.deploy, frames.message());
-        let first = first.await.map_err(|_| Status::deadline_exceeded("a call without an Open"))??;
+        let first =
+            first.await.map_err(|_| Status::deadline_exceeded("the call did not send its Open frame in time"))??;
         let Some(wire::Frame { body: Some(Body::Open(open)), .. }) = first else {
             return Err(Status::invalid_argument("the first frame of a call must be an Open"));
         };
@@ -186,9 +188,10 @@ impl RemoteChannelReader {
     fn data(&mut self, data: wire::Data) -> Result<FrameOutcome, String> {
         let wire::Data { metadata, body, credit_bytes } = data;
         if (body.len() as u64) > credit_bytes {
-            return Err(format!("a batch of {} bytes that claims to take {credit_bytes}", body.len()));
+            return Err(format!("a batch of {} bytes that claims to take {credit_bytes} bytes of credit", body.len()));
         }
-        let bytes = usize::try_from(credit_bytes).map_err(|_| format!("a batch of {credit_bytes} bytes"))?;
+        let bytes = usize::try_from(credit_bytes)
+            .map_err(|_| format!("a batch of {credit_bytes} bytes is too large for this machine"))?;
         let batch = decode(&self.claimed.incoming.schema, EncodedBatch { metadata, body })?;
         self.push(StreamElement::Data(batch), bytes)
     }
@@ -201,7 +204,7 @@ impl RemoteChannelReader {
                 self.over = true;
                 Ok(FrameOutcome::Closed)
             }
-            Err(GatePushError::Overrun) => Err("more than twice its credit".into()),
+            Err(GatePushError::Overrun) => Err("the sender has sent more than twice its credit".into()),
         }
     }
 

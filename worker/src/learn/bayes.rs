@@ -43,7 +43,7 @@ pub fn write(mut writer: OnnxGraphWriter, classes: &[f64], inputs: usize, labels
     };
     writer.scale(means, of_variance(0.0, |variance| (2.0 * variance).sqrt().recip()));
     writer.square();
-    // The logarithm of the density's peak. With zero variance the density is 0.
+    // The logarithm of the Gaussian density at its peak. With zero variance the density counts as 0, for which -200 stands in.
     writer.scale(of_variance(-200.0, |variance| -0.5 * (TAU * variance).ln()), vec![-1.0; columns]);
     writer.exp();
     writer.scale([-DENSITY_MIN], [1.0]);

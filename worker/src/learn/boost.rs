@@ -5,13 +5,15 @@ use crate::error::{Error, Result};
 use crate::model::{ModelRunner, OnnxGraphWriter, Tensor, TensorValues, TreeNode};
 use ef_proto::plan::LearnerConfig;
 
-/// With `only_better`, the newest `1 / HELD_OUT` of the rows are held out to compare the old and new trees.
+/// If the learner's option `only_better` is set, the newest `1 / HELD_OUT` of the rows are held out to compare the old
+/// and new trees.
 const HELD_OUT: usize = 5;
 
-/// Node limit, because the model file is stored in the checkpoint manifest. A node takes about 32 bytes.
+/// The maximum number of tree nodes in a model, which is limited because the model file is stored in the checkpoint
+/// manifest. A node takes about 32 bytes.
 const NODES_MAX: usize = 40_000;
 
-/// A ring buffer of the newest training rows, each as inputs followed by label. Values are `f32` like the graph's
+/// A ring buffer of the newest training rows, each as inputs followed by label. Values are `f32` like the exported ONNX graph's
 /// inputs, so that split thresholds stay exact.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TrainingWindow {
@@ -127,7 +129,7 @@ pub(super) mod library {
     use perpetual::objective::Objective;
     use perpetual::{Matrix, PerpetualBooster};
 
-    /// The memory limit by which the library sizes its histograms. Its default is the machine's free memory.
+    /// The memory limit by which the `perpetual` crate sizes its histograms. Its default is the machine's free memory.
     const MEMORY_GB: f32 = 0.125;
     const TREES_MAX: usize = 500;
 

@@ -1,10 +1,11 @@
-//! Detectors of a change in the mean of a numeric stream. Both reset after a change and use River's defaults.
+//! ADWIN and Page-Hinkley, which detect a change in the mean of a numeric stream. Both reset after a change and use the
+//! defaults of the Python library River.
 
 /// ADWIN checks for a change once per this many values.
 const CLOCK: u64 = 32;
-/// The maximum number of buckets of each size.
+/// ADWIN summarizes its window in buckets of 1, 2, 4, … values. This is the maximum number of buckets of any one size.
 const BUCKETS_MAX: usize = 5;
-/// The minimum number of values on each side of a cut.
+/// When ADWIN splits its window to compare the older and the newer part, each part must have at least this many values.
 const SIDE_MIN: f64 = 5.0;
 
 /// Page-Hinkley: the minimum number of values before a change is reported, and the forgetting factor of the sums.
@@ -22,10 +23,10 @@ pub struct AdwinDetector {
     /// The sum of the squared differences from the mean.
     #[prost(double, tag = "3")]
     squares: f64,
-    /// The sums of the buckets, the oldest first.
+    /// The sum of the values in each bucket of ADWIN's window, oldest bucket first.
     #[prost(double, repeated, tag = "4")]
     buckets: Vec<f64>,
-    /// How many buckets have 1, 2, 4, … values.
+    /// The number of ADWIN's buckets that hold 1, 2, 4, … values.
     #[prost(uint32, repeated, tag = "5")]
     sizes: Vec<u32>,
 }
@@ -50,7 +51,7 @@ impl AdwinDetector {
             if self.sizes[size] as usize <= BUCKETS_MAX {
                 break;
             }
-            // The two oldest buckets of this size become the newest one of the next size.
+            // Merge the two oldest buckets of this size into one, which becomes the newest bucket of twice the size.
             let oldest = end - (BUCKETS_MAX + 1);
             self.buckets[oldest] += self.buckets.remove(oldest + 1);
             self.sizes[size] -= 2;
@@ -107,7 +108,8 @@ impl PageHinkley {
         self.mean += (value - self.mean) / self.values;
         self.rise = FADING * self.rise + (value - self.mean) - delta;
         self.fall = FADING * self.fall + (value - self.mean) + delta;
-        // The first sums are -delta and delta, so extremes that start at 0 are replaced by them.
+        // The extremes need no special start value: after the first value the cumulative sums are -delta and delta,
+        // which replace the initial 0.
         (self.rise_least, self.fall_most) = (self.rise_least.min(self.rise), self.fall_most.max(self.fall));
         let has_changed =
             self.values >= VALUES_MIN && (self.rise - self.rise_least).max(self.fall_most - self.fall) > threshold;

@@ -7,7 +7,8 @@
 use super::{NEVER, dot, winner};
 use crate::model::{OnnxGraphWriter, TensorValues};
 
-/// A row starts a cluster if its squared distance from all centres is this many times that of the two closest ones.
+/// A row starts a new cluster if its squared distance from every centre exceeds this many times the squared distance
+/// between the two closest centres.
 const FAR: f64 = 9.0;
 
 fn distance(left: &[f64], right: &[f64]) -> f64 {
@@ -36,7 +37,8 @@ pub fn learn(clusters: &mut [f64], row: &[f64], rate: f64, scores: &mut [f64]) {
     cluster[1..].iter_mut().zip(row).for_each(|(centre, value)| *centre += step * (value - *centre));
 }
 
-/// If a row at this squared distance counts as far, merges the two closest clusters and returns the index of the freed one.
+/// If a row at this squared distance from the centres is far enough to start a new cluster (see `FAR`), merges the two
+/// closest clusters and returns the index that this frees.
 fn merge_closest(clusters: &mut [f64], length: usize, row_distance: f64) -> Option<usize> {
     let centre = |at: usize| &clusters[at * length + 1..][..length - 1];
     let pairs = (1..clusters.len() / length).flat_map(|second| (0..second).map(move |first| (first, second)));

@@ -2,7 +2,8 @@
 //! Everything is pure except for the thread that fits trees.
 //!
 //! The parameters of an online model are one `f64` vector: the number of rows learned, the scaler's means and
-//! variances, then the algorithm's own. The arithmetic matches River's row by row, so that results can be compared.
+//! variances, then the algorithm's own. The arithmetic matches that of the Python library River row by row, so that
+//! results can be compared.
 
 mod bayes;
 pub mod boost;
@@ -20,9 +21,9 @@ use ef_proto::plan::{LearnerConfig, LearningAlgorithm};
 pub struct OnlineLearner {
     learner: LearnerConfig,
     inputs: usize,
-    /// The row after scaling.
+    /// A reused buffer with the current row's inputs after scaling.
     scaled: Vec<f64>,
-    /// A score for each class.
+    /// A reused buffer with the model's score for each class.
     scores: Vec<f64>,
 }
 

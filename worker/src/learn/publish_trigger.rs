@@ -9,7 +9,7 @@ use ef_proto::plan::PublishPolicy;
 use ef_proto::wire::generated::control::FeatureProfile;
 use ef_registry::profile;
 
-/// A feature profile is built from a sample of this many rows since the last version.
+/// The number of rows, sampled since the last model version, from which its inputs' distribution (feature profile) is built.
 const SAMPLE_ROWS: u64 = 2048;
 
 /// Drift is measured over this many rows; with fewer, sampling noise would inflate the PSI.
@@ -18,32 +18,33 @@ const DRIFT_ROWS: f64 = 1000.0;
 const DRIFT_PSI: f64 = 0.25;
 const BINS_MAX: usize = 10;
 
+/// The state that decides when a learner publishes its next model version: elapsed time, loss and input drift.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PublishTrigger {
-    /// Rows learned in total, and since the last version or the change detected after it.
+    /// The rows learned in total (`rows`), and those since the last model version or a change detected after it (`fresh`).
     #[prost(uint64, tag = "1")]
     pub rows: u64,
     #[prost(uint64, tag = "2")]
     fresh: u64,
-    /// When the last version was created; 0 if there is none.
+    /// When the last model version was created; 0 if there is none.
     #[prost(int64, tag = "3")]
     made_ms: i64,
-    /// The summed loss of the predictions since the last version.
+    /// The summed loss of the predictions since the last model version.
     #[prost(double, tag = "4")]
     loss_sum: f64,
     #[prost(uint64, tag = "5")]
     losses: u64,
     #[prost(message, required, tag = "6")]
     adwin: AdwinDetector,
-    /// Describes the change detected since the last version; empty if there is none.
+    /// Describes the change in loss or inputs detected since the last model version; empty if there is none.
     #[prost(string, tag = "7")]
     change: String,
     #[prost(double, repeated, tag = "8")]
     sample: Vec<f64>,
-    /// The profile of the last version, which drift is measured against.
+    /// The distribution of each input at the last model version, against which drift is measured.
     #[prost(message, repeated, tag = "9")]
     profile: Vec<FeatureProfile>,
-    /// Rows in each bin of each input.
+    /// The number of recent rows in each histogram bin of each input, for measuring drift.
     #[prost(double, repeated, tag = "10")]
     binned: Vec<f64>,
     #[prost(double, tag = "11")]
@@ -97,13 +98,13 @@ impl PublishTrigger {
 
     fn note(&mut self, change: String) {
         if self.change.is_empty() && self.made_ms != 0 {
-            // Only rows from now on count towards the next version and its profile.
+            // Only rows after the detected change count towards the next model version and its feature profile.
             (self.change, self.fresh) = (change, 0);
             self.sample.clear();
         }
     }
 
-    /// Returns the reason to publish a version now, if any.
+    /// Returns the reason to publish a model version now, if any.
     pub fn due(&self, publish: &PublishPolicy, now_ms: i64) -> Option<&str> {
         let has_passed = publish.interval_ms > 0 && now_ms >= self.made_ms.saturating_add_unsigned(publish.interval_ms);
         match self.change.as_str() {
@@ -114,12 +115,12 @@ impl PublishTrigger {
         }
     }
 
-    /// Whether the model has learned anything since the last version.
+    /// Whether the model has learned anything since the last published version.
     pub fn has_news(&self) -> bool {
         self.fresh > 0 || !self.change.is_empty()
     }
 
-    /// Records that a version is created now and returns its statistics. `names` are the input names.
+    /// Records that a model version is created now and returns its statistics. `names` are the input names.
     pub fn make(&mut self, names: &[&str], now_ms: i64) -> VersionStatistics {
         let values = |input: usize| self.sample.iter().skip(input).step_by(names.len()).copied().collect();
         let profile: Vec<_> = names.iter().enumerate().map(|(input, name)| profile::of(name, values(input))).collect();

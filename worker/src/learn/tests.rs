@@ -57,7 +57,7 @@ fn published_graph_predicts_like_its_learner() {
             assert!(algorithm == KMeans || is_near, "{algorithm:?}: {theirs:?}, {scores:?}");
             *pairs.entry((label as usize, said)).or_insert(0) += 1;
         }
-        // Cluster indexes do not match the class labels.
+        // K-means numbers its clusters arbitrarily, so a cluster index cannot be compared with a class label directly.
         let right = |class| pairs.iter().filter(|((label, _), _)| *label == class).map(|(_, rows)| *rows).max();
         assert!((0..kinds).filter_map(right).sum::<usize>() > 180, "{algorithm:?}: {pairs:?}");
     }

@@ -1,5 +1,6 @@
-//! The model versions with which a deployment's operators score rows. The agent loads a generation in the background
-//! and offers it here; each operator switches to it when a barrier names it.
+//! The model versions with which a deployment's operators score rows. A generation is one numbered assignment of
+//! versions to the job's operators. The agent loads it in the background and offers it here; each operator switches to
+//! it when a checkpoint barrier carries its number.
 //!
 //! Only the offered generation is kept here. Each operator holds its own versions, so old ones are freed when the last
 //! operator switches. One low-priority thread loads and frees models, so that neither blocks a task.
@@ -19,10 +20,10 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, LazyLock, Mutex};
 use tokio::sync::{Semaphore, oneshot};
 
-/// Capacity of the loader thread's queue, which holds one load and old versions to free.
+/// Capacity of the model loader thread's queue, which holds one request to load a model and requests to free old versions.
 const QUEUE: usize = 64;
 
-/// The nice value of the loader thread and of its trial loads.
+/// The Unix nice value of the thread that loads models, and of the child processes that test-load them.
 const NICE: libc::c_int = 10;
 
 type LoaderJob = Box<dyn FnOnce() + Send>;
@@ -41,14 +42,15 @@ static LOADER: LazyLock<SyncSender<LoaderJob>> = LazyLock::new(|| {
 /// Limits the process to one model file in memory at a time, across all deployments.
 static FETCHING: Semaphore = Semaphore::const_new(1);
 
-/// The model versions of one generation that were loaded for one operator.
+/// The model versions that were loaded for one operator, from one assignment of versions to the job.
 #[derive(Default)]
 pub struct LoadedVersions {
     pub served: ServedModel,
-    /// The loaded models; set only for a scoring operator.
+    /// The loaded production (champion) and candidate models; set only for an operator that scores rows.
     pub champion: Option<Arc<ModelRunner>>,
     pub candidate: Option<Arc<ModelRunner>>,
-    /// The champion's feature profile; set only for an operator that measures drift.
+    /// The input distribution (feature profile) of the champion, the model version in production. Set only for an
+    /// operator that measures drift.
     pub profile: Vec<FeatureProfile>,
 }
 
@@ -62,13 +64,14 @@ impl Drop for LoadedVersions {
     }
 }
 
+/// One numbered assignment of model versions to a deployment's operators, loaded and ready for use.
 #[derive(Default)]
 pub struct ModelGeneration {
     number: u32,
     operators: BTreeMap<OperatorId, Arc<LoadedVersions>>,
 }
 
-/// The generation of models that a deployment loaded most recently.
+/// The set of model versions (generation) that a deployment loaded most recently, to which its operators switch at a barrier.
 #[derive(Clone, Default)]
 pub struct OfferedGeneration(Arc<Mutex<ModelGeneration>>);
 
@@ -90,7 +93,9 @@ impl ModelGeneration {
         let mut generation = ModelGeneration { number: assignment.generation, operators: BTreeMap::new() };
         for (id, kind) in operators {
             let Some(reference) = kind.about().reference() else { continue };
-            let missing = || Error::new(ErrorCode::Internal, format!("the assignment lacks `{reference}`"));
+            let missing = || {
+                Error::new(ErrorCode::Internal, format!("the job's assignment of model versions lacks `{reference}`"))
+            };
             let served = assignment.of(reference).ok_or_else(missing)?;
             let mut loaded = LoadedVersions::default();
             loaded.served.clone_from(served);
@@ -106,8 +111,10 @@ impl ModelGeneration {
                     loaded.profile = registry.version(&reference.model, *number).await?.profile;
                     let (found, wanted, model) = (loaded.profile.len(), bins.features.len(), &reference.model);
                     if found != 0 && found != wanted {
-                        let message =
-                            format!("version {number} of `{model}` has a profile of {found} inputs, not of {wanted}");
+                        let message = format!(
+                            "version {number} of `{model}` has a feature profile for {found} inputs, but \
+                             {wanted} are needed"
+                        );
                         return Err(Error::invalid(message)
                             .about(ErrorSubject::Model { name: model.clone(), version: *number }));
                     }
@@ -173,7 +180,7 @@ impl ActiveModelVersions {
         &self.loaded
     }
 
-    /// Switches to the generation that a barrier names.
+    /// Switches to the generation of model versions whose number a checkpoint barrier carries.
     pub fn switch(&mut self, generation: u32) -> Result<()> {
         if generation != self.generation {
             let offered = lock(&self.offered.0);
@@ -185,7 +192,7 @@ impl ActiveModelVersions {
         Ok(())
     }
 
-    /// Switches to the offered generation without waiting for a barrier.
+    /// Switches to the most recently loaded model versions without waiting for a checkpoint barrier.
     pub fn switch_at_once(&mut self) -> Result<()> {
         let generation = lock(&self.offered.0).number;
         self.switch(generation)

@@ -1,4 +1,4 @@
-//! Converts columns to tensors and back: binds the declared input and output columns to the graph's inputs and outputs.
+//! Converts columns to tensors and back: binds the declared input and output columns to the ONNX graph's inputs and outputs.
 
 use super::graph::{ModelGraph, ModelGraphInput, shown};
 use super::tensor::{Tensor, TensorElementType, TensorValues};
@@ -156,7 +156,7 @@ pub fn tensors(
                 let items = &items[range[0] as usize..range[1] as usize];
                 if items.len() != width {
                     return Err(Error::invalid(format!(
-                        "an array of {} values reached the input {}, which takes {width}",
+                        "an array of {} values was passed to the model input {}, which takes {width} values",
                         items.len(),
                         ports[0].shown()
                     )));
@@ -282,7 +282,8 @@ pub fn bind(
     Ok(bounds)
 }
 
-/// The bindings for a graph that outputs a label and probabilities, or one probability. None for any other graph.
+/// Binds the output columns of a model graph that outputs a label and probabilities, or one probability. None for any
+/// other graph.
 fn of_classifier(outputs: &Schema, names: &[String], found: &[(TensorElementType, Vec<usize>)]) -> Option<Vec<String>> {
     let width = |shape: &[usize]| shape.iter().skip(1).product::<usize>();
     match found {

@@ -36,6 +36,7 @@ enum Arithmetic {
     Div,
 }
 
+/// A small fully connected neural network, run by EdgeFlow's own SIMD code instead of the tract library.
 #[derive(Debug)]
 pub struct DenseNetwork {
     layers: Vec<Layer>,
@@ -205,7 +206,7 @@ fn change(layer: &Layer, simd_blocks: &mut [SimdBlock]) {
                 }
             }
         }
-        // Not `max`, so that NaN stays NaN.
+        // ReLU is not computed with `max`, which would turn NaN into 0.
         Layer::Relu => {
             simd_blocks.as_flattened_mut().iter_mut().for_each(|value| *value = if *value < 0.0 { 0.0 } else { *value })
         }

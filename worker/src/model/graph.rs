@@ -1,5 +1,5 @@
-//! Reads an ONNX file, rejects what cannot run or is known to be miscomputed, and selects the engine: `rows` or `dense`
-//! if they support all operators, otherwise tract.
+//! Reads an ONNX file, rejects what cannot run or is known to be miscomputed, and selects the engine: the built-in
+//! `rows` or `dense` if it supports all the graph's operators, otherwise the tract library.
 
 use super::dense::DenseNetwork;
 use super::rows::RowOpChain;
@@ -11,7 +11,7 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Operators that tract miscomputes or cannot load, each with the alternative to suggest in the error.
+/// ONNX operators that the tract library miscomputes or cannot load, each with the alternative to suggest in the error.
 const REFUSED: [(&str, &str); 4] = [
     ("QLinearAdd", "export without quantising additions"),
     ("QLinearSoftmax", "export with Softmax in floats"),
@@ -19,6 +19,7 @@ const REFUSED: [(&str, &str); 4] = [
     ("SVMRegressor", "use a tree ensemble, a linear model or an MLP"),
 ];
 
+/// A parsed and validated ONNX model, with the inference engine selected for it.
 pub struct ModelGraph {
     engine: InferenceEngine,
     pub inputs: Vec<ModelGraphInput>,

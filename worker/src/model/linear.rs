@@ -1,12 +1,13 @@
 //! The ONNX operators that EdgeFlow's learners export in addition to those in `rows`. They let a learned model run in
-//! builds without tract.
+//! builds without the tract inference library.
 
 use super::onnx;
 use super::rows::{ParsedRowOp, RowOp, RowOpOutputShape};
 use super::tensor::{Tensor, TensorElementType, TensorValues};
 use std::sync::Arc;
 
-/// Parses a node. None for other operators, and for forms of these that no learner exports.
+/// Parses an ONNX node. None if its operator is not in this module, or if it uses a variant that EdgeFlow's learners
+/// never export.
 pub fn operator(node: &onnx::OnnxNode) -> Option<ParsedRowOp> {
     let each = |name, function| Some(Ok(Arc::new(ElementwiseOp { name, function }) as Arc<dyn RowOp>));
     match (node.op_type.as_str(), &node.input[..]) {

@@ -4,6 +4,7 @@
 /// The ONNX producer name in the files that EdgeFlow's learners write.
 pub const PRODUCER: &str = "EdgeFlow";
 
+/// The subset of ONNX's `ModelProto`, the top-level message of a model file, that EdgeFlow reads and writes.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct OnnxModel {
     #[prost(int64, tag = "1")]
@@ -16,6 +17,7 @@ pub struct OnnxModel {
     pub opset_import: Vec<OnnxOpset>,
 }
 
+/// The version of an ONNX operator set that a model uses.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct OnnxOpset {
     #[prost(string, tag = "1")]
@@ -88,6 +90,7 @@ pub struct OnnxInitializer {
     pub data_location: i32,
 }
 
+/// The name and type of an ONNX graph's input or output.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct OnnxValueInfo {
     #[prost(string, tag = "1")]
@@ -103,6 +106,7 @@ pub struct OnnxType {
     pub tensor: Option<TensorType>,
 }
 
+/// The element type and shape of an ONNX tensor.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TensorType {
     #[prost(int32, tag = "1")]

@@ -26,10 +26,11 @@ pub enum RowOpOutputShape {
     AsInput,
 }
 
-/// The names of all operators of this module.
+/// The names of all ONNX operators that this module implements.
 pub const NAMES: [&str; 6] =
     ["TreeEnsembleClassifier", "TreeEnsembleRegressor", "Scaler", "Imputer", "LabelEncoder", "ZipMap"];
 
+/// The row-wise operator parsed from an ONNX node, or the reason why the node is not supported.
 pub type ParsedRowOp = Result<Arc<dyn RowOp>, String>;
 
 /// Parses a node. None if its operator is not implemented in this module.

@@ -1,6 +1,7 @@
 //! A model at plan time ([`inspect`]) and at run time ([`ModelRunner`]).
 //!
-//! A runner holds plans for a few batch sizes and pads the last rows of a call to the smallest size that fits, so that
+//! A runner holds compiled inference plans for a few batch sizes and pads the last rows of a call to the smallest size
+//! that fits, so that
 //! a window of ten rows does not cost as much as a thousand. Each plan has its own copy of the weights, so a large
 //! registry version gets a single plan for any number of rows.
 
@@ -16,7 +17,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// A model version with a larger file gets only one plan.
+/// A model version whose file is larger than this is compiled only once, for any number of rows, instead of once per batch size.
 const SMALL_FILE_BYTES: usize = 1 << 20;
 
 /// Checks the file against the declared columns by building it and running one row of zeros.
@@ -71,7 +72,7 @@ impl ValidatedGraph {
         Ok(ValidatedGraph { graph, feed, shapes, bounds })
     }
 
-    /// Compiles a plan and warms it up. If `rows` is None, it accepts any number of rows.
+    /// Compiles the graph into an inference plan for `rows` rows, or for any number if None, and warms it up.
     fn plan(&self, rows: Option<usize>) -> std::result::Result<InferencePlan, String> {
         let plan = self.graph.plan(rows, &self.shapes)?;
         warm_up(&self.graph, &self.shapes, &plan, rows.unwrap_or(2))?;
@@ -86,7 +87,7 @@ impl ValidatedGraph {
 
 fn check_rows(graph: &ModelGraph) -> std::result::Result<(), String> {
     match graph.inputs.iter().filter_map(|port| port.shape.as_ref()?.first().copied()?).find(|rows| *rows > 1) {
-        Some(rows) => Err(format!("the graph takes exactly {rows} rows a call; export it with a dynamic batch axis")),
+        Some(rows) => Err(format!("the graph takes exactly {rows} rows per call; export it with a dynamic batch axis")),
         None => Ok(()),
     }
 }
@@ -108,7 +109,7 @@ fn warm_up(
     rows: usize,
 ) -> std::result::Result<Vec<(TensorElementType, Vec<usize>)>, String> {
     let found = zeros(&graph.inputs, shapes, rows).and_then(|zeros| plan.run(zeros));
-    let found = found.map_err(|e| format!("a row of zeros cannot be run: {e}"))?;
+    let found = found.map_err(|e| format!("a test run on a row of zeros failed: {e}"))?;
     Ok(found.into_iter().map(|tensor| (tensor.values.kind(), tensor.shape)).collect())
 }
 
@@ -154,7 +155,7 @@ pub struct ModelRunner {
     shapes: Vec<Vec<usize>>,
     bounds: Vec<ModelOutputBinding>,
     outputs: Vec<DataType>,
-    /// Plans by batch size, the smallest first.
+    /// The compiled inference plans by batch size, the smallest first.
     plans: Vec<(usize, InferencePlan)>,
 }
 

@@ -11,11 +11,13 @@ use tract_onnx::pb::{ModelProto, NodeProto};
 use tract_onnx::prelude::*;
 use tract_onnx::tract_hir::internal::*;
 
+/// An ONNX model parsed by the tract inference library, ready to be compiled for a batch size.
 pub struct TractEngine {
     proto: ModelProto,
     onnx: tract_onnx::Onnx,
 }
 
+/// A model that the tract inference library has compiled for specific input shapes.
 pub struct TractPlan {
     model: Arc<TypedRunnableModel>,
     pub takes_any_rows: bool,
@@ -50,7 +52,8 @@ impl TractEngine {
                 model.set_input_fact(i, InferenceFact::dt_shape(datum_type(*kind)?, shape))?;
             }
             if rows.is_none() {
-                // Clear the output shapes: the file uses its own symbol for the row count.
+                // Clear the declared output shapes, so that tract infers them: the file names the row count with a
+                // different symbol than the inputs set here.
                 (0..model.outputs.len()).try_for_each(|i| model.set_output_fact(i, InferenceFact::default()))?;
             }
             Ok(TractPlan { model: model.into_optimized()?.into_runnable()?, takes_any_rows: rows.is_none() })
@@ -77,7 +80,8 @@ impl TractPlan {
             found.iter().map(|tensor| from_tract(tensor)).collect()
         };
         let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
-        ran.map_err(|_| "the graph cannot compute these values".to_string())?.map_err(|e| e.root_cause().to_string())
+        ran.map_err(|_| "the model's graph failed on these input values".to_string())?
+            .map_err(|e| e.root_cause().to_string())
     }
 }
 
@@ -144,7 +148,7 @@ fn from_tract(tensor: &Tensor) -> TractResult<Plain> {
     Ok(Plain::new(tensor.shape().to_vec(), found))
 }
 
-/// Wraps an operator of `rows` as a tract operator.
+/// Wraps one of EdgeFlow's own row-wise ONNX operators (module `rows`) as a tract operator.
 fn row_op(_: &ParsingContext, node: &NodeProto) -> TractResult<(Box<dyn InferenceOp>, Vec<String>)> {
     let node = onnx::OnnxNode::decode(&node.encode_to_vec()[..])?;
     let op = rows::operator(&node).context("registered by its name")?.map_err(|e| format_err!("{e}"))?;

@@ -19,7 +19,7 @@ enum SplitMode {
     Gt,
     Eq,
     Neq,
-    /// A leaf; `yes..no` is the range of its weights.
+    /// A leaf. Its node's `yes..no` is then the range of its entries in `weights`, instead of two children.
     Leaf,
 }
 
@@ -49,6 +49,7 @@ enum Transform {
     Logistic,
 }
 
+/// The decision trees of an ONNX tree ensemble, as flat arrays.
 #[derive(Debug)]
 pub struct TreeEnsemble {
     nodes: Vec<Node>,
@@ -63,7 +64,7 @@ pub struct TreeEnsemble {
     /// The number of scores per row: classes or targets, or 1 for a binary classifier whose weights all belong to one class.
     scores: usize,
     output: EnsembleKind,
-    /// The branch-free form of the trees. None if they compare for equality.
+    /// The branch-free form of the trees, which is faster. None if any node tests for equality instead of a threshold.
     flat: Option<BranchFreeTrees>,
 }
 
@@ -132,7 +133,7 @@ impl TreeEnsemble {
         let single = trees.scores == 1;
         let (base, scores) = (trees.base.len(), trees.scores);
         if base != 0 && base != scores && !(single && classifier && base == 2) && !(base == 1 && scores == 2) {
-            return Err(format!("{base} base_values for {scores} scores"));
+            return Err(format!("the tree ensemble has {base} base_values for {scores} scores"));
         }
 
         // Leaves first: (tree, node) → weights, in the file's order.
@@ -193,7 +194,7 @@ impl TreeEnsemble {
                     found.ok_or_else(|| format!("tree {} has no node {id}", tree_ids[i]))
                 };
                 if features[i] < 0 || features[i] > 1 << 20 {
-                    return Err(format!("feature {} of a node", features[i]));
+                    return Err(format!("a tree node has the invalid feature index {}", features[i]));
                 }
                 self.features = self.features.max(features[i] as usize + 1);
                 (child(yes[i])?, child(no[i])?, features[i] as u32)

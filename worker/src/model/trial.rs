@@ -16,25 +16,27 @@ use std::time::Duration;
 
 const VARIABLE: &str = "EDGEFLOW_MODEL_TRIAL";
 
-/// The child's memory limit is this much plus `MEMORY_FILES` times the file size.
+/// The memory limit of the child process that test-loads a model is this much plus `MEMORY_FILES` times the file size.
 const MEMORY_BYTES: u64 = 512 << 20;
 const MEMORY_FILES: u64 = 10;
 
-/// The child's CPU time limit. Wall time is not limited, because the machine may be busy.
+/// The CPU time limit of the child process that test-loads a model. Wall time is not limited, because the machine may be busy.
 const SECONDS: u64 = 60;
 
-/// The interval at which the child's memory use is checked.
+/// The interval at which the memory use of the test-loading child process is checked.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The child's output must fit into a pipe buffer, because it is read only after the child exits.
+/// The length limit for the output of the test-loading child process. It must fit into a pipe buffer, because it is
+/// read only after the child exits.
 const ANSWER_CHARS_MAX: usize = 900;
 
-/// The exit code of a child that rejects the file; its output is the error message.
+/// The exit code of a test-loading child process that rejects the model file; its output is the error message.
 const REFUSED: u8 = 3;
 
 static HAS_MAIN: AtomicBool = AtomicBool::new(false);
 
-/// Must be called first in a binary's `main`. Returns an exit code if this process was the trial child and should exit.
+/// Must be called first in a binary's `main`. Returns an exit code if this process was started only to test-load a
+/// model and should exit.
 pub fn main() -> Option<ExitCode> {
     HAS_MAIN.store(true, Ordering::Relaxed);
     std::env::var_os(VARIABLE)?;
@@ -71,7 +73,7 @@ pub fn check(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
     if !HAS_MAIN.load(Ordering::Relaxed) {
         return run(model, file);
     }
-    let failed = || "cannot try the model in a process of its own".to_string();
+    let failed = || "cannot test-load the model in a child process".to_string();
     let mut command = Command::new(if cfg!(target_os = "linux") {
         "/proc/self/exe".into()
     } else {
@@ -97,7 +99,7 @@ pub fn check(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
         // Ctrl-C or a service shutdown: the model file is not the cause.
         (_, Some(libc::SIGINT | libc::SIGTERM | libc::SIGHUP)) => Err(status).unavailable(failed),
         _ => Err(Error::invalid(format!(
-            "the model has ended the process that tried it ({status}): it needs more memory than is \
+            "the process that test-loaded the model died ({status}): the model needs more memory than is \
              available, or more than {SECONDS} s for a batch, or its graph is damaged"
         ))),
     }

@@ -18,6 +18,7 @@ const OF_FLOATS: i32 = 6;
 const OF_INTS: i32 = 7;
 const OF_TEXTS: i32 = 8;
 
+/// Builds the ONNX file of a learned model by appending operators to a chain.
 pub struct OnnxGraphWriter {
     graph: onnx::OnnxGraph,
     /// The name of the last node's output.

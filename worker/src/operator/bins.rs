@@ -1,5 +1,6 @@
-//! The first step of `ML_DRIFT`: emits each row once per model input, with the bin of its value in the champion's
-//! profile. A window aggregate then counts the bins.
+//! The first step of `ML_DRIFT`: emits each row once per model input, with the histogram bin that the input's value
+//! falls into. The bins come from the feature profile of the model version in production (the champion). A window
+//! aggregate then counts the rows in each bin.
 
 use super::{OperatorContext, StreamOperator};
 use crate::error::Result;
@@ -14,6 +15,7 @@ use ef_registry::profile::bin;
 use std::iter::repeat_n;
 use std::sync::Arc;
 
+/// The first step of `ML_DRIFT`: maps each model input of a row to its histogram bin.
 pub struct DriftBinsOperator {
     plan: plan::Bins,
     versions: ActiveModelVersions,

@@ -20,16 +20,18 @@ use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
 use std::collections::{BTreeMap, HashMap};
 
-/// Version of the blob.
+/// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
 
-/// The table's size limit in each subtask. The whole table is sent with each checkpoint's ack and stored in its manifest.
+/// The broadcast table's size limit in each subtask. The whole table is sent with each checkpoint's ack and stored in
+/// its manifest.
 const BYTES_MAX: usize = 8 << 20;
 
 /// The number of candidate pairs that are filtered at a time.
 const PAIRS: usize = 8192;
 
-/// The longest time that changes wait for a barrier, because a job's checkpoints may be far apart.
+/// The longest time that changes to the broadcast table wait for a barrier before they are applied. The limit exists
+/// because a job's checkpoints may be far apart.
 const WAIT_MS: i64 = 60_000;
 
 /// The broadcast table, decoded and indexed for joining.
@@ -39,10 +41,11 @@ struct BroadcastTable {
     places: HashMap<Box<[u8]>, Vec<u32>>,
 }
 
+/// Joins each left row with the current contents of a small table that every subtask holds completely.
 pub struct BroadcastJoinOperator {
     plan: plan::TemporalJoin,
     output: SchemaRef,
-    /// The table's schema, without `_op`.
+    /// The broadcast table's schema, without the changelog column `_op`.
     right: Schema,
     filter: Option<CompiledExpr>,
     /// Rows by primary key, both in Arrow's row format.
@@ -55,13 +58,13 @@ pub struct BroadcastJoinOperator {
     primary: Vec<usize>,
     /// If the table has no primary key, rows are keyed by this counter so that all are kept. They are never retracted.
     next_number: u64,
-    /// The changes to apply at the next barrier, and since when they have been waiting.
+    /// The broadcast table's changes to apply at the next barrier, and since when they have been waiting.
     pending: Vec<(Box<[u8]>, Option<Box<[u8]>>)>,
     waits_since_ms: Option<i64>,
     has_seen_barrier: bool,
-    /// The decoded table; None if it must be rebuilt after a change.
+    /// The decoded broadcast table; None if it must be rebuilt after a change.
     table: Option<BroadcastTable>,
-    /// Whether this subtask writes the table into the checkpoint.
+    /// Whether this subtask writes the broadcast table into the checkpoint. All subtasks hold the same table, so only one does.
     writes: bool,
 }
 
@@ -114,7 +117,7 @@ impl BroadcastJoinOperator {
         let kinds = batch.column(width).as_primitive::<Int8Type>().values();
         for (row, kind) in kinds.iter().enumerate() {
             let value = match RowKind::from_i8(*kind) {
-                // Ignore it: the following `UpdateAfter` replaces the row.
+                // Ignore an `UpdateBefore`: the following `UpdateAfter` replaces the row.
                 Some(RowKind::UpdateBefore) => continue,
                 Some(RowKind::Delete) => None,
                 _ => Some(rows.row(row).as_ref().into()),
@@ -144,9 +147,9 @@ impl BroadcastJoinOperator {
         }
         if self.bytes > BYTES_MAX {
             return Err(Error::invalid(format!(
-                "the table that FOR SYSTEM_TIME AS OF now joins has more than {} MiB; it is for small \
-                 tables, which every subtask holds completely: join larger ones by event time, or without \
-                 FOR SYSTEM_TIME",
+                "the table joined with FOR SYSTEM_TIME AS OF now has more than {} MiB; this join is for \
+                 small tables, which every subtask holds completely: join larger ones by event time, or \
+                 without FOR SYSTEM_TIME",
                 BYTES_MAX >> 20
             )));
         }

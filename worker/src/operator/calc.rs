@@ -7,6 +7,7 @@ use arrow_array::RecordBatch;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
 
+/// The stateless operator that filters and projects rows, like Flink's Calc.
 pub struct CalcOperator {
     program: CompiledCalc,
     watermark_ms: Option<i64>,
@@ -28,7 +29,7 @@ impl StreamOperator for CalcOperator {
     }
 
     fn on_watermark(&mut self, watermark: i64, _: &mut OperatorContext<'_>) -> Result<()> {
-        // SQL's watermark is the earliest time that is not late, so add one.
+        // An operator's watermark is the last late millisecond, but SQL shows the first one that is not late, so add one.
         self.watermark_ms = Some(watermark.saturating_add(1));
         Ok(())
     }

@@ -48,6 +48,7 @@ impl KeyedStateEntry for ChangeDetectorState {
     }
 }
 
+/// The `ML_CHANGE` operator, which detects changes in the mean of each key's values.
 pub struct ChangeDetectionOperator {
     plan: plan::Change,
     detectors: KeyedEntryState<ChangeDetectorState>,

@@ -15,7 +15,7 @@ use ef_proto::rpc::LateRow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// The blob of an operator that has only keyed state: just a format version.
+/// The checkpoint blob (non-keyed state) of an operator that has only keyed state: just a format version.
 const VERSION_BLOB: [u8; 1] = [1];
 
 /// Receives an operator's output rows: the next operator in the task, or an exchange.
@@ -31,7 +31,8 @@ pub trait OutputCollector {
 /// The output, state store and clock that an operator may use during one call.
 pub struct OperatorContext<'a> {
     pub out: &'a mut dyn OutputCollector,
-    /// The operator's own store (a [`crate::state::StateStoreKind::Memory`] one that is never snapshotted, if it is not keyed).
+    /// The operator's own state store. An operator without keyed state gets a [`crate::state::StateStoreKind::Memory`]
+    /// store that is never snapshotted.
     pub store: &'a mut dyn KeyedStateStore,
     /// The processing clock in milliseconds since the epoch, read once per batch.
     pub now_ms: i64,
@@ -66,7 +67,8 @@ impl UntimelyRowCounts {
 
 /// Two-phase commit for an operator that, like a sink, publishes something when a checkpoint completes.
 pub trait CheckpointPublisher {
-    /// Called at each snapshot, also after the end of the input. Returns the operator's blob.
+    /// Stages what is to be published and returns the operator's checkpoint blob. Called at each snapshot, also after
+    /// the end of the input.
     fn stage(&mut self, epoch: Epoch) -> Vec<u8>;
 
     /// The checkpoint is recorded: publish everything staged up to it, now or in the background.
@@ -81,7 +83,7 @@ pub trait CheckpointPublisher {
 /// puts all of it in every [`StreamOperator::snapshot`]; over a [`crate::state::StateStoreKind::Disk`] store its tables are a
 /// write-back cache: it puts what changed since the last snapshot (deletes included) and may evict after a put.
 pub trait StreamOperator: Send {
-    /// Rows of input `input`. `_op` is the last column on changelog edges.
+    /// Processes a batch of rows from input number `input`. If that input is a changelog, the last column is the row kind `_op`.
     fn on_batch(&mut self, input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()>;
 
     /// The keyed state, if the operator relies on the default methods for clock, snapshot, restore, spill, memory and contents.
@@ -100,7 +102,8 @@ pub trait StreamOperator: Send {
         Ok(())
     }
 
-    /// The next watermark at which the operator generates rows for silent keys. The task splits a jump in event time
+    /// The next watermark at which the operator generates rows for keys that had no input rows. The task splits a jump
+    /// in event time
     /// into such steps, so that downstream operators need not buffer the rows of the whole jump.
     fn next_stop(&self) -> Option<i64> {
         None
@@ -130,10 +133,12 @@ pub trait StreamOperator: Send {
     /// All upstream tasks of this input have reached the end of time, so it gets no more rows in this run.
     fn on_input_end(&mut self, _input: usize, _now_ms: i64) {}
 
-    /// Called once at the start: how many stateful operators are upstream, and whether there are more downstream.
+    /// Called once at the start with the operator's position in the job, which governs how event time advances while
+    /// its input is idle: how many stateful operators are upstream, and whether there are more downstream.
     fn set_position(&mut self, _pause: IdleEventTime) {}
 
-    /// All inputs have been idle since this processing time (None if unknown). The pause lasts until the next watermark.
+    /// Notifies the operator that all its inputs have been idle since this processing time (None if unknown). They
+    /// count as idle until the next watermark.
     fn on_pause(&mut self, _since_ms: Option<i64>) {}
 
     /// Called before a barrier, and before an idle mark is forwarded: sends rows that must not come after it, such as
@@ -142,15 +147,16 @@ pub trait StreamOperator: Send {
         Ok(())
     }
 
-    /// Puts the state into the store (see the state rule), and returns the part that belongs to no key, such as the
-    /// watermark and counters.
+    /// Puts the keyed state into the store (see the state rule on [`StreamOperator`]), and returns the blob: the state
+    /// that belongs to no key, such as the watermark and counters.
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         let Some(state) = self.keyed_mut() else { return Ok(Vec::new()) };
         state.write(store)?;
         Ok(VERSION_BLOB.to_vec())
     }
 
-    /// Called after the snapshot at each barrier: subsequent rows use this generation of the job's models.
+    /// Called after the snapshot at each barrier, with the number of the set of model versions (generation) that
+    /// subsequent rows must use.
     fn on_generation(&mut self, _generation: u32) -> Result<()> {
         Ok(())
     }
@@ -162,8 +168,8 @@ pub trait StreamOperator: Send {
     /// Updates the metrics that are specific to this kind of operator.
     fn count(&self, _metrics: &OperatorMetrics) {}
 
-    /// Called once at the start: the restored store (empty at a fresh start), and the blobs of all old subtasks of
-    /// this operator, even after a rescale.
+    /// Called once at the start with the restored store (empty at a fresh start), and the non-keyed state (blobs) of
+    /// all of this operator's subtasks in the checkpoint, even after a rescale.
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         let Some(state) = self.keyed_mut() else { return Ok(()) };
         if blobs.iter().any(|blob| *blob != VERSION_BLOB) {
@@ -193,8 +199,8 @@ pub trait StreamOperator: Send {
         self.keyed().map(|state| state.contents())
     }
 
-    /// Called once before the first batch. A blocking call must fail soon after the flag is set: the task is
-    /// cancelled.
+    /// Called once before the first batch with the flag that is set when the task is cancelled. A blocking call must
+    /// fail soon after that.
     fn set_cancelled(&mut self, _flag: Arc<AtomicBool>) {}
 
     /// The counts of rows in this run that were late or had a NULL time.

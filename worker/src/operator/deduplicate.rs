@@ -23,13 +23,13 @@ use foldhash::fast::RandomState;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Version of the blob.
+/// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 2;
-/// The blob version of the Top-N operator.
+/// The format version of the Top-N operator's checkpoint blob, by which state from a job planned with a Top-N is recognized.
 const TOP_N: u8 = 1;
 
-/// The tag bytes of entries. Top-N rows start with 0, 1 or 255 (the null marker of Arrow's row format), so they cannot
-/// be confused.
+/// The tag bytes that start a state entry. Rows in state inherited from a Top-N start with 0, 1 or 255 (the null marker
+/// of Arrow's row format), so the two cannot be confused.
 const WAITS: u8 = 2;
 const LEFT: u8 = 3;
 
@@ -85,6 +85,7 @@ impl KeyedStateEntry for FirstRowState {
     }
 }
 
+/// Emits the first row of each key by time, once.
 pub struct DeduplicateOperator {
     keys: Vec<usize>,
     time: TimeDomain,
@@ -249,7 +250,7 @@ impl StreamOperator for DeduplicateOperator {
                 _ => return Err(self.first.unknown_form()),
             }
         }
-        // All old subtasks were at the same barrier.
+        // All checkpointed subtasks were at the same barrier, so any of their watermarks will do; take the lowest.
         self.watermark = watermarks.into_iter().min().unwrap_or(i64::MIN);
         self.first.restore(store, blobs.is_empty())
     }
@@ -260,7 +261,8 @@ impl StreamOperator for DeduplicateOperator {
 }
 
 impl DeduplicateOperator {
-    /// Converts on-disk Top-N rows to entries of already emitted keys: last change, no due time, [`LEFT`].
+    /// Converts the rows of inherited Top-N state in the disk store to entries that mark their keys as emitted. Each
+    /// has the time of the last change, no due time, and the tag [`LEFT`].
     fn take_over(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         let mut pieces = ChunkedStoreScan::all();
         while let Some(entries) = pieces.next(store, |_, _| Ok(true))? {

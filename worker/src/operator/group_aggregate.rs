@@ -92,6 +92,7 @@ fn number_at(value: &[u8], at: usize) -> Result<i64> {
     Ok(i64::from_le_bytes(*number))
 }
 
+/// GROUP BY without a window, and SELECT DISTINCT. Emits a changelog.
 pub struct GroupAggregateOperator {
     plan: plan::GroupAggregate,
     schema: SchemaRef,
@@ -137,7 +138,8 @@ impl StreamOperator for GroupAggregateOperator {
         if rows == 0 {
             return Ok(());
         }
-        // Update the clock before the lookup, which checks expiry: rows can arrive before the first clock tick.
+        // Advance the TTL clock before looking up the keys, because that checks their expiry, and rows can arrive
+        // before the first clock tick.
         self.state.tick(scope.now_ms);
         let columns: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
         let mut groups = std::mem::take(&mut self.groups);
@@ -195,7 +197,7 @@ impl StreamOperator for GroupAggregateOperator {
         let mut gone = Vec::new();
         for (i, group) in touched.iter().enumerate() {
             let i = i as u32;
-            // A +I was emitted for the key, and no -D since.
+            // Whether the key has a result downstream: a +I was emitted for it, and no -D since.
             let emitted = self.state.is_live(*group);
             let exists = !self.plan.retracting || self.state.values.rows[*group as usize] > 0;
             let mut row = |position: u32, kind: RowKind| {
@@ -212,7 +214,7 @@ impl StreamOperator for GroupAggregateOperator {
                 }
                 (true, true) => {}
                 (true, false) => row(at_old, RowKind::Delete),
-                // A retraction for an unknown key, whose state has expired.
+                // Ignore a retraction for an unknown key, whose state has expired.
                 (false, false) => {}
             }
             at_old += u32::from(emitted);
@@ -285,5 +287,5 @@ impl StreamOperator for GroupAggregateOperator {
     }
 }
 
-/// Version of the blob.
+/// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;

@@ -1,5 +1,6 @@
 //! A set of key groups, one bit each.
 
+/// A set of key groups, stored as a bit set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyGroupSet(Vec<u64>);
 

@@ -13,6 +13,7 @@ use arrow_array::{Array, RecordBatch};
 use ef_proto::plan;
 use std::collections::BTreeMap;
 
+/// Sums the rows of a `'model-guard'` table into counts per model version, by which the leader judges a rollout.
 pub struct ModelGuardOperator {
     plan: plan::Guard,
     versions: ActiveModelVersions,

@@ -1,5 +1,5 @@
-//! An operator's guard counts per model version. The counts are the operator's blob, so they are exactly-once, and the
-//! leader reads them from each manifest.
+//! An operator's counts per model version, which the guards of a model rollout check. The counts are the operator's
+//! checkpoint blob, so they are exactly-once, and the leader reads them from each checkpoint manifest.
 
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::model::TALLIES;
@@ -8,14 +8,15 @@ use ef_registry::guard;
 use prost::Message;
 use std::collections::BTreeSet;
 
-/// Counts are retained for this many of the most recently counted versions.
+/// Counts are retained for this many of the most recently counted model versions.
 const VERSIONS_MAX: usize = 16;
 
+/// An operator's counts per model version, which the guards of a model rollout check.
 pub struct ModelGuardCounts {
     model: String,
     /// Whether this is subtask 0, which takes over the counts of all old subtasks on restore.
     is_first: bool,
-    /// The counts, with the most recently updated last.
+    /// The counts of each model version, with the most recently updated last.
     tallies: Vec<Tally>,
 }
 
@@ -45,11 +46,12 @@ impl ModelGuardCounts {
     pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
         let mut all = Vec::new();
         for blob in blobs.iter().filter(|_| self.is_first) {
-            let message =
-                blob.strip_prefix(TALLIES).ok_or_else(|| Error::corrupt("its counts have an unknown form"))?;
-            all.extend(control::Tallies::decode(message).corrupt(|| "its counts".into())?.tallies);
+            let message = blob
+                .strip_prefix(TALLIES)
+                .ok_or_else(|| Error::corrupt("the stored model guard counts have an unknown form"))?;
+            all.extend(control::Tallies::decode(message).corrupt(|| "model guard counts".into())?.tallies);
         }
-        // Keep only this model's counts: a new revision may use another registry model.
+        // Keep only this model's counts: the checkpoint may be from a revision of the job that used another registry model.
         self.tallies = guard::sum(all.iter().filter(|tally| tally.model == self.model));
         Ok(())
     }

@@ -105,6 +105,7 @@ struct CandidateMatch {
     at: u32,
 }
 
+/// Joins rows of two inputs whose event times differ by no more than given bounds.
 pub struct IntervalJoinOperator {
     kind: JoinKind,
     keys: [Vec<usize>; 2],
@@ -117,7 +118,7 @@ pub struct IntervalJoinOperator {
     schemas: [SchemaRef; 2],
     filter: Option<CompiledExpr>,
     watermark: i64,
-    /// A row counts as late if its matches may have been evicted before it arrived.
+    /// Counts of late rows and rows with a NULL time. A row is late if its matches may have been evicted before it arrived.
     untimely: UntimelyRowCounts,
 }
 
@@ -332,7 +333,8 @@ impl StreamOperator for IntervalJoinOperator {
         Ok(())
     }
 
-    /// The output delay: a row is emitted when its match arrives, or when no match can arrive any more.
+    /// How much older than the watermark an output row can be: a row is emitted only when its match arrives, or when no
+    /// match can arrive any more.
     fn delay_ms(&self) -> u64 {
         self.keep_ms.into_iter().max().and_then(|keep_ms| u64::try_from(keep_ms).ok()).unwrap_or(0)
     }

@@ -11,6 +11,7 @@ use crate::state::KeyedStateStore;
 use bytes::Buf;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The state that an operator keeps for one key, which may be due at an event time like a timer.
 pub trait KeyedStateEntry: Default {
     /// The operator's name for error messages; see [`KeyedValues::OWNER`].
     const OWNER: &'static str;
@@ -38,12 +39,14 @@ struct EntrySlot<E> {
     due_ms: Option<i64>,
 }
 
+/// The in-memory state entries of an operator's keys, indexed by key slot and by due time.
 #[derive(Default)]
 pub struct KeyedEntries<E> {
     slots: Vec<EntrySlot<E>>,
-    /// Entries in memory by the event time at which they are due.
+    /// The slots of the state entries in memory, by the event time at which their timers are due.
     due: BTreeMap<i64, BTreeSet<u32>>,
-    /// The keys of spilled entries, by due time. An entry may have been reloaded since.
+    /// The keys of state entries that were spilled to disk, by the event time at which their timers are due. An entry
+    /// may have been reloaded since.
     cold_due: BTreeMap<i64, Vec<Box<[u8]>>>,
     heap: usize,
 }
@@ -77,7 +80,7 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
         self.slots[slot as usize].due_ms.is_none()
     }
 
-    /// No entry needs to be loaded on restore, but its due time is recorded.
+    /// Always returns false, because no entry must be loaded on restore, but records the stored entry's due time.
     fn is_needed(&mut self, key: &[u8], value: &[u8]) -> Result<bool> {
         let due_ms = due_ms(value)?;
         if due_ms != NEVER {
@@ -176,9 +179,9 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
         self.values.due.keys().next().into_iter().chain(self.values.cold_due.keys().next()).copied().min()
     }
 
-    /// Returns a chunk of the entries due by `until_ms`, or None when there are no more, after settling the state.
-    /// Before calling again, the operator must postpone each entry's due time and settle. This way state larger than
-    /// memory is processed in chunks.
+    /// Returns the next chunk of the entries whose timers are due by `until_ms`. When there are no more, calls `settle`
+    /// and returns None. Before calling again, the operator must postpone each entry's due time and call `settle`. This
+    /// way state larger than memory is processed in chunks.
     pub fn due(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<Option<Vec<u32>>> {
         loop {
             let slots = self.values.due.range(..=until_ms).flat_map(|(_, slots)| slots);

@@ -1,7 +1,8 @@
 //! `ML_LEARN`: for each row, its key's model first predicts and then learns. A row with a NULL input has NULL outputs;
 //! a row without a label is only predicted.
 //!
-//! State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`LearnedModelState`]. The blob belongs to the [`ModelVersionPublisher`]. Versions
+//! State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`LearnedModelState`]. The non-keyed checkpoint blob
+//! belongs to the [`ModelVersionPublisher`]. Model versions
 //! are created just before a barrier, so that each matches a checkpoint.
 
 mod publisher;
@@ -74,6 +75,7 @@ impl KeyedStateEntry for LearnedModelState {
     }
 }
 
+/// The `ML_LEARN` operator: for each row, the model of its key first predicts and then learns.
 pub struct LearnOperator {
     plan: plan::Learn,
     online: OnlineLearner,
@@ -104,7 +106,7 @@ impl LearnOperator {
         })
     }
 
-    /// Predicts and learns rows that all have the key of this slot.
+    /// Predicts and then learns from a range of rows that all belong to the key in `slot`.
     fn learn(&mut self, slot: u32, rows: &mut LearnerBatch, range: std::ops::Range<usize>) -> Result<()> {
         let LearnOperator { plan: plan::Learn { learner, publish, .. }, online, trees, models, unlearned, .. } = self;
         models.change(slot, |model| {
@@ -164,11 +166,13 @@ impl LearnOperator {
                         file
                     }
                     Some(None) => return Ok(()),
-                    None if model.parameters.iter().all(|value| (*value as f32).is_finite()) => online.write(&model.parameters),
+                    None if model.parameters.iter().all(|value| (*value as f32).is_finite()) => {
+                        online.write(&model.parameters)
+                    }
                     None => {
                         return Err(Error::invalid(
-                            "the model's parameters have grown beyond all bounds; lower 'learning-rate' or 'clip', or set 'scale' = \
-                             'standard'",
+                            "the model's parameters have diverged to infinity; lower 'learning-rate' or \
+                             'clip', or set 'scale' = 'standard'",
                         ));
                     }
                 };

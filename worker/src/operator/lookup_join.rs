@@ -32,7 +32,7 @@ use std::time::Duration;
 /// The size limit for rows that wait for lookup responses. A batch is at most about 1 MiB.
 const PENDING_BYTES: usize = 16 << 20;
 
-/// The maximum number of keys in flight: one full batch, while the next is prepared.
+/// The maximum number of lookup keys that await a response: one full batch, while the next is prepared.
 const ASKED_MAX: usize = BATCH_ROWS;
 
 /// If only one batch is pending, wait this long for its response, so that a fast response is not delayed until the next
@@ -42,6 +42,7 @@ const NEAR: Duration = Duration::from_millis(2);
 /// How often a waiting task checks whether it is cancelled.
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Joins each stream row with the rows that an external table currently has for its key.
 pub struct LookupJoinOperator {
     table: String,
     lookup: Box<dyn LookupTable>,
@@ -51,7 +52,8 @@ pub struct LookupJoinOperator {
     key_rows: RowConverter,
     pairs: LookupOutputBuilder,
     cache: Option<LookupResultCache>,
-    /// Used with a cache: each key in flight, with the other batches that wait for it (batch id, key index).
+    /// Each lookup key that awaits a response, with the other batches that need it (batch id, key index). Used only if
+    /// results are cached.
     asking: HashMap<Box<[u8]>, Vec<(u64, u32)>, RandomState>,
     pending: VecDeque<PendingLookupBatch>,
     pending_bytes: usize,
@@ -105,7 +107,10 @@ impl LookupJoinOperator {
             keys.push(match &key.value {
                 LookupKeyValue::Column(column) if *column < input.len() => LookupKeySource::Column(*column),
                 LookupKeyValue::Column(column) => {
-                    return Err(Error::invalid(format!("key column {column} of an input with {}", input.len())));
+                    return Err(Error::invalid(format!(
+                        "the lookup key is column {column}, but the input has only {} columns",
+                        input.len()
+                    )));
                 }
                 LookupKeyValue::Constant(scalar) => {
                     let literal = Expr::literal(scalar.clone(), key.field.ty.clone());
@@ -119,7 +124,7 @@ impl LookupJoinOperator {
         let outer = match spec.kind {
             JoinKind::Inner => false,
             JoinKind::Left => true,
-            other => return Err(Error::invalid(format!("a lookup as {other:?} join"))),
+            other => return Err(Error::invalid(format!("a lookup join of kind {other:?} is not supported"))),
         };
         Ok(LookupJoinOperator {
             table: spec.table.clone(),
@@ -202,12 +207,12 @@ impl LookupJoinOperator {
         let at = |id: u64| id.checked_sub(first).map(|at| at as usize);
         let open = at(id).and_then(|at| self.pending.get_mut(at)).filter(|pending| !pending.asked.is_empty());
         let Some(pending) = open else {
-            return Err(wrong(format!("an answer to request {id}, which is not open")));
+            return Err(wrong(format!("received a response to request {id}, which is not pending")));
         };
         let total: usize = counts.iter().map(|count| *count as usize).sum();
         if counts.len() != pending.asked.len() || total != rows.num_rows() {
             return Err(wrong(format!(
-                "{} keys and {} rows, for {} keys and {total} rows",
+                "the response has {} keys and {} rows, expected {} keys and {total} rows",
                 counts.len(),
                 rows.num_rows(),
                 pending.asked.len()

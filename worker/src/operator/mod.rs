@@ -157,15 +157,19 @@ pub fn build(
         OperatorKind::Score(_) | OperatorKind::Bins(_) | OperatorKind::Guard(_) => {
             return Err(Error::new(
                 ErrorCode::Internal,
-                "an operator that uses the registry is built with its versions",
+                "an operator that uses the model registry must be built with its model versions",
             ));
         }
-        // Created by `LookupJoin::new`, which also gets the lookup.
+        // A lookup join is created by `LookupJoinOperator::new` instead, because it also needs the connector of the
+        // table that it queries.
         OperatorKind::LookupJoin(_) => {
-            return Err(Error::new(ErrorCode::Internal, "a lookup join is built with its connector"));
+            return Err(Error::new(ErrorCode::Internal, "a lookup join must be built with its connector"));
         }
         OperatorKind::Source(_) | OperatorKind::Sink(_) => {
-            return Err(Error::new(ErrorCode::Internal, "sources and sinks are connectors"));
+            return Err(Error::new(
+                ErrorCode::Internal,
+                "sources and sinks must be built as connectors, not as operators",
+            ));
         }
     })
 }

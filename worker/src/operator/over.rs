@@ -1,5 +1,6 @@
 //! OVER windows: emits each row with aggregates over the preceding rows of its key, in time order. A row is buffered
-//! until event time has passed it or has settled at its time, and is emitted once.
+//! until event time has passed it or has settled at its time (the sources have nothing more to read for now), and is
+//! emitted once.
 //!
 //! See [`stored`] for a key's state, and [`retention`] for when a key is removed.
 
@@ -30,12 +31,13 @@ use retention::OverKeyRetention;
 use std::collections::BTreeSet;
 use stored::{BufferedOverRow, OverWindowValues};
 
-/// Version of the blob.
+/// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
 
 /// How often the store is scanned for expired keys if the job has no state TTL.
 const SWEEP_MS: u64 = 240_000;
 
+/// Computes OVER aggregates in time order: emits each row with aggregates over the preceding rows of its key.
 pub struct OverWindowOperator {
     plan: plan::Over,
     output: SchemaRef,
@@ -44,7 +46,7 @@ pub struct OverWindowOperator {
     ties: Option<RowFormat>,
     /// The current watermark: rows at or before it are late.
     watermark: i64,
-    /// The time of the newest emitted row, for [`plan::Over::sorts`].
+    /// The time of the newest emitted row, used if the operator only sorts rows by time ([`plan::Over::sorts`]).
     sorted_ms: i64,
     /// The largest LAG offset: how many preceding rows must be retained.
     lag: usize,
@@ -67,7 +69,7 @@ impl OverWindowOperator {
         Ok(OverWindowOperator {
             output: output.to_arrow(),
             state: KeyedState::of(groups, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
-            ties: ties.transpose().invalid(|| "these columns have no order".into())?,
+            ties: ties.transpose().invalid(|| "rows cannot be sorted by these columns".into())?,
             lag: plan.calls.iter().map(lag).max().unwrap_or_default(),
             looks_back: !plan.calls.is_empty()
                 && plan

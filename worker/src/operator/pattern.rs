@@ -34,9 +34,10 @@ use rows::{BufferedPatternRow, MatchPath};
 use rules::PatternAutomaton;
 use runs::PatternKeyState;
 
-/// Version of the blob. Version 1 had a different per-key format, which can still be read.
+/// The format version of the operator's checkpoint blob. Version 1 had a different per-key format, which can still be read.
 const VERSION: u8 = 2;
 
+/// The `MATCH_RECOGNIZE` operator, which matches each key's rows against a pattern.
 pub struct MatchRecognizeOperator {
     plan: plan::Match,
     output: SchemaRef,
@@ -78,7 +79,7 @@ impl MatchRecognizeOperator {
         })
     }
 
-    /// Updates a key's runs and evaluates the measures of the resulting matches.
+    /// Updates a key's partial matches and evaluates the measures of the resulting matches.
     fn change(
         &mut self,
         id: u32,
@@ -157,7 +158,7 @@ impl StreamOperator for MatchRecognizeOperator {
         for row in self.in_order(&batch, &times)? {
             let Some(time_ms) = times[row] else { continue };
             let fits = simple.bits(row);
-            // Fast path: the key has no run and the row cannot start one.
+            // Fast path: the key has no partial match and the row cannot start one.
             if !self.rules.begins(fits) && self.rows.entry(ids[row]).rows.is_empty() {
                 continue;
             }

@@ -9,6 +9,7 @@ use ef_proto::plan;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
 
+/// The `ML_PREDICT` operator for a model file, which appends the model's outputs to each row.
 pub struct PredictOperator {
     runner: Arc<ModelRunner>,
     args: Vec<usize>,

@@ -41,7 +41,8 @@ struct ResampleKeyState {
 }
 
 impl ResampleKeyState {
-    /// Adds a row. `next_ms` is the first point that it can be used for; `keeps_first` also retains the first row after a point.
+    /// Adds a row. `next_ms` is the first sample point that it can be used for; `keeps_first` also retains the first
+    /// row after a point.
     fn add(&mut self, held: ResampleInputRow, next_ms: i64, keeps_first: bool) {
         self.next_ms = if self.rows.is_empty() { next_ms } else { self.next_ms.min(next_ms) };
         let (point_ms, at) = (held.point_ms, self.rows.partition_point(|row| row.time_ms <= held.time_ms));
@@ -119,6 +120,7 @@ impl KeyedStateEntry for ResampleKeyState {
     }
 }
 
+/// The `RESAMPLE` operator, which emits one row per key at each of a series of evenly spaced times.
 pub struct ResampleOperator {
     plan: plan::Resample,
     points: SliceBoundaries,
@@ -174,7 +176,7 @@ impl ResampleOperator {
         Ok(())
     }
 
-    /// Emits the row for each track's next sample point.
+    /// Emits one row for each of these keys, at its next sample point.
     fn send(&self, tracks: &[&ResampleKeyState], scope: &mut OperatorContext<'_>) -> Result<()> {
         let plan::Resample { keys, time, linear, max_age_ms, .. } = &self.plan;
         let mut columns = self.format.decode(tracks.iter().map(|track| &*track.around().0.row), "rows")?;
@@ -192,7 +194,7 @@ impl ResampleOperator {
         scope.emit(&self.output, columns, "resampled rows")
     }
 
-    /// Interpolates the linear columns between the rows before and after the point.
+    /// Linearly interpolates the columns that ask for it, between the rows before and after the sample point.
     fn draw_lines(&self, tracks: &[&ResampleKeyState], columns: &mut [ArrayRef]) -> Result<()> {
         let next = self.format.decode(tracks.iter().map(|track| &*track.around().1.row), "rows")?;
         let share = |track: &ResampleKeyState| {

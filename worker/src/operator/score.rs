@@ -1,8 +1,8 @@
 //! `ML_PREDICT` with a registry model: appends to each row the outputs of the model version that its key is routed to.
 //!
 //! A model version never fails the task, because the job would restart with the same version and the same row. A row
-//! that cannot be scored gets NULL outputs and counts for the `errors` guard. This depends only on the row and the
-//! generation, so a replay yields the same rows.
+//! that cannot be scored gets NULL outputs and counts for the rollout's `errors` guard. This depends only on the row
+//! and the assigned model versions, so a replay yields the same rows.
 
 use super::batches::pick;
 use super::guard_counts::ModelGuardCounts;
@@ -24,9 +24,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The first error of each version is logged, for at most this many versions.
+/// The first error of each model version is logged, for at most this many versions.
 const LOGGED_MAX: usize = 64;
 
+/// The `ML_PREDICT` operator for a model in the registry, whose version can change while the job runs.
 pub struct RegistryPredictOperator {
     plan: plan::Score,
     versions: ActiveModelVersions,
@@ -35,7 +36,7 @@ pub struct RegistryPredictOperator {
     /// The number of rows that got NULL outputs because they could not be scored.
     unscored: u64,
     logged: BTreeSet<u32>,
-    /// Injects a bug for the tests to find: switching versions without a barrier.
+    /// Injects a bug for the tests to find: switching model versions without a barrier.
     switches_at_once: bool,
 }
 
@@ -84,7 +85,7 @@ impl RegistryPredictOperator {
         Ok((both.collect::<std::result::Result<_, _>>().internal(|| "a model's outputs".into())?, failed + more))
     }
 
-    /// Scores rows with one model version and updates the guard counts.
+    /// Scores rows with one model version and updates the counts that the rollout's guards check.
     fn score(&mut self, version: u32, runner: &ModelRunner, args: &[ArrayRef]) -> Result<(Vec<ArrayRef>, usize)> {
         #[expect(
             clippy::disallowed_methods,
@@ -112,7 +113,8 @@ impl RegistryPredictOperator {
         Ok((outputs, failed))
     }
 
-    /// Returns the outputs of all rows, and for each row whether the candidate scored it (empty if it scored none).
+    /// Returns the outputs of all rows, and for each row whether the candidate model version, rather than the one in
+    /// production, scored it (empty if the candidate scored none).
     fn outputs(&mut self, batch: &RecordBatch) -> Result<(Vec<ArrayRef>, Vec<bool>)> {
         let columns = |at: &[usize]| at.iter().map(|column| batch.column(*column).clone()).collect::<Vec<_>>();
         let (loaded, args, rows) = (self.versions.loaded().clone(), columns(&self.plan.args), batch.num_rows());

@@ -31,6 +31,7 @@ mod open;
 
 pub use open::head;
 
+/// Aggregates the rows of each key in session windows.
 pub struct SessionWindowOperator {
     plan: plan::WindowAggregate,
     /// Converts `window_start` and `window_end` to local time. Session lengths do not depend on the time zone.
@@ -58,7 +59,7 @@ impl SessionWindowOperator {
         let broken = |what: &str| Error::new(ErrorCode::Internal, format!("session aggregate: {what}"));
         let WindowKind::Session { gap_ms } = plan.window else { return Err(broken("not a SESSION window")) };
         if plan.phase != AggregationPhase::Single {
-            return Err(broken("sessions have no two phases"));
+            return Err(broken("session windows do not support two-phase aggregation"));
         }
         let sessions = SessionWindowValues::new(gap_ms, &plan.aggregates)?;
         Ok(SessionWindowOperator {
@@ -87,7 +88,8 @@ impl SessionWindowOperator {
     }
 
     fn fire_ended(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        // Timers are rounded up, so a session that ends at `time + 1` may be in a bucket up to one `grain` later.
+        // Timers are rounded up to a multiple of `grain`, so the timer of a session that ends at `time + 1` may be up
+        // to one `grain` later.
         let reach = time.saturating_add(1).saturating_add(self.state.values.grain - 1);
         loop {
             let keys = self.state.values.cold.take_due(reach, BATCH_ROWS, scope.store)?;
@@ -141,7 +143,8 @@ impl SessionWindowOperator {
         Arc::new(if self.plan.ltz { array.with_timezone("UTC") } else { array })
     }
 
-    /// Creates stored timers for all restored sessions, which with a disk store are not in memory.
+    /// Writes a timer to the store for each restored session window, because with a disk store those sessions are not
+    /// loaded into memory.
     fn set_cold_timers(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         SpilledSessionTimers::forget_timers(self.key_groups.clone(), store)?;
         for group in self.key_groups.clone() {
@@ -306,7 +309,7 @@ impl StreamOperator for SessionWindowOperator {
     }
 }
 
-/// Version of the blob, and of the layout of the state.
+/// The format version of the operator's checkpoint blob and of its keyed state.
 const VERSION: u8 = 2;
 
 #[cfg(test)]

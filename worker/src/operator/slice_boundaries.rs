@@ -1,4 +1,4 @@
-//! Event time for operators that generate rows for silent keys: the instants at which they emit, and their progress.
+//! Event time for operators that generate rows for keys without input rows: the instants at which they emit, and their progress.
 
 use super::window_aggregate::slicer::WindowSlicer;
 use crate::error::{Error, Result};
@@ -69,14 +69,15 @@ impl SliceBoundaries {
 pub struct EventTimeProgress {
     /// The operator has emitted all rows up to this time.
     pub sent_ms: i64,
-    /// The time of the input's newest row. When the input ends, silent keys get rows up to this time. Sources send it
+    /// The time of the input's newest row. When the input ends, keys without further input get generated rows up to
+    /// this time. Sources send it
     /// as their last watermark, because the row itself may go to another subtask.
     pub newest_ms: i64,
     pub watermark: i64,
     pub pause: IdleEventTime,
 }
 
-/// Version of the blob.
+/// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
 
 impl EventTimeProgress {

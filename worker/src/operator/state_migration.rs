@@ -6,6 +6,7 @@ use super::window_aggregate::ROWS;
 use crate::error::{Error, Result};
 use ef_proto::plan::{AggregationPhase, OperatorKind, StateInheritance, WindowKind};
 
+/// Rewrites the stored values that an aggregate inherits from a previous revision of the job into its own format.
 pub struct StateMigration {
     layout: StoredValueLayout,
     rewrite: AccumulatorMigration,

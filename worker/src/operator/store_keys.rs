@@ -10,6 +10,7 @@ struct StoreKeyEntry {
     group: u32,
 }
 
+/// A list of state store keys in one shared buffer, which can be sorted quickly.
 #[derive(Default)]
 pub struct SortedStoreKeys {
     bytes: Vec<u8>,
@@ -43,7 +44,7 @@ impl SortedStoreKeys {
         self.entries.sort_unstable_by(|a, b| a.head.cmp(&b.head).then_with(|| key_of(bytes, a).cmp(key_of(bytes, b))));
     }
 
-    /// The keys and their groups.
+    /// Iterates over the store keys, each with the index of its aggregation group.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], u32)> {
         self.entries.iter().map(|entry| (key_of(&self.bytes, entry), entry.group))
     }

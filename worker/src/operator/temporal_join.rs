@@ -1,5 +1,7 @@
-//! The event-time temporal join (`FOR SYSTEM_TIME AS OF`): joins each left row with the version of its key that was
-//! valid at the row's time. A row is buffered until event time has passed it or has settled at its time. A version is
+//! The event-time temporal join (`FOR SYSTEM_TIME AS OF`): joins each left row with the version of the right table's
+//! row for its key that was
+//! valid at the row's time. A row is buffered until event time has passed it or has settled at its time (the sources
+//! have nothing more to read for now). A version is
 //! retained until a newer one replaces it for all future rows.
 
 use super::batches::{pick, spread};
@@ -28,7 +30,8 @@ const OVERHEAD: usize = 32;
 struct TemporalJoinKeyState {
     /// The buffered left rows in time order; rows with equal times are in arrival order.
     waiting: Vec<(i64, Box<[u8]>)>,
-    /// The versions, each with the time from which it is valid. None means that the key is deleted from then on.
+    /// The versions of the key's right row, each with the time from which it is valid. None means that the key is
+    /// deleted from then on.
     versions: Vec<(i64, Option<Box<[u8]>>)>,
 }
 
@@ -76,7 +79,7 @@ impl KeyedStateEntry for TemporalJoinKeyState {
         self.waiting.len() + self.versions.len()
     }
 
-    /// The earliest time at which a row can be emitted or a version can be dropped.
+    /// The earliest time at which a left row can be emitted or a version of the right row can be dropped.
     fn due_ms(&self) -> Option<i64> {
         let row = self.waiting.first().map(|(time_ms, _)| *time_ms);
         let version = self.versions.get(1).map(|(time_ms, _)| *time_ms);
@@ -85,7 +88,7 @@ impl KeyedStateEntry for TemporalJoinKeyState {
 }
 
 impl TemporalJoinKeyState {
-    /// Drops the versions that no row at or after `from_ms` needs.
+    /// Drops the versions of the right row that no left row at or after `from_ms` needs.
     fn prune(&mut self, from_ms: i64) {
         let reached = self.versions.partition_point(|(time_ms, _)| *time_ms <= from_ms);
         self.versions.drain(..reached.saturating_sub(1));
@@ -95,9 +98,10 @@ impl TemporalJoinKeyState {
     }
 }
 
-/// A left row to emit, with its time and its matching version.
+/// A left row to emit, with its time and its matching version of the right row.
 type RowWithVersion = (i64, Box<[u8]>, Option<Box<[u8]>>);
 
+/// Joins each left row with the version of the right table's row that was valid at its event time.
 pub struct TemporalJoinOperator {
     plan: plan::TemporalJoin,
     output: SchemaRef,
@@ -106,7 +110,8 @@ pub struct TemporalJoinOperator {
     converters: [RowFormat; 2],
     filter: Option<CompiledExpr>,
     watermark: i64,
-    /// A left row counts as late if its version may have been dropped before it arrived.
+    /// Counts of late rows and rows with a NULL time. A left row is late if the right row's version for its time may
+    /// have been dropped before it arrived.
     untimely: UntimelyRowCounts,
 }
 
@@ -156,7 +161,7 @@ impl TemporalJoinOperator {
         Ok(())
     }
 
-    /// Emits rows joined with their versions.
+    /// Emits left rows joined with their versions of the right row.
     fn emit(&mut self, mut leaving: Vec<RowWithVersion>, scope: &mut OperatorContext<'_>) -> Result<()> {
         if leaving.is_empty() {
             return Ok(());
@@ -224,7 +229,7 @@ impl StreamOperator for TemporalJoinOperator {
                 continue;
             };
             let version = match RowKind::from_i8(kinds[row]) {
-                // Ignore it: the following `UpdateAfter` replaces the row.
+                // Ignore an `UpdateBefore`: the following `UpdateAfter` replaces the row.
                 Some(RowKind::UpdateBefore) => continue,
                 Some(RowKind::Delete) => None,
                 _ => Some(bytes),

@@ -19,7 +19,7 @@ use std::sync::Arc;
 pub struct MapStore {
     pub kind: StateStoreKind,
     pub map: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// The number of calls so far.
+    /// The number of scans and of range deletions so far.
     pub scans: usize,
     pub range_deletes: usize,
 }
@@ -123,6 +123,7 @@ pub fn restart(old: &mut dyn StreamOperator, fresh: &mut dyn StreamOperator, wor
     fresh.restore(&mut world.store, &[blob]).unwrap();
 }
 
+/// A single SQL value, as the tests' reference implementations use it.
 #[derive(Clone, Debug, PartialEq, PartialOrd)]
 pub enum TestValue {
     Null,

@@ -1,7 +1,8 @@
 //! Time-series aggregates: sorts each key's readings by event time and emits partial results, which the downstream
 //! aggregate sums.
 //!
-//! A reading is buffered until the watermark has passed it. So a key's state is its tallies plus the readings within
+//! A reading is buffered until the watermark has passed it. So a key's state is its running aggregate states (tallies)
+//! plus the readings within
 //! the watermark delay, however long the windows are. A row is late if a newer row of its key has been counted, or its
 //! slice has been emitted.
 
@@ -30,6 +31,7 @@ use series::{TimeSeriesPeriods, TimeSeriesSettings, TimeSeriesState};
 use std::sync::Arc;
 use tally::TimeSeriesTally;
 
+/// Sorts each key's readings by event time and emits partial results of time-series aggregates.
 pub struct TimeSeriesOperator {
     plan: plan::Figures,
     rules: TimeSeriesSettings,
@@ -102,7 +104,7 @@ impl TimeSeriesOperator {
         Ok(())
     }
 
-    /// Emits one row per slot. `tallies` holds one tally per aggregate for each slot.
+    /// Emits one row of partial results for each key in `slots`. `tallies` holds each key's running state, one per aggregate.
     fn send(
         &self,
         slots: &[u32],
@@ -194,7 +196,8 @@ impl StreamOperator for TimeSeriesOperator {
     }
 
     fn on_settled(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        // Slices wait for the watermark, and a session may still continue at this time.
+        // Only aggregates without windows can emit at a settled time: window slices wait for the watermark, and a
+        // session may still continue at this time.
         if matches!(self.rules.periods, TimeSeriesPeriods::Whole) { self.pass(time, scope) } else { Ok(()) }
     }
 

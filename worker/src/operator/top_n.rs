@@ -103,6 +103,7 @@ struct TopNOutputChange {
     number: i64,
 }
 
+/// Keeps the first N rows of each key in a sort order, and emits their changes as a changelog.
 pub struct TopNOperator {
     plan: plan::TopN,
     limit: usize,
@@ -114,7 +115,7 @@ pub struct TopNOperator {
 
 impl TopNOperator {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<TopNOperator> {
-        let cannot = || "these columns have no order".to_string();
+        let cannot = || "rows cannot be sorted by these columns".to_string();
         let columns = input.len() - usize::from(plan.retracting);
         Ok(TopNOperator {
             limit: usize::try_from(plan.limit).unwrap_or(usize::MAX),
@@ -174,7 +175,7 @@ impl TopNOperator {
         match self.plan.time {
             None => held.partition_point(|entry| entry.order() <= order),
             Some(TimeDomain::Event { .. }) => held.partition_point(|entry| entry.order() < order),
-            // Always insert first: the rows' processing times may have jumped back.
+            // The newest arrival always goes first, without comparing times, because the processing clock may have jumped back.
             Some(TimeDomain::Processing) => 0,
         }
     }

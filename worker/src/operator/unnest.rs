@@ -15,6 +15,7 @@ use std::sync::Arc;
 /// The maximum number of rows per output batch, since one input row may have any number of elements.
 const ROWS_MAX: usize = 8192;
 
+/// The UNNEST operator, which emits each row once per array element or map entry.
 pub struct UnnestOperator {
     spec: plan::Unnest,
     schema: SchemaRef,
@@ -25,7 +26,7 @@ impl UnnestOperator {
         let ty = input.fields.get(spec.column).map(|field| &field.ty);
         if !matches!(ty, Some(DataType::Array(_) | DataType::Map(..) | DataType::Int64)) {
             return Err(Error::invalid(format!(
-                "UNNEST of column {}, which is neither an array nor a map",
+                "cannot UNNEST column {}, which is neither an array nor a map",
                 spec.column
             )));
         }

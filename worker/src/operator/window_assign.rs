@@ -16,6 +16,7 @@ use ef_proto::plan::{self, TimeDomain, WindowGrid};
 use ef_proto::schema::{DataType, Schema, TimestampUnit};
 use std::sync::Arc;
 
+/// A window table function without aggregation: emits each row once per window that it belongs to.
 pub struct WindowAssignOperator {
     windows: WindowGrid,
     time: TimeDomain,

@@ -28,6 +28,7 @@ mod side;
 #[cfg(test)]
 mod tests;
 
+/// Joins two windowed inputs on equal windows and equal keys.
 pub struct WindowJoinOperator {
     pairs: WindowHashJoin,
     codecs: [WindowJoinCodec; 2],
@@ -38,7 +39,7 @@ pub struct WindowJoinOperator {
     kind: StateStoreKind,
     /// Converts instants to the local time in which windows and `watermark` are measured.
     wall: WindowTimeZone,
-    /// Windows that end before or at this have fired.
+    /// Windows that end at or before this time have fired.
     watermark: i64,
     event_time: i64,
     pause: IdleEventTime,

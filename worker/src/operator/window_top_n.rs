@@ -60,6 +60,7 @@ impl KeyedStateEntry for WindowTopNState {
     }
 }
 
+/// Emits the first N rows of each key and window in a sort order, when the window ends.
 pub struct WindowTopNOperator {
     plan: plan::TopN,
     output: SchemaRef,

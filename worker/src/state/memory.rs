@@ -11,6 +11,7 @@ use crate::error::Result;
 use ef_proto::checkpoint::KeyedStateLayout;
 use std::ops::Range;
 
+/// The memory backend's state store, which only writes snapshots and provides restored entries.
 pub struct MemoryStore {
     db_uid: String,
     key_groups: Range<u16>,
@@ -25,7 +26,7 @@ impl MemoryStore {
         MemoryStore { db_uid, key_groups, restored: Vec::new(), writer: None, snapshots: 0 }
     }
 
-    /// Creates a store with the entries of `parents` that belong to `key_groups`.
+    /// Creates a store with the entries of `parents` (the checkpointed subtasks' state) that belong to `key_groups`.
     pub fn restore(db_uid: String, key_groups: Range<u16>, parents: &[DownloadedState]) -> Result<MemoryStore> {
         let mut restored: Vec<(Box<[u8]>, Box<[u8]>)> = Vec::new();
         for parent in parents {
@@ -102,7 +103,7 @@ impl KeyedStateStore for MemoryStore {
                 .map(|(i, bytes)| StagedFile { name: format!("{i:06}.entries"), content: StagedContent::Bytes(bytes) })
                 .collect(),
             directory: None,
-            // Each snapshot is written from scratch, so no earlier sync matters.
+            // Each snapshot is written from scratch, so it does not matter whether earlier files were synced to disk.
             synced: DiskSyncStatus::default(),
         })
     }

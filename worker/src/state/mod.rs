@@ -22,12 +22,13 @@ pub use upload::{UploadOrigin, download, upload};
 
 use crate::error::Result;
 
+/// Whether a state store holds the operator's state on disk, or only writes snapshots of state kept in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StateStoreKind {
     /// Holds nothing between snapshots: `put` appends to the snapshot in progress, and `scan` sees only restored
     /// entries, until [`KeyedStateStore::forget_restored`].
     Memory,
-    /// Holds the state; reads see all writes.
+    /// The store itself holds the state, on disk, and reads see all earlier writes.
     Disk,
 }
 

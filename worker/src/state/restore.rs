@@ -1,4 +1,5 @@
-//! Reads downloaded state in either layout, limited to the key groups of the subtask that restores it.
+//! Reads downloaded state in either layout (RocksDB files or entry files), limited to the key groups of the subtask
+//! that restores it.
 
 use super::{DownloadedState, StoreVisitor, snapshot};
 use crate::error::{ErrorContext, Result};
@@ -7,7 +8,8 @@ use std::fs::File;
 use std::io::BufReader;
 use std::ops::Range;
 
-/// Visits the entries of `parent` whose key group is in `key_groups`; RocksDB's in key order, others as written.
+/// Visits the entries of a checkpointed subtask's state whose key group is in `key_groups`: in key order for RocksDB
+/// files, otherwise in the order written.
 pub fn entries(parent: &DownloadedState, key_groups: &Range<u16>, visit: StoreVisitor<'_>) -> Result<()> {
     if parent.state.keyed.is_empty() {
         return Ok(());

@@ -46,6 +46,7 @@ impl RocksSharedMemory {
     }
 }
 
+/// One subtask's keyed state in its own RocksDB database.
 pub struct RocksStore {
     // Declared before `directory`, so that the database is closed before its directory is removed.
     db: Arc<DB>,
@@ -56,15 +57,16 @@ pub struct RocksStore {
     batch: WriteBatch,
     unlogged: WriteOptions,
     snapshots: u64,
-    /// SSTs of the last confirmed snapshot, by name.
+    /// The SST files of the last snapshot whose checkpoint completed, by name. Later snapshots reuse them.
     confirmed: HashMap<String, StateFile>,
-    /// SSTs of uploaded snapshots that are not confirmed yet, by sequence.
+    /// The SST files of uploaded snapshots whose checkpoints have not completed yet, by snapshot sequence number.
     unconfirmed: BTreeMap<u64, Vec<StateFile>>,
     synced: DiskSyncStatus,
 }
 
 impl RocksStore {
-    /// An empty store in `directory`, which must not exist and is removed with the store. `db_uid` is fresh.
+    /// Opens an empty store in `directory`, which must not exist and is removed with the store. `db_uid` must not have
+    /// been used before.
     pub fn open(
         directory: PathBuf,
         db_uid: String,
@@ -97,7 +99,8 @@ impl RocksStore {
         })
     }
 
-    /// Creates a store with the state of `parents` that belongs to `key_groups`. If there is one parent with the same
+    /// Creates a store with the state of `parents` (the checkpointed subtasks) that belongs to `key_groups`. If there
+    /// is one parent with the same
     /// key groups, its files are opened as they are and reused by the next checkpoint. Otherwise the entries are
     /// rewritten.
     pub fn restore(
@@ -120,7 +123,7 @@ impl RocksStore {
             return Ok(store);
         }
         let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared)?;
-        // Parents hold disjoint key groups, so sorting the parents yields sorted entries.
+        // The checkpointed subtasks (`parents`) hold disjoint key groups, so sorting them yields sorted entries.
         parents.sort_by_key(|parent| parent.state.key_groups.start);
         if parents.iter().all(|parent| parent.state.layout == KeyedStateLayout::RocksDb) {
             store.ingest(&parents, &key_groups)?;
@@ -351,7 +354,7 @@ fn options(shared: &RocksSharedMemory) -> Options {
     options.set_max_background_jobs(2);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.set_target_file_size_base(SST_BYTES);
-    // Keys and counters compress poorly, and each lookup would have to decompress a block.
+    // Disable compression: keys and counters compress poorly, and each point lookup would have to decompress a block.
     options.set_compression_type(DBCompressionType::None);
     options.set_max_open_files(256);
     options.set_keep_log_file_num(1);

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 #[cfg(feature = "rocksdb")]
 use std::sync::Arc;
 
+/// Opens the state stores of a deployment's subtasks, with the job's state backend.
 pub struct StateStoreFactory {
     backend: StateBackendKind,
     #[cfg_attr(not(feature = "rocksdb"), expect(dead_code, reason = "only databases need a place"))]
@@ -43,11 +44,12 @@ impl StateStoreFactory {
         }
     }
 
-    /// The memory budget for all operators' in-memory tables; the rest is for the databases.
+    /// The memory budget for all operators' in-memory tables; the rest is for RocksDB.
     pub fn hot_bytes(&self, memory_bytes: u64) -> u64 {
         match self.backend {
             StateBackendKind::Memory => memory_bytes,
-            // Half is for RocksDB, and a sixth is reserved for sorting during spills and for table growth.
+            // The operators' tables get a third: half of the memory is for RocksDB, and a sixth is reserved for sorting
+            // during spills and for table growth.
             StateBackendKind::RocksDb => memory_bytes / 3,
         }
     }

@@ -47,11 +47,12 @@ async fn upload_with(
         let linked: Vec<PathBuf> =
             done.iter().filter(|(_, linked)| *linked).map(|(file, _)| local.join(&file.path)).collect();
         if !linked.is_empty() {
-            // Remember a failed sync, because the next checkpoint would link the same files.
+            // Remember a failed disk sync, because the next checkpoint would reuse the same hard-linked files, which
+            // may not be durable.
             blocking(move || sync(&local, &linked)).await.inspect_err(|_| synced.fail())?;
         }
     }
-    drop(directory); // not earlier: the files were read from this directory
+    drop(directory); // Remove the snapshot's directory only now, because the upload reads its files from there.
     let keyed = done.into_iter().map(|(file, _)| file).collect();
     Ok(SubtaskState { index: origin.subtask, key_groups, layout, keyed, ..SubtaskState::default() })
 }
@@ -188,5 +189,7 @@ fn linked(from: &Path, to: &Path, file: &StateFile) -> Result<bool> {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.internal(|| "a task that reads state files ended".into())?
+    tokio::task::spawn_blocking(work)
+        .await
+        .internal(|| "the thread that reads state files ended unexpectedly".into())?
 }

@@ -3,26 +3,26 @@
 
 use crate::frame::{END_OF_TIME, StreamElement};
 
-/// An unbounded table counts as loaded when it has sent rows and then none for this long.
+/// An unbounded broadcast table counts as loaded when it has sent rows and then none for this long.
 const SILENT_MS: i64 = 500;
-/// An unbounded table that has sent no rows counts as loaded after this long.
+/// An unbounded broadcast table that has sent no rows counts as loaded after this long.
 const EMPTY_MS: i64 = 5_000;
-/// A bounded table is read to its end, unless it sends nothing for this time: its source may itself wait for the rows
+/// A bounded broadcast table is read to its end, unless it sends nothing for this time: its source may itself wait for the rows
 /// that are held back here.
 const STUCK_MS: i64 = 10_000;
 
 /// Blocks a task's other input channels until the broadcast table is loaded.
 pub struct BroadcastPreload {
-    /// For each channel, whether it carries the table and more of its rows may follow.
+    /// For each channel, whether it carries the broadcast table and more of its rows may follow.
     reading: Vec<bool>,
-    /// Whether the table is bounded.
+    /// Whether the broadcast table is bounded.
     ends: bool,
     since_ms: Option<i64>,
     has_rows: bool,
 }
 
 impl BroadcastPreload {
-    /// Creates the state. `shared` marks the channels that carry the table.
+    /// Creates the state. `shared` marks the channels that carry the broadcast table.
     pub fn new(shared: Vec<bool>, ends: bool) -> BroadcastPreload {
         BroadcastPreload { reading: shared, ends, since_ms: None, has_rows: false }
     }
@@ -43,7 +43,7 @@ impl BroadcastPreload {
         match frame {
             StreamElement::Data(_) => (self.since_ms, self.has_rows) = (Some(now_ms), true),
             StreamElement::Watermark(END_OF_TIME) | StreamElement::End => self.reading[channel] = false,
-            // The barrier can only be aligned if the other channels are read.
+            // Stop waiting for the broadcast table, because a barrier can only be aligned if the other channels are read.
             StreamElement::Barrier(_) => self.reading.fill(false),
             StreamElement::Watermark(_) | StreamElement::Settled(_) | StreamElement::Idle(_) => {}
         }

@@ -17,6 +17,7 @@ use std::time::Duration;
 /// The interval of processing-time ticks when no input arrives.
 const CLOCK: Duration = Duration::from_millis(10);
 
+/// A task that reads from other tasks through an input gate, as opposed to a source task.
 pub struct InputGateTask {
     pub root: TaskNode,
     pub gate: InputGate<TaskControlMessage>,
@@ -167,7 +168,8 @@ impl InputGateTask {
         };
         match change {
             WatermarkChange::None => {}
-            // This only announces rows: forward it downstream without calling the operators.
+            // A watermark of `i64::MIN` only announces that rows will follow: forward it downstream without calling the
+            // operators.
             WatermarkChange::Advanced(i64::MIN) => return self.root.outputs.announce(),
             // Before the end of time, send the highest watermark of all inputs, whichever of them ends first.
             WatermarkChange::Advanced(END_OF_TIME) => {

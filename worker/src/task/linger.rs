@@ -14,7 +14,8 @@ pub(super) struct TaskCheckpointProgress {
     pub triggered: Epoch,
     pub snapshotted: Epoch,
     pub completed: Epoch,
-    /// The newest barrier that has arrived, and its generation of models.
+    /// The epoch of the newest barrier that has arrived, and the number of the set of model versions (generation) that
+    /// it carries.
     pub arrived: (Epoch, u32),
 }
 
@@ -78,6 +79,7 @@ pub(super) fn report_ended(
     send(events, TaskToAgentEvent::Ended { subtasks })
 }
 
+/// An event for a task whose inputs have ended but which still takes part in checkpoints.
 pub(super) enum FinishedTaskEvent {
     Control(TaskControlMessage),
     Snapshot(Epoch),
@@ -113,7 +115,8 @@ pub(super) fn linger(
                 act(FinishedTaskEvent::Control(TaskControlMessage::Abort(epoch)))
             }
             GateInput::Control(message) => act(FinishedTaskEvent::Control(message)),
-            // All inputs have ended, but the tasks downstream may not have received the end.
+            // A channel can still fail after all inputs have ended, because the tasks downstream may not have received
+            // this task's last frames.
             GateInput::Failed(error) => act(FinishedTaskEvent::Failed(error)),
             GateInput::Timeout => act(FinishedTaskEvent::Clock),
             GateInput::Frame(..) => Ok(()),

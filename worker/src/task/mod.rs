@@ -30,8 +30,8 @@ pub type ProcessingTimeClock = Arc<dyn Fn() -> i64 + Send + Sync>;
 /// A message from the agent to a task.
 #[derive(Clone, Debug)]
 pub enum TaskControlMessage {
-    /// Starts a checkpoint: sources emit its barrier, and tasks whose inputs have ended snapshot at once. The number is
-    /// the generation of models for the rows after the barrier.
+    /// Starts a checkpoint: sources emit its barrier, and tasks whose inputs have ended snapshot at once. The number
+    /// identifies the set of model versions (generation) for the rows after the barrier.
     Trigger(Epoch, u32),
     /// The checkpoint has completed: sinks publish, and stores may reuse its files.
     Complete(Epoch),

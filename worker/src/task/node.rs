@@ -19,11 +19,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// The code that one node of a task runs: an operator or a sink connector.
 pub enum OperatorOrSink {
     Operator(Box<dyn StreamOperator>),
     Sink(Box<dyn Sink>),
 }
 
+/// An operator or sink in a task's tree, with its state store and its outputs.
 pub struct TaskNode {
     pub subtask: SubtaskId,
     /// The operator's name for messages: `WindowAggregate(TUMBLE 5 s by device_id)`.
@@ -270,7 +272,7 @@ impl TaskNode {
         match &self.body {
             OperatorOrSink::Operator(_) if self.over => Some(StateSummary::default()),
             OperatorOrSink::Operator(operator) => operator.contents().filter(|_| self.keyed),
-            // A sink's state is its backlog of rows for the parent site.
+            // The only sink state worth reporting is the backlog of rows that wait to be sent to the parent site.
             OperatorOrSink::Sink(sink) => {
                 sink.backlog().map(|log| StateSummary { rows: log.rows, ..StateSummary::default() })
             }
@@ -333,7 +335,7 @@ impl TaskNode {
         }
     }
 
-    /// Whether the sink is out of space; see [`Sink::lacks_space`](crate::connector::Sink::lacks_room).
+    /// Whether the sink is out of space; see [`Sink::lacks_space`](crate::connector::Sink::lacks_space).
     pub fn lacks_space(&mut self) -> TaskResult<bool> {
         match &mut self.body {
             OperatorOrSink::Sink(sink) => sink.lacks_space().map_err(|e| self.sink_failed(e)),
@@ -423,7 +425,7 @@ impl TaskNode {
     }
 }
 
-/// Converts a channel watermark to an operator's: the last millisecond that no further on-time row can have.
+/// Converts a channel's watermark (the first millisecond that is not late) to an operator's (the last millisecond that is late).
 fn passed(watermark: i64) -> i64 {
     if watermark == END_OF_TIME { END_OF_TIME } else { watermark.saturating_sub(1) }
 }
@@ -442,7 +444,7 @@ fn count_dropped(operator: &dyn StreamOperator, metrics: &OperatorMetrics) {
     metrics.set(Counter::LateRows, late_rows);
     metrics.set(Counter::NullTimeRows, null_time_rows);
     if let Some(first) = first_late {
-        // Add one to get the watermark as users see it in SQL.
+        // An operator's watermark is the last late millisecond, but users see the first one that is not late, so add one.
         let event_time_ms = first.event_time_ms.saturating_add(1);
         metrics.first_late.get_or_init(|| LateRow { event_time_ms, ..first });
     }

@@ -19,7 +19,7 @@ type Channel = AnyChannel<super::TaskControlMessage>;
 
 /// The sending side of one edge between tasks, with its partitioning.
 pub enum ExchangeOutput {
-    /// From subtask i to subtask i, or from all to one.
+    /// A single channel: from subtask i to subtask i, or from every subtask to the same one.
     One(Channel),
     Hash(KeyGroupPartitioner, Vec<Channel>),
     /// Round-robin: each batch is sent to the next subtask.
@@ -31,11 +31,13 @@ pub enum ExchangeOutput {
     All(Vec<Channel>),
 }
 
+/// Where an operator's rows go: to a fused operator in the same task, or through an exchange to other tasks.
 pub enum OutputTarget {
     Node(Box<TaskNode>),
     Exchange(ExchangeOutput),
 }
 
+/// Connects one of an operator's outputs to its target.
 pub struct OutputEdge {
     pub output: EdgeOutput,
     pub target: OutputTarget,
@@ -86,7 +88,7 @@ impl ExchangeOutput {
     }
 }
 
-/// A placeholder error for code that cannot return an [`TaskExit`]. The real exit reason is stored separately.
+/// A placeholder error for code that cannot return a [`TaskExit`]. The real exit reason is stored separately.
 fn ended() -> Error {
     Error::new(ErrorCode::Unavailable, "the downstream tasks accept no more rows")
 }

@@ -27,6 +27,7 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+/// A task that polls a source connector and emits its rows and watermarks.
 pub struct SourceTask {
     pub subtask: SubtaskId,
     pub name: String,
@@ -39,11 +40,12 @@ pub struct SourceTask {
     pub gate: InputGate<TaskControlMessage>,
     pub clock: ProcessingTimeClock,
     pub events: TaskEventSender,
-    /// Set when a stopping job is restarted, so that nothing is read. True means drain: the open windows fire.
+    /// Set if the job was restarted while it was being stopped, in which case the source reads nothing. True means stop
+    /// with drain: the open windows fire.
     pub stop: Option<bool>,
 }
 
-/// How often a source checks whether its sinks have space again.
+/// How often a paused source checks whether its sinks have buffer space again.
 const HOLD: Duration = Duration::from_millis(10);
 
 /// How long a stopping source may take to read the rows that exist only in this process.

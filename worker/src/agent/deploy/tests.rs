@@ -204,7 +204,8 @@ async fn cancel_on_one_worker_does_not_fail_the_other() {
     let mut agents = running(&work_dirs).await;
     send_to_all(&agents[..1], AgentCommand::Cancel).await;
     all(&mut agents[0], 1, |event| (*event == DeploymentReport::Stopped).then_some(())).await;
-    // The source can no longer send. The sink receives nothing and waits for a command.
+    // After this worker is cancelled, the other worker's source can no longer send, and its sink receives nothing and
+    // waits for a command.
     send_to_all(&agents[1..], AgentCommand::Cancel).await;
     all(&mut agents[1], 1, |event| (*event == DeploymentReport::Stopped).then_some(())).await;
 }

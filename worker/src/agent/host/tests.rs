@@ -314,7 +314,7 @@ async fn broken_stream_reconnects_and_resends_reports_while_tasks_keep_running()
         };
     }
     assert_eq!(acks.len(), 3, "of all subtasks");
-    // The tasks are still the same: a restarted deployment would not know the epoch.
+    // Completing epoch 1 shows that the same tasks still run: a restarted deployment would not know that epoch.
     stream.order(1, 1, AgentCommand::Complete { epoch: Epoch(1) }).await;
     assert_eq!(stream.event().await, (1, DeploymentReport::Committed { epoch: Epoch(1), subtask: subtask(2, 0) }));
     assert_eq!(worker.stop().await, 0);
@@ -339,7 +339,7 @@ async fn new_certificate_restarts_session_while_tasks_keep_running() {
     let held = second.hello().await.deployments;
     assert_eq!(held.iter().map(|held| held.phase).collect::<Vec<_>>(), [DeploymentPhase::Running]);
     second.welcome(1).await;
-    // A restarted deployment would not know the epoch.
+    // Completing epoch 1 shows that the deployment was not restarted: a restarted one would not know that epoch.
     second.order(1, 1, AgentCommand::Complete { epoch: Epoch(1) }).await;
     loop {
         match second.event().await {
@@ -360,7 +360,7 @@ async fn older_term_is_refused_also_after_a_restart() {
     stream.welcome(9).await;
     let plan = plan(SinkConnector::Blackhole);
     stream.order(8, 1, deploy(&plan, &worker.state())).await;
-    // The following events show that the command had no effect.
+    // This command must have no effect, which the events checked below confirm.
     stream.order(9, 2, AgentCommand::Cancel).await;
     assert_eq!(stream.event().await, (2, DeploymentReport::Stopped));
     drop(stream);
@@ -427,7 +427,7 @@ impl Hanging {
         })
     }
 
-    /// Blocks one thread; later threads are not blocked.
+    /// Makes the clock block the next thread that reads it, but no later ones.
     async fn catch(self: &Arc<Hanging>) {
         let hanging = self.clone();
         let caught = tokio::task::spawn_blocking(move || {

@@ -98,7 +98,8 @@ fn deployment_waiting_for_its_state_is_cancelled_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopped_is_the_last_event_whenever_cancel_arrives() {
-    // The first deployment is cancelled once its tasks run, each further one earlier, and the last before it starts.
+    // The number of moments at which cancellation is tried. The first deployment is cancelled once its tasks run, each
+    // further one earlier, and the last before it starts.
     const MOMENTS: usize = 20;
     let mut looks_until_running = usize::MAX / MOMENTS;
     for moment in (0..=MOMENTS).rev() {

@@ -7,6 +7,7 @@ use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
 use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentPhase, DeploymentReport};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The lifecycle stage of a deployment on this worker.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum DeploymentStage {
     /// Waiting for the previous deployment to stop.
@@ -21,22 +22,24 @@ pub(super) enum DeploymentStage {
     Gone,
 }
 
+/// The coordinator session's record of one deployment: its stage, its checkpoint progress and the reports to resend.
 #[derive(Clone, Debug)]
 pub(super) struct TrackedDeployment {
     pub stage: DeploymentStage,
-    /// Cancelled by a command or a newer incarnation: all events except `Stopped` are ignored.
+    /// Whether the deployment was cancelled, by a command or by a newer deployment of its region. If so, all its events
+    /// except `Stopped` are ignored.
     pub cancelled: bool,
     /// Whether the warning that the tasks did not stop in time was logged.
     pub warned_late: bool,
     pub said: RetainedReports,
     later: DeferredCommands,
-    /// The highest epoch that was triggered or has ended. Its barrier must not be injected again.
+    /// The highest checkpoint epoch that was triggered or has ended. Its barrier must not be injected again.
     triggered: Epoch,
     /// The highest epoch that completed or was aborted. Epochs are sequential, so all earlier ones have ended too.
     over: Epoch,
 }
 
-/// A deployment's reports that are resent on every new stream.
+/// A deployment's reports that are resent whenever the worker reconnects to the coordinator.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RetainedReports {
     pub running: bool,
@@ -45,7 +48,8 @@ pub(super) struct RetainedReports {
     /// Acks and declines of the checkpoint in progress.
     pub answers: BTreeMap<(Epoch, SubtaskId), DeploymentReport>,
     pub failed: Option<(OperatorId, Error)>,
-    /// The response to the last `Prepare`. It is not resent: the leader asks again on a new stream.
+    /// The response to the last `Prepare` command (load model versions). It is not resent after a reconnect, because
+    /// the leader asks again.
     pub prepared: Option<DeploymentReport>,
 }
 
@@ -152,11 +156,11 @@ impl TrackedDeployment {
             AgentCommand::Trigger { epoch, generation } => self.later.trigger = Some((epoch, generation)),
             AgentCommand::Complete { epoch } => self.later.complete = self.later.complete.max(Some(epoch)),
             AgentCommand::Stop { drain } => self.later.stop = Some(drain),
-            // The tasks have not produced anything for this epoch.
+            // Drop the command: the tasks are not running yet, so they have nothing to abort for this checkpoint.
             AgentCommand::Abort { .. } => {}
-            // The leader prepares only deployments that have reported Running.
+            // No need to defer this command: the leader sends `Prepare` only to deployments that have reported `Running`.
             AgentCommand::Prepare(_) => {}
-            // The leader resends this command periodically.
+            // No need to defer this command: the leader resends it periodically.
             AgentCommand::Sample { .. } => {}
             AgentCommand::Deploy(_) | AgentCommand::Cancel | AgentCommand::End => {}
         }
@@ -217,7 +221,7 @@ impl TrackedDeployment {
         }
     }
 
-    /// Returns all reports that must be resent on a new stream.
+    /// Returns all reports that must be resent after a reconnect to the coordinator.
     pub fn items(&self, id: &DeploymentId) -> Vec<QueuedReport> {
         let RetainedReports { running, ended, committed, answers, failed, .. } = &self.said;
         let mut items = Vec::new();

@@ -68,7 +68,7 @@ impl SessionFixture {
         self.session.step(event, self.now)
     }
 
-    /// Opens a new stream, completes the handshake and returns the resent events.
+    /// Opens a new stream to the coordinator, completes the handshake and returns the resent events.
     fn connect(&mut self) -> Vec<rpc::DeploymentReport> {
         self.step(Event::Connected);
         let hello = self.session.pull();

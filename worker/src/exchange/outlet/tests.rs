@@ -156,7 +156,7 @@ fn oversized_batch_is_split_without_losing_rows() {
     let remote = remote();
     let outlet = remote.outlet();
     outlet.accept();
-    // 8 bytes a row: 80 MB, in halves of 40.
+    // At 8 bytes a row the batch has 80 MB, so it is sent in two halves of 40 MB.
     let rows = 10_000_000;
     let sending = std::thread::spawn(move || remote.send(StreamElement::Data(batch(rows))));
     let (mut parts, mut bytes) = (0, 0);

@@ -291,13 +291,13 @@ fn sender_exit_before_end_does_not_fail_the_receiver() {
     assert_eq!(rows(&gate), 3);
     let outlet = remote.outlet();
     drop(remote);
-    // The call also holds a reference until both sides are done.
+    // Wait until the gRPC call has dropped its reference too, which happens when both sides are done.
     let is_over = |_| {
         assert!(matches!(gate.receive(&|_| false, SHORT), GateInput::Timeout));
         Arc::strong_count(&outlet) == 1
     };
     assert!((0..60).any(is_over), "the call goes on");
-    // The channel is fully closed, so it can no longer break.
+    // The channel is already fully closed, so cutting the connection must not cause an error.
     proxy.cut();
     assert!(matches!(gate.receive(&|_| false, SHORT), GateInput::Timeout));
 }
@@ -404,7 +404,7 @@ fn call_waits_for_its_gate_until_timeout() {
     let two = two();
     let early = two.remote();
     early.send(StreamElement::Data(numbers(3))).expect("within the credit");
-    // Register another deployment first: the call wakes up and keeps waiting.
+    // Register an unrelated deployment first: the waiting call wakes up, does not find its gate and keeps waiting.
     let other = DeploymentId { region: 1, ..deployment(1) };
     let _other = two.receiver.register(&other, HashMap::new()).expect("the first");
     let (gate, _registration) = two.gate();
@@ -437,7 +437,8 @@ fn peer_that_starts_late_is_reached_and_one_that_never_does_is_named() {
     assert!(reason.contains("cannot connect to 127.0.0.1:") && reason.contains("refused"), "{reason}");
 }
 
-/// The receiver cannot detect a channel that was never opened, and the sender has nothing more to send.
+/// The sending task must be notified, because nothing else would reveal the loss: the receiver cannot detect a channel
+/// that was never opened, and the sender has nothing more to send.
 #[test]
 fn task_is_notified_of_a_channel_that_breaks_after_its_end() {
     let two = two_with(ExchangeTimeouts { connect: Duration::from_secs(2), ..timing() });

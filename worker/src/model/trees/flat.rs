@@ -17,9 +17,10 @@ struct Step {
     next: [u32; 2],
 }
 
+/// Decision trees in a form that several rows traverse in lockstep, without CPU branches.
 #[derive(Debug)]
 pub struct BranchFreeTrees {
-    /// One step per node, at the node's index.
+    /// The comparison and the two successors of each tree node, at the node's index.
     steps: Vec<Step>,
     /// The depth of each tree.
     depths: Vec<u32>,

@@ -1,4 +1,4 @@
-//! Accumulators that keep every value: for DISTINCT, and for MIN and MAX over a changelog.
+//! Multiset accumulators that keep every value: for DISTINCT, and for MIN and MAX over a changelog.
 
 use super::AccumulatorRows;
 use super::bitmaps::of_values;
@@ -22,9 +22,11 @@ pub struct MultisetAccumulator<L> {
     pub value: std::marker::PhantomData<L>,
 }
 
+/// One group's distinct values, each with the number of rows that have it.
 #[derive(Clone, Default)]
 pub struct MultisetState<L> {
-    /// A negative count means that a retraction arrived before its row. Zero counts are removed.
+    /// The number of rows with each value. A negative count means that a retraction arrived before its row. Zero counts
+    /// are removed.
     counts: BTreeMap<L, i64>,
     /// The heap bytes of all entries, maintained incrementally.
     heap: usize,

@@ -13,8 +13,10 @@ use std::sync::Arc;
 /// The estimated memory of one map entry.
 const ENTRY_BYTES: usize = 32;
 
+/// The accumulator for ML_COUNTS, which counts how often each number occurs.
 pub struct NumberCounts;
 
+/// One group's state for ML_COUNTS: how often each number has occurred.
 #[derive(Clone, Default)]
 pub struct NumberCountsState(MlCounts);
 
@@ -77,7 +79,9 @@ impl AccumulatorKind for NumberCounts {
     }
 
     fn cells(&self, states: &[ArrayRef]) -> Result<Vec<NumberCountsState>> {
-        let states = states[0].as_binary_opt::<i32>().ok_or_else(|| Error::corrupt("counts are not bytes"))?;
+        let states = states[0]
+            .as_binary_opt::<i32>()
+            .ok_or_else(|| Error::corrupt("the partial result of ML_COUNTS is not a BYTES column"))?;
         states
             .iter()
             .map(|bytes| read(bytes.unwrap_or_default()).map(NumberCountsState).map_err(Error::corrupt))

@@ -10,7 +10,7 @@ use arrow_array::{Array, ArrayRef, Int64Array};
 use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use std::sync::Arc;
 
-/// The implementation of one aggregate function over per-group state cells.
+/// The implementation of one aggregate function, which keeps one state value (cell) per group.
 pub trait AccumulatorKind: Send + 'static {
     type Cell: AccumulatorState + 'static;
 
@@ -118,6 +118,7 @@ pub struct BytesMinMaxAccumulator<const MAX: bool> {
     pub of: AggregateCall,
 }
 
+/// One group's state for MIN or MAX of strings and bytes.
 #[derive(Clone, Default)]
 pub struct BytesMinMaxState<const MAX: bool>(Option<Box<[u8]>>);
 
@@ -204,7 +205,7 @@ impl<const MAX: bool> AccumulatorKind for BytesMinMaxAccumulator<MAX> {
     }
 }
 
-/// The accumulator for FIRST_VALUE and LAST_VALUE. Values carry a sequence number, so that merging panes and
+/// The accumulator for FIRST_VALUE and LAST_VALUE. Values carry a sequence number, so that merging window slices and
 /// retractions preserve arrival order. Without retractions only one value is stored.
 pub struct FirstLastAccumulator<L> {
     pub of: AggregateCall,
@@ -212,6 +213,7 @@ pub struct FirstLastAccumulator<L> {
     pub value: std::marker::PhantomData<L>,
 }
 
+/// One group's state for FIRST_VALUE or LAST_VALUE.
 #[derive(Clone, Default)]
 pub struct FirstLastState<L> {
     /// The values with their sequence numbers, in arrival order.

@@ -12,11 +12,13 @@ use ef_proto::schema::DataType;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// The accumulator for ARRAY_AGG.
 pub struct ArrayAggAccumulator<L> {
     pub of: AggregateCall,
     pub value: std::marker::PhantomData<L>,
 }
 
+/// One group's state for ARRAY_AGG: its values in arrival order.
 #[derive(Clone, Default)]
 pub struct ArrayAggState<L> {
     /// The values, each with its arrival sequence number.

@@ -1,4 +1,5 @@
-//! Columnar accumulators: one vector of cells per aggregate, indexed by group. Input arrives as batches with a group
+//! Columnar accumulators: for each aggregate, one vector with the state (cell) of each group. Input arrives as batches
+//! with a group
 //! index per row; results, partial results and encoded state are read per group.
 //!
 //! SQL semantics: COUNT of no rows is 0 and every other aggregate is NULL; NULLs are skipped; integers wrap and
@@ -42,9 +43,9 @@ use user_defined::UserDefinedAccumulator;
 /// The rows of one accumulator update: row `i` of the arguments belongs to group `groups[i]`.
 pub struct AccumulatorRows<'a> {
     groups: &'a [u32],
-    /// Rows that count: the argument is not NULL and the FILTER is TRUE. None: all.
+    /// The rows to aggregate: those whose argument is not NULL and whose FILTER is TRUE. None means all rows.
     mask: Option<&'a BooleanBuffer>,
-    /// 1 adds, -1 retracts. None: all add.
+    /// For each row, 1 if it is added and -1 if it is retracted. None means that all rows are added.
     signs: Option<&'a [i8]>,
     /// The arrival sequence number of the batch's first row, and the positions of these rows in the batch.
     first: u64,
@@ -80,7 +81,7 @@ impl AccumulatorRows<'_> {
         Ok(())
     }
 
-    /// Adds or retracts `value(i)` for every row that counts.
+    /// Adds `value(i)` to the state of row `i`'s group, or retracts it, for every row that `mask` selects.
     #[inline(always)]
     fn fold<T, C: FixedWidthCell<T>>(&self, cells: &mut [C], value: impl Fn(usize) -> T) -> Result<isize> {
         match self.signs {
@@ -93,7 +94,7 @@ impl AccumulatorRows<'_> {
     }
 }
 
-/// One aggregate over all groups. Dispatched once a batch.
+/// The state of one aggregate for all groups. It is called once per batch, not per row, so dynamic dispatch is cheap.
 trait Accumulator: Any + Send {
     fn resize(&mut self, groups: usize);
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()>;
@@ -112,12 +113,13 @@ trait Accumulator: Any + Send {
 struct AccumulatorColumn<K: AccumulatorKind> {
     kind: K,
     cells: Vec<K::Cell>,
-    /// The sum of the cells' heap bytes. It must be exact, because rounding errors would accumulate.
+    /// The heap bytes of all groups' states. The sum is updated incrementally and must be exact, because rounding
+    /// errors would accumulate.
     heap: usize,
 }
 
 impl<K: AccumulatorKind> AccumulatorColumn<K> {
-    /// Merges `other` into a group's cell and updates `heap`, which costs nothing for cells without heap data.
+    /// Merges `other` into a group's state and updates the `heap` total, which costs nothing for state types without heap data.
     #[inline(always)]
     fn merge_cell(&mut self, group: u32, other: &K::Cell) -> Result<()> {
         let cell = &mut self.cells[group as usize];
@@ -196,7 +198,9 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
     }
     match of.function {
         F::MlCounts if !Feature::Learning.is_built() => return Err(Feature::Learning.missing()),
-        F::MlCounts if of.distinct => return Err(Error::invalid("the metrics of models take no DISTINCT")),
+        F::MlCounts if of.distinct => {
+            return Err(Error::invalid("aggregates that compute model metrics do not support DISTINCT"));
+        }
         F::MlCounts => return Ok(column(NumberCounts)),
         _ => {}
     }

@@ -11,6 +11,7 @@ use ef_proto::schema::DataType;
 use std::any::Any;
 use std::sync::Arc;
 
+/// An accumulator for arrays, maps and rows, which encodes them as bytes and delegates to a bytes accumulator.
 pub struct NestedValueAccumulator {
     of: AggregateCall,
     converter: RowConverter,

@@ -5,6 +5,7 @@ use super::{Accumulator, accumulator};
 use crate::error::{Error, ErrorCode, Result};
 use ef_proto::plan::AggregateCall;
 
+/// Rewrites accumulator state from one list of aggregates to another, for a new revision of a job.
 pub struct AccumulatorMigration {
     written: Vec<Box<dyn Accumulator>>,
     /// The end offset of each old aggregate's state in the current group.
@@ -34,7 +35,10 @@ impl AccumulatorMigration {
         };
         let part = |(of, from): (&AggregateCall, &usize)| match from.checked_sub(1) {
             Some(at) if at < written.len() => Ok(MigratedStateSource::Written(at)),
-            Some(_) => Err(Error::new(ErrorCode::Internal, "state of another operator lacks an aggregate")),
+            Some(_) => Err(Error::new(
+                ErrorCode::Internal,
+                "the state inherited from the previous revision lacks an aggregate",
+            )),
             None => {
                 let mut state = Vec::new();
                 empty(of)?.put(0, &mut state);

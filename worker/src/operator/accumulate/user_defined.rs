@@ -15,13 +15,14 @@ use std::sync::Arc;
 
 type State = Option<Box<[u8]>>;
 
+/// The accumulator for a user-defined aggregate function in a WebAssembly module.
 pub struct UserDefinedAccumulator {
     function: ModuleFunction,
     ty: DataType,
     /// The state of each group; None if no row was added.
     states: Vec<State>,
     heap: usize,
-    /// For each group, its index among the groups of the current update. All are [`NOWHERE`] between updates.
+    /// For each group, its index among the groups that the current update touches, or [`NOWHERE`] if it is not touched.
     places: Vec<u32>,
 }
 
@@ -44,7 +45,7 @@ impl UserDefinedAccumulator {
         Arc::new(BinaryArray::from_iter(groups.iter().map(|group| self.states[*group as usize].as_deref())))
     }
 
-    /// Calls the module function with suffix `end`, and replaces the groups' states with its result.
+    /// Calls the WebAssembly module's function whose name has the suffix `end`, and replaces the groups' states with its result.
     fn change(
         &mut self,
         end: &str,

@@ -161,7 +161,12 @@ impl AccumulatorValue for Box<[u8]> {
                 let array = column.as_binary::<i32>();
                 (0..array.len()).for_each(|i| each(i, array.value(i)));
             }
-            other => return Err(Error::new(ErrorCode::Internal, format!("no bytes in a column of type {other}"))),
+            other => {
+                return Err(Error::new(
+                    ErrorCode::Internal,
+                    format!("expected a string or bytes column, found type {other}"),
+                ));
+            }
         }
         Ok(())
     }

@@ -25,9 +25,10 @@ use ef_proto::plan::{self, JoinKind};
 use ef_proto::schema::{Field, Schema};
 use side::{JoinRowPosition, JoinSideState, StoredJoinRow, is_expired};
 
-/// Version of the blob.
+/// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
 
+/// The unbounded equi-join, which matches each row with all earlier rows of the other input.
 pub struct RegularJoinOperator {
     kind: JoinKind,
     /// Key columns of each input.
@@ -50,16 +51,17 @@ pub struct RegularJoinOperator {
     next_expiry_ms: i64,
 }
 
-/// Rows are no longer stored once the other input ended this long ago, because no new match can arrive. The delay is
-/// for drained jobs: their inputs all end within seconds, but deliver more rows after resuming from the savepoint.
+/// One input's rows are no longer stored once the other input ended this long ago, because no new match can arrive. The
+/// delay protects jobs stopped with drain: their inputs all end within seconds, but deliver more rows after resuming
+/// from the savepoint.
 const SETTLED_MS: i64 = 60_000;
 
-/// An input batch, with the key slot and retraction flag of each row.
+/// A join's input batch, with each row's slot in the key table and its retraction flag.
 struct JoinInputBatch {
     input: usize,
     /// The rows, without the `_op` column.
     rows: RecordBatch,
-    /// The key slot of each row; [`NO_GROUP`] if a key column is NULL, which matches nothing.
+    /// The slot of each row's join key in the key table; [`NO_GROUP`] if a key column is NULL, which matches nothing.
     groups: Vec<u32>,
     retracts: Vec<bool>,
 }

@@ -19,12 +19,13 @@ use hashbrown::{HashSet, HashTable};
 use std::hash::BuildHasher;
 use std::ops::Range;
 
-/// The number of rows per segment.
+/// The number of a key's rows per segment, which is one entry in the state store.
 pub const SEGMENT: usize = 64;
 
 /// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 48;
 
+/// An input row in a regular join's state.
 #[derive(Debug)]
 pub struct StoredJoinRow {
     pub bytes: Box<[u8]>,
@@ -34,9 +35,10 @@ pub struct StoredJoinRow {
     pub since_s: u32,
 }
 
-/// The position of a stored join row: its key slot and its index among the key's rows.
+/// The position of a stored join row: its key's slot in the key table and its index among the key's rows.
 pub type JoinRowPosition = (u32, u32);
 
+/// The stored rows of one input of a regular join, by key.
 pub struct JoinSideState {
     number: u8,
     pub schema: SchemaRef,
@@ -45,8 +47,8 @@ pub struct JoinSideState {
     /// An index from key slot and row contents to position, for retractions. None if the input is append-only.
     index: Option<HashTable<JoinRowPosition>>,
     hasher: RandomState,
-    /// The key slots and segments changed since the last write. None for the memory store, which gets all state at
-    /// every snapshot.
+    /// The store entries changed since the last write, as (key slot, number of the segment of that key's rows). None
+    /// for the memory store, which gets all state at every snapshot.
     dirty: Option<HashSet<(u32, u32), RandomState>>,
     bytes: usize,
 }
@@ -150,7 +152,7 @@ impl JoinSideState {
         self.touch(group, at);
         self.touch(group, last);
         if (last as usize).is_multiple_of(SEGMENT) {
-            // The segment count has decreased, and it is stored in the first segment.
+            // The key's rows now fill fewer store entries (segments), so rewrite the first one, which holds their count.
             self.touch(group, 0);
         }
     }
@@ -164,7 +166,7 @@ impl JoinSideState {
         let Some(dirty) = &mut self.dirty else { return };
         dirty.insert((group, at / SEGMENT as u32));
         if (at as usize).is_multiple_of(SEGMENT) {
-            // This may be a new segment, and the segment count is stored in the first segment.
+            // The row may start a new store entry (segment), so also rewrite the key's first one, which holds their count.
             dirty.insert((group, 0));
         }
     }
@@ -201,7 +203,7 @@ impl JoinSideState {
         self.bytes + self.groups.capacity() * size_of::<Vec<StoredJoinRow>>() + dirty + index
     }
 
-    /// Appends the suffix of a store key: the input and segment numbers.
+    /// Appends the suffix of a store key: the number of the join input, and of the segment of the key's rows.
     pub fn suffix(&self, segment: u32, out: &mut Vec<u8>) {
         out.push(self.number);
         out.extend_from_slice(&segment.to_be_bytes());
@@ -211,7 +213,7 @@ impl JoinSideState {
         self.rows(group).len().div_ceil(SEGMENT) as u32
     }
 
-    /// Calls `put` for each segment to write; a value of None deletes the segment.
+    /// Calls `put` for each store entry (one segment of a key's rows) to write; a value of None deletes the entry.
     pub fn write(&mut self, keys: &KeySlots, mut put: impl FnMut(&[u8], Option<&[u8]>) -> Result<()>) -> Result<()> {
         let mut value = Vec::new();
         let Some(dirty) = self.dirty.as_mut().map(std::mem::take) else {
@@ -247,9 +249,10 @@ impl JoinSideState {
         Ok(())
     }
 
-    /// Returns the segments that the store may still hold for a key that has no rows left.
+    /// Returns the numbers of the store entries (segments) that may still exist for a key that has no rows left.
     pub fn forget(&mut self, group: u32) -> Range<u32> {
-        // Rows are removed from the end, so every segment from the first on is marked dirty.
+        // The key's store entries (segments) are all in `dirty`, from number 0 up, because its rows were removed one by
+        // one from the end.
         let touched = |dirty: &mut HashSet<_, _>| (0..).take_while(|segment| dirty.remove(&(group, *segment))).count();
         0..self.dirty.as_mut().map_or(0, touched) as u32
     }
@@ -266,7 +269,8 @@ impl JoinSideState {
         }
     }
 
-    /// Loads a stored segment and returns the key's segment count. Segments must be loaded in order.
+    /// Loads one store entry (segment) of a key's rows, and returns how many segments the key has. Segments must be
+    /// loaded in order.
     pub fn load(&mut self, group: u32, mut value: &[u8]) -> Result<u32> {
         let segments = value.try_get_u32_le().map_err(|_| damaged())?;
         while !value.is_empty() {
@@ -281,7 +285,7 @@ impl JoinSideState {
     }
 }
 
-/// Whether a stored value is its key's only segment and holds only rows from before this second.
+/// Whether a stored value holds all rows of its key, and they all arrived before second `before_s`.
 pub fn is_expired(value: &[u8], before_s: u32) -> Result<bool> {
     let mut rest = value;
     let number = |rest: &mut &[u8]| rest.try_get_u32_le().map_err(|_| damaged());

@@ -109,7 +109,7 @@ fn run(seed: u64, store: StateStoreKind) {
     let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(store));
     join.restore(&mut world.store, &[]).expect("a fresh start");
     let mut tables: [Vec<Pair>; 2] = Default::default();
-    // Use few keys, so that one key has more rows than a segment holds.
+    // Use few keys, so that one key has more rows than one store entry (segment) holds.
     let keys = if rng.random_bool(0.3) { 2 } else { 12 };
     // An input may end before the other one.
     let mut over = None;
@@ -146,7 +146,7 @@ fn run(seed: u64, store: StateStoreKind) {
         assert_eq!(found, naive(&plan, &tables[0], &tables[1]), "seed {seed}, {store:?}, {plan:?}");
     }
     if retracting == [true, true] && over.is_none() {
-        // No state may remain.
+        // Retract all remaining rows; afterwards the join must have no state.
         for (input, table) in tables.iter_mut().enumerate() {
             let rows: Vec<(Pair, bool)> = table.drain(..).map(|row| (row, true)).collect();
             join.on_batch(input, batch(&rows, true), &mut world.scope()).expect("joined");
@@ -171,7 +171,7 @@ fn rows_are_not_stored_after_the_other_input_has_ended() {
         let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(StateStoreKind::Memory));
         join.on_batch(1, batch(&[((Some(1), 1), false)], false), &mut world.scope()).expect("kept");
         join.on_input_end(1, 1_000);
-        // A drained job may still resume, and the row must match the rows that arrive then.
+        // A job stopped with drain may still resume, so this row must be stored to match the rows that arrive then.
         join.on_batch(0, batch(&[((Some(1), 2), false)], false), &mut world.at(2_000)).expect("joined");
         let rows: Vec<(Pair, bool)> = (0..5000).map(|row| ((Some(row % 1000), row), false)).collect();
         join.on_batch(0, batch(&rows, false), &mut world.at(1_000 + SETTLED_MS)).expect("joined");

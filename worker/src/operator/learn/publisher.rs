@@ -1,4 +1,5 @@
-//! Publishes a learner's versions with two-phase commit, like a sink: a version is staged in the blob at a barrier and
+//! Publishes a learner's model versions with two-phase commit, like a sink: a version is staged in the checkpoint blob
+//! at a barrier and
 //! sent to the registry when that checkpoint completes. So no version is based on rows that a crash rolls back. After a
 //! crash the restored blob is published again, and the registry ignores the duplicate.
 
@@ -18,10 +19,10 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// The learner creates no new version while this many wait for their checkpoint or for the registry.
+/// The learner creates no new model version while this many wait for their checkpoint or for the registry.
 const STAGED_MAX: usize = 1;
 
-/// The retry interval while the registry is unreachable.
+/// The retry interval while the model registry is unreachable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, PartialEq, Message)]
@@ -42,27 +43,29 @@ struct PublisherState {
     staged: Vec<StagedModelVersion>,
 }
 
+/// Publishes a learner's model versions to the model registry once their checkpoints have completed.
 pub struct ModelVersionPublisher {
     registry: ModelRegistry,
     publish: PublishPolicy,
-    /// The origin recorded with each version: the job's name, and the job and operator ids.
+    /// The origin recorded with each model version: the job's name, and the job and operator ids.
     by: (String, String),
     runtime: Handle,
     server: std::sync::Arc<StallReporter>,
-    /// The version created since the last barrier, if any.
+    /// The model version created since the last barrier, if any.
     made: Option<StagedModelVersion>,
     waiting: PublisherState,
-    /// Versions up to this epoch are to be published.
+    /// The last completed checkpoint. Model versions staged up to this epoch are to be published.
     complete: Epoch,
-    /// The task that publishes the oldest version.
+    /// The background task that sends the oldest staged model version to the registry.
     storing: Option<JoinHandle<Result<()>>>,
 }
 
 impl ModelVersionPublisher {
-    /// The blob of a learner without staged versions: only the format version.
+    /// The checkpoint blob of a learner without staged model versions: only the format version.
     pub const NOTHING: [u8; 1] = [1];
 
-    /// Must be called within the worker's runtime. An unreachable registry is reported to `server`.
+    /// Creates the publisher; must be called within the worker's tokio runtime. An unreachable model registry is
+    /// reported through `server` as a stall reason.
     pub fn new(
         registry: ModelRegistry,
         publish: &PublishPolicy,
@@ -86,7 +89,7 @@ impl ModelVersionPublisher {
         self.waiting.staged.len() < STAGED_MAX
     }
 
-    /// Adds a version to stage at the next barrier, replacing any other added since the last barrier.
+    /// Adds a model version to stage at the next barrier, replacing any other added since the last barrier.
     pub fn add(&mut self, plan: &plan::Learn, file: Vec<u8>, made: VersionStatistics, why: &str, now_ms: i64) {
         let metrics = [("rows", Some(made.rows as f64)), ("loss", made.loss)];
         let (inputs, outputs) = (plan.args.len(), plan.learner.graph_outputs().join("`, `"));
@@ -105,7 +108,7 @@ impl ModelVersionPublisher {
         self.made = Some(StagedModelVersion { epoch: 0, version, file: file.into() });
     }
 
-    /// Restores the staged versions and publishes them at once, because the restored checkpoint is complete.
+    /// Restores the staged model versions and publishes them at once, because the restored checkpoint is complete.
     pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
         for blob in blobs {
             let message = blob.strip_prefix(&ModelVersionPublisher::NOTHING);

@@ -8,6 +8,7 @@ use arrow_array::{Array, ArrayRef, RecordBatch};
 use arrow_buffer::NullBuffer;
 use ef_proto::plan::{self, LearnerConfig};
 
+/// The label of a row that a model learns from.
 #[derive(Clone, Copy)]
 pub enum TrainingLabel {
     /// The class index, or the regression target.
@@ -17,6 +18,7 @@ pub enum TrainingLabel {
     Unusable,
 }
 
+/// A batch converted to a learner's row-wise numeric inputs, with space for its predictions.
 pub struct LearnerBatch {
     pub inputs: usize,
     /// The input values in row-major order.

@@ -13,6 +13,7 @@ use std::thread::JoinHandle;
 /// The ONNX file of the newly fitted trees. None if the old trees are kept.
 type FittedTrees = Option<Vec<u8>>;
 
+/// Fits the boosted trees of `ML_LEARN` on a background thread, and predicts with the current ones.
 pub struct BoostedTreeTrainer {
     learner: LearnerConfig,
     inputs: usize,
@@ -46,7 +47,8 @@ impl BoostedTreeTrainer {
         Ok(())
     }
 
-    /// Starts a fit if one is due, and returns the result of a finished fit. The last fit covers all rows and is awaited.
+    /// Starts fitting trees in the background if that is due, and returns the result of a finished fit. With `is_last`,
+    /// it fits all rows of the training window and waits for the result.
     pub fn fit(&mut self, model: &LearnedModelState, is_due: bool, is_last: bool) -> Result<Option<FittedTrees>> {
         if is_due && (self.fitting.is_none() || is_last) {
             // Wait for the previous fit, so that only one uses memory at a time. Its result is not needed.
@@ -62,7 +64,10 @@ impl BoostedTreeTrainer {
             ended.join().map_err(|_| Error::new(ErrorCode::Internal, "the thread that fits trees has panicked"))??;
         match fitted {
             Some(_) => self.runner = None,
-            None => tracing::info!("no new trees: the window has one label only, or the old trees are as good"),
+            None => tracing::info!(
+                "keeping the old trees: all rows of the training window have the same label, or the new trees \
+             are no better"
+            ),
         }
         Ok(Some(fitted))
     }

@@ -17,12 +17,13 @@ const ROW_BYTES: usize = 32;
 
 const NONE: u32 = u32::MAX;
 
+/// An LRU cache of a lookup join's results by key.
 pub struct LookupResultCache {
     limits: LookupCacheOptions,
     places: HashMap<Arc<[u8]>, u32, RandomState>,
     slots: Vec<CacheSlot>,
     free: Vec<u32>,
-    /// The most and the least recently used slot.
+    /// The cache slots at the two ends of the LRU list: the most and the least recently used.
     first: u32,
     last: u32,
     rows: u64,
@@ -129,7 +130,7 @@ impl LookupResultCache {
         }
     }
 
-    /// Links the slot as the most recently used.
+    /// Links a cache slot into the LRU list as the most recently used.
     fn link(&mut self, at: u32) {
         let first = std::mem::replace(&mut self.first, at);
         let slot = &mut self.slots[at as usize];

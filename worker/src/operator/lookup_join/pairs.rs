@@ -25,6 +25,7 @@ enum LookupColumnSource {
     Value(usize),
 }
 
+/// Builds a lookup join's output rows from an input batch and its lookup results.
 pub struct LookupOutputBuilder {
     outer: bool,
     right: Vec<LookupColumnSource>,

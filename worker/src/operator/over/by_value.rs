@@ -108,6 +108,7 @@ struct OverOutputChange {
     result: Box<[u8]>,
 }
 
+/// Computes OVER aggregates ordered by a non-time column, and emits a changelog.
 pub struct NonTimeOverOperator {
     plan: plan::TopN,
     output: SchemaRef,

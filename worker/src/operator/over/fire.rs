@@ -88,14 +88,14 @@ impl OverWindowValues {
         let Some(column) = lag.default.filter(|_| at.null_count() > 0) else {
             return take(&values, &at, None).internal(|| "values of LAG".into());
         };
-        // Append the defaults after the values.
+        // Append the LAG default values after the lagged values, so that one index array can select from both.
         let defaults = self.decode(places.iter().copied())?.swap_remove(column);
         let all = concat(&[&values, &defaults]).internal(|| "values of LAG".into())?;
         let at = at.iter().enumerate().map(|(row, at)| at.unwrap_or((values.len() + row) as u32));
         take(&all, &UInt32Array::from_iter_values(at), None).internal(|| "values of LAG".into())
     }
 
-    /// Returns, for each key and row, which rows enter and exit the frame.
+    /// Returns, for each key and row, which rows enter and exit the OVER frame.
     fn steps(&self, frame: &mut FrameState, ids: &[u32], until_ms: i64) -> Vec<OverFrameStep> {
         let (mut steps, mut before) = (Vec::new(), 0);
         for id in ids {
@@ -107,8 +107,9 @@ impl OverWindowValues {
         steps
     }
 
-    /// Computes a frame's results, applying the n-th steps of all keys together because they are independent. `columns`
-    /// are the rows to emit in time order; `order` holds their indexes in the list that is grouped by key.
+    /// Computes the aggregates of one OVER frame. A step moves a key's frame to its next row; the n-th steps of all
+    /// keys are applied together because they are independent. `columns` are the rows to emit in time order; `order`
+    /// holds their indexes in the list that is grouped by key.
     fn aggregate(
         &self,
         frame: &mut FrameState,

@@ -12,16 +12,17 @@ use ef_proto::plan::{AggregateCall, FrameUnit, OverCall, OverFrame};
 use ef_proto::schema::DataType;
 use std::ops::Range;
 
+/// The accumulators and per-key position of one OVER frame, shared by all aggregates that use that frame.
 pub struct FrameState {
     frame: OverFrame,
-    /// The indexes of this frame's calls among the plan's calls.
+    /// The indexes, among the plan's aggregate calls, of those that use this OVER frame.
     pub calls: Vec<usize>,
     /// The input columns that the aggregates read.
     pub columns: Vec<usize>,
     accumulators: GroupAccumulators,
     /// Whether floating-point sums are involved, where adding and retracting a value leaves a rounding error.
     is_float: bool,
-    /// For each key, the first row inside the frame.
+    /// For each key, the index of its first buffered row that is inside the OVER frame.
     first: Vec<usize>,
     /// The next arrival sequence number, so that order-dependent values can be restored in order.
     arrived: u64,
@@ -30,11 +31,12 @@ pub struct FrameState {
 /// The change of an OVER frame from one row to the next, or to the next group of rows with equal times.
 pub struct OverFrameStep {
     pub group: u32,
-    /// The position of this step among its key's steps, which must be applied in order.
+    /// The position of this frame change among those of its key, which must be applied in order.
     pub number: u32,
     pub adds: Range<usize>,
     gone: Range<usize>,
-    /// The index of the key's first row being emitted, and the number of rows of other keys that precede it.
+    /// `left` is the index of the key's first row that is being emitted; `before` is the number of other keys' rows
+    /// that precede it in the output list.
     pub left: usize,
     before: usize,
 }
@@ -89,7 +91,7 @@ impl FrameState {
         }
     }
 
-    /// Appends a key's steps for these rows, which are preceded by `before` rows of other keys.
+    /// Appends the steps that move a key's OVER frame across these rows, which are preceded by `before` rows of other keys.
     pub fn steps(
         &mut self,
         group: u32,
@@ -174,8 +176,8 @@ impl FrameState {
         self.frame.preceding.is_some() && self.is_float
     }
 
-    /// Encodes the accumulators of an unbounded frame, whose rows are not retained, and with `all` also those of a
-    /// frame that rounds.
+    /// Encodes a key's accumulators if the frame is unbounded, because its rows are not retained. With `all`, also does
+    /// so for a bounded frame with float sums, which would round differently if rebuilt from its rows.
     pub fn put(&self, group: u32, all: bool, out: &mut Vec<u8>) {
         if self.frame.preceding.is_some() && !all {
             return;

@@ -6,12 +6,13 @@ use super::OverWindowOperator;
 use super::stored::OverWindowValues;
 use ef_proto::plan::{FrameUnit, OverCall};
 
+/// When an OVER window removes the state of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OverKeyRetention {
     Never,
-    /// As soon as the key has no buffered rows.
+    /// The key is removed as soon as it has no buffered rows.
     AtOnce,
-    /// This many milliseconds after the key's last row.
+    /// The key is removed this many milliseconds of event time after its last row.
     After(i64),
 }
 
@@ -65,7 +66,7 @@ impl OverWindowOperator {
             let (goes_ms, slots) = first.remove_entry();
             for slot in slots {
                 let group = &mut groups.list[slot as usize];
-                // The slot may have been reused by another key since.
+                // Skip an outdated removal: the key's slot may have been reused by another key since it was scheduled.
                 if group.goes_ms.take_if(|at| *at == goes_ms).is_none() || !group.rests() {
                     continue;
                 }

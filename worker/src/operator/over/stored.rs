@@ -17,13 +17,14 @@ use bytes::Buf;
 use ef_proto::plan::{self, OverCall, TimeDomain};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Flag: the value also holds the accumulators of bounded frames. Without it only those of unbounded frames are stored,
-/// and the others are rebuilt from the rows, which can round differently.
+/// Flag in a stored value: it also holds the accumulators of bounded OVER frames. Without the flag, only those of
+/// unbounded frames are stored, and the others are rebuilt from the rows, which can round differently.
 const SUMS: u32 = 1 << 31;
 
 /// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 40;
 
+/// A row in an OVER window's state: its time and its encoded columns.
 pub struct BufferedOverRow {
     pub time_ms: i64,
     pub bytes: Box<[u8]>,
@@ -35,6 +36,7 @@ impl BufferedOverRow {
     }
 }
 
+/// The rows that an OVER window retains for one key.
 #[derive(Default)]
 pub struct OverKeyState {
     /// The rows in time order; rows with equal times are in arrival order.
@@ -61,9 +63,10 @@ impl OverKeyState {
     }
 }
 
-/// The position of a row in OVER state: its key slot and its index among the key's rows.
+/// The position of a row in OVER state: its key's slot in the key table and its index among the key's rows.
 pub type OverRowPosition = (u32, usize);
 
+/// An OVER window's in-memory state for all keys: their rows and their frames' accumulators.
 pub struct OverWindowValues {
     pub list: Vec<OverKeyState>,
     pub frames: Vec<FrameState>,
@@ -73,7 +76,7 @@ pub struct OverWindowValues {
     /// The keys with buffered rows, by the time of their first buffered row.
     pub due: BTreeMap<i64, BTreeSet<u32>>,
     pub forget: OverKeyRetention,
-    /// The keys scheduled for removal, by `goes_ms`.
+    /// The keys scheduled for removal, by the event time of that removal (`goes_ms`).
     pub going: BTreeMap<i64, Vec<u32>>,
     /// The current time: all future rows are after it, unless they are late.
     pub reached_ms: i64,
@@ -208,7 +211,8 @@ impl KeyedValues for OverWindowValues {
         Ok(self.outline(&head)?.0 > head.left)
     }
 
-    /// With `AtOnce`, keys with buffered rows are always in memory and all others are removed immediately.
+    /// Whether all keys are in memory. That holds for retention `AtOnce`: keys with buffered rows are never spilled,
+    /// and all others are removed immediately.
     fn is_complete(&self) -> bool {
         self.forget == OverKeyRetention::AtOnce
     }

@@ -273,7 +273,7 @@ fn sums_have_the_same_last_digits_with_and_without_restarts() {
     input.fields[2] = float("v");
     let calls = vec![
         framed(AggregateFunction::Sum, DataType::Float64, FrameUnit::Rows, 3),
-        // This aggregate stores each of its values with its frame's accumulators.
+        // FIRST_VALUE is included because its accumulator stores each of its values.
         framed(AggregateFunction::FirstValue, DataType::Float64, FrameUnit::Rows, 3),
         framed(AggregateFunction::Avg, DataType::Float64, FrameUnit::Range, 20),
         framed(AggregateFunction::Max, DataType::Float64, FrameUnit::Range, 20),
@@ -329,7 +329,8 @@ fn rows_with_equal_time_are_ordered_by_other_columns() {
         values,
         [TestValue::Int(7), TestValue::Int(2), TestValue::Null, TestValue::Int(4), TestValue::Int(1), TestValue::Null]
     );
-    // The watermark has passed both rows, but the first can still be emitted after the earlier output.
+    // The watermark has passed both rows, but the first is not late, because emitting it now still keeps the output in
+    // time order.
     let mut fresh = make(&plan);
     restart(&mut over, &mut fresh, &mut world);
     let rows = [(7, Some(8)), (4, Some(9))].map(|(time, value)| Row::new(time, time, value));

@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The end of a pattern match: its last row, and the event that completed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MatchEnd {
-    /// The number of the last row.
+    /// The sequence number of the match's last row.
     pub last: u64,
     pub by: MatchEndCause,
 }
 
+/// The event that completed a pattern match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MatchEndCause {
     /// The last row itself completed the match.
@@ -32,7 +33,7 @@ pub struct GroupedPartialMatches {
     groups: Vec<(Vec<PatternPosition>, RunStartRows)>,
 }
 
-/// The first rows of a group's runs. Most groups have only one run.
+/// The first rows of the partial matches (runs) that are at the same positions in the pattern. Usually there is only one.
 struct RunStartRows {
     /// The lowest of the row numbers.
     first: u64,
@@ -53,7 +54,7 @@ impl RunStartRows {
         self.first = start.min(self.first);
     }
 
-    /// Merges the smaller set into the larger, so that each run is moved only a few times.
+    /// Merges the smaller set into the larger, so that each partial match is moved only a few times.
     fn append(&mut self, mut other: RunStartRows) {
         if self.more.len() < other.more.len() {
             std::mem::swap(self, &mut other);
@@ -61,7 +62,7 @@ impl RunStartRows {
         other.iter().for_each(|start| self.add(start));
     }
 
-    /// Removes the runs that start before `until`, passing each to `forgotten`. Returns whether any remain.
+    /// Removes the partial matches that start before `until`, passing each to `forgotten`. Returns whether any remain.
     fn forget(&mut self, until: u64, mut forgotten: impl FnMut(u64)) -> bool {
         while self.first < until {
             forgotten(self.first);
@@ -73,7 +74,7 @@ impl RunStartRows {
 }
 
 impl GroupedPartialMatches {
-    /// Advances all runs by row `number` and starts a new run with it. Completed matches are added to `done`, keyed by
+    /// Advances all partial matches by row `number` and starts a new one with it. Completed matches are added to `done`, keyed by
     /// their first row.
     pub fn step(&mut self, rules: &PatternAutomaton, number: u64, fits: u64, done: &mut BTreeMap<u64, MatchEnd>) {
         let is_complete = |to: &[PatternPosition]| to.iter().any(|place| place.stage == MatchStage::Complete);
@@ -86,7 +87,7 @@ impl GroupedPartialMatches {
                 rules.next(Some(*place), fits, &mut to);
                 is_over |= place.stage == MatchStage::Waiting && to.len() == before;
             }
-            // A run that has matched is finished: any longer match from it would start at the same row.
+            // A partial match that has completed is not extended: any longer match from it would start at the same row.
             if is_over {
                 done.extend(starts.iter().map(|start| (start, MatchEnd { last: number - 1, by: MatchEndCause::Next })));
             } else if is_complete(&to) {
@@ -108,7 +109,7 @@ impl GroupedPartialMatches {
             to.dedup();
             self.groups.push((to, RunStartRows::new(number)));
         }
-        // Fast path: there is usually only one group.
+        // Fast path: there is usually only one group of partial matches, so nothing needs merging.
         if self.groups.len() < 2 {
             return;
         }
@@ -122,18 +123,18 @@ impl GroupedPartialMatches {
         });
     }
 
-    /// The first row of the oldest run.
+    /// The first row of the oldest partial match.
     pub fn oldest(&self) -> Option<u64> {
         self.groups.iter().map(|(_, starts)| starts.first).min()
     }
 
-    /// Whether any run is a match unless the next row extends it.
+    /// Whether any partial match will be complete unless the next row extends it.
     pub fn waits(&self) -> bool {
         self.groups.iter().flat_map(|(places, _)| places).any(|place| place.stage == MatchStage::Waiting)
     }
 
-    /// Removes the runs that started before row `until`. If `last` is set, those in the waiting stage become matches
-    /// that end at that row.
+    /// Removes the partial matches that started before row `until`. If `last` is set, those that were complete unless
+    /// extended (`MatchStage::Waiting`) become matches that end at that row.
     pub fn forget(&mut self, until: u64, last: Option<u64>, done: &mut BTreeMap<u64, MatchEnd>) {
         self.groups.retain_mut(|(places, starts)| {
             let last = last.filter(|_| places.iter().any(|place| place.stage == MatchStage::Waiting));

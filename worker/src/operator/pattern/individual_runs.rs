@@ -12,53 +12,56 @@ use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-/// The minimum number of runs for which merging pays off. Lower in tests.
+/// The minimum number of partial matches for which merging equivalent ones pays off. Lower in tests.
 const FEW: usize = if cfg!(test) { 2 } else { 64 };
 
 /// The encoded states of the aggregates that conditions read, over one partial match's rows.
 pub type RunAggregateStates = Vec<Box<[u8]>>;
 
+/// A partial match (run) of a pattern: its rows' variables, and the aggregate states that conditions read.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PartialMatch {
     pub path: MatchPath,
     pub sums: RunAggregateStates,
-    /// Whether the run is a match unless the next row extends it.
+    /// Whether this partial match will be complete unless the next row extends it.
     pub waits: bool,
-    /// Older runs merged into this one, by their first row. Each is at the same variable; its stored count for that
-    /// variable is not updated until the path is needed.
+    /// Older, equivalent partial matches that were merged into this one, by their first row. Each is at the same
+    /// pattern variable; its stored row count for that variable is not updated until its path is needed.
     older: BTreeMap<u64, MatchPath>,
 }
 
 /// Evaluates the pattern's conditions for the newest row, as an extension of each given partial match.
 pub trait ConditionEvaluator {
-    /// For each run, whether the row satisfies this variable's condition.
+    /// For each partial match in `runs`, whether the row satisfies this variable's condition.
     fn fits(&mut self, variable: usize, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<bool>>;
     /// Whether any condition reads an aggregate.
     fn adds_up(&self) -> bool;
-    /// For each run, the aggregate states after adding the row as this variable.
+    /// For each partial match, the aggregate states after adding the row as this variable.
     fn sums(
         &mut self,
         variable: usize,
         rows: &PatternRowBuffer,
         runs: &[&PartialMatch],
     ) -> Result<Vec<RunAggregateStates>>;
-    /// For each run, an encoding of everything that conditions can ever read from its rows. Runs with equal encodings
+    /// For each partial match, an encoding of everything that conditions can ever read from its rows. Partial matches
+    /// with equal encodings
     /// behave identically.
     fn readable(&mut self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>>;
 }
 
+/// A key's partial matches, tracked one by one because a condition reads earlier rows of the match.
 #[derive(Default)]
 pub struct IndividualPartialMatches {
     runs: VecDeque<PartialMatch>,
-    /// Whether any run is a match unless the next row extends it.
+    /// Whether any partial match will be complete unless the next row extends it.
     pub waits: bool,
-    /// The first row of the oldest run.
+    /// The first row of the oldest partial match.
     oldest: Option<u64>,
-    /// The number of runs at which equivalent runs are merged again.
+    /// The number of partial matches at which equivalent ones are next merged.
     join_at: usize,
 }
 
-/// One transition of a run on the current row; a run may have several.
+/// One way in which the current row can extend a partial match; there may be several.
 struct RunTransition {
     run: usize,
     place: PatternPosition,
@@ -69,7 +72,7 @@ impl PartialMatch {
         PartialMatch { path, sums, waits, older: BTreeMap::new() }
     }
 
-    /// The paths of this run and of all runs merged into it.
+    /// The row-to-variable assignments (paths) of this partial match and of all those merged into it.
     pub fn paths(&self) -> impl Iterator<Item = MatchPath> {
         let end = self.path.end();
         self.older.values().map(move |path| path.clone().up_to(end)).chain([self.path.clone()])
@@ -90,19 +93,20 @@ impl PartialMatch {
         self.path.push(variable);
     }
 
-    /// Removes the newest run, so that the next newest represents the rest. Returns false if none is left.
+    /// Removes the newest of the merged partial matches, so that the next newest represents the rest. Returns false if
+    /// none is left.
     fn leave(&mut self) -> bool {
         let next = self.older.pop_last().map(|(_, path)| path.up_to(self.path.end()));
         next.map(|path| self.path = path).is_some()
     }
 
-    /// Removes the merged runs that have become matches. Returns false if none is left.
+    /// Removes the merged partial matches that have completed. Returns false if none is left.
     fn without(&mut self, found: &BTreeMap<u64, MatchPath>) -> bool {
         self.older.retain(|start, _| !found.contains_key(start));
         !found.contains_key(&self.path.start) || self.leave()
     }
 
-    /// Merges an equivalent run into this one.
+    /// Merges an equivalent partial match into this one.
     fn join(&mut self, mut other: PartialMatch) {
         if self.older.len() < other.older.len() {
             std::mem::swap(self, &mut other);
@@ -111,7 +115,7 @@ impl PartialMatch {
         for path in other.older.into_values().chain([other.path]) {
             first_choice(&mut self.older, path);
         }
-        // The newest run represents all, because its rows are retained longest.
+        // The newest partial match represents all merged ones, because its rows are retained longest.
         first_choice(&mut self.older, std::mem::take(&mut self.path));
         if let Some((_, path)) = self.older.pop_last() {
             self.path = path.up_to(end);
@@ -119,8 +123,8 @@ impl PartialMatch {
     }
 }
 
-/// Inserts a path, keeping the preferred one of those that start at the same row: the one that picks the earlier
-/// variable at each row.
+/// Inserts a match path. Of two paths that start at the same row, keeps the one that picks the earlier pattern variable
+/// at each row.
 fn first_choice(known: &mut BTreeMap<u64, MatchPath>, path: MatchPath) {
     let choices = |path: &MatchPath| {
         path.parts.iter().map(|(variable, count)| (*variable, Reverse(*count))).collect::<Vec<(u8, Reverse<u32>)>>()
@@ -143,7 +147,7 @@ impl IndividualPartialMatches {
         IndividualPartialMatches { runs, waits, oldest, join_at: 0 }
     }
 
-    /// Advances all runs by the newest row and starts a new run with it. Completed matches are added to `done`, keyed
+    /// Advances all partial matches by the newest row and starts a new one with it. Completed matches are added to `done`, keyed
     /// by their first row.
     pub fn step(
         &mut self,
@@ -157,7 +161,7 @@ impl IndividualPartialMatches {
         let mut next = ways(rules, rows, &runs, judge)?;
         next.sort_by_key(|next| next.run);
         let mut sums = sums(rules, rows, &runs, &next, judge)?;
-        // A run that has matched is finished: any longer match from it would start at the same row.
+        // A partial match that has completed is not extended: any longer match from it would start at the same row.
         let mut continues = vec![false; runs.len()];
         next.iter().for_each(|next| continues[next.run] = true);
         let (mut found, mut longer) = (BTreeMap::new(), BTreeMap::new());
@@ -196,7 +200,7 @@ impl IndividualPartialMatches {
         Ok(())
     }
 
-    /// Merges runs that the conditions cannot distinguish.
+    /// Merges partial matches that the conditions cannot distinguish.
     fn join(
         &mut self,
         rules: &PatternAutomaton,
@@ -232,8 +236,8 @@ impl IndividualPartialMatches {
         self.runs.iter_mut()
     }
 
-    /// Removes the runs that started before row `until`. If `is_late` (they timed out), those in the waiting stage
-    /// become matches.
+    /// Removes the partial matches that started before row `until`. If `is_late` (they timed out), those that were
+    /// complete unless extended (`MatchStage::Waiting`) become matches.
     pub fn forget(&mut self, until: u64, is_late: bool, done: &mut BTreeMap<u64, MatchPath>) {
         if self.oldest.is_none_or(|oldest| oldest >= until) {
             return;
@@ -251,8 +255,8 @@ impl IndividualPartialMatches {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        // Estimate from the first and last run: runs are similar in size, and measuring all of them for each row is too
-        // expensive.
+        // Estimate the memory from the first and last partial match: they are all similar in size, and measuring each
+        // for every row is too expensive.
         let one =
             |run: &PartialMatch| run.path.parts.len() * 8 + run.sums.iter().map(|sum| sum.len() + 16).sum::<usize>();
         let older: usize = self.runs.iter().map(|run| run.older.len()).sum();
@@ -261,7 +265,8 @@ impl IndividualPartialMatches {
     }
 }
 
-/// Computes all runs' transitions on the newest row, like [`PatternAutomaton::next`] but one variable at a time for all runs.
+/// Computes the transitions of all partial matches on the newest row, like [`PatternAutomaton::next`] but one variable
+/// at a time for all of them.
 fn ways(
     rules: &PatternAutomaton,
     rows: &mut PatternRowBuffer,
@@ -270,7 +275,7 @@ fn ways(
 ) -> Result<Vec<RunTransition>> {
     let begin =
         |run: &PartialMatch| run.path.parts.last().map_or((0, 0), |(variable, count)| (usize::from(*variable), *count));
-    // For each run, the variable to try next and the run's row count for that variable.
+    // For each partial match, the variable to try next and its row count for that variable.
     let mut tries: Vec<(usize, u32)> = runs.iter().map(begin).collect();
     let mut next: Vec<RunTransition> = Vec::new();
     for variable in 0..rules.variables() {

@@ -1,4 +1,5 @@
-//! Evaluates a pattern's conditions and measures from their inputs (items): values of a run's rows, and aggregates over them.
+//! Evaluates a pattern's conditions and measures from their inputs (items): values of a partial match's rows, and
+//! aggregates over them.
 
 use super::individual_runs::{ConditionEvaluator, PartialMatch, RunAggregateStates};
 use super::rows::{BufferedPatternRow, DecodedPatternColumns, MatchPath, PatternRowBuffer};
@@ -22,25 +23,26 @@ use ef_proto::schema::{Field, Schema};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+/// Evaluates the DEFINE conditions and MEASURES of a `MATCH_RECOGNIZE`.
 pub struct PatternExpressions {
     items: Vec<PatternItem>,
-    /// A one-element NULL array for each item.
+    /// A one-element NULL array for each item (a column value or aggregate that a condition or measure reads).
     nulls: Vec<ArrayRef>,
     converter: RowFormat,
-    /// The aggregates among the items, in their order.
+    /// The aggregates that conditions and measures read, in the order of `items`.
     aggregates: Vec<PatternAggregate>,
     conditions: Vec<Condition>,
     /// The input columns that conditions read from earlier rows.
     looked_at: BTreeSet<usize>,
     measures: Vec<CompiledExpr>,
-    /// The items that measures read.
+    /// The indexes in `items` of the values that the MEASURES clause reads.
     measured: BTreeSet<usize>,
 }
 
 struct PatternAggregate {
     item: usize,
     accumulators: GroupAccumulators,
-    /// Whether a condition reads this aggregate, so that each run carries its state. Other aggregates are computed from
+    /// Whether a condition reads this aggregate, so that each partial match carries its state. Other aggregates are computed from
     /// a match's rows.
     kept: bool,
 }
@@ -49,17 +51,17 @@ enum Condition {
     Always,
     /// A condition that reads only the current row.
     Row(CompiledExpr),
-    /// A condition that depends on the run, with the items that it reads.
+    /// A condition that depends on earlier rows of the partial match, with the indexes of the items that it reads.
     Run(CompiledExpr, BTreeSet<usize>),
 }
 
-/// From this many runs on, values are read from decoded columns instead of from single rows. Lower in tests.
+/// From this many partial matches on, values are read from decoded columns instead of from single rows. Lower in tests.
 const MANY: usize = if cfg!(test) { 4 } else { 64 };
 
-/// The number of recent rows after which they are concatenated onto the older columns.
+/// Newly decoded rows are collected separately, and appended to the older decoded columns once there are this many.
 const RECENT: u64 = if cfg!(test) { 8 } else { 1024 };
 
-/// The variable assumed for the current row, which extends the paths; None if there is no such row.
+/// The pattern variable assumed for the current row, which extends the partial matches; None if there is no such row.
 type NextRowVariable = Option<usize>;
 
 impl PatternExpressions {
@@ -124,7 +126,7 @@ impl PatternExpressions {
         self.conditions.len() <= 64 && !self.conditions.iter().any(|condition| matches!(condition, Condition::Run(..)))
     }
 
-    /// Given the states of all aggregates in order, returns those that a run carries.
+    /// Given the states of all aggregates in order, returns those that conditions read, which a partial match must carry.
     pub fn kept(&self, sums: RunAggregateStates) -> RunAggregateStates {
         sums.into_iter().zip(&self.aggregates).filter_map(|(sum, aggregate)| aggregate.kept.then_some(sum)).collect()
     }
@@ -148,7 +150,8 @@ impl PatternExpressions {
         Ok(RowConditionResults(self.conditions.iter_mut().map(evaluate).collect::<Result<_>>()?))
     }
 
-    /// Recomputes the condition bits of rows restored from the version 1 format, which did not store them.
+    /// Recomputes which variables' conditions each row satisfies, for rows restored from state format version 1, which
+    /// did not store that.
     pub fn judge_again(&mut self, rows: &mut PatternRowBuffer, now_ms: i64) -> Result<()> {
         let columns = self.decode(rows.iter())?;
         let simple = self.simple(&columns, rows.len(), now_ms)?;
@@ -165,7 +168,8 @@ impl PatternExpressions {
         self.converter.decode(rows.map(|row| &*row.bytes), "rows of a pattern")
     }
 
-    /// Returns the `wanted` non-aggregate items with one value per path; every other item is a single NULL.
+    /// Returns a column for each item (input of a condition or measure): one value per match path for the `wanted`
+    /// non-aggregate items, and a single NULL for the others.
     fn picked(
         &self,
         wanted: &BTreeSet<usize>,
@@ -262,7 +266,7 @@ impl PatternExpressions {
         Ok(rows.columns.insert(columns))
     }
 
-    /// Encodes everything that conditions can read from each run; see [`ConditionEvaluator::readable`].
+    /// Encodes everything that conditions can read from each partial match; see [`ConditionEvaluator::readable`].
     fn readable(&self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>> {
         let read = self.conditions.iter().filter_map(|condition| match condition {
             Condition::Run(_, read) => Some(read),
@@ -290,8 +294,8 @@ impl PatternExpressions {
                 let count = rows.end - rows.start;
                 let last = path.parts.last().map(|(last, _)| usize::from(*last));
                 let is_past = variable.is_some_and(|variable| last > Some(variable));
-                // While a variable can still get rows, its last rows are the newest rows, which all runs share. Runs
-                // then differ only in their row count.
+                // While a variable can still get rows, its last rows are the newest rows, which all partial matches
+                // share. They then differ only in their row count.
                 let is_known = is_past || (is_first && count > offset);
                 out.push(u8::from(is_known));
                 match is_known {
@@ -372,7 +376,7 @@ impl PatternExpressions {
 enum ConditionResult {
     Always,
     Rows(BooleanBuffer),
-    /// The result depends on the run.
+    /// The condition's result depends on the partial match, not only on the row.
     Unknown,
 }
 
@@ -457,7 +461,7 @@ impl ConditionEvaluator for CurrentPatternRow<'_> {
 }
 
 impl CurrentPatternRow<'_> {
-    /// Computes the `wanted` aggregates over each run's rows plus the current row.
+    /// Computes the `wanted` aggregates over each partial match's rows plus the current row.
     fn add(
         &mut self,
         variable: usize,

@@ -19,6 +19,7 @@ enum PathContinuation {
     Turn(u64, PatternPosition),
 }
 
+/// Reconstructs which rows of a completed match belong to which pattern variable.
 pub struct MatchPathFinder<'a> {
     rules: &'a PatternAutomaton,
     rows: &'a PatternRowBuffer,
@@ -59,7 +60,7 @@ impl<'a> MatchPathFinder<'a> {
         }
     }
 
-    /// The positions that `row` can lead to from `from`.
+    /// The pattern positions that a partial match at position `from` can reach with `row`.
     fn behind(&self, row: u64, from: Option<PatternPosition>) -> Vec<PatternPosition> {
         let mut next = Vec::new();
         self.rules.next(from, self.rows.get(row).fits, &mut next);
@@ -94,7 +95,8 @@ impl<'a> MatchPathFinder<'a> {
         matches!(found, Some((_, PathContinuation::Same | PathContinuation::Turn(..))))
     }
 
-    /// Returns a position's result if it is memoized or immediate. Otherwise pushes it onto `open` and returns None.
+    /// Returns how the match continues from a pattern position, if that is memoized or immediately known. Otherwise
+    /// pushes the position onto the search stack `open` and returns None.
     fn look(
         &mut self,
         row: u64,

@@ -1,4 +1,5 @@
-//! A key's buffer of the rows that runs and matches need, each stored once, and the path that a run has taken through them.
+//! A key's buffer of the rows that partial and completed matches need, each stored once, and the path (assignment of
+//! rows to variables) of a match.
 
 use crate::error::{Error, Result};
 use arrow_array::{Array, ArrayRef};
@@ -8,6 +9,7 @@ use std::ops::Range;
 /// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 40;
 
+/// A row that `MATCH_RECOGNIZE` retains for partial or pending matches.
 pub struct BufferedPatternRow {
     pub time_ms: i64,
     /// A bit for each variable whose condition the row satisfies. Used if all conditions read only the current row.
@@ -16,6 +18,7 @@ pub struct BufferedPatternRow {
     pub bytes: Box<[u8]>,
 }
 
+/// The consecutively numbered rows of one key that its partial and pending matches still need.
 #[derive(Default)]
 pub struct PatternRowBuffer {
     /// The sequence number of the first retained row.
@@ -25,7 +28,7 @@ pub struct PatternRowBuffer {
     pub columns: Option<DecodedPatternColumns>,
 }
 
-/// Decoded columns of the buffered rows `from..end`, cached for when many runs read them on every new row.
+/// Decoded columns of the buffered rows `from..end`, cached for when many partial matches read them on every new row.
 pub struct DecodedPatternColumns {
     pub from: u64,
     /// The number of the first row in `new`.
@@ -69,7 +72,7 @@ impl PatternRowBuffer {
         self.rows.is_empty()
     }
 
-    /// The number of the next row.
+    /// The sequence number that the next row will get.
     pub fn end(&self) -> u64 {
         self.first + self.rows.len() as u64
     }
@@ -109,7 +112,7 @@ impl PatternRowBuffer {
 /// Assigns consecutive rows to pattern variables. Variables occur in pattern order, so each needs only a row count.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MatchPath {
-    /// The number of the first row.
+    /// The sequence number of the match's first row.
     pub start: u64,
     /// Each variable with its row count, which is at least one.
     pub parts: Vec<(u8, u32)>,
@@ -162,13 +165,14 @@ impl MatchPath {
             MatchSkipStrategy::PastLast => return Ok(self.end()),
             MatchSkipStrategy::ToNext => return Ok(self.start + 1),
             MatchSkipStrategy::ToFirst | MatchSkipStrategy::ToLast if rows.is_empty() => {
-                return Err(Error::invalid("AFTER MATCH SKIP TO a variable that has no row in the match"));
+                return Err(Error::invalid("AFTER MATCH SKIP TO names a variable that has no row in the match"));
             }
             MatchSkipStrategy::ToFirst => rows.start,
             MatchSkipStrategy::ToLast => rows.end - 1,
         };
         if at == self.start {
-            let what = "AFTER MATCH SKIP TO the first row of a match: it would be found again and again";
+            let what = "AFTER MATCH SKIP TO the first row of a match is not possible: the same match would be found \
+             endlessly";
             return Err(Error::invalid(what));
         }
         Ok(at)

@@ -16,11 +16,12 @@ pub struct PatternPosition {
     pub stage: MatchStage,
 }
 
+/// How close a partial match is to being complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MatchStage {
     /// More rows are needed.
     Open,
-    /// A match, unless the next row extends it.
+    /// The match is complete, unless the next row extends it.
     Waiting,
     /// A complete match.
     Complete,
@@ -34,11 +35,12 @@ struct VariableQuantifier {
     greedy: bool,
 }
 
+/// A `MATCH_RECOGNIZE` pattern as a state machine over its variables and their quantifiers.
 pub struct PatternAutomaton {
     variables: Vec<VariableQuantifier>,
-    /// For each variable, the stage of a run that has that variable's minimum number of rows.
+    /// For each variable, the stage of a partial match that has that variable's minimum number of rows.
     stages: Vec<MatchStage>,
-    /// A bit for each variable that a run's first row may match. 0 if that includes variables beyond the first 64.
+    /// A bit for each variable that the first row of a match may match. 0 if that includes variables beyond the first 64.
     first: u64,
     pub within_ms: Option<u64>,
     pub skip: MatchSkipStrategy,
@@ -98,17 +100,18 @@ impl PatternAutomaton {
         if most.is_none() { count.min(least.max(1)) } else { count }
     }
 
-    /// The stage of a run whose last row is the `count`-th row of this variable.
+    /// The stage of a partial match whose last row is the `count`-th row of this variable.
     pub fn stage(&self, variable: usize, count: u32) -> MatchStage {
         if count < self.variables[variable].least { MatchStage::Open } else { self.stages[variable] }
     }
 
-    /// Whether a row can start a run. `fits` has a bit for each variable that the row may match.
+    /// Whether a row can start a partial match. `fits` has a bit for each variable that the row may match.
     pub fn begins(&self, fits: u64) -> bool {
         self.first == 0 || fits & self.first != 0
     }
 
-    /// Appends a run's transitions on a row, in order of preference. `from` is None for a new run; `fits` has a bit for
+    /// Appends a partial match's transitions on a row, in order of preference. `from` is None for a new match; `fits`
+    /// has a bit for
     /// each variable whose condition the row satisfies.
     pub fn next(&self, from: Option<PatternPosition>, fits: u64, into: &mut Vec<PatternPosition>) {
         let fits = |variable: usize| fits >> variable & 1 == 1;

@@ -1,4 +1,5 @@
-//! A key's pattern state: the runs that may still become matches, the matches that wait for an older run, and the rows of both.
+//! A key's pattern state: the partial matches (runs) that may still complete, the matches that wait for an older run,
+//! and the rows of both.
 //!
 //! As in Flink, a run that started earlier has priority over later matches as long as it may still complete. Both
 //! WITHIN and AFTER MATCH SKIP remove runs oldest first.
@@ -16,27 +17,31 @@ use std::collections::BTreeMap;
 /// The time that marks the end of input. `END_OF_TIME` itself is reserved for entries that are never due.
 const NO_MORE: i64 = END_OF_TIME - 1;
 
+/// One key's `MATCH_RECOGNIZE` state: its partial matches, its pending matches and their rows.
 #[derive(Default)]
 pub struct PatternKeyState {
     pub rows: PatternRowBuffer,
     pub kind: PartialMatchStorage,
-    /// A copy of the pattern's WITHIN, needed to compute when a run expires.
+    /// A copy of the pattern's WITHIN, needed to compute when a partial match expires.
     pub within_ms: Option<u64>,
     /// Whether a pending match must be emitted at the end of input at the latest.
     pub is_awaited: bool,
 }
 
+/// The form in which a key's partial matches are currently held.
 #[derive(Default)]
 pub enum PartialMatchStorage {
     /// No row has arrived yet.
     #[default]
     New,
-    /// All conditions read only the current row, so runs are grouped.
+    /// All conditions read only the current row, so partial matches at the same pattern positions are grouped.
     Together(GroupedPartialMatches, BTreeMap<u64, MatchEnd>),
-    /// The stored form of `GroupedPartialMatches`: the runs are rebuilt from the rows, which start at the oldest run's first row.
+    /// The stored form of `GroupedPartialMatches`: the partial matches are rebuilt from the rows, which start at the
+    /// oldest one's first row.
     Rows,
     Apart(IndividualPartialMatches, BTreeMap<u64, MatchPath>),
-    /// Restored from the version 1 format: individual runs for any kind of condition, with the states of all aggregates.
+    /// Restored from the version 1 format: individual partial matches for any kind of condition, with the states of all
+    /// aggregates.
     Earlier(IndividualPartialMatches, BTreeMap<u64, MatchPath>),
 }
 
@@ -68,7 +73,7 @@ impl PatternKeyState {
         Ok(())
     }
 
-    /// Rebuilds the runs from the retained rows.
+    /// Rebuilds the partial matches from the retained rows.
     fn begin_again(&mut self, rules: &PatternAutomaton) {
         let (mut runs, mut done) = (GroupedPartialMatches::default(), BTreeMap::new());
         for (row, number) in self.rows.iter().zip(self.rows.first..) {
@@ -98,7 +103,7 @@ impl PatternKeyState {
         Ok(complete)
     }
 
-    /// Removes the runs that exceed WITHIN, given that no row will arrive before `now_ms`. Returns the matches that
+    /// Removes the partial matches that exceed WITHIN, given that no row will arrive before `now_ms`. Returns the matches that
     /// this completes.
     pub fn expire(&mut self, rules: &PatternAutomaton, now_ms: i64) -> Result<Vec<MatchPath>> {
         let until = match rules.within_ms {
@@ -120,7 +125,7 @@ impl PatternKeyState {
         self.release(rules)
     }
 
-    /// Returns the pending matches that no older run can precede any more.
+    /// Returns the completed matches that can be emitted, because no older partial match can take priority over them any more.
     fn release(&mut self, rules: &PatternAutomaton) -> Result<Vec<MatchPath>> {
         let mut complete = Vec::new();
         match &mut self.kind {
@@ -154,7 +159,7 @@ impl PatternKeyState {
         Ok(complete)
     }
 
-    /// The first rows of the oldest run and of the oldest pending match.
+    /// The first rows of the oldest partial match and of the oldest pending match.
     fn oldest(&self) -> (Option<u64>, Option<u64>) {
         let first = || self.rows.iter().next().map(|_| self.rows.first);
         match &self.kind {
@@ -166,7 +171,7 @@ impl PatternKeyState {
         }
     }
 
-    /// Forgets rows that no run needs.
+    /// Forgets rows that no partial match needs.
     pub fn trim(&mut self) {
         let (runs, done) = self.oldest();
         self.rows.trim(runs.into_iter().chain(done).min().unwrap_or(self.rows.end()));
@@ -177,7 +182,7 @@ impl PatternKeyState {
         };
     }
 
-    /// The time at which the oldest run expires.
+    /// The time at which the oldest partial match expires.
     pub fn due_ms(&self) -> Option<i64> {
         match (self.oldest().0, self.within_ms) {
             (Some(first), Some(within)) => {
@@ -199,7 +204,7 @@ impl PatternKeyState {
     }
 }
 
-/// The first row of the oldest pending match, unless a run is at least as old.
+/// The first row of the oldest pending match, unless a partial match is at least as old.
 fn next<T>(done: &BTreeMap<u64, T>, oldest: impl FnOnce() -> Option<u64>) -> Option<u64> {
     let start = *done.first_key_value()?.0;
     oldest().is_none_or(|oldest| oldest > start).then_some(start)

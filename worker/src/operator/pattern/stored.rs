@@ -1,7 +1,7 @@
 //! The encoding of a key's pattern state: −1 (i64), version (u8), kind (u8), whether a match is pending (u8), WITHIN
 //! (i64 ms, −1 for none), the first row's number (u64), the row count (u32), then each row: its time (i64) and its
 //! bytes with a u32 length prefix. If all conditions read only the current row, each row also has its variable bits
-//! (u64) and the runs are rebuilt from the rows. Otherwise the runs and the pending matches follow.
+//! (u64) and the partial matches (runs) are rebuilt from the rows. Otherwise the runs and the pending matches follow.
 //!
 //! Version 1 had no header and stored a variable for each row of a run. It starts with a row number, which is never −1.
 
@@ -150,7 +150,7 @@ fn earlier(first: u64, bytes: &mut &[u8]) -> Result<PatternKeyState> {
         let PartialMatch { path, .. } = run(bytes)?;
         done.entry(path.start).or_insert(path);
     }
-    // Version 1 kept a match among the runs until it was emitted.
+    // State format version 1 kept a completed match among the partial ones until it was emitted, so remove those here.
     runs.retain(|run: &PartialMatch| !done.contains_key(&run.path.start));
     let (within_ms, is_awaited) = (u64::try_from(within).ok(), !done.is_empty());
     Ok(PatternKeyState {

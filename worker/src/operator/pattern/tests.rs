@@ -259,7 +259,7 @@ fn a_greedy_variable_in_front_of_an_optional_one_takes_all_its_rows() {
 
 #[test]
 fn many_open_runs_cost_no_more_than_their_rows() {
-    // `a b*? c`: each row starts a run and extends all open runs.
+    // `a b*? c`: each row starts a partial match and extends all open ones.
     let any = PatternVariable { least: 0, most: None, greedy: false, condition: None };
     let variables = vec![exactly(1, Some(at_least(0, 0))), any, exactly(1, Some(at_most(0, -1)))];
     let counts = [sum(Some(1), AggregateFunction::Count), sum(None, AggregateFunction::Sum)];
@@ -277,7 +277,7 @@ fn many_open_runs_cost_no_more_than_their_rows() {
 
 #[test]
 fn many_open_runs_cost_no_more_than_the_different_values_that_conditions_read() {
-    // `a b*? c`, where c is at least 100 and at least a: all runs stay open until such a row arrives.
+    // `a b*? c`, where c is at least 100 and at least a: all partial matches stay open until such a row arrives.
     let any = || PatternVariable { least: 0, most: None, greedy: false, condition: None };
     let is_more = compare(Expr::column(0, INT), BinaryOp::LtEq, Expr::column(1, INT));
     let last_one = Expr::binary(BinaryOp::And, is_more, at_least(1, 100), DataType::Boolean);
@@ -323,7 +323,7 @@ fn keys_without_runs_are_forgotten() {
     {
         let plan = plan::Match { within_ms, ..plan(variables(), vec![last(None, 2)]) };
         let (mut operator, mut world) = started(&plan, store);
-        // The last row of these keys starts no run.
+        // The last row of these keys starts no partial match.
         let rows: Vec<plain::NaivePatternRow> =
             (0..100).flat_map(|key| [row(key, 1_000, 6), row(key, 1_001, 2)]).collect();
         operator.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");

@@ -44,6 +44,7 @@ fn timer_prefix(key_group: u16, due: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(&((due as u64) ^ (1 << 63)).to_be_bytes());
 }
 
+/// The due times of session windows that were spilled to the store, each with the key groups that have such a timer.
 #[derive(Default)]
 pub struct SpilledSessionTimers {
     due: BTreeMap<i64, KeyGroupSet>,
@@ -99,7 +100,8 @@ impl SpilledSessionTimers {
         Ok(keys)
     }
 
-    /// Deletes the stored timers of an earlier run, because they do not cover the sessions that it had in memory.
+    /// Deletes the session timers that the job stored before its restart. They are incomplete, because sessions that
+    /// were in memory had no stored timer.
     pub fn forget_timers(key_groups: Range<u16>, store: &mut dyn KeyedStateStore) -> Result<()> {
         for group in key_groups {
             let [high, low] = group.to_be_bytes();

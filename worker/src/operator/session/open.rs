@@ -10,7 +10,7 @@ use arrow_array::{Array, ArrayRef, UInt32Array};
 use ef_proto::plan::AggregateCall;
 use std::collections::BTreeMap;
 
-/// An open session; its number is also its group in the accumulators.
+/// An open session window. Its index in the list of sessions is also its group index in the accumulators.
 #[derive(Clone, Copy)]
 pub struct OpenSessionWindow {
     pub start: i64,
@@ -19,19 +19,20 @@ pub struct OpenSessionWindow {
     pub key: u32,
     /// The next session in the key's unordered linked list.
     pub next: u32,
-    /// False once the session has fired or was merged into another; its timer then only frees its number.
+    /// False once the session window has fired or was merged into another; its timer then only frees its index for reuse.
     pub open: bool,
 }
 
+/// The open session windows of all keys in memory, with their accumulators and timers.
 pub struct SessionWindowValues {
     pub gap: i64,
-    /// A key's first session, by the key's slot.
+    /// For each key slot, the head of that key's linked list of session windows.
     pub heads: Vec<u32>,
     pub list: Vec<OpenSessionWindow>,
     free: Vec<u32>,
     aggregates: Vec<AggregateCall>,
     pub accumulators: GroupAccumulators,
-    /// Due time (rounded up to `grain`) → sessions.
+    /// The session windows by the time at which they are due, rounded up to a multiple of `grain`.
     timers: BTreeMap<i64, Vec<u32>>,
     pub grain: i64,
     /// The number of rows received so far.
@@ -73,7 +74,7 @@ impl SessionWindowValues {
         self.list[session as usize].last.saturating_add(self.gap)
     }
 
-    /// The timer bucket of a session whose last row has time `last`: its end, rounded up.
+    /// The time of the timer for a session window whose last row has time `last`: its end, rounded up to a multiple of `grain`.
     pub fn due(&self, last: i64) -> i64 {
         let end = last.saturating_add(self.gap);
         end.saturating_add(end.wrapping_neg().rem_euclid(self.grain))
@@ -167,7 +168,8 @@ impl SessionWindowValues {
         session.start = session.start.min(start);
         session.last = session.last.max(last);
         self.list[from as usize].open = false;
-        // Two cells of the same vector cannot be merged directly, so merge through encoded bytes; merges are rare.
+        // Two groups of the same accumulator cannot be merged directly, so merge through encoded bytes. That is slower,
+        // but sessions rarely merge.
         let mut bytes = Vec::new();
         self.accumulators.put(from, &mut bytes);
         self.accumulators.merge_bytes(into, &mut bytes.as_slice())?;

@@ -110,7 +110,7 @@ fn agrees(seed: u64, keys: &[usize], kind: StateStoreKind, broken: bool) -> bool
                 row.extend([start, end, end - 1].map(TestValue::Int));
                 expected.push(row);
             }
-            // Grouping into runs lost the arrival order; restore it.
+            // Grouping the rows into sessions lost their arrival order; restore it.
             let old = std::mem::take(mine);
             let mut left = kept;
             *mine = old

@@ -12,13 +12,14 @@ use arrow_array::ArrayRef;
 use ef_proto::keys::key_group;
 use ef_proto::schema::DataType;
 
+/// An operator's key table, which gives each key in memory a slot: a small integer that indexes its value.
 pub struct KeySlots {
     types: Vec<DataType>,
     prefix: &'static [u8],
     max_parallelism: u16,
     table: KeyTable,
     disk: bool,
-    /// The store may hold keys that the table does not.
+    /// Whether the state store may hold keys that are not in the in-memory key table.
     cold: bool,
     /// Store keys to delete before the store is next read or written.
     deleted: Vec<Vec<u8>>,
@@ -41,7 +42,7 @@ impl KeySlots {
         })
     }
 
-    /// Returns in `slots` the slot of each row's key, allocating slots for new keys.
+    /// Returns in `slots` the slot (index in the key table) of each row's key, allocating slots for new keys.
     pub fn find(&mut self, keys: &[ArrayRef], rows: RowSelection<'_>, slots: &mut Vec<u32>) -> Result<()> {
         hash_rows(keys, &mut self.hashes)?;
         self.table.intern(keys, &self.hashes, rows, slots)
@@ -52,12 +53,12 @@ impl KeySlots {
         self.table.intern_encoded(keys, &mut self.hashes)
     }
 
-    /// The slots that the last lookup allocated.
+    /// The key slots that the last call of `find` or `find_encoded` allocated for keys that were not in memory.
     pub fn fresh(&self) -> impl ExactSizeIterator<Item = u32> {
         self.table.fresh().iter().map(|(slot, _)| *slot)
     }
 
-    /// An exclusive upper bound on the slot numbers.
+    /// An exclusive upper bound on the slot numbers of the keys in memory.
     pub fn slots(&self) -> usize {
         self.table.bound()
     }
@@ -87,7 +88,7 @@ impl KeySlots {
         Ok(key.strip_prefix(self.prefix))
     }
 
-    /// Whether the store may have values for the keys that the last lookup added.
+    /// Whether the state store may have values for the keys that the last `find` added to the key table.
     pub fn must_look_up(&mut self, store: &mut dyn KeyedStateStore) -> Result<bool> {
         if !self.cold || self.table.fresh().is_empty() {
             return Ok(false);
@@ -97,7 +98,7 @@ impl KeySlots {
         Ok(true)
     }
 
-    /// Removes a key. Its slot may be reused.
+    /// Removes a key from the key table. Its slot may be reused for another key.
     pub fn remove(&mut self, slot: u32) {
         self.table.remove(slot);
     }
@@ -127,7 +128,7 @@ impl KeySlots {
         self.sweep.step(now_ms, ttl_ms, store, is_over)
     }
 
-    /// Initializes the table before the first row. `fresh` means that the job has no state yet.
+    /// Initializes the key table before the first row. `fresh` means that the job has no state yet.
     pub fn restore(&mut self, store: &dyn KeyedStateStore, fresh: bool) {
         self.disk = store.kind() == StateStoreKind::Disk;
         self.cold = self.disk && !fresh;
@@ -135,7 +136,7 @@ impl KeySlots {
 
     /// Removes all keys from memory after they were spilled to the disk store.
     pub fn clear(&mut self) -> Result<()> {
-        // Allocate a new table: the old one's capacity would count as used memory and make the next batch spill again.
+        // Allocate a new key table: the old one's capacity would count as used memory and make the next batch spill again.
         // Regrowing it is cheap compared with the store lookup that each key now needs.
         self.table = KeyTable::new(&self.types)?;
         self.cold = true;
@@ -147,7 +148,7 @@ impl KeySlots {
         self.disk
     }
 
-    /// The store may hold keys that are not in memory.
+    /// Whether the state store may hold keys that are not in memory.
     pub fn is_cold(&self) -> bool {
         self.cold
     }

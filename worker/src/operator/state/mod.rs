@@ -4,7 +4,8 @@
 //! in memory are a write-back cache: a checkpoint writes the changed ones, a spill moves all to the store, and keys
 //! that are not in memory are read from it.
 //!
-//! An operator looks up the slots of a batch's keys, updates their values and calls `settle`. If a value spans several
+//! An operator looks up the slots (indexes in its key table) of a batch's keys, updates their values and calls
+//! `settle`. If a value spans several
 //! store entries, as in joins, the operator manages its values itself and uses only [`KeySlots`].
 
 mod keys;
@@ -36,13 +37,13 @@ pub trait KeyedValues {
     /// Whether a disk store must be scanned on restore; see [`KeyedValues::is_needed`].
     const NEEDED: bool = false;
 
-    /// Grows the storage to this many slots.
+    /// Grows the storage to hold the values of this many key slots.
     fn resize(&mut self, slots: usize);
 
-    /// Appends a slot's encoded value to `out`. `changed_ms` is the time of its last change.
+    /// Appends a key slot's encoded value to `out`. `changed_ms` is the time of its last change.
     fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>);
 
-    /// Loads a stored value into an empty slot.
+    /// Loads a stored value into an empty key slot.
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()>;
 
     /// Reads the time of the last change from a stored value.
@@ -76,12 +77,12 @@ pub trait KeyedValues {
         false
     }
 
-    /// Whether the slot's value is empty, so that its key can be removed.
+    /// Whether the key slot's value is empty, so that its key can be removed.
     fn is_empty(&self, _slot: u32) -> bool {
         false
     }
 
-    /// Clears a slot's value, so that another key can reuse the slot.
+    /// Clears a key slot's value, so that another key can reuse the slot.
     fn reset(&mut self, slot: u32);
 
     /// Drops all values and frees their memory after they were written to the store. `keys` maps the slots to their keys.
@@ -116,7 +117,7 @@ pub trait AnyKeyedState {
 
     fn memory_bytes(&self) -> usize;
 
-    /// The error for a blob that the operator cannot read.
+    /// Returns the error for a checkpoint blob that the operator cannot read.
     fn unknown_form(&self) -> Error;
 }
 
@@ -124,36 +125,38 @@ pub trait AnyKeyedState {
 #[derive(Clone, Copy)]
 pub struct StateTtl {
     ttl_ms: Option<u64>,
-    /// The processing time at which this run started.
+    /// The processing time at which the operator was started or last restored.
     began_ms: i64,
     now_ms: i64,
 }
 
 impl StateTtl {
-    /// Whether a key has expired. A key written without a TTL has `changed_ms` 0, and its TTL counts from the start of this run.
+    /// Whether a key has expired. A key written without a TTL has `changed_ms` 0, and its TTL counts from when the
+    /// operator was started or last restored.
     pub fn is_over(&self, changed_ms: i64) -> bool {
         let since_ms = if changed_ms == 0 { self.began_ms } else { changed_ms };
         self.ttl_ms.is_some_and(|ttl_ms| since_ms.saturating_add_unsigned(ttl_ms) <= self.now_ms)
     }
 }
 
-/// Slot flag: the slot has a key.
+/// Key slot flag: the slot is assigned to a key.
 const USED: u8 = 1;
-/// Slot flag: the key has a value.
+/// Key slot flag: the key has a value.
 const LIVE: u8 = 2;
-/// Slot flag: the value has changed since it was last written to the store.
+/// Key slot flag: the value has changed since it was last written to the store.
 const DIRTY: u8 = 4;
-/// Slot flag: the store has an entry for the key.
+/// Key slot flag: the store has an entry for the key.
 const STORED: u8 = 8;
 
+/// An operator's keyed state: one value per key, held in memory and backed by a state store.
 pub struct KeyedState<V> {
     pub values: V,
     keys: KeySlots,
-    /// The flags of each slot.
+    /// The flags (`USED`, `LIVE`, `DIRTY`, `STORED`) of each key slot.
     flags: Vec<u8>,
-    /// The time of each slot's last change. Empty if it is not needed.
+    /// The time at which each key slot's value last changed. Empty if the times are not needed.
     changed_ms: Vec<i64>,
-    /// Slots whose keys are new, or whose values may have become empty.
+    /// The key slots that `settle` must check for removal: their keys are new, or their values may have become empty.
     touched: Vec<u32>,
     lifetime: StateTtl,
     next_expiry_ms: i64,
@@ -178,7 +181,8 @@ impl<V: KeyedValues> KeyedState<V> {
         })
     }
 
-    /// Returns the slot of each row's key. Keys that are not in memory get a new slot and are loaded from the store.
+    /// Returns the slot (index in the key table) of each row's key. Keys that are not in memory get a new slot and are
+    /// loaded from the store.
     pub fn find(
         &mut self,
         keys: &[ArrayRef],
@@ -209,7 +213,7 @@ impl<V: KeyedValues> KeyedState<V> {
         Ok(slots)
     }
 
-    /// Loads from the store the values of the keys that the last lookup added.
+    /// Loads from the store the values of the keys that the last `find` added to the key table.
     fn look_up(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
         self.allocate_slots();
         if self.values.is_complete() || !self.keys.must_look_up(store)? {
@@ -222,7 +226,7 @@ impl<V: KeyedValues> KeyedState<V> {
         store.get_many(&keys, &mut |i, value| value.map_or(Ok(()), |value| self.load(slots[i], value)))
     }
 
-    /// Allocates storage for the keys that the last lookup added.
+    /// Allocates storage for the keys that the last `find` added to the key table.
     fn allocate_slots(&mut self) {
         let bound = self.keys.slots();
         if self.flags.len() < bound {
@@ -254,7 +258,7 @@ impl<V: KeyedValues> KeyedState<V> {
         self.values.load(slot, value)
     }
 
-    /// Marks a slot's value as new or changed.
+    /// Marks a key slot's value as new or changed.
     #[inline]
     pub fn changed(&mut self, slot: u32) {
         self.flags[slot as usize] |= LIVE | DIRTY;
@@ -263,7 +267,7 @@ impl<V: KeyedValues> KeyedState<V> {
         }
     }
 
-    /// Marks a slot whose value may have become empty, so that `settle` checks it.
+    /// Marks a key slot whose value may have become empty, so that `settle` checks it.
     pub fn touch(&mut self, slot: u32) {
         self.touched.push(slot);
     }

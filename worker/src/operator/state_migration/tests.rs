@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 const KEYS: [usize; 2] = [0, 1];
 
-/// The aggregates, each with whether it sees all rows.
+/// The aggregates, each with whether it sees all rows (it is in both revisions) or only those after the change of revision.
 type Calls = Vec<(AggregateCall, bool)>;
 
 fn windows(window: WindowKind, phase: AggregationPhase, aggregates: &[AggregateCall]) -> OperatorKind {
@@ -150,7 +150,7 @@ fn change(
         })
         .collect();
     if window.is_none() {
-        // Otherwise a key whose results are unchanged would emit nothing.
+        // Always add one new aggregate, because a key whose results are all unchanged would emit nothing.
         now.push(all[0].clone());
         from.push(0);
     }

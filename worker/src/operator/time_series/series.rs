@@ -1,4 +1,5 @@
-//! One key's time-series state: the readings that wait for the watermark, and the tallies of earlier readings. No I/O
+//! One key's time-series state: the readings that wait for the watermark, and the running aggregates (tallies) of
+//! earlier readings. No I/O
 //! and no clock.
 
 use super::tally::{TimeSeriesTally, take_f64};
@@ -9,11 +10,12 @@ use ef_proto::plan::TimeSeriesCall;
 
 /// When a key's partial time-series aggregates are emitted.
 pub enum TimeSeriesPeriods {
-    /// At the end of each slice in which the key has a row or a carried-forward value.
+    /// Partial results are emitted at the end of each window slice in which the key has a row or a carried-forward value.
     Slices(SliceBoundaries),
-    /// Whenever readings are counted. The aggregates reset after this many milliseconds without a row.
+    /// Partial results are emitted whenever readings are aggregated. The aggregates reset after this many milliseconds
+    /// without a row.
     Sessions(i64),
-    /// Whenever readings are counted; the aggregates never reset.
+    /// Partial results are emitted whenever readings are aggregated, and the aggregates never reset.
     Whole,
 }
 
@@ -25,19 +27,21 @@ struct BufferedReading {
     aggregate: u32,
 }
 
+/// One key's buffered readings and running time-series aggregates.
 pub struct TimeSeriesState {
     /// Readings that wait for the watermark. Those with equal times keep their arrival order.
     waiting: Vec<BufferedReading>,
     is_sorted: bool,
     /// The time of the oldest waiting reading.
     least_ms: i64,
-    /// The time of the newest reading that has been counted.
+    /// The time of the newest reading that has been added to the aggregates.
     counted_ms: i64,
-    /// The last millisecond of the open slice. Without slices, the next time at which a reading is counted or the session ends.
+    /// The last millisecond of the open window slice. Without slices, the next time at which a reading is counted or
+    /// the session ends.
     due_ms: i64,
-    /// Whether a row of the open slice has been counted.
+    /// Whether a row of the open window slice has been added to the aggregates.
     has_row: bool,
-    /// One tally per aggregate; empty before the first row.
+    /// The running state of each time-series aggregate; empty before the first row.
     tallies: Vec<TimeSeriesTally>,
 }
 
@@ -112,7 +116,7 @@ impl TimeSeriesState {
         }
     }
 
-    /// Counts the readings up to this time, and stops at the end of a session.
+    /// Adds the buffered readings up to this time to the aggregates, stopping early at the end of a session.
     fn count(&mut self, rules: &TimeSeriesSettings, until_ms: i64) {
         self.sort();
         let mut counted = 0;

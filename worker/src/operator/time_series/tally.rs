@@ -7,6 +7,7 @@ use ef_proto::plan::{TimeSeriesCall, TimeSeriesFunction, TimeSeriesPart};
 /// A counter that drops but stays above this fraction of its value is not considered reset.
 const DIP: f64 = 0.9;
 
+/// The running state of one time-series aggregate for one key.
 #[derive(Clone, Copy)]
 pub struct TimeSeriesTally {
     /// The time of the newest reading.
@@ -15,7 +16,7 @@ pub struct TimeSeriesTally {
     value: f64,
     /// A suspicious counter reading, which counts only if the next reading confirms it; NaN if there is none.
     doubted: f64,
-    /// All time before this instant has been counted.
+    /// The aggregate already covers all time before this instant.
     counted_ms: i64,
     /// The partial results since they were last emitted. `amount` is NaN if nothing was counted.
     amount: f64,

@@ -14,12 +14,13 @@ use std::ops::Range;
 const VERSION: u8 = 2;
 const WITH_SHOWN: u8 = 3;
 
+/// A window aggregate's non-keyed checkpoint state.
 #[derive(Debug, Default)]
 pub struct WindowAggregateBlob {
     pub progress: i64,
     pub arrived: u64,
     pub shown: BTreeSet<SliceSpan>,
-    /// Each slice with its stored key groups, limited to the requested range.
+    /// Each window slice with the key groups in which the store has entries for it, limited to the key groups being restored.
     pub slices: Vec<(SliceSpan, KeyGroupSet)>,
 }
 

@@ -6,6 +6,7 @@ use super::{OperatorContext, WindowAggregateOperator};
 use crate::error::Result;
 use std::collections::BTreeSet;
 
+/// The windows that fired before the watermark reached their end, because the input was idle.
 #[derive(Debug)]
 pub struct EarlyFiredWindows {
     /// (end, start) of each window.

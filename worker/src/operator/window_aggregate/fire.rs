@@ -92,7 +92,7 @@ impl WindowAggregateOperator {
         Ok(())
     }
 
-    /// Deletes a removed, fully loaded slice from the store, and keeps its pane for reuse.
+    /// Deletes a removed, fully loaded window slice from the store, and keeps its emptied tables (pane) for reuse.
     fn forget(&mut self, mut pane: WindowPane, span: SliceSpan, scope: &mut OperatorContext<'_>) -> Result<()> {
         if self.disk {
             pane.delete(span, self.max_parallelism, scope.store)?;

@@ -9,9 +9,10 @@ use ef_proto::plan::AggregateCall;
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
 
-/// The number of keys that may stay in the table although no slice has them any more.
+/// The number of keys that may stay in the merge table although no window slice has them any more.
 const STALE: usize = 1 << 10;
 
+/// The keys and accumulators into which the slices of a window are merged when it fires.
 pub struct SliceMergeTable {
     pub keys: KeyTable,
     pub accumulators: GroupAccumulators,

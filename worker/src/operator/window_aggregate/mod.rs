@@ -40,10 +40,10 @@ use slicer::WindowSlicer;
 const LOCAL_GROUPS: usize = 1 << 16;
 const LOCAL_BYTES: usize = 8 << 20;
 
-/// The number of empty panes kept for reuse.
+/// The number of emptied panes (the key table and accumulators of one slice) kept for reuse.
 const SPARE: usize = 16;
 
-/// The last aggregate of partial results: the number of input rows that they cover.
+/// The COUNT that is appended to the aggregates of partial results: the number of input rows that they cover.
 pub const ROWS: AggregateCall = AggregateCall {
     own: None,
     function: AggregateFunction::Count,
@@ -54,11 +54,12 @@ pub const ROWS: AggregateCall = AggregateCall {
     ty: DataType::Int64,
 };
 
-/// The operator that aggregates TUMBLE, HOP, CUMULATE and attached windows by key.
+/// The operator that aggregates rows by key in TUMBLE, HOP and CUMULATE windows, or in windows that an upstream
+/// operator attached as columns.
 pub struct WindowAggregateOperator {
     plan: plan::WindowAggregate,
     key_types: Vec<DataType>,
-    /// None for attached windows, whose bounds are input columns.
+    /// Maps times to window slices. None for attached windows, whose bounds are input columns.
     slicer: Option<WindowSlicer>,
     /// Converts instants to the local time in which slices and `progress` are measured.
     wall: WindowTimeZone,
@@ -68,7 +69,7 @@ pub struct WindowAggregateOperator {
     panes: BTreeMap<SliceSpan, WindowPane>,
     spare: Vec<WindowPane>,
     merged: SliceMergeTable,
-    /// Windows that end before or at this have fired.
+    /// Windows that end at or before this time have fired.
     progress: i64,
     watermark: i64,
     pause: IdleEventTime,
@@ -107,10 +108,10 @@ impl WindowAggregateOperator {
             return Err(broken("SESSION has its own operator"));
         }
         if slicer.is_none() && plan.phase != AggregationPhase::Single {
-            return Err(broken("attached windows have no two phases"));
+            return Err(broken("windows attached by an upstream operator do not support two-phase aggregation"));
         }
         if plan.time == TimeDomain::Processing && plan.phase != AggregationPhase::Single {
-            return Err(broken("windows of the processing clock have no two phases"));
+            return Err(broken("processing-time windows do not support two-phase aggregation"));
         }
         let key_types = key_types(&plan.keys, input)?;
         let mut plan = plan.clone();
@@ -305,7 +306,7 @@ impl StreamOperator for WindowAggregateOperator {
 }
 
 impl WindowAggregateOperator {
-    /// The pane of a slice; an empty one if the slice is new.
+    /// The keys and accumulators (pane) of a window slice; empty ones if the slice is new.
     fn pane(&mut self, span: SliceSpan) -> Result<&mut WindowPane> {
         let new = || WindowPane::new(&self.key_types, &self.plan.aggregates);
         Ok(match self.panes.entry(span) {
@@ -330,7 +331,7 @@ pub(super) fn per_milli(column: &ArrayRef) -> Result<i64> {
         Arrow::Timestamp(TimeUnit::Millisecond, _) => Ok(1),
         Arrow::Timestamp(TimeUnit::Microsecond, _) => Ok(1_000),
         Arrow::Timestamp(TimeUnit::Nanosecond, _) => Ok(1_000_000),
-        other => Err(Error::new(ErrorCode::Internal, format!("a time column of type {other}"))),
+        other => Err(Error::new(ErrorCode::Internal, format!("expected a timestamp column, found type {other}"))),
     }
 }
 

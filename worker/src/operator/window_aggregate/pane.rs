@@ -35,6 +35,7 @@ const RANGE_KEYS: usize = 1024;
 /// The length of a store key's prefix, before the grouping key.
 pub const PREFIX: usize = 18;
 
+/// The keys and accumulators of one window slice.
 pub struct WindowPane {
     pub keys: KeyTable,
     pub accumulators: GroupAccumulators,

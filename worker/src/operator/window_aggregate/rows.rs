@@ -20,8 +20,8 @@ impl WindowAggregateOperator {
     }
 
     fn is_late(&self, span: SliceSpan) -> bool {
-        // Attached processing-time windows have always ended before their rows arrive, so the rows are not late and
-        // fire at the next tick.
+        // Processing-time windows that an upstream operator attached have always ended before their rows arrive here,
+        // so the rows do not count as late, and fire at the next tick.
         if self.processing() && self.slicer.is_none() {
             return false;
         }
@@ -67,9 +67,12 @@ impl WindowAggregateOperator {
         };
         match (&self.plan.window, self.plan.phase, self.plan.time) {
             (_, AggregationPhase::Global, _) => {
-                let slicer = self
-                    .slicer
-                    .ok_or_else(|| Error::new(ErrorCode::Internal, "attached windows have no two phases"))?;
+                let slicer = self.slicer.ok_or_else(|| {
+                    Error::new(
+                        ErrorCode::Internal,
+                        "windows attached by an upstream operator do not support two-phase aggregation",
+                    )
+                })?;
                 let width = batch.num_columns();
                 let ends = long(batch.column(width - 2))?;
                 let counts = long(batch.column(width - 1))?;
@@ -227,5 +230,5 @@ fn long(column: &ArrayRef) -> Result<&Int64Array> {
     column
         .as_any()
         .downcast_ref()
-        .ok_or_else(|| Error::new(ErrorCode::Internal, "partial results end in two BIGINT columns"))
+        .ok_or_else(|| Error::new(ErrorCode::Internal, "partial results must end in two BIGINT columns"))
 }

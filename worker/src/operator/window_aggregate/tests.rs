@@ -336,7 +336,7 @@ fn keys_that_come_and_go_are_counted_rightly_and_forgotten() {
             .collect();
         operator.on_batch(0, batch_of(&rows), &mut out.scope()).unwrap();
         operator.on_watermark(slice * 10, &mut out.scope()).unwrap();
-        // A window has `2 * keys` keys; as many again, plus a few, may be stale.
+        // A window has `2 * keys` keys. The merge table may hold as many again, plus a few, from earlier windows.
         assert!(operator.merged.keys.bound() < 6 * keys as usize, "slice {slice}: keys of the past pile up");
     }
     operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();

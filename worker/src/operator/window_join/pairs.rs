@@ -23,6 +23,7 @@ use std::sync::Arc;
 /// A window join's residual condition: returns TRUE, FALSE or NULL for each pair of left and right columns.
 pub type WindowJoinFilter = Box<dyn FnMut(&RecordBatch, i64) -> Result<BooleanArray> + Send>;
 
+/// The hash join of one window's left and right rows.
 pub struct WindowHashJoin {
     pub kind: JoinKind,
     /// Key columns of the left and of the right side.

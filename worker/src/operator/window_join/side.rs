@@ -20,8 +20,10 @@ use ef_proto::keys::key_group;
 pub type WindowId = (i64, i64);
 
 pub const KEY_BYTES: usize = 27;
+/// The state store key of one chunk of a window join's rows.
 pub type WindowJoinStoreKey = [u8; KEY_BYTES];
 
+/// The buffered rows of one join input in one window, in memory and in the state store.
 #[derive(Default)]
 pub struct WindowJoinSide {
     /// Rows that are not in the store yet.

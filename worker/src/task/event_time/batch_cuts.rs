@@ -17,17 +17,17 @@ const DAY_MS: i64 = 86_400_000;
 /// The times at which windows downstream of a source can end. Between two such times the exact watermark makes no difference.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DownstreamWindowEnds {
-    /// Step and phase: windows end at `phase + n * step`.
+    /// One (step, phase) pair for each kind of downstream window, whose windows end at `phase + n * step`.
     grids: Vec<(i64, i64)>,
     /// Length of the longest window.
     longest: i64,
-    /// Windows may end at any time, as sessions do.
+    /// Whether downstream windows may end at any time, as sessions do.
     anywhere: bool,
-    /// An operator emits rows in time order, so a row is late as soon as the watermark has passed it.
+    /// Whether a downstream operator emits rows in time order, so that a row is late as soon as the watermark has passed it.
     in_order: bool,
-    /// An expression reads the current watermark for each row.
+    /// Whether a downstream expression reads the current watermark for each row.
     each: bool,
-    /// An operator generates rows for silent keys, up to the time of the input's newest row.
+    /// Whether a downstream operator generates rows for keys without input, up to the time of the input's newest row.
     fills: bool,
 }
 
@@ -51,14 +51,16 @@ impl DownstreamWindowEnds {
                         ends.anywhere = true;
                         next.push(edge.to);
                     }
-                    // Deduplication can also change at any time: an earlier row of a key may appear anywhere in a file.
+                    // Deduplication also needs the exact watermark at all times, like a session: an earlier row of a
+                    // key may appear anywhere in a file.
                     Some(OperatorKind::TopN(top))
                         if top.inserts && matches!(top.time, Some(TimeDomain::Event { .. })) =>
                     {
                         (ends.anywhere, ends.in_order) = (true, true);
                         next.push(edge.to);
                     }
-                    // An earlier reading of a key may come anywhere in a file.
+                    // These operators need the exact watermark at all times, because an earlier reading of a key may
+                    // come anywhere in a file.
                     Some(OperatorKind::Figures(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_)) => {
                         (ends.anywhere, ends.in_order, ends.fills) = (true, true, true);
                         next.push(edge.to);
@@ -109,7 +111,8 @@ impl DownstreamWindowEnds {
         !self.has_windows() && !self.in_order && !self.each
     }
 
-    /// `local`: the windows follow the local time of a time zone.
+    /// Records the times at which this kind of window can end. `local` is set if the windows follow the local time of a
+    /// time zone.
     fn add(&mut self, window: &WindowKind, time: TimeDomain, local: bool) {
         if time == TimeDomain::Processing {
             return;

@@ -5,24 +5,28 @@
 //! worker whose clock is slow, they are accepted and become the reference for further rows. Times in the past are
 //! always accepted. No clock and no I/O.
 
-/// The minimum number of suspect rows that can override the processing clock.
+/// The minimum number of rows with far-future times before those times are trusted over the processing clock.
 const FEW: u64 = 5;
 
-/// Suspect rows must outnumber accepted rows by this factor to override the processing clock.
+/// Rows with far-future times must outnumber the other rows by this factor before their times are trusted over the
+/// processing clock.
 const MANY: u64 = 10;
 
-/// When this many rows have been counted, both counts are halved, so that recent rows dominate.
+/// When this many rows have been counted, the counts of far-future rows and of accepted rows are halved, so that recent
+/// rows dominate.
 const NEIGHBOURS: u64 = 10_000;
 
+/// Keeps timestamps that are too far in the future from advancing a source's watermark.
 pub struct FutureTimestampFilter {
     limit_ms: i64,
-    /// The greatest accepted time, once rows have overridden the processing clock.
+    /// The greatest accepted event time, once so many rows were far in the future that they are trusted over the
+    /// processing clock.
     known_ms: Option<i64>,
     believed: u64,
     doubted: u64,
-    /// The number of suspect rows, excluding those that later overrode the clock.
+    /// The number of rows whose times were too far in the future, excluding those that were accepted later.
     rows: u64,
-    /// The time of the first suspect row.
+    /// The time of the first row that was too far in the future.
     first_ms: Option<i64>,
 }
 
@@ -42,8 +46,8 @@ impl FutureTimestampFilter {
         self.first_ms.filter(|_| self.rows > 0)
     }
 
-    /// The greatest acceptable time. If the source's times are in the future, the next may exceed the last by as much
-    /// as the last exceeds the clock.
+    /// The greatest event time that is accepted now. If the source's times are trusted although they are in the future,
+    /// the next may exceed the last by as much as the last exceeds the clock.
     pub fn reach(&self, now_ms: i64) -> i64 {
         let by_clock = now_ms.saturating_add(self.limit_ms);
         let stride = |known: i64| known.saturating_sub(now_ms).max(self.limit_ms);
@@ -70,7 +74,7 @@ impl FutureTimestampFilter {
         let mut most = within.iter().copied().max();
         self.believe(most.unwrap_or(i64::MIN), within.len() as u64);
         if self.doubted >= FEW && self.doubted > MANY * self.believed {
-            // Use the median, so that a time far ahead of even these rows stays suspect.
+            // Trust the median of the far-future times, so that a time far ahead of even these rows is still rejected.
             beyond.sort_unstable();
             self.known_ms = Some(beyond[(beyond.len() - 1) / 2]);
             let reach = self.reach(now_ms);

@@ -41,7 +41,8 @@ pub enum SourceEmission {
     Announce,
     Rows(RecordBatch),
     Watermark(i64),
-    /// Event time has settled at this watermark; see [`crate::frame::StreamElement::Settled`].
+    /// Event time has settled at this watermark: the source has nothing more to read for now. See
+    /// [`crate::frame::StreamElement::Settled`].
     Settled(i64),
     /// The source is idle; see [`crate::frame::StreamElement::Idle`].
     Idle(Option<u64>),
@@ -49,21 +50,22 @@ pub enum SourceEmission {
 
 /// The rule by which a source's watermark advances.
 pub enum WatermarkPace {
-    /// After every row. The downstream window ends determine where the exact watermark matters.
+    /// The watermark advances after every row. The downstream window ends determine where its exact value matters.
     ByRow(DownstreamWindowEnds),
     /// For a bounded input: the watermark trails the recent rows and never passes older rows that the source knows are
     /// still to come.
     LookAhead(RecentRowsWatermark),
-    /// Only at the end of the input.
+    /// The watermark advances only at the end of the input.
     AtEnd,
 }
 
+/// Generates one source subtask's watermarks, and orders them with its rows.
 pub struct SourceEventTime {
     pace: WatermarkPace,
     /// Computes the rows' event times. None: only the source's own watermarks are used, if it has any.
     times: Option<RowTimeEvaluator>,
     partitions: PartitionWatermarks,
-    /// Late rows of partitions that are ahead of the merged watermark.
+    /// Rows that are late in their own partition, held back until the merged watermark of all partitions makes them late too.
     parked: ParkedLateRows,
     settling: SettledTimeTracker,
     /// Whether the input is bounded.
@@ -81,7 +83,8 @@ pub struct SourceEventTime {
 }
 
 impl SourceEventTime {
-    /// Creates the event time state for source operator `id`, whose `reader` is open. `parked` are the rows restored
+    /// Creates the event time state for source operator `id`, whose `reader` is open. `parked` are the held-back late
+    /// rows restored
     /// from its checkpoint.
     pub fn new(
         (plan, id): (&Plan, OperatorId),
@@ -160,7 +163,8 @@ impl SourceEventTime {
         }
     }
 
-    /// Called before the first poll. Announces rows early if the first watermark may take long.
+    /// Called before the first poll. If the first watermark may take long, announces to downstream tasks now that rows
+    /// will follow.
     pub fn start(&mut self) -> Drain<'_, SourceEmission> {
         if !matches!(self.pace, WatermarkPace::ByRow(_)) {
             self.announce();
@@ -343,7 +347,7 @@ impl SourceEventTime {
         self.send(change);
     }
 
-    /// Emits the parked rows that `watermark` makes late, each after the watermark that it waits for.
+    /// Emits the held-back (parked) rows that `watermark` makes late, each after the watermark that it waits for.
     fn release(&mut self, watermark: i64) {
         while let Some((reached, rows)) = self.parked.next(watermark) {
             if reached > self.watermark {
@@ -375,8 +379,9 @@ impl SourceEventTime {
         self.steps.push(SourceEmission::Watermark(watermark));
     }
 
-    /// Reports downstream that event time has settled, unless that is already known. An idle mark implies it, and
-    /// another message would make downstream tasks wait for this source again.
+    /// Reports downstream that event time has settled (the source has nothing more to read for now), unless that is
+    /// already known. An idle mark implies it, and another message would make downstream tasks wait for this source
+    /// again.
     fn settle(&mut self) {
         if !self.is_idle && self.settling.is_due(self.watermark) {
             self.steps.push(SourceEmission::Settled(self.watermark));

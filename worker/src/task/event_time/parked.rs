@@ -14,18 +14,19 @@ use arrow_select::take::take_record_batch;
 use bytes::{Buf, Bytes};
 use std::collections::BTreeMap;
 
-/// Marks a blob with parked rows. No source position starts with these bytes.
+/// Marks a source's checkpoint blob that starts with held-back (parked) late rows. No source position starts with these bytes.
 const MAGIC: &[u8; 8] = b"\0parked\x01";
 
+/// Rows that are late in their own partition, held back until the source's merged watermark makes them late too.
 #[derive(Default)]
 pub struct ParkedLateRows {
-    /// The parked rows, ordered by the watermark that they wait for, then by read order.
+    /// The held-back rows, ordered by the watermark that they wait for, then by read order.
     rows: BTreeMap<(i64, u64), RecordBatch>,
     count: u64,
 }
 
 impl ParkedLateRows {
-    /// Parks the `early` rows of a batch, each until its associated watermark, and returns the other rows.
+    /// Holds back the rows of a batch that `early` lists, each until the watermark listed with it, and returns the other rows.
     pub fn park_early(&mut self, rows: RecordBatch, early: &[(usize, i64)]) -> Result<RecordBatch> {
         if early.is_empty() {
             return Ok(rows);
@@ -52,7 +53,7 @@ impl ParkedLateRows {
         Some((watermark, rows))
     }
 
-    /// Puts the parked rows in front of a source's `position`, for a checkpoint.
+    /// Puts the held-back late rows in front of a source's `position`, for a checkpoint.
     pub fn with(&self, position: Vec<u8>) -> Result<Vec<u8>> {
         let Some(first) = self.rows.values().next() else { return Ok(position) };
         let mut encoder = IpcBatchEncoder::new(first.schema(), BatchCompression::None)?;
@@ -70,7 +71,8 @@ impl ParkedLateRows {
         Ok(bytes)
     }
 
-    /// Restores the parked rows from a blob written by [`ParkedLateRows::with`], leaving only the position in it.
+    /// Restores the held-back late rows from a checkpoint blob written by [`ParkedLateRows::with`], leaving only the
+    /// position in it.
     pub fn take(&mut self, blob: &mut Vec<u8>, schema: &SchemaRef) -> Result<()> {
         let Some(mut rest) = blob.strip_prefix(MAGIC) else { return Ok(()) };
         for _ in 0..number(&mut rest)? {
@@ -93,7 +95,7 @@ fn part(rest: &mut &[u8]) -> Result<Bytes> {
 }
 
 fn broken() -> Error {
-    Error::corrupt("the rows that wait at a source's position cannot be decoded")
+    Error::corrupt("the late rows that a source stored with its checkpoint position cannot be decoded")
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 use crate::frame::END_OF_TIME;
 use crate::time::{WatermarkChange, WatermarkMerger};
 
+/// Merges the watermarks of a source's partitions, and tracks which partitions are idle.
 #[derive(Default)]
 pub struct PartitionWatermarks {
     merge: WatermarkMerger,
@@ -15,11 +16,12 @@ pub struct PartitionWatermarks {
     watermarks: Vec<i64>,
     /// Total time in which the source had nothing to read.
     dry_ms: u64,
-    /// The value of `dry_ms` when any partition last had rows.
+    /// The source's total time with nothing to read (`dry_ms`) at the moment when any partition last had rows.
     read_at: u64,
-    /// The value of `dry_ms` when each partition last had rows; None if it is closed or idle.
+    /// For each partition, the source's total time with nothing to read (`dry_ms`) when that partition last had rows;
+    /// None if it is closed or idle.
     active_at: Vec<Option<u64>>,
-    /// The value of `dry_ms` when the last partition became idle or was closed.
+    /// The source's total time with nothing to read (`dry_ms`) at the moment when the last partition became idle or was closed.
     quiet_since: Option<u64>,
 }
 
@@ -132,7 +134,7 @@ mod tests {
     fn partitions_that_wait_to_be_read_never_become_idle() {
         let mut partitions = PartitionWatermarks::default();
         (0..3).for_each(|partition| partitions.open(partition));
-        // Reading partition 0 takes long, by itself or through backpressure; none of that time counts as `dry`.
+        // Reading partition 0 takes long, by itself or through backpressure; none of that time counts towards the idle timeout.
         for watermark in 0..10_000 {
             partitions.active(0);
             assert_eq!(partitions.advance(0, watermark), WatermarkChange::None);

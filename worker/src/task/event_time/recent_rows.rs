@@ -10,10 +10,12 @@
 use crate::time::WatermarkChange;
 use std::collections::VecDeque;
 
-/// The number of recent rows: about 10 MB of sensor data. Even a small device has memory for their windows.
+/// The number of most recent rows whose oldest time holds back the watermark: about 10 MB of sensor data. Even a small
+/// device has memory for their windows.
 pub const ROWS: u64 = 1 << 17;
 
-/// The number of recent rows for a pre-scanned input. Their windows fit into the CPU cache.
+/// The number of most recent rows whose oldest time holds back the watermark, if the input was pre-scanned. Their
+/// windows fit into the CPU cache.
 pub const SEEN_ROWS: u64 = 1 << 15;
 
 const AGE_MS: i64 = 1_000;
@@ -27,13 +29,15 @@ struct RecentBatch {
     least: i64,
 }
 
+/// Holds a bounded source's watermark at the oldest of its recent rows, so that rows slightly out of order are not
+/// late.
 pub struct RecentRowsWatermark {
-    /// The number of rows that count as recent.
+    /// The number of most recent rows whose oldest time holds back the watermark.
     length: u64,
     rows: u64,
     /// A sliding-window minimum: the recent batches not followed by older rows, so that their minimum times ascend.
     stretches: VecDeque<RecentBatch>,
-    /// Whether any rows have stopped being recent.
+    /// Whether any rows have dropped out of the sliding window of recent rows.
     past: bool,
     /// The merged watermark of the partitions, and the last watermark sent downstream.
     reached: Option<i64>,
@@ -73,7 +77,7 @@ impl RecentRowsWatermark {
         self.next()
     }
 
-    /// Limits a change of the merged watermark to what may be sent.
+    /// Limits a change of the partitions' merged watermark, so that it does not pass the oldest recent row.
     pub fn allow(&mut self, change: WatermarkChange) -> WatermarkChange {
         match change {
             WatermarkChange::None => self.next(),

@@ -28,7 +28,7 @@ impl RowTimeEvaluator {
         let expr = &watermark.expr;
         let (DataType::Timestamp(unit) | DataType::TimestampLtz(unit)) = expr.ty else {
             return Err(Error::invalid(format!(
-                "a watermark of type {}; TIMESTAMP or TIMESTAMP_LTZ is accepted",
+                "the watermark expression has type {}; TIMESTAMP or TIMESTAMP_LTZ is accepted",
                 expr.ty
             )));
         };
@@ -51,7 +51,7 @@ impl RowTimeEvaluator {
         self.program.evaluate(batch, context)
     }
 
-    /// The least and the greatest time of these rows in ticks; None if all are NULL.
+    /// The least and the greatest time of these rows in the timestamp column's own unit (ticks); None if all are NULL.
     pub fn span(&self, times: &ArrayRef) -> Option<(i64, i64)> {
         let (ticks, nulls) = (self.ticks(times), times.nulls().filter(|nulls| nulls.null_count() > 0));
         let wider = |(least, most): (i64, i64), time: i64| (least.min(time), most.max(time));
@@ -63,7 +63,8 @@ impl RowTimeEvaluator {
         (span.0 <= span.1).then_some(span)
     }
 
-    /// The watermark of rows with this `span` in milliseconds, rounded down; None if no time is accepted.
+    /// The watermark, in milliseconds rounded down, of rows whose least and greatest times are `span`. None if all
+    /// times are NULL or too far in the future.
     pub fn max_ms(&mut self, times: &ArrayRef, span: Option<(i64, i64)>, now_ms: i64) -> Option<i64> {
         let (delay, per_milli) = (self.delay_ticks, self.unit.per_milli());
         let millis = |ticks: i64| ticks.saturating_sub(delay).div_euclid(per_milli);

@@ -5,12 +5,15 @@
 
 use crate::frame::END_OF_TIME;
 
-/// How long a stalled watermark takes to count as settled. This is Flink's default watermark interval.
+/// How long the watermark must be stalled before downstream operators may emit rows at exactly that time (it has
+/// settled). This is Flink's default watermark interval.
 const STALLED_MS: i64 = 200;
 
+/// Decides when a source reports that it has no more rows for now, so that operators may emit rows at exactly the
+/// watermark.
 #[derive(Debug, Default)]
 pub struct SettledTimeTracker {
-    /// Whether a downstream operator emits rows in time order and so needs the notification.
+    /// Whether a downstream operator emits rows in time order and so needs to be notified when event time has settled.
     matters: bool,
     /// The watermark last reported as settled; None if there were rows since.
     sent_watermark: Option<i64>,

@@ -353,7 +353,7 @@ fn rows_of_an_idle_partition_do_not_make_downstream_wait() {
     let idle = |plan: &plan::Source| {
         vec![PollResult::Opened(0), row(plan, 0, 50), mark(50), wait(), quiet(), row(plan, 0, 20), wait()]
     };
-    // Once before the partition becomes idle, and once because it does.
+    // Event time is reported as settled twice: once before the partition becomes idle, and once because it does.
     assert_eq!(seen(idle).settled, [50, 50]);
     let back = |plan: &plan::Source| vec![PollResult::Opened(0), mark(50), quiet(), mark(50), row(plan, 0, 50), wait()];
     assert_eq!(seen(back).settled, [50, 50]);

@@ -109,7 +109,8 @@ impl StreamOperator for Keyed {
     }
 }
 
-/// Otherwise the snapshot would reuse files of an older checkpoint that is no longer retained.
+/// A barrier must first confirm the previous checkpoint to the store. Otherwise the snapshot would reuse files of an
+/// older checkpoint that is no longer retained.
 #[test]
 fn barrier_confirms_previous_checkpoint_before_snapshot() {
     let metrics = crate::metrics::OperatorMetrics::new();

@@ -80,7 +80,7 @@ struct World {
     /// Acks from the agents for epochs in progress, of deployments that are not cancelled.
     wanted: BTreeSet<(DeploymentId, Epoch, SubtaskId)>,
     over: BTreeMap<DeploymentId, Epoch>,
-    /// Acks received on the current stream.
+    /// The checkpoint acks that the coordinator has received since the last reconnect.
     heard: BTreeSet<(DeploymentId, Epoch, SubtaskId)>,
 }
 
@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    /// Updates the model for a command that takes effect.
+    /// Updates the test's reference model for a command that takes effect.
     fn obeyed(&mut self, id: &DeploymentId, command: &AgentCommand) {
         let region = |other: &DeploymentId| other.job == id.job && other.region == id.region;
         match command {
@@ -230,7 +230,7 @@ proptest! {
                     let actions = session.step(Event::Agent { deployment: id.clone(), event }, world.now);
                     world.execute(&actions);
                     if !session.deployments.contains_key(&id) {
-                        // The deployment is forgotten: if it is deployed again, it counts as a new one.
+                        // The session has forgotten the deployment: if it is deployed again, it counts as a new one.
                         world.cancelled.remove(&id);
                         world.over.remove(&id);
                     }

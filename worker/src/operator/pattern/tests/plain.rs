@@ -1,4 +1,4 @@
-//! A naive reference matcher: each run is a list of its rows' variables, and nothing is shared.
+//! A naive reference matcher: each partial match (run) is a list of its rows' variables, and nothing is shared.
 
 use ef_proto::plan::{MatchSkipStrategy, PatternVariable};
 
@@ -9,7 +9,7 @@ pub struct NaivePatternRow {
     pub value: i64,
 }
 
-/// The value that a condition reads from a run's rows.
+/// The value that a condition reads from a partial match's rows.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum NaiveRunValue {
     First(u64),
@@ -18,7 +18,7 @@ pub enum NaiveRunValue {
     Count,
 }
 
-/// The condition `least <= v AND v <= most`, optionally with a comparison between `v` and a value of the run (of one
+/// The condition `least <= v AND v <= most`, optionally with a comparison between `v` and a value of the partial match (of one
 /// variable or all).
 #[derive(Clone, Debug)]
 pub struct NaiveCondition {
@@ -56,7 +56,7 @@ pub fn read(rows: &[NaivePatternRow], of: &[usize], variable: Option<usize>, rea
 }
 
 impl NaivePattern {
-    /// Whether the row after the run satisfies the variable's condition.
+    /// Whether the row after the partial match satisfies the variable's condition.
     fn fits(&self, rows: &[NaivePatternRow], run: &NaivePartialMatch, variable: usize) -> bool {
         let Some(NaiveCondition { least, most, run: of_run }) = &self.conditions[variable] else { return true };
         let (start, of) = run;

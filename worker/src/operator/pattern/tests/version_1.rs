@@ -1,10 +1,11 @@
-//! Tests restoring the version 1 state format, which stored each row's variable and all aggregate states for every run.
+//! Tests restoring the version 1 state format, which stored each row's variable and all aggregate states for every partial match.
 
 use super::*;
 use crate::operator::accumulate::GroupAccumulators;
 use crate::operator::keyed::put_bytes;
 
-/// Encodes a key's state with these rows and runs. A run is its first row and the variable of each of its rows.
+/// Encodes a key's state with these rows and partial matches (`runs`). Each of those is its first row and the variable
+/// of each of its rows.
 fn state(plan: &plan::Match, rows: &[plain::NaivePatternRow], runs: &[(usize, &[u8])]) -> Vec<u8> {
     let rows_of = batch(rows);
     let encoded = PatternExpressions::new(plan, &input()).and_then(|items| items.encode(&rows_of)).expect("rows");
@@ -45,7 +46,7 @@ fn state(plan: &plan::Match, rows: &[plain::NaivePatternRow], runs: &[(usize, &[
     out
 }
 
-/// Restores such a state, feeds it the rows `next` and returns the output.
+/// Restores state in format version 1, feeds it the rows `next` and returns the output.
 fn resume(
     plan: &plan::Match,
     rows: &[plain::NaivePatternRow],
