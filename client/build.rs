@@ -8,7 +8,7 @@ fn main() {
     fold_identical_code();
 }
 
-/// The commit that is checked out. Sources without a repository can name theirs in `EDGEFLOW_COMMIT`.
+/// The git commit that is checked out. A source tree without a repository can set its commit in `EDGEFLOW_COMMIT`.
 fn commit() -> Option<String> {
     println!("cargo::rerun-if-env-changed=EDGEFLOW_COMMIT");
     if let Ok(commit) = std::env::var("EDGEFLOW_COMMIT") {
@@ -16,7 +16,8 @@ fn commit() -> Option<String> {
     }
     // Sources that were unpacked inside another repository must not report its commit.
     git(&["ls-files", "--error-unmatch", "build.rs"])?;
-    // Every commit and checkout appends to the reflog. Cargo would rerun this script each time for a missing file.
+    // Watch the reflog, to which every commit and checkout appends. Watch only files that exist: for a missing one,
+    // cargo would rerun this script on every build.
     for file in ["HEAD", "logs/HEAD"] {
         if let Some(path) = git(&["rev-parse", "--git-path", file]).filter(|path| std::path::Path::new(path).exists()) {
             println!("cargo::rerun-if-changed={path}");
@@ -30,10 +31,10 @@ fn git(args: &[&str]) -> Option<String> {
     Some(String::from_utf8(output.stdout).ok()?.trim().to_string())
 }
 
-/// Folds functions with the same machine code when the small efctl is linked, which saves 8 % of its file.
+/// Makes the linker merge functions with identical machine code in the small build of efctl, which saves 8 % of its size.
 ///
-/// Only lld does that, and rustc ships it for one target. Binaries with Kafka or RocksDB are left as they are: C and C++
-/// libraries may distinguish functions by their address, Rust does not.
+/// Only lld can do that, and rustc ships lld for only one target. Binaries with Kafka or RocksDB are not folded: unlike
+/// Rust, C and C++ libraries may distinguish functions by their address.
 fn fold_identical_code() {
     let is = |name: &str, value: &str| std::env::var(name).is_ok_and(|found| found == value);
     let target = is("CARGO_CFG_TARGET_ARCH", "x86_64")

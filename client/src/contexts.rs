@@ -38,6 +38,7 @@ impl Context {
     }
 }
 
+/// The contents of the contexts file: all saved logins, and which one is current.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contexts {
     /// Name of the current context.
@@ -105,7 +106,10 @@ impl Store {
         if mode & 0o077 != 0 {
             return Err(Error::new(
                 ErrorCode::Conflict,
-                format!("{path} holds tokens, and others may open it (mode {mode:o}): chmod 600 {}", quoted(&self.0)),
+                format!(
+                    "{path} holds tokens, and other users can open it (mode {mode:o}): chmod 600 {}",
+                    quoted(&self.0)
+                ),
             ));
         }
         let text = std::io::read_to_string(file).map_err(failed)?;

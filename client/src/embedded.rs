@@ -1,5 +1,5 @@
 //! Runs a job in this process, as `efctl run` does by default. Leader, worker and tasks are the same as in a cluster,
-//! but the session between leader and worker is a channel, and the leader's log is in memory.
+//! but leader and worker communicate over an in-process channel, and the leader's replicated log is in memory.
 
 mod directories;
 #[cfg(feature = "small")]
@@ -55,7 +55,7 @@ use start::Start;
 
 /// How many times the worker checks that the leader is ready before it connects anyway.
 const TRIES: usize = 500;
-/// How many of the first readiness checks only yield instead of sleeping.
+/// How many of the worker's first checks that the leader is ready only yield to the async runtime instead of sleeping.
 const TURNS: usize = 8;
 
 /// Interval between progress updates of the running job.
@@ -72,14 +72,15 @@ pub enum Resume {
     Fresh,
 }
 
+/// The plan and settings of a job that runs in this process.
 pub struct RunOptions {
     pub plan: Plan,
     /// A directory or an object store's URL. None: checkpoints are written to a temporary directory that is deleted on exit.
     pub state_dir: Option<String>,
     pub resume: Resume,
-    /// None: `SET 'worker.memory'`, or half of the machine's memory up to 4 GiB.
+    /// The worker's memory budget. None: `SET 'worker.memory'`, or half of the machine's memory up to 4 GiB.
     pub memory_bytes: Option<u64>,
-    /// None: the directory in `EDGEFLOW_SECRETS_DIR`.
+    /// The directory of connector secrets. None: the directory in `EDGEFLOW_SECRETS_DIR`.
     pub secrets_dir: Option<PathBuf>,
     /// Injects a bug for tests: sinks publish before the checkpoint has completed.
     #[doc(hidden)]
@@ -97,6 +98,7 @@ pub struct View {
     pub resident_bytes: u64,
 }
 
+/// The result of a job that has run in this process.
 #[derive(Debug)]
 pub struct Ended {
     pub summary: Summary,
@@ -163,8 +165,8 @@ fn block_on(runtime: &mut Builder, running: impl Future<Output = Result<Ended, E
     ended
 }
 
-/// `serve` serves the leader's API until its channel signals the end of the run. `seen` is where the worker publishes
-/// the counters of its tasks.
+/// Runs the job on the current async runtime. `serve` serves the leader's API until its channel signals the end of the
+/// run. The worker publishes its tasks' counters in `seen`.
 async fn run_async(
     options: RunOptions,
     labels: BTreeMap<String, String>,
@@ -246,7 +248,7 @@ async fn run_async(
     drop(leave);
     match working.await {
         Ok(Ok(0)) => {}
-        Ok(Ok(_)) => tracing::warn!("some tasks do not stop; they end with the process"),
+        Ok(Ok(_)) => tracing::warn!("some tasks did not stop in time; they end with the process"),
         Ok(Err(error)) => tracing::warn!(%error, "the worker has failed"),
         Err(error) => tracing::warn!(%error, "the worker has failed"),
     }
@@ -322,7 +324,7 @@ impl RunningEmbeddedJob {
             }
             if self.last.is_to_be_asked_for(&now) {
                 let request = JobRequest { job: self.id.0.clone() };
-                // An error means that the job has just stopped running; the request is repeated once it runs again.
+                // An error means that the job has just stopped running; the suspend request is repeated once the job runs again.
                 if self.handle.call(leader::LeaderRequest::Suspend(request)).await.is_ok() {
                     self.last.asked = Some(now.failed);
                 }
@@ -350,7 +352,7 @@ pub fn here(handle: leader::LeaderHandle) -> CoordinatorEndpoint {
             if handle.call(leader::LeaderRequest::Cluster).await.is_ok() {
                 break;
             }
-            // A leader with an in-memory log is ready after a few yields.
+            // A leader with an in-memory log is ready almost at once, so the first attempts yield instead of sleeping.
             match attempt < TURNS {
                 true => tokio::task::yield_now().await,
                 false => tokio::time::sleep(Duration::from_millis(2)).await,
@@ -391,7 +393,7 @@ enum StopRequest {
 #[derive(Default)]
 struct FinalCheckpoint {
     wanted: bool,
-    /// The number of failed checkpoints when the final one was requested. None before the request.
+    /// The job's count of failed checkpoints at the time the final checkpoint was requested. None before the request.
     asked: Option<u64>,
 }
 
@@ -407,7 +409,7 @@ impl FinalCheckpoint {
             JobState::Failed => return Some(Outcome::Failed(now.reason.clone())),
             JobState::Cancelled => return Some(Outcome::Stopped(Err("cancelled".into()))),
             JobState::Restarting if self.wanted => {
-                return Some(Outcome::Stopped(Err(format!("it was not running: {}", now.reason))));
+                return Some(Outcome::Stopped(Err(format!("the job was not running: {}", now.reason))));
             }
             _ => {}
         }
@@ -439,7 +441,7 @@ fn interrupts(requests: mpsc::Sender<StopRequest>) -> Result<impl Future<Output 
                 return;
             }
             if request == StopRequest::StopWithCheckpoint {
-                tell("\nstopping after a last checkpoint; once more to leave without");
+                tell("\nstopping after a last checkpoint; press Ctrl-C again to exit without one");
             }
             request = StopRequest::Cancel;
         }

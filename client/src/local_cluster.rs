@@ -24,6 +24,7 @@ const END_LIMIT: Duration = Duration::from_secs(5);
 /// Interval at which the processes are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The size, ports and directories of a local cluster.
 pub struct Options {
     /// The directory that contains `ef-coordinator` and `ef-worker`.
     pub binaries: PathBuf,
@@ -33,14 +34,16 @@ pub struct Options {
     pub memory_bytes: u64,
     /// The coordinator's port; 0 picks a free port.
     pub port: u16,
-    /// None: a temporary directory, which is removed at the end.
+    /// The directory for all files of the cluster. None: a temporary directory, which is removed when the cluster stops.
     pub data_dir: Option<PathBuf>,
     /// Tiers and sites, assigned to the workers round-robin. If empty, all workers are in `cloud`.
     pub tiers: Vec<(String, Option<String>)>,
 }
 
+/// A running local cluster. Dropping it kills its processes.
 pub struct Cluster {
-    /// The coordinator, then the workers. Declared before the directories, so that it is dropped first.
+    /// The coordinator, then the workers. Declared before the directory fields, so that the processes are killed before
+    /// their directory is removed.
     processes: Vec<ClusterProcess>,
     pub url: String,
     /// URL of the web UI and the metrics.

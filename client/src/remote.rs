@@ -54,7 +54,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// How long to wait for an election when coordinators are reachable but none is the leader.
 const ELECTION: Duration = Duration::from_secs(15);
-/// Large, because a description contains a job's plan and SQL, and a list contains all jobs of a cluster.
+/// Size limit of a gRPC message. Large, because a job description contains the plan and SQL, and a job list contains
+/// all jobs of a cluster.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -71,7 +72,7 @@ enum CallKind {
 pub struct Client {
     peers: Arc<[CoordinatorPeer]>,
     known: ServerVerification,
-    /// The peer that answered last.
+    /// The index of the coordinator that answered last, which is tried first.
     current: Arc<AtomicUsize>,
 }
 
@@ -228,7 +229,7 @@ calls! { control:
     Change drain_worker(DrainWorkerRequest) -> DrainWorkerResponse;
     Read cluster(ClusterRequest) -> ClusterResponse;
     Read list_sites(ListSitesRequest) -> ListSitesResponse;
-    /// Returns the last known state of the site.
+    /// Deletes a site, and returns its last known state.
     Change delete_site(DeleteSiteRequest) -> Site;
 }
 
@@ -242,7 +243,7 @@ calls! { models:
     Read describe_model(ModelRequest) -> ModelDescription;
     Read get_version(VersionRequest) -> ModelVersion;
     Read history(HistoryRequest) -> HistoryResponse;
-    /// Returns once the registry has stored the change; jobs switch afterwards.
+    /// Returns once the model registry has stored the change; jobs switch to the new model version afterwards.
     Change change_model(ChangeModelRequest) -> ModelChange;
 }
 

@@ -5,6 +5,7 @@ use ef_proto::counters::{Counter, CounterKind, CounterValues};
 use serde::{Serialize, Serializer};
 use std::fmt;
 
+/// The outcome and metrics of one run of a job, as written by `--summary-json`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Summary {
     pub job: String,
@@ -17,10 +18,10 @@ pub struct Summary {
     pub sinks: Vec<Table>,
     /// Rows that came too late for every window, per operator that saw any.
     pub late: Vec<Late>,
-    /// All user-facing counters and the task times, by name.
+    /// All user-facing counters and the tasks' time counters, by name.
     #[serde(flatten)]
     pub counts: Figures,
-    /// The first field that could not be decoded.
+    /// The first input field that could not be decoded.
     pub failed_field: Option<String>,
     /// The first timestamp that was too far ahead to advance event time (`'watermark.max-ahead'`).
     pub ahead_time: Option<String>,
@@ -89,6 +90,7 @@ impl Serialize for Figures {
     }
 }
 
+/// The rows and bytes that a run has read from or written to one SQL table.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Table {
     pub table: String,
@@ -96,12 +98,14 @@ pub struct Table {
     pub bytes: u64,
 }
 
+/// The number of late rows at one operator.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Late {
     pub operator: String,
     pub rows: u64,
 }
 
+/// The checkpoint statistics of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Checkpoints {
     pub completed: u64,
@@ -145,7 +149,9 @@ impl fmt::Display for Summary {
             let more = match counter {
                 Counter::LateRows => Some(late.join(", ")),
                 Counter::FailedFields => self.failed_field.as_ref().map(|first| format!("the first: {first}")),
-                Counter::AheadRows => self.ahead_time.as_ref().map(|first| format!("the first is of {first}")),
+                Counter::AheadRows => {
+                    self.ahead_time.as_ref().map(|first| format!("the first has the timestamp {first}"))
+                }
                 _ => None,
             };
             let more = more.map_or_else(String::new, |more| format!(" ({more})"));

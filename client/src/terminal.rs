@@ -22,7 +22,7 @@ impl Hidden {
         if !stdin().is_terminal() {
             return None;
         }
-        // SAFETY: as above; the call fails only if stdin is not a terminal.
+        // SAFETY: the call fills the struct it is given, for which all-zero is valid. It fails only if stdin is not a terminal.
         let (result, before) = unsafe {
             let mut before: libc::termios = std::mem::zeroed();
             (libc::tcgetattr(libc::STDIN_FILENO, &mut before), before)

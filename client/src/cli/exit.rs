@@ -11,6 +11,7 @@ use std::process::ExitCode;
 /// The data directory of a coordinator that runs as a system service.
 const DATA_DIR: &str = "/var/lib/edgeflow/coordinator";
 
+/// The outcome of a command, which determines its exit code and error message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Exit {
     Done,
@@ -67,7 +68,9 @@ impl From<Error> for Exit {
         let mut error = error;
         if let Some(socket) = local_socket(&error, Path::new(DATA_DIR)) {
             let socket = socket.display();
-            error.message.push_str(&format!("; the one of this machine has a socket for you: `efctl login {socket}`"));
+            error.message.push_str(&format!(
+                "; a coordinator on this machine has a socket that you can use: `efctl login {socket}`"
+            ));
         } else if remote::is_unreachable(&error) {
             error.message.push_str(
                 "; start one with `efctl cluster start`, or say where it is with --coordinator or EFCTL_COORDINATOR",

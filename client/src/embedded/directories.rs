@@ -26,7 +26,7 @@ impl Directories {
     pub fn open(state_dir: Option<&str>) -> Result<Directories, String> {
         let temporary = |e: std::io::Error| format!("cannot make a temporary directory: {e}");
         match state_dir.map(StoreLocation::parse).transpose().map_err(|e| e.message)? {
-            // Working databases are next to the checkpoints, so that snapshots and restores stay on one disk.
+            // Put the local state databases next to the checkpoints, so that snapshots and restores stay on one disk.
             Some(StoreLocation::Directory(state)) => {
                 let shown = state.display();
                 ef_store::create_directory(&state)

@@ -20,7 +20,7 @@ pub fn plan(sql: &str, vars: &BTreeMap<String, String>, name: &str, parallelism:
     plan_with_models(sql, vars, name, parallelism).map(|(plan, _)| plan)
 }
 
-/// The notices and file contents collected during planning.
+/// The notices from planning, and the contents of the files that the SQL refers to.
 #[derive(Debug, Default)]
 pub struct Files {
     /// Notices about SQL that has no effect, one line each.
@@ -39,7 +39,7 @@ impl Files {
         let mut models = BTreeMap::new();
         for (path, model) in &self.models {
             let message = generated::plan::Model::from(model).encode_to_vec();
-            // A submission can hold only one description per file.
+            // A submission holds one model description per file path, so two models that share a file must be declared alike.
             if models.insert(path.clone(), message.clone()).is_some_and(|other| other != message) {
                 return Err(format!(
                     "two models declare different columns or options for the file `{path}`; give one of them a copy of the file"
@@ -78,7 +78,7 @@ pub fn plan_editions(
     let (is_corrected, notices) = (newest.is_corrected, newest.notices.clone());
     let in_edition = |edition| {
         let options = PlanOptions { edition, ..options.clone() };
-        // If an earlier edition rejects the SQL, no state from that edition can exist.
+        // Ignore errors: if an earlier planner edition rejects the SQL, no job can have state from that edition.
         planner::plan_part(sql, vars, options, &RecordingInspector::default()).ok()
     };
     let earlier = PlannerEdition::EARLIER.into_iter().filter(|_| is_corrected).filter_map(in_edition);

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 pub struct Listen {
     pub grpc: SocketAddr,
     pub http: SocketAddr,
-    /// Allows other machines to connect.
+    /// Allows listening on non-loopback addresses without TLS.
     pub insecure: bool,
 }
 
@@ -20,9 +20,9 @@ pub struct Listen {
 #[derive(Clone, Copy, Debug)]
 pub struct Ports {
     pub grpc: SocketAddr,
-    /// None: 127.0.0.1:7071, or a free port where that is taken.
+    /// The address of the web UI and HTTP API. None: 127.0.0.1:7071, or a free port if that is taken.
     pub http: Option<SocketAddr>,
-    /// Allows other machines to connect.
+    /// Allows listening on non-loopback addresses without TLS.
     pub insecure: bool,
 }
 

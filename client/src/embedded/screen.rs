@@ -21,6 +21,7 @@ use std::sync::atomic::Ordering;
 /// While a job runs, bad and late rows are reported only after a source has read this many rows.
 const NOTICE_ROWS: u64 = 100;
 
+/// Turns the counters of a job in this process into live rates, console notices and the final summary.
 pub struct Screen {
     plan: Plan,
     seen: SharedTaskMetrics,

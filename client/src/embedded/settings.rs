@@ -18,10 +18,12 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
     // Exactly-once sinks publish their rows only when a checkpoint completes.
     let publishes = plan.operators.iter().any(|op| match &op.kind {
         OperatorKind::Sink(sink) => sink.connector.guarantee() == SinkGuarantee::ExactlyOnce,
-        // Checkpoints switch model versions and carry the counts of guards.
+        // Operators that use the model registry need checkpoints, which switch model versions and report the counts of
+        // rollout guards.
         other => other.uses_registry(),
     });
-    // MQTT and bridge sources need checkpoints to acknowledge received rows, or to trim the log that holds them.
+    // MQTT sources and bridge sources (rows from other sites) need checkpoints to acknowledge received rows, or to trim
+    // the log that buffers them.
     let acknowledges = plan.operators.iter().any(|op| match &op.kind {
         OperatorKind::Source(source) => {
             matches!(source.connector, SourceConnector::Mqtt(_) | SourceConnector::Bridge(_))
@@ -49,8 +51,8 @@ pub fn registry(plan: &Plan, state: &str, clock: Arc<ForwardOnlyClock>) -> Resul
 }
 
 /// Rejects a restore from an older checkpoint if rows committed to Kafka since then would be written again. Must run
-/// before new checkpoints replace the newer ones, which need not be readable. The sink reports the same error in cases
-/// that only Kafka can detect.
+/// before this run's checkpoints replace those after `restored`, which need not be readable. The Kafka sink reports the
+/// same error in cases that only the broker can detect.
 pub fn check_rewind(plan: &Plan, restored: Epoch, newest: Epoch) -> Result<(), String> {
     if restored >= newest {
         return Ok(());
@@ -66,8 +68,9 @@ pub fn check_rewind(plan: &Plan, restored: Epoch, newest: Epoch) -> Result<(), S
     });
     topic.map_or(Ok(()), |topic| {
         Err(format!(
-            "the checkpoint of epoch {restored} is older than the job's newest, {newest}: what came between may be in topic \
-             `{topic}` already and would be written again; start from the newest, or set 'sink.allow-output-rewind' to 'true'"
+            "the checkpoint of epoch {restored} is older than the job's newest, {newest}: the rows written \
+             between the two may be in topic `{topic}` already and would be written again; start from the \
+             newest, or set 'sink.allow-output-rewind' to 'true'"
         ))
     })
 }

@@ -13,6 +13,7 @@ use ef_proto::plan::Plan;
 use ef_store::{RetryBudget, StoreOptions, StoreRoot};
 use std::sync::Arc;
 
+/// The starting point of a run: the job's checkpoint store, and the checkpoint to restore, if any.
 pub struct Start {
     pub manifests: Arc<ManifestStore>,
     pub restore: Option<Manifest>,
@@ -23,8 +24,8 @@ pub struct Start {
 }
 
 impl Start {
-    /// Takes over the job and finds the checkpoint to restore. Rejects state that fits neither the plan nor the plans
-    /// of earlier editions for the same SQL.
+    /// Takes over the job in the state directory and finds the checkpoint to restore. Rejects state that fits neither
+    /// the plan nor the plans that earlier planner editions make of the same SQL.
     pub async fn find(
         directories: &Directories,
         plan: &mut Plan,
@@ -41,7 +42,7 @@ impl Start {
         state.is_temporary = directories.is_temporary;
         let id = directories::job_id(&state, &directories.state, &plan.name).await.map_err(Error::invalid)?;
         let manifests = ManifestStore::open(&state, id.clone())?;
-        // Claim a new incarnation before reading any manifest: see `ManifestStore::put`.
+        // Claim a new incarnation (the job's fencing number) before reading any checkpoint manifest: see `ManifestStore::put`.
         let incarnation = manifests.next_incarnation(nonce).await?;
         let mut restore = match resume {
             Resume::Last => manifests.latest().await?,
@@ -58,25 +59,26 @@ impl Start {
             && job::date_back(plan, manifest)
         {
             tell(
-                "the state is of an earlier version of EdgeFlow: the job resumes as that version planned it, \
-                 and gives the results that it gave; see \"State of earlier versions\" in docs/state.md",
+                "the state is from an earlier version of EdgeFlow: the job resumes as that version planned \
+                 it, and gives the results that it gave; see \"State of earlier versions\" in docs/state.md",
             );
-            // `version` describes the newest edition's operators, so it no longer applies.
+            // The job runs with an earlier planner edition's plan, so drop `version`, which describes the newest
+            // edition's operators.
             version = None;
         }
         if let Some(version) = version {
             version.take_over(&state, plan, restore.as_mut()).await?;
         }
         manifests.check_or_create_job(plan, restore.as_ref(), now_ms).await?;
-        // New epochs must also follow the restored checkpoint, which may be another job's: permission to commit one
-        // epoch covers all earlier epochs.
+        // New epochs must also be higher than that of the restored checkpoint, which may be another job's: a sink that
+        // may commit one epoch also commits all earlier epochs.
         let highest = manifests.highest_epoch().await?;
         let last_epoch = highest.max(restore.as_ref().map(|manifest| manifest.epoch)).unwrap_or_default();
         Ok(Start { manifests: Arc::new(manifests), restore, incarnation, completed, last_epoch })
     }
 
-    /// Whether the restored checkpoint is terminal and marked as finished. Without the mark its output may not be
-    /// published yet, so the job starts once more from it.
+    /// Whether the restored checkpoint is the job's last and is marked as finished. Without that mark the checkpoint's
+    /// output may not be published yet, so the job starts from it once more.
     pub async fn has_finished(&self) -> Result<bool, Error> {
         match &self.restore {
             Some(Manifest { terminal: true, epoch, .. }) => self.manifests.is_finished(*epoch).await,

@@ -15,16 +15,18 @@ use prost::Message;
 
 const DIRECTORY: &str = "versions";
 
+/// One version of a standalone binary's job, which may take over the state of an older version.
 pub struct Version {
     /// The planner's result, without the values of variables, which may be passwords.
     pub planned: PlannedJob,
-    /// Allows dropping state for which this version has no operator.
+    /// Allows dropping state for which this version of the job has no operator.
     pub lets_state_go: bool,
 }
 
 impl Version {
-    /// Makes `plan` inherit the state of `restore`, or fails. Afterwards the directory stores this version, and the
-    /// version whose state is needed until the first checkpoint.
+    /// Makes `plan` inherit the state of the checkpoint `restore`, or fails. Afterwards the state directory keeps the
+    /// plans of only this job version and the version that wrote `restore`, which is needed until the first new
+    /// checkpoint.
     pub(super) async fn take_over(
         &self,
         state: &StoreRoot,
@@ -70,7 +72,7 @@ fn fits(manifest: &Manifest, plan: &Plan) -> bool {
     savepoint::check(manifest, plan, false).is_ok()
 }
 
-/// Finds the stored version that has operators for all state in the checkpoint.
+/// Finds the job version, among those stored in the state directory, whose plan has operators for all state in the checkpoint.
 async fn writer_of(
     manifest: &Manifest,
     state: &StoreRoot,
@@ -81,7 +83,8 @@ async fn writer_of(
         match wire.and_then(PlannedJob::from_wire) {
             Ok(planned) if fits(manifest, &planned.plan) => return Ok(Some((name.clone(), planned))),
             Ok(_) => {}
-            // Without this version the state of changed operators cannot be mapped, and the start fails with that error.
+            // Only warn. If this unreadable job version wrote the checkpoint, the state of changed operators cannot be
+            // mapped, and the start fails later with that error.
             Err(error) => tell(format_args!("`{}` is skipped: {}", state.show(name), error.message)),
         }
     }

@@ -14,6 +14,7 @@ use std::time::Duration;
 const LOG_LINES_SHOWN: usize = 10;
 const LOG_BYTES_READ: u64 = 16 << 10;
 
+/// A coordinator or worker process of a local cluster.
 pub(super) struct ClusterProcess {
     pub(super) name: String,
     child: Child,
@@ -21,7 +22,7 @@ pub(super) struct ClusterProcess {
     log: PathBuf,
     /// The file that receives standard output: the ready line and the rows of `print` tables.
     out: PathBuf,
-    /// Lengths of `out` and `log` before this process started.
+    /// Lengths in bytes of the files `out` and `log` before this process started.
     out_before: u64,
     log_before: u64,
     reported: bool,
@@ -124,7 +125,7 @@ impl Drop for ClusterProcess {
     }
 }
 
-/// Runs in the child between fork and exec.
+/// Makes the kernel kill the child process when its parent dies. Runs in the child between fork and exec.
 fn die_with(parent: u32) -> std::io::Result<()> {
     // SAFETY: system calls that touch no memory.
     let (set, parent_now) = unsafe { (libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL), libc::getppid()) };

@@ -80,7 +80,7 @@ async fn a_directory_that_was_given_is_kept_and_used_by_one_cluster_at_a_time() 
     assert!(error.contains("another cluster"), "{error}");
     cluster.stop().await;
     assert!(directory.path().join("state").is_dir() && directory.path().join("logs/worker-1.log").is_file());
-    // The first cluster's ready line must not count for the second cluster.
+    // The first cluster's `ready` line stays in the output file, and must not be taken for that of the second cluster.
     Cluster::start(with_directory()).await.expect("it starts again").stop().await;
 }
 

@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tracing_subscriber::filter::LevelFilter;
 
-/// `given` holds the variables from the command line.
+/// Runs the standalone binary as a device of a fleet. `given` holds the variables from the command line.
 pub fn run(args: StandaloneArgs, job: Job, mut given: Values) -> Result<(), Exit> {
     let directory = args.run.state_dir.clone().unwrap_or_default();
     check(&args, &directory).map_err(Exit::Usage)?;
@@ -39,7 +39,7 @@ pub fn run(args: StandaloneArgs, job: Job, mut given: Values) -> Result<(), Exit
     service::run(&mut tokio::runtime::Builder::new_current_thread(), device)
 }
 
-/// Escapes quotes, because the parent's planner inserts these values into string literals.
+/// Escapes quotes in variable values, because the parent coordinator's planner inserts the values into SQL string literals.
 fn in_literals(values: Values) -> Values {
     values.into_iter().map(|(name, value)| (name, value.replace('\'', "''"))).collect()
 }
@@ -93,7 +93,7 @@ async fn serve(
         labels: parent.labels.clone(),
         ..LeaderConfig::new(state_place(&directory.join("state"))?)
     };
-    // The worker's bridges and the coordinator exchange rows in process, without a port.
+    // Rows for the parent pass from the worker's bridge connectors to the local coordinator in process, without a network port.
     let (relay, within) = inside();
     let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));
     let mut device =

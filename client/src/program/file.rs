@@ -9,16 +9,18 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-/// The last bytes of the file. Runtime and job always have the same version, so only one format needs to be read.
+/// The last bytes of a standalone binary. Its runtime and its appended job always have the same EdgeFlow version, so
+/// only one format needs to be read.
 const MAGIC: [u8; 8] = *b"EFJOB\0\0\x01";
 const TRAILER: usize = 24;
 
+/// The job that `efctl build` appends to a runtime to make a standalone binary.
 #[derive(Clone, PartialEq, Message)]
 pub struct Job {
     /// The job's name, SQL and model metadata, and the values of the variables that are fixed in the plan.
     #[prost(message, required, tag = 1)]
     pub text: SubmitRequest,
-    /// The plan of the newest planner edition, then those of earlier editions that may differ.
+    /// The plan of the newest planner edition, then the plans of earlier planner editions that may differ from it.
     #[prost(message, repeated, tag = 2)]
     pub plans: Vec<Planned>,
     /// Variables that get their values when the binary starts.
@@ -31,6 +33,7 @@ pub struct Job {
     pub models: Vec<ModelFile>,
 }
 
+/// A SQL variable that gets its value when the standalone binary starts.
 #[derive(Clone, PartialEq, Message)]
 pub struct Variable {
     #[prost(string, tag = 1)]
@@ -39,6 +42,7 @@ pub struct Variable {
     pub default: Option<String>,
 }
 
+/// The digest of a model file, and its byte range within the standalone binary.
 #[derive(Clone, PartialEq, Message)]
 pub struct ModelFile {
     #[prost(string, tag = 1)]
@@ -62,10 +66,10 @@ pub fn join(runtime: Vec<u8>, mut job: Job, models: Vec<(String, Vec<u8>)>) -> V
     bytes
 }
 
-/// Reads the job from this process's executable and registers its models with the worker. The worker reads them through
-/// the open file, even after a new version has replaced it.
+/// Reads the job appended to this process's executable and registers its models with the worker. The worker reads the
+/// models through the open file handle, so replacing the executable on disk does not affect it.
 pub(super) fn own() -> Result<Option<Job>, String> {
-    // `/proc` may not be mounted yet while the machine boots.
+    // Fall back to opening the executable by `argv[0]`, because `/proc` may not be mounted yet while the machine boots.
     let by_name = |_| File::open(std::env::args_os().next().unwrap_or_default());
     let Ok(file) = File::open("/proc/self/exe").or_else(by_name) else { return Ok(None) };
     let Some(job) = read(&file)? else { return Ok(None) };

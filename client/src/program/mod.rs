@@ -99,7 +99,7 @@ fn start(job: Job) -> Result<(), Exit> {
         if !Feature::Site.is_built() {
             return Err(Exit::Usage(Feature::Site.missing().message));
         }
-        // Reject invalid values now rather than when the parent sends the job.
+        // Reject invalid variable values now rather than when the parent coordinator sends the job.
         bind(newest)?;
         return device::run(args, job, given);
     }

@@ -9,7 +9,7 @@ const MARK: &str = "\0EdgeFlow runtime: ";
 const LINE_BYTES_MAX: usize = 320;
 static LINE: [u8; LINE_BYTES_MAX] = line();
 
-/// Features that link additional libraries.
+/// Lists the cargo features that link additional libraries into the runtime.
 macro_rules! libraries {
     ($($feature:literal)+) => { [$(($feature, cfg!(feature = $feature))),+] };
 }
@@ -28,7 +28,8 @@ pub const FEATURES: [(&str, bool); Feature::ALL.len() + LIBRARIES.len()] = {
     all
 };
 
-/// Builds the metadata line: `MARK`, then words that each end with a space, padded with zeros.
+/// Builds the metadata line embedded in the executable: `MARK`, then the version, architecture and features, each
+/// followed by a space, then zeros as padding.
 const fn line() -> [u8; LINE_BYTES_MAX] {
     const fn add<'a>(rest: &'a mut [u8], word: &str) -> &'a mut [u8] {
         let (place, rest) = rest.split_at_mut(word.len());
@@ -47,6 +48,7 @@ const fn line() -> [u8; LINE_BYTES_MAX] {
     line
 }
 
+/// The EdgeFlow version, CPU architecture and cargo features of a runtime executable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Runtime {
     pub version: String,
@@ -58,7 +60,8 @@ pub struct Runtime {
 impl Runtime {
     /// The runtime of this process.
     pub fn own() -> Runtime {
-        // `black_box` ensures that the line is in the executable exactly once and in one piece.
+        // `black_box` ensures that the metadata line is in the executable exactly once and in one piece, so that `efctl
+        // build` finds it.
         Runtime::parse(&black_box(&LINE)[MARK.len()..]).expect("the line is well-formed")
     }
 

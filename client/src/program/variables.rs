@@ -11,6 +11,7 @@ use ef_proto::secret::TemplateReference;
 use ef_worker::connector::{parse_lookup, parse_sink, parse_source};
 use std::collections::BTreeMap;
 
+/// The values of SQL variables, by variable name.
 pub type Values = BTreeMap<String, String>;
 
 const OPEN: &str = "${site:variable.";
@@ -29,12 +30,13 @@ pub(super) fn defaults(job: &Job) -> Values {
     job.variables.iter().filter_map(|variable| Some((variable.name.clone(), variable.default.clone()?))).collect()
 }
 
-/// The default values, overridden by those from the command line.
+/// The variables' default values, overridden by those from the command line.
 pub(super) fn values(job: &Job, given: &Values) -> Result<Values, String> {
     let mut values = defaults(job);
     for (name, value) in given {
         match job.text.vars.get(name) {
-            // A script may pass the same flags to `efctl build` and to the binary.
+            // Accept `-D` for a variable fixed at build time if the value is the same: a script may pass the same flags
+            // to `efctl build` and to the binary.
             Some(fixed) if fixed == value => {}
             Some(fixed) => {
                 return Err(format!(

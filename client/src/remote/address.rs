@@ -9,6 +9,7 @@ use tonic::transport::Uri;
 
 const PORT_DEFAULT: u16 = 7070;
 
+/// A coordinator's network address, or the path of its local data directory or Unix socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CoordinatorAddress {
     Network { tls: bool, host: String, port: u16 },
@@ -71,8 +72,9 @@ impl CoordinatorAddress {
             Some("http") if plain => false,
             Some("http") => {
                 return Err(Error::invalid(format!(
-                    "`{text}` is on another machine, and without encryption all could be read and changed on the way; \
-                     https://{host}:{port} would be accepted, and --insecure connects nevertheless"
+                    "`{text}` is on another machine, and without encryption the traffic could be read and \
+                     changed in transit; https://{host}:{port} would be accepted, and --insecure connects \
+                     nevertheless"
                 )));
             }
             scheme => return Err(wrong(&format_args!("the scheme `{}` is not known", scheme.unwrap_or_default()))),
@@ -80,7 +82,7 @@ impl CoordinatorAddress {
         Ok(CoordinatorAddress::Network { tls, host, port })
     }
 
-    /// Whether a token is needed and sent.
+    /// Whether connections to this address use TLS. Only then is a login token needed and sent.
     pub(super) fn is_encrypted(&self) -> bool {
         matches!(self, CoordinatorAddress::Network { tls: true, .. })
     }
@@ -110,7 +112,8 @@ impl fmt::Display for CoordinatorAddress {
     }
 }
 
-/// Names are not resolved: only `localhost` is certain to stay on this machine.
+/// Whether the host is a loopback address or `localhost`. Other host names are not resolved, because they could point
+/// to another machine.
 fn is_loopback(host: &str) -> bool {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     bare.eq_ignore_ascii_case("localhost") || bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())

@@ -35,9 +35,9 @@ pub struct World {
     /// The checkpoint that the next trigger creates.
     pub next_checkpoint: Option<Checkpoint>,
     pub savepoints: Vec<Savepoint>,
-    /// Like `states`, for the replacement in progress: its state and reason.
+    /// Upcoming states of the job replacement in progress, each with its reason; consumed one per call, like `states`.
     pub replacement_states: VecDeque<(&'static str, &'static str)>,
-    /// Like `states`, for savepoints.
+    /// Upcoming savepoint states; consumed one per call, like `states`.
     pub savepoint_states: VecDeque<&'static str>,
     pub events: Vec<JobEvent>,
     pub logs: Vec<LogLine>,
@@ -45,7 +45,7 @@ pub struct World {
     pub rescaled: Vec<Rescaled>,
     /// The message about rows lost at sites when a job is cancelled.
     pub lost: String,
-    /// Each entry makes one stream fail after that many items.
+    /// Injected stream failures: each entry makes one response stream fail after that many items.
     pub cuts: VecDeque<usize>,
     /// Errors to return from the next calls.
     pub failures: VecDeque<Status>,
@@ -155,7 +155,7 @@ pub struct Fake {
 
 struct Shared {
     world: Mutex<World>,
-    /// A change counter that wakes up following streams.
+    /// Counts changes to the fake's state, to wake up streams that wait for new events or log lines.
     changed: watch::Sender<u64>,
 }
 
@@ -374,7 +374,7 @@ impl Control for Service {
             && let Some(last) = &mut job.replacement
         {
             (last.state, last.reason) = (state.into(), reason.into());
-            // The job runs the new revision once it is deployed, unless it rolls back.
+            // The job's revision is the new one once that is deployed; while waiting and after a rollback it is the previous one.
             job.revision = last.revision - u32::from(["WAITING", "GIVEN_UP"].contains(&state));
         }
         if let (Some(next), Some(job)) = (next, &mut description.job) {

@@ -4,6 +4,7 @@
 use ef_proto::error::{Error, ErrorCode, ErrorKind, ErrorSubject};
 use tonic::{ConnectError, Status};
 
+/// How a call to a coordinator failed, which decides whether it may be retried.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum CallFailure {
     /// The coordinator rejected the call; any other coordinator would too.
@@ -18,7 +19,7 @@ pub(super) enum CallFailure {
 }
 
 pub(super) fn fault(status: &Status) -> CallFailure {
-    // Only a status created on the client side has a source error.
+    // A gRPC status with a source error was created on the client side (a transport failure), not sent by the coordinator.
     if let Some(source) = std::error::Error::source(status) {
         let mut chain = vec![];
         let mut unreached = false;
@@ -26,7 +27,7 @@ pub(super) fn fault(status: &Status) -> CallFailure {
         while let Some(error) = next {
             unreached |= error.is::<ConnectError>();
             let text = error.to_string();
-            // Most errors repeat the message of their source.
+            // Skip redundant entries of the error chain: most errors already repeat the message of their source.
             if text != "transport error" && !chain.iter().any(|outer: &String| outer.contains(&text)) {
                 chain.push(text);
             }

@@ -25,7 +25,7 @@ pub trait Item: Sized + Send + 'static {
     /// A hash that identifies the item when it is replayed.
     fn identity(&self) -> u64;
 
-    /// Advances the request past this item, if the coordinator supports starting there.
+    /// Changes the request so that a reopened stream starts after this item, if the coordinator supports that.
     fn skip(&self, _request: &mut Self::Request) {}
 }
 
@@ -68,7 +68,8 @@ pub struct Follow<T: Item> {
     request: T::Request,
     stream: Option<Streaming<T>>,
     seen: ReplayFilter,
-    /// Whether the stream was ever open. Only then is a failure to open it retried for long.
+    /// Whether the stream was ever open. If so, reopening is retried while the coordinator is unreachable; a first open
+    /// fails quickly.
     opened: bool,
 }
 

@@ -8,9 +8,11 @@ use ef_proto::wire::generated::control::*;
 use ef_registry::{ModelRegistry, PART_BYTES, sha256};
 use std::sync::Arc;
 
+/// A model registry, reached through a coordinator or opened directly.
 pub enum Models {
     Cluster(Client),
-    /// A registry opened by this process. `by` and `now_ms` are recorded in the history.
+    /// A model registry opened directly by this process. The author `by` and the time `now_ms` are recorded in the
+    /// model's history.
     Own {
         registry: ModelRegistry,
         by: String,
@@ -63,9 +65,10 @@ impl Models {
         }
         match sha256(&file) == version.sha256 {
             true => Ok(file),
-            false => {
-                Err(Error::corrupt(format!("version {} of `{}` has arrived damaged", version.number, version.model)))
-            }
+            false => Err(Error::corrupt(format!(
+                "version {} of model `{}` has arrived damaged",
+                version.number, version.model
+            ))),
         }
     }
 
@@ -83,7 +86,7 @@ impl Models {
         }
     }
 
-    /// `version`: a number or an alias.
+    /// Looks up a version of a model. `version` is a number or an alias.
     pub async fn version(&self, model: &str, version: &str) -> Result<ModelVersion, Error> {
         match self {
             Models::Cluster(client) => {

@@ -30,6 +30,7 @@ pub struct Options {
     pub roots: Option<String>,
 }
 
+/// A gRPC channel to a coordinator that adds the login token to each call.
 pub type Connection = InterceptedService<Channel, Login>;
 
 /// Adds the token to each call.
@@ -45,6 +46,7 @@ impl Interceptor for Login {
     }
 }
 
+/// The client's connection to one of the cluster's coordinators.
 pub(super) struct CoordinatorPeer {
     pub url: String,
     pub connection: Connection,
@@ -55,14 +57,14 @@ pub(super) struct CoordinatorPeer {
 /// How the server certificate of an encrypted connection is verified.
 #[derive(Clone)]
 pub(super) enum ServerVerification {
-    /// Against the root certificate that the token names.
+    /// Verified against the root certificate that the login token pins.
     Root(RootPin),
-    /// By host name. `token` is whether the client has a token.
+    /// Verified by host name. `token` is whether the client has a login token.
     Host { token: bool },
 }
 
 impl ServerVerification {
-    /// The root certificate that has replaced the one that the token names.
+    /// The cluster's new root certificate, if it has replaced the one that the login token pins.
     pub(super) fn newer_root(&self) -> Option<Fingerprint> {
         match self {
             ServerVerification::Root(pin) => Some(pin.newest()).filter(|newest| *newest != pin.root),
@@ -144,13 +146,10 @@ impl CoordinatorPeer {
                         format!("{either}; log in with efctl login {} and a new token", self.url)
                     }
                     ServerVerification::Host { token: true } => {
-                        "its certificate leads to no root that is trusted; --ca FILE names one".into()
+                        "its certificate is not signed by a trusted root; --ca FILE names one".into()
                     }
                     ServerVerification::Host { token: false } => {
-                        format!(
-                            "its certificate leads to no root that is trusted; log in with efctl login {}",
-                            self.url
-                        )
+                        format!("its certificate is not signed by a trusted root; log in with efctl login {}", self.url)
                     }
                 })
             }

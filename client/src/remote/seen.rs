@@ -3,14 +3,15 @@
 
 use std::collections::{HashMap, VecDeque};
 
-/// More items than a coordinator retains per job; takes half a megabyte.
+/// Maximum number of remembered item ids (half a megabyte). This exceeds the number of items that a coordinator retains per job.
 const REMEMBERED_MAX: usize = 1 << 16;
 
+/// Drops the items that a coordinator sends again after a stream is reopened.
 #[derive(Debug, Default)]
 pub(super) struct ReplayFilter {
     /// Ids of the items returned so far, oldest first.
     handed_out: VecDeque<u64>,
-    /// How many times each id may still be replayed in this stream.
+    /// For each item id, how many more times the reopened stream may replay it as a duplicate.
     expected: HashMap<u64, u32>,
 }
 
@@ -54,7 +55,8 @@ mod tests {
         // Two equal items in one stream are both new.
         assert_eq!(handed_out(&mut seen, &[1, 2, 2, 3]), [1, 2, 2, 3]);
         seen.restart();
-        // The coordinator has dropped the oldest item; a third 2 is new.
+        // The replay lacks item 1, which the coordinator has dropped. Item 2 was seen twice before, so its third
+        // occurrence is new.
         assert_eq!(handed_out(&mut seen, &[2, 2, 3, 2, 4]), [2, 4]);
         seen.restart();
         assert_eq!(handed_out(&mut seen, &[2, 2, 3, 2, 4]), Vec::<u64>::new());

@@ -142,7 +142,7 @@ async fn waiting_survives_temporarily_unreachable_coordinator() {
         .await
         .expect("the error passes");
     assert!(matches!(found, Waited::Done(_)));
-    // A coordinator that never answered is not waited for.
+    // A wait fails at once if the coordinator has never answered, instead of retrying.
     fake.change(|world| world.failures.push_back(away));
     let error = client.wait_for("pumps", &["RUNNING"], None).await.expect_err("the first look fails");
     assert_eq!(error.code, ErrorCode::Unavailable);
@@ -228,7 +228,7 @@ async fn events_of_an_unknown_job_or_an_absent_coordinator_are_an_error_at_once(
 async fn log_lines_come_once_though_they_have_no_numbers() {
     let fake = Fake::start(|world| {
         pumps(world);
-        // The same line twice in one millisecond is two lines.
+        // Two identical log lines in the same millisecond must both be returned, not deduplicated.
         for (at, worker) in [(1, "w1"), (1, "w1"), (1, "w2"), (2, "w1")] {
             world.log(at, worker, "late row");
         }

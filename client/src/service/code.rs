@@ -4,7 +4,8 @@
 use std::ffi::{c_int, c_void};
 use std::time::Duration;
 
-/// Delays before the pages are released. A small job has started after the first, a service and its jobs after the second.
+/// The two delays after which the binary's code pages are released: a small job has finished starting after the first,
+/// a service and its jobs after the second.
 const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
 
 /// Releases the pages of code and constants that startup has touched. Pages that are still needed are reloaded from the
@@ -27,13 +28,13 @@ fn release() {
 
 /// The loader calls this for the executable and for each shared library.
 unsafe extern "C" fn release_file(file: *mut libc::dl_phdr_info, _: usize, _: *mut c_void) -> c_int {
-    // SAFETY: the description and its headers are valid during the call.
+    // SAFETY: the loader keeps `file` and its ELF segment headers valid during the callback.
     let (file, headers) = unsafe { (&*file, std::slice::from_raw_parts((*file).dlpi_phdr, (*file).dlpi_phnum.into())) };
-    // SAFETY: it reads a constant.
+    // SAFETY: `sysconf` only reads a constant.
     let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
     for segment in headers.iter().filter(|header| header.p_type == libc::PT_LOAD && header.p_flags & libc::PF_W == 0) {
         let first = file.dlpi_addr as usize + segment.p_vaddr as usize;
-        // Whole pages only: the first and the last may hold a writable segment too.
+        // Round inwards to whole pages: the first and the last page may be shared with a writable ELF segment.
         let (start, end) = (first.next_multiple_of(page), (first + segment.p_memsz as usize) / page * page);
         if start < end {
             // SAFETY: nothing writes to these pages, so the kernel reads the same bytes from the file again.

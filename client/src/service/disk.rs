@@ -12,10 +12,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Free space needed at startup for a few small files. After that the service can free space that its own rows occupy.
+/// Free disk space needed at startup for a few small files. Once running, the service can free the space that its
+/// buffered rows occupy.
 const START_BYTES: u64 = 256 << 10;
-/// A file whose space is released when the disk is full. Its size is 1/`RESERVE_PART` of the disk, within the bounds
-/// below. A quarter is for the running service, the rest for its next start.
+/// The name of a ballast file whose space is released when the disk is full. Its size is 1/`RESERVE_PART` of the disk,
+/// between `RESERVE_MIN` and `RESERVE_MAX`. A quarter is for the running service, the rest for its next start.
 const RESERVE: &str = "reserve";
 const RESERVE_PART: u64 = 32;
 const RESERVE_MIN: u64 = 1 << 20;
@@ -26,22 +27,23 @@ const LIMIT_MIN: u64 = 32 << 20;
 
 /// Interval between checks of the free space.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of checks between measurements of the directory size (`MEASURE`) and between updates of the write rate (`NOTE`).
+/// Number of free-space checks between measurements of the data directory's size (`MEASURE`) and between updates of the
+/// write rate (`NOTE`).
 const MEASURE: u32 = 10;
 const NOTE: u32 = 60;
 /// The write rate is averaged over this many hours, and is valid after the first minute.
 const RATE_HOURS: f64 = 24.0;
 const RATE_HOURS_MIN: f64 = 1.0 / 60.0;
-/// A warning is logged if the free space lasts less than this.
+/// One day. A warning is logged if the disk would fill up sooner than this.
 const DAY_MS: u64 = 86_400_000;
 
-/// How fast rows for the cloud are written.
+/// The average rate at which rows bound for the cloud are buffered on the local disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct UplinkWriteRate {
     bytes_per_hour: f64,
     /// The number of hours that the average covers.
     hours: f64,
-    /// Time until the first table's log reaches its own size limit.
+    /// Time until the first table's buffer of unsent rows reaches its `'offline.max-size'`.
     #[serde(default)]
     log_lasts_ms: Option<u64>,
 }
@@ -81,17 +83,19 @@ impl UplinkWriteRate {
     }
 }
 
+/// Monitors the disk that holds a service's data directory.
 pub struct Disk {
     data_dir: PathBuf,
     pub room: DiskBudget,
     reserve_bytes: u64,
     rate: UplinkWriteRate,
-    /// Bytes already included in the rate.
+    /// The bytes written so far that the average write rate already includes.
     counted: u64,
 }
 
 impl Disk {
-    /// Deletes the reserve if there is no space to start. `limit` is the value of `--disk`.
+    /// Starts tracking the disk of `data_dir`. Deletes the reserve file if there is no space to start. `limit` is the
+    /// value of `--disk`.
     pub fn open(data_dir: &Path, limit: Option<&str>) -> Result<Disk, Error> {
         let unavailable = |e: io::Error| {
             let what = format!("cannot use the data directory `{}`: {e}", data_dir.display());
@@ -156,13 +160,13 @@ impl Disk {
             });
             match measured.await {
                 Ok(disk) => self = disk,
-                Err(error) => return tracing::error!("the disk is not watched any more: {error}"),
+                Err(error) => return tracing::error!("disk space monitoring has stopped: {error}"),
             }
         }
     }
 
-    /// Shrinks the reserve if the disk is full. Otherwise the replicated log would block, and with it the checkpoints
-    /// that free space.
+    /// Shrinks the reserve file if the disk is full. Otherwise the coordinator's replicated log could not be written,
+    /// which would block the checkpoints that free space.
     fn yield_reserve(&self) {
         if ef_store::writable(&self.data_dir).is_none_or(|free| free >= START_BYTES) {
             return;
@@ -170,7 +174,7 @@ impl Disk {
         let rest = self.reserve_bytes / 4 * 3;
         let reserve = File::options().write(true).open(self.data_dir.join(RESERVE));
         let is_whole = |file: &File| file.metadata().is_ok_and(|file| file.len() > rest);
-        // A missing or already shrunk reserve has nothing to release.
+        // A reserve file that is missing or already shrunk has no space to release.
         if reserve.is_ok_and(|file| is_whole(&file) && file.set_len(rest).is_ok()) {
             tracing::warn!("the disk of `{}` is full; part of its reserve is used", self.data_dir.display());
         }
@@ -199,7 +203,7 @@ impl Disk {
         self.rate.log_lasts_ms = self.room.take_log_lasts_ms().or(self.rate.log_lasts_ms);
         let (path, aside) = (self.data_dir.join("rate.json"), self.data_dir.join("rate.json.new"));
         let rate = serde_json::to_vec(&self.rate).expect("plain numbers");
-        // The rate is only an estimate, so write errors are ignored.
+        // Ignore errors when saving the write rate: it is only an estimate.
         let _ = std::fs::write(&aside, rate).and_then(|()| std::fs::rename(&aside, &path));
     }
 }

@@ -40,7 +40,7 @@ pub fn prepare_process() {
     code::release_after_start();
     match ef_store::raise_descriptors() {
         Ok(most) => tracing::info!("{most} files and connections may be open at a time"),
-        Err(error) => tracing::warn!(%error, "the limit of open files stays as it is"),
+        Err(error) => tracing::warn!(%error, "cannot raise the limit of open files"),
     }
 }
 
@@ -61,10 +61,11 @@ pub fn run(runtime: &mut Builder, service: impl Future<Output = Result<(), Error
 pub struct Budget<'a> {
     pub memory: Option<&'a str>,
     pub disk: Option<&'a str>,
-    /// None: four slots per core.
+    /// The worker's task slots. None: four per core.
     pub slots: Option<u32>,
 }
 
+/// A long-running process with one worker and a data directory: `efctl serve`, or a device of a fleet.
 pub struct Service {
     /// Random id of this run of the process.
     pub nonce: u64,
@@ -99,7 +100,8 @@ impl Service {
         Ok(Service { nonce: nonce(), clock, logs, home, disk: Some(disk), memory_bytes, slots, signals })
     }
 
-    /// Starts monitoring the disk. A site also logs how long the free space for its rows will last.
+    /// Starts monitoring the disk. A site with a parent coordinator also logs how long the free space will last for
+    /// buffered rows.
     pub fn watch_disk(&mut self, parent: Option<&UplinkConfig>) {
         let Some(disk) = self.disk.take() else { return };
         if parent.is_some() {

@@ -70,7 +70,8 @@ pub fn audit(lines: &[(u64, String)], wide: bool) -> Table {
             Value::String(text) => or_nothing(text),
             other => other.to_string(),
         };
-        // If one kind of decision covers several actions, the call names the requested action after a slash.
+        // If one kind of audit entry covers several actions, its `call` field has the form `call/action`. Show the
+        // action as `what`.
         let call = cell("call");
         let (call, what) =
             call.split_once('/').map_or((call.clone(), cell("what")), |(call, what)| (call.into(), what.into()));
@@ -112,7 +113,7 @@ pub fn rights(caller: &Caller) -> String {
         "viewer" => "may look at",
         "operator" => "may look at, run and change",
         "admin" => "may do everything with",
-        _ => "may see what is its own of",
+        _ => "may see only its own part of",
     };
     let jobs = match caller.jobs.is_empty() {
         true => "all jobs".into(),

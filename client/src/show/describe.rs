@@ -150,7 +150,7 @@ fn slowest_task(task: &SlowestTask) -> String {
     format!("{} ({}) in checkpoint {}: {parts}", task.name, task.index, task.epoch)
 }
 
-/// The job's current revision, and the state of the last replacement if that is not running.
+/// Formats the job's current revision, plus the state of the newest submitted revision if that one is not running.
 fn revision(job: &Job) -> String {
     match &job.replacement {
         Some(last) if last.state != "RUNNING" => {

@@ -50,7 +50,7 @@ fn backlog(site: &Site, jobs: &[SiteJob], now_ms: u64) -> [Cell; 5] {
     ]
 }
 
-/// Formats one job's backlog at the site that answered the request.
+/// Formats the rows of one job that this coordinator's site has buffered for its parent.
 pub(super) fn waiting(backlog: &Backlog, now_ms: u64) -> String {
     let dropped = match backlog.dropped_rows {
         0 => String::new(),
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn offline_site_is_full_when_its_log_or_disk_is() {
-        // At 1 MB/s the rest of the log lasts 80 s, of which 30 s have passed.
+        // At 1 MB/s the remaining 80 MB of the site's buffer last 80 s, of which 30 s have passed.
         assert_eq!(full(&away(20 * MB, 100 * MB, 0), 130_000), Some(50_000));
         assert_eq!(full(&away(20 * MB, 100 * MB, 40 * MB), 130_000), Some(10_000));
         assert_eq!(full(&away(20 * MB, 100 * MB, 40 * MB), 900_000), Some(0));
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(shown(log(0), "AWAY"), "? ? 120m -");
         let before = Backlog { rows: 10, bytes: 1000, since_ms: 99_000, ..log(0) };
         assert_eq!(shown(before, "AWAY"), "10 1000B 120m -", "a version that says nothing of the rate");
-        // The estimate is capped at the log's size limit.
+        // The estimated backlog is capped at the size limit of the site's buffer.
         let limited = Backlog { limit_bytes: 1_000_000, ..log(19_800) };
         assert_eq!(shown(limited, "AWAY"), "~10.0k ~1000.0kB 120m 0s");
         let mut site = away(0, 0, 0);

@@ -7,6 +7,7 @@ use std::fmt;
 
 const GAP: usize = 3;
 
+/// A column of a table printed by `efctl`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Column {
     pub name: &'static str,
@@ -31,11 +32,12 @@ pub fn fixed(name: &'static str, value: impl fmt::Display) -> Cell {
     (Column::new(name), value.to_string())
 }
 
-/// A cell of a volatile column.
+/// A cell of a volatile column, such as an age or a rate, whose changes do not make `--watch` reprint the row.
 pub fn moving(name: &'static str, value: impl fmt::Display) -> Cell {
     (Column::volatile(name), value.to_string())
 }
 
+/// A row of a table printed by `efctl`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     /// Stable identity of the resource that the row shows.
@@ -43,6 +45,7 @@ pub struct Row {
     pub cells: Vec<String>,
 }
 
+/// A text table in the style of kubectl.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     pub columns: Vec<Column>,

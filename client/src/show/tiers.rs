@@ -5,6 +5,7 @@ use ef_proto::wire::generated::control::{Worker, WorkerDescription};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
+/// The totals over the workers of one tier: a row of `efctl get tiers`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Tier {
     pub tier: String,

@@ -57,8 +57,8 @@ pub fn jobs(jobs: &[Job], now_ms: u64, wide: bool) -> Table {
     })
 }
 
-/// Why a job is in its state. For a restarting or failed job this is the root cause, which is more informative than the
-/// state's own reason. For a job that runs, waits for workers or has ended otherwise, that cause is outdated.
+/// Why a job is in its state. For a restarting or failed job this is the root cause of its last failure, which is more
+/// informative than the state's own reason. In all other states that root cause is outdated and is not shown.
 pub fn why(job: &Job) -> &str {
     let fails = matches!(job.state.as_str(), "DEPLOYING" | "RESTARTING" | "FAILED");
     if fails && !job.cause.is_empty() { &job.cause } else { &job.reason }

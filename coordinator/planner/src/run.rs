@@ -22,7 +22,7 @@ pub fn plan(
     plan_with_notices(sql, vars, options, models).map(|(plan, _)| plan)
 }
 
-/// Like [`plan`], with a notice for each part of the file that is ignored.
+/// Like [`plan`], and also returns a notice for each part of the SQL file that is ignored.
 pub fn plan_with_notices(
     sql: &str,
     vars: &BTreeMap<String, String>,

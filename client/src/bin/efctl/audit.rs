@@ -8,7 +8,7 @@ use ef_client::show::{access, human, yaml};
 use ef_proto::wire::generated::access::AuditLine;
 use serde_json::Value;
 
-/// Number of lines formatted as one table, because the audit log may be arbitrarily long.
+/// Number of audit log lines formatted as one table. The log may be arbitrarily long, so it is printed in chunks.
 const LINES: usize = 256;
 
 #[derive(clap::Args)]
@@ -36,7 +36,7 @@ pub async fn run(args: AuditArgs, session: &mut CliSession) -> Result<(), Exit> 
         if !found.is_empty() && fault.is_none() {
             fault = Some(format!("line {number}: {}", human::line(&found)));
         }
-        // A fault at the end of the log is reported without a line.
+        // An integrity error at the end of the audit log arrives with empty text, so there is no line to print.
         if text.is_empty() {
             continue;
         }

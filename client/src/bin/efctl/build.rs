@@ -61,7 +61,7 @@ pub fn run(args: BuildArgs) -> Result<(), Exit> {
     let SqlFile { sql, name } = args.job.read().map_err(Exit::Usage)?;
     let output = args.output.clone().unwrap_or_else(|| name.clone().into());
     if args.job.is_file(&output) {
-        return Err(Exit::Usage(format!("{} is the job's file; name another one with -o", output.display())));
+        return Err(Exit::Usage(format!("{} is the job's file; choose another output file with -o", output.display())));
     }
     let planned = variables::plan(&sql, &name, &args.job.vars(), args.job.parallelism).map_err(Exit::Usage)?;
     let variables::BuildPlans { editions, files, with_defaults, free, fixed } = planned;

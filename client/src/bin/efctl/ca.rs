@@ -82,7 +82,7 @@ async fn replace(
         return session.line(format_args!("{what}{}", dry(true)));
     }
     let mut authority = before;
-    // With --wait, a replacement that is already in progress is finished by the loop below.
+    // With --wait, a root certificate replacement that is already in progress is finished by the polling loop below.
     if begins || !wait.is_wanted() {
         authority = session.client.replace_root(ReplaceRootRequest { force }).await?;
     }
@@ -103,7 +103,7 @@ async fn replace(
             match client.replace_root(ReplaceRootRequest { force: false }).await {
                 Ok(authority) if authority.old_root.is_empty() => Ok(Break(authority)),
                 Ok(authority) => Ok(Continue(authority)),
-                // A member with an old certificate has reconnected in the meantime.
+                // A member with a certificate from the old root has reconnected since the last poll, so keep waiting.
                 Err(error) if error.code == ErrorCode::Conflict => Ok(Continue(authority)),
                 Err(error) => Err(error),
             }
@@ -113,7 +113,7 @@ async fn replace(
     }
     match (authority.old_root.as_str(), authority.waiting_for.len()) {
         ("", _) => session.line("the old root is dropped"),
-        (_, 0) => session.line("no member waits: `efctl ca replace` drops the old root"),
+        (_, 0) => session.line("all members have renewed: `efctl ca replace` drops the old root"),
         (_, count) => session.line(format_args!(
             "the old root stays until {count} members have renewed; `efctl ca status` shows them, `efctl ca replace` drops it then"
         )),

@@ -97,21 +97,21 @@ pub async fn run(args: ClusterArgs) -> Result<(), Exit> {
             if death.is_coordinator {
                 died = Some(death.report);
             } else {
-                tell(format_args!("{}\nthe cluster continues without it", death.report));
+                tell(format_args!("{}\nthe cluster continues without this worker", death.report));
             }
         }
         if died.is_some() {
             break died;
         }
     };
-    tell("ending all processes; once more to kill them");
+    tell("ending all processes; press Ctrl-C again to kill them");
     tokio::select! {
         () = cluster.stop() => {}
         // On a second signal, dropping the cluster kills the processes.
         () = asked.until_ended() => {}
     }
     match coordinator_died {
-        Some(report) => Err(Exit::Failed(format!("{report}\nwithout it there is no cluster"))),
+        Some(report) => Err(Exit::Failed(format!("{report}\nthe cluster cannot run without its coordinator"))),
         None => Ok(()),
     }
 }
@@ -123,7 +123,7 @@ fn binaries() -> Result<PathBuf, String> {
 }
 
 fn greeting(cluster: &Cluster, workers: u16, slots: u64) -> String {
-    // The printed command must reach this cluster, even if it is not at the default address.
+    // The printed `efctl submit` example needs `--coordinator` if this cluster is not at the default address.
     let option = if cluster.url == URL_DEFAULT { String::new() } else { format!(" --coordinator {}", cluster.url) };
     let mut text = format!("the cluster is ready: workers {workers}, slots {slots}\n");
     for (name, value) in [

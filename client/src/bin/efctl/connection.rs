@@ -44,12 +44,13 @@ impl CliEnvironment {
     }
 }
 
+/// The coordinator that a command connects to, and the credentials for it.
 pub struct CoordinatorTarget {
     pub urls: String,
     pub options: Options,
-    /// The context that supplied the coordinator's address.
+    /// The name of the saved login context that supplied the coordinator's address, if any.
     pub context: Option<String>,
-    /// The context whose token is used.
+    /// The contexts file and the name of the saved login context whose token is used.
     pub login: Option<(Store, String)>,
 }
 
@@ -63,8 +64,8 @@ impl ConnectionArgs {
         let urls = self.coordinator.clone().or(coordinator.filter(|_| self.context.is_none()));
         let context = match (&self.context, &urls) {
             (Some(name), _) => Some(read()?.find(name)?.clone()),
-            // A context may have a token for these URLs. An unreadable contexts file is an error only where a context
-            // is required.
+            // A saved login context may have a token for these URLs. The context is optional here, so an unreadable
+            // contexts file is not an error.
             (None, Some(urls)) => {
                 let shown = remote::urls(urls, self.insecure)?;
                 let contexts = read().map(|contexts| contexts.contexts).unwrap_or_default();

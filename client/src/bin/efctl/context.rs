@@ -35,7 +35,7 @@ enum ContextCommand {
     Delete { name: String },
 }
 
-/// Runs the subcommand and returns its output.
+/// Runs an `efctl context` subcommand and returns the text to print.
 pub fn run(args: ContextArgs, connection: &ConnectionArgs, store: &Store) -> Result<String, Error> {
     match args.what {
         ContextCommand::List { output } => {
@@ -64,7 +64,7 @@ pub fn run(args: ContextArgs, connection: &ConnectionArgs, store: &Store) -> Res
     }
 }
 
-/// Formats contexts. Only the id of a token is shown, never its secret.
+/// Formats saved login contexts. Only the id of a token is shown, never its secret.
 fn shown(found: &[&Context], contexts: &Contexts, output: ListFormat) -> String {
     let token = |context: &Context| context.token().ok().flatten().map(|token| token.id);
     let ca = |context: &Context| context.ca.as_ref().map(|path| path.display().to_string());

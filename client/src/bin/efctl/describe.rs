@@ -18,6 +18,7 @@ pub struct DescribeArgs {
     output: DescribeFormat,
 }
 
+/// The output format (`-o`) of commands that show one resource, such as `efctl describe`.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum DescribeFormat {
     Text,

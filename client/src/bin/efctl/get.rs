@@ -24,6 +24,7 @@ pub struct GetArgs {
     watch: bool,
 }
 
+/// The output format (`-o`) of commands that list resources, such as `efctl get`.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ListFormat {
     Table,
@@ -88,7 +89,7 @@ pub async fn run(args: GetArgs, session: &mut CliSession) -> Result<(), Exit> {
         ListFormat::Table | ListFormat::Wide => {
             let table = found.table(session.now_ms(), output == ListFormat::Wide);
             if table.rows.is_empty() {
-                // On stderr, as kubectl does it, so that a script sees no rows.
+                // Print this notice on stderr, like kubectl, so that a script does not mistake it for a table row.
                 session.tell(format_args!("no {} found", what.name()));
                 return Ok(());
             }
@@ -242,7 +243,8 @@ pub async fn site(client: &Client, name: &str) -> Result<Site, Error> {
     sites.into_iter().find(|site| site.name == name).ok_or_else(none)
 }
 
-/// Summarizes the workers by tier. Each worker is described separately, because the worker list does not include its jobs.
+/// Summarizes the workers by tier. Makes one describe call per worker, because the worker list does not include the
+/// workers' jobs.
 async fn fleet(client: &Client) -> Result<Vec<tiers::Tier>, Error> {
     let mut descriptions = vec![];
     for worker in client.list_workers(ListWorkersRequest {}).await?.workers {
@@ -286,7 +288,7 @@ impl ResourceList {
     }
 }
 
-/// A message as JSON.
+/// Converts an API message to JSON.
 pub fn value(message: &impl Serialize) -> Value {
     serde_json::to_value(message).expect("messages are made of text, numbers, lists and maps with text as keys")
 }

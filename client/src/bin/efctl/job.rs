@@ -16,6 +16,7 @@ pub struct JobArgs {
     pub parallelism: Option<u32>,
 }
 
+/// The contents of a job's SQL file, and the default job name derived from its path.
 pub struct SqlFile {
     pub sql: String,
     pub name: String,

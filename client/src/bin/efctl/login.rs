@@ -30,7 +30,7 @@ pub fn store() -> Result<Store, Exit> {
         .ok_or_else(|| Exit::Failed("cannot locate the saved contexts: neither HOME nor XDG_CONFIG_HOME is set".into()))
 }
 
-/// Ctrl-C is handled from the start; otherwise it could leave the terminal with echo turned off.
+/// Runs `efctl login`. Installs the Ctrl-C handler first; otherwise Ctrl-C at the token prompt could leave terminal echo off.
 pub async fn run(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit> {
     let mut interrupt =
         signal(SignalKind::interrupt()).map_err(|e| Exit::Failed(format!("cannot handle signals: {e}")))?;
@@ -91,7 +91,7 @@ async fn typed() -> Result<String, Exit> {
     line.map_err(|e| Exit::Failed(format!("cannot read the token from standard input: {e}")))
 }
 
-/// Saves the context if the coordinator authenticates the caller.
+/// Saves the login context, but only if the coordinator accepts its credentials.
 pub async fn keep(mut context: Context, store: &Store, session: &mut CliSession) -> Result<(), Exit> {
     let caller = session.client.who_am_i(WhoAmIRequest {}).await?;
     if let Some(root) = session.client.newer_root() {

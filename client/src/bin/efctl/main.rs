@@ -55,8 +55,8 @@ use ef_client::cli::exit::{self, Exit};
 use session::CliSession;
 use std::process::ExitCode;
 
-/// A batch is a few large buffers that live for a millisecond. glibc's allocator returns them to the kernel and
-/// requests them again, which costs a third of a job's CPU time.
+/// Uses mimalloc because a record batch is a few large buffers that live for a millisecond. glibc's allocator would
+/// return them to the kernel and request them again, which costs a third of a job's CPU time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -291,8 +291,8 @@ fn main() -> ExitCode {
     ended.err().unwrap_or(Exit::Done).report()
 }
 
-/// Runs an async command on the calling thread: the kernel kills the processes of a local cluster when the thread that
-/// started them ends.
+/// Runs an async command on the calling thread, not on a pool thread: the kernel kills the processes of a local cluster
+/// when the thread that started them ends.
 fn block_on(work: impl Future<Output = Result<(), Exit>>) -> Result<(), Exit> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Exit::Failed(format!("cannot start the runtime: {error}")))?.block_on(work)

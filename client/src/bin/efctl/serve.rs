@@ -77,7 +77,8 @@ async fn serve(args: ServeArgs, clock: Arc<ForwardOnlyClock>, logs: LogBufferLay
     let given = args.place.given(labels.clone(), args.tls.files(), args.insecure);
     let parent = given.settle(&args.data_dir, nonce).await?;
     service.watch_disk(parent.as_ref());
-    // With a parent, the tier, site and labels are those of the link to the parent. The worker shares them with the coordinator.
+    // If there is a parent coordinator, take the tier, site and labels from the uplink configuration. The worker and
+    // the local coordinator use the same values.
     let (tier, site, labels) = match &parent {
         Some(parent) => (parent.tier, parent.site.clone(), parent.labels.clone()),
         None => (args.place.tier.unwrap_or(Tier::Cloud), args.place.site.unwrap_or_default(), labels),
@@ -89,7 +90,7 @@ async fn serve(args: ServeArgs, clock: Arc<ForwardOnlyClock>, logs: LogBufferLay
         labels,
         ..LeaderConfig::new(state)
     };
-    // The worker's bridges and the coordinator exchange rows in process, without a port.
+    // Rows between tiers pass from the worker's bridge connectors to the coordinator in process, without a network port.
     let (sources, sources_within) = inside();
     let (relay, relay_within) = inside();
     let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));

@@ -15,11 +15,12 @@ use tokio::sync::Notify;
 /// Refresh interval of watched tables.
 const REFRESH: Duration = Duration::from_secs(1);
 
+/// The environment of a command that talks to a coordinator: client, output streams, clock and Ctrl-C handling.
 pub struct CliSession {
     pub client: Client,
-    /// The current context's name, printed by commands that change something.
+    /// The name of the saved login context in use. Commands that change the cluster print it.
     pub context: Option<String>,
-    /// The context whose token is used.
+    /// The contexts file and the name of the saved login context whose token is used.
     pub login: Option<(Store, String)>,
     /// Milliseconds since the epoch.
     pub now: fn() -> u64,
@@ -75,7 +76,8 @@ impl CliSession {
         let Some(root) = self.client.newer_root() else { return };
         let Some((store, name)) = &self.login else {
             return self.tell(format_args!(
-                "the cluster has a new root: put {root} between the first two dots of EFCTL_TOKEN, or make a new token"
+                "the cluster has a new root certificate: put {root} between the first two dots of \
+                 EFCTL_TOKEN, or create a new token"
             ));
         };
         let kept = store.change(|contexts| {
@@ -117,7 +119,7 @@ impl CliSession {
         person.read_line(&mut answer).is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
     }
 
-    /// Awaits `work`. On Ctrl-C, prints the given message instead, which explains what is still running and how to stop it.
+    /// Awaits `work`. On Ctrl-C, prints `pending_message` instead, which explains what is still running and how to stop it.
     pub async fn unless_interrupted<T, E>(
         &mut self,
         pending_message: impl Display,
@@ -137,6 +139,7 @@ impl CliSession {
     }
 }
 
+/// Where a command's Ctrl-C comes from: the real signal, or a test.
 #[derive(Clone)]
 pub enum InterruptSource {
     Keyboard,

@@ -62,7 +62,7 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
         allow_non_restored_state: args.allow_non_restored_state,
         dry_run: args.dry_run,
         models,
-        // Send the id, because the name may belong to another job by now.
+        // Identify the job to replace by its id, because its name may belong to another job by now.
         replace: replaced.map(|job| job.id).unwrap_or_default(),
         part: None,
     };
@@ -107,7 +107,8 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
 pub struct PreparedSubmission {
     pub sql: String,
     pub name: String,
-    /// Maps a path to a `plan.v1.Model`, a `planner::descriptor_key` to a descriptor, and a `planner::module_key` to a module.
+    /// The files sent with the job: a `plan.v1.Model` by model path, a protobuf descriptor by
+    /// `planner::descriptor_key`, and a WebAssembly module by `planner::module_key`.
     pub models: BTreeMap<String, Vec<u8>>,
     /// Notices that have already been printed.
     printed_notices: Vec<String>,
@@ -122,7 +123,8 @@ pub fn plan(mut sql: String, file: String, named: Option<String>, job: &JobArgs)
     files.notices.iter().for_each(ef_client::output::tell);
     let mut name = plan.name;
     if is_named && name != given {
-        // `--name` overrides the file. The last SET wins, and appending it does not change any line numbers.
+        // `--name` overrides a 'pipeline.name' in the SQL file: the last SET wins, and appending one keeps the line
+        // numbers of errors.
         sql.push_str(&format!("\n;\nSET 'pipeline.name' = '{}';\n", given.replace('\'', "''")));
         name = given;
     }
@@ -130,7 +132,7 @@ pub fn plan(mut sql: String, file: String, named: Option<String>, job: &JobArgs)
     Ok(PreparedSubmission { sql, name, models, printed_notices: files.notices })
 }
 
-/// Without a planner of its own `efctl` leaves all checks to the coordinator, and can submit no models.
+/// Variant for an `efctl` built without the planner: leaves all SQL checks to the coordinator, and cannot submit model files.
 #[cfg(not(feature = "small"))]
 fn plan(sql: String, file: String, named: Option<String>, _: &JobArgs) -> Result<PreparedSubmission, Exit> {
     Ok(PreparedSubmission { sql, name: named.unwrap_or(file), models: BTreeMap::new(), printed_notices: Vec::new() })
@@ -153,7 +155,7 @@ pub fn absolute_directory(place: &str) -> String {
     }
 }
 
-/// The state that the new revision drops or changes, here and at sites.
+/// The state that the job's new revision drops or changes, in this cluster and at its child sites.
 fn state_loss_of(response: &SubmitResponse) -> StateLoss {
     left(&[&response.mapping[..], &response.at_sites].concat())
 }

@@ -11,7 +11,7 @@ use ef_proto::placement::Tier;
 use ef_proto::wire::generated::access::*;
 use std::time::Duration;
 
-/// Default lifetime of a machine's token.
+/// Default lifetime of a join token for a worker or site.
 const MACHINE: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(clap::Args)]
@@ -137,7 +137,7 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
     let uses = uses.unwrap_or(u32::from(machine));
     let lifetime = expires.unwrap_or(if machine { MACHINE } else { Duration::ZERO });
     if dry_run {
-        // Listing tokens needs the same permission as creating them.
+        // A dry run checks permissions by listing the tokens, which needs the same permission as creating one.
         session.client.list_tokens(ListTokensRequest {}).await?;
         return session.line(format_args!("token of role {role_name} not created (dry run)"));
     }
@@ -164,16 +164,17 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
     let elsewhere = session.client.for_others();
     session.tell(match role {
         Role::Worker => format!(
-            "a machine joins the cluster with it, {uses}{until}:\n  ef-worker --join {shown} {}",
+            "a machine joins the cluster with this token, {uses}{until}:\n  ef-worker --join {shown} {}",
             elsewhere.as_deref().unwrap_or("HOST:PORT")
         ),
         Role::Site => format!(
-            "a site joins the cluster with it, {uses}{until}:\n  efctl serve --data-dir DIR --parent {} --join {shown} --site NAME",
+            "a site joins the cluster with this token, {uses}{until}:\n  efctl serve --data-dir DIR --parent \
+             {} --join {shown} --site NAME",
             elsewhere.as_deref().unwrap_or("HOST:PORT")
         ),
         _ => format!(
-            "it is shown only once, and may be used {uses}{until}; its owner enters it when running\n  efctl \
-             login {}",
+            "the token is shown only once, and may be used {uses}{until}; its owner enters it when \
+             running\n  efctl login {}",
             elsewhere.as_ref().map_or_else(|| "https://HOST:PORT".into(), |_| session.client.urls())
         ),
     });

@@ -56,7 +56,8 @@ pub async fn future_events(session: &CliSession, job: &str) -> Result<Follow<Job
     Ok(events)
 }
 
-/// Prints the job's events to stderr until the job has ended. `events` may have been opened by the job's name.
+/// Prints the job's events to stderr until the job has ended. `events` may have been opened with the job's name; it is
+/// continued with `job`.
 pub async fn job_end(
     session: &mut CliSession,
     job: &str,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
+/// The fake coordinator's access control state: tokens, members, certificate authority and audit log.
 #[derive(Default)]
 pub struct Known {
     /// The `authorization` header that callers must send. None: no header is required.
@@ -18,7 +19,7 @@ pub struct Known {
     pub tokens: Vec<Token>,
     pub members: Vec<Member>,
     pub authority: Authority,
-    /// If set, one member renews its certificate before each `describe_authority` call.
+    /// If set, one cluster member renews its certificate before each `describe_authority` call.
     pub renewing: bool,
     pub audit: Vec<AuditLine>,
 }

@@ -85,7 +85,7 @@ async fn owner_of_a_data_directory_calls_through_its_socket_however_long_its_pat
     let data = tempfile::tempdir().expect("a temporary directory");
     let long = data.path().join("a,b".repeat(60));
     std::fs::create_dir(&long).expect("writable");
-    // The listener has the same path length limit, so it binds its socket through a short path.
+    // Unix socket paths are limited in length for the listener too, so it binds its socket through a short path.
     let short = data.path().join("s");
     std::os::unix::fs::symlink(&long, &short).expect("writable");
     let fake = Fake::start_with(None, Some(short.join(SOCKET)), pumps);

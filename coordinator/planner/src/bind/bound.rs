@@ -13,7 +13,7 @@ pub struct BoundScript {
     pub inserts: Vec<BoundInsert>,
     /// The `SET` options in effect at the end of the file.
     pub config: BTreeMap<String, SessionSetting>,
-    /// A line for each hint that has no effect.
+    /// A notice for each SQL hint that has no effect.
     pub notices: Vec<String>,
 }
 
@@ -34,6 +34,7 @@ pub struct BoundInsert {
     pub span: SqlSpan,
 }
 
+/// Where a query's rows are written: the table of an INSERT, or standard output for a bare SELECT.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InsertTarget {
     /// A table of the catalog.

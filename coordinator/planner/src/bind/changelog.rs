@@ -23,7 +23,7 @@ pub fn plan(call: &TableCall, input: LogicalPlan) -> std::result::Result<Logical
             ArgumentValue::Descriptor(columns) => match columns.as_slice() {
                 [one] => column = one.clone(),
                 _ => {
-                    let message = format!("{} takes one column for the operation", call.function);
+                    let message = format!("{} takes one column for the operation (the row kind)", call.function);
                     return Err(PlannerError::new(message, arg.span).hint("accepted: op => DESCRIPTOR(op)"));
                 }
             },

@@ -141,7 +141,7 @@ impl TableSource for ViewSource {
     }
 }
 
-/// Flink's rules where DataFusion's differ.
+/// Plans operators and field access by Flink's rules where DataFusion's differ.
 #[derive(Debug)]
 struct FlinkExpressions;
 
@@ -422,7 +422,8 @@ enum TypeFamily {
     Bytes,
     Time,
     Nested,
-    /// NULLs, strings, which are cast to the other side's type, and types that DataFusion checks.
+    /// Comparable with any family: NULLs, strings (which are cast to the other operand's type), and types that
+    /// DataFusion checks itself.
     Any,
 }
 

@@ -277,7 +277,7 @@ fn named_values(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
     LogicalPlanBuilder::from(plan).project(named)?.build()
 }
 
-/// The rows of a stream can only be sorted by their time.
+/// Rejects an ORDER BY that a stream cannot support: its rows can only be sorted by their time attribute.
 fn check_order(plan: &LogicalPlan, places: &NameSpans) -> Result<(), PlannerError> {
     match plan {
         LogicalPlan::Projection(projection) => check_order(&projection.input, places),
@@ -312,7 +312,7 @@ fn describe(table: &mut CatalogTable, files: &dyn ModelInspector) -> Result<(), 
     let keys: Vec<String> = table.options.keys().filter(|key| key.ends_with(FILE)).cloned().collect();
     for key in keys {
         let prefix = key.strip_suffix(FILE).unwrap_or_default();
-        // If this option is missing, the format reports a better error later.
+        // If the message name option is missing, skip the table: the protobuf format reports a better error later.
         let Some(message) = table.options.get(&format!("{prefix}protobuf.message-class-name")) else { continue };
         let path = &table.options[&key];
         let descriptor = files.descriptor(path, message).map_err(|error| {
@@ -350,7 +350,7 @@ fn described(catalog: &SqlCatalog, name: &SpannedName) -> Result<String, Planner
     Err(name.unknown("table", catalog.tables.keys().chain(catalog.views.keys()).map(String::as_str)))
 }
 
-/// Whether to skip a declaration because the name exists.
+/// Whether to skip a `CREATE … IF NOT EXISTS` because the name exists. Without IF NOT EXISTS, an existing name is an error.
 fn taken(catalog: &SqlCatalog, name: &SpannedName, unless_exists: bool) -> Result<bool, PlannerError> {
     let what = if catalog.tables.contains_key(&name.text) {
         "table"

@@ -85,7 +85,8 @@ pub fn resample(call: &TableCall, input: LogicalPlan, zone: Option<String>) -> R
     }
     let (step_ms, max_age_ms) = (length(call, "STEP", 1)?.unwrap_or(1), length(call, "MAX_AGE", 0)?);
     if !linear.is_empty() && max_age_ms.is_none() {
-        let hint = "accepted: max_age => INTERVAL '5' MINUTE; a point waits so long for the row after it";
+        let hint =
+            "accepted: max_age => INTERVAL '5' MINUTE; this is how long an interpolated point waits for the next row";
         return Err(PlannerError::new("RESAMPLE: linear without max_age", call.span).hint(hint));
     }
     let usual_ms = step_ms.saturating_mul(SILENT_STEPS_MAX).max(max_age_ms.unwrap_or(0));

@@ -28,7 +28,7 @@ pub struct TableCalls {
     pub models: BTreeMap<String, Arc<CatalogModel>>,
     /// The tables that a lookup join may name.
     pub tables: BTreeMap<String, Arc<CatalogTable>>,
-    /// The catalog's time zone.
+    /// The session's time zone (`SET 'table.local-time-zone'`). None: UTC.
     pub zone: Option<String>,
 }
 
@@ -74,7 +74,7 @@ impl RelationPlanner for TableCalls {
             },
             STATE_TTL => match call.args.as_slice() {
                 [TableCallArgument { value: ArgumentValue::Number(ms), .. }] => Ok(ttl::node(input, *ms)),
-                _ => Err(PlannerError::new("a hint without its time", call.span)),
+                _ => Err(PlannerError::new("a STATE_TTL hint without a duration", call.span)),
             },
             EXCEPT_ALL | INTERSECT_ALL => {
                 let other = call.other.clone().map(|other| context.plan(other)).transpose()?;

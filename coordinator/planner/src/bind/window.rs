@@ -33,7 +33,7 @@ pub fn window(
         return Err(PlannerError::new(format!("{name} takes one time column"), at).hint("accepted: DESCRIPTOR(ts)"));
     };
     let time = time_attribute(&input, ident)?;
-    // Only offsets may be zero or negative.
+    // Window sizes, slides, steps and gaps must be positive; only offsets may be zero or negative.
     let intervals = parameters.iter().filter(|(_, kind)| matches!(kind, ParameterKind::Number(_)));
     let mandatory: Vec<&str> = intervals.map(|(name, _)| *name).collect();
     if let Some((_, at)) = lengths.iter().take(mandatory.len()).find(|(millis, _)| *millis <= 0) {

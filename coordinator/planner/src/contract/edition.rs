@@ -11,6 +11,8 @@
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 
+/// A version of the planner's translation rules. Old editions are kept, so that jobs get the operator ids under which
+/// their state was stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PlannerEdition {
     First,
@@ -31,30 +33,31 @@ pub enum PlannerEdition {
 }
 
 impl PlannerEdition {
-    /// All editions except the newest, from newer to older.
+    /// All planner editions except the newest, from newer to older.
     pub const EARLIER: [PlannerEdition; 1] = [PlannerEdition::First];
 }
 
 thread_local! {
-    /// The edition in which this thread is planning. Thread-local, because callbacks of the SQL parser and DataFusion
-    /// cannot take it as an argument.
+    /// The planner edition that this thread is planning in. Thread-local, because callbacks of the SQL parser and
+    /// DataFusion cannot take it as an argument.
     static PLANNED: Cell<PlannerEdition> = const { Cell::new(PlannerEdition::Second) };
     static IS_CORRECTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Sets the edition for subsequent planning on this thread.
+/// Sets the planner edition for subsequent planning on this thread.
 pub fn begin(edition: PlannerEdition) {
     PLANNED.set(edition);
     IS_CORRECTED.set(false);
 }
 
-/// Whether the corrections of `edition` apply. Call this only where it changes the plan, because it marks the SQL as affected.
+/// Whether the bug fixes of planner edition `edition` apply. Call this only where the answer changes the plan, because
+/// the call marks the SQL as planned differently by earlier editions.
 pub fn since(edition: PlannerEdition) -> bool {
     IS_CORRECTED.set(true);
     PLANNED.get() >= edition
 }
 
-/// Whether an earlier edition might plan the SQL differently, judging by the calls of [`since`] after [`begin`].
+/// Whether an earlier planner edition might plan the current SQL differently, judging by the calls of [`since`] after [`begin`].
 pub fn is_corrected() -> bool {
     IS_CORRECTED.get()
 }

@@ -1,4 +1,5 @@
-//! Access to the files of models, functions and descriptors, which only the submitting machine has.
+//! Access to the files that a job's SQL names (models, WebAssembly functions, protobuf descriptors), which only the
+//! submitting machine has.
 
 use ef_proto::plan::ModelSpec;
 use ef_proto::schema::Schema;
@@ -7,7 +8,8 @@ use std::collections::BTreeMap;
 /// Checks models with the inference runtime, and reads the files of modules and descriptors, so that a bad file fails at
 /// plan time.
 pub trait ModelInspector: Sync {
-    /// Opens the model at `path`, checks it against the declared columns, and returns it with digest and bindings.
+    /// Opens the model file at `path`, checks it against the declared columns, and returns its description with the
+    /// file's digest and the mapping of columns to model inputs and outputs.
     fn inspect(
         &self,
         path: &str,
@@ -18,12 +20,12 @@ pub trait ModelInspector: Sync {
 
     /// The WebAssembly module at `path`, at most [`ef_proto::function::module::MODULE_BYTES_MAX`] long.
     fn module(&self, path: &str) -> Result<Vec<u8>, String> {
-        Err(format!("nothing is known of `{path}`; submit with `efctl submit`, which reads it"))
+        Err(format!("the file `{path}` was not sent with the job; submit with `efctl submit`, which reads it"))
     }
 
     /// The descriptor of a protobuf message from the file at `path`, in the form of `protobuf::prune`.
     fn descriptor(&self, path: &str, _message: &str) -> Result<String, String> {
-        Err(format!("nothing is known of `{path}`; submit with `efctl submit`, which reads it"))
+        Err(format!("the file `{path}` was not sent with the job; submit with `efctl submit`, which reads it"))
     }
 }
 

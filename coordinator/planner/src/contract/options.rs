@@ -7,17 +7,19 @@ use ef_proto::placement::Tier;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The caller's settings for planning a job, in addition to its SQL.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PlanOptions {
     /// The job's name.
     pub name: String,
     /// Parallelism of the job's operators; None: `SET 'parallelism.default'`, or 1.
     pub parallelism: Option<u32>,
-    /// Parallelism of individual operators. Operators that only follow one of them inherit it.
+    /// Parallelism of individual operators. Downstream operators that take their parallelism from their input inherit it.
     pub overrides: BTreeMap<OperatorId, u32>,
     /// The part of the job to plan. None: the job is not divided among tiers.
     pub cut: Option<JobPartSpec>,
-    /// The planner edition. An earlier one is used for a job that resumes from state written by it.
+    /// The planner edition, which selects the bug fixes that change operator ids. A job that resumes from state written
+    /// under an earlier edition is planned in that edition.
     pub edition: PlannerEdition,
 }
 
@@ -28,22 +30,25 @@ pub struct JobPartSpec {
     pub job: String,
     /// The tiers that can run parts, lowest first. The last is the tier of the coordinator that the job was submitted to.
     pub tiers: Vec<Tier>,
-    /// The tier whose part this is.
+    /// The tier that runs this part of the job.
     pub here: Tier,
-    /// The site whose part this is, and its labels. At the coordinator that the job was submitted to the site may be empty.
+    /// The site that runs this part of the job, and its labels. The site may be empty at the coordinator that the job
+    /// was submitted to.
     pub site: String,
     pub labels: BTreeMap<String, String>,
     /// Whether sites send partial results to window aggregates in a parent tier, where these can be merged. If false,
     /// they send all rows.
     pub slices: bool,
-    /// Bridges that continue those of an earlier revision, and so keep their ids ([`bridges::continued`]).
+    /// Maps each bridge (a stream between tiers) that continues one of the job's previous revision to the old id, which
+    /// it keeps ([`bridges::continued`]).
     pub continued: BTreeMap<OperatorId, OperatorId>,
-    /// The column names of operators that continue those of an earlier revision. Rows cross bridges under these names.
+    /// The column names of operators that inherit state from the job's previous revision. Rows are sent between tiers
+    /// under these names.
     pub columns: ColumnNames,
 }
 
 impl JobPartSpec {
-    /// Whether this is the part of the coordinator that the job was submitted to.
+    /// Whether this is the part of the job that runs in the top tier, at the coordinator that the job was submitted to.
     pub fn is_top(&self) -> bool {
         self.tiers.last() == Some(&self.here)
     }

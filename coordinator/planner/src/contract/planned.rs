@@ -12,15 +12,15 @@ use ef_proto::wire::generated::control;
 pub struct PlannedJob {
     /// The plan of this part. It has no operators if the whole job runs elsewhere.
     pub plan: Plan,
-    /// A notice for each part of the file that is ignored.
+    /// A notice for each part of the SQL file that is ignored.
     pub notices: Vec<String>,
     /// The tiers that run parts of the job, lowest first. Empty if the job is not divided.
     pub tiers: Vec<Tier>,
-    /// The bridges between the parts.
+    /// The bridges (streams between tiers) that connect the parts of the job.
     pub bridges: PlannedBridges,
-    /// Whether an earlier edition may produce different operators.
+    /// Whether an earlier planner edition may produce different operators for the same SQL.
     pub is_corrected: bool,
-    /// The meaning of each operator's state, for all parts of the job.
+    /// A description of each operator's state, for all parts of the job. Used to carry state over to a new revision.
     pub meanings: StateMeanings,
 }
 
@@ -52,8 +52,8 @@ impl PlannedJob {
     }
 }
 
-/// The operators of this part that inherit state from the old revision. Operators that exist in both revisions are not
-/// listed: they keep all their state.
+/// The operators of this job part that inherit state from an operator of the old revision with a different id.
+/// Operators with the same id in both revisions are not listed: they keep all their state.
 pub fn heirs(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
     meaning::heirs((&old.plan, &old.meanings), (&new.plan, &new.meanings))
 }

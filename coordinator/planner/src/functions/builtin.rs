@@ -46,7 +46,8 @@ impl BuiltinUdf {
     }
 
     pub fn refuse(&self, accepted: &str, args: &[DataType]) -> DataFusionError {
-        // The first argument of these functions is the metric's name, which the user did not write, so omit it from the error.
+        // The planner passes the model metric's name as the first argument of these functions. The user did not write
+        // it, so omit it from the error.
         let is_metric = matches!(self.builtin, Builtin::MlLoss | Builtin::MlCell);
         let found: Vec<String> = args.iter().skip(is_metric.into()).map(DataType::to_string).collect();
         let name = if is_metric { "a metric of a model".into() } else { self.builtin.shown() };

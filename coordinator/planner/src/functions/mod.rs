@@ -83,7 +83,8 @@ impl ScalarUDFImpl for BuiltinUdf {
     fn return_type(&self, args: &[Arrow]) -> Result<Arrow> {
         let args = self.accepted(args.iter().map(closed).collect::<Result<Vec<_>>>()?);
         let ty = self.builtin.result(&args).map_err(|what| self.refuse(&what, &args))?;
-        // The first edition kept the argument's type for SIGN, although a DECIMAL(2, 2) cannot hold 1.
+        // The first planner edition gave SIGN its argument's type, although a DECIMAL(2, 2) cannot hold 1. Keep that
+        // for jobs planned in that edition.
         if self.builtin == Builtin::Sign && ty != args[0] && !since(PlannerEdition::Second) {
             return Ok(args[0].to_arrow());
         }

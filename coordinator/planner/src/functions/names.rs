@@ -85,7 +85,7 @@ pub fn theirs_by_flink_name(name: &str) -> Option<&'static str> {
     DATAFUSION_FUNCTIONS.iter().find(|(flink, _)| *flink == name).map(|(_, theirs)| *theirs)
 }
 
-/// Aggregates that are composed of others, with the names of their calls in the syntax tree.
+/// Aggregates that are rewritten to expressions over other aggregates, by their names in the syntax tree.
 const COMPOSED: &[&str] = &[
     "LISTAGG",
     "PERCENTILE",
@@ -114,8 +114,8 @@ pub fn is_aggregate(name: &str) -> bool {
     AggregateFunction::by_sql(&name).is_some() || COMPOSED.contains(&name.as_str()) || is_time_series
 }
 
-/// Whether a user-defined function may shadow the built-in function of this name. This is allowed for built-ins that
-/// were added later.
+/// Whether a user-defined function may shadow the built-in function of this name. This is allowed for built-ins added
+/// in later releases, so that existing jobs keep working.
 pub fn yields(name: &str) -> bool {
     Builtin::by_sql(name).is_some_and(|function| function.is(LATER))
         || AggregateFunction::by_sql(name).is_some_and(|function| function.is(LATER))

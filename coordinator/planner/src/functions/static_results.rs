@@ -21,7 +21,7 @@ fn mark(field: Field, marks: &[(&str, &str)]) -> Field {
     field.with_metadata(marks.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
 }
 
-/// Adds metadata to a function's result field, according to the function's flags in the function table.
+/// Marks a function's result field as JSON text, VARIANT or BITMAP in its metadata. `has` tests the function's flags.
 pub fn marked(result: Field, has: impl Fn(u32) -> bool) -> Field {
     let marks = [
         (marks::JSON_TEXT, (JSON_TEXT, "")),

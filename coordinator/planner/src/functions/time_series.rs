@@ -11,6 +11,7 @@ use ef_proto::plan::TimeSeriesCall;
 /// with milliseconds as the unit of time.
 pub const TIME_SERIES_UDAF: &str = "ef_figure";
 
+/// The DataFusion aggregate that stands for every time-series aggregate in a logical plan.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct TimeSeriesUdaf(Signature);
 

@@ -8,8 +8,8 @@ use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion_expr::{BinaryExpr, Expr, Extension, Join, LogicalPlan, Operator};
 use std::sync::Arc;
 
-/// Builds a temporal join node as of the event time `left_time`. If that is None, joins the newest row for each primary
-/// key `key`.
+/// Builds a temporal join node as of the event time `left_time`. If `left_time` is None, the node joins the newest row
+/// for each value of the primary key `key`.
 pub fn node(
     join: Join,
     left_time: Option<Column>,

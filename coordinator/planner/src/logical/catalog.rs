@@ -33,10 +33,10 @@ pub struct CatalogTable {
     /// The columns, in declared order.
     pub columns: Vec<CatalogColumn>,
     pub watermark: Option<WatermarkClause>,
-    /// Empty without a `PRIMARY KEY … NOT ENFORCED`.
+    /// The primary key's column names; empty without a `PRIMARY KEY … NOT ENFORCED`.
     pub primary_key: Vec<String>,
     pub partitioned_by: Vec<String>,
-    /// The `WITH` map as written.
+    /// The table's `WITH (…)` options as written.
     pub options: BTreeMap<String, String>,
     /// The position of the statement.
     pub span: SqlSpan,
@@ -44,6 +44,7 @@ pub struct CatalogTable {
     pub option_places: BTreeMap<String, SqlSpan>,
 }
 
+/// A column of a table declared by `CREATE TABLE`.
 #[derive(Clone, Debug)]
 pub struct CatalogColumn {
     pub field: Field,
@@ -52,6 +53,7 @@ pub struct CatalogColumn {
     pub kind: ColumnKind,
 }
 
+/// Where the values of a declared table column come from.
 #[derive(Clone, Debug)]
 pub enum ColumnKind {
     /// Read and written by the connector and format.
@@ -68,9 +70,9 @@ pub enum ColumnKind {
 /// A table's `WATERMARK FOR column AS expr` clause.
 #[derive(Clone, Debug)]
 pub struct WatermarkClause {
-    /// A column of the table, of any kind except Proctime.
+    /// The event time column, which may be any column of the table except a `PROCTIME()` one.
     pub column: String,
-    /// An expression of the column's type over physical and metadata columns (unqualified names).
+    /// The watermark expression. It has the time column's type, and reads physical and metadata columns (by unqualified names).
     pub expr: Expr,
     /// The delay when the expression is `column` (0) or `column - INTERVAL …`.
     pub delay_ms: Option<i64>,
@@ -142,8 +144,8 @@ impl CatalogTable {
         ))
     }
 
-    /// Whether a column holds the name of the site that reads the row. For a `bridge` such a column holds the name of
-    /// the site that sent the row.
+    /// Whether a column holds the name of the site that reads the row. In a table with the `bridge` connector, such a
+    /// column holds the name of the sending site instead, and does not count.
     pub fn names_site(&self, column: &CatalogColumn) -> bool {
         self.connector() != "bridge" && matches!(&column.kind, ColumnKind::Metadata { key, .. } if key == SITE)
     }
@@ -165,7 +167,8 @@ pub struct PlannerTable {
 
 impl PlannerTable {
     pub fn new(table: Arc<CatalogTable>) -> PlannerTable {
-        // A timestamp that is cast to STRING has as many digits as its column declares.
+        // Mark TIMESTAMP(0) columns, because a timestamp cast to STRING must have as many fractional digits as its
+        // column declares.
         let plain = table.schema().to_arrow();
         let marked = plain.fields().iter().zip(&table.columns).map(|(field, column)| match column.fit {
             LengthConstraint::Digits(_) => {

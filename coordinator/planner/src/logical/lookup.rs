@@ -25,7 +25,8 @@ use ef_connectors::connector::TableUse;
 use std::hash::Hash;
 use std::sync::Arc;
 
-/// The prefix of the marker call's name. The SQL positions of the call and of the table follow it.
+/// The name prefix of the marker call that carries a FOR SYSTEM_TIME AS OF time in a join condition. The SQL positions
+/// of the call and of the table follow the prefix.
 const PREFIX: &str = "__as_of ";
 
 /// A table as the right side of a lookup join.
@@ -94,7 +95,7 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
     resolved.map(|resolved| resolved.data).map_err(|error| from_datafusion(error, SqlSpan::UNKNOWN))
 }
 
-/// The argument and the positions of a marker call.
+/// If `expr` is a FOR SYSTEM_TIME AS OF marker call, returns its time argument and the marker with its SQL positions.
 fn of(expr: &Expr) -> Option<(&Expr, &AsOfMarker)> {
     let Expr::ScalarFunction(ScalarFunction { func, args }) = expr else { return None };
     Some((args.first()?, func.inner().downcast_ref()?))
@@ -109,8 +110,8 @@ fn is_looked_up(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// The event time column that selects the version to join. If None, the newest version is joined, and the table's
-/// primary key is returned.
+/// For a temporal join, returns the event time column that selects the row version to join. If there is none, the
+/// newest version is joined, and the table's primary key is returned instead.
 fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, Vec<Column>, SqlSpan), PlannerError> {
     let Some((Expr::Column(column), &AsOfMarker { span, table: table_at, .. })) = of(time) else {
         return Err(PlannerError::new("FOR SYSTEM_TIME AS OF an expression", SqlSpan::UNKNOWN));
@@ -143,7 +144,8 @@ fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, V
     Err(PlannerError::new(format!("{what} cannot be looked up"), table_at).hint(hint))
 }
 
-/// Whether the table is a bounded set of files. Without a primary key, all of its rows are joined.
+/// Whether the table is a bounded set of files. FOR SYSTEM_TIME AS OF accepts such a table without a primary key, and
+/// then joins all its rows.
 fn is_file(table: &CatalogTable) -> bool {
     table.connector() == "filesystem" && !table.options.contains_key("source.monitor-interval")
 }

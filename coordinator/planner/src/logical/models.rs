@@ -7,7 +7,7 @@ use ef_proto::schema::{DataType, Field};
 /// A model declared by `CREATE MODEL`.
 #[derive(Clone, Debug)]
 pub struct CatalogModel {
-    /// The model, without its METADATA outputs.
+    /// The model's description, without the OUTPUT columns declared as METADATA.
     pub model: ModelSpec,
     /// How to score with the model from the registry. None if the model is a file.
     pub scoring: Option<ScoreTableFunction>,
@@ -15,19 +15,20 @@ pub struct CatalogModel {
     pub training: Option<TrainingSpec>,
 }
 
+/// How `ML_LEARN` trains and publishes a model declared with `'provider' = 'learn'`.
 #[derive(Clone, Debug)]
 pub struct TrainingSpec {
     pub learner: LearnerConfig,
-    /// The learner's output for each declared one.
+    /// For each OUTPUT column of `CREATE MODEL`, the name of the learning algorithm's output that fills it.
     pub bindings: Vec<String>,
     pub publish: PublishPolicy,
 }
 
-/// `ML_PREDICT` with a model from the registry. Its arguments are the model's inputs, then the split keys. Without
-/// split keys, the inputs are used as keys.
+/// `ML_PREDICT` with a model from the registry. Its arguments are the model's inputs, then the split keys, which assign
+/// rows to model versions during a rollout. Without split keys, the inputs are used for that.
 #[derive(Clone, Debug)]
 pub struct ScoreTableFunction {
-    /// The operator, without its argument columns.
+    /// The scoring operator, without the positions of its argument columns, which lowering fills in.
     pub score: Score,
     /// All outputs, including the METADATA ones.
     pub outputs: Vec<Field>,
@@ -106,7 +107,7 @@ impl TableOperator for LearnTableFunction {
     fn make(&self, mut args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
         let mut keys = args.split_off(self.0.model.inputs.len());
         let label = self.0.label.map(|_| keys.remove(0));
-        // Without keys there is a single model, which never expires.
+        // Without PARTITION BY keys there is a single model, to which the state TTL does not apply.
         let ttl_ms = ttl_ms.filter(|_| !keys.is_empty());
         OperatorKind::Learn(Learn { args, label, keys, ttl_ms, ..self.0.clone() })
     }

@@ -225,7 +225,7 @@ impl OperatorNode {
         self.args.iter().map(|column| self.input.schema().index_of_column(column)).collect()
     }
 
-    /// The operator with dummy argument positions, for comparisons.
+    /// The operator with dummy argument positions, used to compare two calls.
     fn kind(&self) -> OperatorKind {
         self.operator.make((0..self.args.len()).collect(), None)
     }

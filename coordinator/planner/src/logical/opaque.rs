@@ -30,9 +30,12 @@ use serde_json::{Value, json};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// The prefix of an opaque call's name. The encoded operation and its SQL position follow it.
+/// The name prefix of an opaque call, which hides an operation such as CAST from DataFusion. The encoded operation and
+/// its SQL position follow the prefix.
 const PREFIX: &str = "__opaque ";
 
+/// A SQL operation that is hidden from DataFusion in a function call, because DataFusion's semantics differ from
+/// Flink's.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum OpaqueOperation {
     /// CAST, or TRY_CAST if `safe`.
@@ -49,7 +52,8 @@ pub enum OpaqueOperation {
     Overlaps,
 }
 
-/// The function of one opaque call. Equality ignores the call's position in the SQL.
+/// The UDF that hides one operation, such as a CAST or LIKE, from DataFusion. Equality ignores the operation's position
+/// in the SQL.
 #[derive(Debug)]
 pub struct OpaqueUdf {
     pub form: OpaqueOperation,
@@ -73,7 +77,8 @@ impl Hash for OpaqueUdf {
     }
 }
 
-/// Builds the call in the syntax tree. DataFusion finds functions by name, so the name encodes the operation and its position.
+/// Builds the syntax tree call that hides an operation from DataFusion. DataFusion finds functions by name, so the name
+/// encodes the operation and its SQL position.
 pub fn call(form: &OpaqueOperation, args: Vec<ast::Expr>, span: SqlSpan) -> ast::Expr {
     build::call(Ident::with_quote('`', name(form, span)), args)
 }
@@ -100,7 +105,8 @@ pub fn by_name(name: &str) -> Option<Arc<ScalarUDF>> {
     Some(Arc::new(ScalarUDF::from(OpaqueUdf { form, span, name: name.into(), signature })))
 }
 
-/// Makes DataFusion's implicit casts to and from TIMESTAMP_LTZ opaque, because DataFusion assumes that the session is in UTC.
+/// Replaces DataFusion's implicit casts to and from TIMESTAMP_LTZ by calls that it cannot evaluate, because it assumes
+/// that the session is in UTC.
 pub fn hide_times(plan: LogicalPlan) -> Result<LogicalPlan> {
     let hidden = plan.transform_up_with_subqueries(|plan| {
         let schema = merge_schema(&plan.inputs());
@@ -156,7 +162,7 @@ fn parse(text: &str) -> Option<((OpaqueOperation, SqlSpan), &str)> {
     Some(((form, SqlSpan { line, column, end_line, end_column }), rest))
 }
 
-/// A message in which the encoded calls are replaced by the SQL that they stand for.
+/// Replaces the encoded `__opaque` function names in an error message by the SQL that they stand for.
 fn shown(text: &str) -> String {
     let Some((before, call)) = text.split_once(PREFIX) else { return text.to_string() };
     let read = parse(call).and_then(|((form, _), rest)| Some((form, rest.strip_prefix('(')?)));
@@ -190,7 +196,7 @@ impl OpaqueOperation {
     }
 }
 
-/// Downcasts a function in a logical plan to an opaque call.
+/// Downcasts a function in a logical plan to an [`OpaqueUdf`], if it is one.
 pub fn of(function: &ScalarUDF) -> Option<&OpaqueUdf> {
     function.inner().downcast_ref()
 }
@@ -261,7 +267,7 @@ impl ScalarUDFImpl for OpaqueUdf {
         Ok(Arc::new(Field::new(self.form.word(), self.return_type(&types)?, nullable)))
     }
 
-    /// Folds NULL and integers that fit, for which Flink and DataFusion agree.
+    /// Folds casts of NULL and of integers that fit the target type, because Flink and DataFusion agree on these.
     fn simplify(&self, args: Vec<Expr>, _info: &SimplifyContext) -> Result<ExprSimplifyResult> {
         let (OpaqueOperation::Cast { to, .. }, [Expr::Literal(value, _)]) = (&self.form, args.as_slice()) else {
             return Ok(ExprSimplifyResult::Original(args));

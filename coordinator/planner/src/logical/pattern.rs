@@ -12,6 +12,7 @@ use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
 
+/// How MATCH_RECOGNIZE reads a value from the matched rows: FIRST or LAST with an offset, or an aggregate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PatternNavigation {
     First(u64),
@@ -19,19 +20,20 @@ pub enum PatternNavigation {
     Aggregate,
 }
 
-/// A pattern, without the table that it is matched against.
+/// The pattern, conditions and measures of a MATCH_RECOGNIZE, without its input table.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct LogicalPattern {
     pub variables: Vec<LogicalPatternVariable>,
-    /// The schema of the items, with one column per item.
+    /// One column per pattern item (a value read from the matched rows, such as `LAST(a.v)`).
     pub items: DFSchemaRef,
-    /// The MEASURES, as expressions over the items.
+    /// The MEASURES, as expressions over the values read from the matched rows (`items`).
     pub measures: Vec<Expr>,
     pub skip: MatchSkipStrategy,
     pub skip_variable: Option<usize>,
     pub within_ms: Option<u64>,
 }
 
+/// A variable of a MATCH_RECOGNIZE pattern, with its quantifier and its planned DEFINE condition.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct LogicalPatternVariable {
     pub least: u32,
@@ -51,6 +53,7 @@ pub struct ReadItem {
     pub function: Option<(Arc<AggregateUDF>, bool)>,
 }
 
+/// An ORDER BY column of MATCH_RECOGNIZE that orders rows with equal times.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TieBreakColumn {
     pub column: Column,
@@ -64,7 +67,7 @@ pub struct MatchNode {
     pub input: Arc<LogicalPlan>,
     pub partition_by: Vec<Column>,
     pub time: TimeAttribute,
-    /// The order of rows with equal times.
+    /// Further ORDER BY columns, which order rows with equal times.
     pub ties: Vec<TieBreakColumn>,
     pub items: Vec<ReadItem>,
     pub pattern: Arc<LogicalPattern>,

@@ -18,7 +18,7 @@ pub fn expression(expr: &Expr, written: &Expr) -> Result<(), PlannerError> {
     if made > PARTS_MAX.max(written.saturating_mul(16)) { Err(too_large(span_of(expr))) } else { Ok(()) }
 }
 
-/// The number of parts of an expression as written, and after repeated arguments are expanded.
+/// The number of nodes of an expression as written, and after lowering has duplicated arguments (as for COALESCE or BETWEEN).
 fn size(expr: &Expr) -> (usize, usize) {
     let (mut written, mut made, mut at) = (1, 1, 0);
     let _ = expr.apply_children(|child| {
@@ -74,5 +74,5 @@ pub fn plan(plan: &LogicalPlan, statement: SqlSpan) -> Result<(), PlannerError> 
     }
     let message = format!("a query of more than {PLAN_NODES_MAX} operators, or {PLAN_DEPTH_MAX} on top of one another");
     Err(PlannerError::new(message, statement)
-        .hint("views and WITH count with all that they read, each time they are read; cut the query into several jobs"))
+        .hint("each use of a view or WITH query counts with all its operators; split the query into several jobs"))
 }

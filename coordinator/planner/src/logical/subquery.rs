@@ -41,7 +41,7 @@ pub fn has_one_row(plan: &LogicalPlan) -> bool {
 fn only_row(subquery: Subquery) -> Result<Subquery> {
     let (qualifier, field) = match subquery.subquery.schema().fields().len() {
         1 => subquery.subquery.schema().qualified_field(0),
-        // DataFusion reports this error.
+        // Leave an invalid subquery unchanged: DataFusion reports the error.
         _ => return Ok(subquery),
     };
     let name = field.name().clone();

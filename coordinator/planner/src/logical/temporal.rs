@@ -11,10 +11,11 @@ use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
 
-/// The version that a row of the left side is joined with.
+/// Which version of the right table's row a temporal join matches with a left row.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum TemporalVersion {
-    /// The version at the row's event time. The columns: the event time, and the start of each version.
+    /// The version valid at the left row's event time. Holds the left side's event time column, and the right side's
+    /// column with the start time of each version.
     ByTime(Column, Column),
     /// The newest row of each primary key. Without a key, all rows are joined.
     Newest(Vec<Column>),

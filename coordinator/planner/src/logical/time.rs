@@ -15,6 +15,7 @@ use datafusion_expr::{Expr, LogicalPlan, Sort};
 use ef_proto::function::Builtin;
 use std::any::Any;
 
+/// Whether a time attribute is event time or processing time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeAttributeKind {
     Event,
@@ -77,9 +78,9 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
         LogicalPlan::Window(window) if index < window.input.schema().fields().len() => attribute(&window.input, index),
         LogicalPlan::Aggregate(aggregate) => match aggregate.group_expr.get(index) {
             Some(group) if is_window_time(group, &aggregate.input) => expression(group, &aggregate.input),
-            Some(_) => {
-                Err(format!("`{name}` is not a time attribute after a GROUP BY; window_time of a window would be"))
-            }
+            Some(_) => Err(format!(
+                "`{name}` is not a time attribute after a GROUP BY; only the window_time of a window remains one"
+            )),
             None => Err("an aggregate carries no watermark".into()),
         },
         LogicalPlan::Distinct(_) => Err(format!("`{name}` is not a time attribute after a DISTINCT")),

@@ -10,6 +10,7 @@ pub fn node(input: LogicalPlan, ms: i64) -> LogicalPlan {
     LogicalPlan::Extension(Extension { node: Arc::new(TtlNode { input: Arc::new(input), ms }) })
 }
 
+/// A logical plan node that attaches the TTL of a STATE_TTL hint to its input.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd)]
 pub struct TtlNode {
     pub input: Arc<LogicalPlan>,

@@ -24,9 +24,10 @@ use std::sync::Arc;
 /// User-defined functions by lower-case name, since function names are case-insensitive.
 pub type UserFunctionMap = BTreeMap<String, Arc<CatalogFunction>>;
 
-/// The prefix of a user-defined function's name in a rewritten query. Without it the name could be one of DataFusion's.
+/// The prefix of a user-defined function's name in a rewritten query. It prevents clashes with DataFusion's function names.
 const PREFIX: &str = "__own ";
 
+/// A user-defined function declared by `CREATE FUNCTION`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct CatalogFunction {
     /// The declared name.

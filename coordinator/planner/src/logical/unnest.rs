@@ -23,7 +23,7 @@ use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
 
-/// The name of the node's internal input column, which holds the array or the repeat count.
+/// The name of the UNNEST node's internal input column, which holds the array or the repeat count.
 const ARRAY: &str = "__ef_unnested";
 
 const ACCEPTED: &str =

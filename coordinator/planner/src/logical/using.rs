@@ -26,7 +26,8 @@ static OF_TABLE: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     Arc::new(ScalarUDF::from(QualifiedColumnMarker { signature }))
 });
 
-/// Marks a qualified name.
+/// Wraps a table-qualified column name in a marker call, so that it is not taken for the merged column of a USING or
+/// NATURAL join.
 pub fn mark(column: ast::Expr) -> ast::Expr {
     build::call(Ident::with_quote('`', NAME), vec![column])
 }
@@ -36,7 +37,8 @@ pub fn by_name(name: &str) -> Option<Arc<ScalarUDF>> {
     (name == NAME).then(|| OF_TABLE.clone())
 }
 
-/// Computes the common columns, and removes the marks.
+/// Computes the merged columns of RIGHT and FULL joins with USING or NATURAL, and removes the marker calls around
+/// qualified names.
 pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
     let is_merging = |node: &LogicalPlan| match node {
         LogicalPlan::Join(join) => {
@@ -46,7 +48,8 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
     };
     let mut found = false;
     plan.apply_with_subqueries(|node| {
-        // A NATURAL JOIN without a common column has marks, too.
+        // Also look for marker calls: a NATURAL JOIN without a common column merges nothing, but its qualified names
+        // are marked too.
         found |= is_merging(node) || node.expressions().iter().any(is_marked);
         Ok(TreeNodeRecursion::Continue)
     })?;
@@ -68,11 +71,11 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
             },
         }
     })?;
-    // Any remaining marks belong to LATERAL, which reads columns of the preceding tables.
+    // Remove the remaining marker calls. They are in LATERAL subqueries, which read columns of the preceding tables.
     Ok(resolved.data.transform_up_with_subqueries(|node| unmark(node, None))?.data)
 }
 
-/// If a sort uses a table's own (qualified) copy of a common column, adds that column to the projection. Also returns
+/// If a sort uses a table's own (qualified) copy of a USING column, adds that column to the projection. Also returns
 /// the original output columns, which do not include it.
 fn sorted(node: LogicalPlan) -> Result<(LogicalPlan, Option<Vec<Expr>>)> {
     let LogicalPlan::Sort(sort) = &node else { return Ok((node, None)) };
@@ -108,7 +111,8 @@ fn marked(expr: &Expr) -> Option<&Expr> {
     }
 }
 
-/// Replaces marks by columns. `schema` is that of the node's input or of the enclosing query; None removes all marks.
+/// Replaces the marker calls around qualified names by columns. `schema` is that of the node's input or of the
+/// enclosing query; None removes all marker calls.
 fn unmark(node: LogicalPlan, schema: Option<&DFSchema>) -> Result<Transformed<LogicalPlan>> {
     let own_of = |column: &Column| Some(own(column)).filter(|own| schema.is_some_and(|schema| schema.has_column(own)));
     let names = NamePreserver::new(&node);
@@ -118,7 +122,7 @@ fn unmark(node: LogicalPlan, schema: Option<&DFSchema>) -> Result<Transformed<Lo
             let column = match marked(&expr) {
                 None => return Ok(Transformed::no(expr)),
                 Some(Expr::Column(column)) => Expr::Column(own_of(column).unwrap_or_else(|| column.clone())),
-                // The column may belong to a query further out.
+                // An outer reference may belong to a query that encloses the one with this schema.
                 Some(Expr::OuterReferenceColumn(_, column))
                     if schema.is_some_and(|schema| !schema.has_column(column)) =>
                 {
@@ -127,7 +131,7 @@ fn unmark(node: LogicalPlan, schema: Option<&DFSchema>) -> Result<Transformed<Lo
                 Some(Expr::OuterReferenceColumn(field, column)) => {
                     Expr::OuterReferenceColumn(field.clone(), own_of(column).unwrap_or_else(|| column.clone()))
                 }
-                // The mark is on a field of a ROW column.
+                // The marked name was a field of a ROW column, not a table-qualified column.
                 Some(other) => other.clone(),
             };
             Ok(Transformed::yes(column))
@@ -137,7 +141,7 @@ fn unmark(node: LogicalPlan, schema: Option<&DFSchema>) -> Result<Transformed<Lo
     Ok(Transformed::yes(node.data.recompute_schema()?))
 }
 
-/// The name of a table's own copy of a column, as opposed to the merged common column.
+/// The name of a table's own copy of a USING column, as opposed to the column merged from both sides of the join.
 fn own(column: &Column) -> Column {
     Column::new_unqualified(format!("{} alone", column.flat_name()))
 }

@@ -1,5 +1,6 @@
-//! The SET options and the check of their values. Options of the runtime are only checked here; coordinator and workers
-//! read them from the plan as text. Those of [`job_config`] are parsed by the same code in both places.
+//! The SET options and the validation of their values. Runtime options are only validated here; the coordinator and
+//! workers read them from the plan as text. The options in [`job_config`] are parsed by the same code in the planner
+//! and at runtime.
 
 use crate::bind::bound::SessionSetting;
 use crate::contract::options::PlanOptions;
@@ -17,14 +18,14 @@ use std::collections::BTreeMap;
 const DURATION: &str = "a duration like '200 ms', '5 s', '10 min', '1 h'";
 const COUNT: &str = "an integer greater than 0";
 const MODE: &str = "'streaming', 'batch' or 'automatic'";
-const REFERENCE: &str = "env:NAME or file:PATH; a secret itself does not belong into SQL";
+const REFERENCE: &str = "env:NAME or file:PATH; a secret itself does not belong in SQL";
 
 pub const RUNTIME_MODE: &str = "execution.runtime-mode";
 
 /// The option that declares that changelog sources may deliver duplicate events.
 const EVENTS_DUPLICATE: &str = "table.exec.source.cdc-events-duplicate";
 
-/// All keys with the check of their values, except those that `job_config` reads.
+/// Each SET key with its validator and a description of the accepted values, except the keys that `job_config` parses.
 const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
     (RUNTIME_MODE, is_mode, MODE),
     ("parallelism.default", is_count, COUNT),
@@ -50,8 +51,8 @@ const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
     ("worker.memory", is_memory, MEMORY_ACCEPTED),
 ];
 
-/// Accepts any size. One that is too small fails only in `efctl run`, where it is used: existing cluster jobs may set
-/// it without effect.
+/// Accepts any memory size, even one that is too small. That fails only in `efctl run`, which uses the setting;
+/// existing cluster jobs may set it without effect.
 fn is_memory(text: &str) -> bool {
     parse_state_memory(text, 0).is_some() || parse_memory_bytes(text).is_some()
 }
@@ -66,7 +67,8 @@ pub struct PlannerSettings {
     pub max_parallelism: u16,
     pub state_ttl_ms: Option<u64>,
     pub idle_timeout_ms: Option<u64>,
-    /// `'execution.runtime-mode'`: how event time advances at the end of the input. None: each table's default.
+    /// From `'execution.runtime-mode'`: whether watermarks advance row by row or only at the end of the input. None:
+    /// each table's default.
     pub progress: Option<WatermarkProgress>,
     /// Changelog events may be duplicated, so only the last row of each PRIMARY KEY counts.
     pub events_duplicate: bool,
@@ -108,7 +110,7 @@ impl PlannerSettings {
         let duration = |key: &str| get(key).and_then(parse_duration_ms).filter(|ms| *ms > 0);
         let set: Option<u32> = get("parallelism.default").and_then(|n| n.parse().ok());
         let at_site = options.cut.as_ref().is_some_and(|cut| !cut.is_top());
-        // The caller's parallelism applies only to the top tier.
+        // The parallelism that the caller requests applies only to the job's part in the top tier, not to the parts at sites.
         let asked = options.parallelism.filter(|_| !at_site);
         let settings = PlannerSettings {
             name: get("pipeline.name").unwrap_or(&options.name).to_string(),
@@ -141,7 +143,7 @@ impl PlannerSettings {
     }
 }
 
-/// The keys that have an effect.
+/// The SET keys that have an effect.
 pub fn known() -> impl Iterator<Item = &'static str> {
     KEYS.iter().map(|(known, ..)| *known).chain(job_config::KEYS.iter().copied())
 }
@@ -200,7 +202,7 @@ fn is_mode(text: &str) -> bool {
     mode(text).is_some()
 }
 
-/// The progress of event time in a runtime mode. None: the mode is unknown.
+/// How watermarks advance in this `'execution.runtime-mode'`. `Some(None)`: each table's default. None: the mode is unknown.
 fn mode(text: &str) -> Option<Option<WatermarkProgress>> {
     match text.to_ascii_lowercase().as_str() {
         "streaming" => Some(Some(WatermarkProgress::ByRow)),
@@ -242,9 +244,9 @@ fn is_zone(text: &str) -> bool {
     ZoneRules::parse(text).is_ok()
 }
 
-/// Applies defaults for jobs with bridges. While the link is down and its log is full, a job that writes to a bridge
-/// blocks, and so do its checkpoints; that must not fail the job. A job's part at a site never stops retrying, because
-/// no user restarts it there, and it stores its checkpoints at the site.
+/// Applies defaults for jobs that send rows between tiers over bridges. While the link is down and the bridge's buffer
+/// is full, the sending job blocks, and so do its checkpoints; that must not fail the job. A job's part at a site never
+/// stops retrying, because no user restarts it there, and it stores its checkpoints at the site.
 pub fn for_sites(config: &mut BTreeMap<String, String>, operators: &[PlanOperator], at_site: bool) {
     if at_site {
         config.retain(|key, _| !job_config::is_for_the_top(key));

@@ -33,9 +33,9 @@ pub struct LoweredPlan {
     pub plan: Plan,
     /// The tiers that run parts of the job.
     pub tiers: Vec<Tier>,
-    /// The bridges between the parts.
+    /// The bridges (streams between tiers) that connect the parts of the job.
     pub bridges: PlannedBridges,
-    /// The meaning of each stateful operator, for all parts of the job.
+    /// A description of each operator's state, for all parts of the job. Used to carry state over to a new revision.
     pub meanings: StateMeanings,
 }
 
@@ -43,7 +43,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     let settings = config::PlannerSettings::parse(&bound.config, options)?;
     if bound.inserts.is_empty() {
         let what = "nothing to run: the file has no INSERT INTO statement and no final SELECT";
-        // Include the output of DESCRIBE and SHOW in the error.
+        // The notices hold the output of DESCRIBE and SHOW. Include them in the error, so that the user still sees that output.
         let shown: String = bound.notices.iter().map(|notice| format!("{notice}\n")).collect();
         return Err(PlannerError::new(format!("{shown}{what}"), SqlSpan::UNKNOWN));
     }
@@ -93,7 +93,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     for (node, parallelism) in sources.parallelisms() {
         overrides.entry(ids[node.0]).or_insert(parallelism);
     }
-    // Overrides for operators in other parts of the job are applied there.
+    // Drop the parallelism overrides of operators in other parts of the job; they are applied when those parts are planned.
     overrides.retain(|id, _| part.ids.contains(id) || !ids.contains(id));
     let (operators, edges) = spread::spread(&part.graph, &part.ids, &part.constraints, &settings, &overrides)?;
     let mut config = config::normalised(bound.config);

@@ -92,7 +92,7 @@ JOIN (
 ON p.id = a.seller AND p.window_start = a.window_start AND p.window_end = a.window_end;
 ";
 
-/// No test here declares a model.
+/// A model inspector for tests that declare no models.
 struct NoModels;
 
 impl ModelInspector for NoModels {

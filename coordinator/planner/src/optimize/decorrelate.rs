@@ -45,7 +45,7 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
             return Ok(Transformed::no(node));
         }
         let mut joined = input.as_ref().clone();
-        // DataFusion does not decorrelate subqueries in an aggregate, so compute them as columns of its input.
+        // DataFusion does not decorrelate subqueries inside an aggregate, so compute them as columns of the aggregate's input.
         let (is_aggregate, mut below) = (matches!(node, LogicalPlan::Aggregate(_)), Vec::new());
         let names = NamePreserver::new(&node);
         let mut replace = |expr: Expr| -> Result<Expr> {
@@ -54,8 +54,9 @@ pub fn plan(plan: LogicalPlan, all: bool) -> Result<LogicalPlan> {
                 Expr::ScalarSubquery(subquery) => {
                     count += 1;
                     let Some(domain) = CorrelationDomain::of(&subquery.subquery, &input, count)? else {
-                        // The subquery refers to a query further out. Turn it into a join, where that query will
-                        // resolve its columns.
+                        // The subquery reads no column of this query, but may read those of an enclosing one. If so,
+                        // turn it into a join; its outer references are resolved when the enclosing query is
+                        // decorrelated.
                         if !subquery.subquery.all_out_ref_exprs().is_empty() {
                             let name = format!("__value_{count}");
                             let right = valued(subquery.subquery.as_ref().clone(), &name, vec![])?;
@@ -115,7 +116,7 @@ fn is_lateral(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Checks the plan's size limit, because each domain contains another copy of the outer query.
+/// Checks the plan's size limit, because decorrelating each subquery adds another copy of the outer query.
 fn fitting(plan: LogicalPlan) -> Result<LogicalPlan> {
     size::plan(&plan, SqlSpan::UNKNOWN)?;
     Ok(plan)
@@ -125,7 +126,8 @@ pub fn has_subquery(plan: &LogicalPlan) -> Result<bool> {
     plan.exists(|node| Ok(node.expressions().iter().any(subquery_predicates::is_left_over)))
 }
 
-/// Whether DataFusion's rules lose rows of a subquery.
+/// Whether the plan has an EXISTS or IN over a correlated aggregate without keys. DataFusion's rules would lose that
+/// aggregate's row for empty input.
 pub fn loses_rows(plan: &LogicalPlan) -> Result<bool> {
     has(plan, subquery_predicates::has_total)
 }
@@ -178,13 +180,13 @@ fn has_windows(join: &Join) -> bool {
 
 /// The distinct values of the outer columns that a correlated subquery reads.
 struct CorrelationDomain {
-    /// The outer columns, each with its unique name in the domain.
+    /// The outer query's columns that the subquery reads, each with its unique name in the correlation domain.
     columns: Vec<(Column, String)>,
     plan: LogicalPlan,
 }
 
 impl CorrelationDomain {
-    /// The subquery's domain, or None if it reads no column of `outer`.
+    /// The distinct values of the `outer` columns that the subquery reads, or None if it reads none.
     fn of(subquery: &LogicalPlan, outer: &LogicalPlan, number: usize) -> Result<Option<CorrelationDomain>> {
         let mut columns: Vec<(Column, String)> = Vec::new();
         for expr in subquery.all_out_ref_exprs() {
@@ -232,7 +234,7 @@ impl CorrelationDomain {
         joined.project(join.schema.columns().into_iter().map(Expr::Column))?.build()
     }
 
-    /// The columns of the domain in a schema.
+    /// The correlation domain's columns (the outer values that the subquery reads) in a schema.
     fn keys(&self, schema: &DFSchema) -> Result<Vec<Expr>> {
         let key = |(_, name): &(Column, String)| {
             let (qualifier, field) = schema.qualified_field_with_unqualified_name(name)?;
@@ -249,7 +251,7 @@ impl CorrelationDomain {
         plan.all_out_ref_exprs().iter().any(is_own)
     }
 
-    /// Replaces the outer references in an expression by the domain's columns.
+    /// Replaces the outer references in an expression by the correlation domain's columns.
     fn resolve(&self, expr: Expr, schema: &DFSchema) -> Result<Expr> {
         let keys = self.keys(schema)?;
         let resolved = expr.transform_up(|expr| match &expr {
@@ -262,8 +264,9 @@ impl CorrelationDomain {
         Ok(resolved.data)
     }
 
-    /// Rewrites a plan to produce its rows for each row of the domain: the plan's columns, then the domain's.
-    /// `is_value` means that a missing row is equivalent to a row of NULLs.
+    /// Lifts a subquery plan: rewrites it to produce its rows for each distinct combination of outer values (the
+    /// domain). The output has the plan's columns, then the domain's. `is_value` means that a missing row is equivalent
+    /// to a row of NULLs.
     fn lift(&self, plan: &LogicalPlan, is_value: bool) -> Result<LogicalPlan> {
         if !self.reads(plan) {
             return LogicalPlanBuilder::from(plan.clone()).cross_join(self.plan.clone())?.build();
@@ -325,7 +328,8 @@ impl CorrelationDomain {
         }
     }
 
-    /// Lifts an aggregate without keys, which must have a row for each domain row even if there is nothing to aggregate.
+    /// Decorrelates an aggregate without keys, which must have a row for each combination of outer values even if there
+    /// is nothing to aggregate.
     fn lift_total(
         &self,
         grouped: LogicalPlan,
@@ -337,7 +341,7 @@ impl CorrelationDomain {
                 let ty = expr.get_type(aggregate.input.schema().as_ref())?;
                 call.func.default_value(&ty)
             }
-            _ => not_impl_err!("an aggregate of another form"),
+            _ => not_impl_err!("this form of aggregate in a correlated subquery"),
         });
         let empty = empty.collect::<Result<Vec<_>>>()?;
         let columns = aggregate.schema.columns();
@@ -359,7 +363,7 @@ impl CorrelationDomain {
             let value = Expr::Column(column.clone());
             match empty.is_null() {
                 true => Ok(value),
-                // An aggregate like COUNT is never NULL itself, so NULL means that the input was empty.
+                // An aggregate like COUNT is never NULL itself, so a NULL from the outer join means that its input was empty.
                 false => {
                     let value = when(value.clone().is_null(), lit(empty)).otherwise(value)?;
                     Ok(value.alias_qualified(column.relation, column.name))
@@ -386,7 +390,7 @@ impl CorrelationDomain {
         self.ordered(joined, plan)
     }
 
-    /// Lifts both sides of a join, and also joins them on the domain's columns.
+    /// Decorrelates both sides of a join, and also joins them on the correlation domain's columns.
     fn lift_both(&self, join: &Join, plan: &LogicalPlan) -> Result<LogicalPlan> {
         if matches!(join.join_type, JoinType::Right | JoinType::Full) {
             return not_impl_err!(
@@ -410,7 +414,7 @@ impl CorrelationDomain {
         self.ordered(joined, plan)
     }
 
-    /// The conditions of a join, with the domain's columns in this schema.
+    /// The conditions of a join, with outer references replaced by the correlation domain's columns in the schema `domain`.
     fn conditions(&self, join: &Join, domain: &DFSchema) -> Result<Vec<Expr>> {
         let equal = join.on.iter().map(|(l, r)| match join.null_equality {
             NullEquality::NullEqualsNothing => l.clone().eq(r.clone()),
@@ -419,7 +423,7 @@ impl CorrelationDomain {
         equal.chain(join.filter.clone()).map(|condition| self.resolve(condition, domain)).collect()
     }
 
-    /// Reorders the lifted plan's columns: those of the original plan, then those of the domain.
+    /// Reorders the decorrelated plan's columns: those of the original plan, then those of the correlation domain.
     fn ordered(&self, lifted: LogicalPlan, plan: &LogicalPlan) -> Result<LogicalPlan> {
         let columns = plan.schema().columns().into_iter().map(Expr::Column);
         let exprs: Vec<Expr> = columns.chain(self.keys(lifted.schema())?).collect();

@@ -139,8 +139,8 @@ fn exists(subquery: &LogicalPlan) -> Result<Expr> {
     Ok(Expr::ScalarSubquery(as_subquery(plan)).is_not_null())
 }
 
-/// `expr op ANY (subquery)`. Whether the result is unknown is decided by further subqueries, which join by `=` or have
-/// one row.
+/// Rewrites `expr op ANY (subquery)`. Additional EXISTS subqueries decide whether the result is NULL: they test for a
+/// NULL on either side.
 fn any(expr: &Expr, subquery: &LogicalPlan, op: Operator, outer: &DFSchema) -> Result<Expr> {
     let items = items(subquery)?;
     let found = exists(&filtered(&items, compared(expr, op, outer)?)?.subquery)?;

@@ -8,15 +8,18 @@ use ef_proto::schema::{Field, Schema};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// All bridges (streams between tiers) of a job, by id.
 pub type PlannedBridges = BTreeMap<OperatorId, PlannedBridge>;
 
+/// A stream that carries a job's rows from the sites of one tier to a higher tier.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedBridge {
-    /// The bridge's columns. NOT NULL means that the job would fail if rows of an earlier revision had no value for the column.
+    /// The columns sent over the bridge. NOT NULL means that the job would fail if rows buffered by an earlier revision
+    /// had no value for the column.
     pub columns: Schema,
-    /// The origins of its rows, each with the target tier.
+    /// The origins of the bridge's rows, each with the target tier.
     pub from: BTreeSet<String>,
-    /// The tables that its rows reach.
+    /// The sink tables that the bridge's rows reach.
     pub tables: BTreeSet<String>,
     /// The sites that send rows over the bridge. A new revision may change them without replacing the bridge.
     pub place: PlacementConstraint,
@@ -31,8 +34,8 @@ pub fn fingerprint(bridges: &PlannedBridges) -> u64 {
     hash_bytes(bridges.iter().map(bridge).collect::<Vec<_>>().join("\n").as_bytes()).max(1)
 }
 
-/// Whether a new bridge continues an old one: it feeds all remaining tables of the old one, and no other old bridge
-/// feeds them. Adding or removing a table makes no difference.
+/// Whether a bridge of the new revision takes over the buffered rows of an old one: it feeds all of the old bridge's
+/// sink tables that still exist, and no other old bridge feeds them. Adding or removing a table makes no difference.
 pub fn is_continued_by(old: (&PlannedBridges, &PlannedBridge), new: (&PlannedBridges, &PlannedBridge)) -> bool {
     let ((all_old, old), (all_new, new)) = (old, new);
     let meets = |a: &PlannedBridge, b: &PlannedBridge| a.from == b.from && !a.tables.is_disjoint(&b.tables);
@@ -52,7 +55,7 @@ pub fn inherited(mut old: PlannedBridges, heirs: &[StateInheritance]) -> Planned
 
 /// Maps the ids of new bridges that continue an old bridge under a different id to that old id.
 pub fn continued(old: &PlannedBridges, new: &PlannedBridges) -> BTreeMap<OperatorId, OperatorId> {
-    // The producing operator has a new id, but the bridge is the only one with the same origin and target tables.
+    // Match a bridge whose producing operator has a new id, if it is the only bridge with the same origin and target tables.
     let only = |of: &PlannedBridges, other: &PlannedBridges, bridge: &PlannedBridge| {
         let same = |(id, one): &(&OperatorId, &PlannedBridge)| {
             !other.contains_key(id) && one.from == bridge.from && one.tables == bridge.tables

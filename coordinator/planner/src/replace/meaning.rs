@@ -14,6 +14,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+/// A description of each stateful operator's state, by operator id.
 pub type StateMeanings = BTreeMap<OperatorId, StateMeaning>;
 
 /// The output column names of operators, by operator id.
@@ -23,9 +24,9 @@ pub type ColumnNames = BTreeMap<OperatorId, Vec<String>>;
 /// their state directories, so a new field needs `#[serde(default)]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateMeaning {
-    /// The operator's function, without its keys and aggregates.
+    /// The operator's kind, window and clock, without its keys and aggregates.
     pub what: String,
-    /// The inputs by the origin of their rows.
+    /// The lineage of the operator's inputs, keyed by the origin of their rows.
     pub inputs: BTreeMap<String, InputLineage>,
     /// The output layout: `keys` key columns, then the aggregates in `parts`, then further columns up to a total of `columns`.
     pub keys: usize,
@@ -35,7 +36,7 @@ pub struct StateMeaning {
     pub is_partial: bool,
     /// Whether the operator is an aggregation, even one without aggregate calls.
     pub counts: bool,
-    /// The tables that its results reach.
+    /// The sink tables that the operator's results reach.
     pub ends: BTreeSet<String>,
     /// Whether the operator's input may contain retractions.
     pub is_updated: bool,
@@ -43,6 +44,7 @@ pub struct StateMeaning {
     pub behind: BTreeSet<OperatorId>,
 }
 
+/// The columns and filters through which the rows of one origin reach a stateful operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InputLineage {
     /// The side of a join: 0 is left, 1 is right.
@@ -51,28 +53,31 @@ pub struct InputLineage {
     pub columns: BTreeSet<String>,
     /// The conditions that rows have passed, for each path from their origin.
     pub filters: BTreeSet<BTreeSet<String>>,
-    /// The `filters` between this operator and the one that retracts rows: a new revision must keep them.
+    /// The subset of `filters` between this operator and the upstream operator that retracts rows. A new revision must
+    /// keep these filters to inherit the state.
     pub since: BTreeSet<BTreeSet<String>>,
 }
 
+/// A description of one aggregate call that can be compared between revisions of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AggregateMeaning {
     pub call: AggregateCall,
-    /// A label: `AVG(temperature)`.
+    /// A display name, such as `AVG(temperature)`.
     pub name: String,
     /// The aggregated columns, by the origin of their rows.
     pub of: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// The quality of a match: the same conditions, the same target tables, the number of aggregates that continue.
+/// How well an old operator's state fits a new operator: same conditions, same target tables, and the number of
+/// aggregates that keep their state.
 type MatchRank = (bool, bool, usize);
 
-/// The operators of this part that inherit state from the old revision. Operators that exist in both revisions are not
-/// listed: they keep all their state.
+/// The operators of this job part that inherit state from an operator of the old revision with a different id.
+/// Operators with the same id in both revisions are not listed: they keep all their state.
 pub fn heirs(old: (&Plan, &StateMeanings), new: (&Plan, &StateMeanings)) -> Vec<StateInheritance> {
     let here = |heir: &mut StateInheritance| {
         let (Some(was), Some(is)) = (old.0.operator(heir.old), new.0.operator(heir.new)) else { return false };
-        // Compare the aggregates as planned for this part, where a ROW has only the fields that are read.
+        // Compare the aggregates as planned for this part of the job, where ROW types are narrowed to the fields that are read.
         let (was, is) = (was.kind.aggregates().unwrap_or_default(), is.kind.aggregates().unwrap_or_default());
         heir.written = was.to_vec();
         let same =
@@ -84,9 +89,9 @@ pub fn heirs(old: (&Plan, &StateMeanings), new: (&Plan, &StateMeanings)) -> Vec<
     heirs
 }
 
-/// The operators of all parts that inherit state, and the names under which their columns cross bridges. Rows of the
-/// old revision may still be buffered at a bridge, so an inherited column keeps its name, and a new one gets a name
-/// that was never used. `names` are the old revision's names.
+/// The operators in all parts of the job that inherit state, and the names under which their columns are sent between
+/// tiers. A site may still have buffered rows of the old revision, so an inherited column keeps its name, and a new
+/// column gets a name that was never used. `names` are the old revision's names.
 pub fn inherit_state(
     old: &StateMeanings,
     new: &StateMeanings,
@@ -138,7 +143,7 @@ fn pairs(old: &StateMeanings, new: &StateMeanings) -> Vec<StateInheritance> {
         let equal = fits.iter().filter(|(other, heir)| *other == rank && meets(heir)).map(|(_, heir)| heir);
         let (olds, news): (BTreeSet<_>, BTreeSet<_>) = equal.map(|heir| (heir.old, heir.new)).unzip();
         fits.retain(|(_, heir)| !olds.contains(&heir.old) && !news.contains(&heir.new));
-        // With several equal matches the right one is unknown.
+        // Inherit state only for a unique best match: among equally good old or new operators the right one is unknown.
         if olds.len() == 1 && news.len() == 1 {
             heirs.push(first);
         }
@@ -146,8 +151,9 @@ fn pairs(old: &StateMeanings, new: &StateMeanings) -> Vec<StateInheritance> {
     settled(old, new, heirs)
 }
 
-/// Removes heirs that would get updates from a different operator than before, because that operator cannot retract
-/// what they have counted. [`ef_proto::plan::Plan::severed`] checks whether the rest fits together.
+/// Cancels the state inheritance of operators that would get updates from a different upstream operator than before,
+/// because the new upstream cannot retract the rows they have already counted. [`ef_proto::plan::Plan::severed`] checks
+/// that the remaining state is consistent.
 fn settled(old: &StateMeanings, new: &StateMeanings, mut heirs: Vec<StateInheritance>) -> Vec<StateInheritance> {
     loop {
         let stands = |heir: &&StateInheritance| {
@@ -180,7 +186,8 @@ fn fit(
     let same_rows = both().all(|(now, then)| now.filters == then.filters);
     let same_ends = !was.ends.is_disjoint(&is.ends);
     let leaves_rows = is.is_updated && was.inputs.keys().any(|from| !is.inputs.contains_key(from));
-    // The operator that emitted an update also retracts it, whatever its own inputs were.
+    // With retractions, the upstream operator retracts what it emitted even if its own inputs have changed, so only the
+    // filters after it must stay the same.
     let may_differ = match is.is_updated {
         true => both().all(|(now, then)| now.since == then.since),
         false => is.counts,
@@ -196,7 +203,7 @@ fn fit(
         let names = if found.is_some() { &mut kept } else { &mut fresh };
         names.push(part.name.clone());
     }
-    // The state of a user-defined function can only be read with its module.
+    // The state of a user-defined aggregate can only be decoded with its WebAssembly module.
     let unreadable = left.iter().any(|at| was.parts[*at].call.own.is_some());
     let nothing = kept.is_empty() && !(is.parts.is_empty() && was.parts.is_empty());
     if unreadable || nothing || is.is_updated && !fresh.is_empty() {

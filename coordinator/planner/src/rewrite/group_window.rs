@@ -31,7 +31,7 @@ pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
     let argument = |args: Vec<Expr>| call(Ident::new(TABLE_ARGUMENT), args);
     let mut input = vec![table];
     if name == "SESSION" {
-        // Sessions are separate for each of the other keys.
+        // Partition the sessions by the other GROUP BY keys.
         input.extend(exprs.iter().map(last_name));
     }
     let descriptor = call(Ident::new("DESCRIPTOR"), vec![last_name(time)]);

@@ -100,19 +100,22 @@ fn of_set(
     let _ = select.projection.visit(&mut nulls);
     let _ = select.having.visit(&mut nulls);
     if set.is_empty() && !nulls.aggregates {
-        // Without an aggregate the query would emit each row.
+        // The empty grouping set must give one row. Without an aggregate the SELECT would emit one per input row, so
+        // make it DISTINCT.
         select.distinct = Some(Distinct::Distinct);
     }
     SetExpr::Select(Box::new(select))
 }
 
-/// Replaces the expressions that only other sets group by with NULL, except inside aggregates and the set's own expressions.
+/// For one grouping set, replaces the expressions that only other sets group by with NULL, except inside aggregates and
+/// this set's own expressions.
 struct UngroupedToNull<'a> {
     spelling: &'a ExprNormalizer,
-    /// The normalized expressions of all sets (`all`) and of this set (`grouped`).
+    /// The normalized expressions of all grouping sets (`all`) and of this grouping set (`grouped`).
     all: &'a HashSet<Expr>,
     grouped: HashSet<Expr>,
-    /// The other sets' expressions as written. Used inside subqueries, whose own tables make the normalization invalid.
+    /// The other grouping sets' expressions as written. Used inside subqueries, where normalized names could refer to
+    /// the subquery's own tables.
     written: HashSet<&'a Expr>,
     subqueries: usize,
     /// The visitor's depth inside an expression that must stay unchanged.

@@ -258,7 +258,7 @@ impl QueryRewriter {
                 }
                 if let Some(ident) = name.0.last().and_then(ObjectNamePart::as_ident) {
                     self.places.tables.entry(ident.value.clone()).or_insert(span(ident.span));
-                    // Columns are qualified by the name without its hint.
+                    // For a table with an OPTIONS hint, qualify its columns by the original table name, not by the derived one.
                     if let Some(written) = name::written_name(&ident.value)
                         && alias.is_none()
                     {
@@ -266,7 +266,7 @@ impl QueryRewriter {
                         *alias = Some(TableAlias { explicit: false, name, columns: vec![], at: None });
                     }
                 }
-                // A table with such a name must not be read as a table call.
+                // Reject a user-written table name that looks like the internal placeholder of a table function call.
                 if TableCall::by_reference(name).is_some() && alias.is_none() && self.calls.is_empty() {
                     return Err(PlannerError::new(format!("table `{name}` does not exist"), span(at)));
                 }
@@ -309,7 +309,7 @@ impl QueryRewriter {
                     true => format!("LATERAL TABLE({})", list.join(", ")),
                     false => format!("LATERAL {name}({})", list.join(", ")),
                 };
-                Err(unsupported(what, at, "table functions in joins are not there yet"))
+                Err(unsupported(what, at, "table functions in joins are not supported yet"))
             }
             TableFactor::UNNEST { .. } => Ok(()),
             TableFactor::MatchRecognize { alias, .. } => {
@@ -348,7 +348,7 @@ impl QueryRewriter {
         Ok(())
     }
 
-    /// The call of a user-defined table function, under a name that is valid only in FROM.
+    /// If `expr` calls a user-defined table function, returns the call under its internal name, which is valid only in FROM.
     fn rows_of(&self, expr: &Expr) -> Result<Option<Expr>, PlannerError> {
         let Expr::Function(function) = expr else { return Ok(None) };
         let Some(found) = self.own.get(&function.name.to_string().to_lowercase()) else { return Ok(None) };

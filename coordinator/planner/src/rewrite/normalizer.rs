@@ -9,6 +9,7 @@ use datafusion_sql::sqlparser::ast::{
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 
+/// Normalizes the expressions of a SELECT, so that equivalent spellings compare equal.
 pub struct ExprNormalizer {
     /// For each column name, the tables that qualify it anywhere in the SELECT.
     qualifiers: HashMap<String, HashSet<String>>,

@@ -7,11 +7,12 @@ use ef_proto::plan::MatchSkipStrategy;
 /// The prefix of the columns that represent items (values read from a match). The item's number follows it.
 pub const ITEM: &str = "__ef_item_";
 
+/// The parsed clauses of a MATCH_RECOGNIZE, without its input table.
 #[derive(Clone, Debug)]
 pub struct MatchRecognizeClause {
     pub partition_by: Vec<Ident>,
     pub order_by: Ident,
-    /// The order of rows with equal times.
+    /// Further ORDER BY columns, which order rows with equal times.
     pub ties: Vec<ParsedTieBreak>,
     pub variables: Vec<ParsedPatternVariable>,
     pub items: Vec<ParsedPatternItem>,
@@ -21,6 +22,7 @@ pub struct MatchRecognizeClause {
     pub within_ms: Option<u64>,
 }
 
+/// A parsed ORDER BY column of MATCH_RECOGNIZE that orders rows with equal times.
 #[derive(Clone, Debug)]
 pub struct ParsedTieBreak {
     pub column: Ident,
@@ -28,19 +30,21 @@ pub struct ParsedTieBreak {
     pub nulls_first: bool,
 }
 
+/// A variable of a MATCH_RECOGNIZE pattern, with its quantifier and its parsed DEFINE condition.
 #[derive(Clone, Debug)]
 pub struct ParsedPatternVariable {
     pub name: String,
     pub least: u32,
     pub most: Option<u32>,
     pub greedy: bool,
-    /// The DEFINE condition, as an expression over the items.
+    /// The DEFINE condition, as an expression over the pattern items (the values read from matched rows).
     pub condition: Option<Expr>,
 }
 
+/// A value that MATCH_RECOGNIZE reads from the matched rows, such as `LAST(a.v, 1)`.
 #[derive(Clone, Debug)]
 pub struct ParsedPatternItem {
-    /// The variable whose rows are read. None: all rows of the match.
+    /// The index of the pattern variable whose rows are read. None: all rows of the match.
     pub variable: Option<usize>,
     pub read: PatternNavigation,
     /// An expression over the columns of the table, or the call of an aggregate.

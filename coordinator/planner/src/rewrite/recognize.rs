@@ -23,7 +23,7 @@ use std::ops::ControlFlow;
 const PATTERNS: &str =
     "accepted: variables one after the other, each with ?, *, +, {n}, {n,}, {n,m}, or with these followed by ?";
 
-/// Splits a MATCH_RECOGNIZE into its table and the rest.
+/// Splits a MATCH_RECOGNIZE into its input table and its parsed clauses.
 pub fn recognize(
     factor: TableFactor,
     rewriter: &mut QueryRewriter,
@@ -160,7 +160,8 @@ fn sequence(
             return Err(unsupported(format!("`{symbol}` in a pattern"), at, PATTERNS));
         };
         if into.iter().any(|known| known.name == name.value) {
-            let error = PlannerError::new(format!("variable `{}` twice in a pattern", name.value), span(name.span));
+            let error =
+                PlannerError::new(format!("variable `{}` occurs twice in a pattern", name.value), span(name.span));
             return Err(error.hint("accepted: another name, with the same condition"));
         }
         if into.len() == usize::from(u8::MAX) {
@@ -209,7 +210,7 @@ fn sequence(
     }
 }
 
-/// Collects the items that an expression reads from a match.
+/// Collects the values, such as `LAST(a.v)`, that a DEFINE or MEASURES expression reads from the matched rows.
 struct PatternItemCollector<'a> {
     variables: &'a [String],
     order_by: &'a Ident,
@@ -219,7 +220,7 @@ struct PatternItemCollector<'a> {
 }
 
 impl PatternItemCollector<'_> {
-    /// Registers an item and returns the column that represents it.
+    /// Registers a value read from the matched rows, and returns the placeholder column that represents it.
     fn item(&mut self, variable: Option<usize>, read: PatternNavigation, expr: Expr) -> Expr {
         let at = expr.span();
         let is_it = |item: &ParsedPatternItem| (item.variable, item.read, &item.expr) == (variable, read, &expr);

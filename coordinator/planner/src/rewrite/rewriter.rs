@@ -7,6 +7,7 @@ use crate::statement::ttl::StateTtlHints;
 use crate::text::error::PlannerError;
 use datafusion_sql::sqlparser::ast::{TableAlias, TableFactor, VisitMut, VisitorMut};
 
+/// The visitor that rewrites one query's syntax tree from Flink's dialect to what DataFusion accepts.
 #[derive(Default)]
 pub struct QueryRewriter {
     pub calls: Vec<TableCall>,
@@ -16,7 +17,7 @@ pub struct QueryRewriter {
     pub ttls: StateTtlHints,
     /// Whether the visitor has entered the top-level query, so that further queries are subqueries.
     pub is_inside: bool,
-    /// Output column names of the enclosing SELECTs. None: the column keeps its name.
+    /// Output column names of the enclosing SELECTs, one list per SELECT. None: the column keeps its name.
     pub names: Vec<Vec<Option<String>>>,
 }
 

@@ -104,7 +104,7 @@ fn exists(
     Ok(Expr::Exists { subquery: query, negated })
 }
 
-/// Replaces the placeholder on the left of each comparison by the corresponding value.
+/// In the generated EXISTS condition, replaces the placeholder on the left of each comparison by the corresponding value.
 fn compare(condition: &mut Expr, values: &[Expr]) {
     match condition {
         Expr::Nested(inner) | Expr::IsNotFalse(inner) => compare(inner, values),

@@ -50,7 +50,9 @@ impl QueryRewriter {
             let value_at = if value_at.is_known() { value_at } else { at };
             match slots.get_mut(slot) {
                 None => return wrong(format!("{name} with {} arguments", list.args.len()), value_at),
-                Some(taken) if taken.is_some() => return wrong(format!("an argument of {name} twice"), value_at),
+                Some(taken) if taken.is_some() => {
+                    return wrong(format!("an argument of {name} is given twice"), value_at);
+                }
                 Some(slot) => *slot = Some(value),
             }
             given_at[slot] = value_at;

@@ -40,6 +40,7 @@ impl TableCall {
     }
 }
 
+/// An argument of a table function call, other than its input table.
 #[derive(Clone, Debug)]
 pub struct TableCallArgument {
     /// The name of the parameter that the argument fills.
@@ -48,6 +49,7 @@ pub struct TableCallArgument {
     pub span: SqlSpan,
 }
 
+/// The parsed value of a table function's argument.
 #[derive(Clone, Debug)]
 pub enum ArgumentValue {
     Descriptor(Vec<Ident>),

@@ -22,7 +22,7 @@ pub fn input<'a>(
         }
         known.push(format!("'{}'", alias.name.value));
     }
-    let error = PlannerError::new(format!("the hint STATE_TTL: the query reads no `{}`", ttl.input), ttl.span);
+    let error = PlannerError::new(format!("the hint STATE_TTL: the query has no input `{}`", ttl.input), ttl.span);
     Err(error
         .hint(format!("accepted: {}", if known.is_empty() { "a table of its FROM".into() } else { known.join(", ") })))
 }

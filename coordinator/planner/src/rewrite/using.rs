@@ -1,5 +1,6 @@
-//! Names of common columns in joins with `USING` and `NATURAL`. In a RIGHT or FULL JOIN qualified names are marked. In a
-//! join of three tables or more, unqualified names get the name of the first table.
+//! Rewrites the names of common columns in joins with `USING` and `NATURAL`. In a RIGHT or FULL JOIN, qualified names
+//! are wrapped in a marker call. In a join of three or more tables, unqualified names are qualified with the first
+//! table.
 
 use crate::logical::using;
 use datafusion_sql::sqlparser::ast::{
@@ -9,8 +10,9 @@ use datafusion_sql::sqlparser::ast::{
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
-/// `a JOIN b USING (k) JOIN c USING (k)`: DataFusion supports common columns of two tables only. The column of the first
-/// table has the common value. Must be called after [`mark`], for which a qualified name means the table's own column.
+/// Qualifies the common columns of `a JOIN b USING (k) JOIN c USING (k)` with the first table, which has the common
+/// value, because DataFusion supports common columns of only two tables. Must be called after [`mark`], which would
+/// take these names for the table's own columns.
 pub fn name(select: &mut Select) {
     let [tree] = select.from.as_slice() else { return };
     let Some(table) = named(&tree.relation) else { return };
@@ -53,7 +55,7 @@ fn named(factor: &TableFactor) -> Option<Ident> {
     }
 }
 
-/// Changes names in a query. `change` also gets whether the name is in a subquery.
+/// A visitor that applies `change` to the column names in a query. `change` also gets whether the name is in a subquery.
 struct NameVisitor<F> {
     change: F,
     /// The current subquery nesting depth.
@@ -80,7 +82,7 @@ impl<F: FnMut(&mut Expr, bool)> VisitorMut for NameVisitor<F> {
 }
 
 impl<F: FnMut(&mut Expr, bool)> NameVisitor<F> {
-    /// Changes all names except those in the joins.
+    /// Applies `change` to all column names of the SELECT except those in its joins.
     fn select(&mut self, select: &mut Select) {
         let _ = VisitMut::visit(&mut select.projection, self);
         let _ = VisitMut::visit(&mut select.selection, self);
@@ -88,7 +90,7 @@ impl<F: FnMut(&mut Expr, bool)> NameVisitor<F> {
         let _ = VisitMut::visit(&mut select.having, self);
     }
 
-    /// Changes the names in the conditions of the joins.
+    /// Applies `change` to the column names in the join conditions.
     fn conditions(&mut self, tree: &mut TableWithJoins) {
         if let TableFactor::NestedJoin { table_with_joins, .. } = &mut tree.relation {
             self.conditions(table_with_joins);
@@ -102,7 +104,8 @@ impl<F: FnMut(&mut Expr, bool)> NameVisitor<F> {
     }
 }
 
-/// Marks the names of a SELECT. Must be called last, because other rewrites do not know the mark.
+/// Wraps the qualified column names of a SELECT in marker calls, to distinguish them from merged USING columns. Must be
+/// called last, because other rewrites do not recognize the marker.
 pub fn mark(select: &mut Select) {
     if let Some(mut marks) = marks(select) {
         marks.select(select);
@@ -110,7 +113,7 @@ pub fn mark(select: &mut Select) {
     }
 }
 
-/// Marks the names in the ORDER BY of a query.
+/// Like [`mark`], for the qualified column names in the ORDER BY of a query.
 pub fn mark_order(query: &mut Query) {
     if let SetExpr::Select(select) = query.body.as_ref()
         && let Some(mut marks) = marks(select)
@@ -119,7 +122,8 @@ pub fn mark_order(query: &mut Query) {
     }
 }
 
-/// Marks qualified names; in subqueries only those of the tables of this SELECT. None: no join needs marks.
+/// A visitor that wraps qualified column names in marker calls; in subqueries, only names of this SELECT's tables.
+/// None: no join of the SELECT needs markers.
 fn marks(select: &Select) -> Option<NameVisitor<impl FnMut(&mut Expr, bool) + use<>>> {
     if !select.from.iter().any(has_common_columns) {
         return None;

@@ -54,7 +54,7 @@ fn check_tree(tree: &TableWithJoins) -> Result<(), PlannerError> {
     Ok(())
 }
 
-/// Adds the times to the conditions of joins that [`check`] has accepted.
+/// Adds each FOR SYSTEM_TIME AS OF time to the condition of its join, as a marker call. [`check`] must have accepted the joins.
 pub fn mark(select: &mut Select) {
     select.from.iter_mut().for_each(mark_tree);
 }

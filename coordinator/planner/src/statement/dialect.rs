@@ -11,6 +11,7 @@ use datafusion_sql::sqlparser::keywords::Keyword;
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::Token;
 
+/// The sqlparser dialect for Flink SQL.
 #[derive(Debug)]
 pub struct FlinkDialect;
 
@@ -121,14 +122,14 @@ fn parse_cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> 
     let cut = |cast: Expr, n: u64| call(Ident::new("SUBSTRING"), vec![cast, number(1), number(n)]);
     Ok(match fit {
         LengthConstraint::Any => cast,
-        // No string can be this long, so nothing needs to be truncated.
+        // No string reaches `i32::MAX` characters, so this VARCHAR needs no truncation.
         LengthConstraint::Most(n) if n >= i32::MAX as u64 => cast,
         LengthConstraint::Most(n) => cut(cast, n),
         LengthConstraint::Exactly(n) => call(Ident::new("RPAD"), vec![cut(cast, n), number(n), string(" ")]),
         LengthConstraint::Digits(digits) => {
             let unit = match digits {
                 0 => ast::DateTimeField::Second,
-                // Builtin::FloorTime accepts this unit besides Flink's.
+                // `SECOND(n)` is not a Flink unit, but `Builtin::FloorTime` accepts it, to truncate to n fractional digits.
                 digits => ast::DateTimeField::Custom(Ident::new(format!("SECOND({digits})"))),
             };
             Expr::Floor { expr: Box::new(cast), field: ast::CeilFloorKind::DateTimeField(unit) }

@@ -15,9 +15,10 @@ use datafusion_sql::sqlparser::keywords::Keyword;
 use datafusion_sql::sqlparser::parser::{Parser, ParserError};
 use datafusion_sql::sqlparser::tokenizer::{Span as TokenSpan, Token, TokenWithSpan, Tokenizer, Word};
 
+/// The hints (`/*+ … */` comments) collected from a SQL file.
 #[derive(Debug, Default)]
 pub struct SqlHints {
-    /// The tables derived by hints, in the order in which the file names them.
+    /// The tables derived by OPTIONS hints, in the order in which they occur in the SQL file.
     pub tables: Vec<CreateTable>,
     pub ttls: StateTtlHints,
     lookups: Vec<LookupHint>,
@@ -98,8 +99,8 @@ impl SqlHints {
 
     /// Replaces a table's name by that of a new table with these options.
     fn change(&mut self, table: &mut Word, place: TokenSpan, WithOptions { values, places }: WithOptions) {
-        // The name contains only the option keys: names are shown, logged and identify state, whereas a value may be a
-        // password or may change.
+        // The derived table's name contains the option keys but not the values: names are shown, logged and identify
+        // state, whereas a value may be a password or may change.
         let keys: Vec<String> = values.keys().map(|key| format!("'{key}'")).collect();
         let like = SpannedName { text: table.value.clone(), span: span(place) };
         let named = |number: usize| {

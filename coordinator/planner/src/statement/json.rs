@@ -9,7 +9,7 @@ use datafusion_sql::sqlparser::ast::{Expr, Ident};
 use datafusion_sql::sqlparser::parser::Parser;
 use datafusion_sql::sqlparser::tokenizer::Token;
 
-/// The functions, the internal names of their calls with keywords, and the default for NULL values.
+/// Each JSON constructor function, the internal name for its calls with keywords, and its default ON NULL mode.
 const FUNCTIONS: [(&str, &str, &str); 4] = [
     ("JSON_OBJECT", "JSON_OBJECT VALUE", "NULL"),
     ("JSON_ARRAY", "JSON_ARRAY ON NULL", "ABSENT"),

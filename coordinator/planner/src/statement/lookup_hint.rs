@@ -14,6 +14,7 @@ const ACCEPTED: &str = "accepted: SELECT /*+ LOOKUP('table' = 't', 'capacity' = 
                         'retry-predicate' = 'lookup_miss', 'retry-strategy' = 'fixed_delay', 'fixed-delay' = '1 s', \
                         'max-attempts' = '3') */";
 
+/// A parsed `LOOKUP(…)` hint, which sets options for one lookup join.
 #[derive(Debug)]
 pub struct LookupHint {
     /// The position of the hint's SELECT.
@@ -35,7 +36,7 @@ impl LookupHint {
                     table = Some(value);
                     continue;
                 }
-                // Lookups are always asynchronous, and rows keep their order.
+                // Accept and ignore "async": lookups are always asynchronous, and rows keep their order.
                 "async" => (None, Some(&["true", "false"][..])),
                 "output-mode" => (None, Some(&["ordered", "allow_unordered"][..])),
                 "capacity" => (Some("lookup.async.buffer-capacity"), None),
@@ -103,7 +104,7 @@ fn is_looked_up(behind: &[TokenWithSpan]) -> bool {
         .all(|(i, word)| behind.get(i).is_some_and(|t| is_word(t, word)))
 }
 
-/// The alias after `o.proc_time`, with which `tokens` begin.
+/// The table alias that follows the time in `FOR SYSTEM_TIME AS OF o.proc_time AS d`. `tokens` begin at the time.
 fn alias(tokens: &[TokenWithSpan]) -> Option<&str> {
     let mut at = 1;
     while tokens.get(at)?.token == Token::Period {

@@ -58,7 +58,7 @@ pub fn parse(source: &SubstitutedSql) -> Result<(Vec<ParsedStatement>, StateTtlH
             if set.is_some() && !matches!(kind, StatementKind::Insert { .. }) {
                 return Err(PlannerError::new("only INSERT INTO is allowed in a statement set", at));
             }
-            // Tables with hints are declared just before the statement that names them.
+            // The tables derived by OPTIONS hints are declared just before the statement that contains the hints.
             let end = parser.peek_token();
             let is_before = |place: SqlSpan| end.token == Token::EOF || place.is_before(span(end.span));
             while let Some(table) = hinted.next_if(|table| is_before(table.name.span)) {

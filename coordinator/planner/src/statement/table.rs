@@ -122,5 +122,5 @@ fn enforced(parser: &mut Parser) -> Result<(), PlannerError> {
         return Ok(());
     }
     Err(PlannerError::new("a primary key that is enforced", span(parser.peek_token().span))
-        .hint("accepted: PRIMARY KEY (column, …) NOT ENFORCED: uniqueness is the data's promise"))
+        .hint("accepted: PRIMARY KEY (column, …) NOT ENFORCED: uniqueness is assumed, not checked"))
 }

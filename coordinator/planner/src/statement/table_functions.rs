@@ -6,6 +6,7 @@ use ParameterKind::*;
 use datafusion_sql::sqlparser::ast::Expr;
 use ef_proto::plan::WindowKind;
 
+/// The name and kind of a table function's parameter.
 pub type TableFunctionParameter = (&'static str, ParameterKind);
 
 // The parameters of window functions.
@@ -20,6 +21,7 @@ const MODEL: TableFunctionParameter = ("MODEL", Model);
 const ARGS: TableFunctionParameter = ("ARGS", Descriptor);
 const CONFIG: TableFunctionParameter = ("CONFIG", OptionalWords);
 
+/// The signature of a built-in table function, such as TUMBLE or ML_PREDICT.
 pub struct TableFunction {
     pub name: &'static str,
     pub parameters: &'static [TableFunctionParameter],
@@ -52,6 +54,7 @@ pub enum MlFunction {
 /// Parses a literal as a number, or returns an error message.
 type LiteralParser = fn(&Expr) -> Result<i64, String>;
 
+/// The kind of argument that a table function's parameter accepts.
 #[derive(Clone, Copy)]
 pub enum ParameterKind {
     Table,
@@ -133,7 +136,7 @@ const ALL: &[TableFunction] = &[
     },
     TableFunction {
         name: "ML_LEARN",
-        // Both are optional: a single DESCRIPTOR, in either position, names the inputs.
+        // Both DESCRIPTOR parameters (label and inputs) are optional: a single DESCRIPTOR, in either position, names the inputs.
         parameters: &[("INPUT", KeyedTable), MODEL, ("LABEL", OptionalDescriptor), ("ARGS", OptionalDescriptor)],
         usage: "accepted: ML_LEARN(TABLE t [PARTITION BY key], MODEL m, DESCRIPTOR(label), DESCRIPTOR(column, …))",
         gives: TableFunctionOutput::Model(MlFunction::Learn),

@@ -81,8 +81,8 @@ fn original(source: &SubstitutedSql, at: TokenSpan) -> TokenSpan {
     TokenSpan::new(place(at.start), place(at.end))
 }
 
-/// Removes the clauses of MATCH_RECOGNIZE that sqlparser cannot read: RUNNING and FINAL, which have no effect with one
-/// row per match, and `WITHIN INTERVAL …`, which becomes the first definition.
+/// Removes the clauses of MATCH_RECOGNIZE that sqlparser cannot parse: RUNNING and FINAL, which have no effect with one
+/// row per match, and `WITHIN INTERVAL …`, which is passed on as an extra first DEFINE entry.
 fn pattern_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     if !tokens.iter().any(|token| is_word(token, "MATCH_RECOGNIZE")) {
         return tokens;
@@ -111,7 +111,7 @@ fn pattern_clauses(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                 continue;
             }
             Token::Word(_) if open > 0 && (is_word(token, "RUNNING") || is_word(token, "FINAL")) => {
-                // After a dot or AS it is the name of a column.
+                // After a dot or AS, RUNNING or FINAL is a column name, not a keyword.
                 let is_name = out.last().is_some_and(|last| last.token == Token::Period || is_word(last, "AS"));
                 if !is_name && matches!(tokens.get(i + 1).map(|next| &next.token), Some(Token::Word(_))) {
                     i += 1;
@@ -172,7 +172,8 @@ fn table_arguments(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         let next_is_name = matches!(tokens.get(i + 1).map(|t| &t.token), Some(Token::Word(_)));
         match &token.token {
             Token::LParen => {
-                // Also for an unknown function in TABLE(…), so that the error reports the function.
+                // Rewrite the arguments of an unknown function in TABLE(…) too, so that the user gets an
+                // unknown-function error, not a syntax error.
                 let known = out.last().is_some_and(|last| TABLE_FUNCTIONS.iter().any(|name| is_word(last, name)));
                 let called = matches!(out.as_slice(), [.., table, paren, TokenWithSpan { token: Token::Word(_), .. }]
                     if is_word(table, "TABLE") && paren.token == Token::LParen);
@@ -240,8 +241,9 @@ fn table_argument(tokens: &[TokenWithSpan], at: usize, out: &mut Vec<TokenWithSp
     i
 }
 
-/// The name of the definition that replaces the WITHIN clause.
+/// The name of the synthetic DEFINE entry that carries the WITHIN clause of a MATCH_RECOGNIZE through sqlparser.
 pub const WITHIN: &str = "__ef_within";
 
-/// The name of the definition that replaces a query before MATCH_RECOGNIZE, and of the table that stands for the query.
+/// The name of the synthetic DEFINE entry that carries a MATCH_RECOGNIZE's input query through sqlparser, and of the
+/// placeholder table for that query.
 pub const INPUT: &str = "__ef_input";

@@ -13,6 +13,7 @@ pub struct ParsedStatement {
     pub span: SqlSpan,
 }
 
+/// The type of a parsed SQL statement, with its contents.
 #[derive(Debug)]
 pub enum StatementKind {
     CreateTable(Box<CreateTable>),
@@ -23,7 +24,7 @@ pub enum StatementKind {
         unless_exists: bool,
     },
     CreateModel(Box<CreateModel>),
-    /// `source` is the string after AS.
+    /// `CREATE FUNCTION`. `source` is the string after AS, such as the path of a WebAssembly module.
     CreateFunction {
         name: SpannedName,
         source: SpannedName,
@@ -61,6 +62,7 @@ pub enum ShowTarget {
     Functions,
 }
 
+/// The kind of object that a DROP statement removes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropTarget {
     Table,
@@ -69,6 +71,7 @@ pub enum DropTarget {
     Function,
 }
 
+/// A parsed `CREATE TABLE` statement.
 #[derive(Clone, Debug)]
 pub struct CreateTable {
     pub name: SpannedName,
@@ -100,6 +103,7 @@ impl CreateTable {
         }
     }
 }
+/// A column definition in a `CREATE TABLE` statement.
 #[derive(Clone, Debug)]
 pub struct ColumnDef {
     pub name: SpannedName,
@@ -108,6 +112,7 @@ pub struct ColumnDef {
     pub kind: ColumnDefKind,
 }
 
+/// Whether a column definition is physical, METADATA or computed, with the details of each.
 #[derive(Clone, Debug)]
 pub enum ColumnDefKind {
     Physical(Field),
@@ -115,15 +120,16 @@ pub enum ColumnDefKind {
     Computed { expr: Box<Expr>, span: SqlSpan },
 }
 
+/// The `LIKE t (…)` clause of a `CREATE TABLE`, which copies parts of another table's declaration.
 #[derive(Clone, Debug)]
 pub struct LikeClause {
     pub table: SpannedName,
-    /// The merge rule for each part, in the order of [`PARTS`].
+    /// The merge rule for each part of a table declaration, in the order of [`PARTS`].
     pub rules: [LikeMergeRule; PARTS.len()],
 }
 
 impl LikeClause {
-    /// Copies all parts of this table; options of the new table take precedence.
+    /// A LIKE clause that copies all parts of `table`'s declaration; options of the new table take precedence.
     pub fn all_of(table: SpannedName) -> LikeClause {
         let mut rules = [LikeMergeRule::Including; PARTS.len()];
         rules[OPTIONS] = LikeMergeRule::Overwriting;
@@ -131,12 +137,13 @@ impl LikeClause {
     }
 }
 
+/// Whether `CREATE TABLE … LIKE` copies one part of the base table's declaration, such as its options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LikeMergeRule {
-    /// It is an error if both tables have the part.
+    /// Copies the part from the base table. It is an error if the new table declares it too.
     Including,
     Excluding,
-    /// The new table's part takes precedence.
+    /// Copies the part from the base table, but the new table's own declaration takes precedence.
     Overwriting,
 }
 
@@ -154,6 +161,7 @@ pub const PARTITIONS: usize = 4;
 
 pub const WATERMARKS: usize = 5;
 
+/// A parsed `CREATE MODEL` statement.
 #[derive(Clone, Debug)]
 pub struct CreateModel {
     pub name: SpannedName,

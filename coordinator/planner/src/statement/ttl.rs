@@ -6,12 +6,13 @@ use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::parse_duration_ms;
 use std::collections::BTreeMap;
 
-/// The name of the table call that stands for such an input.
+/// The name of the internal table function that wraps a query input with a STATE_TTL hint.
 pub const STATE_TTL: &str = "STATE_TTL";
 
 /// The STATE_TTL hints of a file, by the line and column of their SELECT. 0 ms: unlimited.
 pub type StateTtlHints = BTreeMap<(u64, u64), Vec<StateTtlHint>>;
 
+/// The state TTL that a STATE_TTL hint sets for one input of a query.
 #[derive(Clone, Debug)]
 pub struct StateTtlHint {
     /// The name that the input has in the query.

@@ -1,4 +1,5 @@
-//! Tests that explicit casts and LIKE reach the worker unchanged: nothing is evaluated, compared or named without them.
+//! Tests that explicit casts and LIKE reach the worker unchanged: DataFusion must not fold them, or drop them from
+//! comparisons or column names.
 
 use super::{kinds, planned, refused};
 use ef_proto::plan::{OperatorKind, Plan, text};

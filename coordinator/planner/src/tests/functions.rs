@@ -135,7 +135,7 @@ fn functions_have_flinks_names_and_no_others() {
     }
 }
 
-/// The microseconds of one bound matter, even if the other bound has none.
+/// OVERLAPS must compare with microsecond precision if one bound of a period has it, even if the other bound is coarser.
 #[test]
 fn ends_of_periods_are_compared_whole() {
     let columns = "coarse TIMESTAMP(3), fine TIMESTAMP(6)";

@@ -56,7 +56,7 @@ fn columns_are_physical_computed_metadata_or_the_clock() {
     assert_eq!(table.watermark.as_ref().and_then(|watermark| watermark.delay_ms), Some(90_000));
     assert_eq!((table.primary_key.as_slice(), table.partitioned_by.as_slice()), (&["a".into()][..], &["a".into()][..]));
     assert_eq!(table.options["path"], "t");
-    // An INSERT fills what the connector writes.
+    // An INSERT fills only the columns that the connector writes.
     let sink = table.sink_schema();
     let filled: Vec<&str> = sink.fields.iter().map(|field| field.name.as_str()).collect();
     assert_eq!(filled, ["a", "ts"]);
@@ -102,7 +102,7 @@ fn unread_columns_are_pruned_from_datagen_with_their_options() {
     assert_eq!(datagen.fields.len(), 3);
     assert!(matches!(datagen.fields[0], DatagenField::Text { length: 7, .. }), "{:?}", datagen.fields);
     assert!(matches!(datagen.fields[1], DatagenField::Float { max, .. } if max == 0.5), "{:?}", datagen.fields);
-    // The sequence still bounds the table, although its column is pruned.
+    // The datagen sequence still limits the number of rows, although its column is pruned.
     assert_eq!(datagen.number_of_rows, Some(5));
 }
 
@@ -176,7 +176,7 @@ fn variables_are_filled_in_everywhere_but_in_comments() {
         text.contains("filesystem 'data/in'") && text.contains("columns=[b, d]") && text.contains("(a > 3)"),
         "{text}"
     );
-    // The error position refers to the original file, whatever the value's length.
+    // The error position refers to the original file, whatever the length of the substituted variable value.
     let error = plan(&sql.replace("'${dir}' AS d", "'${dir}' AS d, wrong"), &vars, options(), &AnyModel).unwrap_err();
     assert_eq!((error.line, error.column), (3, 45), "{error}");
 }
@@ -526,5 +526,5 @@ fn state_ttl_hint_sets_ttl_per_input() {
     let join = "SELECT /*+ STATE_TTL('b' = '0 s') */ a.n FROM s AS a JOIN (SELECT k FROM s) AS b ON a.k = b.k;";
     assert_eq!(ttls(join), [Some(hour), None]);
     let error = refused(&format!("{TABLES} SELECT /*+ STATE_TTL('x' = '1 d') */ k, COUNT(*) FROM s GROUP BY k;"));
-    assert!(error.to_string().contains("reads no `x`"), "{error}");
+    assert!(error.to_string().contains("has no input `x`"), "{error}");
 }

@@ -98,7 +98,7 @@ fn what_is_no_time_attribute_is_refused_with_the_reason() {
         ("plain", "ts", "table `plain` has no watermark on `ts`"),
         ("s", "k", "the watermark of table `s` is on `ts`, not on `k`"),
         ("later", "ts", "is calculated, so it carries no watermark"),
-        ("minutes", "window_start", "is not a time attribute after a GROUP BY; window_time"),
+        ("minutes", "window_start", "is not a time attribute after a GROUP BY; only the window_time"),
         ("minutes", "latest", "an aggregate carries no watermark"),
         ("assigned", "ts", "after a window function the time attribute is window_time, not `ts`"),
         ("assigned", "window_end", "is a window's bound; its time attribute is window_time"),
@@ -126,7 +126,7 @@ fn what_is_no_time_attribute_is_refused_with_the_reason() {
     assert!(wrong.is_empty(), "{wrong}");
 }
 
-/// Over a table with instants, in a session in Oslo.
+/// Plans a query over a table with TIMESTAMP_LTZ columns, with the session time zone set to Oslo.
 fn in_oslo(query: &str) -> Plan {
     planned(
         &format!(
@@ -179,7 +179,7 @@ fn casts_and_functions_of_instants_name_the_sessions_time_zone() {
         ("DATE_FORMAT(at, 'HH')", format!("ef_date_format({wall}, 'HH')")),
         ("HOUR(at)", format!("ef_extract('HOUR', {wall})")),
         ("FLOOR(at TO DAY)", "ef_floor_time('DAY', $0, 'Europe/Oslo')".into()),
-        // DataFusion would compare with 00:00 UTC.
+        // The literal must be converted from Oslo time; DataFusion would read it as 00:00 UTC.
         ("at > TIMESTAMP '2025-03-30 00:00:00'", "ef_to_instant".into()),
         ("at BETWEEN TIMESTAMP '2025-03-30 00:00:00' AND TIMESTAMP '2025-03-31 00:00:00'", "ef_to_instant".into()),
     ] {

@@ -111,7 +111,7 @@ fn mistakes_are_named_at_their_place() {
     planned(&format!("{TABLES} CREATE FUNCTION f AS 'one.wasm'; SELECT f(n) FROM s;"), 1);
 }
 
-/// Built-in functions that were added later do not displace users' functions of the same name.
+/// A built-in function added in a later release does not displace a user-defined function of the same name.
 #[test]
 fn functions_keep_names_that_the_language_got_after_them() {
     for name in ["split", "JSON_ARRAY", "percentile"] {

@@ -144,7 +144,7 @@ fn sentence(text: &str) -> String {
     let text = text.trim_end_matches('.');
     let mut chars = text.chars();
     match (chars.next(), chars.next()) {
-        // An acronym keeps its capitals.
+        // Lowercase the first letter, unless the message starts with an acronym.
         (Some(first), Some(second)) if second.is_lowercase() => {
             first.to_lowercase().collect::<String>() + &text[first.len_utf8()..]
         }

@@ -6,7 +6,7 @@ const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
 const DAY: i64 = 24 * HOUR;
 
-/// A literal's value.
+/// The value of an INTERVAL literal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum IntervalLength {
     Millis(i64),

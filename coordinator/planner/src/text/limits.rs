@@ -10,10 +10,11 @@ use std::ops::ControlFlow;
 
 /// Maximum depth of a syntax tree. The parser itself limits bracket nesting to 50.
 const DEPTH_MAX: usize = 500;
-/// Limit for the parts of an expression after repeated arguments are expanded. An expression that is written with more
-/// parts is accepted.
+/// Maximum number of nodes of an expression after repeated arguments are expanded. An expression that is already larger
+/// as written is accepted.
 pub const PARTS_MAX: usize = 10_000;
-/// Stack for the deepest tree in DataFusion's most expensive walk. Only the used part takes memory.
+/// The planner thread's stack size: enough for DataFusion's most stack-hungry traversal of the deepest allowed tree.
+/// Only the used part takes memory.
 const STACK_BYTES: usize = 128 << 20;
 
 /// Runs the planner on a separate stack, because the caller's thread may have a small one.

@@ -16,10 +16,10 @@ impl SpannedName {
     }
 }
 
-/// Separates the table's name from the hint's options in the name of the derived table.
+/// Separates the original table name from the option keys in the name of a table derived by an OPTIONS hint.
 pub const BEHIND_NAME: &str = " /*+ OPTIONS(";
 
-/// The original name of a table with a hint.
+/// The table name as the user wrote it, if `table` is the name of a table derived by an OPTIONS hint.
 pub fn written_name(table: &str) -> Option<&str> {
     table.split_once(BEHIND_NAME).map(|(name, _)| name)
 }

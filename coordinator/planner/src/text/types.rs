@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 const CARRIER: &str = "__ef_type";
 
-/// Wraps a type for the parser's syntax tree.
+/// Wraps an EdgeFlow type as a sqlparser type, so that it can be stored in the syntax tree.
 pub fn to_sql(ty: &DataType) -> SqlType {
     let text = serde_json::to_string(ty).expect("a type always has a text");
     SqlType::Custom(Ident::new(CARRIER).into(), vec![text])

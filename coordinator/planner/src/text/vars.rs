@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 pub struct SubstitutedSql {
     pub text: String,
     edits: Vec<Edit>,
-    /// Character offset of the start of each line, in the original and in the text.
+    /// Character offset of the start of each line, in the original SQL and in the substituted SQL.
     original_lines: Vec<usize>,
     lines: Vec<usize>,
 }
 
-/// Characters `at..at + len` of the text replace `from..from + from_len` of the original.
+/// One variable substitution: characters `at..at + len` of the substituted SQL replace `from..from + from_len` of the original.
 #[derive(Debug)]
 struct Edit {
     at: usize,
@@ -25,7 +25,7 @@ struct Edit {
     from_len: usize,
 }
 
-/// Prefixes of references that workers resolve: to a secret, and to a label of the site.
+/// Prefixes of `${…}` references that workers resolve, not the planner: to a secret, and to a label of the site.
 const SECRET: [char; 9] = ['$', '{', 's', 'e', 'c', 'r', 'e', 't', ':'];
 const SITE: [char; 7] = ['$', '{', 's', 'i', 't', 'e', ':'];
 
@@ -63,7 +63,8 @@ pub fn uses(sql: &str) -> Result<BTreeMap<String, VariableUse>, PlannerError> {
 fn is_table_option(code: &str) -> bool {
     let words: Vec<&str> = code.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|w| !w.is_empty()).collect();
     let is = |word: &&str, wanted: &str| word.eq_ignore_ascii_case(wanted);
-    // A doubled quote ends a literal and begins the next one.
+    // The scanner treats an escaped quote (`''`) as the end of one literal and the start of the next, so strip all
+    // trailing quotes.
     let is_value = code.ends_with('\'') && code.trim_end_matches('\'').trim_end().ends_with('=');
     is_value
         && words.first().is_some_and(|word| is(word, "CREATE") || is(word, "ALTER"))

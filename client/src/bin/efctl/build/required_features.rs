@@ -11,7 +11,7 @@ use ef_worker::model::needs_tract;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Maps each required feature to one part of the job that needs it.
+/// Maps each cargo feature that the runtime must have to one part of the job that needs it.
 pub type RequiredFeatures = BTreeMap<String, String>;
 
 /// The operators that the binary may have to run: all of them, or those that can be placed in `tier`.
@@ -112,8 +112,8 @@ fn of_format(format: &Option<TableFormat>) -> Option<&'static str> {
     }
 }
 
-/// Collects the features needed by function calls and time zone names anywhere in an operator. A string that only looks
-/// like a time zone merely selects a larger runtime.
+/// Collects the cargo features needed by function calls and time zone names anywhere in an operator's JSON. A false
+/// match (a string that only looks like a time zone) is harmless: it just selects a larger runtime.
 fn of_expressions(value: &Value, features: &mut Vec<&'static str>) {
     if let Some(function) = value["Call"]["function"].as_str() {
         features.extend(feature_of(function));

@@ -37,7 +37,7 @@ fn lacking(runtime: &Runtime, needs: &RequiredFeatures) -> Vec<String> {
     lacking.map(|(feature, reason)| format!("`{feature}` (for {reason})")).collect()
 }
 
-/// The runtime's path and bytes. `named`: the value of `--runtime`.
+/// Chooses the runtime executable for `efctl build`, and returns its path and contents. `named` is the value of `--runtime`.
 pub fn choose(named: Option<&Path>, processor: &str, needs: &RequiredFeatures) -> Result<(PathBuf, Vec<u8>), String> {
     let efctl = std::env::current_exe().map_err(|error| format!("cannot find the file of efctl: {error}"))?;
     let found = match named {
@@ -73,7 +73,7 @@ pub fn choose(named: Option<&Path>, processor: &str, needs: &RequiredFeatures) -
 fn installed(efctl: &Path, processor: &str) -> Vec<RuntimeFile> {
     let beside = efctl.parent().unwrap_or(Path::new("."));
     let packaged = beside.parent().unwrap_or(beside).join("lib/edgeflow");
-    // Skip unusable files: runtimes of other versions have the same names.
+    // Silently skip unusable files: runtimes of other EdgeFlow versions have the same file names.
     let read = |path| RuntimeFile::read(path).ok().filter(|found| found.runtime.processor == processor);
     let files = [beside, &packaged].into_iter().flat_map(std::fs::read_dir).flatten().flatten();
     let small = files.filter(|file| file.file_name().to_string_lossy().starts_with(&format!("{NAME}-")));

@@ -10,10 +10,12 @@ use ef_coordinator::planner::{self, PlannedJob, VariableUse};
 use ef_proto::plan::{Plan, PlanOperator};
 use std::collections::BTreeSet;
 
+/// The plans that `efctl build` embeds in a standalone binary, one per planner edition, and the files that they refer
+/// to.
 pub struct BuildPlans {
     pub editions: Vec<PlannedJob>,
     pub files: Files,
-    /// The newest edition's plan with default values, as when the binary starts without `-D`.
+    /// The plan of the newest planner edition with every variable at its default, as when the binary starts without `-D`.
     pub with_defaults: Plan,
     pub free: Vec<Variable>,
     pub fixed: Values,
@@ -55,7 +57,8 @@ pub fn plan(sql: &str, name: &str, given: &Values, parallelism: Option<u32>) -> 
     Ok(plans)
 }
 
-/// Compares two plans. Operators with unresolved options contain sample values, so their unresolved options are compared instead.
+/// Whether two plans are equal. Operators whose table options still contain variables were parsed with sample values,
+/// so their unparsed options are compared instead.
 fn is_same(one: &Plan, other: &Plan) -> bool {
     let is_open = |operator: &PlanOperator| one.given.iter().any(|given| given.operator == operator.id);
     let alike =

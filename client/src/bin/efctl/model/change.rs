@@ -133,12 +133,14 @@ async fn until(
         let model = client.describe_model(ModelRequest { model: args.model.clone() }).await?;
         Ok(if is_done(&model) { Break(model) } else { Continue(model) })
     };
-    let interrupted = format!("the change continues; `efctl model describe {}` shows it", args.model);
+    let interrupted =
+        format!("the model change is still being applied; `efctl model describe {}` shows it", args.model);
     let waited = session.unless_interrupted(interrupted, client.until(args.wait.limit(), look)).await?;
     wait::reached(waited, args.wait, pending_message).map(Some)
 }
 
-/// With `--wait`, waits until every job that follows the alias uses the new version, has refused it, or is at an offline site.
+/// With `--wait`, waits until every job that follows the model alias uses the new model version, has refused it, or is
+/// at an offline site.
 async fn switched(
     args: &ModelChangeArgs,
     alias: &str,
@@ -154,10 +156,10 @@ async fn switched(
     };
     let refuses = |model: &ModelDescription, used: &ModelUse| {
         let wanted = models::state(model).aliases.get(alias).copied().unwrap_or(0);
-        // The refusal may still refer to an earlier version.
+        // A job's REFUSED state may be left over from an earlier model version, so check which version it refused.
         used.state == "REFUSED"
             && match used.refused_version {
-                // Release 0.1.0 names the version only in the reason.
+                // EdgeFlow 0.1.0 does not set `refused_version`; it names the model version only in the reason text.
                 0 => used.reason.contains(&format!("version {wanted} of")),
                 refused => refused == wanted,
             }

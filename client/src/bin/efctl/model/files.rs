@@ -93,18 +93,19 @@ pub async fn register(args: RegisterModelArgs, registry: &Models, session: &mut 
     let stored = registry.register(version, file, dry_run).await?;
     let next = match stored.number {
         1 => "it is the champion".to_string(),
-        number => format!("`efctl model rollout {model} {number}` tries it"),
+        number => format!("`efctl model rollout {model} {number}` rolls it out"),
     };
     let line =
         |it: &ModelVersion| format!("version {} of `{model}` registered{}; {next}\n", it.number, wait::dry(dry_run));
     session.print(&shown(&stored, output, line))
 }
 
-/// The largest difference between the scores of two versions. Labels are ignored, because a tiny difference can flip them.
+/// The largest difference between the scores of two model versions. Predicted class labels are ignored, because a tiny
+/// score difference can flip them.
 fn difference(new: &ModelRunner, old: &ModelRunner, rows: &NumericCsvRows) -> Result<f64, Exit> {
     let scores = |runner: &ModelRunner, row: &[f64]| -> Result<Vec<f64>, Error> {
         let outputs = runner.outputs_of(row)?.into_iter().flat_map(|(_, values)| values);
-        // JSON has null for a score that is not finite.
+        // A score that is NaN or infinite is null in JSON.
         Ok(outputs
             .filter(|value| value.is_f64() || value.is_null())
             .map(|value| value.as_f64().unwrap_or(f64::NAN))
@@ -115,7 +116,7 @@ fn difference(new: &ModelRunner, old: &ModelRunner, rows: &NumericCsvRows) -> Re
         let (new, old) = (scores(new, &row)?, scores(old, &row)?);
         if new.len() != old.len() || new.is_empty() {
             return Err(Exit::Failed(format!(
-                "--like: the file gives {} scores for a row, the version {}",
+                "--like: the new model file gives {} scores per row, but the version it is compared with gives {}",
                 new.len(),
                 old.len()
             )));

@@ -40,7 +40,8 @@ pub fn read(path: &Path, names: &[String]) -> Result<NumericCsvRows, Exit> {
     let options = RunOptions { plan, state_dir, resume: Resume::Fresh, memory_bytes, secrets_dir, commit_early: false };
     // Use a separate thread, because the job starts its own async runtime.
     let ended = std::thread::spawn(|| embedded::run(options, &mut |_| {})).join();
-    let summary = ended.unwrap_or_else(|_| Err("the job that reads it has failed".into())).map_err(wrong)?.summary;
+    let summary =
+        ended.unwrap_or_else(|_| Err("the job that reads this CSV file has failed".into())).map_err(wrong)?.summary;
     match summary.error {
         Some(error) => return Err(wrong(error)),
         None if summary.status != "finished" => return Err(Exit::Interrupted),

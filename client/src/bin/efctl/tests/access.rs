@@ -58,7 +58,7 @@ async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     );
     assert_eq!(out.text(), expected);
 
-    // Later commands need no arguments, and the token names the newest root.
+    // After the login, commands need no connection flags, and the saved token pins the newest root certificate.
     let around = || CliEnvironment { store: Some(store.clone()), ..CliEnvironment::default() };
     let target = cli(&["get", "jobs"]).connection.target(around()).expect("one is in use");
     assert_eq!((&target.urls, target.context.as_deref()), (&fake.url, Some("hall")));

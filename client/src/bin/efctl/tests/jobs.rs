@@ -8,7 +8,7 @@ const SQL: &str = "CREATE TABLE n (v BIGINT) WITH ('connector' = 'filesystem', '
     CREATE TABLE out_ (v BIGINT) WITH ('connector' = 'blackhole');
     INSERT INTO out_ SELECT v FROM n WHERE v > 1";
 
-/// `pumps.sql` in a directory of its own.
+/// Writes the SQL to `pumps.sql` in a new temporary directory, and returns the directory and the file's path.
 fn file(sql: &str) -> (tempfile::TempDir, String) {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = directory.path().join("pumps.sql");
@@ -41,7 +41,7 @@ async fn name_flag_overrides_name_in_file() {
     let asked = world.asked("submit");
     assert_has(asked[0], &["name: \"from file\""]);
     assert_has(asked[1], &["name: \"it's mine\"", "-- the end\\n;\\nSET 'pipeline.name' = 'it''s mine';\\n"]);
-    // The SQL that was sent plans to a job of that name.
+    // Planning the submitted SQL must give a job with the name from `--name`.
     let sql = format!("SET 'pipeline.name' = 'from file';\n{SQL} -- the end\n;\nSET 'pipeline.name' = 'it''s mine';\n");
     let vars = [("in".to_string(), "/data".to_string())].into();
     assert_eq!(ef_client::embedded::plan(&sql, &vars, "x", None).expect("it plans").name, "it's mine");
@@ -243,7 +243,7 @@ async fn replace_waits_until_revision_runs_or_rolls_back() {
         world.jobs[0].sql = SQL.into();
     });
     assert_eq!(run(&[]).await.done(), "job pumps-1 (pumps) unchanged\n");
-    // A coordinator without revisions would run the SQL as a second job.
+    // An older coordinator that does not support job revisions would run the SQL as a second job, so `--replace` must fail.
     fake.change(|world| world.jobs[0].job.as_mut().expect("made with one").revision = 0);
     assert_has(&run(&[]).await.failed(1), &["older version"]);
     let nobody = ["submit", &path, "-D", "in=/data", "--replace", "nobody"];
@@ -300,7 +300,7 @@ async fn watching_prints_the_rows_that_change() {
     let out = efctl.out.text();
     let [heads, running, heads_now, failed] = out.lines().collect::<Vec<_>>()[..] else { panic!("{out}") };
     assert!(heads.starts_with("ID ") && running.contains("RUNNING"), "{out}");
-    // A column appears once a job has a value for it.
+    // The REASON column appears only once a job has a reason.
     assert!(heads_now.ends_with("REASON") && failed.contains("FAILED"), "{out}");
     assert_has(&efctl.err.text(), &["the coordinator is back"]);
 }
@@ -353,7 +353,7 @@ async fn events_and_logs_are_lines() {
     assert_eq!(out, "1970-01-01T00:00:00.004Z  w2  INFO   line 4\n1970-01-01T00:00:00.005Z  w1  INFO   line 5\n");
     let out = efctl(&fake, &["logs", "pumps", "--worker", "w2"]).await.done();
     assert_eq!(out.lines().count(), 2);
-    // Following after a tail shows neither the lines before it nor any twice.
+    // `--tail` with `--follow` prints no line from before the tail, and no line twice.
     let efctl = Efctl::new();
     tokio::select! {
         exit = efctl.run(&fake.url, &["logs", "pumps", "-f", "--tail", "1"]) => panic!("it ended with {exit:?}"),

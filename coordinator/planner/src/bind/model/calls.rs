@@ -26,11 +26,11 @@ const FLINKS: [&str; 4] = ["async", "max-concurrent-operations", "output-mode", 
 /// An input column of an operator, and the type to cast it to, if any.
 type ColumnArgument = (Column, Option<DataType>);
 
-/// A call with its planned input.
+/// A call of an `ML_` table function, with its planned input.
 struct ModelFunctionCall<'a> {
     call: &'a TableCall,
     input: LogicalPlan,
-    /// The DESCRIPTORs, in their order.
+    /// The column lists of the call's `DESCRIPTOR(…)` arguments, in call order.
     descriptors: Vec<(&'a [Ident], SqlSpan)>,
     text: Option<(&'a str, SqlSpan)>,
     config: (&'a [(String, String)], SqlSpan),
@@ -212,7 +212,7 @@ impl ModelFunctionCall<'_> {
             Some((task, _)) if task.eq_ignore_ascii_case("classification") => false,
             Some((task, at)) => {
                 return Err(self
-                    .error(format!("the task is '{task}'"), at)
+                    .error(format!("unknown ML_EVALUATE task '{task}'"), at)
                     .hint("accepted: 'classification' or 'regression'"));
             }
         };
@@ -248,7 +248,7 @@ impl ModelFunctionCall<'_> {
             Some(("page-hinkley", _)) => (ChangeDetectorKind::PageHinkley, 0.005),
             Some((other, at)) => {
                 return Err(self
-                    .error(format!("the detector is '{other}'"), at)
+                    .error(format!("unknown ML_CHANGE detector '{other}'"), at)
                     .hint("accepted: 'adwin' or 'page-hinkley'"));
             }
         };

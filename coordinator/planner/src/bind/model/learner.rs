@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const CLASSES_MAX: usize = 256;
 
-/// Maximum number of values in the training window of boosted trees, which is part of every checkpoint.
+/// Maximum number of values in the training window of boosted trees. Limited because the window is stored in every checkpoint.
 const WINDOW_VALUES_MAX: u64 = 8 << 20;
 
 const ALGORITHMS: &str =
@@ -115,7 +115,10 @@ fn learner(model: &ModelSpec, options: &mut TableOptions) -> Result<LearnerConfi
         learner.window_rows = WINDOW.get(options, count)?;
         let most = WINDOW_VALUES_MAX / (model.inputs.len() as u64 + 1);
         if learner.window_rows > most {
-            return Err(WINDOW.error(options, format!("option 'window.rows': at most {most} rows of this model fit")));
+            return Err(WINDOW.error(
+                options,
+                format!("option 'window.rows': the training window of this model can hold at most {most} rows"),
+            ));
         }
     }
     if algorithm == KMeans {
@@ -144,7 +147,7 @@ fn classes(text: &str) -> Option<Vec<String>> {
     is_accepted.then(|| classes.into_iter().map(Into::into).collect())
 }
 
-/// Maps each declared output to the learner's output that fills it.
+/// For each OUTPUT column of `CREATE MODEL`, the name of the learning algorithm's output that fills it.
 fn bindings(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String>, String> {
     let is_float = |ty: &DataType| matches!(ty, DataType::Float32 | DataType::Float64);
     let fields = &model.outputs.fields;

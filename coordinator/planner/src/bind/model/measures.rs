@@ -79,7 +79,7 @@ pub fn drift(
         return Err(error.hint("accepted: a table with a WATERMARK, or with a column AS PROCTIME()"));
     };
     let planned = || {
-        // Keep only these columns, so that no table column clashes with a window column's name.
+        // Keep only the columns that binning has added, so that no table column clashes with a window column's name.
         let added = &columns[columns.len() - Bins::added().len()..];
         let kept = added.iter().chain([time.column()]).cloned().map(Expr::Column);
         let kept = LogicalPlanBuilder::from(binned.clone()).project(kept)?.build()?;

@@ -80,7 +80,7 @@ fn check_metadata(statement: &CreateModel) -> Result<(), PlannerError> {
         }
     }
     match own_outputs(statement).fields.is_empty() {
-        true => Err(PlannerError::new("a model with METADATA outputs only", statement.name.span)),
+        true => Err(PlannerError::new("a model needs at least one output that is not METADATA", statement.name.span)),
         false => Ok(()),
     }
 }
@@ -102,7 +102,7 @@ fn of_registry(statement: &CreateModel, provider: &str) -> Result<CatalogModel, 
         version: version.unwrap_or(0),
         optional: provider == "learn" && version.is_none(),
     };
-    // Outputs are NULL before the first version.
+    // The outputs are nullable: they are NULL until the registry has a first version of the model.
     let nullable = |field: &Field| Field { nullable: true, ..field.clone() };
     let bindings = OUTPUTS.take(&mut options).map(|names| names.split(',').map(|name| name.trim().into()).collect());
     let model = ModelSpec {

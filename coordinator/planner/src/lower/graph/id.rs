@@ -21,7 +21,7 @@ pub fn ids(graph: &OperatorGraph) -> Vec<OperatorId> {
     let mut seen: HashMap<u64, u32> = HashMap::new();
     for node in &graph.nodes {
         let hash = hash_bytes(shape(node, graph, &hashes).as_bytes());
-        // Equal operators, as in a UNION of a table with itself, are numbered.
+        // Number operators with the same hash, as in a UNION of a table with itself, so that their ids differ.
         let count = seen.entry(hash).or_insert(0);
         *count += 1;
         hashes.push(if *count == 1 { hash } else { derived(OperatorId(hash), &format!("occurrence {count}")).0 });
@@ -68,8 +68,9 @@ fn has_row_kind(port: OutputPort, graph: &OperatorGraph) -> bool {
     port.output == EdgeOutput::Main && matches!(&node.kind, OperatorKind::Source(source) if reads_kind(source))
 }
 
-/// The hash input for a Calc over a source that marks deleted rows. It gives the same id as without the marks, so that
-/// state stored before the table declared its key still belongs to the same operators.
+/// The text hashed into the id of a Calc whose source has a row kind column for deletes. It gives the same id as
+/// without that column, so that state stored before the table declared its primary key still belongs to the same
+/// operators.
 fn kinds_shape(calc: &Calc, port: OutputPort, graph: &OperatorGraph, hashes: &[u64]) -> String {
     let schema = &graph.nodes[port.node.0].schema;
     let inputs = inputs_of(port, hashes);
@@ -79,8 +80,8 @@ fn kinds_shape(calc: &Calc, port: OutputPort, graph: &OperatorGraph, hashes: &[u
         plain.filter = plain.filter.and_then(|filter| without(filter, &is_there(schema)));
         return calc_shape(&plain, schema, &inputs);
     }
-    // The Calc outputs a changelog. Without marks all rows would be insertions, and a second Calc would add the row
-    // kind unless all columns are read.
+    // This Calc outputs a changelog. Hash the plan that a source without a row kind column would give: all rows are
+    // insertions, and a second Calc adds the row kind unless all columns are read.
     plain.project.pop();
     let visible = Schema::new(schema.fields[..kind].to_vec());
     if plain.filter.is_none() && plain.project == identity(&visible) {
@@ -112,8 +113,8 @@ fn inputs_of(port: OutputPort, hashes: &[u64]) -> String {
     format!(" input 0: {:016x}", hashes[node])
 }
 
-/// The hash of an input. A source without a Calc is hashed like one with a Calc that selects all its columns, because it
-/// gets that Calc when another query reads more columns.
+/// The text that represents an input in an operator's id hash. A source without a Calc is hashed like one with a Calc
+/// that selects all its columns, because it gets that Calc when another query reads more columns.
 fn input(port: OutputPort, graph: &OperatorGraph, hashes: &[u64]) -> String {
     let mut hash = hashes[port.node.0];
     if let Some(schema) = source_of(port, graph) {
@@ -126,7 +127,7 @@ fn input(port: OutputPort, graph: &OperatorGraph, hashes: &[u64]) -> String {
     }
 }
 
-/// The hash input for a Calc over a source, with columns identified by name.
+/// The text hashed into the id of a Calc over a source, with columns identified by name instead of position.
 fn calc_shape(calc: &Calc, names: &Schema, inputs: &str) -> String {
     in_names(&calc.identity(), names) + inputs
 }

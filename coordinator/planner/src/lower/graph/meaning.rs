@@ -17,10 +17,10 @@ use ef_proto::plan::{
 use ef_proto::schema::{Field, Schema};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Limit for the distinct paths from a table to an operator.
+/// Maximum number of distinct row lineages (paths from a table) that are tracked for one operator.
 const FLOWS_MAX: usize = 256;
 
-/// Names above this length are hashed.
+/// Lineage names of columns and row origins that are longer than this are hashed.
 const NAME_BYTES_MAX: usize = 80;
 
 /// The lineage of rows with one origin: their columns and the filters that they have passed.
@@ -35,7 +35,7 @@ struct RowLineage {
     behind: Option<OperatorId>,
 }
 
-/// The meaning of each stateful operator. `ids`: those of all operators, in the graph's order.
+/// Describes what the state of each stateful operator contains. `ids` holds the ids of all operators, in the graph's order.
 pub fn meanings(graph: &OperatorGraph, ids: &[OperatorId]) -> StateMeanings {
     let mut all = MeaningBuilder { graph, ids, flows: Vec::new(), meanings: Vec::new() };
     let ends = sink_targets::tables(graph);
@@ -61,7 +61,7 @@ pub fn meanings(graph: &OperatorGraph, ids: &[OperatorId]) -> StateMeanings {
 struct MeaningBuilder<'a> {
     graph: &'a OperatorGraph,
     ids: &'a [OperatorId],
-    /// The output flows of each operator visited so far.
+    /// The row lineages of the output of each operator visited so far.
     flows: Vec<Vec<RowLineage>>,
     meanings: Vec<Option<StateMeaning>>,
 }
@@ -83,7 +83,7 @@ impl MeaningBuilder<'_> {
         ports.iter().flat_map(of).collect()
     }
 
-    /// A flow for an output of which only the origin is known.
+    /// A row lineage for an output of which only the origin is known.
     fn opaque(&self, from: String, node: &GraphNode) -> RowLineage {
         let columns = (0..node.schema.len()).map(|at| format!("c{at}")).collect();
         let behind = node.kind.has_state().then(|| self.ids[self.flows.len()]);
@@ -138,11 +138,12 @@ impl MeaningBuilder<'_> {
         }
     }
 
-    /// The output flows of a stateful operator, one for each origin of its input rows.
+    /// The row lineages of a stateful operator's output, one for each origin of its input rows.
     fn results(&self, node: &GraphNode, meaning: &StateMeaning) -> Vec<RowLineage> {
         let id = self.ids[self.flows.len()];
         if node.inputs.len() > 1 {
-            // One flow per pair of origins, so that adding a table to one side leaves the other pairs unchanged.
+            // Create one lineage per pair of left and right row origins, so that adding a table to one join side leaves
+            // the other pairs unchanged.
             let side = |number| meaning.inputs.iter().filter(move |(_, input)| input.number == number);
             let pair = |(left, l): (&String, &InputLineage), (right, r): (&String, &InputLineage)| RowLineage {
                 filters: BTreeSet::from([brief(format!("{:?} and {:?}", l.filters, r.filters))]),
@@ -156,7 +157,7 @@ impl MeaningBuilder<'_> {
         let result = |mut flow: RowLineage| {
             let mut before = std::mem::take(&mut flow.columns);
             if meaning.is_updated {
-                before.pop(); // the row kind column
+                before.pop(); // drop the row kind column
             }
             let name = |at: &usize| before.get(*at).cloned().unwrap_or_default();
             let (keys, calls) = node.kind.grouped().unwrap_or_default();
@@ -250,7 +251,8 @@ impl MeaningBuilder<'_> {
         meaning
     }
 
-    /// The meaning of a window aggregate that merges slices from several origins: the union of the slices' meanings.
+    /// Describes the state of a window aggregate that merges partial results (slices) from several origins: the union
+    /// of what those partial aggregates contain.
     fn of_slices(&self, node: &GraphNode) -> StateMeaning {
         let ports = node.inputs.iter().flatten();
         let mut slices = ports.filter_map(|port| self.meanings[port.node.0].clone());
@@ -280,7 +282,7 @@ impl MeaningBuilder<'_> {
     }
 }
 
-/// Names the columns that have no name yet.
+/// Gives lineage names to the operator's result columns, which follow the columns that `flow` already names.
 fn add_results(flow: &mut RowLineage, node: &GraphNode, what: &str) {
     let new = flow.columns.len()..node.schema.len();
     flow.columns.extend(new.enumerate().map(|(at, _)| brief(format!("result {at} of {what}"))));

@@ -20,6 +20,7 @@ use ef_proto::plan::{Calc, EdgeOutput, OperatorKind, OutputColumn, error_schema}
 use ef_proto::schema::{DataType, Schema};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+/// The index of a node in an [`OperatorGraph`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId(pub usize);
 
@@ -36,11 +37,12 @@ impl OutputPort {
     }
 }
 
+/// An operator in an [`OperatorGraph`], with its inputs and output schema.
 #[derive(Clone, Debug)]
 pub struct GraphNode {
-    /// The operator. Window aggregates are all `Phase::Single` until the job is divided among tiers.
+    /// The operator. Window aggregates are all `AggregationPhase::Single` until the job is divided among tiers.
     pub kind: OperatorKind,
-    /// The ports that feed each input.
+    /// For each input, the upstream node outputs that feed it.
     pub inputs: Vec<Vec<OutputPort>>,
     /// The columns of the main output; `_op` is the last one of a changelog.
     pub schema: Schema,
@@ -54,6 +56,7 @@ impl GraphNode {
     }
 }
 
+/// A job's operators in topological order, before their parallelism is decided.
 #[derive(Debug, Default)]
 pub struct OperatorGraph {
     pub nodes: Vec<GraphNode>,
@@ -63,7 +66,7 @@ pub struct OperatorGraph {
 }
 
 impl OperatorGraph {
-    /// Adds a node, or returns an existing equal one. `schema` excludes `_op`.
+    /// Adds a node, or returns an existing equal one. `schema` excludes the row kind column `_op`.
     pub fn add(
         &mut self,
         kind: OperatorKind,
@@ -130,7 +133,7 @@ impl OperatorGraph {
         node.kind.about().output(&inputs).map_err(internal)
     }
 
-    /// Whether all sources of these ports are bounded.
+    /// Whether all sources upstream of these node outputs are bounded.
     pub fn ends(&self, ports: &[OutputPort]) -> bool {
         ports.iter().all(|port| {
             let node = &self.nodes[port.node.0];
@@ -149,13 +152,13 @@ impl OperatorGraph {
         })
     }
 
-    /// Turns plain rows into the insertions of a changelog, for a reader that also gets updates.
+    /// Turns insert-only rows into a changelog by adding the row kind column, for a downstream operator that also gets updates.
     pub fn with_op(&mut self, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
         self.changelog(ports, schema, insertion())
     }
 
-    /// Converts the ports to a changelog unless they already are one. A source among them may have the row kind in its
-    /// last column, after `schema`.
+    /// Converts these node outputs to a changelog unless they already are one. A source among them may have the row
+    /// kind in its last column, after the columns of `schema`.
     pub fn as_changelog(&mut self, ports: Vec<OutputPort>, schema: &Schema) -> Vec<OutputPort> {
         match ports.iter().all(|port| self.nodes[port.node.0].changelog) {
             true => ports,

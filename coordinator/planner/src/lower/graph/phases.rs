@@ -4,8 +4,9 @@
 use ef_proto::plan::{AggregateCall, AggregationPhase, OperatorKind, TimeDomain, WindowAggregate};
 use ef_proto::schema::{DataType, Field, Schema};
 
-/// Whether the aggregate can run in two phases. Not on processing time: the second phase would close a window before the
-/// first has sent its part. Nor with an output for late rows, which partial results no longer contain.
+/// Whether a window aggregate can run in two phases. Not on processing time: the second phase would close a window
+/// before the first has sent its partial result. Nor with an output for late rows, because partial results no longer
+/// contain individual rows.
 pub fn splits(aggregate: &WindowAggregate) -> bool {
     aggregate.phase == AggregationPhase::Single
         && !aggregate.late_output
@@ -37,7 +38,7 @@ pub fn split(
         phase: AggregationPhase::Global,
         keys: (0..count).collect(),
         time: TimeDomain::Event { column: slice_end },
-        // The first phase has already applied the filters.
+        // Drop the aggregates' FILTER clauses in the global phase: the first phase has already applied them.
         aggregates: aggregate.aggregates.iter().map(|call| AggregateCall { filter: None, ..call.clone() }).collect(),
         ..aggregate.clone()
     };

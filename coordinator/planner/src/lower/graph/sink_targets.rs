@@ -8,7 +8,7 @@ use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::plan::{AggregateFunction, AggregationPhase, ColumnOrigin, OperatorKind};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The tables that the rows of each operator reach.
+/// For each operator, the sink tables that its rows reach.
 pub fn tables(graph: &OperatorGraph) -> Vec<BTreeSet<&str>> {
     let mut ends = vec![BTreeSet::new(); graph.nodes.len()];
     for (index, node) in graph.nodes.iter().enumerate().rev() {
@@ -21,16 +21,17 @@ pub fn tables(graph: &OperatorGraph) -> Vec<BTreeSet<&str>> {
     ends
 }
 
+/// The sink columns that an operator's output column reaches, and whether a NULL in it would fail the job.
 #[derive(Clone, Debug, Default)]
 pub struct ColumnTargets {
-    /// The sink columns that the value reaches, like `totals.n`. Columns after a stateful operator do not count: its
-    /// stored rows keep the columns that it reads, and the new revision decides where its results are written.
+    /// The sink columns that the value reaches, like `totals.n`. Tracing stops at a stateful operator: its state keeps
+    /// the columns that it reads, and a new revision of the job decides where its results are written.
     pub columns: BTreeSet<String>,
     /// The job would fail if the value were NULL.
     pub fails: bool,
 }
 
-/// The targets of each output column.
+/// For each output column of each operator, the sink columns that it reaches.
 pub fn columns(
     graph: &OperatorGraph,
     drops_nulls: bool,
@@ -88,7 +89,7 @@ fn passed(graph: &OperatorGraph, node: &GraphNode, input: usize) -> Result<Vec<F
         ColumnOrigin::Input(at, from) | ColumnOrigin::Outer(at, from) if at == input => Some(pass(from, to)),
         _ => None,
     });
-    // The arguments of a global phase are partial results.
+    // Skip the global phase of a two-phase aggregate: its arguments are partial results, not the original columns.
     let is_global =
         matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global);
     let (keys, calls) = node.kind.grouped().filter(|_| !is_global).unwrap_or_default();

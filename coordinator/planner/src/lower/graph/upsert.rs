@@ -13,7 +13,7 @@ use ef_proto::plan::{Calc, EdgeOutput, OperatorKind, SortColumn, Source, TimeDom
 use ef_proto::schema::Field;
 use std::collections::BTreeSet;
 
-/// The rows of a port, traced back to the operator that partitions them by key.
+/// The rows of a node output, traced back to the operator that partitions them by key.
 #[derive(Clone, Debug)]
 pub struct KeyedOrigin {
     /// The partitioning operator and the operators downstream of it.
@@ -25,23 +25,23 @@ pub struct KeyedOrigin {
     columns: Vec<KeyDependency>,
 }
 
-/// How an output column depends on the keys.
+/// How an output column depends on the partitioning keys of the upstream operator.
 #[derive(Clone, Debug, Default)]
 struct KeyDependency {
-    /// The key that this column equals, if any.
+    /// The index of the partitioning key that this column equals, if any.
     is: Option<usize>,
-    /// The keys that this column is computed from.
+    /// The indices of the partitioning keys that this column is computed from.
     of: BTreeSet<usize>,
 }
 
 impl KeyedOrigin {
-    /// The keys that the columns of `primary_key` do not distinguish.
+    /// The names of the query's update keys that the sink's `primary_key` columns do not distinguish.
     pub fn lost(&self, primary_key: &[usize]) -> Vec<&str> {
         let lost = (0..self.names.len()).filter(|key| !self.distinguishes(primary_key, *key));
         lost.map(|key| self.names[key].as_str()).collect()
     }
 
-    /// Whether the only key that `primary_key` does not distinguish is the row number of a Top-N.
+    /// Whether the only update key that the sink's `primary_key` does not distinguish is the row number of a Top-N.
     pub fn loses_only_row_number(&self, primary_key: &[usize]) -> bool {
         self.has_row_number
             && self.lost(primary_key).len() == 1
@@ -59,12 +59,14 @@ impl KeyedOrigin {
     }
 }
 
-/// The origins of a port's rows; several after a UNION. None: an operator on the way may move rows to other subtasks.
+/// The operators that partition the rows of a node output by key; several after a UNION. None: an operator in between
+/// may move rows to other subtasks.
 pub fn origins(graph: &OperatorGraph, port: OutputPort) -> Option<Vec<KeyedOrigin>> {
     trace(graph, port, &|_, _| None)
 }
 
-/// The keys by which the rows of a port are updated. `primary_key` returns a table's primary key.
+/// The keys by which the rows of a node output are updated, such as those of a GROUP BY. `primary_key` returns a
+/// table's primary key.
 pub fn updated_by(
     graph: &OperatorGraph,
     port: OutputPort,
@@ -109,8 +111,8 @@ fn trace(
     }
 }
 
-/// A deduplication that keeps the latest non-retracted row of each primary key. A row that moves in a Top-N may be
-/// inserted at its new position before or after it is deleted at the old one.
+/// A deduplication that keeps the latest non-retracted row of each primary key. Needed because a row whose rank changes
+/// in a Top-N may be inserted at its new rank before or after it is deleted at the old one.
 pub fn last_of_each(primary_key: &[usize], ttl_ms: Option<u64>) -> TopN {
     TopN {
         keys: primary_key.to_vec(),
@@ -124,7 +126,7 @@ pub fn last_of_each(primary_key: &[usize], ttl_ms: Option<u64>) -> TopN {
     }
 }
 
-/// The output of an aggregate begins with its keys.
+/// Describes an output that is partitioned by its first `keys` columns, as that of an aggregate is.
 fn keyed_by_prefix(graph: &OperatorGraph, node: NodeId, keys: usize) -> KeyedOrigin {
     keyed(node, &graph.nodes[node.0].schema.fields, &(0..keys).collect::<Vec<_>>())
 }

@@ -18,10 +18,11 @@ use ef_proto::plan::{EdgeOutput, OperatorKind, error_schema};
 use ef_proto::schema::{Field, Schema};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An output that crosses a bridge, and the tier that reads it.
+/// An operator output that is sent to another tier, and the tier that reads it.
 pub type TierCrossing = (OutputPort, Tier);
 
-/// The id of each bridge, and the origins of its rows. `crossings` maps each crossing to the tables that its rows reach.
+/// The id of each bridge between tiers, and the origins of its rows. `crossings` maps each output that crosses tiers to
+/// the sink tables that its rows reach.
 pub fn ids(
     graph: &OperatorGraph,
     operators: &[OperatorId],
@@ -61,9 +62,9 @@ fn passes_rows(node: &GraphNode) -> bool {
 pub struct BridgeColumnNamer<'a> {
     graph: &'a OperatorGraph,
     ids: &'a [OperatorId],
-    /// See [`Cut::columns`](crate::Cut::columns).
+    /// Column names inherited from the job's previous revision; see [`JobPartSpec::columns`](crate::JobPartSpec::columns).
     given: &'a ColumnNames,
-    /// The targets of each output column.
+    /// The sink columns that each output column reaches.
     ends: BTreeMap<(OutputPort, usize), ColumnTargets>,
     /// The schema of each operator's main output.
     schemas: Vec<Schema>,
@@ -85,8 +86,8 @@ impl<'a> BridgeColumnNamer<'a> {
         Ok(columns)
     }
 
-    /// The schema of a bridge. Columns are nullable, because an earlier revision may not have sent them, unless a NULL
-    /// would fail the job.
+    /// The schema in which this output is sent to another tier. Columns are nullable, because rows buffered by an
+    /// earlier revision of the job may lack them, unless a NULL would fail the job.
     pub fn crossing(&self, port: OutputPort) -> Schema {
         let mut schema = self.of(port);
         for (at, field) in schema.fields.iter_mut().enumerate() {
@@ -134,8 +135,8 @@ impl<'a> BridgeColumnNamer<'a> {
                     None => short(&format!("{added} {}: {}", field.name, field.ty)),
                 })
             }
-            // The operator's id determines the meaning of each column position, so name columns by position, unless the
-            // operator continues one of an earlier revision.
+            // The operator's id determines what each column position means, so name columns by position, unless the
+            // operator inherits its column names from an earlier revision of the job.
             _ => match self.given.get(&self.ids[self.schemas.len()]) {
                 Some(names) if names.len() == node.schema.len() => named(&|at, _| names[at].clone()),
                 _ => by_position(&node.schema),
@@ -143,7 +144,8 @@ impl<'a> BridgeColumnNamer<'a> {
         }
     }
 
-    /// The columns of the first input. A column whose meaning differs between input edges is named after all of its meanings.
+    /// The columns of the node's first input. A column that is computed differently on different input edges, as in a
+    /// UNION, gets a name derived from all of them.
     fn input(&self, node: &GraphNode) -> Schema {
         let edges: Vec<Schema> = node.inputs[0].iter().map(|port| self.of(*port)).collect();
         let mut schema = edges[0].clone();

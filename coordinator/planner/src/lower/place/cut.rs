@@ -18,6 +18,7 @@ use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::{AggregationPhase, EdgeOutput, OperatorKind, Sink, Source};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The operator graph of the part of a job that one tier and site runs.
 pub struct JobPartGraph {
     pub graph: OperatorGraph,
     /// The id of each operator, as in the whole job.
@@ -26,13 +27,13 @@ pub struct JobPartGraph {
     pub constraints: Vec<PlacementConstraint>,
     /// The tiers that run parts of the job, from the lowest. Empty: the job is not divided.
     pub tiers: Vec<Tier>,
-    /// All bridges of the job, including those with no end in this part.
+    /// All bridges between tiers in the job, including those with neither end in this part.
     pub bridges: PlannedBridges,
-    /// The meaning of each stateful operator, for all parts of the job.
+    /// A description of each operator's state, for all parts of the job. Used to carry state over to a new revision.
     pub meanings: StateMeanings,
 }
 
-/// Extracts the part that `cut` selects, or the whole job if it is None.
+/// Extracts the part of the job that `cut` selects, or the whole job if `cut` is None.
 pub fn part(
     graph: OperatorGraph,
     ids: Vec<OperatorId>,
@@ -122,7 +123,7 @@ struct JobPartBuilder<'a> {
     part_ids: Vec<OperatorId>,
     /// Maps node ids of the whole job to node ids of this part.
     moved: BTreeMap<NodeId, NodeId>,
-    /// Maps outputs of other parts to the bridge sources that receive them in this part.
+    /// Maps operator outputs in other parts of the job to the bridge sources that receive them in this part.
     arrived: BTreeMap<OutputPort, OutputPort>,
 }
 
@@ -157,8 +158,8 @@ impl JobPartBuilder<'_> {
     }
 
     fn push(&mut self, mut node: GraphNode, id: OperatorId) -> NodeId {
-        // Rows from an earlier revision may lack columns, so make all columns nullable. Sinks keep their NOT NULL
-        // constraints and enforce them.
+        // Rows buffered by an earlier revision of the job may lack columns, so make all columns nullable. Sinks keep
+        // their NOT NULL constraints and enforce them.
         if !matches!(&node.kind, OperatorKind::Sink(sink) if sink.connector != SinkConnector::Stdout) {
             node.schema.fields.iter_mut().for_each(|field| field.nullable = true);
         }
@@ -167,7 +168,7 @@ impl JobPartBuilder<'_> {
         NodeId(self.part.nodes.len() - 1)
     }
 
-    /// Adds the receiving end of a bridge to this part.
+    /// Adds the source operator that receives `port`'s rows from another tier.
     fn source(&mut self, port: OutputPort, place: &OperatorPlacement) -> OutputPort {
         if let Some(arrived) = self.arrived.get(&port) {
             return *arrived;
@@ -179,7 +180,7 @@ impl JobPartBuilder<'_> {
             connector: SourceConnector::Bridge(BridgeSourceOptions {
                 stream: self.stream(id),
                 listen: String::new(),
-                // A site that has lost rows must not stop the others.
+                // Continue after a gap in one site's stream: a site that has lost rows must not stop the rows of other sites.
                 on_gap: BridgeGapPolicy::Continue,
                 max_hold_ms: self.max_hold_ms(port),
                 sites: Vec::new(),
@@ -199,7 +200,7 @@ impl JobPartBuilder<'_> {
         here
     }
 
-    /// Adds the sending end of a bridge. `here` is the operator of this part whose output is sent to the parent.
+    /// Adds the sink operator that sends rows to tier `to`. `here` is the operator of this job part whose output is sent.
     fn sink(&mut self, port: OutputPort, to: Tier, id: OperatorId, here: NodeId) {
         let UplinkOptions { log_bytes, drops_oldest, rate_limit, urgent } = self.uplinks[&(port, to)];
         let bridge = BridgeSinkOptions {

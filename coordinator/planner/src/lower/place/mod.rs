@@ -47,7 +47,7 @@ pub struct PlacementInput<'a> {
     /// Whether `'table.exec.sink.not-null-enforcer'` is set to `'DROP'`.
     pub drops_nulls: bool,
     pub inserts: &'a [BoundInsert],
-    /// The position of the statement that each operator was created for.
+    /// For each operator, the SQL position of the statement that it was created for.
     pub statements: &'a [SqlSpan],
 }
 
@@ -69,7 +69,7 @@ pub fn places(
 }
 
 /// The outputs that feed an operator, from the same or another tier. A Calc that only turns insert-only rows into a
-/// changelog is skipped: it runs with its reader, because only the insert-only rows can cross tiers.
+/// changelog is skipped: it runs with its downstream operator, because only insert-only rows can cross tiers.
 pub fn feeds(graph: &OperatorGraph, node: &GraphNode) -> Vec<OutputPort> {
     let through = |port: &OutputPort| match is_changelog_adapter(graph, *port) {
         true => feeds(graph, &graph.nodes[port.node.0]),
@@ -95,7 +95,7 @@ struct PlacementSolver<'a> {
     tiers: &'a [Tier],
     /// The placement of each operator visited so far.
     places: Vec<OperatorPlacement>,
-    /// For each operator visited so far, the output columns whose value determines the site.
+    /// For each operator visited so far, the output columns whose value determines which site a row is from.
     site_columns: Vec<BTreeSet<usize>>,
 }
 
@@ -222,7 +222,7 @@ impl PlacementSolver<'_> {
         self.placement.catalog.tables.get(table).map_or(SqlSpan::UNKNOWN, |table| table.place_of(option))
     }
 
-    /// The columns of an input that determine the site on all of its edges.
+    /// The columns of an input whose value determines which site a row is from, on every edge of that input.
     fn input_columns(&self, node: &GraphNode, input: usize) -> BTreeSet<usize> {
         let columns = node.inputs[input].iter().map(|port| match port.output {
             EdgeOutput::Main => self.site_columns[port.node.0].clone(),
@@ -237,7 +237,7 @@ impl PlacementSolver<'_> {
             return Ok(keys.filter_map(|key| node.schema.index_of(key)).collect());
         }
         let inputs: Vec<_> = (0..node.inputs.len()).map(|input| self.input_columns(node, input)).collect();
-        // The nullable side of an outer join does not determine the site, because NULL can occur at every site.
+        // A column on the nullable side of an outer join does not identify a row's site, because NULL can occur at every site.
         let kept = |(at, column): (usize, OutputColumn)| match column.origin {
             ColumnOrigin::Input(input, from) if inputs[input].contains(&from) => Some(at),
             _ => None,
@@ -248,7 +248,7 @@ impl PlacementSolver<'_> {
     /// Checks rows that cross tiers: they must be insert-only, and must not feed processing-time windows, since they
     /// may arrive a day late.
     fn check_crossings(&self) -> Result<(), PlannerError> {
-        // For each operator, whether its rows have crossed a bridge.
+        // For each operator, whether its rows have come from another tier.
         let mut travelled: Vec<bool> = Vec::with_capacity(self.places.len());
         for (index, node) in self.graph.nodes.iter().enumerate() {
             let place = &self.places[index];

@@ -12,13 +12,13 @@ pub struct PlacedGraph {
     pub graph: OperatorGraph,
     pub ids: Vec<OperatorId>,
     pub places: Vec<OperatorPlacement>,
-    /// The new positions of the operators of the original graph.
+    /// For each operator of the original graph, its node id in the placed graph.
     pub moved: Vec<NodeId>,
 }
 
 impl PlacedGraph {
-    /// If `slices` is set, splits each window aggregate that reads rows from other tiers or sites, so that these
-    /// pre-aggregate their own rows.
+    /// Places the operators. If `slices` is set, splits each window aggregate that reads rows from other tiers or sites
+    /// into two phases, so that those sites pre-aggregate their own rows.
     pub fn new(
         graph: OperatorGraph,
         ids: Vec<OperatorId>,

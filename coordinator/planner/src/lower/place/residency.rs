@@ -26,7 +26,7 @@ use ef_proto::plan::{
 use ef_proto::schema::Field;
 use std::collections::BTreeSet;
 
-/// A value that must not leave its tier, and its column.
+/// A value that `'residency.columns'` forbids to leave its tier, and the table column that it comes from.
 #[derive(Clone, Debug)]
 struct RestrictedValue {
     /// The index of the source node.
@@ -36,7 +36,8 @@ struct RestrictedValue {
     read: String,
     /// The expression that computes the value from the column.
     expression: String,
-    /// For an aggregate: the COUNT of the aggregated values, and the other columns that have the same count.
+    /// If the value is an aggregate: the COUNT call that counts its inputs (`count`), and the output columns that hold
+    /// such a count (`counts`).
     count: Option<String>,
     counts: BTreeSet<usize>,
 }
@@ -48,7 +49,7 @@ impl RestrictedValue {
     }
 }
 
-/// The restricted value in each column of an output, if any.
+/// For each column of an output, the value in it that `'residency.columns'` restricts to a tier, if any.
 type RestrictedColumns = Vec<Option<RestrictedValue>>;
 
 /// Rejects a job in which a restricted value leaves its tier, over a bridge or into a table of a higher tier. `divided`
@@ -70,7 +71,8 @@ pub fn check(
         let table = rules.tier(index).filter(|_| matches!(node.kind, OperatorKind::Sink(_)));
         for port in feeds(graph, node) {
             let sent = match &node.kind {
-                // Partial aggregates are sent, and one may cover a single row.
+                // In a two-phase window aggregate, partial aggregates cross tiers. They stay restricted, because one
+                // may cover a single row.
                 OperatorKind::WindowAggregate(window)
                     if divided.is_some_and(|(_, cut)| cut.slices) && phases::splits(window) =>
                 {
@@ -95,7 +97,7 @@ pub fn check(
 struct ResidencyChecker<'a> {
     graph: &'a OperatorGraph,
     placement: &'a PlacementInput<'a>,
-    /// The restricted values in the output of each operator visited so far.
+    /// The residency-restricted values in the output of each operator visited so far.
     values: Vec<RestrictedColumns>,
 }
 
@@ -121,7 +123,7 @@ impl ResidencyChecker<'_> {
         match port.output {
             EdgeOutput::Main => self.values[port.node.0].clone(),
             EdgeOutput::Late => self.values_of(node.inputs[0][0]),
-            // The error output has the raw row, and a message that may quote it.
+            // The error output is restricted too: it has the raw undecodable row, and a message that may quote it.
             EdgeOutput::Errors => {
                 let source = port.node.0;
                 let column = self.residency(source).and_then(|residency| residency.columns.first());
@@ -134,14 +136,14 @@ impl ResidencyChecker<'_> {
         }
     }
 
-    /// The restricted values of an input, merged over all of its edges.
+    /// The residency-restricted values of an operator's input, merged over all of its edges.
     fn input(&self, node: &GraphNode, input: usize) -> RestrictedColumns {
         let edges = node.inputs[input].iter().map(|port| self.values_of(*port));
         edges.reduce(|all, edge| all.into_iter().zip(edge).map(|(a, b)| self.both(a, b)).collect()).unwrap_or_default()
     }
 
-    /// Merges two restricted values. The lower tier's restriction applies, and only columns that count the rows of both
-    /// remain valid counts.
+    /// Merges two residency-restricted values. The lower tier's restriction applies, and a COUNT column stays usable
+    /// for `'residency.min-rows'` only if it counts the rows of both.
     fn both(&self, a: Option<RestrictedValue>, b: Option<RestrictedValue>) -> Option<RestrictedValue> {
         match (a, b) {
             (Some(a), Some(b)) => {
@@ -196,7 +198,8 @@ impl ResidencyChecker<'_> {
         })
     }
 
-    /// The restricted values in the output of an operator that declares the origin of its columns.
+    /// The residency-restricted values in the output of an operator that declares which input column each output column
+    /// comes from.
     fn passed(&self, node: &GraphNode, kind: &OperatorKind) -> Result<RestrictedColumns, PlannerError> {
         let columns = self.graph.columns(node)?;
         let moved = |input: usize, kept: RestrictedValue| {
@@ -211,7 +214,7 @@ impl ResidencyChecker<'_> {
         };
         let input = |input| self.input(node, input).into_iter().map(|value| Some(moved(input, value?))).collect();
         let mut inputs: Vec<RestrictedColumns> = (0..node.inputs.len()).map(input).collect();
-        // Equi-join keys have the same value, so they share their restrictions.
+        // The two columns of an equi-join key have the same value, so each gets the other's residency restriction.
         for (l, r) in kind.pairs() {
             let both = self.both(inputs[0][*l].clone(), inputs[1][*r].clone());
             (inputs[0][*l], inputs[1][*r]) = (both.clone(), both);
@@ -235,7 +238,7 @@ impl ResidencyChecker<'_> {
         Ok(values)
     }
 
-    /// The restricted value that an expression over these columns reveals, if any.
+    /// The residency-restricted value that an expression over these columns reveals, if any.
     fn made(&self, expr: &Expr, input: &RestrictedColumns, names: &dyn Fn(usize) -> String) -> Option<RestrictedValue> {
         let expr = bare(expr);
         if let ExprKind::Column(column) = expr.kind {
@@ -250,7 +253,7 @@ impl ResidencyChecker<'_> {
         read.map(|kept| RestrictedValue { expression: named(&shown.to_string(), name), ..kept })
     }
 
-    /// The restricted values in an aggregate's output: the keys, then the calls.
+    /// The residency-restricted values in an aggregate's output: for the grouping keys, then for the aggregate calls.
     fn aggregated(&self, node: &GraphNode, keys: &[usize], calls: &[AggregateCall]) -> RestrictedColumns {
         let input = self.input(node, 0);
         let key = |key: &usize| input[*key].clone().map(|kept| RestrictedValue { counts: BTreeSet::new(), ..kept });

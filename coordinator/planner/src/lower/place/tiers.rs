@@ -9,7 +9,8 @@ use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
 use ef_proto::plan::OperatorKind;
 use std::collections::BTreeMap;
 
-/// The constraint of each node, in order. `declared` holds the constraints of source and sink tables, and `job` is `SET 'tier'`.
+/// The placement constraint of each node, in order. `declared` holds the constraints of source and sink tables, and
+/// `job` is `SET 'tier'`.
 pub fn constraints(
     graph: &OperatorGraph,
     declared: &BTreeMap<NodeId, PlacementConstraint>,
@@ -32,7 +33,7 @@ pub fn constraints(
     found
 }
 
-/// The constraint that a node's inputs share, or else any site of their highest tier.
+/// The placement constraint that a node's inputs share, or else one that allows any site of their highest tier.
 fn meeting(node: &GraphNode, found: &[PlacementConstraint], job: Option<Tier>) -> PlacementConstraint {
     let mut inputs = node.inputs.iter().flatten().map(|port| &found[port.node.0]);
     let Some(first) = inputs.next() else { return anywhere(job) };

@@ -1,4 +1,4 @@
-//! The options of a bridge, from the tables at its ends.
+//! Derives the uplink options of each bridge between tiers from the source and sink tables of its rows.
 
 use super::bridge::TierCrossing;
 use crate::logical::catalog::SqlCatalog;
@@ -7,7 +7,7 @@ use ef_proto::connector::{TableOptions, UplinkOptions};
 use ef_proto::plan::OperatorKind;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The options of each bridge. `crossings`: the bridges with the tables that their rows reach.
+/// The uplink options of each bridge between tiers. `crossings` lists the bridges with the sink tables that their rows reach.
 pub fn uplinks(
     graph: &OperatorGraph,
     catalog: &SqlCatalog,

@@ -26,10 +26,10 @@ use ef_proto::plan::{
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 
-/// A call of an aggregate function. Its argument and filter are expressions over the input's base.
+/// A call of an aggregate function. Its argument and filter are expressions over the input's [`PendingRelation::base`] columns.
 pub struct LoweredAggregateCall {
     pub function: AggregateFunction,
-    /// See [`AggregateCall::own`].
+    /// The user-defined aggregate that is called, if any; see [`AggregateCall::own`].
     pub own: Option<String>,
     pub arg: Option<Expr>,
     pub filter: Option<Expr>,
@@ -46,8 +46,8 @@ impl RelationLowering<'_> {
             return Err(PlannerError::new("GROUPING SETS, CUBE and ROLLUP are not supported", span_of(set))
                 .hint("accepted: GROUP BY with columns and expressions"));
         }
-        // Time-series aggregates need the pending window assignment, which materializing costly columns would turn into
-        // an operator.
+        // Do not materialize costly columns if there is a time-series aggregate: that would turn the pending window
+        // assignment into an operator, and these aggregates need it still pending.
         let has_time_series = aggregate.aggr_expr.iter().any(|call| time_series_call(call).is_some());
         match has_time_series {
             true => rel.plain(&mut self.graph)?,
@@ -68,8 +68,8 @@ impl RelationLowering<'_> {
         self.grouped(rel, keys, calls).map_err(|error| error.or_at(place.unwrap_or(SqlSpan::UNKNOWN)))
     }
 
-    /// Materializes costly columns that several keys or arguments use, because these are inlined and would compute them
-    /// repeatedly.
+    /// Materializes costly columns that several grouping keys or aggregate arguments use. Otherwise each use would
+    /// inline the column's expression and compute it again.
     fn settle(
         &mut self,
         rel: &mut PendingRelation,
@@ -90,7 +90,8 @@ impl RelationLowering<'_> {
         Ok(())
     }
 
-    /// Adds an aggregate. `keys` are expressions over the base of `rel`. The output has the keys, then the calls.
+    /// Adds an aggregate operator. `keys` are expressions over the columns of `rel.base`. The output has the keys, then
+    /// the aggregate results.
     pub fn grouped(
         &mut self,
         rel: PendingRelation,
@@ -148,8 +149,8 @@ impl RelationLowering<'_> {
             }
         } else {
             if rel.assign.is_some() {
-                // Materializing the window assignment renumbers the base, so carry keys, arguments and filters through
-                // it as output columns.
+                // Materializing the window assignment renumbers the columns of `rel.base`, so carry the keys, arguments
+                // and filters through it as output columns.
                 calls = rel.rebase(&mut plain.keys, calls, [start, end], &mut self.graph)?;
                 inputs.clone_from(&plain.keys);
             }
@@ -228,7 +229,8 @@ impl RelationLowering<'_> {
             calls = rel.rebase(&mut plain.keys, calls, [], &mut self.graph)?;
         }
         let retracting = rel.changelog;
-        // Only windows have late rows, so drop the columns that were carried for the late-row output.
+        // Only window aggregates have late rows, so drop the source columns that were carried along for the
+        // `'late.table'` output.
         rel.carry = None;
         let mut inputs = plain.keys.clone();
         push_calls(&mut inputs, &calls);
@@ -253,8 +255,8 @@ impl RelationLowering<'_> {
 }
 
 impl PendingRelation {
-    /// Materializes the pending window assignment, and rewrites the keys and the calls' arguments and filters over the
-    /// new base. The base columns in `keep` are preserved too.
+    /// Materializes the pending window assignment, and rewrites the grouping keys and the aggregate calls' arguments
+    /// and filters for the new `base` columns. The `base` columns in `keep` are preserved too.
     fn rebase<const N: usize>(
         &mut self,
         keys: &mut [(Expr, Field)],
@@ -286,7 +288,7 @@ impl PendingRelation {
     }
 }
 
-/// The distinct keys, and the position of each given key among them.
+/// The grouping keys without duplicates, and the position of each original key among them.
 struct DistinctKeys {
     keys: Vec<(Expr, Field)>,
     position: Vec<usize>,
@@ -427,7 +429,8 @@ pub fn condition(filter: &DfExpr, rel: &PendingRelation, schema: &DFSchema) -> R
     Ok(to_type(lowered, &DataType::Boolean))
 }
 
-/// The call of a user-defined aggregate. Its arguments are the fields of a row, which exists even if they are NULL.
+/// Lowers a call of a user-defined aggregate. Its arguments are packed into one ROW value, which is not NULL even if
+/// they all are.
 fn own_call(
     own: &udf::CatalogFunction,
     params: &AggregateFunctionParams,

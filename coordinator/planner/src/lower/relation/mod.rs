@@ -45,6 +45,7 @@ use source::SourceLowering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The state of translating a job's logical plans to one operator graph.
 pub struct RelationLowering<'a> {
     pub settings: &'a PlannerSettings,
     pub graph: OperatorGraph,
@@ -52,9 +53,9 @@ pub struct RelationLowering<'a> {
     pub sides: SideOutputs,
     /// The placement of lookup tables, by lookup operator.
     pub places: BTreeMap<NodeId, PlacementConstraint>,
-    /// Whether the current node is the input of a filter, with only projections in between.
+    /// Whether the plan node being lowered is the input of a filter, with only projections in between.
     pub filtered: bool,
-    /// The right side of the current join with FOR SYSTEM_TIME.
+    /// The right side (the versioned table) of the FOR SYSTEM_TIME AS OF join that is being lowered.
     pub versions: Option<Arc<LogicalPlan>>,
     /// Whether the current node is the right side of a temporal join, or feeds one only through nodes that preserve row versions.
     pub versioned: bool,
@@ -178,7 +179,8 @@ impl RelationLowering<'_> {
             let typed = columns.zip(&names).map(|(column, name)| expr::to_type(column, &name.ty)).collect();
             rel.project(typed, names.clone(), &mut self.graph)?;
             rel.make(&mut self.graph)?;
-            // Drop the columns carried for late rows, because their positions differ between the inputs.
+            // Drop the source columns that were carried along for the `'late.table'` output, because their positions
+            // differ between the UNION's inputs.
             if rel.base.len() > names.len() {
                 rel.carry = None;
                 rel.make(&mut self.graph)?;
@@ -219,13 +221,13 @@ impl RelationLowering<'_> {
         let args = node.arg_indices().map_err(datafusion)?;
         let time = node.operator.time_arg();
         if time.is_some() {
-            // Rows that are late by the new event time are not the table's late rows, so stop carrying the table's columns.
+            // This function sets a new event time. Rows that are late by it do not belong in the source table's
+            // `'late.table'`, so stop carrying that table's columns.
             rel.carry = None;
             if !self.graph.has_event_time(&rel.ports) {
                 let message = format!("{}: an input table is unbounded and has no watermark", node.operator.function());
-                return Err(
-                    PlannerError::new(message, node.span).hint("accepted: WATERMARK FOR the time of its messages")
-                );
+                return Err(PlannerError::new(message, node.span)
+                    .hint("accepted: a WATERMARK FOR the time column of the input table"));
             }
         }
         // Arguments are cast to the declared types in additional columns after the input.

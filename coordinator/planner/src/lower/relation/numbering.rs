@@ -1,4 +1,4 @@
-//! Pending row numbers: rows are numbered once a condition bounds the numbers.
+//! A ROW_NUMBER() whose operator is created only once a later condition, such as `rn <= 3`, gives its limit.
 
 use super::roles::RelationWindowing;
 use crate::lower::graph::columns::column_of;
@@ -29,23 +29,23 @@ pub struct PendingRowNumber {
 }
 
 impl PendingRowNumber {
-    /// If this keeps only the latest row of each key by event time, returns the time column and the key columns.
+    /// If this ROW_NUMBER() keeps only the latest row of each key by event time, returns the time column and the key columns.
     pub fn versions(&self) -> Option<(usize, &[usize])> {
         Some((self.latest.filter(|_| self.limit == Some(1) && !self.retracting)?, &self.keys))
     }
 
-    /// Whether the numbers are still unbounded.
+    /// Whether this ROW_NUMBER() still waits for a condition that limits the row numbers.
     pub fn waits(&self) -> bool {
         self.limit.is_none()
     }
 
-    /// Whether later conditions can no longer change the operator.
+    /// Whether the operator for this ROW_NUMBER() is already determined, so that later conditions on the row number
+    /// cannot change it.
     pub fn is_certain(&self) -> bool {
         if self.limit.is_some() { self.window.is_some() } else { self.time.is_some() }
     }
 
-    /// Extracts the row limit from a condition over the base, in which column `at` is the row number. Returns the
-    /// remaining condition.
+    /// Extracts the row limit from a filter condition, in which column `at` is the row number. Returns the remaining condition.
     pub fn restrict(&mut self, predicate: Expr, at: usize) -> Option<Expr> {
         if let ExprKind::Binary { op: BinaryOp::And, left, right } = predicate.kind {
             let (left, right) = (self.restrict(*left, at), self.restrict(*right, at));
@@ -90,6 +90,6 @@ fn bound(predicate: &Expr, at: usize) -> Option<(u64, bool)> {
         BinaryOp::LtEq | BinaryOp::Eq => value,
         _ => return None,
     };
-    // No row has the number 0: the condition stays and rejects every row.
+    // Row numbers start at 1, so for a limit below 1 the condition is kept and rejects every row.
     Some((limit.max(1) as u64, limit >= 1 && (op != BinaryOp::Eq || limit == 1)))
 }

@@ -181,7 +181,8 @@ fn value<'a>(call: &'a WindowFunction, window: &Window) -> Option<&'a SortExpr> 
     let [sort] = call.params.order_by.as_slice() else { return None };
     let DfExpr::Column(column) = &sort.expr else { return None };
     let at = window.input.schema().maybe_index_of_column(column).filter(|_| sort.asc)?;
-    // Exclude timestamps: one that is not a time attribute lacks or has lost its WATERMARK, which must be reported.
+    // Exclude timestamps: ordering by a timestamp that is not a time attribute suggests a missing or lost WATERMARK,
+    // which must be reported as an error.
     let is_time = matches!(window.input.schema().field(at).data_type(), arrow_schema::DataType::Timestamp(..));
     (!is_time && attribute(&window.input, at).is_err()).then_some(sort)
 }
@@ -216,7 +217,7 @@ pub fn time(
     }
 }
 
-/// Converts the window frame. The rewrite phase has already encoded RANGE as GROUPS with bounds in milliseconds.
+/// Converts the frame of an OVER window. The syntax tree rewrite has already encoded RANGE as GROUPS with bounds in milliseconds.
 fn frame(call: &WindowFunction, span: SqlSpan) -> Result<OverFrame, PlannerError> {
     let frame = &call.params.window_frame;
     let unit = if frame.units == WindowFrameUnits::Rows { FrameUnit::Rows } else { FrameUnit::Range };

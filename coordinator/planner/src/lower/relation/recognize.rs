@@ -42,7 +42,9 @@ impl RelationLowering<'_> {
         let mut items = Vec::with_capacity(node.items.len());
         for (ReadItem { variable, read, column, function }, field) in node.items.iter().zip(&item_types) {
             let picked = |offset: u64| {
-                let column = column.as_ref().ok_or_else(|| PlannerError::new("an item of no column", node.span))?;
+                let column = column
+                    .as_ref()
+                    .ok_or_else(|| PlannerError::new("a value read by MATCH_RECOGNIZE has no column", node.span))?;
                 Ok::<_, PlannerError>(NavigationColumn { column: index(column)?, offset })
             };
             let kind = match (read, function) {

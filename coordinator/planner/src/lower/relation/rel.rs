@@ -15,19 +15,20 @@ use ef_proto::plan::{Calc, OperatorKind, TimeDomain, WindowAssign, WindowKind};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 
-/// Maximum number of expression nodes that may be duplicated to keep a Calc pending.
+/// Maximum number of expression nodes that may be duplicated when projections and filters are merged into one Calc operator.
 const REPEATED_MAX: usize = 1000;
 
-/// A pending window TVF. A matching GROUP BY absorbs it, so that it needs no operator of its own.
+/// A window TVF that has no operator yet. If a matching GROUP BY follows, the aggregate assigns the windows itself and
+/// no operator is needed.
 #[derive(Clone, Debug)]
 pub struct PendingWindowAssign {
     pub window: WindowKind,
     pub time: TimeDomain,
     pub zone: Option<String>,
-    /// The PARTITION BY columns of a session window, as indices into the base.
+    /// The PARTITION BY columns of a session window, as indices into [`PendingRelation::base`].
     pub partition_by: Vec<usize>,
-    /// A chain of pending Calcs. They run before a GROUP BY that absorbs the sessions, or else after the session
-    /// operator, which needs all rows.
+    /// Pending Calcs that compute costly columns once for session windows. If a GROUP BY takes over the windowing, they
+    /// run before it. Otherwise they run after the session operator, which needs the unfiltered rows.
     pub shared: Vec<PendingRelation>,
 }
 
@@ -36,31 +37,35 @@ pub struct PendingWindowAssign {
 pub struct LateRowColumns {
     /// The source table.
     pub table: String,
-    /// The position in the base of each column of the table.
+    /// The position in [`PendingRelation::base`] of each column of the source table.
     pub columns: Vec<usize>,
 }
 
+/// The rows of a plan node during lowering: the operator outputs that deliver them, plus a filter, projection or window
+/// assignment that has no operator yet.
 #[derive(Clone, Debug)]
 pub struct PendingRelation {
     pub ports: Vec<OutputPort>,
-    /// The columns of the ports, without `_op`; then, while `assign` is pending, the three window columns.
+    /// The input columns that pending expressions refer to: those of `ports`, without the row kind `_op`; then, while
+    /// `assign` is pending, the three window columns.
     pub base: Schema,
-    /// The role of each column of `base`, by position.
+    /// The time role (event time, window bound or plain) of each column of `base`, by position.
     pub roles: Vec<ColumnTimeRole>,
     pub windowing: Option<RelationWindowing>,
     pub changelog: bool,
-    /// Whether the changelog has no retractions. Operators that accept changelogs still read it as one, because their
-    /// ids and state depend on that; for others see [`PendingRelation::plain`].
+    /// Whether the changelog has no retractions. Operators that accept changelogs still read it as a changelog, because
+    /// their ids and state depend on that; other operators use [`PendingRelation::plain`].
     pub inserts: bool,
     pub assign: Option<PendingWindowAssign>,
-    /// A pending ROW_NUMBER(), which is the last base column.
+    /// A ROW_NUMBER() that has no operator yet. Its result is the last column of `base`.
     pub numbering: Option<PendingRowNumber>,
     pub carry: Option<LateRowColumns>,
     /// The state TTL from a hint; 0 means unlimited.
     pub ttl_ms: Option<u64>,
-    /// The pending filter, as an expression over the base.
+    /// The filter that has no operator yet, as an expression over the `base` columns.
     pub filter: Option<Expr>,
-    /// The pending projection: one expression over the base for each column of the logical plan's node.
+    /// The projection that has no operator yet: one expression over the `base` columns for each output column of the
+    /// logical plan node.
     pub columns: Vec<Expr>,
     pub names: Vec<Field>,
 }
@@ -68,11 +73,11 @@ pub struct PendingRelation {
 /// An operator input whose requested columns have been materialized.
 pub struct MaterializedInput {
     pub ports: Vec<OutputPort>,
-    /// The columns, without `_op`.
+    /// The columns, without the row kind column `_op`.
     pub schema: Schema,
     /// Whether the input has no retractions.
     pub inserts: bool,
-    /// The position of each requested expression.
+    /// The column index of each expression that the caller asked to materialize.
     pub at: Vec<usize>,
     pub carry: Option<LateRowColumns>,
 }
@@ -106,7 +111,7 @@ impl ProjectionBuilder {
 }
 
 impl PendingRelation {
-    /// A relation with all columns of these ports and nothing pending.
+    /// A relation with all columns of these operator outputs, and no pending filter or projection.
     pub fn of(ports: Vec<OutputPort>, base: Schema, changelog: bool) -> PendingRelation {
         let columns = identity(&base);
         PendingRelation {
@@ -126,17 +131,17 @@ impl PendingRelation {
         }
     }
 
-    /// The number of base columns that the ports deliver: all except those of a pending window assignment.
+    /// The number of `base` columns that upstream operators really output: all except those of a pending window assignment.
     pub fn delivered(&self) -> usize {
         self.base.len() - if self.assign.is_some() { 3 } else { 0 }
     }
 
-    /// The role of an output column.
+    /// The time role (event time, window bound or plain) of an output column.
     pub fn role(&self, column: usize) -> ColumnTimeRole {
         self.role_of(&self.columns[column])
     }
 
-    /// The role of an expression over the base.
+    /// The time role (event time, window bound or plain) of an expression over the `base` columns.
     pub fn role_of(&self, expr: &Expr) -> ColumnTimeRole {
         match expr.kind {
             ExprKind::Column(index) => self.roles[index],
@@ -148,19 +153,19 @@ impl PendingRelation {
         self.roles.iter().position(|found| *found == role)
     }
 
-    /// Rewrites an expression over the output columns into one over the base.
+    /// Rewrites an expression over the output columns into one over the `base` columns, by inlining the pending projection.
     pub fn over_base(&self, expr: Expr) -> Expr {
         expr.substitute(&self.columns)
     }
 
-    /// Whether to recompute columns rather than materialize now, because a later condition may still bound the pending
-    /// ROW_NUMBER(). `REPEATED_MAX` prevents exponential growth of the expressions.
+    /// Whether to duplicate costly column expressions rather than create their Calc now, because a later condition may
+    /// still give the pending ROW_NUMBER() its limit. `REPEATED_MAX` prevents exponential growth of the expressions.
     fn waits_for_bound(&self, uses: &[usize]) -> bool {
         let repeated = || uses.iter().zip(&self.columns).map(|(uses, column)| uses * parts(column)).sum::<usize>();
         self.numbering.as_ref().is_some_and(PendingRowNumber::waits) && repeated() <= REPEATED_MAX
     }
 
-    /// Replaces the output columns by expressions over them.
+    /// Applies a projection: the given expressions over the current output columns become the new output columns.
     pub fn project(
         &mut self,
         exprs: Vec<Expr>,
@@ -199,8 +204,8 @@ impl PendingRelation {
         Ok(())
     }
 
-    /// Materializes everything pending as operators. The output columns are then the first columns of the ports, in
-    /// order; carried columns follow.
+    /// Creates operators for everything that is still pending. The output columns are then the first columns of
+    /// `ports`, in order; source columns carried along for the `'late.table'` output follow.
     pub fn make(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         self.make_assign(graph)?;
         self.make_numbering(graph)?;
@@ -213,7 +218,8 @@ impl PendingRelation {
         if self.changelog && self.inserts { self.calculate(graph, true) } else { Ok(()) }
     }
 
-    /// Materializes the pending Calc, unless it changes nothing. If `plain`, the output has no `_op`.
+    /// Creates the Calc operator for the pending filter and projection, unless they change nothing. If `plain`, the
+    /// output has no row kind column `_op`.
     fn calculate(&mut self, graph: &mut OperatorGraph, plain: bool) -> Result<(), PlannerError> {
         let visible = self.columns.len();
         let mut made =
@@ -245,8 +251,8 @@ impl PendingRelation {
         Ok(())
     }
 
-    /// Materializes costly columns, so that they are computed once. Session windows stay pending, because a GROUP BY
-    /// may absorb them.
+    /// Materializes costly columns, so that they are computed once. Session windows get no operator yet, because a
+    /// following GROUP BY may take over the windowing.
     pub fn make_costly(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         match &self.assign {
             Some(PendingWindowAssign { window: WindowKind::Session { .. }, .. }) => {
@@ -257,7 +263,8 @@ impl PendingRelation {
         }
     }
 
-    /// Moves costly columns into the base of pending sessions.
+    /// Moves costly column expressions into a Calc of the pending session window assignment, so that they become `base`
+    /// columns and are computed once.
     fn share(&mut self) {
         let delivered = self.delivered();
         let mut costly: Vec<(Expr, Field)> = Vec::new();
@@ -289,7 +296,7 @@ impl PendingRelation {
         self.filter = self.filter.take().map(moved);
     }
 
-    /// Materializes the pending session windows, then their shared Calcs.
+    /// Creates the operators for the pending session windows, then for the Calcs in `assign.shared`.
     fn make_shared(&mut self, mut assign: PendingWindowAssign, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let shared = std::mem::take(&mut assign.shared);
         let bounds = self.base.fields.split_off(self.base.len() - 3);
@@ -309,8 +316,9 @@ impl PendingRelation {
         Ok(())
     }
 
-    /// Materializes the filtered input with a column for each of `exprs` (over the base, without pending window
-    /// columns). Plain columns keep the base's order, so that positions do not depend on whether a Calc was needed.
+    /// Materializes the filtered input with a column for each of `exprs`, which refer to `base` columns other than
+    /// pending window columns. Plain column references keep their order in `base`, so that positions do not depend on
+    /// whether a Calc was needed.
     pub fn make_columns(
         mut self,
         exprs: &[(Expr, Field)],
@@ -361,7 +369,7 @@ impl PendingRelation {
         if is_session {
             return self.make_sessions(assign, &kept, graph);
         }
-        // The new position of a base column: kept columns move up, and the window columns stay the last three.
+        // Maps a `base` column to its new position: kept columns close the gaps, and the window columns stay the last three.
         let to = |column: usize| match kept.binary_search(&column) {
             Ok(at) => at,
             Err(_) => column + kept.len() - delivered,
@@ -391,7 +399,7 @@ impl PendingRelation {
         Ok(())
     }
 
-    /// Removes the pending window assignment, because an aggregate absorbs it.
+    /// Removes the pending window assignment, because the following aggregate assigns the windows itself.
     fn drop_assign(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let Some(assign) = self.assign.take() else { return Ok(()) };
         let delivered = self.base.len() - 3;

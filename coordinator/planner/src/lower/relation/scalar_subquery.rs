@@ -23,7 +23,7 @@ impl RelationLowering<'_> {
         let (retracting, ttl_ms) = (rel.changelog, self.ttl_ms(&rel));
         let kind = OperatorKind::TopN(TopN {
             keys,
-            // Any order will do for a single row.
+            // The operator needs a sort order, but keeps only one row, so any order will do.
             order: vec![SortColumn { column: 0, descending: false, nulls_first: true }],
             limit: 1,
             retracting,

@@ -1,5 +1,5 @@
-//! Lowers session windows that no GROUP BY absorbs: an aggregate collects the rows of each session, and emits them with
-//! the session's bounds when it closes.
+//! Lowers session windows that are not followed by a matching GROUP BY: an aggregate collects the rows of each session,
+//! and emits them with the session's bounds when it closes.
 
 use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::ColumnTimeRole;
@@ -16,7 +16,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 const BOUNDS: usize = 3;
 
 impl PendingRelation {
-    /// Materializes the pending session windows `assign`, keeping the base columns `kept`.
+    /// Creates the operators for the pending session windows `assign`, keeping the `base` columns listed in `kept`.
     pub fn make_sessions(
         &mut self,
         assign: PendingWindowAssign,

@@ -11,7 +11,7 @@ use ef_proto::expr::{Expr, LiteralValue};
 use ef_proto::plan::{EdgeOutput, error_schema};
 use ef_proto::schema::Schema;
 
-/// The late outputs found while lowering.
+/// The late-row outputs of window aggregates, collected during lowering.
 #[derive(Default)]
 pub struct SideOutputs {
     late: Vec<LateSideOutput>,
@@ -26,7 +26,8 @@ struct LateSideOutput {
 }
 
 impl SideOutputs {
-    /// Registers a window aggregate whose late rows carry the columns of a table.
+    /// Registers a window aggregate whose input carries a source table's columns, so that its late rows can go to that
+    /// table's `'late.table'`.
     pub fn late(&mut self, node: NodeId, carry: LateRowColumns, schema: Schema) {
         let late = LateSideOutput { port: OutputPort { node, output: EdgeOutput::Late }, carry, schema };
         if !self.late.iter().any(|found| found.port == late.port) {
@@ -34,7 +35,7 @@ impl SideOutputs {
         }
     }
 
-    /// Connects the side outputs to the tables that the sources name.
+    /// Connects the side outputs to the tables that the sources name in `'late.table'` and `'error.table'`.
     pub fn connect(
         self,
         sources: &SourceLowering,
@@ -48,7 +49,7 @@ impl SideOutputs {
                 let mut found = false;
                 for late in self.late.iter().filter(|late| late.carry.table == source.table.name) {
                     found = true;
-                    // The carried columns under their names in the table.
+                    // Pair each carried column with its name in the source table.
                     let columns = graph.nodes[source.port.node.0].schema.fields.iter().zip(&late.carry.columns);
                     let columns: Vec<(String, usize)> = columns.map(|(field, at)| (field.name.clone(), *at)).collect();
                     let rel = PendingRelation::of(vec![late.port], late.schema.clone(), false);

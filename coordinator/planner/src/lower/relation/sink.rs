@@ -26,10 +26,10 @@ struct PendingSink {
 
 struct PendingSinkInput {
     ports: Vec<OutputPort>,
-    /// The columns, without `_op`.
+    /// The columns, without the row kind column `_op`.
     schema: Schema,
     changelog: bool,
-    /// See [`PendingRelation::inserts`].
+    /// Whether the input is a changelog without retractions; see [`PendingRelation::inserts`].
     inserts: bool,
 }
 
@@ -98,14 +98,15 @@ fn plain(graph: &mut OperatorGraph, ports: Vec<OutputPort>, schema: &Schema) -> 
     vec![graph.add(kind, vec![ports], schema.clone(), false)]
 }
 
-/// The operator that counts the rows written to a model guard table. The table's sink itself gets no rows.
+/// The operator that counts the rows written to a 'model-guard' table, whose counts decide on a model rollout. The
+/// table's sink itself gets no rows.
 fn guard(table: &CatalogTable, changelog: bool) -> Result<Guard, PlannerError> {
     let fields = table.sink_schema().fields;
     let guards: Vec<String> = fields.iter().skip(2).map(|field| field.name.clone()).collect();
     let wrong = |what: String| PlannerError::new(format!("table `{}`: {what}", table.name), table.span);
     if guards.is_empty() || fields.iter().any(|field| field.ty != DataType::Int64) {
         let hint = "accepted: version BIGINT, judged BIGINT, then a BIGINT for each guard, as in false_alerts BIGINT";
-        return Err(wrong("these are not the columns of a guard".into()).hint(hint));
+        return Err(wrong("these are not the columns of a 'model-guard' table".into()).hint(hint));
     }
     guards.iter().try_for_each(|guard| check_name("guard", guard)).map_err(wrong)?;
     if let Some(taken) = guards.iter().find(|guard| Score::GUARDS.contains(&guard.as_str())) {

@@ -39,7 +39,7 @@ pub struct SourceLowering {
     site: String,
     /// How long the newest row of each key is retained. None: forever.
     ttl_ms: Option<u64>,
-    /// See [`PlannerSettings::events_duplicate`].
+    /// Whether changelog events may be delivered twice; see [`PlannerSettings::events_duplicate`].
     events_duplicate: bool,
 }
 
@@ -129,12 +129,13 @@ impl SourceLowering {
                     return Err(fail(what).hint("accepted: columns that the WATERMARK does not read"));
                 }
             }
-            // With a `late.table`, do not look ahead: a source that looks ahead never has late rows.
+            // With a `late.table`, advance the watermark row by row. The default, which looks ahead in the input before
+            // advancing it, never produces late rows.
             let usual =
                 if used.common.late_table.is_some() { WatermarkProgress::ByRow } else { WatermarkProgress::LookAhead };
             used.progress = settings.progress.unwrap_or(usual);
             if used.common.late_table.is_some() {
-                // Late rows are written with all their columns.
+                // Read all columns, because late rows are written to the `late.table` in full.
                 used.columns.extend(0..used.table.columns.len());
             }
             if used.columns.is_empty() {
@@ -171,8 +172,8 @@ impl SourceLowering {
         Ok(())
     }
 
-    /// Returns the scan's columns of the shared source. `versions` is set for a temporal join, which reads changes even
-    /// from a table that other queries read as insert-only rows.
+    /// Lowers a table scan to its columns of the table's single source operator. `versions` is set for a temporal join,
+    /// which reads changes even from a table that other queries read as insert-only rows.
     pub fn scan(
         &mut self,
         scan: &TableScan,
@@ -279,8 +280,8 @@ impl SourceTableUsage {
         self.table.connector() == "upsert-kafka"
     }
 
-    /// Adds an operator that emits the newest row of each key as a changelog, including rows that the last column marks
-    /// as deleted.
+    /// Adds an operator that turns an upsert source into a changelog of the newest row per key. The source's last
+    /// column may mark a row as a deletion.
     fn newest(&self, source: OutputPort, ttl_ms: Option<u64>, graph: &mut OperatorGraph) -> OutputPort {
         let schema = graph.nodes[source.node.0].schema.clone();
         let keys = self.table.primary_key.iter().filter_map(|name| schema.index_of(name)).collect();

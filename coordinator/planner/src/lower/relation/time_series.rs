@@ -19,7 +19,7 @@ use ef_proto::plan::{
 };
 use ef_proto::schema::{DataType, Field, Schema};
 
-/// A time-series aggregate call, with its value and time as expressions over the base.
+/// A time-series aggregate call, with its value and time as expressions over the input's [`PendingRelation::base`] columns.
 struct LoweredTimeSeriesCall {
     spec: TimeSeriesCall,
     value: Expr,
@@ -28,7 +28,8 @@ struct LoweredTimeSeriesCall {
 }
 
 impl RelationLowering<'_> {
-    /// Lowers the aggregate. `keys` are expressions over the base of `rel`. The output has the keys, then the calls.
+    /// Lowers a GROUP BY with time-series aggregates. `keys` are expressions over the columns of `rel.base`. The output
+    /// has the keys, then the aggregate results.
     pub fn figures(
         &mut self,
         rel: PendingRelation,
@@ -107,8 +108,8 @@ impl RelationLowering<'_> {
             wanted.iter().flat_map(|w| w.spec.measure.parts().iter().map(|part| (w.spec.measure, part)))
         {
             let function = match part {
-                // The value matters only if no time has passed in the window, and then one slice has it. Use MAX, which
-                // unlike LAST_VALUE can run in two phases.
+                // The raw value is used only if no time has passed in the window, and then only one window slice has
+                // it. So use MAX, which unlike LAST_VALUE can run in two phases.
                 TimeSeriesPart::Value if has_slices => AggregateFunction::Max,
                 TimeSeriesPart::Value => AggregateFunction::LastValue,
                 TimeSeriesPart::Amount | TimeSeriesPart::Time => AggregateFunction::Sum,
@@ -219,7 +220,8 @@ fn check(
     }
 }
 
-/// The value of a call from its sums, in the order of [`TimeSeriesFunction::parts`].
+/// The result of a time-series aggregate from the sums of its partial values, given in the order of
+/// [`TimeSeriesFunction::parts`].
 fn result(sums: Vec<Expr>) -> Expr {
     let [amount, time, value @ ..] = sums.as_slice() else { return sums[0].clone() };
     let zero = Expr::literal(LiteralValue::Float(0.0), DataType::Float64);

@@ -92,7 +92,8 @@ impl RelationLowering<'_> {
         Ok(rel)
     }
 
-    /// Sets up a pending ROW_NUMBER() over these keys and this order. The row number is the last base column.
+    /// Sets up a pending ROW_NUMBER() over these keys and this order. The row number becomes the last column of the
+    /// relation's `base`.
     fn first(
         &mut self,
         mut rel: PendingRelation,
@@ -164,7 +165,7 @@ fn newest(call: &WindowFunction, window: &Window, rel: &PendingRelation) -> Opti
     let at = window.input.schema().maybe_index_of_column(column).filter(|_| !sort.asc)?;
     match attribute(&window.input, at) {
         Ok(TimeAttributeKind::Processing) => Some(TimeDomain::Processing),
-        // Rows of a window may also be sorted by the time that they had before it.
+        // After a window TVF, rows may also be sorted by their original event time column.
         _ if rel.role(at).is_time() => Some(TimeDomain::Event { column: at }),
         _ => None,
     }

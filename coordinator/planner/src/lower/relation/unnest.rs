@@ -10,7 +10,7 @@ use ef_proto::schema::Schema;
 impl RelationLowering<'_> {
     pub fn unnest(&mut self, node: &UnnestNode) -> Result<PendingRelation, PlannerError> {
         let mut rel = self.plan(&node.input)?;
-        // Stop carrying columns for late rows, or a late row would be written once per item.
+        // Stop carrying the source columns for the `'late.table'` output, or a late row would be written once per array element.
         rel.carry = None;
         rel.make(&mut self.graph)?;
         let column = node.passed();

@@ -18,7 +18,7 @@ pub const TABLE: &str = "(VALUES)";
 const INT: DataType = DataType::Int64;
 
 impl RelationLowering<'_> {
-    /// A source of `rows` rows, numbered from 0, with no visible column.
+    /// A source that generates `rows` rows, numbered from 0. The query cannot see the number column.
     pub fn numbered_rows(&mut self, rows: u64) -> PendingRelation {
         let number = Schema::new(vec![Field::new("number", INT, false)]);
         let source = Source {

@@ -142,7 +142,7 @@ impl ParallelPlanBuilder<'_> {
         Err(PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: {accepted}")))
     }
 
-    /// Checks that each override refers to an operator whose parallelism can be set.
+    /// Checks that each parallelism override refers to an operator whose parallelism can be set.
     fn check_known(&self) -> Result<(), PlannerError> {
         let Some(id) = self.overrides.keys().find(|id| !self.ids.contains(id)) else { return Ok(()) };
         let nodes = || self.graph.nodes.iter().zip(self.ids);

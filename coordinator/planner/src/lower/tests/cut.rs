@@ -96,7 +96,8 @@ fn fits_together(sql: &str) -> Option<bool> {
         assert_eq!(part.plan.validate(), Ok(()), "{sql}");
         assert_eq!(Plan::decode(&part.plan.encode()).as_ref(), Ok(&part.plan), "crosses to a worker unchanged\n{sql}");
         assert_eq!(&part.tiers, tiers, "{sql}");
-        // The parent names the tiers that take part, and no others.
+        // The parent coordinator passes only the tiers that run a part of the job. Planning with just those must give
+        // the same plan.
         let again = part_of(sql, tiers, (*tier, *site, *plant)).expect("as with all tiers");
         assert!(again.plan == part.plan && again.tiers == *tiers, "at {tier} {site}:\n{sql}");
         assert!([&part.bridges, &again.bridges] == [&parts[4].bridges; 2], "at {tier} {site}: other bridges\n{sql}");
@@ -348,7 +349,7 @@ fn table_options_configure_the_uplink() {
     let alone = "INSERT INTO o SELECT k, v FROM g; INSERT INTO alarms SELECT k, v FROM h WHERE v > 9;";
     let expected = [("g to cloud", said), ("h to cloud", UplinkOptions { urgent: true, ..usual })];
     assert_eq!(uplinks(alone), expected.map(|(table, uplink)| (table.to_string(), uplink)).into());
-    // One output feeds both tables in the parent tier.
+    // One output of the site feeds both tables in the parent tier.
     let both = uplinks("INSERT INTO o SELECT k, v FROM g; INSERT INTO alarms SELECT k, v FROM g;");
     assert_eq!(both.into_values().collect::<Vec<_>>(), [UplinkOptions { urgent: true, ..said }]);
     let misspelt = format!("{}SELECT k FROM g;", sql.replace("offline.on-full", "offline.on-ful"));

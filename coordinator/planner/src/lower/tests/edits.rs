@@ -8,7 +8,7 @@ use ef_proto::connector::{SinkConnector, SourceConnector, crossing, sent_as};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{Plan, PlanOperator};
 
-/// The receiving end of a bridge from a child site.
+/// The receiving end of a bridge, the stream of rows from a child site.
 #[derive(Debug)]
 struct Arrival {
     /// The origin of the rows, and the tables that they reach.
@@ -42,7 +42,7 @@ fn tables(plan: &Plan, from: &PlanOperator) -> BTreeSet<String> {
     sinks.map(|op| op.name.clone()).collect()
 }
 
-/// Whether every row buffered under the old revision has a reader in the new one.
+/// Whether every row that a site has buffered under the old SQL has an operator that reads it under the new SQL.
 #[track_caller]
 fn keeps_rows(old: &str, new: &str) -> bool {
     let (was, is) = (arrivals(old), arrivals(new));
@@ -79,7 +79,7 @@ fn rows_that_wait_have_a_reader_after_an_edit_or_it_is_refused() {
     let above = format!("INSERT INTO o {}", sums("g"));
     let shared = "INSERT INTO o SELECT k, v FROM g WHERE v > 1; INSERT INTO p SELECT k, v FROM g WHERE v > 1;";
     let cases = [
-        // Filters, projections and names.
+        // Changes to filters, projections and names.
         (one, "INSERT INTO o SELECT k, v FROM g WHERE v > 2 AND spare <> 'x';".to_string(), true),
         (one, "INSERT INTO o SELECT k, v FROM g;".into(), true),
         (one, "INSERT INTO o SELECT UPPER(spare), v * 2 FROM g WHERE v > 1;".into(), true),
@@ -88,11 +88,11 @@ fn rows_that_wait_have_a_reader_after_an_edit_or_it_is_refused() {
         (joined, format!("{joined} WHERE g.v > 3 AND d.v > 0;"), true),
         (scored, format!("{scored} WHERE v > 3;"), true),
         (hopping, format!("{hopping} WHERE v > 3 AND window_start > TIMESTAMP '2020-01-01 00:00:00';"), true),
-        // The window's own state has no operator either way.
+        // Buffered rows are kept. The window's own state matches no new operator, whether or not rows are buffered.
         (&above, above.replace("v > 1", "v > 2"), true),
         (&at_site, at_site.replace("v > 1", "v > 2"), false),
         (&at_site, format!("INSERT INTO o SELECT * FROM ({}) AS x (a, b) WHERE b > 7", sums("s")), true),
-        // Other statements.
+        // Changes that add or remove other statements.
         (one, format!("{one} INSERT INTO p SELECT k, v FROM g WHERE v > 5;"), true),
         (one, format!("INSERT INTO p SELECT k, v FROM g WHERE v > 5; {one}"), true),
         (one, format!("INSERT INTO o SELECT k, v FROM h; {one}"), true),
@@ -214,7 +214,8 @@ fn buffered_rows_keep_column_values_of_old_revision() {
     // Columns that swap positions.
     let swapped = one.replace("k, v * 2", "spare || k, v * 2");
     assert_eq!(stands_for(&swapped, &swapped.replace("spare || k", "k || spare")), same(&["o.k", "o.v"]));
-    // A window in the cloud holds keys of earlier rows, so it does not matter which of its results are selected.
+    // The window aggregate runs in the cloud, so the site sends the table's columns, whichever of the window's results
+    // the query selects.
     let grouped = |key: &str| {
         format!(
             "INSERT INTO o SELECT {key}, total FROM (SELECT k, spare, SUM(v) AS total

@@ -5,7 +5,7 @@ use super::*;
 use crate::tests::refused;
 use ef_proto::plan::Plan;
 
-/// A job in which each site reads from and writes to its own broker, and looks up names in its own server.
+/// A job in which each site reads from and writes to its own broker, and runs a lookup join against its own server.
 fn fleet(broker: &str, area: &str) -> String {
     format!(
         "CREATE TABLE readings (k STRING, v DOUBLE, ts TIMESTAMP(3), p AS PROCTIME(), WATERMARK FOR ts AS ts)

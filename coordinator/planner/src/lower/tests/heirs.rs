@@ -23,7 +23,7 @@ fn planned_text(sql: &str) -> PlannedJob {
     plan_part(&sql, &BTreeMap::new(), options, &NoModels).unwrap_or_else(|error| panic!("{error}\n{sql}"))
 }
 
-/// Lists what is inherited, reset or dropped, as `kept | fresh | gone`, with `*` if the WHERE has changed.
+/// Lists the state that the new SQL inherits, starts empty or drops, as `kept | fresh | gone`, with `*` if the WHERE has changed.
 fn change(old: &str, new: &str) -> Vec<String> {
     let (old, mut new) = (planned_text(old), planned_text(new));
     let mut heirs = heirs(&old, &new);
@@ -89,14 +89,14 @@ fn state_of_another_meaning_is_left_alone() {
         ),
         totals("COUNT(*), SUM(parts)", "SELECT * FROM molde", "line > 1"),
         totals("MIN(parts)", BOTH, "line > 1"),
-        // The same windows of other rows, into another table.
+        // Not inherited: the same windows, but over differently filtered rows and written to another table.
         totals("COUNT(*), SUM(parts)", BOTH, "line > 2").replace("INTO totals", "INTO others"),
-        // Other values under the same name.
+        // A column with the same name as before, but computed differently.
         totals("SUM(parts)", "SELECT press, line, parts * 2 AS parts, temperature, ts FROM oslo", "line > 1"),
     ] {
         assert_eq!(change(&old, &new), Vec::<String>::new(), "{new}");
     }
-    // The match is ambiguous between two operators.
+    // State is not inherited if it fits two operators equally well.
     let two = |a: u32, b: u32| {
         let one = |line| totals("COUNT(*)", BOTH, &format!("line = {line}"));
         let (first, second) = (one(a), one(b));
@@ -192,7 +192,8 @@ fn consumer_of_updates_keeps_state_only_with_its_producer() {
     let tables = "
         CREATE TABLE cdc (press STRING, line INT) WITH ('connector' = 'filesystem', 'path' = 'cdc', 'format' = 'debezium-json');
         CREATE TABLE found (press STRING, n INT) WITH ('connector' = 'blackhole');";
-    // An operator that is reset because of others, and whose updates would be retracted.
+    // Returns the operators that must be reset because an operator that they exchange updates with has lost its state,
+    // and the operators with state whose updates go to one without.
     let change = |old: &str, new: &str| {
         let plan = |select: &str| planned_text(&format!("{tables} INSERT INTO found {select};")).plan;
         let (old, new) = (plan(old), plan(new));
@@ -209,9 +210,9 @@ fn consumer_of_updates_keeps_state_only_with_its_producer() {
         (counts, format!("SELECT MAX(press), n FROM ({counts}) GROUP BY n"), by_press, by_press),
         (counts, format!("SELECT c.press, n FROM oslo JOIN ({counts}) c ON n = line"), by_press, by_press),
         (counts, format!("SELECT press, n FROM ({counts}) WHERE n > 3"), "", ""),
-        // Rows that are only inserted are counted from now on.
+        // If the input is insert-only, a new aggregate just counts from now on.
         (distinct, format!("SELECT MAX(press), line FROM ({distinct}) GROUP BY line"), "", ""),
-        // A source keeps its position.
+        // A source keeps its read position.
         ("SELECT press, line FROM cdc", "SELECT MAX(press), line FROM cdc GROUP BY line".into(), "", "Source(cdc)"),
     ] {
         assert_eq!(change(old, &new), (severed.into(), unseen.into()), "{new}");
@@ -262,7 +263,7 @@ fn random_changes_keep_what_both_revisions_share() {
     for seed in 0..60 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let (old, mut new) = (RandomQuerySpec::any(&mut rng), RandomQuerySpec::any(&mut rng));
-        // Most changes are small ones.
+        // Bias the random edits of the query towards small ones.
         if rng.random_bool(0.5) {
             new = RandomQuerySpec { key: old.key, seconds: old.seconds, ..new };
         }

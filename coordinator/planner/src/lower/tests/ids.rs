@@ -14,7 +14,8 @@ struct Sample<'a> {
     query: &'a str,
     /// The id and the name of each operator that may have state.
     operators: Vec<&'a str>,
-    /// `corrected` if a later edition gives the query other operators; `newer` if the first edition had others.
+    /// `corrected` if a later planner edition gives the query different operators than those recorded; `newer` if the
+    /// first planner edition did.
     mark: &'a str,
 }
 
@@ -36,7 +37,7 @@ fn text() -> String {
 }
 
 impl Sample<'_> {
-    /// The operators whose state is not found in this edition, or why it has no plan.
+    /// The recorded operators whose ids are missing from this planner edition's plan, or the planning error.
     fn lost(&self, edition: PlannerEdition) -> Option<String> {
         let options = PlanOptions { name: "test".into(), edition, ..PlanOptions::default() };
         let sql = format!("{}\n{};", self.tables, self.query);
@@ -51,7 +52,8 @@ impl Sample<'_> {
     }
 }
 
-/// The file records ids of existing state. If this test fails, add a new edition; do not change the recorded id.
+/// The file records the operator ids under which released jobs have stored state. If this test fails, add a new planner
+/// edition; do not change the recorded id.
 #[test]
 fn ids_of_the_first_edition_never_change() {
     let text = text();

@@ -29,7 +29,8 @@ fn text(query: &str, options: &str) -> String {
     )
 }
 
-/// A window query that groups by `lane`, which runs at the site, or by hour, which runs in the parent tier.
+/// A window query that groups either by the site key column `lane`, and so runs at the site, or by hour, and so runs in
+/// the parent tier.
 fn windows(select: &str, keys: &str, having: &str) -> String {
     format!(
         "INSERT INTO above (t, d, n) SELECT {select} FROM TABLE(TUMBLE(TABLE cars, DESCRIPTOR(ts), INTERVAL '1' HOUR)) \
@@ -37,7 +38,7 @@ fn windows(select: &str, keys: &str, having: &str) -> String {
     )
 }
 
-/// The planning error, which must be the same at all locations.
+/// The planning error, which must be the same for every tier and site.
 #[track_caller]
 fn refusal(sql: &str) -> Option<PlannerError> {
     let refused = PLACES.map(|place| part_of(sql, &TIERS, place).err());
@@ -101,7 +102,7 @@ fn leaking_queries_are_refused_with_expression_and_position() {
             "HAVING COUNT(speed) >= 10",
             "speed)",
         ),
-        // Rows in which the speed is NULL do not count.
+        // COUNT must not include rows whose speed is NULL, or the average could cover fewer values than `'residency.min-rows'`.
         (
             windows("lane, AVG(speed), 1", "lane, ", " HAVING COUNT(*) >= 10"),
             MIN_ROWS,

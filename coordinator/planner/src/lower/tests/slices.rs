@@ -9,7 +9,7 @@ use ef_proto::connector::{SinkConnector, SourceConnector};
 use ef_proto::placement::Tier;
 use ef_proto::plan::{Plan, PlanOperator};
 
-/// The parts of a gateway of plant a, and of the cloud.
+/// Plans the job's parts for a gateway of plant a and for the cloud.
 #[track_caller]
 fn halves(sql: &str, slices: bool) -> [Plan; 2] {
     [(Tier::Gateway, "a/line"), (Tier::Cloud, "")].map(|(here, site)| {
@@ -76,7 +76,7 @@ fn sites_send_partial_results_where_these_can_be_merged() {
         (TUMBLE, "CAST(COUNT(DISTINCT spare) AS DOUBLE)", GATEWAY.into(), false),
         (TUMBLE, "LAST_VALUE(v)", GATEWAY.into(), false),
         (TUMBLE, "SUM(v)", format!("{GATEWAY}{late}"), false),
-        // The site has whole windows already.
+        // No partial results: when grouping by the site key, the site computes whole windows.
         (TUMBLE, "SUM(v)", KEYED.into(), false),
     ];
     for (tvf, select, place, merges) in cases {
@@ -99,7 +99,7 @@ fn sites_send_partial_results_where_these_can_be_merged() {
             assert!(below_ids.contains(&op.id) != above_ids.contains(&op.id), "{}: {sql}", op.name);
         }
         assert_eq!(streams(&below), streams(&above), "{sql}");
-        // An older version sends rows instead of slices, over a stream with another name.
+        // An older EdgeFlow version sends raw rows instead of partial window results, over a stream with another name.
         let [rows, _] = halves(&sql, false);
         assert_eq!(streams(&rows) == streams(&below), !merges, "{sql}");
         assert!(!merges || streams(&rows).keys().all(|stream| !streams(&below).contains_key(stream)), "{sql}");

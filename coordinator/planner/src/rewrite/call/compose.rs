@@ -49,7 +49,8 @@ pub fn rewritten(
             let weighted = core(Builtin::Weighted, vec![value.clone(), times.clone()]);
             core(Builtin::Percentile, vec![aggregate("collect", weighted)?, share.clone()])
         }
-        // Without GROUPING SETS these are always 0; with them they have already been replaced.
+        // Without GROUPING SETS these functions always return 0. With GROUPING SETS, an earlier rewrite has already
+        // replaced them.
         ("GROUPING" | "GROUPING_ID", [_, ..]) | ("GROUP_ID", []) => cast(number(0), &DataType::Int64),
         // There is one database, with the name that Flink gives it.
         ("CURRENT_DATABASE", []) => string("default_database"),
@@ -84,7 +85,7 @@ fn json_array(mode: &Expr, value: &Expr, at: TokenSpan) -> Expr {
     call(Ident::with_span(at, Builtin::JsonArrayAgg.name()), vec![collected(item, value, mode, at)])
 }
 
-/// Builds `ARRAY_AGG(item)`. In the mode ABSENT, rows whose value is NULL are skipped.
+/// Builds `ARRAY_AGG(item)`. If `mode` is ABSENT (ON NULL), rows whose `value` is NULL are skipped.
 fn collected(item: Expr, value: &Expr, mode: &Expr, at: TokenSpan) -> Expr {
     let mut array = call(Ident::with_span(at, "array_agg"), vec![item]);
     if let Expr::Function(function) = &mut array

@@ -115,7 +115,8 @@ pub fn after(expr: &mut Expr, own: &UserFunctionMap) -> Result<(), PlannerError>
         Expr::Position { expr: needle, r#in } => {
             call(named("strpos"), vec![r#in.as_ref().clone(), needle.as_ref().clone()])
         }
-        // Expand the second NOT IN: DataFusion would merge the two lists, and treat NULL as a value that is in neither.
+        // In `a NOT IN (…) OR a NOT IN (…)`, expand the second NOT IN into comparisons: DataFusion would merge the two
+        // lists, and treat NULL as a value that is in neither.
         Expr::BinaryOp { left, op: BinaryOperator::Or, right } if excluded(left).is_some() => match excluded(right) {
             Some((value, list)) => {
                 limits::repeated(value, list.len(), span(at))?;
@@ -359,7 +360,7 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &UserFunctionMap) 
         return Err(unsupported(format!("DISTINCT in the scalar function {name}"), at, ""));
     }
     if function.filter.is_some() {
-        return Err(PlannerError::new(format!("FILTER after the scalar function {name}"), span(at))
+        return Err(PlannerError::new(format!("FILTER is not allowed after the scalar function {name}"), span(at))
             .hint("accepted: FILTER (WHERE …) after an aggregate"));
     }
     let Some(args) = args else {

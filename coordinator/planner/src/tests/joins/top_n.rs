@@ -40,7 +40,7 @@ fn first_rows_and_those_of_a_limit_go_into_every_table() {
             assert!(matches!(found.as_slice(), [OperatorKind::Sink(sink)] if !sink.changelog), "{sql}");
         }
     }
-    // Sinks that accept updates still get the row kind.
+    // Sinks that accept updates still get the row kind column, although these rows are insert-only.
     let print = format!("{TABLES}{FIRST}INSERT INTO o SELECT k, CAST(n AS BIGINT) FROM f;");
     let plan = planned(&print, 2);
     assert!(matches!(kinds(&plan, "Sink").as_slice(), [OperatorKind::Sink(sink)] if sink.changelog));
@@ -71,7 +71,7 @@ fn windows_over_and_patterns_follow_first_rows() {
             planned(&format!("{TABLES}{FIRST}{query};"), 2);
         }
     }
-    // The last row of each key is updated.
+    // Keeping the last row of each key, unlike the first, produces updates.
     let last =
         "SELECT k, n, ts FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY ts DESC) AS r FROM s) WHERE r = 1";
     let error = refused(&format!("{TABLES}SELECT SUM(n) OVER (ORDER BY ts) FROM ({last});")).to_string();
@@ -93,7 +93,7 @@ fn the_first_row_is_final_and_the_last_one_is_the_newest() {
     let last = numbered("ts DESC", "r = 1");
     assert!(!last.inserts && event(&last), "{last:?}");
     assert_eq!(numbered("p DESC", "r <= 1").time, Some(TimeDomain::Processing));
-    // More rows, or another order.
+    // Keeping more than one row, or ordering by another column, also produces updates.
     for (order, bound) in
         [("ts", "r <= 2"), ("ts DESC", "r <= 2"), ("n", "r = 1"), ("ts, n", "r = 1"), ("v DESC", "r = 1")]
     {

@@ -22,15 +22,15 @@ const LENGTHS: &[&str] = &[
     "DECADE",
     "CENTURY",
 ];
-/// Further units to which a time can be rounded.
+/// Units to which a time can be rounded, in addition to [`LENGTHS`].
 const ROUNDED: &[&str] = &["MILLENNIUM"];
-/// Further fields of EXTRACT.
+/// Fields that EXTRACT accepts in addition to the units of time.
 const FIELDS: &[&str] = &["ISOYEAR", "DOY", "DOW", "ISODOW", "EPOCH"];
 
 /// The fields that EXTRACT reads from an interval.
 const OF_INTERVALS: &[&str] = &["YEAR", "QUARTER", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND", "MILLISECOND"];
 
-/// Letters of a date pattern, and the highest number of repetitions.
+/// The letters allowed in a date pattern, with how many times each may be repeated.
 const LETTERS: &[(&str, usize)] =
     &[("yu", usize::MAX), ("QqdHkKhms", 2), ("ML", 4), ("DX", 3), ("E", 4), ("ea", 1), ("S", 9)];
 
@@ -42,7 +42,7 @@ pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
     };
     let unit = |known: &[&[&str]]| {
         let Some(found) = text(0) else { return Ok(()) };
-        // The planner itself generates units like `SECOND(2)` for a cast to TIMESTAMP(2).
+        // Accept units like `SECOND(2)`, which the planner itself generates for a cast to TIMESTAMP(2).
         let is_cast = found.starts_with("SECOND(");
         if is_cast || known.iter().copied().flatten().any(|unit| unit.eq_ignore_ascii_case(found)) {
             return Ok(());
@@ -65,7 +65,7 @@ pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
         Builtin::Percentile => match args.get(1).map(|arg| &arg.kind) {
             Some(ExprKind::Literal(LiteralValue::Float(share))) if (0.0..=1.0).contains(share) => Ok(()),
             Some(ExprKind::Literal(share)) => Err((
-                format!("PERCENTILE with the share {share}"),
+                format!("PERCENTILE with the fraction {share} is out of range"),
                 "accepted: a number from 0 to 1, such as 0.9".into(),
             )),
             _ => Ok(()),

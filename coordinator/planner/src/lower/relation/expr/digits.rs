@@ -44,7 +44,7 @@ impl ExprLowering<'_> {
     }
 
     fn typed_digits(&self, expr: &DfExpr) -> Option<u8> {
-        // The highest precision of the operands, if all of them have one.
+        // The highest number of fractional digits among the operands, if it is known for all of them.
         let all = |places: Vec<&DfExpr>| {
             let is_null = |place: &DfExpr| matches!(place, DfExpr::Literal(value, _) if value.is_null());
             let typed = places.into_iter().filter(|place| !is_null(place));
@@ -73,7 +73,8 @@ impl ExprLowering<'_> {
         }
     }
 
-    /// CAST to TIME(3). A cast to TIME cuts the fraction off, as TIME(0) in Flink; so the fraction is added again.
+    /// Lowers a CAST to TIME(3). A cast to TIME drops the fraction of a second, like TIME(0) in Flink, so the fraction
+    /// is added back afterwards.
     pub fn time_with_fraction(&self, input: &DfExpr, digits: u8, safe: bool, at: SqlSpan) -> LoweredExprResult {
         let mut moment = self.expr(input)?;
         if moment.ty == DataType::String {

@@ -323,7 +323,7 @@ impl ExprLowering<'_> {
                 Ok(Expr::call(builtin.name(), args, ty))
             }
             (None, "coalesce" | "nvl" | "ifnull", n) if n > 0 => Ok(coalesce(args, &ty)),
-            // The planner's first edition calls NULLIF by this name.
+            // Only the first planner edition calls DataFusion's `nullif`; later editions hide NULLIF from DataFusion.
             (None, "nullif", 2) => {
                 let [value, other] = two(args);
                 null_if(value, other, ty).map_err(fail)
@@ -437,7 +437,7 @@ fn null_if(value: Expr, other: Expr, ty: DataType) -> Result<Expr, String> {
     Ok(Expr::case(vec![(equal, null)], Some(to_type(value, &ty)), ty))
 }
 
-/// Casts the operands of arithmetic to the type of the result, except decimals, whose scales differ by rule, and times.
+/// Casts the operands of arithmetic to the result type. Decimals keep their own scales, and times keep their types.
 fn operands(left: Expr, right: Expr, ty: &DataType) -> (Expr, Expr) {
     let plain = |ty: &DataType| ty.is_numeric() && !matches!(ty, DataType::Decimal { .. });
     match ty {

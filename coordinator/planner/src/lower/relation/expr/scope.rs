@@ -4,6 +4,7 @@ use crate::text::error::PlannerError;
 use datafusion_common::DFSchema;
 use ef_proto::expr::Expr;
 
+/// Translates DataFusion expressions over `schema` to typed expressions over column positions.
 pub struct ExprLowering<'a> {
     pub schema: &'a DFSchema,
 }

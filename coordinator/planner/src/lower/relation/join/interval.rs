@@ -14,8 +14,8 @@ struct TimeDifferenceBounds {
     most: Option<i128>,
 }
 
-/// The interval between the times of two rows that the conditions allow. `times`: the columns with event time; those of
-/// the right side begin at `width`.
+/// The range of the left row's time minus the right row's time that the join conditions allow. `times` lists the event
+/// time columns; the right side's columns begin at index `width`.
 pub fn interval(conditions: &[Expr], times: &[usize], width: usize) -> Option<JoinInterval> {
     let mut all: Vec<((usize, usize), TimeDifferenceBounds)> = Vec::new();
     conditions.iter().for_each(|condition| read(condition, times, width, &mut all));

@@ -235,7 +235,8 @@ fn comparisons(
     if let Some(filter) = &join.filter {
         let mut joined = join.left.schema().as_ref().clone();
         joined.merge(join.right.schema());
-        // Merging drops columns with duplicate names, which the condition could not distinguish anyway.
+        // Merging the two sides' schemas drops columns with duplicate names, which the join condition could not
+        // distinguish anyway.
         let filter = to_type(expr::lower(filter, &joined)?, &DataType::Boolean);
         let places = joined.iter().map(|(qualifier, field)| {
             let find = |schema: &DFSchema| schema.index_of_column_by_name(qualifier, field.name());

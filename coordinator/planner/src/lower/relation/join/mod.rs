@@ -38,7 +38,7 @@ pub struct JoinInputs<'a> {
 pub struct PreparedJoin {
     both: MaterializedJoinInputs,
     keys: Vec<(usize, usize)>,
-    /// Positions of the columns that the caller asked for besides the keys.
+    /// Positions in the left and right input of the additional columns that the caller requested besides the join keys.
     others: Vec<(usize, usize)>,
     filter: Option<Expr>,
 }
@@ -93,18 +93,18 @@ fn kind(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
 }
 
 impl JoinInputs<'_> {
-    /// The equi-join keys, as expressions over the base of each input.
+    /// The equi-join keys, as expressions over each input's [`PendingRelation::base`] columns.
     fn keys(&self) -> Vec<(Expr, Expr)> {
         let over_bases = |(l, r): &(Expr, Expr)| (self.left.over_base(l.clone()), self.right.over_base(r.clone()));
         self.equal.iter().map(over_bases).collect()
     }
 
-    /// The window role of a key (such as window start or end), if it is the same in both inputs.
+    /// The time role of a join key (such as window start or window end), if it is the same in both inputs.
     fn role(&self, (l, r): &(Expr, Expr)) -> Option<ColumnTimeRole> {
         Some(self.left.role_of(l)).filter(|role| *role == self.right.role_of(r))
     }
 
-    /// Removes the values that NOT IN compares from the keys.
+    /// For a NOT IN, removes the pair of compared values from the join keys and returns it.
     fn excluding(&self, keys: &mut Vec<(Expr, Expr)>) -> Result<Option<(Expr, Expr)>, PlannerError> {
         match (self.join.null_aware, keys.len()) {
             (false, _) => Ok(None),
@@ -117,8 +117,8 @@ impl JoinInputs<'_> {
         }
     }
 
-    /// Materializes the columns of both inputs. `excluding` holds the values that NOT IN compares, and `others`
-    /// additional base columns.
+    /// Materializes the columns of both join inputs. `excluding` holds the values that NOT IN compares, and `others`
+    /// additional input columns to keep.
     fn paired(
         self,
         keys: Vec<(Expr, Expr)>,
@@ -157,7 +157,7 @@ fn condition(
     let Some(filter) = &join.filter else { return Ok(None) };
     let mut joined = plans[0].schema().as_ref().clone();
     joined.merge(plans[1].schema());
-    // Merging drops columns with duplicate names, which the filter could not distinguish anyway.
+    // Merging the two sides' schemas drops columns with duplicate names, which the join filter could not distinguish anyway.
     let filter = to_type(expr::lower(filter, &joined)?, &DataType::Boolean);
     let columns = joined.iter().map(|(qualifier, field)| {
         let find = |plan: &LogicalPlan| plan.schema().index_of_column_by_name(qualifier, field.name());

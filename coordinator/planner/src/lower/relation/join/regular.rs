@@ -31,8 +31,8 @@ impl RelationLowering<'_> {
                      must be bounded, as files are",
                 ));
             }
-            // Give all rows the same key: with NOT IN, a NULL in the subquery must exclude every row; otherwise one
-            // input is bounded.
+            // The join has no equi-join key, so give all rows the same constant key. This is allowed only if one input
+            // is bounded, or for NOT IN, where a NULL in the subquery must exclude every row.
             let one = Expr::literal(LiteralValue::Int(1), DataType::Int32);
             keys.push((one.clone(), one));
         }

@@ -11,7 +11,8 @@ use datafusion_common::Column;
 use ef_proto::plan::TemporalJoin;
 
 impl RelationLowering<'_> {
-    /// `key` is the primary key of the right table. If it is empty, all of the table's rows are joined.
+    /// Lowers a processing-time temporal join. `key` is the primary key of the right table; if `key` is empty, all of
+    /// the table's rows are joined.
     pub fn shared_join(&mut self, node: &TemporalNode, key: &[Column]) -> Result<PendingRelation, PlannerError> {
         let (left, right) = (self.rows(&node.left)?, self.plan(&node.right)?);
         if left.changelog {

@@ -13,7 +13,7 @@ use ef_proto::expr::{Expr, ExprKind};
 use ef_proto::plan::{JoinKind, OperatorKind};
 use ef_proto::schema::{Field, Schema};
 
-/// One input of a join: its visible columns, then additional expressions that the join needs.
+/// The columns of one join input: those that the query can see, then additional expressions that only the join needs.
 pub struct JoinInputColumns {
     rel: PendingRelation,
     wanted: Vec<(Expr, Field)>,
@@ -39,12 +39,12 @@ impl JoinInputColumns {
         })
     }
 
-    /// Adds a column of the base; see [`JoinInputColumns::push`].
+    /// Adds a column of the input's [`PendingRelation::base`]; see [`JoinInputColumns::push`].
     pub fn push_column(&mut self, index: usize) -> usize {
         self.push(self.rel.base.column(index))
     }
 
-    /// The window roles of the visible columns.
+    /// The time role (event time, window bound or plain) of each column that the query can see.
     fn roles(&self) -> impl Iterator<Item = ColumnTimeRole> {
         let role = |column: &Expr| column_of(column).and_then(|base| self.rel.roles.get(base)).copied();
         self.rel.columns.iter().map(move |column| role(column).unwrap_or_default())
@@ -57,13 +57,13 @@ pub struct MaterializedJoinInputs {
     pub right: MaterializedInput,
     /// The columns of both inputs.
     pub schema: Schema,
-    /// Positions of the visible columns, those of the left input first.
+    /// Positions of the columns that the query can see, those of the left input first.
     pub visible: Vec<usize>,
-    /// How many visible columns the left input has.
+    /// How many of the columns in `visible` are from the left input.
     pub of_left: usize,
-    /// Names of the visible columns.
+    /// Names of the columns in `visible`.
     pub names: Vec<Field>,
-    /// The window roles of the visible columns.
+    /// The time role (event time, window bound or plain) of each column that the query can see.
     pub roles: Vec<ColumnTimeRole>,
 }
 
@@ -84,7 +84,7 @@ impl MaterializedJoinInputs {
         Ok(MaterializedJoinInputs { left, right, schema, visible, of_left, names, roles })
     }
 
-    /// The columns of each side for a pair of positions from [`JoinInputColumns::push`].
+    /// Maps a left and a right position from [`JoinInputColumns::push`] to column indices in the materialized inputs.
     pub fn pair(&self, (l, r): (usize, usize)) -> (usize, usize) {
         (self.left.at[l], self.right.at[r])
     }

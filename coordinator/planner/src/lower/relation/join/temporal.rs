@@ -67,7 +67,8 @@ impl RelationLowering<'_> {
                 right.base.column(time)
             }
         };
-        // A version that the outer query filters out still exists, and matches no row.
+        // Apply the right side's filter after the version is chosen: a filtered-out row version still replaces the
+        // older one, and matches no row.
         let passes = right.filter.take();
         let changelog = right.changelog;
         let windowing = left.windowing.clone();
@@ -90,8 +91,8 @@ impl RelationLowering<'_> {
         Ok(self.versioned(node, both, changelog, windowing, join))
     }
 
-    /// Adds a temporal join operator. `changelog` is whether the right side may retract rows, and `windowing` is the
-    /// left side's windowing.
+    /// Adds a temporal join operator. `changelog` is whether the right side may retract rows, and `windowing` describes
+    /// the windows assigned to the left side's rows.
     pub fn versioned(
         &mut self,
         node: &TemporalNode,
@@ -118,7 +119,7 @@ impl RelationLowering<'_> {
     }
 }
 
-/// The equi-join keys, as expressions over the base of each side.
+/// The equi-join keys, as expressions over each side's [`PendingRelation::base`] columns.
 pub fn keys(
     node: &TemporalNode,
     left: &PendingRelation,
