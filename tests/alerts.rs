@@ -48,7 +48,7 @@ fn commands_in_the_alerts_are_commands_of_efctl() {
     commands.dedup();
     assert!(commands.len() > 10, "{commands:?}");
     for words in commands {
-        // The arguments before `--help` are parsed first, so wrong ones still fail.
+        // `efctl` parses the arguments before `--help`, so an invalid command line fails although the command is not run.
         EfctlRun::new(work.path(), &words[1..]).arg("--help").done().success();
     }
 }

@@ -100,7 +100,7 @@ fn the_error_table_gets_each_bad_row_with_file_line_and_reason() {
 fn ignored_parse_errors_are_null_fields_or_skipped_rows_and_counted() {
     let seed = seed();
     let (text, mut good, bad) = stream(seed);
-    // `v` is nullable, `id` is not.
+    // A bad value in the nullable column `v` becomes NULL; one in the NOT NULL column `id` does not.
     let (nulled, bad): (Vec<_>, Vec<_>) = bad.into_iter().partition(|(.., reason)| *reason == "v");
     good.extend(nulled.iter().map(|(line, ..)| vec![line.to_string(), String::new()]));
     let work = tempfile::tempdir().expect("a temporary directory");

@@ -140,7 +140,7 @@ fn sites_run_without_their_parent_and_rows_arrive_in_order() {
     let sites = ["plant-a", "plant-b"].map(|site| {
         let work = tempfile::tempdir().expect("a temporary directory");
         let sql = below(&datagen(ROWS, 1, Some(10_000)), site, &format!("127.0.0.1:{port}"));
-        // First kill the job, then stop it gracefully: neither waits for the parent.
+        // First kill the job, then stop it gracefully: neither waits for the site's parent coordinator.
         for signal in [libc::SIGKILL, libc::SIGINT] {
             let before = checkpoints(work.path());
             let mut running = start(work.path(), &sql);

@@ -1,4 +1,5 @@
-//! A local coordinator requires no login, and its user browses the web. A page of another origin cannot control it,
+//! A coordinator on loopback requires no login, so it must be safe from the web pages that its user visits. A page of
+//! another origin cannot control it,
 //! read from it or probe its contents, either by its address or by a host name that resolves to it; a same-origin page
 //! can.
 
@@ -110,7 +111,7 @@ fn local_coordinator_accepts_only_same_origin_pages() {
     }
     assert_unharmed(&cluster, &jobs);
 
-    // Control: the same page and route, with a host name that the coordinator accepts.
+    // Control experiment: the same page and network path, with a host name that the coordinator accepts.
     let own = site();
     let port = rebinding::start(own.address(), cluster.http());
     for PageRequestOutcome { what, came, text } in visit(&format!("http://127.0.0.1:{port}"), &own, "") {

@@ -100,7 +100,7 @@ fn survives_three_revisions(backend: &str) {
 
     // Per key: four files with the first filter, then three files in which only 7, 8 and 9 pass.
     let (n, total) = (4 * 9 + 3 * 3, 4 * 45 + 3 * 24);
-    // The aggregate of the second revision has seen two of the first four files.
+    // The aggregate that the second SQL revision added has seen only two of the first four input files.
     let more = 9 + 2 * 9 + 3 * 3;
     for table in ["days", "sessions"] {
         let found = objects(&directory(&work.path().join(table)));

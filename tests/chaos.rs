@@ -114,7 +114,7 @@ fn assert_exact(what: &str, plan: &FaultPlan, ended: Result<FaultRunReport, Faul
     }
 }
 
-/// Number of fault series within which a deliberate bug must be detected.
+/// Maximum number of fault-injection runs (series) within which a deliberate bug must be detected.
 const SERIES: u64 = 12;
 
 /// The symptoms that count as detecting a deliberate bug.
@@ -125,12 +125,12 @@ enum BugSymptom {
     SomehowLoudly,
 }
 
-/// Runs fault series with a deliberate bug enabled until one detects it. If none does, the error has their logs.
+/// Repeats fault-injection runs with a deliberate bug enabled until one detects it. If none does, the error has their logs.
 fn caught(shows: BugSymptom, kinds: &[FaultKind], change: impl Fn(&mut FaultPlan)) -> Result<(), String> {
     caught_by(shows, kinds, change, |directory, plan| Some(run(directory, plan)))
 }
 
-/// Like `caught`, with a new Kafka broker for each series. Does nothing if Kafka is not available.
+/// Like `caught`, with a new Kafka broker for each fault-injection run. Does nothing if Kafka is not available.
 fn caught_over_kafka(shows: BugSymptom, kinds: &[FaultKind], change: impl Fn(&mut FaultPlan)) -> Result<(), String> {
     caught_by(shows, kinds, change, |directory, plan| {
         let kafka = KafkaServer::start("bugs in a Kafka sink are seen", kafka::KafkaServerOptions::default())?;
@@ -195,7 +195,8 @@ fn sinks_that_publish_before_completion_are_caught() {
 fn sources_that_do_not_replay_are_caught() {
     let change = |plan: &mut FaultPlan| {
         plan.worker_flags = flag("--test-skip-replay");
-        // Ensure that there are always rows to replay, and by a surviving worker: the bug is in its in-memory state.
+        // Ensure that there are always rows to replay, and that a surviving worker replays them: the deliberate bug
+        // depends on that worker's in-memory state.
         plan.checkpoint_interval = "1 s".into();
         plan.pause_ms = 1000..=2500;
         (plan.workers, plan.parallelism) = (3, 3);
@@ -207,7 +208,8 @@ fn sources_that_do_not_replay_are_caught() {
 fn zombies_that_are_not_fenced_are_caught() {
     let change = |plan: &mut FaultPlan| {
         plan.coordinator_flags = flag("--test-skip-fence");
-        // Run all tasks on one worker: with channels to other workers, which have moved on, the zombie's tasks would fail.
+        // Run all tasks on one worker: otherwise the tasks of the zombie (frozen, then resumed) worker would just fail
+        // on their channels to other workers.
         plan.parallelism = 1;
     };
     caught(BugSymptom::InTheOutput, &[FaultKind::FreezeWorker], change).unwrap_or_else(|told| panic!("{told}"));
@@ -216,7 +218,7 @@ fn zombies_that_are_not_fenced_are_caught() {
 #[test]
 fn epochs_that_are_used_twice_are_caught() {
     let change = |plan: &mut FaultPlan| plan.coordinator_flags = flag("--test-reuse-epoch");
-    // Create-only puts reject a second manifest for an epoch, which stops the job before anything is lost.
+    // The state store never overwrites a manifest, so a reused epoch stops the job before anything is lost.
     caught(BugSymptom::SomehowLoudly, &[FaultKind::KillWorker, FaultKind::KillCoordinator], change)
         .unwrap_or_else(|told| panic!("{told}"));
 }
@@ -243,7 +245,7 @@ fn unknown_commit_outcomes_treated_as_failures_are_caught() {
 fn slots_left_unfenced_after_scaling_in_are_caught() {
     let change = |plan: &mut FaultPlan| {
         plan.worker_flags = flag("--test-kafka-no-fence");
-        // Short pauses leave rows that their subtask has not yet been able to send.
+        // With short pauses between faults, a sink subtask still has rows that it could not send to Kafka yet.
         plan.pause_ms = 200..=600;
     };
     caught_over_kafka(

@@ -220,7 +220,7 @@ fn drain_fires_the_windows_that_are_open_and_a_plain_stop_does_not() {
         let checked = following.outputs.check(seed, &following.feeder.fed);
         match drain {
             true => drop(checked.unwrap_or_else(|wrong| panic!("{wrong}"))),
-            // All rows have arrived; only window results are missing.
+            // All input rows have arrived; only the window results are still missing.
             false => {
                 let text = checked.expect_err("open windows have not fired");
                 assert!(

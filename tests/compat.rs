@@ -18,9 +18,9 @@ fn samples(release: &str) -> PathBuf {
 }
 
 const FIRST: &str = "1-fb8fb5d";
-/// The release whose samples have state of joins, OVER, Top-N, patterns, sessions and sites.
+/// The release whose stored-data samples have state of joins, OVER, Top-N, patterns, sessions and sites.
 const SECOND: &str = "2-87444d9";
-/// With time-series aggregates, learners, a model registry and a device.
+/// The release whose samples have state of time-series aggregates, online learners, a model registry and a device.
 const THIRD: &str = "3-1729d1c9";
 
 fn unpack(archive: &Path, into: &Path) {
@@ -133,7 +133,8 @@ fn time_series_aggregate_state_resumes_and_matches_full_run() {
     assert_resumes("figures", &["windows", "totals", "even", "timed"]);
 }
 
-/// Runs a sample of `released/` to completion with both state backends, once with a different parallelism.
+/// Resumes the stored job `sample` from `released/` and runs it to completion with both state backends, once with a
+/// different parallelism.
 fn assert_resumes(sample: &str, tables: &[&str]) {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("released");
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -154,7 +155,8 @@ fn assert_resumes(sample: &str, tables: &[&str]) {
     }
 }
 
-/// Later planner editions compute a different number for `NULLIF(m, 0)`, and format a date and an hour differently.
+/// Later planner editions (versions of the SQL semantics) compute a different number for `NULLIF(m, 0)`, and format a
+/// date and an hour differently.
 #[test]
 fn job_resumes_with_the_planner_edition_of_its_state() {
     let work = tempfile::tempdir().expect("a temporary directory");
@@ -175,7 +177,8 @@ fn job_resumes_with_the_planner_edition_of_its_state() {
     assert!(done.stderr.contains("the job resumes as that version planned it"), "{}", done.stderr);
 }
 
-/// The directory of the fleet sample. It is fixed, because the stored data of cloud and site contains paths and ports.
+/// The directory into which the stored data of an earlier release's fleet is unpacked. It is fixed, because the stored
+/// data of cloud and site contains paths and ports.
 const FLEET: &str = "/srv/edgeflow-compat-2";
 
 #[test]
@@ -213,7 +216,8 @@ fn home(place: &str) -> Option<PathBuf> {
     Some(place.into())
 }
 
-/// The directory of the cluster sample. It is fixed, because the sample's log contains absolute paths.
+/// The directory into which the stored data of an earlier release's cluster is unpacked. It is fixed, because that
+/// cluster's log contains absolute paths.
 const HOME: &str = "/srv/edgeflow-compat-1";
 
 #[test]
@@ -260,7 +264,8 @@ fn rows_of_all(directory: &Path) -> Vec<String> {
     rows_of(directory, &names.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-/// Unpacks a sample of the third release, and checks that it was cut before its end. Returns its expected rows.
+/// Unpacks stored data of the release `THIRD`, and checks that its job was stopped midway. Returns the rows expected of
+/// the complete job.
 fn unpack_third(archive: &str, expected: &str, outputs: &[&str], work: &Path) -> Vec<String> {
     let expected = lines(&shared::text(&samples(THIRD).join(expected)));
     unpack(&samples(THIRD).join(archive), work);

@@ -28,7 +28,7 @@ fn text(value: &str, more: &str) -> String {
         )
 }
 
-/// The value of `-D seen` at each device.
+/// The value of the SQL variable `seen`, which each device gets with `-D`.
 const SEEN: &str = "it's seen";
 
 struct Device {
@@ -116,7 +116,7 @@ fn devices_lose_no_row_across_outages_kills_and_upgrades() {
     devices.iter().for_each(|device| device.await_job(&gateway, runs(1)));
     devices.iter_mut().for_each(|device| device.feed(2));
 
-    // A device starts and runs without its parent, and keeps its revision until it reconnects.
+    // A device starts and runs without its parent, and keeps its SQL revision until it reconnects.
     let [offline, swapped, killed] = &mut devices;
     offline.link.cut();
     offline.start(&first, &[]);
@@ -134,7 +134,7 @@ fn devices_lose_no_row_across_outages_kills_and_upgrades() {
     offline.await_job(&gateway, runs(2));
     offline.feed(3);
 
-    // A new binary replaces the SQL on one device, unless the cloud could not read its rows.
+    // Starting a new binary replaces the SQL on one device, but is refused if the cloud could not read the new SQL's rows.
     let says =
         |part: &'static str| move |job: &Value| job["reason"].as_str().is_some_and(|reason| reason.contains(part));
     let wider = program::build(work, &text("amount * 4, k", ", k STRING"), &["--tier", "device"]);

@@ -129,7 +129,7 @@ fn row_with_the_max_timestamp_is_never_late() {
         for table in ["ordered", "matched", "versions"] {
             assert!(numbers(work, table, &["v"]) == all, "{what}: {table} lacks rows");
         }
-        // Rows of equal time have equal sums.
+        // Rows with the same event time get the same running sum.
         let (mut totals, mut expected) = ([0; 4], Vec::new());
         for moment in reports.chunks(5) {
             moment.iter().for_each(|(k, v, _)| totals[*k as usize] += v);
@@ -266,7 +266,8 @@ fn functions_of_instants_return_local_time() {
     let text = |row: &ef_tests::table::JsonRow, key: &str| row[key].as_str().expect("a text").to_string();
     let found: Vec<(String, Option<u64>, String, String)> =
         found.iter().map(|row| (text(row, "f"), row["h"].as_u64(), text(row, "d"), text(row, "back"))).collect();
-    // The hour occurs twice. Converting the local time back picks the first occurrence, which prints the same.
+    // When daylight saving time ends, one local hour occurs twice. Converting the local time back picks the first
+    // occurrence, which prints the same.
     let expected = [("02:30", 2), ("02:00", 2), ("02:30", 2), ("03:00", 3)].map(|(time, hour)| {
         let day = "2025-10-26".to_string();
         (format!("{day} {time}"), Some(hour), day.clone(), format!("{day} {time}:00.000"))

@@ -122,7 +122,8 @@ fn output_after_kills_equals_uninterrupted_run() {
 #[test]
 fn publishing_before_completion_is_caught() {
     let seed = seed();
-    // A kill rarely falls between barrier and completion; a few series of twenty kills make that almost certain.
+    // A kill rarely falls between a checkpoint's barrier and its completion; a few series of twenty kills make that
+    // almost certain.
     let caught = (0..5).any(|i| kill_and_compare(seed.wrapping_add(i), "memory", Some(EARLY)).is_err());
     assert!(caught, "EDGEFLOW_SEED={seed}: the checker did not see rows published twice");
 }

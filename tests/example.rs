@@ -54,7 +54,7 @@ fn machine_protection_finds_each_press_that_shook() {
 
 #[test]
 fn footfall_shows_the_busiest_three_of_each_hour_beside_the_day_before() {
-    // Recompute the script's input: one count every ten minutes.
+    // Recompute the example script's input: one visitor count per door every ten minutes.
     let people = |day: u64, hour: u64, door: u64| -> u64 {
         (0..6).map(|part| ((hour * 60 + part * 10) * door + day * 17 + door * door * 5) % 23).sum()
     };
@@ -127,7 +127,7 @@ fn predictive_maintenance_finds_the_planted_pumps_and_no_others() {
     let what = "the example of predictive maintenance";
     let programs = [
         ("java", "default-jre-headless"),
-        // The script requires Maven even if KAFKA_HOME is set.
+        // The example script requires Maven even if KAFKA_HOME is set.
         ("mvn", "maven"),
         ("mosquitto", "mosquitto"),
         ("redis-server", "redis-server"),

@@ -137,7 +137,7 @@ fn new_sql_resumes_from_savepoint_at_another_parallelism() {
     let twice = objects(&directory(&echo)).into_iter().filter(|row| row.contains_key("twice")).collect::<Vec<_>>();
     assert_eq!(twice.len(), fed - rows_before, "EDGEFLOW_SEED={seed}");
     assert!(twice.iter().all(|row| row["twice"].as_i64() == row["amount"].as_i64().map(|amount| amount * 2)));
-    // The new operator has counted only the rows read after the upgrade.
+    // The operator that the upgrade added has counted only the rows read since then.
     let mut last: BTreeMap<String, i64> = BTreeMap::new();
     for change in objects(&directory(&counts)).iter().filter(|change| change["op"] != "-U") {
         let n = change["data"]["n"].as_i64().expect("a count");

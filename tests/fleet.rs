@@ -95,7 +95,7 @@ fn partial_aggregates_of_killed_sites_match_one_process() {
     EfctlRun::sql(one.path(), &merged("")).done().success();
     let above = fleet.cloud.ctl.directory();
     await_rows("all rows", &above.join("kept"), sorted(&one.path().join("kept")).len());
-    // The last slices are still open at the sites.
+    // Drain the job, because the last window slices are still open at the sites.
     fleet.cloud.ctl.drain(&job);
     for table in ["hops", "steps"] {
         let what = format!("EDGEFLOW_SEED={seed}: {table}");
@@ -112,7 +112,7 @@ fn site_runs_and_restarts_without_cloud_and_alerts_once() {
     let alerts_seen = || directory(&local).lines().count();
 
     fleet.sites[0].link.cut();
-    // Holds the other file system while the site's process uses it.
+    // Keeps the file system to which the site's data is moved alive while the site's process uses it.
     let mut mount = None;
     for restart in 0..=5 {
         if restart == 5 {
@@ -295,14 +295,14 @@ fn windows_close_without_deleted_site_across_restart_and_it_can_rejoin() {
 #[test]
 fn sites_are_listed_with_their_backlog() {
     let mut fleet = TestFleet::start(seed(), &["plant-a"]);
-    // Rows stay in the backlog for two checkpoints of the cloud, long enough to be observed.
+    // Rows stay in the site's backlog until the cloud has completed two checkpoints; a longer interval makes that observable.
     let job = submit(&mut fleet, &totals(FOLLOW).replace("'200 ms'", "'3 s'"));
     let rows = |site: &Value| site["jobs"][0]["backlog"]["rows"].as_u64().unwrap_or(0);
     let is = |state: &'static str| move |site: &Value| site["state"] == state;
     fleet.sites[0].link.cut();
     await_site(&fleet.cloud, "plant-a", "AWAY", is("AWAY"));
     fleet.feed(4);
-    // The site knows its backlog before the cloud does.
+    // The site reports its own backlog before the cloud learns of it.
     let waits_there = || {
         let here = fleet.sites[0].place.ctl.jobs().and_then(|jobs| jobs.first()?["id"].as_str().map(String::from));
         let description = here.and_then(|job| fleet.sites[0].place.ctl.try_json(&["describe", "job", &job]));
@@ -310,7 +310,7 @@ fn sites_are_listed_with_their_backlog() {
     };
     assert!(wait::until(PATIENCE, waits_there), "no row waits at the site");
     fleet.sites[0].link.heal();
-    // A site reports as soon as it reconnects, and then every ten seconds.
+    // A site reports its status to the cloud as soon as it reconnects, and then every ten seconds.
     await_site(&fleet.cloud, "plant-a", "a backlog", |site| is("CONNECTED")(site) && rows(site) > 0);
     await_site(&fleet.cloud, "plant-a", "no backlog", |site| is("CONNECTED")(site) && rows(site) == 0);
     let table = fleet.cloud.ctl.efctl(&["get", "sites"]).success().stdout;

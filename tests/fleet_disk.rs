@@ -1,4 +1,5 @@
-//! A site with a small disk: the backlog for the cloud is the first to be limited, and everything recovers automatically.
+//! A site with a small disk: when it fills up, the backlog of rows for the cloud is limited before anything else, and
+//! everything recovers automatically.
 
 use crate::mqtt::{start_broker, subscribed, url};
 use ef_tests::disk::TmpfsDisk;
@@ -39,7 +40,7 @@ fn job(broker: &MosquittoServer, on_full: &str) -> String {
     )
 }
 
-/// Publishes rows at QoS 1. Each payload is different, so that compression cannot save its disk space.
+/// Publishes rows at QoS 1. Each payload is different, so that compression cannot shrink it on disk.
 fn publish(broker: &MosquittoServer, ids: Range<u64>) {
     let mut random = SmallRng::seed_from_u64(ids.start);
     let mut session = broker.session(&TestMqttLogin::new("publisher")).expect("it connects");

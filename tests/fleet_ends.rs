@@ -29,7 +29,7 @@ fn site_joining_with_old_rows_blocks_no_window_and_late_rows_are_reported() {
     let job = submit(&mut fleet, &(totals(&format!("{FOLLOW} 'late.table' = 'late',")) + late));
     fleet.feed(100);
     assert!(wait::until(PATIENCE, || has_closed(&fleet, 90_000)), "{what}: event time does not go on");
-    // Restart the cloud with the real clock, so that the job's first minute appears to have passed.
+    // Restart the cloud without its set-back clock, so that the job appears to be more than a minute old.
     fleet.cloud.environment.clear();
     fleet.cloud.restart();
     fleet.add("plant-b");

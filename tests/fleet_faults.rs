@@ -71,7 +71,7 @@ fn whatever_fails_every_row_counts_once_also_over_a_fleet() {
         number.set(number.get() + 1);
         let file = fleet.cloud.ctl.write_sql(&format!("text-{}", number.get()), &text(number.get()));
         let mut said = String::new();
-        // Retry: the previous revision may not have completed a checkpoint yet.
+        // Retry the replacement: it is refused while the previous SQL revision has not completed a checkpoint.
         let taken = wait::until(PATIENCE, || {
             let done = fleet.cloud.ctl.efctl(&["submit", &file, "--replace", &job]);
             said = done.stderr;
@@ -126,8 +126,8 @@ fn check(fleet: &TestFleet, job: &str, seed: u64, report: &FleetFaultReport) {
     let odd: Vec<_> = kept.iter().filter(|(row, times)| **times != 1 || !lost.contains(row)).take(5).collect();
     assert!(odd.is_empty(), "{what}rows that were not there once: {odd:?}");
 
-    // A window may count any of the rows that were lost with a disk. It also counts the slices that a site sends again from
-    // an old image, if another site has held the window open.
+    // A window's sum may or may not include rows that were lost with a disk. It also includes window slices that a site
+    // sends again after being restored from an old disk image, if another site has held the window open.
     let (least, lost) = (sums(fed.iter().copied()), sums(report.lost.iter().chain(&report.repeated)));
     let mut found = WindowSums::new();
     for row in objects(&directory(&above.join("sums"))) {

@@ -59,7 +59,7 @@ fn backlog_rows_keep_computed_columns_of_their_revision() {
         });
     };
     ["plant-b", "plant-c"].iter().for_each(|site| runs_new(&fleet, site));
-    // After a restart the cloud has only the new revision to read the offline site's rows with.
+    // After a restart the cloud knows only the new SQL revision, and must read the offline site's old rows with it.
     fleet.cloud.restart();
     by_old[0] = feed(&mut fleet)[0];
     fleet.sites[0].place.restart();

@@ -90,7 +90,7 @@ fn job_that_is_stopped_has_all_that_its_sites_have_read() {
     await_site(&fleet.cloud, "plant-a", "CONNECTED", |site| site["state"] == "CONNECTED");
     fleet.feed(3);
     fleet.cloud.ctl.efctl(&["stop", &job]).success();
-    // The unfinished stop must survive restarts.
+    // The job is still being stopped; that request must survive process restarts.
     fleet.sites[1].place.kill();
     fleet.cloud.restart();
     fleet.sites[1].place.restart();
@@ -107,7 +107,7 @@ fn job_that_is_stopped_has_all_that_its_sites_have_read() {
 #[test]
 fn cancelled_job_reports_lost_rows() {
     let mut fleet = TestFleet::start(seed(), &["plant-a"]);
-    // Rows stay in the backlog for two checkpoints of the cloud.
+    // Rows stay in the site's backlog until the cloud has completed two checkpoints.
     let job = submit(&mut fleet, &totals(FOLLOW).replace("'200 ms'", "'3 s'"));
     let rows = |site: &Value| site["jobs"][0]["backlog"]["rows"].as_u64().unwrap_or(0);
     let state = |fleet: &TestFleet, state: &str| {
@@ -119,7 +119,7 @@ fn cancelled_job_reports_lost_rows() {
         fleet.feed(2);
         fleet.sites[0].link.heal();
         let site = || fleet.cloud.ctl.json(&["get", "sites", "plant-a"]);
-        // The site may connect before its leader knows about the backlog.
+        // The site may connect to the cloud before the site's own coordinator knows about the backlog.
         wait::until(Duration::from_secs(5), || rows(&site()) > 0);
         fleet.sites[0].link.cut();
         state(&fleet, "AWAY");

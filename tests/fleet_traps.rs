@@ -121,9 +121,11 @@ fn cloud_restored_from_backup_counts_all_missing_rows() {
     let (found, all) = (kept(&fleet), fed(&fleet));
     assert!(found.windows(2).all(|pair| pair[0] != pair[1]), "rows came twice");
     let missing = all.iter().filter(|row| found.binary_search(row).is_err()).count() as u64;
-    // A site deletes only whole log files, so it may still have rows that both checkpoints of the cloud covered.
+    // A site deletes only whole files of its outgoing row log, so it may still have rows that the cloud's two
+    // checkpoints covered.
     let said = ["out", "err"].map(|end| std::fs::read_to_string(home.join(format!("serve.{end}"))).unwrap_or_default());
-    // The count may be higher: a sequence number of the log can also be a watermark without rows.
+    // The reported count may exceed the missing rows: it counts entries of the site's row log, and some of those are
+    // only watermarks.
     let counted = counted(&said.concat());
     assert!((missing..missing + 100).contains(&counted), "{missing} rows are missing, {counted} are counted");
 }

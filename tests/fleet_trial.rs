@@ -11,7 +11,8 @@ use ef_tests::wait::PATIENCE;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Size of the small disk of one site. Its pictures take 42 MB, or 30 MB compressed, and each may be stored twice.
+/// Size of the small disk of one site. The pictures in that site's readings take 42 MB, or 30 MB compressed, and each
+/// may be stored twice.
 const DISK_MEGABYTES: u32 = 32;
 const PICTURE_BYTES: usize = 30_000;
 const PICTURES_S: u64 = 140;

@@ -94,7 +94,7 @@ fn recorded(folder: &Path) -> Vec<(String, Vec<Value>)> {
     text.lines().map(case).collect()
 }
 
-/// Number of expressions evaluated in one job.
+/// Number of expressions under test that are evaluated together in one job.
 const TOGETHER: usize = 200;
 
 #[test]
@@ -136,10 +136,10 @@ fn expressions_have_the_values_that_flink_gave() {
     assert!(ran > 0 && wrong.is_empty(), "{wrong}");
 }
 
-/// Number of concurrent processes.
+/// Number of `efctl` processes that run at the same time.
 const AT_ONCE: usize = 3;
 
-/// Each query runs with the first setting; every fourth query also runs with the second.
+/// Pairs of parallelism and state backend. Each query runs with the first pair; every fourth query also runs with the second.
 const SETTINGS: [(&str, &str); 2] = [("1", "memory"), ("2", "rocksdb")];
 
 /// `flink/random/compare.py --record` writes these queries.

@@ -38,7 +38,7 @@ fn numbers(body: &str) -> Vec<u64> {
     rows.into_iter().map(|row| row["n"]).collect()
 }
 
-/// The rows that remain when the service deduplicates requests by key.
+/// The rows that remain when the service deduplicates requests by their idempotency key.
 fn kept(service: &MockHttpServer) -> Vec<u64> {
     let mut keys = BTreeSet::new();
     let came = service.requests();
@@ -68,7 +68,7 @@ fn rows_arrive_once_and_in_order_at_a_service_that_heeds_the_key() {
 #[test]
 fn service_that_is_busy_with_the_first_attempt_gets_its_rows_once() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    // For each key, the first request gets no response and the retry gets 409 (still in progress). Treating 409 as a
+    // For each idempotency key, the first request gets no response and the retry gets 409 (still in progress). Treating 409 as a
     // rejection would drop the rows.
     let hook =
         MockHttpServer::start(|before, request| match before.iter().filter(|one| key(one) == key(request)).count() {

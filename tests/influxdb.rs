@@ -79,7 +79,7 @@ fn victoriametrics_has_each_point_once_and_as_it_was_written() {
 struct SpecialCharacterRows {
     seed: u64,
     rows: Vec<[Value; 4]>,
-    /// The number of rows that the job has counted as dropped.
+    /// The number of rows that the sink could not write and has counted as dropped.
     refused: usize,
 }
 

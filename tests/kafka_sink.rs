@@ -42,6 +42,7 @@ const BOUNDED: &str = "'scan.bounded.mode' = 'latest-offset'";
 pub const FOLLOW: &str = "'scan.topic-partition-discovery.interval' = '10 s'";
 pub const EXACTLY_ONCE: &str = "'sink.delivery-guarantee' = 'exactly-once'";
 
+/// The names of the input and output topics of a Kafka sink test.
 pub struct SinkTestTopics {
     pub input: String,
     pub output: String,
@@ -214,7 +215,8 @@ fn checkpoints_continue_during_broker_outage_until_spool_is_full() {
     let state = work.path().join("state");
     let before = newest_manifest(&state);
     running.until(|| newest_manifest(&state) > before + 5).expect("checkpoints go on");
-    // At 20 000 rows of 40 bytes per second the spool is full within eleven seconds; unblocked, the source would end within 24.
+    // At 20 000 rows of 40 bytes per second the sink's spool (its buffer of unsent rows) is full within eleven seconds;
+    // unblocked, the source would end within 24.
     wait::lasting(Duration::from_secs(25));
     assert!(!running.ended(), "it waits for the broker");
     kafka.start_again().expect("it comes back");
@@ -287,7 +289,7 @@ fn at_least_once_rows_arrive_without_waiting_for_checkpoints() {
         client.produce(&topics.input, &numbers(0..5000)).expect("rows are written");
         let sql = copy(client, &topics, BOUNDED, &format!("'sink.delivery-guarantee' = '{guarantee}'"));
         EfctlRun::sql(work.path(), &sql).args(&["-p", "2"]).done().success();
-        // Nothing failed, so there are no duplicates.
+        // No failure was injected, so there are no duplicates.
         assert_exact(client, &topics.output, 0..5000);
     }
 }
@@ -317,7 +319,7 @@ fn spooled_rows_reach_their_original_target_after_table_change() {
         let mut counter = client.counter(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
         move || counter.records() >= rows
     };
-    // Completes checkpoints with rows that the frozen broker does not accept, then kills the job.
+    // This closure lets the job complete checkpoints with rows that the frozen broker does not accept, then kills the job.
     let hold = |mut running: ef_tests::RunningEfctl, name: &str, rows: std::ops::Range<i64>| {
         kafka.freeze();
         put(work.path(), name, &numbers(rows));
@@ -372,7 +374,7 @@ fn expired_marker_stops_the_job_until_the_user_decides() {
     let mut visible = client.counter(&topics.output, ConsumerIsolation::Committed).expect("it can be read");
     let state = work.path().join("state");
     running.until(|| visible.records() >= 1000).expect("rows come");
-    // Wait for a checkpoint that records what has been committed.
+    // Wait for another checkpoint, which records which rows the sink has committed to Kafka.
     let known = newest_manifest(&state);
     running.until(|| newest_manifest(&state) > known + 2).expect("checkpoints go on");
     kafka.freeze();
@@ -419,7 +421,7 @@ fn restore_older_than_committed_output_is_refused_unless_allowed() {
     let old = old.to_str().expect("text");
     let failed = error(run("", &["--state-dir", "state", "--restore", old]).done());
     assert!(failed.contains("is older than the job's newest"), "{failed}");
-    // Restore it as another job: only Kafka's markers show that the rows were already written.
+    // Restore the old checkpoint as another job: only the epoch markers in Kafka show that its rows were already written.
     let failed = error(run("", &["--state-dir", "other", "--restore", old]).done());
     assert!(failed.contains("already and would be written again: start from a newer checkpoint"), "{failed}");
     assert_eq!(newest_manifest(&work.path().join("other")), 0, "what is refused leaves no checkpoint behind");
@@ -433,7 +435,7 @@ fn restore_older_than_committed_output_is_refused_unless_allowed() {
     assert_exact(client, &topics.output, 0..3000);
     let allowed = run(", 'sink.allow-output-rewind' = 'true'", &["--state-dir", "third", "--restore", old]);
     let mut running = allowed.start().expect("efctl starts");
-    // Two thousand of these rows are duplicates.
+    // 2000 of these 5000 records are duplicates.
     running.until(|| visible.records() >= 5000).expect("rows come");
     running.signal(libc::SIGINT);
     running.wait().expect("it stops");

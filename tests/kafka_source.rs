@@ -370,7 +370,7 @@ fn a_rule_whose_record_was_deleted_is_no_longer_in_force_also_after_a_restart() 
     kafka.client().produce(&rules, &[rule(1)]).expect("rows are written");
     let running = start();
     found_by(1);
-    // The next rule follows the deletion, so it takes effect at the same moment or later.
+    // Write another rule after the deletion of rule 1: once that rule matches, the deletion has taken effect too.
     let deleted = [TestProducerRecord::tombstone("{\"id\":1}"), rule(2)];
     kafka.client().produce(&rules, &deleted).expect("rows are written");
     found_by(2);

@@ -267,7 +267,7 @@ fn a_row_that_is_missing_is_asked_for_again() {
     );
     let join = "SELECT o.id, d.room FROM orders AS o JOIN devices FOR SYSTEM_TIME AS OF o.proc_time AS d ON o.device_id = d.id WHERE o.id < 1;";
     std::thread::scope(|scope| {
-        // Only a lookup that retries sees the row.
+        // The row appears late, so only a lookup that retries sees it.
         scope.spawn(|| {
             let stats = || format!("{:?}", redis.ask(&["INFO", "commandstats"]).expect("it answers"));
             assert!(until(Duration::from_secs(60), || stats().contains("cmdstat_mget")), "nobody has asked");
@@ -334,7 +334,7 @@ fn a_web_service_that_answers_wrongly_fails_the_job_with_the_key() {
 fn a_cached_answer_is_not_asked_for_again() {
     let answers = ResponsesByPath::from([("/rooms/1", vec![(200, r#"{"room":"kitchen"}"#.into())])]);
     let (service, work) = (service(answers), work());
-    // Rows that come in many batches: from files that follow each other.
+    // Spread the input rows over many files, so that they arrive in many batches.
     let more = ", 'lookup.cache' = 'PARTIAL', 'lookup.partial-cache.max-rows' = '100'";
     let row = |id: i32, device: i32| format!("{}\n", json!({"id": id, "device_id": device, "site": "x"}));
     std::fs::remove_file(work.path().join("orders.ndjson")).expect("ours");

@@ -13,7 +13,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// Examples that are not run: the page, how they begin, and what they need.
+/// Examples of the manual that are not run: (page, start of the example, what it needs).
 const NEEDS: &[(&str, &str, &str)] = &[
     ("README.md", "MQTT, Kafka", "a picture"),
     ("README.md", "sh deploy/setup.sh", "a build"),
@@ -54,7 +54,7 @@ const LEFT_OUT: [&str; 3] = ["docs/architecture.md", "docs/contributing.md", "do
 /// Commands that start servers on fixed ports. They run in their own network namespace.
 const SERVERS: [&str; 2] = ["efctl serve", "export PATH"];
 
-/// Tables that an example reads and another page declares: the page, how the example begins, the tables.
+/// Tables that an example of the manual reads but another page declares: (page, start of the example, DDL of the tables).
 const GIVEN: &[(&str, &str, &str)] = &[
     (
         "docs/sql.md",
@@ -68,7 +68,7 @@ const GIVEN: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// Fragments that identify an example's table as a sink. Tables of other examples are used as sources.
+/// SQL fragments that identify a table in a manual example as a sink. All other tables are treated as sources.
 const WRITTEN: [&str; 4] = ["'connector' = 'http'", "'connector' = 'redis'", "'topic' = 'alerts'", "/{"];
 
 const SQL: [&str; 4] = ["CREATE", "INSERT", "SELECT", "SET"];
@@ -265,7 +265,7 @@ fn examples_of_the_manual_run_as_they_stand() {
     assert!(wrong.is_empty(), "mend the example, or list what it needs in tests/manual.rs:\n{wrong}");
 }
 
-/// Simulates the machine of the upgrade page: a service `edgeflow`, a job `hot`, and private directories.
+/// Simulates the machine that docs/upgrade.md assumes: a service `edgeflow`, a job `hot`, and private directories.
 const MACHINE: &str = r#"
 set -e
 ip link set lo up
@@ -308,10 +308,10 @@ fn upgrade_backup_and_restore_work_as_documented() {
     written(&work.join("kept"));
 }
 
-/// Messages of the operating system and of libraries that the page also quotes.
+/// Error messages that the manual quotes but that come from the operating system or libraries, and so are not in our source code.
 const OF_OTHERS: [&str; 3] = ["Address already in use", "Connection refused", "No space left on device"];
 
-/// All source code in these folders, with string literals that continue on the next line joined.
+/// The source code of all EdgeFlow packages, with string literals that continue on the next line joined.
 fn sources() -> String {
     let packages = [
         "client",
@@ -400,8 +400,8 @@ fn described(option: &Value) -> (String, String) {
     (option["name"].as_str().expect("a name").to_string(), default)
 }
 
-/// Whether the default that a page documents agrees with `default`. A page that lists several, or describes it in
-/// words, may add more.
+/// Whether the default that the manual documents (`said`) agrees with the option's real `default`. The manual may add
+/// to it, such as further defaults or an explanation.
 fn agrees(default: &str, said: &str) -> bool {
     match default {
         "" => !said.starts_with('`') || said.starts_with("`SET "),
@@ -418,7 +418,8 @@ fn tables_of_options_have_the_options_and_defaults_of_connectors_and_formats() {
     let all: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let list =
         |value: &Value| -> Vec<(String, String)> { value.as_array().expect("a list").iter().map(described).collect() };
-    // Each group of options, with the pages that must document it: those that its row in the list links to.
+    // Each group of options, with the pages that must document it: those that the connector's or format's row in the
+    // manual's overview table links to.
     let mut topics = vec![
         (list(&all["every_table"]), vec!["docs/connectors.md".to_string(), "docs/edge.md".into()]),
         (list(&all["every_lookup"]), vec!["docs/lookup.md".into()]),
@@ -432,7 +433,7 @@ fn tables_of_options_have_the_options_and_defaults_of_connectors_and_formats() {
             let links = row.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
             let links = links.map(|file| if file.is_empty() { page.into() } else { format!("docs/{file}") });
             let mut options = list(&about["options"]);
-            // `changelog-json` has the options of `json`, as its row in the list states.
+            // `changelog-json` has the options of `json`, as its row in the manual's table of formats states.
             options.iter_mut().for_each(|(name, _)| *name = name.replace("changelog-json.", "json."));
             topics.push((options, links.collect()));
         }
@@ -478,14 +479,14 @@ fn troubleshooting_quotes_only_existing_messages() {
         .lines()
         .filter(|line| line.starts_with(['#', '|']))
         .flat_map(|line| line.split('"').skip(1).step_by(2));
-    // Compare only the fixed parts of a message, between its numbers and quoted names.
+    // Compare only the fixed parts of an error message that the manual quotes, between its numbers and quoted names.
     let parts = quoted.flat_map(|message| message.split(|c: char| c.is_ascii_digit() || matches!(c, '…' | '`' | ';')));
     let parts = parts.map(str::trim).filter(|part| part.len() > 8 && !OF_OTHERS.contains(part));
     let unknown: Vec<&str> = parts.filter(|part| !sources.contains(part)).collect();
     assert!(unknown.is_empty(), "no program says {unknown:#?}");
 }
 
-/// Formats a value as the page shows it.
+/// Formats a function's result as the manual shows it.
 fn shown(value: &Value) -> String {
     match value {
         Value::Null => "NULL".into(),

@@ -82,7 +82,8 @@ impl Plant {
             let is_hot = self.rng.random_bool(0.2);
             let heat = self.rng.random_range(0.0..10.0) + if is_hot { 90.0 } else { 50.0 };
             let fails = self.rng.random_bool(if is_hot { 0.9 } else { 0.02 });
-            // The failure is at the last moment of the horizon, the first moment after it, or a random time within it.
+            // The machine fails at the last moment of the prediction horizon, at the first moment after it, or at a
+            // random time within it.
             let after =
                 [7 * DAY_MS, 7 * DAY_MS + 1, self.rng.random_range(0..7 * DAY_MS)][self.rng.random_range(0..9).min(2)];
             readings.push(json!({"machine": machine, "heat": heat, "ms": timestamp(at)}));
@@ -109,7 +110,7 @@ fn register(ctl: &EfctlClient, file: &[u8]) {
     ctl.efctl(&["model", "register", "failure", "m.onnx"]).success();
 }
 
-/// The value of a model metric for a version and a guard.
+/// The value of the metric `edgeflow_model_<name>` for one model version and one guard (quality check).
 fn metric(http: &str, name: &str, version: u32, guard: &str) -> Option<f64> {
     let sample = format!("edgeflow_model_{name}{{model=\"failure\",version=\"{version}\",guard=\"{guard}\"}} ");
     web::page(http, "/metrics").ok()?.body.lines().find_map(|line| line.strip_prefix(&sample)?.parse().ok())
@@ -137,7 +138,7 @@ fn delayed_labels_match_recomputation_despite_kills() {
         cluster.restart(who);
         cluster.await_ready(who);
     }
-    // These rows close all earlier horizons; their own horizons stay open.
+    // These rows advance event time past the prediction horizons of all earlier readings; their own horizons stay open.
     let end = |machine| vec![json!({"machine": machine, "heat": 50, "ms": timestamp(1000 * DAY_MS)})];
     plant.write(end("one"), end("another"));
     let count = |is_it: fn(&&(bool, bool)) -> bool| plant.truth.iter().filter(is_it).count() as f64;
@@ -181,7 +182,8 @@ impl LifecycleFixture {
     }
 }
 
-/// The sites whose jobs score with this champion and this candidate.
+/// The sites whose jobs score with these model versions as champion (the current version) and candidate (the one being
+/// rolled out).
 fn sites_with(model: &Value, version: u64, candidate: u64) -> Vec<&str> {
     let is_it = |used: &&Value| used["scores"] == true && used["version"] == version && used["candidate"] == candidate;
     model["uses"].as_array().into_iter().flatten().filter(is_it).filter_map(|used| used["site"].as_str()).collect()
@@ -204,7 +206,8 @@ fn model_is_trained_in_cloud_rolled_out_evaluated_and_rolled_back() {
     circle.fleet.cloud.ctl.submit("circle", &sql, &[]);
     circle.until("learned above", None, |model| sites_with(model, 1, 0) == ["a", "b", "c"]);
 
-    // A version that always alerts is rolled back based on the labels of two sites, while the third is offline.
+    // A model version that always alerts is rolled back based on the ground-truth labels of two sites, while the third
+    // is offline.
     circle.fleet.sites[2].link.cut();
     register(&circle.fleet.cloud.ctl, &onnx::logistic(&[0.0], 9.0));
     circle.roll_out("2", &["--steps", "50%,100%", "--every", "1h"]);
@@ -213,7 +216,7 @@ fn model_is_trained_in_cloud_rolled_out_evaluated_and_rolled_back() {
     assert!(model["change"]["message"].as_str().is_some_and(|text| text.contains("guard `false_alerts`")), "{model}");
     assert!(metric(&circle.fleet.cloud.http(), "false_alerts_total", 2, "false_alerts") > Some(10.0));
 
-    // A good version is rolled out in steps. The offline site restarts with its current version, and catches up when it
+    // A good model version is rolled out in steps. The offline site restarts with its current version, and catches up when it
     // reconnects.
     circle.fleet.sites[2].place.restart();
     register(&circle.fleet.cloud.ctl, &onnx::logistic(&[1.0], -75.0));
@@ -226,7 +229,8 @@ fn model_is_trained_in_cloud_rolled_out_evaluated_and_rolled_back() {
     circle.fleet.sites[2].link.heal();
     circle.until("everywhere", None, |model| sites_with(model, 3, 0) == ["a", "b", "c"]);
 
-    // A site that loses its link during a rollout stops the rollout based on its own counts, and reports that to the cloud later.
+    // A site that loses its link during a model rollout stops the rollout based on its own evaluation counts, and
+    // reports that to the cloud later.
     circle.roll_out("2", &["--steps", "50%", "--sites", "site=c", "--every", "1h"]);
     let describe = || circle.fleet.cloud.ctl.json(&["model", "describe", "failure"]);
     assert!(wait::until(PATIENCE, || sites_with(&describe(), 3, 2) == ["c"]), "{}", describe());

@@ -1,4 +1,5 @@
-//! Model versions switch only at barriers, even when processes are killed: the rows between two checkpoints have one assignment,
+//! Model versions switch only at barriers, even when processes are killed: the rows between two checkpoints use one
+//! assignment of model versions,
 //! each row has the score of the version that it names, and no row is published twice.
 //!
 //! `EDGEFLOW_KILLS` sets the number of kills.
@@ -60,7 +61,7 @@ fn workers(flags: &[&str]) -> TestClusterOptions {
     options
 }
 
-/// Checks the published output. Returns the number of version switches, or the violated guarantee.
+/// Checks the published output. Returns the number of model version switches, or the violated guarantee.
 fn check(directory: &Path) -> Result<usize, String> {
     let (mut seen, mut assignments) = (BTreeSet::new(), BTreeMap::new());
     for file in std::fs::read_dir(directory.join("scores")).expect("the job has written").flatten() {
@@ -109,7 +110,7 @@ fn versions_switch_at_barriers_despite_kills_during_rollouts() {
     let (mut cluster, id) = start(work.path(), workers(&[]));
     for _ in 0..kills {
         change(&cluster, &mut rng);
-        // A switch takes some tens of milliseconds, and a rollout causes three more within a second.
+        // A model version switch takes some tens of milliseconds, and a rollout causes three more switches within a second.
         wait::nap(Duration::from_secs_f64(0.6 * rng.random::<f64>().powi(4)));
         let who = [ClusterProcessId::Coordinator, ClusterProcessId::Worker(0), ClusterProcessId::Worker(1)]
             [rng.random_range(0..3)];
@@ -162,7 +163,7 @@ fn files_that_cannot_be_loaded_are_refused_and_the_job_scores_on() {
         let done = cluster.efctl(&["model", how, "m", &wide, "--wait=60s"]);
         assert!(done.code == Some(1) && done.stderr.contains("does not fit the graph's inputs"), "{done:?}");
     }
-    // A job that has never run starts as soon as the champion is a version that it can load.
+    // A job that has never run starts as soon as the model's champion (current version) is one that it can load.
     let other = job(work.path()).replace("/scores'", "/others'");
     let (rows, restarts) = (cluster.job(&id).expect("it runs")["rows_in"].clone(), |id: &str| {
         cluster.job(id).map(|it| it["restarts"].clone())

@@ -234,7 +234,8 @@ fn changelog_folds_to_the_totals_of_each_key() {
 
 #[test]
 fn folder_of_the_checkout_is_never_written_to() {
-    // The other tests run in temporary directories; a leaked relative path would create this folder.
+    // The other tests run in temporary directories. A job that resolved its relative output path elsewhere would create
+    // this folder.
     assert!(!Path::new(env!("CARGO_MANIFEST_DIR")).join("out").exists());
 }
 

@@ -176,7 +176,7 @@ const QUERIES: [(&str, bool, &str, &str); 24] = [
     (OWN, true, "p INT, spread DOUBLE", "SELECT `partition`, spread(amount) FROM input GROUP BY `partition`"),
 ];
 
-/// The query that needs a module with a user-defined function.
+/// The name of the query that needs a WebAssembly module with a user-defined function.
 const OWN: &str = "own";
 
 const VIEWS: &str = "

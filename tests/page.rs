@@ -1,4 +1,4 @@
-//! The web UI in Chromium, against real clusters. The scenes are in `coordinator/ui/tests`; with
+//! The web UI in Chromium, against real clusters. The test scripts (scenes) are in `coordinator/ui/tests`; with
 //! `EDGEFLOW_SCREENSHOTS=DIR` they save a screenshot of each view.
 
 use ef_tests::EfctlRun;

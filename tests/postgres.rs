@@ -45,7 +45,7 @@ fn rows_and_changes_are_there_once_after_kills_of_the_job_and_of_its_connections
          CREATE TABLE counts (device int PRIMARY KEY, n bigint, last int);
          CREATE TABLE sizes (n bigint PRIMARY KEY, devices bigint)",
     );
-    // The second table is upserted again by key after a kill; the third has rows deleted all the time.
+    // The sink of the second table repeats its upserts after a kill; that of the third table keeps deleting rows.
     let once = ", 'sink.delivery-guarantee' = 'exactly-once'";
     let few = ", 'sink.buffer-flush.max-rows' = '50'";
     let sql = format!(
@@ -288,7 +288,7 @@ fn rows_that_are_committed_late_are_read_and_none_twice() {
     let begin = || EfctlRun::sql(work, &sql).args(&["--state-dir", "state", "-p", "2"]).start().expect("efctl starts");
     let mut running = begin();
     std::thread::scope(|scope| {
-        // Each transaction draws its ids long before it commits, while others commit larger ids.
+        // Each transaction takes its ids from the sequence long before it commits, while other transactions commit larger ids.
         for _ in 0..3 {
             scope.spawn(|| {
                 for _ in 0..5 {

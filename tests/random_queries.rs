@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// Fixed seeds, so that a CI failure is caused by the change under test. The first ones have found bugs.
+/// Fixed seeds, so that a CI failure is caused by the change under test. The first seeds in the list have found bugs in the past.
 /// `EDGEFLOW_QUERIES=10000` generates that many new queries instead.
 const SEEDS: [u64; 15] =
     [15659952819503168843, 13113025950724076032, 16832167935926536091, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12];

@@ -209,7 +209,7 @@ fn checkpoint_that_takes_too_long_fails_the_job_unless_the_file_tolerates_it() {
         let status = if asked.load(Ordering::Relaxed) { 503 } else { 200 };
         Some(MockHttpResponse::new(status, "").header("retry-after", "0"))
     });
-    // A checkpoint waits until the service has accepted the preceding rows.
+    // A checkpoint waits until the HTTP service has accepted the preceding rows, so a slow service makes it time out.
     let sql = |tolerable: u32| {
         format!(
             "SET 'execution.checkpointing.interval' = '50 ms'; SET 'execution.checkpointing.timeout' = '200 ms';

@@ -23,7 +23,7 @@ const NAME: &str = "load";
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum ExpectedReplaceOutcome {
     Replaces,
-    /// The SQL is the same as that of the running revision.
+    /// Nothing changes, because the SQL is the same as that of the running revision.
     Unchanged,
     /// The revision cannot start, and the error contains this string.
     Refused(&'static str),
@@ -117,7 +117,7 @@ fn job_over_mqtt_is_replaced_twenty_times_and_no_message_is_lost_or_doubled() {
     let output =
         |with: String| format!("CREATE TABLE more (id BIGINT) WITH ({with}); INSERT INTO more SELECT id FROM message;");
     let wrong = [
-        // A job waits for an unreachable server, so use sinks that can never work.
+        // An unreachable server would only make the job wait, so use sinks that make its start fail.
         (output(format!("'connector' = 'filesystem', 'path' = '{NAME}.sql/first', 'format' = 'json'")), "first"),
         (
             output(format!(
@@ -126,7 +126,7 @@ fn job_over_mqtt_is_replaced_twenty_times_and_no_message_is_lost_or_doubled() {
             )),
             "nobodys",
         ),
-        // The parent of this path is a file.
+        // This sink path cannot be created, because its parent is a file.
         (output(format!("'connector' = 'filesystem', 'path' = '{NAME}.sql/more', 'format' = 'json'")), "more"),
     ];
     let cluster = TestCluster::start(work.path(), options());

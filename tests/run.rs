@@ -88,7 +88,7 @@ fn two_runs_on_one_machine_both_answer() {
     let runs = ["one", "two"].map(|name| {
         let work = work.path().join(name);
         std::fs::create_dir(&work).expect("writable");
-        // No HTTP address is given.
+        // Start without an HTTP listen address.
         lead_at(&work, sql, &["--listen", "127.0.0.1:0"])
     });
     for run in &runs {

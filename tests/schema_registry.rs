@@ -119,7 +119,7 @@ fn registry_outage_is_reported_and_loses_no_rows() {
     let fails = |sql: &str| {
         let done = EfctlRun::sql(work.path(), sql).done();
         assert_eq!(done.code, Some(1), "{}", done.stderr);
-        let says = format!("schema registry {}: it answers 503", registry.http.url());
+        let says = format!("schema registry {}: the registry responds with 503", registry.http.url());
         assert!(done.stderr.contains(&says) && done.stderr.contains("leader not available"), "{}", done.stderr);
     };
     away(true);

@@ -52,7 +52,7 @@ fn two_commands_make_a_worker_of_a_bare_machine() {
     let efctl =
         |host: usize, args: &[&str]| EfctlRun::on(&hosts[host], home(host), args).env("HOME", home(host)).done();
     let owner = home(0).join("data").display().to_string();
-    // The first command runs on the coordinator's machine, the second on each new machine.
+    // `token create` runs on the coordinator's machine; the command to join runs on each new machine.
     let created = efctl(0, &["--coordinator", &owner, "token", "create", "--role", "worker", "--uses", "2"]).success();
     let token = created.stdout.trim();
     let workers = [1, 2].map(|host| {

@@ -228,7 +228,7 @@ fn sink_that_publishes_before_completion_is_caught() {
     });
     let mut store = store.expect("made before the start");
     following.feed(4);
-    // Now no checkpoint completes, but the deliberate bug publishes rows anyway.
+    // While the state store is down no checkpoint completes, but the deliberate bug publishes rows anyway.
     store.down();
     following.feed(4);
     following.cluster.kill(ClusterProcessId::Coordinator);

@@ -77,7 +77,7 @@ fn standalone_binary_embeds_its_model_also_with_efctl_as_runtime() {
 fn efctl_build_names_missing_feature_and_runtime_that_has_it() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
-    // A stub is enough: `efctl build` reads only the runtime's identification line.
+    // A stub runtime binary is enough: `efctl build` reads only its line with the version and features.
     let line = format!("\\0EdgeFlow runtime: {} {} mqtt ", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
     fs::write(work.join("lean.c"), format!("const char line[] = \"{line}\"; int main() {{}}")).expect("writable");
     assert!(Command::new("cc").args(["-o", "lean", "lean.c"]).current_dir(work).status().expect("cc runs").success());
@@ -217,7 +217,7 @@ fn new_version_keeps_open_windows_or_reports_state_loss() {
     let done = start().done();
     assert!(done.code == Some(1) && done.stderr.contains("--allow-non-restored-state"), "{done:?}");
 
-    // The count keeps its state; the new sum and filter apply from now on.
+    // The COUNT keeps its state from the previous version; the new SUM and filter apply from now on.
     let select = format!("k, SUM(v), COUNT(*) {} WHERE v < 100", windows("HOUR"));
     build(work, &version("k STRING, total INT, n BIGINT", &select), &[]);
     read(start(), "a,4,2026-03-14 06:02:00\na,100,2026-03-14 06:03:00\n");

@@ -70,7 +70,7 @@ fn splits_of_a_file_use_its_header() {
 #[test]
 fn tables_of_one_file_are_read_by_their_own_headers_and_none_is_late() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    // Each table starts with the same hour again; a later table has `_start` where the first has `_time`.
+    // Each table in the CSV file covers the same hour again; a later table has the column `_start` where the first has `_time`.
     let headers =
         ["result,_time,_start,_value,host", "result,_start,_time,_value,host", "hall,_value,_start,host,_time"];
     let mut text = String::new();

@@ -18,7 +18,7 @@ fn submit(address: &str, sql: &str) -> String {
     answer.lines().find_map(|line| line.strip_prefix("x-request-id: ")).expect("the answer has an id").to_string()
 }
 
-/// The spans of the first trace of this kind that has a step with this name, the root span first.
+/// The spans of the first trace of this kind that has a span named `step`, the root span first.
 fn trace(collector: &MockHttpServer, kind: &str, step: &str) -> Vec<Value> {
     let found = wait::found(PATIENCE, || {
         let requests = collector.requests();

@@ -1,4 +1,5 @@
-//! Runs Prometheus with the shipped alert rules, with minutes shortened to seconds, and checks alerts and findings.
+//! Runs Prometheus with the shipped alert rules, with minutes shortened to seconds, and checks its alerts and the
+//! findings of `efctl why`.
 
 use ef_tests::ctl::EfctlClient;
 use ef_tests::servers::prometheus::PrometheusServer;
@@ -13,6 +14,7 @@ pub fn deploy(folder: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(folder)
 }
 
+/// A Prometheus server that evaluates the shipped alert rules, with helpers that wait for its alerts.
 pub struct AlertWatcher(pub PrometheusServer);
 
 /// Like [`wait::found`], but polls less often: each poll starts a process or runs a query.
@@ -74,7 +76,7 @@ fn finding(ctl: &EfctlClient, name: &str, words: &[&str]) -> Option<Option<Value
     Some(found["findings"].as_array()?.iter().find(says).cloned())
 }
 
-/// Waits for a finding, and returns its commands.
+/// Waits until `efctl why` reports a finding for `name` that contains `words`, and returns the commands that it suggests.
 #[track_caller]
 pub fn says(ctl: &EfctlClient, name: &str, words: &[&str]) -> Vec<String> {
     let found = slowly(|| finding(ctl, name, words).flatten());
@@ -93,7 +95,7 @@ pub fn apply_fix(ctl: &EfctlClient, commands: &[String], word: &str, file: &str)
     ctl.efctl(&command.replace("FILE", file).split(' ').skip(1).collect::<Vec<_>>()).success();
 }
 
-/// Waits until no finding for `name` contains `words`.
+/// Waits until `efctl why` reports no finding for `name` that contains `words`.
 #[track_caller]
 pub fn await_fixed(ctl: &EfctlClient, name: &str, words: &[&str]) {
     let gone = slowly(|| finding(ctl, name, words)?.is_none().then_some(()));

@@ -21,14 +21,14 @@ use crate::workload::{WorkloadConnector, WorkloadJob, WorkloadRow, key_text};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 
-/// The three outputs of [`WorkloadJob`].
+/// The three output tables of [`WorkloadJob`]: `echo`, `sums` and `windows`.
 pub struct WorkloadOutputs {
     pub echo: SinkOutput,
     pub sums: SinkOutput,
     pub windows: SinkOutput,
 }
 
-/// The amounts of output that were checked.
+/// How much of a job's output the exactly-once checker has verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckedCounts {
     pub rows: usize,
@@ -61,7 +61,7 @@ impl WorkloadOutputs {
         self.all_mut().into_iter().for_each(SinkOutput::next_generation);
     }
 
-    /// Number of rows of `echo` that are visible so far. Files that were already counted are not read again.
+    /// Number of rows of the output table `echo` that are visible so far. Files that were already counted are not read again.
     pub fn rows_visible(&mut self) -> usize {
         self.echo.rows_visible()
     }
@@ -86,7 +86,7 @@ fn id(source: &str, partition: u64, seq: u64) -> String {
     format!("{source}/{partition}/{seq}")
 }
 
-/// Checks (a) and (b): every row appears once, unchanged, in the order of its partition.
+/// Checks the `echo` output: every input row appears once, unchanged, in the order of its partition (checks (a) and (b)).
 pub fn check_echo(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut CheckFindings) -> usize {
     struct Expected<'a> {
         row: &'a WorkloadRow,
@@ -138,7 +138,8 @@ pub fn check_echo(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut Ch
     all.len()
 }
 
-/// Checks the first half of (c): the changes of each key form a consistent changelog that ends at its count and sum.
+/// Checks the `sums` output: the changes of each key form a consistent changelog that ends at its count and sum (first
+/// half of check (c)).
 pub fn check_sums(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut CheckFindings) -> usize {
     let mut expected: BTreeMap<String, (i64, i64)> = BTreeMap::new();
     for row in input {
@@ -181,7 +182,7 @@ pub fn check_sums(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut Ch
 /// Count, sum, minimum and maximum amount of one window of one key.
 type WindowTotals = (i64, i64, i64, i64);
 
-/// Checks the second half of (c), and (d): every window appears once, with the values of a naive recomputation.
+/// Checks the `windows` output: every window appears once, with the values of a naive recomputation (checks (c) and (d)).
 pub fn check_windows(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut CheckFindings) -> usize {
     let mut expected: BTreeMap<(String, String), WindowTotals> = BTreeMap::new();
     for row in input {
@@ -230,7 +231,7 @@ fn compare<K: Ord + std::fmt::Debug, V: PartialEq + std::fmt::Debug>(
     }
 }
 
-/// Parses every line of all parts as JSON, and returns it with its part and 1-based line number.
+/// Parses every line of all output part files as JSON, and returns it with its part and 1-based line number.
 fn objects<'a>(parts: &'a [OutputPart], findings: &mut CheckFindings) -> Vec<(&'a OutputPart, usize, Value)> {
     let mut all = Vec::new();
     for part in parts {

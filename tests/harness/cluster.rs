@@ -27,13 +27,13 @@ const TAIL_LINES: usize = 40;
 /// Where the cluster stores checkpoints.
 #[derive(Clone, Debug)]
 pub enum StateLocation {
-    /// `state` in the test's directory.
+    /// The subdirectory `state` of the test's directory.
     Directory,
     S3 {
         url: String,
         /// Environment variables for the coordinator and the workers.
         environment: Vec<(String, String)>,
-        /// The local directory that holds the objects under the URL.
+        /// The local directory in which the test's S3 server stores the objects under the URL.
         files: PathBuf,
     },
 }
@@ -53,6 +53,7 @@ impl StateLocation {
     }
 }
 
+/// How one worker of a test cluster is started.
 #[derive(Clone, Debug)]
 pub struct WorkerOptions {
     pub id: String,
@@ -93,22 +94,23 @@ pub struct TestClusterOptions {
     pub state: StateLocation,
     pub heartbeat_interval: String,
     pub heartbeat_timeout: String,
-    /// The coordinator's host.
+    /// The (possibly simulated) host on which the coordinator runs.
     pub host: TestHost,
     pub flags: Vec<String>,
-    /// If set, the coordinator is `efctl serve` and this is its built-in worker. Only slots and memory are used.
+    /// If set, the coordinator is `efctl serve` and this is its built-in worker. Of these options, only slots and
+    /// memory are used.
     pub serve: Option<WorkerOptions>,
     /// Whether to use TLS and logins even on loopback: workers join with a token, and `efctl` authenticates as the
     /// owner of the coordinator's data directory.
     pub tls: bool,
     /// How long certificates are valid, as in `6s`.
     pub certificate_life: Option<String>,
-    /// Seed of the proxies' jitter.
+    /// Seed of the random delays (jitter) that the network proxies add.
     pub seed: u64,
 }
 
 impl TestClusterOptions {
-    /// `count` workers of two slots: `w1`, `w2`, …
+    /// Options for a cluster of `count` workers with two task slots each, named `w1`, `w2`, …
     pub fn workers(count: usize) -> TestClusterOptions {
         TestClusterOptions {
             workers: (1..=count).map(|n| WorkerOptions::new(&format!("w{n}"))).collect(),
@@ -124,7 +126,7 @@ impl TestClusterOptions {
         }
     }
 
-    /// One process with two slots.
+    /// Options for a cluster that is a single `efctl serve` process with two task slots.
     pub fn one_process() -> TestClusterOptions {
         TestClusterOptions { serve: Some(WorkerOptions::new("own")), ..TestClusterOptions::workers(0) }
     }
@@ -142,7 +144,7 @@ pub enum ClusterProcessId {
     Worker(usize),
 }
 
-/// The proxies of a linked worker.
+/// The TCP proxies through which a worker's connections run, so that a test can cut them.
 pub struct WorkerProxies {
     /// Proxy for the connection from this worker to the coordinator.
     pub control: LinkProxy,
@@ -158,6 +160,7 @@ struct Worker {
     links: Option<WorkerProxies>,
 }
 
+/// A coordinator and its workers as real processes, which a test can kill, freeze and restart.
 pub struct TestCluster {
     ctl: EfctlClient,
     options: TestClusterOptions,
@@ -256,7 +259,7 @@ impl TestCluster {
         options.data_dir.clone().unwrap_or_else(|| self.directory.join(format!("data-{}", options.id)))
     }
 
-    /// Panics unless the worker is `linked`.
+    /// The proxies on a worker's connections. Panics unless the worker was started with `linked`.
     #[track_caller]
     pub fn links(&self, worker: usize) -> &WorkerProxies {
         self.workers[worker].links.as_ref().expect("the worker was started with `linked`")
@@ -352,7 +355,7 @@ impl TestCluster {
         let direct = SocketAddr::from((self.options.host.ip, self.ports.grpc));
         let coordinator = links.as_ref().map_or(direct, |links| links.control.address());
         match self.options.tls {
-            // The same command at each start, as in a service's unit.
+            // Pass the join token at every start, as a systemd unit with a fixed command would.
             true => command.arg("--join").arg(self.token_file(&options.id)).arg(coordinator.to_string()),
             false => command.args(["--coordinator", &format!("http://{coordinator}")]),
         };

@@ -28,7 +28,7 @@ pub struct EfctlClient {
 }
 
 impl EfctlClient {
-    /// `address`: as in the line `ready grpc=ADDRESS …`.
+    /// Creates a client for the coordinator at `address`, which the coordinator prints in its line `ready grpc=ADDRESS …`.
     pub fn new(directory: &Path, host: TestHost, address: &str) -> EfctlClient {
         std::fs::create_dir_all(directory.join("calls")).expect("the test's own directory is writable");
         let url = format!("http://{address}");
@@ -100,7 +100,7 @@ impl EfctlClient {
         }
     }
 
-    /// Lists the jobs. Like the following methods, returns None if the coordinator does not respond.
+    /// Lists the jobs; None if the coordinator does not respond, as for the other listing methods.
     pub fn jobs(&self) -> Option<Vec<Value>> {
         self.list(&["get", "jobs"])
     }

@@ -12,6 +12,7 @@ const DEVICE: &str = "ef-test-disk-";
 /// Name of the file that fills the disk.
 pub(crate) const FILL: &str = "fill";
 
+/// A small mounted tmpfs that a test can fill up to simulate a full disk.
 pub struct TmpfsDisk {
     directory: PathBuf,
 }

@@ -52,6 +52,7 @@ pub fn readings_ndjson(readings: &[SensorReading]) -> String {
     text
 }
 
+/// A generated Nexmark event: a new person, auction or bid.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AuctionEvent {
     Person { id: i64, name: String, state: &'static str, ts: i64 },

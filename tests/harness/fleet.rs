@@ -92,10 +92,12 @@ impl ServeProcess {
     }
 }
 
+/// An edge site of a test fleet: its `efctl serve` process, its link to the cloud, and its input.
 pub struct TestSite {
     pub name: String,
     pub place: ServeProcess,
-    /// The small disk with the data directory, if any. Declared after the process that uses it, so that it is dropped later.
+    /// The small disk that holds the site's data directory, if any. Declared after the process that uses it, so that it
+    /// is dropped later.
     pub disk: Option<TmpfsDisk>,
     /// The proxy on the link to the cloud.
     pub link: LinkProxy,
@@ -103,6 +105,7 @@ pub struct TestSite {
     pub feeder: WorkloadFeeder,
 }
 
+/// A cloud and its edge sites, each a real `efctl serve` process.
 pub struct TestFleet {
     pub cloud: ServeProcess,
     pub sites: Vec<TestSite>,

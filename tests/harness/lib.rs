@@ -59,7 +59,7 @@ pub struct EfctlRun {
 /// Exit code and output of a finished process.
 #[derive(Debug)]
 pub struct FinishedRun {
-    /// None: killed by a signal.
+    /// The exit code; None if a signal killed the process.
     pub code: Option<i32>,
     pub stdout: String,
     pub stderr: String,

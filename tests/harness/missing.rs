@@ -12,6 +12,6 @@ pub fn missing(what: &str, lack: &str) {
 
 /// Whether the tests run as root, which mounting disks and creating network namespaces require.
 pub fn is_root() -> bool {
-    // SAFETY: it has no arguments and cannot fail.
+    // SAFETY: `geteuid` has no arguments and cannot fail.
     unsafe { libc::geteuid() == 0 }
 }

@@ -5,7 +5,7 @@ use crate::servers::executables;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Copies a project into a directory that the tests may write to.
+/// Copies the template project for user-defined functions in `language` into a directory that the tests may write to.
 pub fn project(language: &str, into: &Path) -> PathBuf {
     let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/functions").join(language);
     let to = into.join(language);
@@ -14,7 +14,7 @@ pub fn project(language: &str, into: &Path) -> PathBuf {
     to
 }
 
-/// Builds the module of the C project; None if this machine cannot build it.
+/// Builds the WebAssembly module of the C template project; None if this machine cannot build it.
 pub fn of_c(into: &Path) -> Option<PathBuf> {
     if let Err(lack) = executables::find("clang", "clang").and_then(|_| executables::find("wasm-ld", "lld")) {
         missing("functions of one's own", &lack);

@@ -51,6 +51,7 @@ fn address(host: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, host as u8 + 1)
 }
 
+/// Simulated hosts, each a Linux network namespace, between which a test can drop or reset packets.
 pub struct NamespaceNetwork {
     /// Prefix of all namespace names: `ef-test-<pid>-<number>-`.
     prefix: String,

@@ -20,7 +20,7 @@ fn bytes(field: usize, value: impl AsRef<[u8]>) -> Vec<u8> {
     [&out, value.as_ref()].concat()
 }
 
-/// A graph from the matrix `x` of floats to the output `y`.
+/// Builds an ONNX graph from the float matrix `x` to the output `y`.
 #[derive(Default)]
 pub struct OnnxGraphBuilder(Vec<u8>);
 
@@ -61,12 +61,12 @@ fn affine(weights: &[f32], bias: f32, output: &str) -> OnnxGraphBuilder {
     graph.node("MatMul", &["x", "w"], "sum").node("Add", &["sum", "b"], output)
 }
 
-/// `y = weights · x + bias`.
+/// An ONNX model that computes `y = weights · x + bias`.
 pub fn linear(weights: &[f32], bias: f32) -> Vec<u8> {
     affine(weights, bias, "y").file(weights.len())
 }
 
-/// `y = sigmoid(weights · x + bias)`.
+/// An ONNX model that computes `y = sigmoid(weights · x + bias)`.
 pub fn logistic(weights: &[f32], bias: f32) -> Vec<u8> {
     affine(weights, bias, "score").node("Sigmoid", &["score"], "y").file(weights.len())
 }

@@ -47,7 +47,7 @@ impl TestHost {
     }
 }
 
-/// A user's PATH often lacks the directories of `ip` and `nft`.
+/// The PATH for child processes, extended because a user's PATH often lacks the directories of `ip` and `nft`.
 pub fn search_path() -> String {
     let path = std::env::var("PATH").unwrap_or_default();
     format!("{path}:/usr/local/sbin:/usr/sbin:/sbin")
@@ -80,7 +80,7 @@ pub struct TestProcess {
     child: Child,
     out: PathBuf,
     err: PathBuf,
-    /// Length of `out` at this start; the bytes before it are the output of earlier starts.
+    /// Length of the output file `out` when this process started; the bytes before that were written by earlier starts.
     out_from: u64,
 }
 

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep_until};
 const HELD_BYTES: usize = 256 << 10;
 const CHUNK_BYTES: usize = 16 << 10;
 
+/// One direction of the traffic through a [`LinkProxy`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyDirection {
     /// From the client that connected to the proxy.
@@ -45,7 +46,7 @@ struct State {
     to_client: LinkConditions,
     /// Whether new connections are reset immediately.
     cut: bool,
-    /// Number of cuts so far. A connection is reset when this number grows.
+    /// Number of times that the link was cut. Each increment resets all open connections.
     cuts: u64,
 }
 
@@ -73,6 +74,7 @@ struct Counts {
     to_client_bytes: AtomicU64,
 }
 
+/// A TCP proxy that simulates a network link, which a test can delay, throttle, silence or cut.
 pub struct LinkProxy {
     address: SocketAddr,
     state: watch::Sender<State>,
@@ -191,7 +193,7 @@ async fn accept(
     }
 }
 
-/// Forwards both directions until they have ended, or the number of cuts exceeds `seen`.
+/// Forwards both directions until they have ended, or the link is cut (its count of cuts exceeds `seen`).
 async fn connection(
     (client, server): (TcpStream, TcpStream),
     seen: u64,
@@ -208,7 +210,7 @@ async fn connection(
     };
     let lost = tokio::select! {
         ended = both => ended.is_err(),
-        // This also ends with an error when the proxy is dropped.
+        // `wait_for` also returns, with an error, when the proxy is dropped.
         _ = cuts.wait_for(|state| state.cuts > seen) => true,
     };
     if lost {
@@ -274,7 +276,7 @@ async fn pump(
                     Ok(0) => ended = true,
                     Ok(read) => held.push(buffer[..read].to_vec(), &line, Instant::now()),
                     Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                    // A silent direction also hides the broken connection.
+                    // While this direction is silenced, the other end must not learn that the connection broke either.
                     Err(_) if line.silent => ended = true,
                     Err(error) => return Err(error),
                 }

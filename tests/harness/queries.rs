@@ -16,13 +16,14 @@ enum Type {
     Text,
 }
 
-/// A query, whose columns are c0, c1 and so on.
+/// A generated SQL query, whose columns are named `c0`, `c1` and so on.
 #[derive(Clone)]
 struct Relation {
     sql: String,
     types: Vec<Type>,
 }
 
+/// Generates random SQL queries whose results are compared with DuckDB's.
 pub struct RandomQueryGenerator {
     rng: SmallRng,
 }
@@ -160,7 +161,8 @@ impl RandomQueryGenerator {
             types.push(ty);
         }
         let columns: Vec<String> = columns.iter().enumerate().map(|(i, column)| format!("{column} AS c{i}")).collect();
-        // Without keys, SQL returns a row even for empty input, whereas Flink's changelog starts with the first input row.
+        // Without GROUP BY keys, batch SQL returns a row even for empty input, whereas Flink's changelog starts with
+        // the first input row.
         let rest = match keys {
             0 => "HAVING COUNT(*) > 0".to_string(),
             _ if self.below(4) == 0 => format!("GROUP BY {by} HAVING COUNT(*) > 1"),

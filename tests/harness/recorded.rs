@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 pub struct RecordedQuery {
     /// The query's file and its position in that file.
     pub name: String,
-    /// The value of `${dir}`.
+    /// The folder that replaces `${dir}` in the query's SQL.
     pub folder: PathBuf,
     pub query: String,
     /// The whole job: options, tables, query.

@@ -91,7 +91,7 @@ pub fn assert_same(what: &str, mut found: Vec<StringRow>, mut expected: Vec<Stri
 
 /// Returns a description of the first difference, if there is one.
 pub fn compare(found: &mut [StringRow], expected: &mut [StringRow], tolerance: f64) -> Result<(), String> {
-    // Sort without doubles: a difference in their last digits must not change a row's position.
+    // Leave floating-point columns out of the sort key: a difference in their last digits must not change a row's position.
     let key = |row: &StringRow| -> StringRow {
         row.iter().map(|v| if v.contains('.') && number(v).is_some() { String::new() } else { v.clone() }).collect()
     };

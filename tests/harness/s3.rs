@@ -22,7 +22,7 @@ pub struct TestS3Server {
     directory: tempfile::TempDir,
     service: S3Service,
     address: SocketAddr,
-    /// None while the server is down.
+    /// The Tokio runtime that serves requests; None while the server is down.
     runtime: Option<Runtime>,
 }
 
@@ -146,7 +146,7 @@ struct Store {
 impl S3 for Store {
     async fn put_object(&self, mut request: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
         let _one_at_a_time = self.put.lock().await;
-        // `s3s-fs` would create a missing bucket.
+        // Reject requests for a missing bucket here, because `s3s-fs` would create it.
         if !self.root.join(&request.input.bucket).is_dir() {
             return Err(s3s::s3_error!(NoSuchBucket, "the bucket does not exist"));
         }

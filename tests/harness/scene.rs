@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
+/// Runs scenes: the test scripts that operate the web UI in headless Chromium.
 pub struct UiSceneRunner {
     node: PathBuf,
     chromium: HeadlessChromium,
@@ -20,7 +21,7 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../coordinator/ui")
 }
 
-/// Bundles all scenes into one script, and returns the path of `node`.
+/// Bundles all UI test scripts (scenes) into one script, and returns the path of `node`.
 fn bundle() -> Result<PathBuf, String> {
     let (node, npm) = (executables::find("node", "nodejs")?, executables::find("npm", "npm")?);
     if !folder().join("node_modules").is_dir() {
@@ -44,7 +45,8 @@ impl UiSceneRunner {
         })
     }
 
-    /// Runs a scene to its end and returns its notes. `given` must contain `url`. `act` performs the actions that the
+    /// Runs a UI test script (scene) to its end and returns the notes that it recorded. `given` must contain `url`.
+    /// `act` performs the actions that the
     /// scene requests.
     #[track_caller]
     pub fn play(&self, scene: &str, given: Value, mut act: impl FnMut(&str)) -> Vec<String> {

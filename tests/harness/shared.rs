@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
-/// The folder beside the checkout.
+/// The path of `../shared`, the folder of recorded test cases beside the checkout.
 #[track_caller]
 pub fn folder() -> PathBuf {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared");

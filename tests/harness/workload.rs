@@ -18,13 +18,14 @@ use rand::{Rng, SeedableRng};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-/// Event time that one partition covers.
+/// Span of event time that one input partition (one generated file) covers.
 const PARTITION_MS: i64 = 1000;
 /// Maximum out-of-orderness of rows; less than the delay of the job's watermark.
 const JITTER_MS: i64 = 900;
 /// Size of the job's tumbling windows.
 pub const WINDOW_MS: i64 = 2000;
 
+/// An input row of the exactly-once tests, identified by (source, partition, seq).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkloadRow {
     pub source: String,
@@ -46,6 +47,7 @@ pub fn key_text(key: u32) -> String {
     format!("key-{key}")
 }
 
+/// Generates the seeded input rows of the exactly-once tests.
 #[derive(Clone, Debug)]
 pub struct WorkloadGenerator {
     pub seed: u64,
@@ -59,7 +61,7 @@ impl WorkloadGenerator {
         WorkloadGenerator { seed, source: "a".into(), rows_per_partition: 200, keys: 40 }
     }
 
-    /// Generates one partition. The rows depend only on the seed and `number`.
+    /// Generates the rows of one input partition. The rows depend only on the seed and `number`.
     pub fn partition(&self, number: u32) -> Vec<WorkloadRow> {
         let mut rng = SmallRng::seed_from_u64(self.seed ^ (u64::from(number) << 32 | 0x5eed));
         let start = BASE_MS + i64::from(number) * PARTITION_MS;
@@ -148,7 +150,7 @@ impl WorkloadFeeder {
         }
     }
 
-    /// Marks the partitions starting at `from` as lost with their disk: removes their rows from `fed` and returns them.
+    /// Marks the input partitions starting at `from` as lost with their disk: removes their rows from `fed` and returns them.
     pub fn lose(&mut self, from: u32) -> Vec<WorkloadRow> {
         let (lost, fed) = std::mem::take(&mut self.fed).into_iter().partition(|row| row.partition >= from);
         self.fed = fed;
@@ -203,7 +205,7 @@ impl WorkloadJob {
         self.directory.join("windows")
     }
 
-    /// The output directory that the second version of the job adds.
+    /// The output directory that [`WorkloadJob::sql_version_2`] adds.
     pub fn counts(&self) -> PathBuf {
         self.directory.join("counts")
     }

@@ -7,6 +7,7 @@ use crate::workload::{WorkloadFeeder, WorkloadGenerator, WorkloadJob};
 use serde_json::Value;
 use tempfile::TempDir;
 
+/// The job of the exactly-once tests running on its own cluster, with its input feeder and output checker.
 pub struct WorkloadFixture {
     pub seed: u64,
     // Declared before its working directory, so that it is dropped first.

@@ -6,6 +6,7 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("the repository")
 }
 
+/// One Markdown file of the manual: README.md or a page of docs/.
 pub struct ManualPage {
     /// The page's path, such as `docs/run.md`.
     pub name: String,

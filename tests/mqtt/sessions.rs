@@ -102,7 +102,7 @@ fn sink_with_the_client_id_of_a_source_leaves_it_its_messages() {
     running.wait().expect("it stops");
     let mut session = broker.session(&TestMqttLogin::new("publisher")).expect("it connects");
     session.publish("sensors/a", &[b"{\"id\":1}".to_vec()]).expect("it is taken");
-    // Another job uses the same DDL as a sink.
+    // Another job uses the same MQTT table definition as its sink.
     let writes = format!(
         "CREATE TABLE n (id BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '1', 'fields.id.kind' = 'sequence',
                                           'fields.id.start' = '2', 'fields.id.end' = '2');
@@ -145,7 +145,7 @@ fn savepoint_takes_the_session_and_the_log_to_the_next_job() {
     let client = said.split(" as edgeflow-").nth(1).and_then(|rest| rest.split(' ').next()).expect("it has connected");
     cluster.drain(&second);
     assert!(ids(work.path()).values().all(|times| *times == 1), "some came twice");
-    // The second job ended without a savepoint, so its session is no longer needed and must be deleted.
+    // The second job ended without a savepoint, so its MQTT session is no longer needed and must be deleted.
     let login = TestMqttLogin::new(&format!("edgeflow-{client}"));
     let gone = || broker.session(&login).is_ok_and(|session| !session.was_there);
     assert!(wait::until(PATIENCE, gone), "{}", broker.log_tail(30));

@@ -12,12 +12,12 @@ enum TableRoleInQuery {
     LookedUp,
 }
 
-/// A group of tables that differ in only one option.
+/// A group of table definitions that differ in only one option.
 struct OptionVariants {
     columns: &'static str,
     with: &'static str,
     used: TableRoleInQuery,
-    /// Each entry must produce a different plan than the first.
+    /// The variants of the option. Each must produce a different plan than the first variant.
     options: &'static [&'static str],
 }
 

@@ -1,4 +1,5 @@
-//! Simulates the agent of one deployment on one worker, without threads: fetches state, builds tasks, forwards commands
+//! Simulates the agent that runs one job deployment on one worker, without threads: fetches state, builds tasks,
+//! forwards commands
 //! to them and their events to the session, and uploads snapshots.
 
 use super::jobs::{SimPlan, decode};
@@ -23,15 +24,16 @@ use std::sync::Arc;
 /// Number of retries when the store is unavailable.
 const PATIENCE: u32 = 4;
 
+/// An event for the simulated agent that runs one job deployment on a worker.
 pub enum SimAgentEvent {
-    /// The store has responded.
+    /// The object store has responded to a request.
     Answer {
         work: u64,
         answered: SimStoreResult,
     },
     /// All state has been fetched: build the tasks.
     Build,
-    /// The most recently requested model generation may have finished loading.
+    /// The most recently requested generation (numbered assignment) of model versions may have finished loading.
     Loaded(u32),
     /// A task has work to do.
     Task(usize),
@@ -49,7 +51,7 @@ pub enum SimAgentEvent {
     },
     /// A task has exited.
     Left(usize),
-    /// The agent has exited; it was cancelled before any task was built.
+    /// The deployment's agent has exited, because it was cancelled before any task was built.
     Gone,
 }
 
@@ -76,6 +78,7 @@ struct Upload {
     tries: u32,
 }
 
+/// The simulated agent that runs the tasks of one job deployment on one worker.
 pub struct SimAgent {
     pub id: DeploymentId,
     pub planned: Arc<SimPlan>,
@@ -286,7 +289,7 @@ impl SimCluster {
         let restored = agent.deploy.restore.as_ref().map(|manifest| manifest.epoch);
         let sinks: Vec<SubtaskId> = agent.tasks.iter().flatten().flat_map(|task| task.sinks()).collect();
         self.step_session(worker, Step::Agent { deployment: id.clone(), event: rpc::DeploymentReport::Running });
-        // The sinks already published the restored checkpoint's rows when they were opened.
+        // When they were opened, the sinks already published the rows of the restored checkpoint.
         for (epoch, subtask) in restored.iter().flat_map(|epoch| sinks.iter().map(|subtask| (*epoch, *subtask))) {
             let event = rpc::DeploymentReport::Committed { epoch, subtask };
             self.step_session(worker, Step::Agent { deployment: id.clone(), event });
@@ -437,7 +440,8 @@ impl SimCluster {
         let Some(agent) = self.agent(worker, number) else { return };
         let id = agent.id.clone();
         if let Some(task) = agent.tasks[task].as_mut() {
-            // Notify the task before the ack: its keyed store must know the file names when the checkpoint completes.
+            // Notify the task before acknowledging the checkpoint to the coordinator: its keyed state must know the
+            // file names when the checkpoint completes.
             task.controls.push_back(SimTaskCommand::Uploaded { subtask, sequence, files: state.keyed.clone() });
         }
         self.wake_task(worker, number, task);

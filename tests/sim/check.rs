@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl SimCluster {
-    /// Checks the invariants after a log entry has become durable.
+    /// Checks the invariants after an entry of the coordinator's metadata log has become durable.
     pub fn check_applied(&mut self, command: &MetaCommand) {
         if self.options.models {
             self.note_models(command);
@@ -79,7 +79,7 @@ impl SimCluster {
         }
     }
 
-    /// Whether this deployment is the current one according to the log.
+    /// Whether this deployment is the current one according to the coordinator's durable metadata log.
     pub fn is_current(&self, id: &DeploymentId) -> bool {
         let job = self.coordinator.truth().jobs.get(&id.job).filter(|job| !job.state.has_ended());
         let deployed = job.and_then(|job| job.regions.get(&id.region));
@@ -132,7 +132,7 @@ impl SimCluster {
                 self.fail(format!("table `{table}` of job {number} ({end:?}): {difference}"));
             }
         }
-        // Tables that a later revision removed stopped at an arbitrary row, so their output may be partial.
+        // Tables that a later SQL revision removed stopped at an arbitrary row, so their output may be partial.
         let left = self.outside.tables.extract_if(.., |(lineage, _), _| *lineage == number);
         for ((_, table), mut found) in left.collect::<Vec<_>>() {
             let part =
@@ -146,7 +146,7 @@ impl SimCluster {
         }
     }
 
-    /// Checks that, after a final sweep, the store holds exactly the files that the retained checkpoints reference.
+    /// Checks that, after a final garbage collection, the store holds exactly the files that the retained checkpoints reference.
     fn check_store(&mut self, job: &JobId) {
         let kept: Vec<Epoch> = self.coordinator.truth().kept(job).into_iter().collect();
         let retained: Vec<Manifest> = kept.iter().filter_map(|epoch| self.read_manifest(job, *epoch)).collect();

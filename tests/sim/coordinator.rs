@@ -15,9 +15,10 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+/// An event for the simulated coordinator process.
 pub enum SimCoordinatorEvent {
     Tick,
-    /// The disk has written some log entries.
+    /// The simulated disk has written some entries of the metadata log.
     Written,
     Applied {
         id: ProposalId,
@@ -43,6 +44,7 @@ pub enum SimCoordinatorEvent {
     },
 }
 
+/// The simulated coordinator process: the real leader state machine over a simulated metadata log.
 #[derive(Default)]
 pub struct SimCoordinator {
     pub up: bool,
@@ -277,7 +279,7 @@ impl SimCluster {
             | LeaderEffect::Plan { .. }
             | LeaderEffect::Replan { .. }
             | LeaderEffect::Replace { .. } => self.begin_work(effect),
-            // The simulated users never request these effects.
+            // The simulated users never send the requests that cause these leader effects.
             LeaderEffect::Dispose { .. }
             | LeaderEffect::Explain { .. }
             | LeaderEffect::Describe { .. }
@@ -285,7 +287,8 @@ impl SimCluster {
         }
     }
 
-    /// If `command` deploys a revision on trial, returns the command that retires the checkpoint that it starts from.
+    /// If `command` deploys a new SQL revision that can still be rolled back, returns the command that retires the
+    /// checkpoint needed for that rollback.
     fn way_back(&self, command: &MetaCommand) -> Option<MetaCommand> {
         let MetaCommand::Deploy { job, restore: Some(epoch), .. } = command else { return None };
         let on_trial = self.coordinator.truth.jobs.get(job)?.before.is_some();

@@ -16,7 +16,7 @@ pub struct SimFaultProfile {
     pub store_errors: f64,
     pub log_ms: u64,
     pub log_stalls: f64,
-    /// Probability that a control stream accepts nothing for a while.
+    /// Probability that a control stream between worker and coordinator accepts no messages for a while.
     pub stuck: f64,
     pub tick_ms: u64,
     /// Average time between two batches of a source.
@@ -29,6 +29,7 @@ pub struct SimFaultProfile {
     kinds: u32,
 }
 
+/// A fault that the cluster simulation can inject. Workers are identified by index.
 #[derive(Clone, Copy, Debug)]
 pub enum SimFault {
     CoordinatorKilled,

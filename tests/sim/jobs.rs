@@ -11,7 +11,7 @@ use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Number of splits of each source, whatever its parallelism.
+/// Number of input splits of each simulated source, whatever its parallelism.
 pub const SPLITS: u32 = 6;
 const KEYS: u64 = 11;
 /// Event time between two rows of a split.
@@ -19,6 +19,7 @@ const ROW_MS: i64 = 100;
 pub const WINDOW_MS: i64 = 1_000;
 pub const END_OF_TIME: i64 = i64::MAX;
 
+/// A row of a simulated job, derived from its source split and sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SimRow {
     pub key: u32,
@@ -46,7 +47,7 @@ pub fn group_of(key: u32, max_parallelism: u16) -> u16 {
     key_group(hash_u64(u64::from(key)), max_parallelism)
 }
 
-/// The kind of computation that a region performs.
+/// The kind of computation that one pipeline (failover region) of a simulated job performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SimPipelineKind {
     /// Forwards rows unchanged.
@@ -78,7 +79,7 @@ impl SimPlan {
         self.plan.operators.iter().filter(move |op| self.region_of(op.id) == region).map(|op| &op.kind)
     }
 
-    /// A region's sink table, its shape, and whether it has a filter.
+    /// The sink table of a failover region, its kind of pipeline, and whether it has a filter.
     pub fn pipeline(&self, region: u32) -> (&str, SimPipelineKind, bool) {
         let (mut table, mut shape, mut filters) = ("", SimPipelineKind::Copies, false);
         for kind in self.kinds(region) {
@@ -104,7 +105,7 @@ impl SimPlan {
     }
 }
 
-/// The expected contents of a region's sink once its source has ended after `upto` rows of each split.
+/// The expected contents of a pipeline's sink once its source has ended after `upto` rows of each split.
 pub fn expected(shape: SimPipelineKind, filters: bool, upto: &[u32]) -> Vec<SimRow> {
     let rows = (0..).zip(upto).flat_map(|(split, upto)| (0..*upto).map(move |seq| row(split, seq)));
     let rows = rows.filter(|row| !filters || keeps(row));
@@ -148,7 +149,7 @@ CREATE MODEL m INPUT (v BIGINT) OUTPUT (y BIGINT) WITH ('provider' = 'registry')
 INSERT INTO copies SELECT k, y FROM ML_PREDICT(TABLE a, MODEL m, DESCRIPTOR(v));
 ";
 
-/// Adds the model to the SQL's copy pipeline, or removes it.
+/// Adds model scoring to the pipeline of `sql` that copies rows, or removes it.
 pub fn scored(sql: &str, has_model: bool) -> String {
     if has_model { sql.replace(COPIES, SCORES) } else { sql.replace(SCORES, COPIES) }
 }
@@ -166,10 +167,10 @@ INSERT INTO windows SELECT k, window_start, COUNT(*) FROM TABLE(TUMBLE(TABLE c, 
 GROUP BY k, window_start, window_end;
 ";
 
-/// All pipelines that a job may consist of.
+/// The SQL of all pipelines that a simulated job may consist of.
 pub const PARTS: [&str; 3] = [COUNTS, COPIES, WINDOWS];
 
-/// A setting that marks a revision whose tasks fail to start.
+/// An otherwise harmless setting that makes the simulated tasks of a SQL revision fail to start.
 pub const BAD: &str = "SET 'exchange.compression' = 'none';";
 
 /// The combinations of pipelines that a job can start with.

@@ -107,7 +107,7 @@ fn same_seed_gives_the_same_history() {
     }
 }
 
-/// The first seed that exposes the bug, and its failure message.
+/// The first seed that exposes the deliberate `bugs`, and its failure message.
 fn found(bugs: SimInjectedBugs, outside_only: bool) -> Option<(u64, String)> {
     (1..=SEEDS_TO_FIND).find_map(|seed| {
         let options = SimOptions { seed, bugs, outside_only, models: bugs.switch_at_once, ..SimOptions::default() };
@@ -115,7 +115,8 @@ fn found(bugs: SimInjectedBugs, outside_only: bool) -> Option<(u64, String)> {
     })
 }
 
-/// Asserts that the bug is found. The failure must contain one of `symptoms`, to show that this bug caused it.
+/// Asserts that the simulation detects the deliberate `bugs`. The failure must contain one of `symptoms`, to show that
+/// they caused it.
 fn is_found(what: &str, bugs: SimInjectedBugs, outside_only: bool, symptoms: &[&str]) {
     let (seed, message) = found(bugs, outside_only).unwrap_or_else(|| panic!("{what}: not in {SEEDS_TO_FIND} seeds"));
     println!("{what}: seed {seed}: {message}");
@@ -200,7 +201,8 @@ fn event_time_that_passes_a_stopped_source_is_found() {
     );
 }
 
-/// A worker cancels an older deployment of a region by itself when it receives a newer one, so only a task whose
+/// Even if the coordinator does not fence old deployments, a worker cancels an older deployment of a failover region by
+/// itself when it receives a newer one, so only a task whose
 /// placement has changed survives: it publishes alongside the new task, or its end finishes the job prematurely.
 #[test]
 fn missing_fence_is_found() {
@@ -209,8 +211,8 @@ fn missing_fence_is_found() {
     is_found("no fence, from outside", bugs, true, WRONG_ROWS);
 }
 
-/// The bug has no visible effect until the earlier leader's manifest for the epoch already exists. The job then fails,
-/// which is the second line of defence.
+/// Reusing an epoch has no visible effect unless the earlier leader has already written a manifest for it. The store
+/// then rejects the second manifest and the job fails, which is the second line of defence.
 #[test]
 fn epochs_that_are_given_out_twice_are_found() {
     let bugs = SimInjectedBugs { reuse_epoch: true, ..SimInjectedBugs::default() };

@@ -1,4 +1,5 @@
-//! Model versions that change during the simulation. The model reconciler is simulated by its desired state. Each row
+//! Model versions that change during the simulation. Instead of running the model reconciler, the simulation sends its
+//! output (the desired versions) to the leader. Each row
 //! carries the version that scored it, which must be the one that the preceding checkpoint assigns to its key.
 
 use super::coordinator::SimCoordinatorEvent;
@@ -16,23 +17,25 @@ use std::rc::Rc;
 
 const REFERENCE: &str = "m@champion";
 
+/// The simulation's model versions: the desired state, and which versions each job was assigned over time.
 #[derive(Default)]
 pub struct SimModelRegistry {
     desired: Option<ServedModel>,
     versions: u32,
-    /// For each job number: its assignments, each with the checkpoint after which it applies.
+    /// For each job number: its assignments of model versions, each with the checkpoint after which it applies.
     history: BTreeMap<u64, Vec<(Epoch, ModelAssignment)>>,
 }
 
-/// The model assignment that an agent has loaded most recently.
+/// The assignment of model versions that a deployment's agent has loaded most recently.
 pub type SimLoadedAssignment = Rc<RefCell<ModelAssignment>>;
 
+/// A simulated scoring operator, which stamps each row with the model version assigned to its key.
 pub struct SimScoreOperator {
     offered: SimLoadedAssignment,
     own: ModelAssignment,
 }
 
-/// Returns a load error if the assignment contains a damaged version, which is every seventh.
+/// Returns a load error if the assignment contains a damaged model version. Every seventh version counts as damaged.
 pub fn refusal(assignment: &ModelAssignment) -> Option<String> {
     let mut all = assignment.models.iter().flat_map(|served| served.champion.iter().chain(&served.candidate));
     all.find(|pinned| pinned.number % 7 == 0).map(|pinned| format!("version {} of `m` is damaged", pinned.number))
@@ -67,7 +70,7 @@ impl SimScoreOperator {
 }
 
 impl SimCluster {
-    /// Randomly promotes a version, advances a rollout or rolls it back, and sends the desired state to the leader.
+    /// Randomly promotes a model version, advances a rollout or rolls it back, and sends the desired state to the leader.
     pub fn desire_models(&mut self) {
         let next = |models: &mut SimModelRegistry| {
             models.versions += 1;
@@ -98,7 +101,7 @@ impl SimCluster {
         self.models.desired = Some(served);
     }
 
-    /// Records the assignment that a log entry makes current for its job.
+    /// Records the assignment of model versions that a metadata log entry makes current for its job.
     pub fn note_models(&mut self, command: &MetaCommand) {
         let (MetaCommand::Complete { job, .. }
         | MetaCommand::Assign { job, assigned: ModelAssignmentChange::Start(_), .. }) = command

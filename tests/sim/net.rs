@@ -22,7 +22,7 @@ const CONNECT_MS: u64 = 6_000;
 /// One control stream, from the worker's connect until it is closed.
 pub struct SimControlStream {
     pub worker: usize,
-    /// The coordinator has received the stream's Hello, and has not yet noticed its end.
+    /// The coordinator has received the stream's first message (`Hello`), and has not yet noticed its end.
     pub open: bool,
     pub greeted: bool,
     /// The coordinator has noticed that the stream has ended.
@@ -37,7 +37,7 @@ pub struct SimControlStream {
 pub struct SimDataChannel {
     pub from: (usize, u64, u64),
     pub to: usize,
-    /// The boot number of the worker process whose address the sender was given.
+    /// The incarnation (boot count) of the receiving worker process, whose address the sender was given.
     to_boot: u64,
     pub deployment: DeploymentId,
     pub task: SubtaskId,
@@ -192,7 +192,7 @@ impl SimCluster {
         }
         wire.arrives_ms = wire.arrives_ms.max(at);
         let (worker, boot, after) = (wire.to, wire.to_boot, wire.arrives_ms - self.now);
-        // Address the frame to the process; the receiving agent is looked up on arrival.
+        // Address the frame to the worker process; the deployment that receives it is looked up on arrival.
         let event = super::world::SimEvent::Worker { worker, boot, what: SimWorkerEvent::Frame { wire: id, frame } };
         self.later(after, event);
     }
@@ -210,7 +210,7 @@ impl SimCluster {
         self.later(second, super::world::SimEvent::Worker { worker: to, boot: to_boot, what });
     }
 
-    /// Removes the channels of an agent that has exited cleanly, without failing any task.
+    /// Removes the channels of a deployment whose agent has exited cleanly, without failing any task.
     pub fn drop_wires(&mut self, worker: usize, agent: u64, deployment: &DeploymentId) {
         for wire in self.wires.values_mut() {
             let from_it = (wire.from.0, wire.from.2) == (worker, agent);

@@ -16,6 +16,7 @@ use ef_proto::plan::{AggregationPhase, ExchangeStrategy, OperatorKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// One subtask of a simulated operator, with its outputs.
 pub struct SimOperator {
     pub subtask: SubtaskId,
     pub body: SimOperatorKind,
@@ -26,6 +27,7 @@ pub struct SimOperator {
     over: bool,
 }
 
+/// The kind of computation of a simulated operator, with its state.
 pub enum SimOperatorKind {
     Source(SimSource),
     Filter(bool),
@@ -37,11 +39,13 @@ pub enum SimOperatorKind {
     Sink(SimSink),
 }
 
+/// Where a simulated operator's output goes: to a chained operator of the same task, or through an exchange.
 pub enum SimOperatorOutput {
     Node(usize),
     Exchange(SimExchangeRouter),
 }
 
+/// Distributes a simulated operator's output among the downstream subtasks of an exchange.
 pub struct SimExchangeRouter {
     exchange: ExchangeStrategy,
     max_parallelism: u16,
@@ -49,12 +53,14 @@ pub struct SimExchangeRouter {
     next: usize,
 }
 
+/// A downstream subtask of an exchange: behind a network channel, or on the same worker.
 #[derive(Clone, Copy)]
 pub enum SimExchangeTarget {
     Wire(u64),
     Local { task: usize, channel: usize },
 }
 
+/// A simulated source subtask, which reads numbered rows from its splits.
 pub struct SimSource {
     lineage: usize,
     operator: OperatorId,
@@ -204,7 +210,7 @@ impl SimOperator {
         if out.is_empty() { Vec::new() } else { vec![SimFrame::Rows(out)] }
     }
 
-    /// Emits a local phase's partial aggregates, which must precede any watermark, barrier or end of input.
+    /// Emits the partial aggregates of a local pre-aggregation, which must precede any watermark, barrier or end of input.
     fn flush(&mut self, out: &mut Vec<SimFrame>) {
         let SimOperatorKind::Local(partial) = &mut self.body else { return };
         let partial = std::mem::take(partial).into_iter();

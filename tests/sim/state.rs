@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// With more files than this, they are compacted into one.
+/// Maximum number of state files; any more are compacted into one.
 const FILES_MAX: usize = 4;
 
 /// A snapshot that awaits upload. Each file is a name with either an already uploaded file or the entries to upload.
@@ -20,6 +20,7 @@ pub struct SimStagedSnapshot {
     pub files: Vec<(String, Result<StateFile, Arc<SimStateFileEntries>>)>,
 }
 
+/// The keyed state of one simulated subtask, with incremental snapshots as in RocksDB.
 pub struct SimKeyedState {
     key_groups: Range<u16>,
     db_uid: String,
@@ -64,7 +65,7 @@ impl SimKeyedState {
             keyed.live.extend(live.into_iter().filter(|((group, ..), _)| key_groups.contains(group)));
         }
         match parents[..] {
-            // One parent with the same key groups: reuse its files and continue their numbering.
+            // The state comes from one old subtask with the same key groups: reuse its files and continue their numbering.
             [parent] if parent.key_groups == key_groups => {
                 let there = |file: &StateFile| (file.name.clone(), content[&file.path].clone());
                 keyed.files = parent.keyed.iter().map(there).collect();

@@ -8,11 +8,12 @@ use ef_proto::ids::{Epoch, JobId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// (key group, key, window); for a counter the window is 0.
+/// The key of a simulated state entry: (key group, key, window). For a counter the window is 0.
 pub type SimStateKey = (u16, u32, i64);
 /// The contents of a state file: each key with its new value, or None if it was deleted.
 pub type SimStateFileEntries = Vec<(SimStateKey, Option<SimRow>)>;
 
+/// An object in the simulated object store: a checkpoint manifest or a state file.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SimStoreObject {
     /// An encoded manifest.
@@ -20,6 +21,7 @@ pub enum SimStoreObject {
     State(Arc<SimStateFileEntries>),
 }
 
+/// A request to the simulated object store.
 #[derive(Clone, Debug)]
 pub enum SimStoreRequest {
     Put { path: String, object: SimStoreObject },
@@ -29,6 +31,7 @@ pub enum SimStoreRequest {
     Copy { from: String, to: String },
 }
 
+/// The simulated object store's response to a successful request.
 #[derive(Clone, Debug)]
 pub enum SimStoreResponse {
     Done,
@@ -36,6 +39,7 @@ pub enum SimStoreResponse {
     Names(Vec<String>),
 }
 
+/// Why a request to the simulated object store failed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SimStoreError {
     /// The request failed, and it is unknown whether it was executed.
@@ -54,11 +58,12 @@ pub enum SimStoreRequester {
     Agent { worker: usize, boot: u64, agent: u64, work: u64 },
 }
 
+/// The simulated object store for checkpoints, with delays, errors and outages.
 #[derive(Default)]
 pub struct SimObjectStore {
     pub objects: BTreeMap<String, SimStoreObject>,
     pub outage_until_ms: u64,
-    /// The files referenced by each manifest that was ever recorded.
+    /// The state files referenced by each checkpoint manifest that was ever recorded.
     pub files: BTreeMap<(JobId, Epoch), Arc<BTreeSet<String>>>,
 }
 
@@ -76,7 +81,7 @@ impl SimCluster {
     pub fn store(&mut self, op: SimStoreRequest, asker: SimStoreRequester) {
         let there = self.is_there(asker);
         if !there && self.chance(0.5) {
-            return; // the request had not been sent when the process died
+            return; // The requesting process died before it had sent the request.
         }
         let until = self.store.outage_until_ms;
         if self.now < until {

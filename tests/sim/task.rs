@@ -15,15 +15,18 @@ use ef_worker::time::{WatermarkChange, WatermarkMerger};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+/// An element of a simulated stream: rows, a watermark, a barrier or another control signal.
 #[derive(Clone, Debug)]
 pub enum SimFrame {
     Rows(Vec<SimRow>),
     Mark(i64),
-    /// A barrier: its epoch, the last checkpoint that the source knew to be complete, and the model generation.
+    /// A barrier: its epoch, the last checkpoint that the source knew to be complete, and the number of the model
+    /// version assignment that applies after it.
     Barrier(Epoch, Epoch, u32),
     End,
 }
 
+/// A control command from a deployment's agent to a simulated task.
 #[derive(Clone, Debug)]
 pub enum SimTaskCommand {
     Trigger(Epoch, u32),
@@ -33,12 +36,14 @@ pub enum SimTaskCommand {
     Uploaded { subtask: SubtaskId, sequence: u64, files: Vec<StateFile> },
 }
 
+/// The state of one simulated operator subtask at a barrier.
 pub struct SimOperatorSnapshot {
     pub subtask: SubtaskId,
     pub blob: Vec<u8>,
     pub staged: Option<SimStagedSnapshot>,
 }
 
+/// An event that a simulated task reports to its deployment's agent.
 pub enum SimTaskEvent {
     Snapshot { epoch: Epoch, nodes: Vec<SimOperatorSnapshot> },
     Committed { epoch: Epoch, subtask: SubtaskId },
@@ -46,6 +51,7 @@ pub enum SimTaskEvent {
     Failed(String),
 }
 
+/// A simulated task: a tree of chained operators with its input channels.
 pub struct SimTask {
     pub root: SubtaskId,
     /// The task's operators, the root first. Empty until the state has been fetched.
@@ -237,7 +243,8 @@ impl SimTask {
             SimFrame::End => {
                 let step = self.alignment.on_end(channel);
                 self.aligned(step, place)?;
-                // A stopped channel keeps holding back the watermark: a later run resumes from there.
+                // An input channel that was stopped for a savepoint keeps holding back the watermark, because a later
+                // job resumes its rows.
                 if !place.world.options.bugs.stopped_channels_close || self.alignment.all_ended() {
                     return Ok(());
                 }

@@ -1,5 +1,5 @@
 //! The simulated users of the cluster: they submit, rescale and replace jobs, take savepoints, stop jobs and resume
-//! them, drain workers, and change their minds. They read the log's state directly, as if they had queried it;
+//! them, drain workers, and change their minds. They read the coordinator's metadata directly, as if they had queried it;
 //! responses to their requests may be lost.
 
 use super::coordinator::SimCoordinatorEvent;
@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 /// Time that the cluster gets to settle after the last job has ended.
 const SETTLE_MS: u64 = 12_000;
 
+/// The simulated users of the cluster, who submit, rescale, replace and stop jobs at random.
 pub struct SimUsers {
     pub lineages: Vec<SimJobLineage>,
     /// Number of rows in each split.
@@ -35,7 +36,7 @@ pub struct SimUsers {
 /// A job and the jobs that resume from its savepoints.
 pub struct SimJobLineage {
     sql: String,
-    /// Pipelines that earlier revisions removed. They are not added again, because they would start from scratch.
+    /// Pipelines that earlier SQL revisions removed. They are not added again, because they would start from scratch.
     gone: Vec<&'static str>,
     pub parallelism_max: u32,
     generation: u32,
@@ -46,17 +47,18 @@ pub struct SimJobLineage {
     pub end: Option<SimJobOutcome>,
 }
 
+/// How a simulated job ended, which determines the output that is expected of it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SimJobOutcome {
-    /// All rows have been read.
+    /// The job finished because all its input rows were read.
     Natural,
     /// The job was stopped with a drain, which fired all windows.
     Drained(JobId),
-    /// Cancelled. Holds the job if its drain was in progress: it may have published its last rows.
+    /// The job was cancelled. Holds its id if it was being drained then, in which case it may have published its last rows.
     Cancelled(Option<JobId>),
 }
 
-/// Parses the lineage number at the start of a job's name.
+/// Parses the index of the job's [`SimJobLineage`] from the start of the job's name.
 pub fn lineage_of(job: &str) -> usize {
     job.split('-').next().and_then(|number| number.parse().ok()).expect("a job of ours")
 }
@@ -125,7 +127,7 @@ impl SimCluster {
         format!("{lineage}-{}", self.users.lineages[lineage].generation)
     }
 
-    /// The current job of a lineage.
+    /// The current job of the [`SimJobLineage`] with this index.
     fn job_of(&self, lineage: usize) -> Option<&JobRecord> {
         let name = self.name(lineage);
         self.coordinator.truth().jobs.values().find(|job| job.name == name)
@@ -259,7 +261,7 @@ impl SimCluster {
         self.ask(request);
     }
 
-    /// Generates another revision: pipelines reordered, added or removed, and other settings; sometimes one that cannot run.
+    /// Generates another SQL revision: pipelines reordered, added or removed, and other settings; sometimes one that cannot run.
     fn other_text(&mut self, number: usize, of: &str) -> String {
         let mut parts: Vec<&'static str> = PARTS.into_iter().filter(|part| of.contains(part)).collect();
         let first = self.between(0, parts.len() as u64 - 1) as usize;
@@ -284,7 +286,7 @@ impl SimCluster {
                 }
                 for lineage in &mut self.users.lineages {
                     if lineage.asked.is_some_and(|(_, asked)| asked == id) {
-                        lineage.asked = None; // submit again
+                        lineage.asked = None; // Let the user submit the job again.
                     }
                 }
             }
@@ -295,7 +297,7 @@ impl SimCluster {
         }
     }
 
-    /// Number of rows that a drained job has read from each split, by region, according to its last checkpoint.
+    /// Number of rows that a drained job has read from each split, by failover region, according to its last checkpoint.
     pub fn drained_at(&self, job: &JobId) -> BTreeMap<u32, Vec<u32>> {
         let Some(meta) = self.coordinator.truth().jobs.get(job) else { return BTreeMap::new() };
         let planned = super::jobs::decode(&meta.plan);

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 const PATIENCE: u32 = 4;
 
+/// One item of the simulated coordinator's background work, such as writing a manifest, with its number of attempts.
 pub struct SimBackgroundWork {
     what: SimWorkKind,
     tries: u32,
@@ -49,10 +50,10 @@ enum SimWorkKind {
 /// A checkpoint that is being copied: to a savepoint, or into the directory of a job that starts from it.
 struct SimCheckpointCopy {
     whose: SimCopyPurpose,
-    /// The source location. Both locations end with a slash.
+    /// The location to copy from. Like the destination, it ends with a slash.
     from: String,
     to: String,
-    /// None: the newest checkpoint at the source location.
+    /// The epoch of the checkpoint to copy; None for the newest one at the source location.
     epoch: Option<Epoch>,
     manifest: Option<Manifest>,
     files: VecDeque<String>,

@@ -1,5 +1,5 @@
-//! Simulates a worker's process: the real session state machine with simulated agents. The last seen term is persisted
-//! on its disk.
+//! Simulates a worker's process: the real state machine of its session with the coordinator, and a simulated agent for
+//! each deployment. The last seen leader term is persisted on its disk.
 
 use super::agent::{SimAgent, SimAgentEvent};
 use super::net;
@@ -12,6 +12,7 @@ use ef_proto::rpc::{self, CoordinatorMessage, WorkerHello, WorkerLoad, WorkerMes
 use ef_worker::agent::rules::{Action, CoordinatorSession, Event as Step};
 use std::collections::{BTreeMap, VecDeque};
 
+/// An event for a simulated worker process.
 pub enum SimWorkerEvent {
     Dial,
     Order {
@@ -21,14 +22,14 @@ pub enum SimWorkerEvent {
     Down {
         link: u64,
     },
-    /// The control stream can accept more reports.
+    /// The control stream to the coordinator can accept more messages.
     Pull {
         link: u64,
     },
     Heartbeat {
         link: u64,
     },
-    /// The session's timer has fired.
+    /// The timer of the worker's session state machine has fired.
     Wake,
     Frame {
         wire: u64,
@@ -41,6 +42,7 @@ pub enum SimWorkerEvent {
     },
 }
 
+/// A simulated worker process: the real session state machine with simulated deployments.
 pub struct SimWorker {
     pub id: WorkerId,
     pub slots: u32,
@@ -82,13 +84,13 @@ impl SimWorker {
         }
     }
 
-    /// The agent of a deployment, if its input gates are open.
+    /// The id of the agent that runs a deployment, if its tasks can already receive input.
     pub fn agent_of(&self, deployment: &DeploymentId) -> Option<u64> {
         let number = self.numbers.get(deployment)?;
         self.agents.get(number).filter(|agent| !agent.is_leaving()).map(|_| *number)
     }
 
-    /// The deployments that the worker would report in a Hello now.
+    /// The deployments that the worker would report to the coordinator if it connected now.
     pub fn held(&self) -> Vec<DeploymentId> {
         let mut session = self.session.clone();
         session.step(Step::Connected, 0);
@@ -243,13 +245,13 @@ impl SimCluster {
         let process = &self.workers[worker];
         let Some(link) = process.link.filter(|_| !process.pulling && process.session.has_reports()) else { return };
         self.workers[worker].pulling = true;
-        // A full stream accepts nothing for a while.
+        // Simulate a full control stream, which accepts no messages for a while.
         let stuck = self.weather.stuck;
         let after = if self.chance(stuck) { self.between(100, 1_500) } else { self.between(0, 5) };
         self.send_to_worker(worker, after, SimWorkerEvent::Pull { link });
     }
 
-    /// Steps the session and executes its actions, as the worker's host does.
+    /// Passes an event to the worker's session state machine and executes the resulting actions, as the real worker does.
     pub fn step_session(&mut self, worker: usize, event: Step) {
         let now = self.now;
         let mut actions = VecDeque::from(self.workers[worker].session.step(event, now));

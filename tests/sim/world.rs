@@ -39,20 +39,23 @@ pub struct SimInjectedBugs {
     pub no_rewind: bool,
     /// State stores reuse files of snapshots that are still in flight, or never complete.
     pub reuse_unconfirmed: bool,
-    /// Sweeps delete files of the checkpoint in flight as well.
+    /// Garbage collection also deletes files of the checkpoint in flight.
     pub gc_ignores_in_flight: bool,
-    /// Workers ack before their files are in the store.
+    /// Workers acknowledge a checkpoint before its files are in the store.
     pub ack_before_upload: bool,
     /// At a crash, the coordinator's disk loses entries that it had reported as durable.
     pub lying_log: bool,
-    /// The checkpoint at which a revision was replaced is retired before the new revision has completed one.
+    /// The checkpoint needed to roll back a new SQL revision is retired before that revision has completed a checkpoint
+    /// of its own.
     pub retire_the_way_back: bool,
-    /// The watermark ignores stopped channels, so windows fire that a later run should continue.
+    /// The watermark ignores input channels that were stopped for a savepoint, so windows fire that the next job should
+    /// have continued.
     pub stopped_channels_close: bool,
     /// Operators switch to a model version as soon as it is loaded, without waiting for a barrier.
     pub switch_at_once: bool,
 }
 
+/// The configuration of one run of the cluster simulation.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimOptions {
     pub seed: u64,
@@ -62,10 +65,11 @@ pub struct SimOptions {
     pub whole_trace: bool,
     /// Whether to skip the checks of the coordinator's internal decisions, and check only what users can see.
     pub outside_only: bool,
-    /// Whether the copy pipeline scores its rows with a model.
+    /// Whether the simulated pipeline that copies rows also scores them with a model.
     pub models: bool,
 }
 
+/// Counts of what happened in runs of the cluster simulation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SimStats {
     pub events: u64,
@@ -74,7 +78,7 @@ pub struct SimStats {
     pub deployments: u64,
     pub rescales: u64,
     pub moves: u64,
-    /// Number of revisions that replaced another; `backs` counts those that were rolled back.
+    /// Number of SQL revisions that replaced another; `backs` counts those that were rolled back.
     pub replaced: u64,
     pub backs: u64,
     pub savepoints: u64,
@@ -112,6 +116,7 @@ pub fn trace() -> String {
     TRACE.with_borrow(|trace| trace.iter().map(|line| format!("{line}\n")).collect())
 }
 
+/// An entry of the cluster simulation's event queue.
 pub enum SimEvent {
     Coordinator {
         life: u64,
@@ -169,6 +174,7 @@ impl Ord for QueuedSimEvent {
     }
 }
 
+/// The whole simulated cluster: virtual clock, event queue, coordinator, workers, network and object store.
 pub struct SimCluster {
     pub now: u64,
     pub options: SimOptions,
@@ -177,7 +183,7 @@ pub struct SimCluster {
     pub workers: Vec<SimWorker>,
     pub links: BTreeMap<u64, SimControlStream>,
     pub wires: BTreeMap<u64, SimDataChannel>,
-    /// Pairs of nodes that cannot reach each other, the smaller number first.
+    /// Network partitions: pairs of node numbers that cannot reach each other, the smaller number first.
     pub partitions: BTreeSet<(usize, usize)>,
     pub store: SimObjectStore,
     pub outside: SimExternalSystem,

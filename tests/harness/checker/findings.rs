@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 const DESCRIBED_MAX: usize = 5;
 
+/// The violations that the exactly-once checker has found, grouped by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckFindings {
     kinds: BTreeMap<String, FindingsOfKind>,
@@ -28,7 +29,7 @@ impl CheckFindings {
         self.kinds.is_empty()
     }
 
-    /// How often each kind was found.
+    /// How often each kind of violation was found.
     pub fn counts(&self) -> BTreeMap<&str, usize> {
         self.kinds.iter().map(|(name, kind)| (name.as_str(), kind.count)).collect()
     }

@@ -24,7 +24,8 @@ pub enum SinkOutput {
 }
 
 impl SinkOutput {
-    /// See [`super::WorkloadOutputs::next_generation`].
+    /// Orders all later output after the existing output, for a job that resumes from a savepoint. See
+    /// [`super::WorkloadOutputs::next_generation`].
     pub fn next_generation(&mut self) {
         match self {
             SinkOutput::Files(files) => files.next_generation(),
@@ -40,7 +41,8 @@ impl SinkOutput {
         }
     }
 
-    /// Reads all parts in order. A visible file that is not a complete part violates (h) and is recorded as a finding.
+    /// Reads all output parts in write order. A visible file that is not a complete part file is recorded as a finding
+    /// (check (h): no uncommitted output is visible).
     pub fn read(&mut self, findings: &mut CheckFindings) -> Vec<OutputPart> {
         match self {
             SinkOutput::Files(files) => files.read(findings),
@@ -56,7 +58,7 @@ impl SinkOutput {
         }
     }
 
-    /// The incarnations whose rows were published. Only for file output.
+    /// The job incarnations (deployment attempts) whose rows were published. Only for file output.
     pub fn incarnations(&self) -> BTreeSet<u64> {
         match self {
             SinkOutput::Files(files) => files.incarnations(),
@@ -68,7 +70,8 @@ impl SinkOutput {
 /// The directory of one sink.
 pub struct FileOutput {
     directory: PathBuf,
-    /// The generation in which each writer was first seen. A writer is a digest of job and operator.
+    /// For each writer id in the part file names (a digest of job and operator): the index, in the chain of resumed
+    /// jobs, of the job in which it first appeared.
     pub(super) writers: BTreeMap<String, u32>,
     pub(super) generation: u32,
     /// Files that were already counted. A visible file never changes.
@@ -153,7 +156,7 @@ fn names(directory: &Path) -> Vec<String> {
     names
 }
 
-/// Parses a part file's name into the writer and `[incarnation, subtask, counter]`.
+/// Parses a part file's name into the writer id and `[incarnation, subtask, counter]`.
 fn parse(name: &str) -> Option<(&str, [u64; 3])> {
     let stem = name.strip_prefix("part-")?.strip_suffix(".json")?;
     let (writer, numbers) = stem.split_once('-')?;

@@ -1,4 +1,4 @@
-//! Negative controls: the output of a tiny model of the job passes the checker, and fails with any one fault injected.
+//! Negative controls for the exactly-once checker: simulated job output passes, and fails once any one fault is injected into it.
 
 use super::store;
 use super::*;
@@ -18,7 +18,8 @@ struct SimulatedOutput {
     input: Vec<WorkloadRow>,
 }
 
-/// For each deployment: writer, incarnation, and the number of partitions that it read.
+/// For each simulated deployment: the writer id and incarnation in its part file names, and the number of input
+/// partitions that it read.
 const DEPLOYMENTS: [(&str, u64, u32); 3] = [("aaaa", 1, 4), ("aaaa", 3, 4), ("bbbb", 1, 4)];
 
 impl SimulatedOutput {
@@ -95,7 +96,7 @@ impl SimulatedOutput {
 
     fn check(&self) -> Result<CheckedCounts, String> {
         let mut outputs = WorkloadOutputs::of(&self.job);
-        // Simulate that the generation changed when only the first writer's files existed.
+        // Simulate that the second job resumed from the savepoint when only the first job's files existed.
         for output in outputs.all_mut() {
             let SinkOutput::Files(output) = output else { unreachable!("the model writes files") };
             output.writers = BTreeMap::from([("aaaa".to_string(), 0)]);
@@ -259,7 +260,7 @@ fn visible_rows_are_counted_once_as_they_come() {
     assert_eq!(outputs.rows_visible(), 2401);
 }
 
-/// The store of a job with checkpoints 3 and 4, which share a file.
+/// A simulated state store of a job with checkpoints 3 and 4, which share a state file.
 struct StoreModel {
     work: TempDir,
 }

@@ -26,7 +26,8 @@ impl TopicOutput {
         self.counter.records()
     }
 
-    /// Returns one part per partition. Call this after the job has ended: an open transaction is recorded as a finding.
+    /// Returns the topic's committed records, one `OutputPart` per partition. Call this after the job has ended: an
+    /// open transaction is recorded as a finding.
     pub fn read(&mut self, findings: &mut CheckFindings) -> Vec<OutputPart> {
         let client = self.topics.client();
         if let Err(e) = client.wait_closed(&self.name) {
@@ -54,7 +55,8 @@ impl TopicOutput {
     }
 }
 
-/// Checks the epoch markers of all writers after a job was drained: none is beyond `last_epoch`, and the windows fired
+/// Checks the Kafka sink writers' epoch markers (which record the last committed epoch) after a job was drained: none
+/// is beyond `last_epoch`, and the windows fired
 /// by the drain have advanced their markers past `before`, the last checkpoint before the drain.
 pub fn check_markers(topics: &WorkloadTopics, before: u64, last_epoch: u64, findings: &mut CheckFindings) {
     let client = topics.client();

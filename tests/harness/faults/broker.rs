@@ -3,8 +3,9 @@
 use crate::servers::kafka::KafkaServer;
 use std::thread::JoinHandle;
 
+/// A Kafka broker that a fault-injection run can kill, freeze, and restart in the background.
 pub struct RestartableBroker {
-    /// None while the broker is starting.
+    /// The broker; None while it is starting.
     kafka: Option<KafkaServer>,
     starting: Option<JoinHandle<Result<KafkaServer, String>>>,
 }

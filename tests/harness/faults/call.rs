@@ -11,6 +11,7 @@ const BETWEEN_TRIES: Duration = Duration::from_millis(500);
 /// Timeout of all attempts. Every fault ends much sooner, so a command that still fails has another cause.
 const LIMIT: Duration = Duration::from_secs(240);
 
+/// An `efctl` command that is retried until it succeeds, polled without blocking.
 pub struct RetriedCommand {
     args: Vec<String>,
     running: Option<(RunningEfctl, Instant)>,

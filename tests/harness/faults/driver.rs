@@ -22,7 +22,8 @@ use std::fmt::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Short enough that each worker renews its certificate several times, and a frozen worker wakes up with an expired one.
+/// Lifetime of certificates: short enough that each worker renews its certificate several times, and a frozen worker
+/// wakes up with an expired one.
 const CERTIFICATE_LIFE: &str = "6s";
 /// Size of each worker's disk in runs with disk-full faults. RocksDB reserves more space than it writes.
 const DISK_MEGABYTES: u32 = 96;
@@ -162,7 +163,7 @@ impl FaultDriver<'_> {
         }
         self.outlast()?;
         if self.kinds.contains(&FaultKind::KillWorker) {
-            // Earlier faults may have hit only idle workers, so kill one that runs tasks.
+            // Earlier faults may have hit only idle workers, so also kill a worker that runs tasks.
             let busy = self.busy_worker()?;
             let step = ScheduledFault {
                 pause: Duration::ZERO,

@@ -26,10 +26,11 @@ pub struct FaultPlan {
     pub backend: String,
     pub coordinator_flags: Vec<String>,
     pub worker_flags: Vec<String>,
-    /// All connections have TLS, with certificates that are valid for seconds.
+    /// Whether all connections use TLS, with certificates that expire within seconds.
     pub tls: bool,
 }
 
+/// Why a fault-injection run failed.
 #[derive(Debug)]
 pub enum FaultRunFailure {
     /// The job has ended with wrong output.

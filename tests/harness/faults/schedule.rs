@@ -22,10 +22,10 @@ pub enum FaultKind {
     Rescale,
     Upgrade,
     Drain,
-    /// Only for jobs that use Kafka, like `FreezeBroker`.
+    /// Kills the Kafka broker. Like `FreezeBroker`, only for jobs that use Kafka.
     KillBroker,
     FreezeBroker,
-    /// Only with TLS.
+    /// Rotates the root certificate. Only for clusters with TLS.
     ReplaceRoot,
 }
 
@@ -112,7 +112,8 @@ impl ClusterFault {
             ClusterFault::Rescale(_) => vec![FaultTarget::Job],
             ClusterFault::KillBroker | ClusterFault::FreezeBroker => vec![FaultTarget::Broker],
             ClusterFault::ReplaceRoot => vec![FaultTarget::Root],
-            // Keep the coordinator up: a submission whose response is lost looks the same as one that failed.
+            // Also reserve the coordinator, so that no other fault takes it down: a submission whose response is lost
+            // looks the same as one that failed.
             ClusterFault::Upgrade(_) => vec![FaultTarget::Job, FaultTarget::Coordinator],
         }
     }
@@ -149,6 +150,7 @@ pub struct ScheduledFault {
     pub lasts: Duration,
 }
 
+/// The fault kinds and value ranges from which a random fault schedule is drawn.
 #[derive(Clone, Debug)]
 pub struct FaultScheduleOptions {
     pub workers: usize,
@@ -159,7 +161,7 @@ pub struct FaultScheduleOptions {
     pub pause_ms: RangeInclusive<u64>,
 }
 
-/// Draws `count` faults in rounds that contain each kind once, so that even a short schedule covers all kinds.
+/// Draws `count` faults in rounds that contain each fault kind once, so that even a short schedule covers all kinds.
 pub fn schedule(seed: u64, count: usize, menu: &FaultScheduleOptions) -> Vec<ScheduledFault> {
     assert!(!menu.kinds.is_empty(), "nothing to draw from");
     let mut rng = SmallRng::seed_from_u64(seed);

@@ -6,11 +6,13 @@ use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// Prefix of everything in the bucket.
+/// Key prefix of all state objects in the S3 bucket.
 const PREFIX: &str = "chaos";
 
+/// A checkpoint store (a directory or S3) that a test can make unreachable for a while.
 pub enum UnreliableStateStore {
-    /// `state` in the test's directory. During an outage a file replaces it: a directory that is merely missing would
+    /// The subdirectory `state` of the test's directory. During an outage a file replaces it: a directory that is
+    /// merely missing would
     /// be recreated by any process that needs it.
     Directory {
         state: PathBuf,
@@ -42,7 +44,7 @@ impl UnreliableStateStore {
     pub fn settings(&self) -> String {
         match self {
             UnreliableStateStore::Directory { .. } => String::new(),
-            // Shorter than an outage can be, so that checkpoints fail rather than just take long.
+            // Set a store timeout shorter than the longest outage, so that checkpoints fail rather than just take long.
             UnreliableStateStore::S3(server) => server.options() + "SET 'state.store.retry-timeout' = '1 s';\n",
         }
     }

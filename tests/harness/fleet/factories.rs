@@ -1,5 +1,6 @@
 //! Factories connected to a cloud with TLS and a login, set up as a new user would. Each has its own MQTT broker, to
-//! which its presses publish. Each site has joined with a token and configures the broker's address itself, so all run
+//! which its simulated machines (presses) publish. Each site has joined with a token and configures the broker's
+//! address itself, so all run
 //! the same SQL.
 
 use super::ServeProcess;
@@ -55,7 +56,7 @@ pub fn text(settings: &str, options: &str, columns: &str, values: &str) -> Strin
     )
 }
 
-/// One reading of a press. Its timestamp follows from `seq`, so readings are the same in every run.
+/// One reading of a simulated machine (a press). Its timestamp follows from `seq`, so readings are the same in every run.
 struct PressReading {
     seq: u64,
     press: String,
@@ -76,7 +77,7 @@ impl PressReading {
         timestamp(BASE_MS + 1000 * (second - second % WINDOW_S) as i64)
     }
 
-    /// Encodes the reading as JSON. Each picture is different, so that compression cannot save its disk space.
+    /// Encodes the reading as JSON. Each picture is different, so that compression cannot shrink it on disk.
     fn json(&self, picture_bytes: usize) -> Vec<u8> {
         let ts = timestamp(BASE_MS + (1000 / READINGS_PER_SECOND * self.seq) as i64);
         let mut picture = vec![0; picture_bytes];
@@ -90,7 +91,7 @@ impl PressReading {
     }
 }
 
-/// The aggregates of one press in one window.
+/// The aggregated readings of one simulated machine (a press) in one window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct PressTotals {
     n: u64,
@@ -98,21 +99,23 @@ struct PressTotals {
     highest: u64,
 }
 
+/// An edge site with its own MQTT broker, to which simulated machines publish readings.
 pub struct SimulatedFactory {
     pub name: String,
     pub site: ServeProcess,
-    /// The small disk with the data directory, if any. Declared after the process that uses it, so that it is dropped later.
+    /// The small disk that holds the site's data directory, if any. Declared after the process that uses it, so that it
+    /// is dropped later.
     pub disk: Option<TmpfsDisk>,
     /// The proxy on the link to the cloud.
     pub link: LinkProxy,
     pub broker: MosquittoServer,
-    /// Whether the presses buffer their readings instead of publishing them, as during a broker outage.
+    /// Whether the factory's machines buffer their readings instead of publishing them, as during a broker outage.
     pub is_silent: bool,
-    /// Whether totals are emitted without this factory: its site is deleted, or has been offline for too long.
+    /// Whether the cloud emits window totals without this factory: its site is deleted, or has been offline for too long.
     pub is_gone: bool,
     /// Size of the picture in each reading; 0 for no pictures.
     pub picture_bytes: usize,
-    /// The second of event time up to which the presses have published.
+    /// The second of event time up to which the factory's machines have published their readings.
     published_s: u64,
     sent: Vec<PressReading>,
 }
@@ -164,6 +167,7 @@ fn first_open(published_s: u64) -> String {
     timestamp(BASE_MS + 1000 * (watermark_s - watermark_s % WINDOW_S) as i64)
 }
 
+/// A cloud with TLS and a login, and the simulated factories that are its edge sites.
 pub struct FactoryFleet {
     pub cloud: ServeProcess,
     pub all: Vec<SimulatedFactory>,
@@ -223,7 +227,7 @@ impl FactoryFleet {
         Some(())
     }
 
-    /// Waits until the job runs and has subscribed at all sites: a broker retains no messages for an unknown client.
+    /// Waits until the job runs and has subscribed at all sites: an MQTT broker retains no messages for an unknown client.
     #[track_caller]
     pub fn await_sites(&self, job: &str) {
         let all = self.all.len();
@@ -303,7 +307,8 @@ impl FactoryFleet {
         self.say(&format!("{what}: all totals are there"));
     }
 
-    /// Number of readings that are in no total, for each factory that has any. Asserts that no total counts rows that
+    /// Number of readings that are in none of the cloud's window totals, for each factory that has any. Asserts that no
+    /// total counts rows that
     /// were not sent.
     #[track_caller]
     pub fn missing(&self, what: &str) -> BTreeMap<String, u64> {

@@ -66,12 +66,14 @@ pub struct FleetFaultReport {
     pub log: String,
     /// Rows that were lost with a disk, whether or not the cloud had received them.
     pub lost: Vec<WorkloadRow>,
-    /// Rows of slices that were open on an old image. The site sends them again if it had sent them after the image was taken.
+    /// Rows in window slices that were still open in a restored disk image. If the site had sent those slices after the
+    /// image was taken, it sends them again.
     pub repeated: Vec<WorkloadRow>,
     /// Number of injected faults by kind.
     pub faults: BTreeMap<String, usize>,
 }
 
+/// Injects seeded faults into a running cloud and its sites, and heals them.
 pub struct FleetFaultInjector<'a> {
     fleet: &'a mut TestFleet,
     seed: u64,
@@ -150,7 +152,7 @@ impl FleetFaultInjector<'_> {
         &mut self.fleet.sites[site]
     }
 
-    /// Lets some time pass.
+    /// Waits for a random time below a second, restarting exited processes meanwhile.
     fn pass(&mut self) {
         let until = Instant::now() + Duration::from_millis(self.rng.random_range(50..900));
         while Instant::now() < until {
@@ -269,17 +271,19 @@ impl FleetFaultInjector<'_> {
                     self.pass();
                 }
                 self.site(site).place.kill();
-                // Use each image only once: the cloud would reject the same copy later as a replaced disk.
+                // Restore each disk image only once: the cloud would take a second restore of it for a replaced disk,
+                // and reject the site.
                 let image = self.images.remove(&site).expect("there is one");
                 let lost = image.put_back(&mut self.fleet.sites[site]);
                 self.say(&format!("  {} rows are gone with the disk", lost.len()));
                 self.report.lost.extend(lost);
-                // The watermark is 3 s behind the newest row, and a slice that is due may wait for the next rows.
+                // The watermark is 3 s behind the newest row, and a window slice that is due may stay open until the
+                // next rows arrive.
                 let fed = &self.fleet.sites[site].feeder.fed;
                 let closed_ms = fed.iter().map(|row| row.ts).max().unwrap_or_default() - 3000 - 2 * WINDOW_MS;
                 self.report.repeated.extend(fed.iter().filter(|row| row.window() >= closed_ms).cloned());
                 self.site(site).place.restart();
-                // Take a new image for the next fault of this kind.
+                // Take a new disk image for the next `OldImage` fault.
                 self.take_image(site);
             }
         }

@@ -7,6 +7,7 @@ use std::process::Command;
 /// The site's input, data and output directories.
 const PARTS: [&str; 3] = ["in", "data", "alerts"];
 
+/// A copy of a stopped site's directories, from which the site can be restored later.
 pub struct SiteDiskImage {
     directory: PathBuf,
     /// Number of input partitions in the image.

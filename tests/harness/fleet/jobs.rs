@@ -126,7 +126,7 @@ pub fn has_closed(fleet: &TestFleet, from_ms: i64) -> bool {
     sums.iter().any(|row| row["window_start"].as_str().is_some_and(|start| start >= from.as_str()))
 }
 
-/// Waits until the cloud has stored each expected row exactly once.
+/// Waits until the cloud has stored each expected row exactly once in the table `kept`.
 #[track_caller]
 pub fn await_kept(what: &str, fleet: &TestFleet) {
     let kept = fleet.cloud.ctl.directory().join("kept");

@@ -12,6 +12,7 @@ const MIB: u64 = 1 << 20;
 /// Number of rows in the printed table.
 const LINES: usize = 30;
 
+/// One measurement of a process's memory, open files and disk usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResourceSample {
     pub memory_bytes: u64,
@@ -99,8 +100,8 @@ impl ResourceUsageHistory {
     }
 }
 
-/// The maximum before the last third and the maximum within it, if the latter is more than 5 % plus `slack` higher.
-/// Medians would mislead: a new process uses less for a while.
+/// Detects growth in a series of samples: returns the maximum before the last third and the maximum within it, if the
+/// latter is more than 5 % plus `slack` higher. Medians would mislead: a new process uses less for a while.
 fn grown(values: &[u64], slack: u64) -> Option<(u64, u64)> {
     let (before, after) = values.split_at(values.len() - values.len() / 3);
     let most = |values: &[u64]| values.iter().copied().max().unwrap_or_default();

@@ -98,7 +98,7 @@ fn delay_counts_per_piece_and_not_per_byte() {
     sending.join().expect("sent");
     let took = began.elapsed();
     assert!(took >= Duration::from_millis(1500), "{took:?}");
-    // All chunks are in flight at once, so the total is far less than a dozen delays.
+    // The proxy delays all chunks concurrently, so the total time is far less than the sum of their delays.
     assert!(took < Duration::from_secs(10), "{took:?}");
     let began = Instant::now();
     server.write_all(b"back").expect("open");

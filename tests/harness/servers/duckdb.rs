@@ -5,6 +5,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+/// The installed DuckDB executable, which computes reference results for queries.
 pub struct DuckDb {
     program: PathBuf,
 }

@@ -8,6 +8,7 @@ use std::process::Command;
 
 const POM: &str = include_str!("flink/pom.xml");
 
+/// Apache Flink's own dashboard and command line, for testing the Flink-compatible REST API.
 pub struct FlinkClients {
     java: PathBuf,
     jar: PathBuf,

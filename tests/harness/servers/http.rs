@@ -16,7 +16,7 @@ pub struct RecordedHttpRequest {
     /// Headers by lower-case name.
     headers: BTreeMap<String, String>,
     pub body: String,
-    /// None: the server closed the connection without a response.
+    /// The response's status code; None if the server closed the connection without a response.
     pub status: Option<u16>,
 }
 

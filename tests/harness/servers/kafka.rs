@@ -38,9 +38,10 @@ const STORAGE_TOOLS: [&str; 2] = ["kafka.tools.StorageTool", "org.apache.kafka.t
 
 static SHARED: OnceLock<Result<KafkaServer, String>> = OnceLock::new();
 
+/// A real Kafka broker for tests, with an admin client.
 pub struct KafkaServer {
     client: TestKafkaClient,
-    /// None for an external broker.
+    /// The broker process; None for an external broker that the tests did not start.
     server: Option<ExternalServer<Broker>>,
 }
 

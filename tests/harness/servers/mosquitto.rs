@@ -34,6 +34,7 @@ pub struct MosquittoOptions {
     pub lines: Vec<String>,
 }
 
+/// Whether a test's Mosquitto broker offers TLS, and which sides present a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MosquittoTls {
     #[default]
@@ -144,7 +145,7 @@ impl Broker {
             format!("persistence_file {STORE}"),
         ];
         if !self.options.drops {
-            // 0 is no limit.
+            // For Mosquitto, 0 means no limit.
             lines.extend(["max_inflight_messages 0", "max_queued_messages 0"].map(String::from));
         }
         match self.options.stores_at_end_only {

@@ -14,6 +14,7 @@ use std::process::Command;
 const POM: &str = include_str!("opensearch/pom.xml");
 const NODE: &str = include_str!("opensearch/Node.java");
 
+/// A real OpenSearch server started for a test.
 pub struct OpenSearch {
     server: ExternalServer<Engine>,
 }

@@ -15,7 +15,8 @@ const PORTS_MIN: u16 = 1_000;
 /// Ports already allocated in this process; they are never allocated again.
 static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
-/// Ports that were free a moment ago. Another process may take one first: the server then fails to bind and gets new ports.
+/// Returns `count` ports that were free a moment ago. Another process may take one first: the server then fails to
+/// bind, and is started again with new ports.
 pub fn free(count: usize) -> Vec<u16> {
     let ports = below(kernels());
     let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);

@@ -13,7 +13,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The uid of `nobody`: PostgreSQL refuses to run as root.
+/// The uid of the user `nobody`, as which the server runs: PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65_534;
 
 /// The role that may log in only over TLS and with a password. A test has to create it.
@@ -96,7 +96,8 @@ impl PostgresServer {
         Ok(String::from_utf8(done.stdout)?.trim_end().to_owned())
     }
 
-    /// Terminates all connections of jobs `times` times, as an administrator might, each time after a random delay of
+    /// Terminates all database connections of EdgeFlow jobs `times` times, as an administrator might, each time after a
+    /// random delay of
     /// up to `within_ms`.
     pub fn hang_up(&self, times: u32, within_ms: u32) -> Result<()> {
         let sql = format!(

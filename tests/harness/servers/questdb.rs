@@ -12,6 +12,7 @@ use std::process::Command;
 
 const POM: &str = include_str!("questdb/pom.xml");
 
+/// A real QuestDB server started for a test.
 pub struct QuestDb {
     server: ExternalServer<Database>,
 }

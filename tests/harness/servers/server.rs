@@ -30,6 +30,7 @@ const START_MAX: Duration = Duration::from_secs(180);
 /// Number of start attempts: another process may take a free port before the server binds it.
 const TRIES: usize = 5;
 
+/// A third-party server process that a test can kill, freeze, and restart with the same ports and data.
 pub struct ExternalServer<P: ServerBinary> {
     program: P,
     home: TempDir,

@@ -10,6 +10,7 @@ use anyhow::{Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// A real VictoriaMetrics server started for a test.
 pub struct VictoriaMetrics {
     server: ExternalServer<Daemon>,
 }

@@ -6,6 +6,7 @@ use crate::servers::http::{MockHttpResponse, MockHttpServer};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// A mock HTTP service that a job writes to, and that a test can make reject rows to fail the job.
 pub struct FailingWebhook {
     service: MockHttpServer,
     refuses: Arc<AtomicBool>,
@@ -24,7 +25,8 @@ impl Default for FailingWebhook {
 }
 
 impl FailingWebhook {
-    /// Statements for [`super::WorkloadJob::more`]: the last row of each partition is sent to the service, without retries.
+    /// Statements for [`super::WorkloadJob::more`]: the last row of each input partition is sent to the mock HTTP
+    /// service, without retries.
     pub fn sql(&self) -> String {
         format!(
             "CREATE TABLE hook (`partition` INT) WITH ('connector' = 'http', 'url' = '{}/rows', 'format' = 'json',
@@ -46,7 +48,7 @@ INSERT INTO hook SELECT `partition` FROM input WHERE seq = {};
         self.service.requests().iter().filter(|request| request.status == Some(503)).count()
     }
 
-    /// Whether the service has received the last row of this partition.
+    /// Whether the mock HTTP service has received the last row of this input partition.
     pub fn has(&self, partition: u32) -> bool {
         let body = format!("{{\"partition\":{partition}}}");
         self.service.requests().iter().any(|request| request.status == Some(200) && request.body.trim() == body)

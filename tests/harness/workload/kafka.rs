@@ -13,7 +13,7 @@ pub const OUTPUTS: [&str; 3] = ["echo", "sums", "windows"];
 #[derive(Clone, Debug)]
 pub struct WorkloadTopics {
     bootstrap: String,
-    /// Prefix of all names, including transactional ids.
+    /// Prefix of this run's names at the broker, such as topics and transactional ids.
     pub prefix: String,
 }
 

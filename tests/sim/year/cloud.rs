@@ -14,7 +14,7 @@ use rand::rngs::SmallRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// A state location without files: manifests are stored in memory.
+/// The state store URL of the simulated cloud. No files are written: checkpoint manifests are stored in memory.
 pub const STATE: &str = "memory://";
 
 /// The coordinator's part of a backup of the cloud's data directory.
@@ -25,6 +25,8 @@ pub struct SimCoordinatorBackup {
     term: u64,
 }
 
+/// The cloud's coordinator in the year-long fleet simulation: the real leader state machine with an in-memory log and
+/// store.
 pub struct SimCloudCoordinator {
     core: LeaderCore,
     term: u64,
@@ -37,7 +39,7 @@ pub struct SimCloudCoordinator {
     pub store: BTreeMap<Epoch, Arc<Manifest>>,
     /// Commands that the worker has not executed yet.
     pub orders: VecDeque<(DeploymentId, rpc::AgentCommand)>,
-    /// The deleted sites, as known to the worker.
+    /// Names of the sites that users have deleted, as far as the cloud's worker knows.
     pub deleted: BTreeSet<String>,
     pub site_connected: bool,
     /// Whether the coordinator has sent an update to sites.

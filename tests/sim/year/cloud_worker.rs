@@ -1,4 +1,5 @@
-//! The cloud's worker: a source for each region's rows, and a window over all of them. The worker's real state machines
+//! The cloud's worker: a source for the rows of each geographic region's sites, and a window over all of them. The
+//! worker's real state machines
 //! decide which sites the watermark waits for, whose rows are read next, and what sites may delete.
 
 use super::totals::SimWindowTotals;
@@ -19,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The watermark of a source that has nothing more to read.
 const END_OF_TIME: i64 = i64::MAX;
 
-/// The checkpointed state of a source.
+/// The checkpointed state of one bridge source in the simulated cloud.
 #[derive(Clone)]
 struct CloudSourceState {
     cursors: BTreeMap<String, SiteCursor>,
@@ -27,7 +28,8 @@ struct CloudSourceState {
     settles_ms: Option<i64>,
 }
 
-/// The contents of a checkpoint. Operator state refers to it, so that it is found whatever id the operator has later.
+/// The contents of a checkpoint of the simulated cloud. Each operator's state blob only points into it, so the state is
+/// still found if the operator's id changes.
 #[derive(Clone)]
 pub struct CloudSnapshot {
     sources: BTreeMap<OperatorId, CloudSourceState>,
@@ -36,13 +38,14 @@ pub struct CloudSnapshot {
 
 pub type CloudSnapshotsByEpoch = BTreeMap<Epoch, CloudSnapshot>;
 
+/// A source in the simulated cloud that receives the rows of several sites over the bridge connector.
 pub struct SimBridgeSource {
     pub operator: OperatorId,
     pub receiver: BridgeReceiver,
     pub lanes: SiteWatermarks,
     /// Sites that do not, or no longer, send to this source.
     excluded: BTreeSet<String>,
-    /// The watermark of each partition; `merge` combines them.
+    /// The watermark of each source partition (one per site); `merge` combines them.
     marks: Vec<i64>,
     merge: WatermarkMerger,
     pub watermark: i64,
@@ -51,6 +54,7 @@ pub struct SimBridgeSource {
     rows: u64,
 }
 
+/// The cloud's running part of the simulated fleet job: its bridge sources and the window over them.
 pub struct SimCloudDeployment {
     pub deployment: DeploymentId,
     pub plan: Plan,
@@ -71,7 +75,7 @@ pub struct CloudRestoreInfo {
     pub from: Option<Epoch>,
 }
 
-/// Decodes a state blob: the epoch, and the id that the operator had then.
+/// Decodes a simulated state blob into the checkpoint's epoch and the id that the operator had at that checkpoint.
 fn read(blob: &[u8]) -> Option<(Epoch, OperatorId)> {
     let (epoch, operator) = std::str::from_utf8(blob).ok()?.split_once(' ')?;
     Some((Epoch(epoch.parse().ok()?), OperatorId(operator.parse().ok()?)))
@@ -86,7 +90,7 @@ impl SimCloudDeployment {
     ) -> (SimCloudDeployment, CloudRestoreInfo) {
         let plan = Plan::decode(&deploy.plan).expect("the leader's");
         let mut restore = deploy.restore.clone();
-        // The deliberate bug skips this step, so that state is found by operator id alone.
+        // The deliberate bug skips mapping old operators to new ones, so that state is found by operator id alone.
         if let Some(manifest) = restore.as_mut().filter(|_| bug != YearInjectedBug::StateByIdAlone) {
             manifest.inherit(&plan);
         }
@@ -174,7 +178,7 @@ impl SimCloudDeployment {
         (CloudSnapshot { sources, totals }, self.subtasks.iter().map(ack).collect())
     }
 
-    /// The highest watermark of the other sources.
+    /// The highest watermark of all sources other than the one at index `at`.
     fn others_ms(&self, at: usize) -> Option<i64> {
         let others = self.sources.iter().enumerate().filter(|(other, _)| *other != at);
         others.map(|(_, source)| source.watermark).filter(|at| !matches!(*at, i64::MIN | END_OF_TIME)).max()
@@ -199,7 +203,7 @@ impl SimCloudDeployment {
         let site = next(&source.receiver, &source.lanes, &source.marks, &source.last)?.clone();
         source.last.clone_from(&site);
         if source.lanes.number(&site).is_none() {
-            // The site has no partition: it was deleted, or its input had ended.
+            // The site has no source partition: it was deleted, or its input had ended.
             source.lanes.meet(&site, now);
             self.listen(at, totals);
         }
@@ -290,7 +294,7 @@ impl SimCloudDeployment {
 }
 
 impl SimBridgeSource {
-    /// Opens partitions for sites that have connected for the first time.
+    /// Opens source partitions for sites that have connected for the first time.
     pub fn meet(&mut self, now: i64) {
         for (site, _) in self.receiver.cursors() {
             if !self.lanes.knows(site) {

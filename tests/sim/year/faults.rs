@@ -10,6 +10,7 @@ const MINUTE_MS: u64 = 60_000;
 pub const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 const YEAR_DAYS: u64 = 365;
 
+/// The kinds of fault in the year-long fleet simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum YearFaultKind {
     /// The site's link is cut.
@@ -26,7 +27,7 @@ pub enum YearFaultKind {
     TwoDisks,
     /// The site's clock is off by this many milliseconds.
     WrongClock(i64),
-    /// The job gets a new revision.
+    /// The job gets a new SQL revision.
     NewText,
     /// The cloud's data is backed up, and restored at the end of the fault.
     OldCloud,
@@ -34,6 +35,7 @@ pub enum YearFaultKind {
     Restart,
 }
 
+/// One scheduled fault of the year-long fleet simulation: its start, site, kind and duration.
 #[derive(Clone, Copy, Debug)]
 pub struct YearFault {
     pub at_ms: u64,
@@ -42,7 +44,7 @@ pub struct YearFault {
     pub lasts_ms: u64,
 }
 
-/// The scenario to simulate: a year, or a part of one.
+/// The fault scenario of a fleet simulation, which lasts a year or part of one.
 #[derive(Clone, Debug)]
 pub struct YearScenario {
     pub seed: u64,
@@ -93,7 +95,7 @@ pub fn draw(seed: u64) -> YearScenario {
             faults.push(YearFault { at_ms, site, what, lasts_ms: while_(chance, days) });
         }
     }
-    // In some years a whole region shuts down.
+    // In some simulated years all sites of one geographic region shut down.
     if seed % 3 == 1 {
         let at_ms = chance.random_range(DAY_MS..YEAR_DAYS / 2 * DAY_MS);
         for site in (0..SITES).filter(|site| region_of(*site) == REGIONS.len() - 2) {

@@ -1,4 +1,5 @@
-//! Invariants checked after each scene: nothing waits for a site that is gone, and a stalled job names the site that it
+//! Invariants checked after each simulated day (scene): nothing waits for a site that is gone, and a stalled job names
+//! the site that it
 //! waits for.
 
 use super::world::{SimFleet, SimSite, YearCheckResult};
@@ -6,7 +7,7 @@ use ef_coordinator::leader::{LeaderRequest, LeaderResponse};
 use ef_coordinator::meta::JobState;
 use std::collections::BTreeMap;
 
-/// Maximum number of scenes for a site to resume once it has a link and free disk space.
+/// Maximum number of simulated days (scenes) for a site to resume once it has a link and free disk space.
 const RECOVERS: u64 = 20;
 
 impl SimFleet {
@@ -64,7 +65,8 @@ impl SimFleet {
             }
             match place.is_connected() {
                 true => place.stall.as_ref().map(|_| "has no room"),
-                // Otherwise the cloud stops waiting for the site within the scene.
+                // Unless the watermark waits for all sites, the cloud stops waiting for an offline site on the same
+                // simulated day.
                 false => self.holds.then_some("is away"),
             }
         };
@@ -102,7 +104,8 @@ impl SimFleet {
         Ok(())
     }
 
-    /// Checks that every row that a site still has, and has had time to send, is in a total or was reported as late or lost.
+    /// Checks that every row that a site still has, and has had time to send, is in a window total or was reported as
+    /// late or lost.
     pub fn check_all(&mut self) -> YearCheckResult {
         for site in 0..self.places.len() {
             let place = &self.places[site];

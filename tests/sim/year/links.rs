@@ -19,7 +19,7 @@ use tokio::sync::watch;
 pub struct SimSiteConnection {
     link: SiteChannel,
     told: watch::Receiver<SiteJobListUpdate>,
-    /// The open bridge connection: the index of the cloud's source, and the session number.
+    /// The open bridge connection: the index of the cloud's source, and the bridge session's number.
     call: Option<(usize, u64)>,
 }
 
@@ -247,7 +247,7 @@ impl SimFleet {
         let records: Vec<usize> = records.filter(|record| self.records[*record].is_row).collect();
         self.note(Some(site), format!("{rows} rows are declared lost, records {numbers:?}"));
         self.stats.lost += rows;
-        // Watermark-only records may count as rows if the site deleted them because the cloud already had them.
+        // The reported loss may also count watermark-only records, if the site had deleted them after the cloud received them.
         if !(records.len() as u64..=numbers.end - numbers.start).contains(&rows) {
             let what = format!("plant-{site}: {rows} rows are declared lost, and {} are", records.len());
             self.wrong(Some(site), what)?;
@@ -258,7 +258,7 @@ impl SimFleet {
             self.wrong(Some(site), format!("plant-{site}: {known} rows that have come are declared lost"))?;
         }
         for record in records {
-            // Ignore errors: a record keeps its earlier outcome.
+            // Ignore the error for a record that was already counted, late or lost: it keeps that outcome.
             let _ = self.totals.lose(record);
         }
         Ok(())

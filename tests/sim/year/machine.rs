@@ -14,19 +14,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const MB: u64 = 1 << 20;
 /// Size of a checkpoint of a site's job.
 const CHECKPOINT_BYTES: u64 = MB / 2;
-/// The default of `'offline.max-size'`.
+/// Maximum size of a site's log of rows for the cloud: the default of `'offline.max-size'`.
 const LOG_BYTES: u64 = 1 << 30;
-/// The fixed amount of disk space that logs leave free under `YearInjectedBug::LogsFillTheDisk`.
+/// The fixed amount of disk space that a site's row logs leave free under `YearInjectedBug::LogsFillTheDisk`.
 const LEFT_BEFORE: u64 = 32 * MB;
 
 /// One unit of input at a site: the rows of a few minutes.
 #[derive(Clone, Copy, Debug)]
 pub struct SimSiteInput {
-    /// The index of its record, unique across all sites.
+    /// The index of this input's `SimSiteRecord`, unique across all sites.
     pub record: usize,
     pub bytes: u64,
 }
 
+/// One machine of a simulated site: its disk, its log of rows for the cloud, and the sending end of the bridge.
 pub struct SimSiteMachine {
     /// Id of the current start of the site's coordinator; `before` is that of the previous start.
     pub boot: u64,
@@ -34,18 +35,18 @@ pub struct SimSiteMachine {
     pub generation: u64,
     pub starts: Vec<Start>,
     pub sender: BridgeSender,
-    /// The record at each sequence number of the log.
+    /// The site's log of rows for the cloud: the index of the `SimSiteRecord` at each sequence number.
     pub log: Vec<usize>,
     sizes: Vec<u64>,
     index: SegmentIndex,
-    /// Sequence numbers below this are covered by a completed checkpoint of the site.
+    /// Log records with sequence numbers below this are covered by a completed checkpoint of the site.
     pub committed: u64,
     released: u64,
-    /// Sequence numbers below this were dropped to free disk space.
+    /// Log records with sequence numbers below this were dropped to free disk space.
     pub dropped: u64,
-    /// Sequence numbers of watermark-only records.
+    /// Sequence numbers of the log records that hold only a watermark, and no row.
     pub silent: Vec<u64>,
-    /// Whether another copy of the log has fenced this one.
+    /// Whether this machine's row log was fenced, because a clone of its disk connected to the cloud.
     pub fenced: bool,
     /// The site's watermark.
     pub watermark: i64,
@@ -53,7 +54,7 @@ pub struct SimSiteMachine {
     inbox: VecDeque<SimSiteInput>,
     read_bytes: u64,
     total: u64,
-    /// Bytes used by unrelated files.
+    /// Bytes of the disk that are used by files unrelated to EdgeFlow.
     pub others: u64,
     free: Arc<AtomicU64>,
     budget: DiskBudget,
@@ -221,7 +222,7 @@ impl SimSiteMachine {
             self.read_bytes += input.bytes;
             read.push(input);
             self.measure();
-            // Take a checkpoint when more was read than the budget allows between two checkpoints.
+            // Take a checkpoint when more was read than the disk budget allows between two checkpoints.
             if self.read_bytes > self.budget.between_checkpoints() && !self.checkpoint() {
                 return false;
             }
@@ -300,7 +301,7 @@ impl SimSiteMachine {
         self.floor(end);
     }
 
-    /// The ranges of dropped records that were watermark-only.
+    /// The ranges of dropped log records that held only a watermark, and so lost no row.
     pub fn silent_spans(&self) -> Vec<Span> {
         let dropped = self.silent.iter().filter(|record| **record < self.dropped);
         dropped.map(|record| Span { from: *record, to: record + 1 }).collect()

@@ -25,10 +25,10 @@ use faults::{DAY_MS, YearFault, YearFaultKind, YearScenario, draw};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use world::{SimFleet, YearInjectedBug, YearStats, YearTraceLine};
 
-/// Default number of years: one in which the watermark waits for every site, and one in which it does not.
+/// Default number of simulated years: one in which the watermark waits for every site, and one in which it does not.
 const YEARS: u64 = 2;
 
-/// Maximum number of reruns to shrink a failed year. `LINES` is the number of trace lines printed.
+/// Maximum number of reruns to reduce a failed simulated year to fewer faults. `LINES` is the number of trace lines printed.
 const REPEATS: usize = 40;
 const LINES: usize = 40;
 
@@ -58,7 +58,7 @@ fn kind(message: &str) -> String {
     message.chars().filter(char::is_ascii_alphabetic).take(60).collect()
 }
 
-/// Shrinks a year to as few faults as possible within `REPEATS` runs, while keeping the same failure.
+/// Shrinks a failed year's scenario to as few faults as possible within `REPEATS` runs, while keeping the same failure.
 fn shortened(mut year: YearScenario, mut failure: Failure) -> Failure {
     let mut part = year.faults.len().div_ceil(2);
     let mut repeats = 0;
@@ -161,13 +161,13 @@ fn open_windows_lost_by_a_new_revision_are_found() {
     is_found(YearInjectedBug::StateByIdAlone, &text_while_one_is_away, "rows of open windows, and nobody is told");
 }
 
-/// Uses the first site, which almost always has rows.
+/// The fault hits the first site, because that site almost always has rows to fill its disk with.
 #[test]
 fn logs_that_fill_a_small_disk_are_found() {
     is_found(YearInjectedBug::LogsFillTheDisk, &[(2, 0, YearFaultKind::Offline, 25)], "stands still");
 }
 
-/// Each copy of the disk has deleted the rows that the cloud already had.
+/// Each copy of the site's disk has deleted the rows that the cloud already had, so it cannot send them again.
 #[test]
 fn rows_of_copied_disks_that_are_asked_for_again_are_found() {
     is_found(

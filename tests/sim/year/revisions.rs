@@ -13,10 +13,11 @@ use ef_proto::wire::generated::control::SubmitRequest;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The regions and their numbers of sites. Each region has its own table; the last two are small enough to lose all their sites.
+/// The geographic regions and their numbers of sites. Each region has its own table; the last two are small enough to
+/// lose all their sites.
 pub const REGIONS: [(&str, usize); 4] = [("north", 148), ("south", 48), ("west", 3), ("east", 1)];
 
-/// The index of a site's region.
+/// The index in `REGIONS` of the geographic region that a site belongs to.
 pub fn region_of(site: usize) -> usize {
     let ends = REGIONS.iter().scan(0, |end, (_, sites)| {
         *end += sites;
@@ -28,10 +29,10 @@ pub fn region_of(site: usize) -> usize {
 /// Size of the window over all readings.
 pub const WINDOW_MS: i64 = 3_600_000;
 
-/// Number of revisions. After the first they add an aggregate, a filter, and a region.
+/// Number of SQL revisions. The second adds an aggregate, the third a filter, and the fourth a geographic region's table.
 pub const REVISIONS: usize = 4;
 
-/// Whether a revision reads a region. Only the last revision reads the last region.
+/// Whether the SQL revision `text` reads the table of a geographic region. Only the last revision reads the last region.
 pub fn reads(text: usize, region: usize) -> bool {
     region < 3 || text == 3
 }
@@ -69,7 +70,7 @@ pub fn sql(text: usize, holds: bool) -> String {
     )
 }
 
-/// Blocks on a planning future. These wait only for threads, never for timers.
+/// Blocks on a future of the SQL planner. Those wait only for threads, never for timers, so no async runtime is needed.
 fn wait<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("a runtime without I/O").block_on(work)

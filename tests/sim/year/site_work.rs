@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 const MB: u64 = 1 << 20;
 
 impl SimFleet {
-    /// Switches between cloned machines, and restarts jobs that were fenced.
+    /// At sites with a cloned disk, switches which machine has the link, and restarts jobs that were fenced.
     pub fn take_turns(&mut self) -> YearCheckResult {
         for site in (0..SITES).filter(|site| !self.places[*site].is_gone).collect::<Vec<_>>() {
             if self.places[site].machines.len() > 1 {
@@ -63,14 +63,15 @@ impl SimFleet {
         Ok(())
     }
 
-    /// Adds new rows to the broker of each of the site's machines.
+    /// Adds new rows to the simulated MQTT broker of each of the site's machines.
     fn measure(&mut self, site: usize, rows: u64) {
         let place = &mut self.places[site];
         let clock_ms = self.now as i64 + place.clock_ms;
         if place.clock_ms > 0 {
             self.ahead_ms = self.ahead_ms.max(clock_ms + WINDOW_MS);
         }
-        // The watermark does not wait for a second machine with the same name.
+        // Rows may be late if the site's clock is behind, or if it has a cloned machine: the watermark does not wait
+        // for a second machine with the same site name.
         let may_be_late = place.clock_ms < 0 || place.machines.len() > 1;
         for machine in 0..place.machines.len() {
             for row in 0..rows as i64 {

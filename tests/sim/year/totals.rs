@@ -4,6 +4,7 @@
 use super::revisions::WINDOW_MS;
 use std::collections::BTreeMap;
 
+/// The final outcome of a site's row in the simulated cloud.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SimRowOutcome {
     /// Counted in the window with this end time.
@@ -19,12 +20,13 @@ pub enum SimRowOutcome {
 enum TotalsHistoryEntry {
     Row(usize),
     Fired(i64, Vec<usize>),
-    /// Open windows whose state was not restored.
+    /// These open windows were dropped, because their state was not restored.
     Dropped(BTreeMap<i64, Vec<usize>>),
-    /// The watermark advanced from this value.
+    /// The watermark advanced; holds its previous value.
     Reached(i64),
 }
 
+/// The simulated cloud's windows and the outcome of each row, with an undo history for restoring checkpoints.
 #[derive(Default)]
 pub struct SimWindowTotals {
     history: Vec<TotalsHistoryEntry>,
@@ -99,12 +101,12 @@ impl SimWindowTotals {
         rows.len()
     }
 
-    /// The length of the history, which a checkpoint stores.
+    /// The length of the undo history, which a checkpoint stores so that a restore can roll back to it.
     pub fn length(&self) -> usize {
         self.history.len()
     }
 
-    /// Rolls the history back to `length` entries.
+    /// Undoes all changes after the first `length` entries of the history.
     pub fn go_back(&mut self, length: usize) {
         while self.history.len() > length {
             match self.history.pop().expect("it is longer") {

@@ -28,16 +28,17 @@ pub const START_MS: u64 = 1_767_225_600_000;
 const SCENE_MS: u64 = DAY_MS;
 const MB: u64 = 1 << 20;
 
-/// Number of times per scene that the cloud checks its sites and takes a checkpoint. That is long enough to stop
-/// waiting for an offline site.
+/// Number of times per simulated day (scene) that the cloud checks its sites and takes a checkpoint. Together these
+/// rounds last long enough for the cloud to stop waiting for an offline site.
 const ROUNDS: u64 = 3;
 const ROUND_MS: u64 = 10_000;
 
-/// Number of scenes after the year, without faults or new rows, within which all backlogs must arrive.
+/// Number of simulated days (scenes) after the year, without faults or new rows, within which all backlogs must arrive.
 const LAST_SCENES: u64 = 20;
-/// Number of scenes after a change of the whole job during which no invariants are checked.
+/// Number of simulated days (scenes) after a change of the whole job during which no invariants are checked.
 pub const CHANGES: u64 = 3;
 
+/// The result of a step of the year-long fleet simulation; the error describes a violated invariant.
 pub type YearCheckResult = Result<(), String>;
 
 /// A deliberate bug that the year simulation must detect.
@@ -48,9 +49,10 @@ pub enum YearInjectedBug {
     EmptyTableHolds,
     /// State is found by operator id alone, so that adding an aggregate loses the open windows.
     StateByIdAlone,
-    /// Logs leave 32 MB of a disk free whatever its size, and source input leaves nothing free.
+    /// A site's row logs leave only 32 MB of a disk free whatever its size, and buffered source input leaves nothing free.
     LogsFillTheDisk,
-    /// The read position in a log is forgotten when another copy of the log resumes at the same sequence number.
+    /// The read position in a site's row log is forgotten when a copy of that log, from a cloned or restored disk,
+    /// resumes at the same sequence number.
     ForgetsCopies,
 }
 
@@ -60,13 +62,14 @@ pub struct SimSiteRecord {
     pub is_row: bool,
     pub time_ms: i64,
     pub says: SiteEventTime,
-    /// The scene in which the record was generated.
+    /// The simulated day (scene) on which the record was generated.
     pub scene: u64,
     /// Whether the row may be late even if the watermark waits for all sites: it waited for disk space, its site's
     /// clock was behind, or two machines had the site's name.
     pub may_be_late: bool,
 }
 
+/// An edge site in the year-long fleet simulation.
 pub struct SimSite {
     pub name: String,
     pub region: usize,
@@ -85,7 +88,7 @@ pub struct SimSite {
     pub broker: VecDeque<(usize, SimSiteInput)>,
     /// If the site is stalled: since when, and why.
     pub stall: Option<(u64, String)>,
-    /// Number of scenes for which the site has stayed stalled although nothing blocks it.
+    /// Number of simulated days (scenes) for which the site has stayed stalled although nothing blocks it.
     pub recovers: u64,
     pub image: Option<SimSiteMachine>,
 }
@@ -103,6 +106,7 @@ pub struct YearTraceLine {
     pub words: String,
 }
 
+/// Counts of what happened in one simulated year of a fleet.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct YearStats {
     pub rows: u64,
@@ -116,6 +120,7 @@ pub struct YearStats {
     pub wrong: u64,
 }
 
+/// The whole state of the year-long fleet simulation: the cloud, its sites, and the active faults.
 pub struct SimFleet {
     pub now: u64,
     pub year: YearScenario,
@@ -124,7 +129,7 @@ pub struct SimFleet {
     pub bug: YearInjectedBug,
     pub cloud: SimCloudCoordinator,
     pub above: Option<SimCloudDeployment>,
-    /// For each region, the index of the cloud's source that reads it.
+    /// For each geographic region, the index of the cloud's source that reads it.
     pub streams: BTreeMap<usize, usize>,
     pub snapshots: CloudSnapshotsByEpoch,
     pub places: Vec<SimSite>,
@@ -139,7 +144,7 @@ pub struct SimFleet {
     pub backups: BTreeMap<usize, SimCloudBackup>,
     pub text: usize,
     pub wants_text: bool,
-    /// When a new revision dropped open windows, and how many rows they had, until the loss is reported.
+    /// The time at which a new SQL revision dropped open windows, and their number of rows. Cleared once the loss is reported.
     pub unreported_loss: Option<(u64, usize)>,
     /// Whether the year has ended, so that no new rows are generated.
     pub is_over: bool,
@@ -223,7 +228,8 @@ impl SimFleet {
         if self.ignores_failures { Ok(()) } else { Err(what) }
     }
 
-    /// A random number generator that is independent of the other faults, so that shrinking does not change it.
+    /// A random number generator for one fault. It is independent of the other faults, so that removing those from a
+    /// failed scenario does not change it.
     pub fn chance(&self, what: u64) -> SmallRng {
         SmallRng::seed_from_u64(self.year.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ what)
     }
@@ -252,7 +258,7 @@ impl SimFleet {
             }
             self.play(at_ms)?;
         }
-        // Users fix all remaining faults.
+        // End all remaining faults, as users would fix them.
         self.end_faults(u64::MAX)?;
         (self.calm_from, self.is_over) = (self.scene + CHANGES, true);
         for _ in 0..LAST_SCENES {
@@ -261,7 +267,7 @@ impl SimFleet {
         self.check_all()
     }
 
-    /// The start time of the next scene. All rows of a scene fall into one window.
+    /// The start time of the next simulated day (scene). All rows of a scene fall into one window.
     fn next_scene_ms(&self) -> u64 {
         START_MS + (self.scene + 1) * SCENE_MS
     }
@@ -383,7 +389,8 @@ impl SimFleet {
         Ok(said)
     }
 
-    /// Finds the source that reads each region's sites, according to the job's division among tiers.
+    /// Finds the cloud source that reads the sites of each geographic region, from how the job is divided between sites
+    /// and cloud.
     fn find_streams(&mut self) {
         self.streams.clear();
         let (Some(above), Some(job)) = (&self.above, self.cloud.job()) else { return };

@@ -14,7 +14,8 @@ use bytes::Bytes;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Largest size of a message after decompression. An uncompressed message is limited by the size of messages.
+/// Largest size of an Arrow message after decompression. Uncompressed ones are already bounded by the transport's
+/// message size limit.
 const DECODED_BYTES_MAX: u64 = 1 << 30;
 
 /// Each buffer of a body starts at a multiple of this many bytes, enough for Arrow's widest numbers.
@@ -23,6 +24,7 @@ const ALIGNMENT: usize = 16;
 /// The fastest zstd level: a slow link gains more from a fast sender than from the last percent of compression.
 const ZSTD_LEVEL: i32 = 1;
 
+/// The compression of record batches that are sent over the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum BatchCompression {
     None,
@@ -30,7 +32,7 @@ pub enum BatchCompression {
     Zstd,
 }
 
-/// An encoded batch.
+/// A record batch encoded as an Arrow IPC message, without its schema.
 #[derive(Clone, Debug)]
 pub struct EncodedBatch {
     pub metadata: Bytes,
@@ -40,7 +42,7 @@ pub struct EncodedBatch {
 /// Encodes the batches of one sending subtask on one edge, and reuses its buffers.
 pub struct IpcBatchEncoder {
     schema: SchemaRef,
-    /// The schema of the last batch that had the plan's types.
+    /// The schema of the last batch that passed the type check, so that batches with the same schema need no check.
     checked: SchemaRef,
     options: IpcWriteOptions,
     generator: IpcDataGenerator,
@@ -64,7 +66,7 @@ impl IpcBatchEncoder {
                 BatchCompression::Zstd => options.try_with_compression_level(Some(ZSTD_LEVEL)),
                 BatchCompression::None | BatchCompression::Lz4 => Ok(options),
             })
-            .internal(|| "cannot set up the encoding of an exchange".into())?;
+            .internal(|| "cannot set up the batch encoder for an exchange between workers".into())?;
         Ok(IpcBatchEncoder {
             checked: schema.clone(),
             schema,
@@ -92,7 +94,11 @@ impl IpcBatchEncoder {
         let schema = batch.schema_ref();
         let (found, wanted) = (schema.fields(), self.schema.fields());
         if found.len() != wanted.len() || !found.iter().zip(wanted).all(|(a, b)| alike(a.data_type(), b.data_type())) {
-            let message = format!("a batch of {} on a channel of {}", types(found), types(wanted));
+            let message = format!(
+                "a batch with the column types {} was sent on a channel for the types {}",
+                types(found),
+                types(wanted)
+            );
             return Err(Error::new(ErrorCode::Internal, message));
         }
         Ok(())
@@ -121,9 +127,9 @@ fn alike(a: &DataType, b: &DataType) -> bool {
 enum Buffers<'a> {
     None,
     Values,
-    /// Offsets, then the bytes.
+    /// An offsets buffer, then a buffer with the values' bytes.
     Bytes,
-    /// Offsets, then the items.
+    /// An offsets buffer, then the buffers of the items.
     Items(&'a DataType),
     Columns(&'a Fields),
 }
@@ -177,16 +183,16 @@ pub fn decode(schema: &SchemaRef, payload: EncodedBatch) -> std::result::Result<
     let version = MetadataVersion::V5;
     let message = root_as_message(&payload.metadata).map_err(|e| format!("not an Arrow message: {e}"))?;
     if message.version() != version {
-        return Err(format!("an Arrow message of version {:?}; V5 is accepted", message.version()));
+        return Err(format!("the Arrow message has version {:?}, expected V5", message.version()));
     }
-    let batch = message.header_as_record_batch().ok_or("an Arrow message that is not a record batch")?;
+    let batch = message.header_as_record_batch().ok_or("the Arrow message is not a record batch")?;
     IpcMessageValidator::check(schema.fields(), &batch, &payload.body)?;
     let body = Buffer::from(payload.body);
     let dictionaries = HashMap::new();
     RecordBatchDecoder::try_new(&body, batch, schema.clone(), &dictionaries, &version)
         .map(|decoder| decoder.with_require_alignment(false))
         .and_then(RecordBatchDecoder::read_record_batch)
-        .map_err(|e| format!("not a batch of the edge's schema: {e}"))
+        .map_err(|e| format!("the batch does not match the expected schema: {e}"))
 }
 
 /// Validates the nodes and buffers of a message, visiting them in schema order as Arrow does.
@@ -203,10 +209,10 @@ impl IpcMessageValidator<'_> {
     fn check(fields: &Fields, batch: &arrow_ipc::RecordBatch<'_>, body: &[u8]) -> std::result::Result<(), String> {
         let rows = batch.length();
         if !(0..=i64::from(i32::MAX)).contains(&rows) {
-            return Err(format!("a batch of {rows} rows"));
+            return Err(format!("the batch has an invalid row count: {rows}"));
         }
         if batch.variadicBufferCounts().is_some_and(|counts| !counts.is_empty()) {
-            return Err("a batch with views".into());
+            return Err("the batch has Arrow view columns, which are not supported".into());
         }
         let nodes: Vec<_> =
             batch.nodes().into_iter().flatten().map(|node| (node.length(), node.null_count())).collect();
@@ -223,17 +229,17 @@ impl IpcMessageValidator<'_> {
     }
 
     fn column(&mut self, ty: &DataType) -> std::result::Result<(), String> {
-        let (length, nulls) = self.nodes.next().ok_or("a batch with too few columns")?;
+        let (length, nulls) = self.nodes.next().ok_or("the batch has too few columns")?;
         if !(0..=i64::from(i32::MAX)).contains(&length) || !(0..=length).contains(&nulls) {
-            return Err(format!("a column of {length} values with {nulls} nulls"));
+            return Err(format!("a column has an invalid length or null count: {length} values with {nulls} nulls"));
         }
-        let rest = buffers(ty).ok_or_else(|| format!("a column of type {ty}"))?;
+        let rest = buffers(ty).ok_or_else(|| format!("columns of type {ty} are not supported"))?;
         if matches!(rest, Buffers::None) {
             return Ok(());
         }
         let validity = self.buffer()?;
         if nulls > 0 && validity < (length as u64).div_ceil(8) {
-            return Err(format!("{validity} bytes of validity for {length} values"));
+            return Err(format!("a validity bitmap of {validity} bytes is too short for {length} values"));
         }
         match rest {
             Buffers::None => Ok(()),
@@ -253,28 +259,39 @@ impl IpcMessageValidator<'_> {
     fn offsets(&mut self) -> std::result::Result<(), String> {
         let size = self.buffer()?;
         // Arrow reinterprets the buffer as `i32` values before it validates them.
-        if size.is_multiple_of(size_of::<i32>() as u64) { Ok(()) } else { Err(format!("offsets of {size} bytes")) }
+        if size.is_multiple_of(size_of::<i32>() as u64) {
+            Ok(())
+        } else {
+            Err(format!("an offsets buffer has {size} bytes, expected a multiple of 4"))
+        }
     }
 
     /// The size of the next buffer after decompression.
     fn buffer(&mut self) -> std::result::Result<u64, String> {
-        let (offset, length) = self.buffers.next().ok_or("a batch with too few buffers")?;
-        let outside = || format!("a buffer of {length} bytes at {offset} in a body of {}", self.body.len());
+        let (offset, length) = self.buffers.next().ok_or("the batch has too few buffers")?;
+        let outside = || {
+            format!(
+                "a buffer of {length} bytes at offset {offset} is outside the message body of {} bytes",
+                self.body.len()
+            )
+        };
         let start = usize::try_from(offset).map_err(|_| outside())?;
         let end = usize::try_from(length).ok().and_then(|length| start.checked_add(length)).ok_or_else(outside)?;
         let bytes = self.body.get(start..end).ok_or_else(outside)?;
         if !self.compressed || bytes.is_empty() {
             return Ok(bytes.len() as u64);
         }
-        let (prefix, rest) = bytes.split_first_chunk::<8>().ok_or("a compressed buffer without its size")?;
+        let (prefix, rest) = bytes.split_first_chunk::<8>().ok_or("a compressed buffer lacks its size prefix")?;
         let size = match i64::from_le_bytes(*prefix) {
             // -1 marks a buffer that is not compressed.
             -1 => rest.len() as u64,
-            size => u64::try_from(size).map_err(|_| format!("a compressed buffer of {size} bytes"))?,
+            size => {
+                u64::try_from(size).map_err(|_| format!("a compressed buffer has an invalid size: {size} bytes"))?
+            }
         };
         self.decoded_bytes = self.decoded_bytes.saturating_add(size);
         if self.decoded_bytes > DECODED_BYTES_MAX {
-            return Err(format!("a batch of more than {DECODED_BYTES_MAX} bytes when decompressed"));
+            return Err(format!("the batch has more than {DECODED_BYTES_MAX} bytes when decompressed"));
         }
         Ok(size)
     }

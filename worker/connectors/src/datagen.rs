@@ -73,7 +73,7 @@ impl DatagenColumn {
         match &self.made {
             DatagenField::Integer { min, max, distinct, null_rate } => {
                 let nulls = self.nulls(rows, *null_rate);
-                // 0 means all 2^64 values.
+                // The size of the range wraps to 0 if it covers all 2^64 values.
                 let range = (*max as i128 - *min as i128 + 1) as u64;
                 let range = distinct.map_or(range, |n| if range == 0 { n } else { n.min(range) });
                 let value = |row| match (random(seed, row), range) {
@@ -89,8 +89,7 @@ impl DatagenColumn {
                         Some(n) => below(random(seed, row), *n) as f64 / *n as f64,
                         None => unit(random(seed, row)),
                     };
-                    // This form does not overflow for the whole range of a DOUBLE, as `min + (max - min) * share`
-                    // would.
+                    // Unlike `min + (max - min) * share`, this form does not overflow when the range spans all DOUBLE values.
                     min * (1.0 - share) + max * share
                 };
                 self.floats(rows, nulls, value)
@@ -291,7 +290,7 @@ fn any(
     now_ms: i64,
     nulls: Option<NullBuffer>,
 ) -> Result<ArrayRef> {
-    // The elements of value n are numbered from n * length.
+    // The elements of the array or map with number `n` get the numbers from `n * length` on.
     let elements = || -> Vec<u64> {
         let length = length as u64;
         numbers.iter().flat_map(|n| (0..length).map(move |i| n.wrapping_mul(length).wrapping_add(i))).collect()

@@ -34,8 +34,10 @@ pub fn encoder(
         return Err(Feature::Avro.missing());
     }
     let in_table = |what: String| crate::error::Error::invalid(format!("table `{}`: {what}", place.table));
-    let subject =
-        options.subject.as_deref().ok_or_else(|| in_table("a sink without 'avro-confluent.subject'".into()))?;
+    let subject = options
+        .subject
+        .as_deref()
+        .ok_or_else(|| in_table("a sink needs the option 'avro-confluent.subject'".into()))?;
     let id = registry(options, place)?.register(subject, &encode::avro_schema(schema, &options.avro)).map_err(|e| {
         in_table(format!("registry {}: the schema of subject '{subject}' cannot be registered: {e}", options.url))
     })?;

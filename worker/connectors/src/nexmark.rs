@@ -153,13 +153,13 @@ struct NexmarkModel {
     base_time_ms: i64,
     disorder_ms: u64,
     words: Vec<u8>,
-    /// Entry i is 10^(6 i / PRICES) * 100.
+    /// The table from which log-uniform prices are interpolated: entry `i` is `10^(6 i / PRICES) * 100`.
     prices: Vec<f64>,
-    /// URLs by channel number, the hot channels last. Built when the column is first read.
+    /// The URLs of bids by Nexmark channel number, the hot channels last. Built when the column is first read.
     urls: Vec<String>,
 }
 
-/// For a nested column: the table whose events have a value, and the validity bitmap.
+/// For a nested column (`person`, `auction` or `bid`): the kind of event for which it is not NULL, and its validity bitmap.
 type NestedValidity<'a> = Option<(NexmarkTable, &'a NullBuffer)>;
 
 impl NexmarkModel {
@@ -315,7 +315,7 @@ fn name(bits: u64) -> (&'static str, &'static str) {
     (FIRST[below(bits, FIRST.len() as u64) as usize], LAST[below(bits.rotate_left(32), LAST.len() as u64) as usize])
 }
 
-/// Picks a channel: in half of the cases one of the hot channels, which have the highest numbers.
+/// Picks a bid's channel: in half of the cases one of the hot channels, which have the highest numbers.
 #[inline(always)]
 fn channel(bits: u64) -> u64 {
     if bits & 1 == 1 { CHANNELS + (bits >> 1 & 3) } else { below(bits, CHANNELS) }

@@ -10,11 +10,13 @@ use crate::proxy::LinkProxy;
 use crate::wait::PATIENCE;
 use std::time::{Duration, Instant};
 
+/// A fault that has been injected and is not healed yet.
 pub struct ActiveFault {
     pub fault: ClusterFault,
     pub doing: FaultPhase,
 }
 
+/// The phase of an injected fault: the event that it awaits before it advances or ends.
 pub enum FaultPhase {
     Until(Instant),
     /// The coordinator is starting and must be ready by `limit`. If it exits during startup, it is restarted at `again`.
@@ -27,7 +29,7 @@ pub enum FaultPhase {
     Rescaling(RetriedCommand),
     Stopping(RetriedCommand),
     Submitting(RetriedCommand),
-    /// The worker is being drained, and then stays cordoned for this long.
+    /// The worker is being drained, and then stays cordoned for the given duration.
     Draining(RetriedCommand, Duration),
     Returning(RetriedCommand),
     /// The first command begins the root certificate's rotation; the next one completes it.
@@ -124,7 +126,8 @@ impl FaultDriver<'_> {
             (FaultPhase::Rescaling(_), Some(_)) => Ok(false),
             (FaultPhase::Rescaling(_), None) => Ok(!self.is_rescaled(fault)),
             (FaultPhase::Stopping(_), _) => {
-                // Check even after a failure: if the response was lost, the retries keep failing until the savepoint appears.
+                // Look for the savepoint even if the command failed: if only its response was lost, the job is already
+                // stopped and all retries fail.
                 if let Some(savepoint) = self.savepoint_of_stopped() {
                     active.doing = FaultPhase::Submitting(self.submission(fault, &savepoint, now));
                 }
@@ -224,7 +227,7 @@ impl FaultDriver<'_> {
     }
 }
 
-/// Breaks a link.
+/// Cuts the proxied link in the way that `cut` specifies.
 pub fn apply(link: &LinkProxy, cut: LinkCut) {
     match cut {
         LinkCut::Reset => link.cut(),

@@ -62,7 +62,7 @@ impl TestKafkaClient {
             )
         };
         if binding.is_null() {
-            // SAFETY: the library ends what it writes with a zero.
+            // SAFETY: librdkafka terminates the error string with a zero byte.
             bail!("no such right: {}", unsafe { CStr::from_ptr(error.as_ptr()) }.to_string_lossy());
         }
         let admin = self.admin()?;

@@ -21,9 +21,9 @@ const SETTLES: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TestProducerRecord {
     pub key: Option<Vec<u8>>,
-    /// None is a tombstone.
+    /// The record's value; None for a tombstone.
     pub value: Option<Vec<u8>>,
-    /// None: the partition is chosen by the key's hash.
+    /// The target partition; None to choose it by the key's hash.
     pub partition: Option<i32>,
     /// Milliseconds since 1970; None is now.
     pub timestamp: Option<i64>,
@@ -293,7 +293,7 @@ impl TopicRecordCounter {
     /// Number of records so far. Does not block.
     pub fn records(&mut self) -> usize {
         while let Some(polled) = self.reader.poll(Duration::ZERO) {
-            // Ignore errors: they mean a partition's current end, or an unreachable broker.
+            // Ignore errors: they only report that a partition's current end was reached, or that the broker is unreachable.
             self.records += usize::from(polled.is_ok());
         }
         self.records

@@ -10,7 +10,7 @@ const POM: &str = include_str!("pom.xml");
 #[derive(Clone)]
 pub struct KafkaInstallation {
     pub java: PathBuf,
-    /// For `java -cp`.
+    /// The class path of Kafka's jars, for `java -cp`.
     pub classpath: String,
 }
 

@@ -116,7 +116,8 @@ transaction.abort.timed.out.transaction.cleanup.interval.ms=500
         let scram = format!("{security}.scram.ScramLoginModule required;");
         line("listener.name.clients.scram-sha-256.sasl.jaas.config", &scram);
         line("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
-        // Connections on the controller's port are anonymous; clients cannot be anonymous on the client port.
+        // Make anonymous users superusers, because connections on the controller's port are anonymous. That is safe:
+        // the client port requires a login.
         line("super.users", &format!("User:{ADMIN};User:ANONYMOUS"));
     }
     if let Some(bytes) = options.message_bytes_max {

@@ -9,15 +9,17 @@ use rdkafka::producer::{BaseProducer, Producer};
 use rdkafka::util::Timeout;
 use rdkafka::{Offset, TopicPartitionList};
 
+/// A transactional Kafka producer that a test drives step by step.
 pub struct TestTransactionalProducer {
     producer: BaseProducer<DeliveryErrorRecorder>,
-    /// Generation -1 and no member id, as for a consumer that never subscribes. It is created without contacting the broker.
+    /// Consumer group metadata with generation -1 and no member id, as for a consumer that never subscribes. It is
+    /// created without contacting the broker.
     group: ConsumerGroupMetadata,
 }
 
 impl TestKafkaClient {
     /// Creates an initialized producer: earlier producers with this id are fenced, and their open transactions aborted.
-    /// Markers are committed to `group`.
+    /// Epoch markers are committed as offsets of `group`.
     pub fn transactions(&self, id: &str, group: &str) -> Result<TestTransactionalProducer> {
         let mut config = self.config();
         config.set("transactional.id", id);
@@ -47,7 +49,7 @@ impl TestTransactionalProducer {
         self.producer.context().failure().map_or(Ok(()), Err)
     }
 
-    /// Adds an epoch marker to the transaction. The topic must exist.
+    /// Adds an epoch marker (a group offset whose value is `epoch`) to the transaction. The topic must exist.
     pub fn mark(&self, topic: &str, partition: i32, epoch: i64, metadata: &str) -> KafkaResult<()> {
         let mut offsets = TopicPartitionList::new();
         let mut marker = offsets.add_partition(topic, partition);

@@ -22,7 +22,8 @@ impl FilesystemSource {
         *skipped_bytes += reader.offset - from;
         match filled {
             BufferFillResult::Cut(error) => self.cut(index, error).map(|()| false),
-            // This compressed copy of a followed file may have been created before the original was read to its end.
+            // The compressed copy ends before the read position: it may have been created before the monitored original
+            // was complete.
             BufferFillResult::End if following => {
                 input.chunks[0].end = read_to;
                 (input.seen, input.cut) = (reader.raw_bytes(), None);
@@ -33,7 +34,8 @@ impl FilesystemSource {
             _ if !behind => {
                 if let Some(tail) = input.tail.filter(|tail| following && reader.differs(tail)) {
                     tracing::warn!(
-                        "table \"{}\": file \"{}\" begins as one that was read before, but differs before byte {}; it is read as a new file",
+                        "table \"{}\": file \"{}\" begins like a file that was read before, but differs \
+                         before byte {}; it is read as a new file",
                         self.table,
                         input.file.path,
                         tail.from + tail.length
@@ -49,7 +51,7 @@ impl FilesystemSource {
         }
     }
 
-    /// Handles truncated compressed data, whose complete rows have been read. A followed file may still be being written.
+    /// Handles truncated compressed data, whose complete rows have been read. A monitored file may still be being written.
     pub(super) fn cut(&mut self, index: usize, error: Error) -> Result<()> {
         let input = &mut self.inputs[index];
         if self.monitor.is_some() {
@@ -67,23 +69,26 @@ impl FilesystemSource {
         }
         if self.options.keep_truncated != Some(true) {
             return Err(Error::invalid(format!(
-                "{error}; 'source.on-truncated-archive' = 'keep-rows' keeps the rows before and continues"
+                "{error}; 'source.on-truncated-archive' = 'keep-rows' keeps the rows before the truncation \
+                 and continues"
             )));
         }
-        tracing::warn!("table \"{}\": {error}; the rows before are kept", self.table);
+        tracing::warn!("table \"{}\": {error}; the rows before the truncation are kept", self.table);
         input.chunks.clear();
         input.handle = None;
         partition.done = true;
         Ok(())
     }
 
-    /// Reports a followed compressed file that is truncated and has not grown for a while.
+    /// Reports a monitored compressed file that is truncated and has not grown for a while.
     pub(super) fn cut_off(&self, error: Error) -> Result<()> {
         if self.options.keep_truncated == Some(false) {
             return Err(error);
         }
         let table = &self.table;
-        tracing::warn!("table \"{table}\": {error}; the rows before are read, and more if the file still grows");
+        tracing::warn!(
+            "table \"{table}\": {error}; the rows before the truncation are read, and more if the file still grows"
+        );
         Ok(())
     }
 }

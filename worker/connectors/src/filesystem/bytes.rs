@@ -44,7 +44,7 @@ impl Read for CountingFileReader {
     }
 }
 
-/// Decodes the members of a gzip file. Zeros between and after them are padding, as in GNU gzip.
+/// Decodes the members (concatenated streams) of a gzip file. Zeros between and after them are padding, as in GNU gzip.
 pub(super) struct GzipMembersReader(Option<Member>);
 
 enum Member {
@@ -100,6 +100,7 @@ pub(super) fn window_log_max() -> u32 {
     *LOG.get_or_init(|| (resources::machine_memory_bytes() / 4).max(1).ilog2().clamp(27, most))
 }
 
+/// Reads the content of a plain, gzip or zstd file.
 pub(super) enum DecompressingReader {
     Plain(CountingFileReader),
     Gzip(GzipMembersReader),

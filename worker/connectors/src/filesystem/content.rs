@@ -55,7 +55,7 @@ impl RangeChecksum {
 /// Describes the skipped lines and the header that precede the first row of a file.
 pub(super) struct FilePreamble {
     pub lines: usize,
-    /// Column names. The line after the skipped ones is a header if it contains one of them.
+    /// The table's column names. The first line after the skipped lines is a header if it contains one of these names.
     pub names: Vec<String>,
 }
 

@@ -15,6 +15,7 @@ pub(super) fn cannot(what: &str, path: &Path, error: &io::Error) -> Error {
     Error::new(code, format!("cannot {what} `{}`: {error}", path.display()))
 }
 
+/// Writes one output file of the file sink, optionally compressed, and tracks its length and crc.
 pub(super) struct PartFileWriter {
     path: PathBuf,
     body: Body,

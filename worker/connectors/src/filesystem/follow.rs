@@ -1,6 +1,6 @@
-//! Follows a path while its files grow, or are rotated, copied, compressed, replaced and deleted. A periodic scan
+//! Monitors (follows) a path while its files grow, or are rotated, copied, compressed, replaced and deleted. A periodic scan
 //! inspects the files (`survey`), `identity` decides which file is which, and this module applies the decisions: it
-//! opens partitions for files with new rows, and closes those of idle files.
+//! opens source partitions for files with new rows, and closes those of idle files.
 //!
 //! Restoring a checkpoint also starts with a scan, so all these changes may happen while the job is stopped. Each file
 //! is assigned to a subtask by its first row, so a copy goes to the subtask that knows the original.
@@ -16,19 +16,21 @@ use crate::error::{Error, Result};
 use std::collections::{HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;
 
-/// Number of scans without a file before the file counts as gone: a scan may happen while the file is being renamed.
+/// Number of consecutive scans that must miss a file before it counts as gone: one scan may happen while the file is
+/// being renamed.
 const MISSES: u32 = 2;
 
-/// A file that was moved out of the followed path is read until it has not grown for this time: its writer may still
+/// A file that was moved out of the monitored path is read until it has not grown for this time: its writer may still
 /// have it open.
 const MOVED_OUT_MS: i64 = 600_000;
 
-/// Largest number of files that are gone and still remembered, because a copy of them may appear.
+/// Maximum number of deleted files that the source remembers, in case a copy of one appears later.
 const GONE_MAX: usize = 256;
 
 /// Compressed data that ends in the middle counts as truncated when it has not grown for this time.
 const CUT_OFF_MS: i64 = 30_000;
 
+/// The state of a file source that scans its path periodically (`'source.monitor-interval'`).
 pub(super) struct PathMonitor {
     pub interval_ms: i64,
     pub next_scan: i64,
@@ -67,7 +69,7 @@ impl FilesystemSource {
         for (index, fate) in decisions.fates.iter().enumerate() {
             match *fate {
                 KnownFileOutcome::ContinuesIn(f) => self.inputs[index].continue_in(&found[f], now),
-                // Close the handle: it has no more data than the file at the path.
+                // Close the truncated file's handle while waiting: it can reach no more data than the file now at the path.
                 KnownFileOutcome::Waits => self.inputs[index].close(),
                 KnownFileOutcome::Refused(f) => return Err(refused(&self.inputs[index], &found[f].file)),
                 KnownFileOutcome::Replaced(f) => {
@@ -113,7 +115,7 @@ impl FilesystemSource {
         Ok(())
     }
 
-    /// Adds known files that were moved out of the followed path.
+    /// Adds to the scan result `found` the known files that were moved out of the monitored path.
     fn look_after_known(&mut self, survey: &mut FileScanCache, found: &mut Vec<ScannedFile>, now: i64) {
         let mut paths: HashSet<String> = found.iter().map(|found| found.file.path.clone()).collect();
         for path in self.inputs.iter().map(|input| &input.file.path) {
@@ -140,7 +142,8 @@ impl FilesystemSource {
         }
     }
 
-    /// Adds the files in the directories of known files that were moved. False: there are none.
+    /// Adds to `found` the files that may continue a missing known file and are in its directory, outside the monitored
+    /// path. Returns false if there are none.
     fn look_beside(
         &mut self,
         survey: &mut FileScanCache,
@@ -181,7 +184,7 @@ impl FilesystemSource {
         } else if input.missing == MISSES && input.unread() > 0 {
             monitor.lost_bytes += input.unread();
             tracing::error!(
-                "table \"{}\": file \"{}\" is gone, and so are {} bytes at its end that were not read; no copy of it was found",
+                "table \"{}\": file \"{}\" is gone, and its last {} bytes were not read; no copy of it was found",
                 self.table,
                 input.file.path,
                 input.unread()
@@ -202,7 +205,7 @@ impl FilesystemSource {
             let path = &found.file.path;
             match *kind {
                 ScannedFileKind::Copy(k) => {
-                    // The original is remembered as long as its copy exists.
+                    // Keep remembering the original file as long as its copy exists, or the copy would be read as a new file.
                     let original = &mut self.inputs[k];
                     original.missing = original.missing.min(MISSES);
                     if found.settled && !monitor.restored && survey.report_once(path) {
@@ -238,7 +241,7 @@ impl FilesystemSource {
         errors.into_iter().try_for_each(|error| self.cut_off(error))
     }
 
-    /// Opens a partition for a file that has new rows, and closes the partition of an idle file.
+    /// Opens a source partition for a file that has new rows, and closes the partition of an idle file.
     fn wake(&mut self, index: usize, is_there: bool, monitor: &PathMonitor, now: i64) {
         let input = &mut self.inputs[index];
         let size = input.file.size;
@@ -247,8 +250,7 @@ impl FilesystemSource {
             false => is_there && input.chunks[0].end == OPEN_END && input.partition.is_none(),
         };
         if input.cut.is_some() {
-            // A growing archive is decompressed from its start each time, so this waits until it has grown by an
-            // eighth.
+            // A growing compressed file is decompressed from its start each time, so wait until it has grown by an eighth.
             more &= size.saturating_sub(input.seen) > input.seen / 8
                 || monitor.survey.unchanged_ms(&input.file.path, now) >= monitor.interval_ms;
         }
@@ -268,7 +270,7 @@ impl FilesystemSource {
         }
     }
 
-    /// Forgets files that were moved out of the followed path, and all but the newest of those that are gone.
+    /// Forgets files that were moved out of the monitored path, and all but the newest of those that are gone.
     fn forget(&mut self, monitor: &mut PathMonitor, now: i64) {
         let table = &self.table;
         let mut gone = Vec::new();
@@ -290,8 +292,8 @@ impl FilesystemSource {
                 monitor.lost_bytes += input.unread();
                 let (path, bytes) = (&input.file.path, input.unread());
                 tracing::error!(
-                    "table \"{table}\": file \"{path}\" ends with {bytes} bytes without a line end; they are \
-                     not a row"
+                    "table \"{table}\": file \"{path}\" ends with {bytes} bytes without a line end; these \
+                     bytes are not read as a row"
                 );
             }
             false

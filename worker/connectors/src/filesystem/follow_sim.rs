@@ -19,9 +19,9 @@ const INTERVAL: i64 = 1000;
 /// The naming scheme of a log's rotated files.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Rotation {
-    /// `x.log.1`, `x.log.2` …
+    /// Rotated files are numbered: `x.log.1`, `x.log.2` …
     Numbers,
-    /// `x.log-20261201` …
+    /// Rotated files have a date suffix: `x.log-20261201` …
     Dates,
 }
 
@@ -225,7 +225,8 @@ impl World {
             let hidden = self.path(".new");
             fs::write(&hidden, &text).unwrap();
             self.touch(&hidden);
-            // Scan first, so that enough is read: a few equal bytes could be a coincidence.
+            // Let the source scan first, so that it has read enough to recognise the copy: a few equal bytes could be a
+            // coincidence.
             self.scan();
             if text.len() > 200 && self.rng.random_bool(0.5) {
                 self.rename(log, &format!("{log}~"));

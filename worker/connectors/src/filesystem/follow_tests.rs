@@ -1,4 +1,4 @@
-//! Guarantees for a followed path while its files grow, or are renamed, replaced and deleted.
+//! Guarantees for a monitored path while its files grow, or are renamed, replaced and deleted.
 
 use super::FilesystemSource;
 use super::source_tests::{FileSourceFixture, numbers, run, setup};

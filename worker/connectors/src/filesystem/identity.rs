@@ -1,4 +1,4 @@
-//! Decides which file is which in a followed path, from one scan to the next and from a checkpoint to a restart. This
+//! Decides which file is which in a monitored path, from one scan to the next and from a checkpoint to a restart. This
 //! is a pure function: `follow` gathers its input and applies its decisions.
 //!
 //! A file is identified by its content, not by its name or inode. A known file, from which rows were read, continues
@@ -14,7 +14,7 @@
 //! copy that is longer than its original, or continues differently, is a new file.
 //!
 //! While the job was stopped, a file may have been rotated several times. If the known file is found beside the
-//! followed path, files that are named after it and were written later are also new.
+//! monitored path, files that are named after it and were written later are also new.
 //!
 //! Two cases are ambiguous. A file that was truncated to a part of what had been read, or changed within that part, is
 //! refused if at least its first kilobyte is the same. With less in common it is treated as a new file, with a warning.
@@ -26,7 +26,7 @@ use std::collections::{HashMap, HashSet};
 /// Two different files are assumed never to begin with this many equal bytes by coincidence.
 pub(super) const DISTINCTIVE_BYTES: u64 = 64;
 
-/// A file whose content the source knows.
+/// A file that the source is already tracking, as the input for deciding which file is which after a scan.
 #[derive(Clone, Debug)]
 pub(super) struct KnownFile<'a> {
     pub path: &'a str,
@@ -35,19 +35,19 @@ pub(super) struct KnownFile<'a> {
     pub row: Option<u32>,
     /// Bytes of its content that were read.
     pub read: u64,
-    /// Its open handle shows that it still has a name in some directory.
+    /// Whether the file still has a name in some directory (is not deleted), according to its open handle.
     pub has_name: bool,
     /// The last known size and modification time, if several scans did not find the file.
     pub left: Option<(u64, i64)>,
-    /// The file comes from a checkpoint, and this is the first scan.
+    /// Whether the file comes from a restored checkpoint, and this is the first scan since.
     pub resumed: bool,
 }
 
-/// A file that the scan has found.
+/// A file found by a scan of the monitored path.
 #[derive(Clone, Debug)]
 pub(super) struct ScannedFile {
     pub file: ListedFile,
-    /// False: the file is outside of the followed path. It can only continue a known file.
+    /// Whether the file is inside the monitored path. A file outside can only continue a file that is already tracked.
     pub followed: bool,
     /// Checksum of its first row (see `content`); None while the row is incomplete.
     pub row: Option<u32>,
@@ -64,29 +64,30 @@ impl ScannedFile {
     }
 }
 
-/// How the content of a found file relates to what was read of a known one.
+/// How the content of a scanned file relates to the bytes already read from a tracked file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ContentMatch {
     /// The file begins with everything that was read.
     Continues,
     /// The file is a prefix of what was read. `much`: at least the first kilobyte is the same.
     Shorter { much: bool },
-    /// The first row is the same, but a later one differs.
+    /// The first row is the same, but a later one differs. `much`: at least the first kilobyte is the same.
     Changed { much: bool },
     /// The file has another first row, or none.
     Other,
 }
 
-/// The decision about a known file after a scan.
+/// The decision, after a scan, about a file that the source is tracking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KnownFileOutcome {
-    /// The known file continues in this found file.
+    /// Reading continues in the scanned file with this index: the tracked file grew, or was renamed or copied.
     ContinuesIn(usize),
-    /// The file at its path is shorter than what was read, and is still being written: a new copy may be in progress.
+    /// Wait: the file now at the tracked path is shorter than what was read and is still being written, so a new copy
+    /// may be in progress.
     Waits,
-    /// The found file at its path was truncated or changed.
+    /// The scanned file with this index, at the tracked path, was truncated or changed within what was read. That is an error.
     Refused(usize),
-    /// The known file is gone. The found file at its path begins in the same way, but counts as new.
+    /// The tracked file is gone. The scanned file with this index has its path and begins the same way, but counts as new.
     Replaced(usize),
     Gone,
 }
@@ -94,24 +95,27 @@ pub(super) enum KnownFileOutcome {
 /// The classification of a file that a scan has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ScannedFileKind {
-    /// The found file continues a known one.
+    /// The scanned file continues a file that the source is already tracking.
     Known,
     New,
-    /// A copy of this known file, which is still there.
+    /// A copy of the tracked file with this index, which still exists. Its rows are not read again.
     Copy(usize),
-    /// A link to a file that is already in the list.
+    /// A link to a file that the scan has already found.
     Link,
     /// Deferred to a later scan: the file has no row yet, or may turn out to be a copy.
     Later,
 }
 
+/// The result of matching a scan against the tracked files: an outcome for each tracked file, and a kind for each
+/// scanned file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ScanDecisions {
     pub fates: Vec<KnownFileOutcome>,
     pub kinds: Vec<ScannedFileKind>,
 }
 
-/// `content(k, f)` compares known file `k` with found file `f`; it is only called for pairs that may belong together.
+/// Matches the files that a scan found to the files that the source already knows. `content(k, f)` compares known file
+/// `k` with found file `f`; it is only called for pairs that may belong together.
 pub(super) fn decide(
     known: &[KnownFile],
     found: &[ScannedFile],
@@ -276,8 +280,8 @@ fn kinds(
             let more =
                 original.and_then(ScannedFile::length).zip(it.length()).is_some_and(|(original, copy)| copy > original);
             copy = match content(k, f) {
-                // The copy was listed a moment after the original, which may have grown since: the next scan compares
-                // them again.
+                // A longer file may still be a copy: the original may have grown between the listing of the two. The
+                // next scan compares them again, unless the longer file has stopped changing.
                 ContentMatch::Continues if more && it.paused => None,
                 ContentMatch::Continues if more || known[k].read == 0 => Some(ScannedFileKind::Later),
                 ContentMatch::Continues | ContentMatch::Shorter { .. } => Some(ScannedFileKind::Copy(k)),

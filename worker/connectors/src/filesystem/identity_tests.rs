@@ -43,7 +43,7 @@ fn known_file_continues_where_its_content_is() {
     }
     // A file with an unrelated name is a new file, whatever its content.
     check(log(), vec![found("d/y.log", 3, Continues)], KnownFileOutcome::Gone, &[ScannedFileKind::New]);
-    // The file was moved out of the followed path, and its successor begins with the same bytes.
+    // The file was moved out of the monitored path, and its successor begins with the same bytes.
     let short = KnownFile { read: 10, has_name: true, ..log() };
     check(short, vec![found("d/x.log", 2, Continues)], KnownFileOutcome::Gone, &[ScannedFileKind::New]);
 }

@@ -14,37 +14,38 @@ use std::collections::VecDeque;
 use std::fs;
 use std::sync::Arc;
 
+/// One file that a source subtask reads: its remaining chunks, and the checksums that identify it.
 pub(super) struct InputFile {
     pub file: ListedFile,
-    /// Length and crc32 of the file's first bytes. For a followed file these are the bytes read so far, up to a kilobyte.
+    /// Length and crc32 of the file's first bytes. For a monitored file these are the bytes read so far, up to a kilobyte.
     pub head: (u64, u32),
-    /// The chunks that are left to read, in order. A followed file has one unbounded chunk.
+    /// The chunks (byte ranges) that are left to read, in order. A monitored file has one unbounded chunk.
     pub chunks: VecDeque<FileChunk>,
     pub partition: Option<FilePartition>,
-    /// The open file. A followed file stays open while its partition is closed, so that rows appended before a rename
+    /// The open file. A monitored file stays open while its partition is closed, so that rows appended before a rename
     /// or deletion can still be read.
     pub handle: Option<Arc<fs::File>>,
-    /// The number of the poll that last read the file.
+    /// The sequence number of the poll that last read the file, used to close the least recently read file.
     pub used: u64,
-    /// For a followed file: the end of the bytes that were read, including an incomplete last line.
+    /// For a monitored file: the end of the bytes that were read, including an incomplete last line.
     pub seen: u64,
-    /// For a followed file: the number of consecutive scans that did not find it.
+    /// For a monitored file: the number of consecutive scans that did not find it.
     pub missing: u32,
-    /// For a followed file: the checksum of its first row, which is the same for all copies (see `content`).
+    /// For a monitored file: the checksum of its first row, which is the same for all copies (see `content`).
     pub row: Option<u32>,
-    /// For a followed file: the checksum of the last bytes that were read.
+    /// For a monitored file: the checksum of the last bytes that were read.
     pub tail: Option<RangeChecksum>,
-    /// For a followed file: whether it was moved out of the followed path. It may still be written to.
+    /// For a monitored file: whether it was moved out of the monitored path. It may still be written to.
     pub away: bool,
-    /// For a followed file: when it last grew.
+    /// For a monitored file: when it last grew.
     pub grown_at: i64,
-    /// For a followed file: set if its compressed data is truncated.
+    /// For a monitored file: set if its compressed data is truncated.
     pub cut: Option<TruncatedArchive>,
     pub lines: LineCounter,
-    /// The encoding and layout of the file, once its head was read.
+    /// The encoding and layout of the file, once they were detected from its first bytes.
     pub form: Option<Arc<DetectedFileFormat>>,
-    /// The offset up to which headers were searched, and the layout of the last header found. `seeks` is set while the
-    /// open chunk still needs its layout.
+    /// The offset up to which the file was searched for further CSV headers, and the layout of the last header found.
+    /// `seeks` is set while the open chunk still needs its layout.
     pub headers: (u64, Option<Box<CsvLayout>>),
     pub seeks: bool,
     /// For an out-of-order file that is read sequentially: pairs of an offset and the minimum event time of the rows
@@ -65,9 +66,9 @@ pub(super) struct TruncatedArchive {
 pub(super) struct FilePartition {
     pub number: usize,
     pub reader: Option<FileChunkReader>,
-    /// For a followed file: the time since which it has had nothing to read.
+    /// For a monitored file: the time since which it has had nothing to read.
     pub quiet_since: Option<i64>,
-    /// Whether the partition is skipped until the others have been read: its pipe is empty, or a very long row is being
+    /// Whether this file's partition is skipped until the others have been read: its pipe is empty, or a very long row is being
     /// discarded.
     pub rests: bool,
     pub done: bool,
@@ -104,7 +105,7 @@ impl InputFile {
         }
     }
 
-    /// Applies the result of this file's pre-scan.
+    /// Applies the result of this file's pre-scan, which determined the event-time order of its rows.
     pub fn expect(&mut self, found: prescan::PrescanResult) {
         match found {
             prescan::PrescanResult::Ordered => {}
@@ -136,7 +137,7 @@ impl InputFile {
         }
     }
 
-    /// Saves what identifies a followed file: the first and the last bytes that were read.
+    /// Saves what identifies a monitored file: the first and the last bytes that were read.
     pub fn remember(&mut self) -> Result<()> {
         let at = self.read_to();
         if let Some(FilePartition { reader: Some(reader), .. }) = &self.partition
@@ -211,7 +212,7 @@ impl InputFile {
                 Some(false) => ContentMatch::Changed { much: false },
                 None => ContentMatch::Shorter { much: false },
             },
-            // The file was decompressed since.
+            // The file was compressed when it was read, and has been decompressed since.
             (_, FileCodec::Plain) if file.size < self.read_to() => ContentMatch::Shorter { much: false },
             (_, FileCodec::Plain) if self.row.is_some() && ends() => ContentMatch::Continues,
             (_, FileCodec::Plain) => ContentMatch::Changed { much: false },
@@ -236,7 +237,7 @@ impl InputFile {
         }
     }
 
-    /// The file continues in `found`: it has grown, was renamed, or was copied.
+    /// Continues reading this file's rows in `found`, which is the same file after it grew, was renamed, or was copied.
     pub fn continue_in(&mut self, found: &ScannedFile, now: i64) {
         let file = &found.file;
         if (file.id, file.size) != (self.file.id, self.file.size) {
@@ -271,7 +272,7 @@ impl InputFile {
         self.chunks = [FileChunk::new(0, OPEN_END)].into();
     }
 
-    /// Closes the file; its partition stays open.
+    /// Closes the file handle; the file's source partition stays open.
     pub fn close(&mut self) {
         self.handle = None;
         if let Some(partition) = &mut self.partition {

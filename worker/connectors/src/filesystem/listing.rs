@@ -39,6 +39,7 @@ impl FileCodec {
     }
 }
 
+/// A file that matches a source's path, with its metadata at the time of the listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ListedFile {
     pub path: String,
@@ -97,11 +98,11 @@ pub(super) fn head(file: &fs::File, length: u64) -> io::Result<(u64, u32)> {
 /// How a listing treats missing files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MissingFilePolicy {
-    /// A bounded source: a missing file is an error, and so is an empty listing.
+    /// For a bounded source: a missing file is an error, and so is an empty listing.
     Refused,
-    /// A following source: files may be missing, but the followed directory must exist.
+    /// For a monitoring source: files may be missing, but the monitored directory must exist.
     Below,
-    /// As `Below`, and the followed path itself may be missing for a moment, as a single file is while it is rotated.
+    /// As `Below`, and the monitored path itself may be missing for a moment, as a single file is while it is rotated.
     Anywhere,
 }
 

@@ -12,7 +12,8 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-/// The markers of one job and operator; `job` is the digest in file names.
+/// The marker files in which a file sink's subtasks record their newest published epoch. `job` is the digest of job and
+/// operator in the file names.
 pub(super) struct PublishMarkers<'a> {
     pub directory: &'a Path,
     pub job: &'a str,
@@ -30,7 +31,10 @@ impl PublishMarkers<'_> {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.map_err(|e| cannot("read", &path, &e))?,
         };
-        text.trim().parse().map(Some).corrupt(|| format!("`{}` holds no epoch", path.display()))
+        text.trim()
+            .parse()
+            .map(Some)
+            .corrupt(|| format!("marker file `{}` does not contain an epoch number", path.display()))
     }
 
     pub fn write(&self, subtask: u32, epoch: u64) -> Result<()> {
@@ -43,7 +47,7 @@ impl PublishMarkers<'_> {
         sync_directory(self.directory)
     }
 
-    /// Removes markers of epochs after the one that the job starts from (None: all markers).
+    /// Removes the marker files that record an epoch after `to`, the one that the job starts from (None: all marker files).
     pub fn rewind(&self, to: Option<u64>, mine: impl Fn(u32) -> bool) -> Result<()> {
         let prefix = format!(".published-{}-", self.job);
         for entry in fs::read_dir(self.directory).map_err(|e| cannot("list", self.directory, &e))? {

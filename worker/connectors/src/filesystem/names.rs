@@ -26,7 +26,8 @@ pub(super) fn is_successor(later: &str, earlier: &str) -> bool {
     late == early || is_copy(later, earlier) || is_next(late, early)
 }
 
-/// The names of the two files; None: the directory of the first is neither that of the second nor below it.
+/// The file names of two paths, without their directories. None unless the first file is in the second file's directory
+/// or below it.
 fn names<'a>(first: &'a str, second: &'a str) -> Option<(&'a str, &'a str)> {
     let parts = |path: &'a str| Some((Path::new(path).parent()?, Path::new(path).file_name()?.to_str()?));
     let ((first_directory, first), (directory, second)) = (parts(first)?, parts(second)?);

@@ -14,10 +14,10 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
-/// One closed file under its hidden name.
+/// A sink file that is complete but not yet published, and so still has its hidden name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PendingFile {
-    /// The epoch whose rows it holds.
+    /// The checkpoint epoch whose rows the file holds.
     pub epoch: u64,
     pub hidden: String,
     pub name: String,
@@ -34,7 +34,7 @@ pub(super) struct FileSinkState {
     pub pending: Vec<PendingFile>,
 }
 
-/// Information from the subtask's marker and the checkpoint that explains why a pending file may be missing.
+/// Facts from the subtask's marker file and from the checkpoint that explain why a pending sink file may be missing.
 pub(super) struct PublishHistory<'a> {
     /// The newest epoch that the file's subtask has published.
     pub published: Option<u64>,
@@ -44,11 +44,11 @@ pub(super) struct PublishHistory<'a> {
 
 impl FileSinkState {
     pub fn encode(&self) -> Result<Vec<u8>> {
-        serde_json::to_vec(self).internal(|| "a sink's pending files do not encode".to_owned())
+        serde_json::to_vec(self).internal(|| "cannot serialize the list of a sink's pending files".to_owned())
     }
 
     pub fn decode(bytes: &[u8]) -> Result<FileSinkState> {
-        serde_json::from_slice(bytes).corrupt(|| "the checkpoint's pending sink files do not read back".to_owned())
+        serde_json::from_slice(bytes).corrupt(|| "cannot parse the checkpoint's list of pending sink files".to_owned())
     }
 }
 
@@ -72,7 +72,8 @@ impl PendingFile {
             (false, false) if known.published >= Some(self.epoch) => Ok(()),
             (false, false) => match known.moved_from {
                 Some(before) => Err(Error::invalid(format!(
-                    "the sink's path changed from `{before}` to `{}` since the checkpoint of epoch {}, whose file `{}` is in the old one, which is gone; bring it back, or start fresh",
+                    "the sink's path changed from `{before}` to `{}` since the checkpoint of epoch {}, whose \
+                     file `{}` is in the old directory, which is gone; bring it back, or start fresh",
                     directory.display(),
                     self.epoch,
                     self.name

@@ -13,25 +13,26 @@ use std::collections::BTreeMap;
 
 const VERSION: u32 = 1;
 
+/// The checkpointed state of one source file: how to recognise it, and which chunks are left to read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FilePosition {
     pub path: String,
     pub size: u64,
-    /// Length and crc32 of the file's head.
+    /// Length and crc32 of the file's first bytes, by which it is recognised.
     pub head: (u64, u32),
-    /// None in checkpoints of older builds.
+    /// The file's inode number; None in checkpoints of older builds.
     #[serde(default)]
     pub inode: Option<u64>,
-    /// The watermark of the rows that were read, if late rows are counted by partition.
+    /// The file's own watermark, if rows are judged late by the watermark of their partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached: Option<i64>,
     pub chunks: Vec<FileChunk>,
-    /// Checksums of a followed file's first row and of the last bytes read. None in checkpoints of older builds.
+    /// Checksums of a monitored file's first row and of the last bytes read. None in checkpoints of older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub row: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tail: Option<RangeChecksum>,
-    /// The compression of a followed file, which its present name may not show.
+    /// The compression of a monitored file, which its present name may not show.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub codec: Option<FileCodec>,
 }
@@ -55,6 +56,7 @@ impl FilePosition {
     }
 }
 
+/// The checkpointed state of one subtask of a file source.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct FilesystemSourceState {
     version: u32,
@@ -67,14 +69,15 @@ pub(super) fn write(monitoring: bool, files: Vec<FilePosition>) -> Result<Vec<u8
         .internal(|| "source position".into())
 }
 
-/// Merges the positions of all old subtasks, by path and with the chunks in order. A followed path may have several
+/// Merges the checkpointed file positions of all subtasks, by path and with the chunks in order. A monitored path may
+/// have several
 /// files: the present one and its predecessors.
 pub(super) fn union(blobs: &[Vec<u8>], monitoring: bool) -> Result<Vec<FilePosition>> {
     let mut files: BTreeMap<String, FilePosition> = BTreeMap::new();
     let mut followed = Vec::new();
     for blob in blobs {
-        let position: FilesystemSourceState =
-            serde_json::from_slice(blob).corrupt(|| "position of a filesystem source".into())?;
+        let position: FilesystemSourceState = serde_json::from_slice(blob)
+            .corrupt(|| "cannot parse the checkpointed position of a filesystem source".into())?;
         check_version("a filesystem source", position.version, VERSION)?;
         if position.monitoring != monitoring {
             return Err(Error::invalid(

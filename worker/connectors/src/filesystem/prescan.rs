@@ -16,19 +16,19 @@ use arrow_array::RecordBatch;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Divisor of the sizes below, because tests use smaller files.
+/// Divisor of the pre-scan's sampling step and part size, so that tests can use smaller files.
 const SCALE: u64 = if cfg!(test) { 1 << 6 } else { 1 };
 
 /// Number of bytes of each sample, and distance between two samples.
 const PLACE_BYTES: u64 = 1 << 10;
 const STEP_BYTES: u64 = (512 << 10) / SCALE;
 
-/// Files up to this size fit into their first batch, which is read before the watermark moves.
+/// Files up to this size need no pre-scan: they fit into their first batch, which is read before the watermark moves.
 const SMALL_BYTES: u64 = 64 << 10;
 
 const SCAN_BUFFER_BYTES: usize = 64 << 10;
 
-/// Smallest size of a part of a file. Parts are larger if there would be too many.
+/// Smallest size of the parts into which the pre-scan divides an unordered file. Parts are larger if there would be too many.
 const PART_BYTES: u64 = (1 << 20) / SCALE;
 const PARTS_MAX: usize = 512;
 
@@ -37,14 +37,16 @@ const PARTS_MAX: usize = 512;
 pub(super) enum PrescanResult {
     /// The rows are ordered by event time.
     Ordered,
-    /// The parts of the file, sorted by their oldest row.
+    /// The rows are out of order: these parts of the file are to be read in this order, which is that of their oldest rows.
     Parts(Vec<FileChunk>),
-    /// Pairs of an offset and the minimum event time of the rows from there on.
+    /// The rows are out of order and must be read sequentially: pairs of an offset and the minimum event time of the
+    /// rows from there on.
     Least(Vec<(u64, i64)>),
 }
 
+/// Scans a source's files before they are read, to find out whether their rows are in event-time order.
 pub(super) struct FilePrescanner {
-    /// A second source over the same files, whose rows are discarded.
+    /// A second source over the same files, read only for event times; its rows are discarded.
     source: FilesystemSource,
     file: usize,
     scan: Option<FullPrescan>,
@@ -65,7 +67,7 @@ impl FilePrescanner {
         self.file == self.source.inputs.len()
     }
 
-    /// Scans the next piece. When a file is done, returns its index and the result.
+    /// Pre-scans the next piece of the current file. When a file is done, returns its index and the result.
     pub fn step(&mut self, times: &mut dyn EventTimeExtractor) -> Result<Option<(usize, PrescanResult)>> {
         let file = self.file;
         let found = match &mut self.scan {
@@ -89,7 +91,8 @@ impl FilePrescanner {
         Ok(Some((file, found)))
     }
 
-    /// Whether samples of a file are in order. Errors are ignored here: they are reported when the file is read.
+    /// Whether rows sampled from a file are in event-time order. Errors are ignored here: they are reported when the
+    /// file is read.
     fn is_ordered(&mut self, chunks: &[FileChunk], times: &mut dyn EventTimeExtractor) -> bool {
         let file = self.file;
         if self.source.inputs[file].file.codec != FileCodec::Plain {
@@ -109,7 +112,8 @@ impl FilePrescanner {
                 Err(_) => return false,
             }
         }
-        // A second table in the file starts with old rows again, and may compute other times.
+        // A CSV file with a second header counts as unordered: the second table's rows start with old times again, and
+        // may compute other times.
         if !self.source.decoder.agrees() || self.source.has_tables(file) {
             return false;
         }
@@ -132,7 +136,7 @@ impl FilesystemSource {
         self.open_partition(file);
     }
 
-    /// Whether only samples of a file are read.
+    /// Whether this is the pre-scan's source and it reads only samples of a file, rather than all of it.
     pub(super) fn takes_samples(&self) -> bool {
         self.prescan_read_bytes.is_some_and(|bytes| bytes < SCAN_BUFFER_BYTES)
     }
@@ -163,13 +167,13 @@ impl FilesystemSource {
     }
 }
 
-/// Samples of these chunks: at their beginning, at every step, and at their end.
+/// The byte ranges that the pre-scan samples from these chunks: at their beginning, every `STEP_BYTES`, and at their end.
 fn places(chunks: &[FileChunk]) -> Vec<FileChunk> {
     let mut places = Vec::new();
     for chunk in chunks {
         let from = chunk.at.unwrap_or(chunk.start);
         let last = chunk.end.saturating_sub(PLACE_BYTES).max(from);
-        // The first sample ends at the position from which the chunk will be read.
+        // The first sample starts at the position from which the chunk will be read.
         let first = FileChunk { end: chunk.end.min(from + PLACE_BYTES), least: None, ..chunk.clone() };
         places.push(first);
         let steps = (1..).map(|n| from + n * STEP_BYTES).take_while(|start| *start < last).chain([last]);
@@ -179,7 +183,8 @@ fn places(chunks: &[FileChunk]) -> Vec<FileChunk> {
     places
 }
 
-/// Whether no row is older, by more than the delay, than a row that comes more than `near` rows before it.
+/// Whether these event times are in order: no row is more than `delay_ms` older than a row that comes more than `near`
+/// rows before it.
 fn in_order(rows: &[i64], near: usize, delay_ms: i64) -> bool {
     let mut most = i64::MIN;
     rows.iter().enumerate().all(|(at, time)| {
@@ -192,13 +197,13 @@ fn in_order(rows: &[i64], near: usize, delay_ms: i64) -> bool {
 
 /// The state of a complete pre-scan of one file.
 struct FullPrescan {
-    /// Chunks that were not started.
+    /// The file's chunks that the pre-scan has not started yet.
     chunks: VecDeque<FileChunk>,
     parts: Vec<FileChunk>,
     part_bytes: u64,
     /// Whether the last part is still being scanned.
     inside: bool,
-    /// Whether all parts begin after a newline.
+    /// Whether all parts begin after a newline, so that the file can be cut into them.
     cuttable: bool,
 }
 
@@ -233,7 +238,7 @@ impl FullPrescan {
             Err(_) => None,
         };
         let Some(least) = least else {
-            // Reading fails here, so no row follows.
+            // The real read will fail at this batch, so the rows after it do not matter.
             return Ok(Some(self.found(false)));
         };
         let part = self.parts.last_mut().expect("begun above");
@@ -254,7 +259,7 @@ impl FullPrescan {
         Ok(None)
     }
 
-    /// Joins neighbouring parts in pairs.
+    /// Halves the number of the file's parts by merging neighbours in pairs.
     fn join(&mut self) {
         self.part_bytes *= 2;
         let mut joined: Vec<FileChunk> = Vec::with_capacity(self.parts.len());

@@ -1,4 +1,5 @@
-//! Reads one chunk with large sequential reads through one buffer: seeks or decompresses up to a position, finds the
+//! Reads one chunk (byte range) of a file with large sequential reads through one buffer: seeks or decompresses up to a
+//! position, finds the
 //! chunk's first line, and exposes the lines that belong to it.
 
 use super::bytes::{DecompressingReader, window_log_max};
@@ -18,7 +19,7 @@ const LAST_BYTES: usize = 256;
 /// The result of filling the read buffer.
 pub(super) enum BufferFillResult {
     More,
-    /// The end of the file for now.
+    /// The end of the file was reached, although the file may still grow.
     End,
     /// The pipe has no bytes yet.
     Later,
@@ -28,6 +29,7 @@ pub(super) enum BufferFillResult {
     TooLong,
 }
 
+/// A buffered reader of the lines in one chunk (byte range) of a file.
 pub(super) struct FileChunkReader {
     path: String,
     codec: FileCodec,
@@ -47,7 +49,7 @@ pub(super) struct FileChunkReader {
     reported: u64,
     /// The beginning of a row that is too long and is being skipped.
     discarded: Option<Vec<u8>>,
-    /// Compressed data is decompressed up to this offset before rows are read.
+    /// The offset to resume from: compressed data before it is decompressed and skipped.
     from: u64,
 }
 
@@ -108,7 +110,7 @@ impl FileChunkReader {
         (length > 0).then(|| RangeChecksum { from: self.offset - length, length, crc32: crc32fast::hash(bytes) })
     }
 
-    /// Whether the bytes before the read position differ from these.
+    /// Whether the checksummed range `piece` ends at the read position, and the bytes just read do not match its checksum.
     pub fn differs(&self, piece: &RangeChecksum) -> bool {
         let from = self.head.saturating_sub(piece.length as usize);
         self.offset == piece.from + piece.length && crc32fast::hash(&self.buffer[from..self.head]) != piece.crc32
@@ -149,7 +151,7 @@ impl FileChunkReader {
         self.offset += bytes as u64;
     }
 
-    /// Calls `look` with the head of the file. For a file that cannot be read twice, that is the buffered bytes.
+    /// Calls `look` with the first bytes of the file. For a file that cannot be read twice, that is the buffered bytes.
     /// `grows`: more may be appended.
     pub fn with_head<T>(
         &self,
@@ -198,7 +200,7 @@ impl FileChunkReader {
         )))
     }
 
-    /// Reads more bytes. To be called when the rows read so far are consumed.
+    /// Reads more bytes into the buffer. Call this when its complete rows have been consumed.
     pub fn fill(&mut self) -> Result<BufferFillResult> {
         let consumed = self.head.saturating_sub(LAST_BYTES);
         if consumed > 0 {
@@ -298,7 +300,7 @@ impl FileChunkReader {
         self.input.count()
     }
 
-    /// Compressed bytes read since the last call.
+    /// Compressed bytes read from the file since the last call.
     pub fn take_bytes(&mut self) -> u64 {
         let bytes = self.input.count();
         bytes - std::mem::replace(&mut self.reported, bytes)

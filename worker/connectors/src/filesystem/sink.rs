@@ -27,6 +27,7 @@ use std::path::{Path, PathBuf};
 /// Encoded bytes are written to the file in pieces of about this size.
 const WRITE_BYTES: usize = 64 << 10;
 
+/// One subtask of the exactly-once file sink.
 pub struct FileSink {
     /// The path as written in the SQL.
     path: String,
@@ -36,15 +37,15 @@ pub struct FileSink {
     compression: FileCompression,
     rolling_bytes: u64,
     rolling_interval_ms: u64,
-    /// Negative control of the exactly-once tests: publishes at the barrier instead of at the commit.
+    /// A deliberate bug that the exactly-once tests must detect: publishes at the barrier instead of at the commit.
     commit_early: bool,
     buffer: Vec<u8>,
     current: Option<InProgressFile>,
     /// Files that were closed since the last barrier.
     closed: Vec<PendingFile>,
-    /// Files of prepared epochs that are not committed, by epoch.
+    /// Files whose epoch has passed its barrier but is not committed yet, ordered by epoch.
     pending: Vec<PendingFile>,
-    /// The path in the restored checkpoint, if it differs from the current one.
+    /// The sink's path in the restored checkpoint, if it differs from the current one.
     moved_from: Option<String>,
     now_ms: i64,
     bytes_written: u64,
@@ -73,7 +74,8 @@ impl PartFileNames {
         (format!(".{stem}.inprogress"), format!("{stem}.{}", self.extension))
     }
 
-    /// The incarnation and the subtask in a hidden name of this job and operator; None for other names.
+    /// Parses the job incarnation and the subtask from the name of a hidden (in-progress) file of this sink; None for
+    /// other names.
     fn writer_of(&self, hidden: &str) -> Option<(u64, u32)> {
         let rest = hidden.strip_prefix(".part-")?.strip_prefix(&self.job)?.strip_prefix('-')?;
         let mut parts = rest.strip_suffix(".inprogress")?.split('-');
@@ -109,8 +111,11 @@ impl FileSink {
             TableFormat::Raw(_) => "txt",
             // The planner refuses these formats.
             TableFormat::Protobuf(_) | TableFormat::Avro(_) | TableFormat::AvroConfluent(_) => {
-                let what =
-                    format!("table `{}`: format '{}' has no lines to write to files", place.table, format.name());
+                let what = format!(
+                    "table `{}`: format '{}' is for messages and cannot be written to files",
+                    place.table,
+                    format.name()
+                );
                 return Err(Error::invalid(what));
             }
         };
@@ -133,7 +138,8 @@ impl FileSink {
             moved_from = moved_from.or(blob.path.filter(|path| *path != options.path));
             restored.extend(blob.pending);
         }
-        // All files of an old subtask are assigned to one new subtask, so that its marker covers all of them.
+        // All files of an old subtask are assigned to one new subtask, so that the old subtask's marker file of
+        // published epochs covers all of them.
         let mine = |subtask: u32| subtask % place.parallelism.max(1) == place.index;
         clean(&directory, &names, &restored, mine)?;
         let mut sink = FileSink {
@@ -173,7 +179,7 @@ impl FileSink {
     fn create(&mut self) -> Result<InProgressFile> {
         loop {
             let (hidden, name) = self.names.next();
-            // If an incarnation number was used twice, files of the first use must not be overwritten.
+            // If a job incarnation number was used twice, the files written under its first use must not be overwritten.
             if self.directory.join(&name).exists() {
                 continue;
             }
@@ -198,7 +204,7 @@ impl FileSink {
         written
     }
 
-    /// Closes the open file. If it cannot be synced, the file is in no list and is never committed.
+    /// Closes the open part file. If it cannot be synced, it is not added to the pending files, and so is never published.
     fn roll(&mut self) -> Result<()> {
         self.flush()?;
         if let Some(InProgressFile { file, hidden, name, .. }) = self.current.take() {
@@ -212,7 +218,7 @@ impl FileSink {
         PublishMarkers { directory, job: &self.names.job }
     }
 
-    /// The directory of a pending file. After a change of the path this is the old directory, unless the files were
+    /// The directory of a pending file. After a change of the sink's path this is the old directory, unless the files were
     /// moved to the new one.
     fn directory_of(&self, file: &PendingFile) -> &Path {
         let here = [&file.hidden, &file.name].iter().any(|name| self.directory.join(name).exists());
@@ -305,8 +311,8 @@ fn to_grow(directory: &Path) -> Vec<PathBuf> {
     missing.map(|path| parent(path).unwrap_or_else(|| PathBuf::from("."))).collect()
 }
 
-/// Deletes unfinished files of earlier incarnations of this sink. Files of this incarnation may still be written by
-/// other subtasks. Each file is deleted by one subtask.
+/// Deletes the unfinished files of this sink from earlier job incarnations. Files of the current incarnation are kept,
+/// because other subtasks may still be writing them. Each file is deleted by one subtask.
 fn clean(directory: &Path, names: &PartFileNames, restored: &[PendingFile], mine: impl Fn(u32) -> bool) -> Result<()> {
     let kept: HashSet<&str> = restored.iter().map(|file| file.hidden.as_str()).collect();
     for entry in fs::read_dir(directory).map_err(|e| cannot("list", directory, &e))? {

@@ -32,15 +32,17 @@ mod open_files;
 mod rows;
 mod tables;
 
-/// Longest wait that `poll` returns.
+/// Longest wait before the next poll that `poll` requests from its caller.
 const WAIT_MS: i64 = 10;
 
-/// Number of polls after which skipped partitions are tried again, while other partitions have rows.
+/// Number of polls after which partitions that were skipped (an empty pipe, an overlong row) are tried again, even if
+/// other partitions have rows.
 const REST_POLLS: u64 = 16;
 
 /// Returns the elapsed milliseconds since an arbitrary origin.
 pub type FileSourceClock = Box<dyn FnMut() -> i64 + Send>;
 
+/// One subtask of the file source, which reads its share of the files into batches.
 pub struct FilesystemSource {
     pub(super) table: String,
     pub(super) options: Options,
@@ -52,28 +54,29 @@ pub struct FilesystemSource {
     metadata: Vec<(usize, Field, String)>,
     pub(super) decoder: Box<dyn RowDecoder>,
     pub(super) inputs: Vec<InputFile>,
-    /// Number of partition numbers allocated so far. `closed_partitions` has those that are free for reuse.
+    /// Number of partition ids allocated so far. `closed_partitions` has the ids that are free for reuse.
     partition_count: usize,
     closed_partitions: BTreeSet<usize>,
     pub(super) polls: u64,
     pub(super) events: VecDeque<PollResult>,
     errors: ErrorRows,
-    /// Fields of the open batch that could not be read and are NULL.
+    /// Number of fields in the batch being built that could not be read and were set to NULL.
     field_errors: u64,
     /// The first field error; `field_error_reported` is set once one has been returned.
     field_error: Option<String>,
     field_error_reported: bool,
     notes: Vec<SourceNotice>,
-    /// An error that the next poll returns, after the rows before it.
+    /// An error that is deferred to the next poll, so that the rows before it are returned first.
     failed: Option<Error>,
     /// Cached METADATA columns of one file, with the length of a full batch.
     pub(super) constants: Option<(usize, Vec<ArrayRef>)>,
     pub(super) monitor: Option<PathMonitor>,
     pub(super) gone: MissingFilePolicy,
     pub(super) clock: FileSourceClock,
-    /// Pre-scans the files before the first row is read.
+    /// Determines the event-time order of the files' rows before the first row is read.
     prescanner: Option<Box<FilePrescanner>>,
-    /// The read size, set only in the pre-scan's own source. That source ignores undecodable rows.
+    /// The read size in bytes, set only in the second source that pre-scans files for their event-time order. That
+    /// source ignores undecodable rows.
     pub(super) prescan_read_bytes: Option<usize>,
 }
 
@@ -177,7 +180,7 @@ impl FilesystemSource {
     fn start(&mut self) -> Result<()> {
         let splittable = match &self.format.0 {
             TableFormat::Csv(csv) => csv.quote.is_none() && csv.escape.is_none(),
-            // The changes of one row must stay in order.
+            // A changelog file is not split: the changes of one row must stay in order.
             format => !format.reads_changelog(),
         };
         let files = listing::list(&self.options.path, self.options.compression, self.gone)?;
@@ -197,8 +200,8 @@ impl FilesystemSource {
         Ok(())
     }
 
-    /// Whether the encoding of a file allows reading it in parts. Other errors of its head are reported when it is
-    /// read.
+    /// Whether a file's detected format allows splitting it into chunks. Errors in its first bytes are ignored here,
+    /// and reported when it is read.
     fn splits(&self, file: &ListedFile) -> bool {
         let Ok(handle) = listing::open(&file.path) else { return true };
         let (bytes, whole) = reader::head(file, Arc::new(handle), HEAD_BYTES);
@@ -216,12 +219,12 @@ impl FilesystemSource {
         for (old, chunks) in files.into_iter().zip(dealt) {
             if !chunks.is_empty() {
                 let file = ListedFile::stat(&old.path, self.options.compression);
-                let file = file.invalid(|| "a file of the checkpoint is gone".into())?;
+                let file = file.invalid(|| "a file that the checkpoint refers to is gone".into())?;
                 old.check(&file)?;
                 self.inputs.push(InputFile { reached: old.reached, ..InputFile::new(file, old.head, chunks) });
             }
         }
-        // The checkpoint has the minimum event time of each part, but not their order.
+        // The checkpoint has the minimum event time of each file chunk, but not the order in which to read the chunks.
         let known = self.inputs.iter_mut().filter(|input| input.least_ahead().is_some());
         known.for_each(|input| input.chunks.make_contiguous().sort_by_key(|chunk| chunk.least));
         Ok(())

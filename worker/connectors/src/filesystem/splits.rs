@@ -24,7 +24,7 @@ pub(super) struct FileChunk {
     /// then read in this order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub least: Option<i64>,
-    /// The layout of the rows at `at`, if it comes from a header inside the file.
+    /// The CSV layout of the rows at `at`, if it comes from a header in the middle of the file rather than from the first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layout: Option<Box<CsvLayout>>,
 }
@@ -55,7 +55,8 @@ pub(super) fn deal(files: Vec<Vec<FileChunk>>, index: u32, parallelism: u32) -> 
     files.into_iter().map(|chunks| chunks.into_iter().filter(&mut mine).collect()).collect()
 }
 
-/// The subtask that reads a file of a followed path. It is chosen by the first row, so that copies have the same one.
+/// The subtask that reads a file of a monitored path. It is chosen by the checksum of the first row, so that all copies
+/// of a file go to the same subtask.
 pub(super) fn owner(first_row: u32, parallelism: u32) -> u32 {
     first_row % parallelism
 }

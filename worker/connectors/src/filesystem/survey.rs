@@ -1,4 +1,4 @@
-//! Caches information about the files of a followed path between scans. A file is opened to read its first row only
+//! Caches information about the files of a monitored path between scans. A file is opened to read its first row only
 //! when it is new or has changed.
 
 use super::content::{self, FilePreamble};
@@ -13,6 +13,7 @@ use std::path::Path;
 /// A file that has not changed for this long counts as complete.
 const SETTLED_MS: i64 = 10_000;
 
+/// Caches each monitored file's first-row checksum between scans, so that unchanged files are not opened again.
 pub(super) struct FileScanCache {
     compression: FileCompression,
     top: FilePreamble,
@@ -68,8 +69,8 @@ impl FileScanCache {
         ScannedFile { file: ListedFile { codec: look.codec, ..file }, followed, row: look.row, paused, settled }
     }
 
-    /// The files in the directories of the missing ones that may continue them: by their inode, or by their name.
-    /// `paths` are the files that are already known.
+    /// Finds files that may continue one of the `missing` files: those in the same directory with its inode, or named
+    /// after it. `paths` are the files that are already known.
     pub fn beside(&mut self, missing: &[&ListedFile], paths: &mut HashSet<String>, now: i64) -> Vec<ScannedFile> {
         let mut directories: BTreeMap<&Path, Vec<&ListedFile>> = BTreeMap::new();
         for file in missing {

@@ -39,6 +39,7 @@ pub trait SchemaRegistry: Send {
     fn register(&mut self, subject: &str, schema: &str) -> std::result::Result<u32, RegistryError>;
 }
 
+/// Why a request to a schema registry failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RegistryError {
     /// The registry has no such schema, or rejects it. The record is at fault.
@@ -49,7 +50,7 @@ pub enum RegistryError {
     Unavailable(String),
 }
 
-/// Decodes datums with one writer's schema.
+/// Decodes Avro datums that were written with one particular writer's schema.
 struct AvroDatumReader {
     schema: ParsedAvroSchema,
     rows: resolve::ResolvedAvroRecord,
@@ -175,7 +176,7 @@ impl AvroDatumReader {
                 pay_nulls(fields, owed);
                 self.record(record, wire, fields)?;
             }
-            _ => return Err(problem(format!("cannot be in a column of {}", column.ty))),
+            _ => return Err(problem(format!("the value cannot be in a column of type {}", column.ty))),
         }
         column.valid();
         Ok(())
@@ -225,7 +226,7 @@ impl AvroDatumReader {
         keys: &mut DecoderColumn,
         values: &mut DecoderColumn,
     ) -> FieldParseResult<()> {
-        let ValueBuffers::String(text) = &mut keys.values else { return Err(problem("a key that is not a STRING")) };
+        let ValueBuffers::String(text) = &mut keys.values else { return Err(problem("a map key is not a STRING")) };
         text.push(key);
         keys.valid();
         let name = || String::from_utf8_lossy(&key[..key.len().min(40)]).into_owned();
@@ -291,7 +292,7 @@ pub(crate) struct ConfluentAvroParser {
     registry: Box<dyn SchemaRegistry>,
     url: String,
     columns: Vec<Field>,
-    /// Readers by schema id. An error explains why that schema does not fit the columns.
+    /// Datum readers by schema id, or the reason why that schema does not fit the table's columns.
     readers: HashMap<u32, std::result::Result<Arc<AvroDatumReader>, String>>,
 }
 
@@ -348,7 +349,8 @@ impl RecordParser for ConfluentAvroParser {
             [MAGIC, ..] => return Err(problem("cut off in the id of its schema")),
             [first, ..] => {
                 let what = format!(
-                    "it begins with a byte {first}, expected 0 and the id of a schema; was it written with a registry?"
+                    "the message begins with the byte {first}, expected 0 and the id of a schema; was it \
+                     written with a registry?"
                 );
                 return Err(problem(what));
             }

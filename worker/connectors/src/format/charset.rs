@@ -9,16 +9,17 @@ use crate::error::{Error, Result};
 use ef_proto::connector::TextCharset;
 use std::borrow::Cow;
 
+/// The character encoding of a file or message, which determines how it is converted to UTF-8.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TextEncoding {
-    /// UTF-8 that needs no conversion.
+    /// UTF-8, which needs no conversion.
     #[default]
     Utf8,
     Utf16 {
         big_endian: bool,
     },
     Windows1252,
-    /// An unknown Windows code page, of which only the characters are read that are the same in all of them.
+    /// An unknown Windows code page. Only the characters that are the same in all code pages, such as `°`, are decoded.
     WindowsSigns,
     /// UTF-8 whose lines end with a single carriage return.
     Carriage,
@@ -63,7 +64,7 @@ pub fn detect(bytes: &[u8], charset: TextCharset) -> std::result::Result<Detecte
 
 /// A document from a server as UTF-8, without a byte order mark.
 pub(crate) fn document(bytes: &[u8]) -> Result<Cow<'_, [u8]>> {
-    let refused = |name| Error::invalid(format!("the text is {name}, which is not read"));
+    let refused = |name| Error::invalid(format!("the text is encoded as {name}, which is not supported"));
     let DetectedEncoding { coding, mark } = detect(bytes, TextCharset::Auto).map_err(refused)?;
     if coding == TextEncoding::Utf8 {
         return Ok(Cow::Borrowed(&bytes[mark..]));
@@ -108,7 +109,7 @@ pub fn detect_bytes(text: &[u8]) -> TextEncoding {
     if memchr::memchr(b'\n', text).is_none()
         && let Some(at) = memchr::memchr(b'\r', text)
         && at + 1 < text.len()
-        // The carriage return is not inside of a quoted text.
+        // The carriage return is not inside a quoted field.
         && memchr::memchr_iter(b'"', &text[..at]).count().is_multiple_of(2)
     {
         return TextEncoding::Carriage;
@@ -144,8 +145,8 @@ fn windows_1252(byte: u8) -> Option<char> {
     }
 }
 
-/// The character of a byte that is the same in all Windows code pages. Superscripts differ in some, but not after an
-/// `m`.
+/// Decodes the byte at `at` if it is the same character in all Windows code pages. Superscripts differ in some code
+/// pages, so they are accepted only after an `m`, as in `m²`.
 fn sign(text: &[u8], at: usize) -> Option<char> {
     match text[at] {
         byte @ (0xa0 | 0xa7 | 0xb0 | 0xb1 | 0xb5 | 0xb7) => Some(char::from(byte)),

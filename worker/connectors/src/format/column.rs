@@ -130,7 +130,7 @@ pub(crate) enum ValueBuffers {
         values: Vec<i64>,
         unit: TimestampUnit,
     },
-    /// `owed`: number of NULL rows that were not yet added to the fields.
+    /// The fields of a ROW column. `owed`: number of NULL rows that were not yet appended to the fields.
     Row {
         fields: Vec<DecoderColumn>,
         keys: JsonKeyIndex,
@@ -147,12 +147,13 @@ pub(crate) enum ValueBuffers {
     },
 }
 
+/// A column builder to which a decoder appends values, and from which a bad row can be removed again.
 #[derive(Debug)]
 pub(crate) struct DecoderColumn {
     pub name: String,
     pub ty: DataType,
     pub nullable: bool,
-    /// Whether a missing field is an error.
+    /// Whether it is an error if a record lacks this column's field.
     pub needed: bool,
     pub len: usize,
     /// The validity bitmap; empty until the first NULL.
@@ -222,7 +223,7 @@ impl DecoderColumn {
         })
     }
 
-    /// Creates the columns of a table whose values are written in this notation.
+    /// Creates the column builders for a table whose times and decimals are written in the notation `spelling`.
     pub fn spelled(fields: &[Field], spelling: ValueNotation) -> Result<Vec<DecoderColumn>> {
         let spell = |field| {
             let mut column = DecoderColumn::new(field)?;
@@ -232,7 +233,7 @@ impl DecoderColumn {
         fields.iter().map(spell).collect()
     }
 
-    /// Makes the field and all its nested fields mandatory.
+    /// Makes it an error if a record lacks this field or any of its nested fields.
     pub fn need(&mut self) {
         self.needed = true;
         if let ValueBuffers::Row { fields, .. } = &mut self.values {
@@ -310,7 +311,7 @@ impl DecoderColumn {
             ValueBuffers::Decimal { values: v, .. } => v.truncate(len),
             ValueBuffers::String(v) | ValueBuffers::Bytes(v) => v.truncate(len),
             ValueBuffers::Row { fields, owed, .. } => {
-                // The fields contain the rows before the deferred NULLs, and perhaps part of an unfinished row.
+                // The ROW's field columns lack its `owed` trailing NULL rows, and may hold part of an unfinished row.
                 let paid = (self.len - *owed).min(len);
                 fields.iter_mut().for_each(|field| field.truncate(paid));
                 *owed = len - paid;

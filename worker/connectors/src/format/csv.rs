@@ -48,8 +48,8 @@ pub struct CsvDecoder {
     marks: CsvSyntax,
     /// The layout of the current file, or the one given by the options.
     layout: CsvLayout,
-    /// Whether the layout differs from that of the file's head. `is_new`: whether it has changed since `changed_layout`
-    /// was last called.
+    /// Whether the layout comes from a later header rather than from the start of the file. `is_new`: whether it has
+    /// changed since `changed_layout` was last called.
     is_later: bool,
     is_new: bool,
     /// Whether all records since the last call of `agrees` had the layout's number of fields.
@@ -59,7 +59,7 @@ pub struct CsvDecoder {
     /// Number of non-string columns. `is_blank`: whether the last record has no value for any of them.
     typed: usize,
     is_blank: bool,
-    /// Possible first bytes of names in a header.
+    /// The bytes with which a column name in a CSV header can begin, as a lookup table.
     initials: Box<[bool; 256]>,
     form: Option<Arc<DetectedFileFormat>>,
     /// Whether the next record is the first of its file.
@@ -138,7 +138,7 @@ impl CsvDecoder {
         let is_plain = !comma && !padded && null_literal.is_none();
         for (index, column) in self.columns.iter_mut().enumerate() {
             let place = places.as_ref().map_or(index, |places| places[index]);
-            // Most fields are in the usual notation.
+            // Fast path: most fields are in the standard notation of their type.
             if is_plain && place < found {
                 let (text, piece) = self.record.field(place);
                 if !text.is_empty() && !piece.null && scalar::append(column, text) {
@@ -211,7 +211,8 @@ impl CsvDecoder {
             }
         }
         if let (Some(mark), Some(form)) = (certain, &self.form) {
-            // Messages may come from devices with different notations; a file has one notation.
+            // Remember the decimal separator that this number revealed: for the whole file, or only in the layout of a
+            // later header, whose table may use another notation.
             self.layout.decimal = Some(if self.is_later { mark } else { *form.decimal.get_or_init(|| mark) });
             self.is_new |= self.is_later;
         }
@@ -297,11 +298,11 @@ impl RowDecoder for CsvDecoder {
         let mut at = 0;
         let mut nulled = NulledFieldErrors::default();
         let first = std::mem::take(&mut self.first);
-        // A title or header and the lines after it must be in one batch: they can only be recognised together.
+        // A title or header line must not end a batch: it can only be recognised together with the lines after it.
         let mut heading_to = usize::MAX;
         // The offset of the last record that follows blank lines or comments.
         let mut apart = if std::mem::take(&mut self.apart) { 0 } else { usize::MAX };
-        // Files with quotes are not split, so that the end of the last input is the end of the file.
+        // Files with quotes are not split into chunks, so for them the end of the last input is the end of the file.
         let file_ends = last && (self.marks.quote.is_some() || self.marks.escape.is_some());
         let stop = loop {
             if at == input.len() {

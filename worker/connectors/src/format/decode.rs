@@ -6,9 +6,10 @@
 //! reader decides from [`RowDecoder::on_error`] whether it fails the job. The decoder continues by itself only if bad
 //! fields become NULL.
 //!
-//! A file's format is detected once from its head: [`RowDecoder::examine`] returns a [`DetectedFileFormat`], which the connector stores
+//! A file's format is detected once from its head: [`RowDecoder::examine`] returns a [`DetectedFileFormat`], which the
+//! connector stores
 //! with the file and passes to [`RowDecoder::begin`] whenever it resumes reading there. So every part of a file is read
-//! the same way, even after a restore and by other subtasks. Messages have no form.
+//! the same way, even after a restore and by other subtasks. Messages have no such detected format.
 
 use super::charset::TextEncoding;
 use super::csv::{CsvDecoder, CsvLayout};
@@ -35,8 +36,8 @@ pub const RAW_BYTES: usize = 4096;
 /// Number of bytes at the beginning of a file that are used to detect its format.
 pub const HEAD_BYTES: usize = 64 << 10;
 
-/// The internal error for creating an `avro-confluent` decoder or encoder without its registry, which `formats` provides.
-pub(super) const NO_REGISTRY: &str = "format 'avro-confluent' is opened with its registry";
+/// The internal error for creating an `avro-confluent` decoder or encoder without its registry, which `format_factory` provides.
+pub(super) const NO_REGISTRY: &str = "format 'avro-confluent' cannot be opened without its schema registry";
 
 /// The result of [`RowDecoder::decode`].
 #[derive(Debug)]
@@ -66,6 +67,7 @@ impl NulledFieldErrors {
     }
 }
 
+/// Why a call of [`RowDecoder::decode`] returned.
 #[derive(Debug)]
 pub enum DecodeStopReason {
     /// All complete rows are decoded. The next input must begin with the rest of this one.
@@ -121,22 +123,22 @@ pub struct FileHead<'a> {
     pub bytes: &'a [u8],
     /// Whether the file has no more bytes, so that a row without a line end is complete.
     pub whole: bool,
-    /// Whether no longer head will be offered, so that the format must be decided now.
+    /// Whether this is the last attempt: no more of the file's first bytes will be offered, so the format must be decided now.
     pub last: bool,
 }
 
-/// The format of a file, detected from its head.
+/// The format of a file (encoding, layout), detected from its first bytes.
 #[derive(Debug, Default)]
 pub struct DetectedFileFormat {
     pub(super) coding: TextEncoding,
-    /// Number of bytes before the first row, with the line ends among them: a byte order mark, titles, the header.
+    /// Number of bytes before the first row (a byte order mark, title lines, the header), and the number of line ends among them.
     pub(super) preamble: u64,
     pub(super) preamble_lines: u64,
     pub(super) csv: Option<CsvLayout>,
     pub(super) json: json::JsonFileLayout,
-    /// The keys that lead to the rows of a JSON file, if its head shows them.
+    /// The path of keys to the rows of a JSON file, if it was detected from the file's first bytes.
     pub(super) records: Vec<String>,
-    /// The decimal separator, once a number after the head has revealed it.
+    /// The file's decimal separator, if its first bytes did not reveal it but a later number has.
     pub(super) decimal: OnceLock<DecimalMark>,
     /// Messages for the user that describe the detected format.
     pub notes: Vec<String>,
@@ -154,24 +156,26 @@ impl DetectedFileFormat {
     }
 }
 
-/// Where reading of a file continues.
+/// The position in a file at which a decoder starts or resumes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DecodeStartPosition<'a> {
     pub offset: u64,
     /// The last result of [`RowDecoder::changed_layout`] before this position.
     pub layout: Option<&'a CsvLayout>,
-    /// Whether rows may be appended at any time. The existing rows must then not wait for more input.
+    /// Whether rows may be appended to the file at any time. The decoder must then not hold back existing rows to wait
+    /// for more input.
     pub grows: bool,
 }
 
+/// Decodes the bytes of files or messages in one format into batches of rows.
 pub trait RowDecoder: Send {
-    /// Detects the format of the file with this head. None: a longer head is needed; not allowed for the last one.
-    /// Err: the file does not fit the table.
+    /// Detects a file's format from its first bytes. None: more bytes are needed, which is not allowed if
+    /// `FileHead::last` is set. Err: the file does not fit the table.
     fn examine(&self, _head: FileHead<'_>) -> std::result::Result<Option<DetectedFileFormat>, Box<DecodeError>> {
         Ok(Some(DetectedFileFormat::default()))
     }
 
-    /// Announces that the next input belongs to a file with this form.
+    /// Announces that the next input belongs to a file with this detected format.
     fn begin(&mut self, _form: &Arc<DetectedFileFormat>, _at: DecodeStartPosition) {}
 
     /// Decodes rows from the beginning of `input`. `last`: the input is complete, and so is a row without a line end.
@@ -194,14 +198,14 @@ pub trait RowDecoder: Send {
         }
     }
 
-    /// The layout from here on, if it has changed since the last call because another table has begun in the file. It
-    /// is stored with the position.
+    /// The new CSV layout, if a further header in the file has changed it since the last call. The caller stores it
+    /// with the read position.
     fn changed_layout(&mut self) -> Option<CsvLayout> {
         None
     }
 
-    /// Whether all rows since the last call fit the layout of the head. If not, some may belong to another table in
-    /// the file.
+    /// Whether all rows since the last call fit the CSV layout detected at the start of the file. If not, some may
+    /// belong to another table in the file.
     fn agrees(&mut self) -> bool {
         true
     }
@@ -211,10 +215,10 @@ pub trait RowDecoder: Send {
         Vec::new()
     }
 
-    /// Number of rows in the open batch.
+    /// Number of rows in the batch that is being built.
     fn rows(&self) -> usize;
 
-    /// Returns the open batch, which may be empty, and starts the next one.
+    /// Returns the batch that is being built, which may be empty, and starts the next one.
     fn take(&mut self) -> Result<RecordBatch>;
 
     fn on_error(&self) -> OnError;

@@ -17,7 +17,7 @@ pub fn text(column: &mut DecoderColumn, value: Option<&[u8]>) {
             }
             var.end();
         }
-        _ => unreachable!("its type has been checked"),
+        _ => unreachable!("the connector has checked the METADATA column's type"),
     }
     column.valid();
 }
@@ -32,14 +32,14 @@ pub fn number(column: &mut DecoderColumn, value: Option<i64>) {
         ValueBuffers::Int64(values) => values.push(value),
         // A time outside of the range becomes the nearest one in it.
         ValueBuffers::Timestamp { values, unit } => values.push(value.saturating_mul(unit.per_milli())),
-        _ => unreachable!("its type has been checked"),
+        _ => unreachable!("the connector has checked the METADATA column's type"),
     }
     column.valid();
 }
 
 pub fn map<'a>(column: &mut DecoderColumn, entries: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>) {
     let ValueBuffers::Map { offsets, keys, values } = &mut column.values else {
-        unreachable!("its type has been checked")
+        unreachable!("the connector has checked the METADATA column's type")
     };
     for (key, value) in entries {
         text(keys, Some(key));

@@ -22,11 +22,11 @@ const YEAR_2100: i128 = 4_102_444_800;
 const YEAR_9999: i128 = 253_370_764_800;
 const YEAR_10000: i128 = 253_402_300_800;
 
-/// The ranges of micro- and nanoseconds up to the year 2100 that cannot be mistaken for a larger unit.
+/// The ranges of epoch microseconds and nanoseconds, up to the year 2100, that cannot be mistaken for a coarser unit.
 const MICROS: Range<i128> = YEAR_10000 * 1_000..YEAR_2100 * 1_000_000;
 const NANOS: Range<i128> = YEAR_10000 * 1_000_000..YEAR_2100 * 1_000_000_000;
 
-/// Seconds in the years 2032 to 2036 whose digits could be a day and an hour: `2026031407`.
+/// Epoch seconds (in the years 2032 to 2036) whose digits could also be a date and an hour, such as `2026031407`.
 const HOURS: Range<i128> = 1_970_010_100..2_099_123_124;
 
 /// Days since 1900, as spreadsheets write dates of the years 1954 to 2119.
@@ -35,11 +35,11 @@ const SHEET_DAYS: Range<i128> = 20_000..80_000;
 /// Why a string is not accepted as a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimeRejection {
-    /// An unknown notation.
+    /// The text is in no known time notation.
     Form,
     /// A date whose order of day and month is unknown, or contradicts the option.
     Order,
-    /// A number with several possible units.
+    /// The number could be an epoch time in several units.
     Unit,
 }
 
@@ -52,7 +52,7 @@ impl From<lenient::DateParseError> for TimeRejection {
     }
 }
 
-/// How values are encoded, by the schema of Kafka Connect.
+/// The logical type that a Kafka Connect schema gives a column, which determines how its values are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectLogicalType {
     None,
@@ -70,15 +70,15 @@ pub(crate) enum ConnectLogicalType {
 /// milliseconds and has no options that an error could name.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ValueNotation {
-    /// The prefix of the options' names.
+    /// The name of the format, which error messages use as the prefix of option names.
     format: &'static str,
     pub order: Option<DateOrder>,
     unit: Option<EpochUnit>,
-    /// Set for Debezium: days are numbers of a DATE, and units depend on the database's types, so that an unusual size
-    /// does not determine the unit.
+    /// Whether the format is Debezium's. A number in a DATE column then counts days, and time units depend on the
+    /// database's types, so the unit of an unusually large or small number cannot be inferred.
     debezium: bool,
     pub logical: ConnectLogicalType,
-    /// The range of numbers that are certainly milliseconds.
+    /// The start of the range of numbers that are certainly epoch milliseconds; `millis_count` is its length.
     millis_from: i64,
     millis_count: u64,
 }
@@ -138,7 +138,7 @@ impl ValueNotation {
         };
         let options = connector::TimeParseOptions { date_order: self.order, epoch_unit: unit };
         let spelling = ValueNotation { debezium: self.debezium, logical, ..ValueNotation::new(self.format, options) };
-        // Numbers of days are never milliseconds.
+        // A column that counts days must not take the fast path for milliseconds.
         if logical == ConnectLogicalType::Days {
             ValueNotation { millis_from: 0, millis_count: 0, ..spelling }
         } else {
@@ -158,7 +158,7 @@ impl ValueNotation {
         (seconds && self.unit.is_none() && !self.debezium).then(|| number * 1_000)
     }
 
-    /// Ticks since 1970 for a number, or for a text that `civil::parse_timestamp` does not accept.
+    /// The time since 1970 in `unit`, for a number, or for a text that `civil::parse_timestamp` does not accept.
     #[cold]
     #[inline(never)]
     pub fn timestamp(&self, text: &[u8], unit: TimestampUnit) -> Result<i64, TimeRejection> {
@@ -206,7 +206,7 @@ impl ValueNotation {
         let unit = match self.unit {
             Some(unit) => unit,
             None if number == 0 => EpochUnit::Millis,
-            // Each unit covers the times that the one before cannot express.
+            // A number too large to be a time of day in one unit is read in the next finer unit.
             None if (day..day * 1_000).contains(&number) => EpochUnit::Micros,
             None if (day * 1_000..day * 1_000_000).contains(&number) => EpochUnit::Nanos,
             None => return Err(TimeRejection::Unit),
@@ -253,7 +253,7 @@ impl ValueNotation {
         Ok((days * SECONDS_PER_DAY + second as i64 - offset.unwrap_or(0), nanos))
     }
 
-    /// Whether a text that the column refuses would be a time with one of the options.
+    /// Whether a rejected text would be a valid time if the option for the date order or the epoch unit were set.
     pub fn is_open(ty: &DataType, text: &[u8]) -> bool {
         let doubt = ValueNotation::new("", connector::TimeParseOptions::default()).doubt(ty, text);
         matches!(doubt, Some(TimeRejection::Order | TimeRejection::Unit))
@@ -312,8 +312,8 @@ impl ValueNotation {
 fn other_than_number(text: &[u8]) -> &'static str {
     let day = scalar::decimal(text, 38, 9).is_some_and(|scaled| SHEET_DAYS.contains(&(scaled / 1_000_000_000)));
     if day {
-        ", or a date: this looks like the number that a spreadsheet has for one, which it writes as a date if the cells \
-         are formatted so"
+        ", or a date: this looks like the number that a spreadsheet has for a date; format the cells as \
+         dates to export them as such"
     } else if digits_of_day(text) {
         ", or a date with marks between its parts, as in 2026-03-14 07:00"
     } else {
@@ -321,9 +321,9 @@ fn other_than_number(text: &[u8]) -> &'static str {
     }
 }
 
-/// The unit of a number (with nine decimals) without an option. Milliseconds come first: small numbers are in the
-/// first days of 1970, as in test data, and those of the year 9999 mean "never". The other units cover the times that
-/// milliseconds cannot express.
+/// Infers the unit of an epoch time if no option sets it. `scaled` is the number times 10^9. Milliseconds are
+/// preferred: small numbers are in the first days of 1970, as in test data, and those of the year 9999 mean "never".
+/// The other units cover the times that milliseconds cannot express.
 fn unit_of(scaled: i128, text: &[u8]) -> Option<EpochUnit> {
     let (number, fraction) = (scaled / 1_000_000_000, scaled % 1_000_000_000);
     if digits_of_day(text) {
@@ -338,15 +338,15 @@ fn unit_of(scaled: i128, text: &[u8]) -> Option<EpochUnit> {
         _ if number.abs() < YEAR_2100 => return None,
         _ if (YEAR_1 * 1_000..YEAR_2100 * 1_000).contains(&number) => EpochUnit::Millis,
         _ if (YEAR_9999 * 1_000..YEAR_10000 * 1_000).contains(&number) => EpochUnit::Millis,
-        // Numbers in between are microseconds of the 1970s.
+        // Numbers between the accepted milliseconds and `MICROS` could be microseconds of the 1970s, and stay ambiguous.
         _ if MICROS.contains(&number) => EpochUnit::Micros,
         _ if NANOS.contains(&number) => EpochUnit::Nanos,
         _ => return None,
     })
 }
 
-/// The unit of a number from a database, in which birthdays and "never" are as common as present times: None if there
-/// are two possible units.
+/// Infers the unit of an epoch time from a database, where times far in the past or future (birthdays, "never") are as
+/// common as present ones. None if two units are possible.
 fn unit_of_column(scaled: i128) -> Option<EpochUnit> {
     const YEAR_1971: i128 = 31_536_000;
     Some(match scaled / 1_000_000_000 {
@@ -358,7 +358,8 @@ fn unit_of_column(scaled: i128) -> Option<EpochUnit> {
     })
 }
 
-/// Whether the digits can be a date, perhaps with hour and minute. Round numbers end with zeros.
+/// Whether the digits can be a date, perhaps with hour and minute. Digits that end in `0000` are taken for a round
+/// number instead.
 fn digits_of_day(text: &[u8]) -> bool {
     match text.len() {
         8 | 12 => !text.ends_with(b"0000") && is_calendar(text),

@@ -45,7 +45,7 @@ enum LastFieldValue {
     #[default]
     Nothing,
     Number(u64),
-    /// A range of the message's bytes.
+    /// A length-delimited value: its start and end in the message's bytes.
     Span(usize, usize),
     /// Index in `Scratch::merged`: a nested message that came in several parts.
     Merged(usize),
@@ -130,7 +130,7 @@ fn message(
     Ok(())
 }
 
-/// Clears the other fields of the oneof.
+/// Clears the fields of a protobuf `oneof` when another of its fields is set.
 fn clear(layout: &ProtobufMessage, oneof: u32, base: usize, scratch: &mut Scratch) {
     for (index, field) in layout.fields.iter().enumerate() {
         if field.oneof == Some(oneof) {
@@ -166,7 +166,7 @@ fn read(
             };
             let from = offsets[offsets.len() - 1] as usize;
             let width = wire::type_of(kind);
-            // Numbers may be packed.
+            // A repeated numeric field may be packed into one length-delimited value.
             if wire_type == wire::SPAN && width != wire::SPAN {
                 let (start, end) = wire.span()?;
                 let mut packed = ProtobufWireReader::within(wire.input, start, end);
@@ -214,7 +214,7 @@ fn merge(
             LastFieldValue::Merged(scratch.merged.len() - 1)
         }
         (_, LastFieldValue::Merged(at), LastFieldValue::Span(start, end)) => {
-            // Merged parts were checked before.
+            // Validate only the new part: the parts that were merged earlier are already validated.
             ProtobufWireReader::within(input, start, end).whole()?;
             scratch.merged[at].extend_from_slice(&input[start..end]);
             LastFieldValue::Merged(at)
@@ -238,7 +238,7 @@ fn one(kind: &ProtobufType, wire_type: u8, wire: &mut ProtobufWireReader) -> Fie
     })
 }
 
-/// Appends the value of a row.
+/// Appends a field's value in the current row to its column.
 #[inline]
 fn write_field(
     field: &MessageField,
@@ -450,7 +450,7 @@ fn write_span(
             message(layout, fields, column.len, bytes, scratch)?;
         }
         (ProtobufType::Timestamp, ValueBuffers::Timestamp { values, unit }) => values.push(timestamp(bytes, *unit)?),
-        _ => return Err(problem(format!("cannot be in a column of {}", column.ty))),
+        _ => return Err(problem(format!("the value cannot be in a column of type {}", column.ty))),
     }
     column.valid();
     Ok(())

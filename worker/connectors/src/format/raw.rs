@@ -15,6 +15,7 @@ use ef_proto::schema::Schema;
 /// Number of payload bytes shown in an error or warning.
 const SHOWN_BYTES: usize = 40;
 
+/// Parses the `raw` format, in which the whole payload is the value of the only column.
 pub(crate) struct RawParser {
     big_endian: bool,
     text: bool,
@@ -25,7 +26,7 @@ pub(crate) struct RawParser {
 
 pub(crate) fn decoder(schema: &Schema, options: &connector::RawOptions) -> Result<RecordDecoder<RawParser>> {
     if schema.len() != 1 {
-        return Err(Error::invalid(format!("format 'raw' is one column, found {}", schema.len())));
+        return Err(Error::invalid(format!("format 'raw' needs exactly one column, found {}", schema.len())));
     }
     let (text, suspects_text) = (options.text == Some(true), options.text.is_none());
     RecordDecoder::new(RawParser { big_endian: options.big_endian, text, suspects_text }, schema, options.on_error)

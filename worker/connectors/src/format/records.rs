@@ -63,7 +63,7 @@ pub(crate) struct NulledFields {
 /// Duplicate keys of a MAP are found by comparing up to this many entries with each other; larger maps use hashing.
 const SMALL_MAP: usize = 8;
 
-/// The entries of a MAP that no later one with the same key replaces, in their order.
+/// Removes duplicate keys from a MAP's entries: keeps the last entry of each key, in their order.
 pub(crate) fn last_of_each<E: Copy, K: Eq + Hash>(entries: &[E], key: impl Fn(&E) -> K) -> Vec<E> {
     let all = entries.iter().enumerate();
     if entries.len() <= SMALL_MAP {
@@ -74,8 +74,9 @@ pub(crate) fn last_of_each<E: Copy, K: Eq + Hash>(entries: &[E], key: impl Fn(&E
     all.filter(|(at, entry)| last[&key(entry)] == *at).map(|(_, entry)| *entry).collect()
 }
 
+/// Parses one message payload of a format and appends its rows to the column builders.
 pub(crate) trait RecordParser: Send {
-    /// Whether the format can be used for files of lines; the error explains why not.
+    /// Whether the format can be read from files with one record per line; the error explains why not.
     const LINES: std::result::Result<(), &'static str>;
 
     /// Appends the rows of `payload` to the columns, which have `rows` values each. Returns the number of new rows.

@@ -136,7 +136,7 @@ fn parts(text: &[u8]) -> Option<Parts> {
     (digits > 0).then_some(parts)
 }
 
-/// An exponent that does not fit into 64 bits is replaced by the largest one.
+/// Parses an exponent, saturating if it does not fit into 64 bits.
 fn far_power(text: &str) -> Option<i64> {
     let digits = text.trim_start_matches(['+', '-']);
     let all = !digits.is_empty() && text.len() - digits.len() <= 1 && digits.bytes().all(|b| b.is_ascii_digit());
@@ -185,7 +185,7 @@ pub(crate) fn float<T: fast_float2::FastFloat + Into<f64>>(text: &[u8]) -> Optio
     (wide.is_finite() || !text.iter().any(u8::is_ascii_digit)).then_some(value)
 }
 
-/// Decodes the standard alphabet with optional padding. If the text is refused, bytes after the old end of `out` must
+/// Decodes base64 in the standard alphabet with optional padding. If the text is refused, bytes after the old end of `out` must
 /// be ignored.
 pub(crate) fn base64(text: &[u8], out: &mut Vec<u8>) -> bool {
     let text = text.strip_suffix(b"==").or(text.strip_suffix(b"=")).unwrap_or(text);

@@ -15,10 +15,11 @@ use arrow_array::RecordBatch;
 use ef_proto::connector::{OnError, TextCharset};
 use std::sync::Arc;
 
+/// Wraps a decoder of UTF-8 text, and converts input in other character encodings for it.
 pub(super) struct TranscodingDecoder<D> {
     decoder: D,
     charset: TextCharset,
-    /// The name of the option for the encoding, if there is one.
+    /// The name of the table option that sets the character encoding, if the format has one.
     option: Option<&'static str>,
     /// The encoding of the current file.
     coding: TextEncoding,
@@ -48,7 +49,7 @@ impl<D: RowDecoder + 'static> TranscodingDecoder<D> {
 impl<D: RowDecoder> TranscodingDecoder<D> {
     fn detect(&self, bytes: &[u8]) -> Parse<DetectedEncoding> {
         charset::detect(bytes, self.charset).map_err(|name| {
-            let reason = format!("the text is {name}, which is not read; save it as UTF-8");
+            let reason = format!("the text is encoded as {name}, which is not supported; save it as UTF-8");
             Box::new(DecodeError { fatal: true, ..DecodeError::new(0, 0, None, reason, b"") })
         })
     }
@@ -116,7 +117,7 @@ impl<D: RowDecoder> TranscodingDecoder<D> {
         self.decoder.decode_record(&self.text, nulled)
     }
 
-    /// Mentions the option if the encoding may be the cause.
+    /// Adds a hint about the charset option to `error`, if a wrong character encoding may be its cause.
     #[cold]
     fn explain(&self, error: &mut DecodeError) {
         if let Some(option) = self.option.filter(|_| error.reason.contains("UTF-8")) {

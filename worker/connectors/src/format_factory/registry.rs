@@ -25,17 +25,18 @@ use tokio::runtime::Runtime;
 const TIMEOUT: Duration = Duration::from_millis(2_500);
 const TRIES: u32 = 4;
 
-/// Number of retries for an unknown id. Their pauses double, and take three to six seconds in all.
+/// Number of retries for an unknown schema id. Their pauses double, and take three to six seconds in all.
 const MISSING_TRIES: u32 = 6;
 const NO_WAIT_FOR: Duration = Duration::from_secs(60);
 
-/// How long an unknown id is not requested again. A message may be read shortly before its schema is registered.
+/// How long an unknown schema id is not requested again. A message may be read shortly before its schema is registered.
 const REFUSED_FOR: Duration = Duration::from_secs(10);
-/// Largest number of remembered unknown ids: corrupt messages have random ones.
+/// Largest number of remembered unknown schema ids: corrupt messages have random ones.
 const REFUSED_MAX: usize = 1024;
 
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
+/// A blocking HTTP client of a Confluent schema registry.
 pub struct HttpSchemaRegistry {
     client: Client,
     runtime: Runtime,
@@ -43,7 +44,7 @@ pub struct HttpSchemaRegistry {
     url: String,
     auth: Option<(SecretString, bool)>,
     refused: HashMap<u32, (Instant, String)>,
-    /// When the last wait for an unknown id ended without success.
+    /// When the client last retried an unknown schema id without success.
     waited: Option<Instant>,
     pause: fn(Duration),
 }
@@ -89,9 +90,9 @@ impl HttpSchemaRegistry {
         match http.ask(Method::GET, "schemas/types", None) {
             Err(error) => Err(in_table(error.code, error.message)),
             Ok((status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), _)) => {
-                Err(in_table(ErrorCode::Invalid, format!("it refuses the credentials: {status}")))
+                Err(in_table(ErrorCode::Invalid, format!("the registry refuses the credentials: {status}")))
             }
-            // Another error: an older registry does not know the path, but it responds.
+            // Accept any other status: an older registry does not know the path, but its response shows that it is reachable.
             Ok(_) => Ok(http),
         }
     }
@@ -104,19 +105,20 @@ impl HttpSchemaRegistry {
             let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: Some(TRIES - 1) });
             loop {
                 let last_error = match registry.request(method.clone(), path, body).await {
-                    Ok((status, body)) if http::passes(status) => {
-                        Error::new(ErrorCode::Unavailable, format!("it answers {status}: {}", message(&body)))
-                    }
+                    Ok((status, body)) if http::passes(status) => Error::new(
+                        ErrorCode::Unavailable,
+                        format!("the registry responds with {status}: {}", message(&body)),
+                    ),
                     Err(error) if error.code == ErrorCode::Unavailable => error,
                     answer => return answer,
                 };
-                // The pause that the server asks for is ignored, because the task is blocked meanwhile.
+                // Ignore the server's `Retry-After`, because the task would be blocked for that long.
                 let Some(wait_ms) = attempts.failed(None, jitter) else { return Err(last_error) };
                 tokio::time::sleep(Duration::from_millis(wait_ms)).await;
             }
         };
-        // The request runs on a new thread: the caller's thread may belong to a runtime, and must not be blocked by
-        // another one.
+        // Run the request on a new thread: the caller's thread may belong to a Tokio runtime, and cannot block on a
+        // second runtime.
         let answer = std::thread::scope(|scope| scope.spawn(|| registry.runtime.block_on(work)).join());
         answer.unwrap_or_else(|_| Err(Error::new(ErrorCode::Internal, "the request panicked")))
     }
@@ -138,7 +140,7 @@ impl HttpSchemaRegistry {
         }
         let response = request.send().await.map_err(http::failed)?;
         let status = response.status();
-        let too_long = || Error::invalid(format!("its answer has more than {ANSWER_BYTES_MAX} bytes"));
+        let too_long = || Error::invalid(format!("the registry's response has more than {ANSWER_BYTES_MAX} bytes"));
         Ok((status, http::body(response, ANSWER_BYTES_MAX).await?.ok_or_else(too_long)?))
     }
 
@@ -188,23 +190,28 @@ impl SchemaRegistry for HttpSchemaRegistry {
             StatusCode::NOT_FOUND => return Err(self.refuse(id, now, "there is none".into())),
             // Some registries return these statuses for an unknown id.
             StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY => {
-                let what = format!("it answers {status}: {}", message(&body));
+                let what = format!("the registry responds with {status}: {}", message(&body));
                 return Err(self.refuse(id, now, what));
             }
-            other => return Err(RegistryError::Unavailable(format!("it answers {other}: {}", message(&body)))),
+            other => {
+                return Err(RegistryError::Unavailable(format!(
+                    "the registry responds with {other}: {}",
+                    message(&body)
+                )));
+            }
         }
         let answer: Value = serde_json::from_slice(&body)
-            .map_err(|e| RegistryError::Unavailable(format!("its answer is not JSON: {e}")))?;
+            .map_err(|e| RegistryError::Unavailable(format!("the registry's response is not JSON: {e}")))?;
         let kind = answer.get("schemaType").and_then(Value::as_str).unwrap_or("AVRO");
         if kind != "AVRO" {
-            return Err(self.refuse(id, now, format!("it is a schema of {kind}, expected AVRO")));
+            return Err(self.refuse(id, now, format!("the schema has type {kind}, expected AVRO")));
         }
         if answer.get("references").and_then(Value::as_array).is_some_and(|references| !references.is_empty()) {
-            return Err(self.refuse(id, now, "it refers to other schemas, which is not supported".into()));
+            return Err(self.refuse(id, now, "the schema refers to other schemas, which is not supported".into()));
         }
         match answer.get("schema").and_then(Value::as_str) {
             Some(schema) => Ok(schema.to_owned()),
-            None => Err(RegistryError::Unavailable("its answer has no `schema`".into())),
+            None => Err(RegistryError::Unavailable("the registry's response has no `schema`".into())),
         }
     }
 
@@ -215,11 +222,11 @@ impl SchemaRegistry for HttpSchemaRegistry {
         let answer = self.ask(Method::POST, &path, Some(&json!({ "schema": schema })));
         let (status, body) = answer.map_err(|e| RegistryError::Unavailable(e.message))?;
         if !status.is_success() {
-            return Err(RegistryError::Refused(format!("it answers {status}: {}", message(&body))));
+            return Err(RegistryError::Refused(format!("the registry responds with {status}: {}", message(&body))));
         }
         let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
         let id = answer.get("id").and_then(Value::as_u64).and_then(|id| u32::try_from(id).ok());
-        id.ok_or_else(|| RegistryError::Unavailable("its answer has no `id`".into()))
+        id.ok_or_else(|| RegistryError::Unavailable("the registry's response has no `id`".into()))
     }
 }
 

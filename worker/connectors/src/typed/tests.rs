@@ -64,8 +64,8 @@ const SAMPLES: &[Sample] = &[
     ("blackhole", TableUse::Written, &[]),
 ];
 
-/// Options that a connector accepts but ignores: those of the other lookup connector, and the key of a table whose key
-/// is its PRIMARY KEY.
+/// Options that a connector accepts but ignores: those of the other lookup connector (Redis or HTTP), and the key
+/// option of a table whose key is its PRIMARY KEY.
 const FOREIGN: &[(&str, &[&str])] =
     &[("redis", &["method"]), ("http", &["ttl", "stream.maxlen"]), ("upsert-kafka", &["key.fields"])];
 

@@ -144,7 +144,8 @@ impl Run {
     }
 }
 
-/// True when after every step the visible rows were exactly those of completed epochs whose commit was due.
+/// Runs one random sequence of steps. Returns whether, after every step, the visible rows were exactly those of the
+/// completed epochs whose commit was due.
 fn sweep(seed: u64, commit_early: bool, consumed: bool) -> bool {
     let mut rng = SmallRng::seed_from_u64(seed);
     let compression = [FileCompression::None, FileCompression::Gzip, FileCompression::Zstd][rng.random_range(0..3)];
@@ -180,7 +181,7 @@ fn sweep(seed: u64, commit_early: bool, consumed: bool) -> bool {
                     run.start(rng.random_range(1..4));
                 } else if rng.random_bool(0.7) {
                     run.recorded = Some((run.epoch, blobs, run.next));
-                    // The permit may reach some subtasks only before a crash.
+                    // A crash may happen when only some subtasks have received the permit to commit.
                     let reached =
                         if rng.random_bool(0.3) { rng.random_range(0..=run.sinks.len()) } else { run.sinks.len() };
                     for sink in &mut run.sinks[..reached] {

@@ -18,7 +18,8 @@ const PACKED_MAX: usize = 512;
 const BUFFER_BYTES: usize = 64 << 10;
 
 impl FilesystemSource {
-    /// Opens a partition with the lowest free number, so that arrays indexed by partition stay as short as the number
+    /// Opens a source partition for a file, with the lowest free number, so that arrays indexed by partition stay as
+    /// short as the number
     /// of open partitions.
     pub(in crate::filesystem) fn open_partition(&mut self, index: usize) {
         let number = self.closed_partitions.pop_first().unwrap_or_else(|| {
@@ -41,7 +42,7 @@ impl FilesystemSource {
         }
     }
 
-    /// The input whose partition has the lowest watermark; ties go to the lowest partition number.
+    /// The index of the input file whose partition has the lowest watermark; ties go to the lowest partition number.
     pub(super) fn furthest_behind(&self, watermarks: &[i64]) -> Option<usize> {
         let open = self.inputs.iter().enumerate().filter_map(|(index, input)| Some((index, input.partition.as_ref()?)));
         open.filter(|(_, partition)| partition.quiet_since.is_none() && !partition.rests)
@@ -51,7 +52,8 @@ impl FilesystemSource {
             .map(|(index, _)| index)
     }
 
-    /// Makes skipped partitions readable again. Returns whether there were any.
+    /// Makes the partitions that were temporarily skipped (an empty pipe, an overlong row) readable again. Returns
+    /// whether there were any.
     pub(super) fn end_rests(&mut self) -> bool {
         let mut any = false;
         for partition in self.inputs.iter_mut().filter_map(|input| input.partition.as_mut()) {
@@ -60,7 +62,7 @@ impl FilesystemSource {
         any
     }
 
-    /// Opens the reader of an input's first chunk, and closes another file when too many are open. False: a followed
+    /// Opens the reader of an input file's next chunk, and closes another file when too many are open. False: a monitored
     /// file is missing or was replaced, which the next scan handles.
     pub(super) fn open_reader(&mut self, index: usize) -> Result<bool> {
         let packed = self.inputs[index].file.codec != FileCodec::Plain;
@@ -109,7 +111,7 @@ impl FilesystemSource {
         Ok(true)
     }
 
-    /// Closes the least recently read plain file when [`PLAIN_MAX`] are open. Compressed files with a closed partition
+    /// Closes the least recently read uncompressed file when [`PLAIN_MAX`] are open. Compressed files with a closed partition
     /// also count. A file that no longer has a name stays open, because it could not be reopened.
     fn close_oldest(&mut self) {
         let closable = |input: &&mut InputFile| {

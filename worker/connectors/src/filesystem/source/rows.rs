@@ -1,4 +1,4 @@
-//! Decodes rows of one file at a time into the open batch.
+//! Decodes the rows of one file at a time into the batch that is being built.
 
 use super::FilesystemSource;
 use crate::error::{Error, ErrorContext, Result};
@@ -11,11 +11,11 @@ use ef_proto::connector::OnError;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A batch is also closed after this many skipped rows.
+/// A batch is emitted after this many undecodable rows were skipped, even if it is not full.
 const ERRORS_MAX: usize = 1024;
 
 impl FilesystemSource {
-    /// Decodes rows of one input into the open batch, until the batch is full or the input has no more rows for now.
+    /// Decodes rows of one input file into the current batch, until the batch is full or the file has no more rows for now.
     pub(in crate::filesystem) fn read(&mut self, index: usize, bytes: &mut u64) -> Result<()> {
         let following = self.monitor.is_some();
         let mut skipped_bytes = 0;
@@ -69,7 +69,7 @@ impl FilesystemSource {
             let (from, lines) = (reader.offset, chunk.lines);
             let mut last = false;
             if reader.is_discarding() {
-                // The position stays before a row until the row's end is found.
+                // While an overlong row is being skipped, the chunk's position stays before it until its end is found.
                 let row_at = chunk.at.unwrap_or(0);
                 if let Some((row, line_end)) = reader.skip_long_row(grows, self.decoder.on_error() == OnError::Fail) {
                     chunk.at = Some(reader.offset);
@@ -125,7 +125,7 @@ impl FilesystemSource {
             // All bytes that were read are decoded.
             if !grows && (last || reader.finished()) {
                 if following {
-                    // The next scan notices whether a compressed file grows.
+                    // End the chunk here: if the compressed file grows, the next scan notices that.
                     chunk.end = reader.offset;
                     input.seen = reader.raw_bytes();
                     input.cut = None;
@@ -138,7 +138,7 @@ impl FilesystemSource {
                     input.headers = (reader.offset, chunk.layout.clone());
                 }
                 match input.chunks.front_mut() {
-                    // This subtask also has the next chunk, and simply reads on.
+                    // The file's next chunk also belongs to this subtask, so continue with the same reader.
                     Some(next) if next.start == end && next.at.is_none() => {
                         next.at = Some(reader.offset);
                         next.layout = done.and_then(|chunk| chunk.layout);
@@ -194,7 +194,7 @@ impl FilesystemSource {
         }
     }
 
-    /// The open batch with its METADATA columns.
+    /// Finishes the batch that is being built, and adds its METADATA columns.
     pub(in crate::filesystem) fn take_batch(&mut self, index: usize) -> Result<RecordBatch> {
         let batch = self.decoder.take()?;
         if self.metadata.is_empty() {

@@ -16,14 +16,16 @@ use std::sync::Arc;
 
 const BLOCK_BYTES: usize = 256 << 10;
 
-/// Larger files are only sampled, because searching them takes too long.
+/// Larger files are only sampled for further CSV headers, because searching all their bytes takes too long.
 const SEARCHED_BYTES: u64 = 16 << 20;
 
-/// The search stops after this many non-header lines with the word, assuming that rows contain it.
+/// The search for further CSV headers stops after this many lines that contain the header's search word but are not
+/// headers: the rows evidently contain it too.
 const OTHERS_MAX: usize = 64;
 
 impl FilesystemSource {
-    /// Finds the layout for the chunk that an input starts to read, and stores it with the chunk.
+    /// Finds the CSV layout (from the last header before it) of the chunk that an input file starts to read, and stores
+    /// it with the chunk.
     pub(in crate::filesystem) fn seek_header(&mut self, index: usize) -> Result<()> {
         let mut decoder = decoder(&self.format.0, &self.format.1)?;
         let input = &mut self.inputs[index];
@@ -43,7 +45,7 @@ impl FilesystemSource {
         Ok(())
     }
 
-    /// Whether a file has a second header. Errors are ignored here: they are reported when the file is read.
+    /// Whether a CSV file has a second header. Errors are ignored here: they are reported when the file is read.
     pub(in crate::filesystem) fn has_tables(&self, index: usize) -> bool {
         let input = &self.inputs[index];
         let (Some(form), true) = (&input.form, input.file.size <= SEARCHED_BYTES) else { return false };
@@ -60,13 +62,13 @@ impl FilesystemSource {
 struct Search<'a> {
     decoder: &'a mut dyn RowDecoder,
     form: &'a Arc<DetectedFileFormat>,
-    /// The layout after the last header; None: that of the file's head.
+    /// The CSV layout of the last header found; None if the file's first header still applies.
     layout: Option<Box<CsvLayout>>,
     others: usize,
 }
 
 impl Search<'_> {
-    /// Searches these bytes for headers, and stops after `others` lines that only resemble one.
+    /// Searches the file's bytes from `at` to `upto` for CSV headers, and stops after `others` lines that only resemble one.
     fn run(&mut self, file: &fs::File, mut at: u64, upto: u64, others: usize) -> std::io::Result<()> {
         let Some(mark) = self.form.header_mark().filter(|_| at < upto) else { return Ok(()) };
         let finder = memchr::memmem::Finder::new(&mark);

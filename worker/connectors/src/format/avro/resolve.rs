@@ -26,11 +26,12 @@ pub enum AvroValueReader {
     /// An enum with these symbols, read into a STRING column.
     Enum(Vec<String>),
     Date,
-    /// A time of day, which is divided by this number to get milliseconds.
+    /// A time of day. The Avro value is divided by the given number to get milliseconds.
     Time(i64),
-    /// A timestamp, which is multiplied and divided by these numbers to get the column's unit.
+    /// A timestamp. The Avro value is multiplied by the first number and divided by the second to get the column's unit.
     Ticks(i64, i64),
-    /// A decimal: bytes, or a fixed of this length. The unscaled value is multiplied by this number.
+    /// A decimal, stored as Avro `bytes` or as a `fixed` of the given length. The unscaled value is multiplied by the
+    /// second number to get the column's scale.
     Decimal(Option<usize>, i128),
     Array(Box<AvroValueReader>),
     Map(Box<AvroValueReader>),
@@ -38,6 +39,7 @@ pub enum AvroValueReader {
     Record(ResolvedAvroRecord),
 }
 
+/// How the fields of an Avro writer's record are read into the table's columns.
 pub struct ResolvedAvroRecord {
     /// The fields in the writer's order: name, and how their values are read.
     pub steps: Vec<(String, AvroFieldAction)>,
@@ -45,19 +47,20 @@ pub struct ResolvedAvroRecord {
     pub missing: Vec<usize>,
 }
 
+/// Whether a field of an Avro record is read into a column, or skipped.
 pub enum AvroFieldAction {
     Column(usize, AvroValueReader),
     Skip(AvroType),
 }
 
-/// Resolves the schema of a message's rows.
+/// Resolves the writer's schema of a message against the table's columns.
 pub fn rows(schema: &ParsedAvroSchema, columns: &[Field]) -> Result<ResolvedAvroRecord, String> {
     match &schema.root {
         AvroType::Named(at) => match &schema.named[*at] {
             AvroNamedType::Record(fields) => record(schema, fields, columns),
-            _ => Err(format!("the schema is of a {}, expected a record", schema.name_of(&schema.root))),
+            _ => Err(format!("the schema's top-level type is {}, expected a record", schema.name_of(&schema.root))),
         },
-        other => Err(format!("the schema is of a {}, expected a record", schema.name_of(other))),
+        other => Err(format!("the schema's top-level type is {}, expected a record", schema.name_of(other))),
     }
 }
 
@@ -131,7 +134,7 @@ fn node(
         // A number without a logical type has the column's own unit, as in Flink.
         (AvroType::Long(AvroLogicalType::None), T::Timestamp(_) | T::TimestampLtz(_)) => AvroValueReader::Ticks(1, 1),
         (AvroType::Long(AvroLogicalType::Timestamp(from)), T::Timestamp(to) | T::TimestampLtz(to)) => ticks(*from, *to),
-        // A logical type that is read into a plain integer column.
+        // An Avro number that is read into a plain integer column, whatever its logical type.
         (AvroType::Int(_), T::Int32 | T::Int64) | (AvroType::Long(_), T::Int64) => AvroValueReader::Whole,
         (AvroType::Bytes(AvroLogicalType::Decimal { scale: from, .. }), T::Decimal { scale, .. }) => {
             AvroValueReader::Decimal(None, rescale(*from, *scale)?)

@@ -32,6 +32,7 @@ pub enum AvroType {
     Named(usize),
 }
 
+/// The definition of a named Avro type: a record, an enum or a fixed.
 #[derive(Debug)]
 pub enum AvroNamedType {
     Record(Vec<(String, AvroType)>),
@@ -46,7 +47,7 @@ pub enum AvroLogicalType {
     Date,
     TimeMillis,
     TimeMicros,
-    /// A local or global timestamp.
+    /// A timestamp in this unit, with or without a time zone.
     Timestamp(TimestampUnit),
     Decimal {
         precision: u32,
@@ -109,7 +110,7 @@ impl Parser {
                 let branches: Vec<AvroType> =
                     branches.iter().map(|branch| self.parse(branch, namespace, depth + 1)).collect::<Result<_, _>>()?;
                 match branches.iter().any(|branch| matches!(branch, AvroType::Union(_))) || branches.is_empty() {
-                    true => Err("a union in a union, or an empty one".into()),
+                    true => Err("the schema has an empty union, or a union inside a union".into()),
                     false => Ok(AvroType::Union(branches)),
                 }
             }
@@ -192,7 +193,7 @@ impl Parser {
                     let ty = field.get("type").ok_or_else(|| format!("field '{name}' without a 'type'"))?;
                     let ty = self.parse(ty, &namespace, depth + 1).map_err(|e| format!("field '{name}': {e}"))?;
                     if parsed.iter().any(|(other, _)| other == name) {
-                        return Err(format!("'{full}' has two fields '{name}'"));
+                        return Err(format!("record '{full}' has two fields named '{name}'"));
                     }
                     parsed.push((name.to_owned(), ty));
                 }

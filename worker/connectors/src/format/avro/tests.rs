@@ -21,7 +21,7 @@ use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 
-// TIMESTAMP and TIMESTAMP_LTZ differ, as they do for the oracle.
+// Map TIMESTAMP and TIMESTAMP_LTZ to different Avro types, as arrow-avro does.
 const OPTIONS: connector::AvroOptions = connector::AvroOptions { on_error: OnError::Skip, legacy_timestamps: false };
 
 fn field(name: &str, ty: DataType) -> Field {
@@ -365,17 +365,20 @@ fn messages_that_do_not_resolve_say_which_schema_of_which_registry() {
             framed(2, &[2]),
             "schema 2 of registry http://registry:8081: column `must` is NOT NULL, and the writer's schema has no such field",
         ),
-        (framed(3, &[0]), "schema 3 of registry http://registry:8081: the schema is of a string, expected a record"),
+        (
+            framed(3, &[0]),
+            "schema 3 of registry http://registry:8081: the schema's top-level type is string, expected a record",
+        ),
         (framed(4, &[0]), "schema 4 of registry http://registry:8081: the schema is not JSON"),
         (framed(5, &[0]), "schema 5 of registry http://registry:8081: field 'id': the schema has no type 'x'"),
         (framed(8, &[0]), "schema 8 of registry http://registry:8081: there is none"),
         (framed(6, &[2, 4, b'a']), "column \"must\": cut off: 2 bytes are announced and 1 are left"),
         (framed(6, &[2, 2, b'a', 0]), "1 bytes are left after the record"),
-        (framed(6, &[2, 1]), "column \"must\": a length of -1"),
+        (framed(6, &[2, 1]), "column \"must\": a length of -1 bytes is invalid"),
         (framed(6, &[0xff, 0xff, 0xff, 0xff, 0x7f, 0]), "column \"id\": -17179869184 is not an int"),
         (vec![], "empty, expected a byte 0 and the id of a schema"),
         (vec![0, 0, 0], "cut off in the id of its schema"),
-        (b"{\"id\":1}".to_vec(), "it begins with a byte 123, expected 0 and the id of a schema"),
+        (b"{\"id\":1}".to_vec(), "the message begins with the byte 123, expected 0 and the id of a schema"),
     ] {
         let error = read(decoder.as_mut(), &payload).expect_err(says);
         assert!(error.to_string().starts_with(says) && !error.fatal, "{error}, expected {says}");

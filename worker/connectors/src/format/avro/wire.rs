@@ -4,12 +4,14 @@ use super::schema::{AvroNamedType, AvroType, ParsedAvroSchema};
 use crate::format::records::{FieldParseResult, problem};
 use crate::format::varint::{self, unzigzag, zigzag};
 
-/// Largest number of items without bytes (NULLs, empty records) in a datum, in addition to its number of bytes.
+/// A datum may have at most this many more array or map items than it has bytes. Some items (NULLs, empty records) take
+/// no bytes, so a corrupt count could otherwise be unbounded.
 const EMPTY_ITEMS_MAX: usize = 1 << 16;
 
 /// Largest depth of a recursive type.
 const DEPTH_MAX: usize = 64;
 
+/// A bounds-checked cursor over one datum in Avro's binary encoding.
 pub struct AvroWireReader<'a> {
     input: &'a [u8],
     pub(super) at: usize,
@@ -75,7 +77,9 @@ impl<'a> AvroWireReader<'a> {
     #[inline(always)]
     pub fn bytes(&mut self) -> FieldParseResult<&'a [u8]> {
         let length = self.long()?;
-        let Ok(length) = usize::try_from(length) else { return Err(problem(format!("a length of {length}"))) };
+        let Ok(length) = usize::try_from(length) else {
+            return Err(problem(format!("a length of {length} bytes is invalid")));
+        };
         self.take(length)
     }
 
@@ -106,7 +110,7 @@ impl<'a> AvroWireReader<'a> {
     pub fn branch(&mut self, branches: usize) -> FieldParseResult<usize> {
         let index = self.long()?;
         let found = usize::try_from(index).ok().filter(|index| *index < branches);
-        found.ok_or_else(|| problem(format!("branch {index} of a union of {branches}")))
+        found.ok_or_else(|| problem(format!("union branch {index} does not exist: the union has {branches} branches")))
     }
 
     pub fn skip(&mut self, schema: &ParsedAvroSchema, ty: &AvroType, depth: usize) -> FieldParseResult<()> {

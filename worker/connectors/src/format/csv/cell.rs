@@ -1,4 +1,4 @@
-//! Fields that are not in the usual notation of their column, and fields with several values.
+//! Reads CSV fields that are not in the standard notation of their type (such as `12,5`), and fields that hold several values.
 
 use super::super::column::{DecoderColumn, ValueBuffers, pay_nulls};
 use super::super::scalar;
@@ -7,11 +7,11 @@ use super::number::{self, NormalizedNumber};
 use super::units::is_unit;
 use ef_proto::connector::{CsvOptions, DecimalMark};
 
-/// The result for a field that is not in the usual notation.
+/// The result of reading a CSV field that is not in the standard notation of its type.
 pub(super) enum CsvCellResult {
     Read,
     Null,
-    /// An error, with a further explanation if there is one.
+    /// The field cannot be read. Holds a hint for the error message, if there is one.
     Bad(Option<String>),
 }
 
@@ -22,7 +22,8 @@ pub(super) fn is_null_word(text: &str) -> bool {
     NULL_WORDS.contains(&text.to_lowercase().as_str())
 }
 
-/// Reads a field that is not in the usual notation. If it cannot be read, the column is unchanged.
+/// Reads a CSV field that is not in the standard notation of its type, such as `12,5`. If it cannot be read, the column
+/// is unchanged.
 #[cold]
 pub(super) fn other_cell(
     column: &mut DecoderColumn,
@@ -67,7 +68,8 @@ pub(super) fn other_cell(
     CsvCellResult::Bad(null.then(|| format!("if it stands for no value, set 'csv.null-literal' to '{word}'")))
 }
 
-/// Reads an ARRAY or a ROW of plain values with a separator between them. False: the column is unchanged.
+/// Reads an ARRAY or a ROW from a CSV field whose scalar values are separated by `mark`. Returns false, leaving the
+/// column unchanged, if that fails.
 pub(super) fn parts(column: &mut DecoderColumn, text: &[u8], mark: u8) -> bool {
     let len = column.len;
     let one = |column: &mut DecoderColumn, text: &[u8]| {

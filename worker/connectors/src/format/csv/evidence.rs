@@ -23,7 +23,7 @@ impl CsvLayoutDetector<'_> {
             });
             found
         };
-        // Either character may reveal either notation: `1,234,567`.
+        // A comma can also prove a decimal point, and vice versa: in `1,234,567` it must separate thousands.
         let comma = any(b',', DecimalMark::Comma) || any(b'.', DecimalMark::Comma);
         let point = any(b',', DecimalMark::Point) || any(b'.', DecimalMark::Point);
         match (comma, point) {

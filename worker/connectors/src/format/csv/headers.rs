@@ -11,7 +11,7 @@ use super::record::{CsvRecord, CsvSplitResult, CsvSyntax, without_line_end};
 use super::{CsvDecoder, CsvFieldError};
 use ef_proto::schema::{DataType, Field};
 
-/// Largest number of lines between two tables that may be titles of the second one.
+/// Maximum number of lines between two tables in a CSV file that may be skipped as title lines of the second table.
 const TITLES: usize = 10;
 
 fn names_of(record: &CsvRecord) -> Vec<String> {
@@ -23,7 +23,7 @@ fn is_time(ty: &DataType) -> bool {
 }
 
 impl CsvDecoder {
-    /// The layout after a record that names all columns.
+    /// The layout of the following rows, if `record` is a CSV header that names all of the table's columns.
     pub(super) fn named_layout(&self, record: &CsvRecord, text: &[u8]) -> Option<CsvLayout> {
         if self.may_name(record)
             && let Some(places) = self.places_in(&names_of(record)).into_iter().collect()
@@ -44,7 +44,8 @@ impl CsvDecoder {
         })
     }
 
-    /// The layout after a header without some of the columns. `next`: number of fields of the following record, if
+    /// The layout of the following rows, if the record is a CSV header that lacks some of the table's columns. `next`:
+    /// number of fields of the following record, if
     /// there are blank lines or comments before the header.
     pub(super) fn other_layout(&self, text: &[u8], next: Option<usize>) -> Option<CsvLayout> {
         let has_letter = |text: &[u8]| text.is_empty() || text.iter().any(|b| b.is_ascii_alphabetic() || *b >= 0x80);
@@ -78,7 +79,8 @@ impl CsvDecoder {
         })
     }
 
-    /// The positions of the columns, by their own names or else by those in the newest header.
+    /// The field index of each column in a header `line`, matched by the column's own name or else by its name in the
+    /// previous header.
     fn places_in(&self, line: &[String]) -> Vec<Option<usize>> {
         let own: Vec<String> = self.fields.iter().map(|field| field.name.clone()).collect();
         let mut places = names::places(&own, line).fields;
@@ -95,7 +97,7 @@ impl CsvDecoder {
         places
     }
 
-    /// The names in the newest header.
+    /// The column names in the most recent CSV header.
     fn header_names(&self) -> Vec<String> {
         let mut record = CsvRecord::default();
         match record.split(&self.marks, &self.layout.header, true) {
@@ -117,8 +119,8 @@ impl CsvDecoder {
         layout
     }
 
-    /// Whether a header follows a record that is not a row, with only such records between them. None: more input is
-    /// needed.
+    /// Whether a record that is not a row is a title line: a header follows it, with only non-rows between them. None:
+    /// more input is needed.
     pub(super) fn is_title(&self, behind: &[u8], last: bool) -> Option<bool> {
         if self.has_value(&self.record) || !self.resembles_title() {
             return Some(false);
@@ -170,7 +172,7 @@ impl CsvDecoder {
         !self.layout.header.is_empty() && self.fields.len() > 1 && self.fields.iter().all(any_word)
     }
 
-    /// Possible first bytes of names in a header.
+    /// The bytes with which a column name in a CSV header can begin, as a lookup table.
     pub(super) fn initials(&self) -> Box<[bool; 256]> {
         let mut initials = Box::new([false; 256]);
         // Allow a byte order mark, as in concatenated files.
@@ -186,7 +188,7 @@ impl CsvDecoder {
         initials
     }
 
-    /// Whether enough fields of a record begin like names.
+    /// A quick check of whether a record may be a header: enough of its fields begin like column names.
     pub(super) fn may_name(&self, record: &CsvRecord) -> bool {
         let Some(mut others) = record.fields.len().checked_sub(self.fields.len()) else { return false };
         for text in record.texts() {

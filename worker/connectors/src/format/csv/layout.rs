@@ -25,20 +25,20 @@ pub(super) const ABSENT: usize = usize::MAX;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CsvLayout {
     pub delimiter: u8,
-    /// Number of fields in a row; `least`: without unnamed ones at the end of the header.
+    /// Number of fields in a row. `least` is that number without the unnamed fields at the end of the header.
     pub fields: usize,
     pub least: usize,
     /// The field index of each column. None: the fields are the columns, in order.
     pub places: Option<Vec<usize>>,
     pub decimal: Option<DecimalMark>,
-    /// Whether the numbers in the head have different decimal separators. Each must then be unambiguous by itself.
+    /// Whether the numbers at the start of the file have different decimal separators. Each must then be unambiguous by itself.
     pub mixed: bool,
     pub order: Option<DateOrder>,
     /// Whether each delimiter is followed by a space that is not part of the value.
     pub padded: bool,
     /// The header as in the file; empty if there is none.
     pub header: Vec<u8>,
-    /// Number of lines of the header so far, including units. 0: the rows have begun.
+    /// Number of header lines read so far, including lines of units below the names; 0 once the rows have begun.
     pub heading: u8,
 }
 
@@ -64,7 +64,7 @@ impl CsvLayout {
         self.places.as_ref().map_or(column, |places| places[column])
     }
 
-    /// The longest alphanumeric run in a column's name, used to search for further headers written by the same tool.
+    /// The longest alphanumeric run in the header's column names, used as the search word for further headers in the same file.
     pub fn header_mark(&self) -> Option<Vec<u8>> {
         let names = self.header.split(|b| *b == self.delimiter).enumerate();
         let own = names.filter(|(field, _)| self.places.as_ref().is_none_or(|places| places.contains(field)));
@@ -84,15 +84,15 @@ pub struct DetectedCsvLayout {
 /// The delimiters that can be detected.
 pub(super) const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
-/// Number of lines in which a header is searched.
+/// Number of lines at the start of a CSV file that are searched for a header.
 const TITLES: usize = 50;
 
-/// Largest number of lines in a header: the names, and up to three that describe the values.
+/// Maximum number of lines in a CSV header: the column names, and up to three lines that describe the values, such as units.
 pub(super) const HEADING: u8 = 4;
 
 pub(super) const UNITS_NOTE: &str = "left out the lines below the header: units, or kinds of values";
 
-/// Largest number of lines above a header that could be rows as well.
+/// Maximum number of lines above a CSV header that are skipped as titles although they would be valid rows.
 const TITLE_ROWS: usize = 3;
 
 /// A delimiter is considered only if it occurs within this many bytes from the start.
@@ -101,12 +101,13 @@ const SAMPLE_BYTES: usize = 4096;
 /// Number of lines that must have the same number of fields to confirm a delimiter.
 const AGREEING: usize = 10;
 
+/// Detects a CSV file's delimiter, header and decimal separator from its first bytes.
 pub(super) struct CsvLayoutDetector<'a> {
     pub options: &'a CsvOptions,
     pub fields: &'a [Field],
 }
 
-/// A line that is not empty.
+/// A non-empty line from the start of a CSV file, split into fields to detect the layout.
 struct SampledCsvLine {
     start: usize,
     end: usize,
@@ -150,7 +151,7 @@ pub(super) fn name(text: &[u8]) -> String {
     }
 }
 
-/// The file's lines, split with one delimiter.
+/// The first lines of a CSV file, split with one candidate delimiter.
 struct DelimiterSample {
     delimiter: u8,
     lines: Vec<SampledCsvLine>,
@@ -165,7 +166,7 @@ impl DelimiterSample {
     }
 }
 
-/// A header, and the positions of the columns.
+/// A detected CSV header: its line, and the field index of each of the table's columns.
 struct Header {
     line: usize,
     places: Vec<usize>,
@@ -181,7 +182,7 @@ pub(super) fn is_number(ty: &DataType) -> bool {
 }
 
 impl CsvLayoutDetector<'_> {
-    /// Detects the layout. None: a longer head is needed.
+    /// Detects the layout from the first bytes of a CSV file. None: more bytes are needed.
     pub fn run(&self, head: FileHead<'_>) -> std::result::Result<Option<DetectedCsvLayout>, Box<DecodeError>> {
         let text = head.bytes;
         let (reading, wanted) = (&self.options.reading, self.fields.len());
@@ -392,7 +393,7 @@ impl CsvLayoutDetector<'_> {
         };
         samples.iter().find_map(|sample| {
             let line = sample.lines.iter().take(TITLES).position(is_header)?;
-            // A line that looks like a header may be a title above it.
+            // Wait for the next line: a line that looks like a header may be only a title above the real header.
             let known = last || sample.lines.len() > line + 1;
             known.then(|| (sample, Header { line, places: (0..wanted).collect() }))
         })
@@ -510,7 +511,7 @@ pub(super) fn reads(field: &Field, text: &[u8]) -> bool {
     append().unwrap_or(false)
 }
 
-/// Whether the value is a complete time that lacks only an option: the order of day and month, or the unit of a number.
+/// Whether the value would be a valid time if an option gave the order of day and month, or the unit of the number.
 fn is_open_time(ty: &DataType, text: &[u8]) -> bool {
     let text = text.trim_ascii();
     let number = text.iter().all(|b| b.is_ascii_digit() || *b == b'.');

@@ -19,9 +19,9 @@ pub(super) enum SkippedLineKind {
 /// Whether a record is a row, is skipped, or cannot be classified yet.
 pub(super) enum CsvRecordKind {
     Row,
-    /// A record that is skipped.
+    /// The record is not a row (a title, header or footer), and is skipped.
     Other,
-    /// More input is needed.
+    /// More input is needed to classify the record.
     Open,
 }
 
@@ -68,7 +68,7 @@ impl CsvDecoder {
                 self.keep_layout();
             }
         }
-        // A title can be read as a row if its fields for numbers and times are empty: `Pump 2;;`, `#default,mean,,,`.
+        // A title line would also pass as a row if its fields for numbers and times are empty: `Pump 2;;`, `#default,mean,,,`.
         let is_padded = || self.record.fields.len() > 1 && (self.record.filled() == 1 || record[0] == b'#');
         if clean && !(self.is_blank && is_padded()) {
             return CsvRecordKind::Row;
@@ -80,7 +80,8 @@ impl CsvDecoder {
                 return CsvRecordKind::Other;
             }
             match self.is_title(behind.input, behind.last) {
-                // Rows may be appended much later, so a bad row is reported now.
+                // Wait for more input only if the file is complete: in a growing file it may come much later, so a bad
+                // row is reported now.
                 None if !self.grows => return CsvRecordKind::Open,
                 Some(true) => {
                     self.note(SkippedLineKind::Title, || {
@@ -125,7 +126,8 @@ impl CsvDecoder {
         self.initials = self.initials();
     }
 
-    /// Marks the layout as changed from that of the file's head, so that it is stored with the read position.
+    /// Marks the layout as different from the one detected at the start of the file, so that it is checkpointed with
+    /// the read position.
     pub(super) fn keep_layout(&mut self) {
         (self.is_later, self.is_new) = (true, true);
     }
@@ -168,7 +170,7 @@ impl CsvDecoder {
             _ => return None,
         };
         let delimited = rest[..length].contains(&delimiter);
-        // Without quotes a row of NULLs cannot be written in another way.
+        // If quoting is disabled, a line of only delimiters is a row: a row of NULLs cannot be written in any other way.
         let is_row = (delimited && self.marks.quote.is_none())
             || (length > 0 && self.fields.len() == 1 && is_text(&self.fields[0].ty));
         if is_row {

@@ -10,7 +10,7 @@ use super::units::is_unit;
 pub(super) struct HeaderMatch {
     /// The field index of each column.
     pub fields: Vec<Option<usize>>,
-    /// An ambiguous column, and the two fields that match it.
+    /// A column that matches two header fields: the indexes of the column and of both fields.
     pub twofold: Option<(usize, usize, usize)>,
 }
 
@@ -55,7 +55,7 @@ pub(super) fn places(columns: &[String], line: &[String]) -> HeaderMatch {
             break;
         }
         for (column, field) in found.iter().enumerate().filter(|(_, field)| field.is_some()) {
-            // One field cannot belong to two columns either.
+            // A header field that matches two columns is ambiguous too, and stays unmatched.
             if found.iter().filter(|other| *other == field).count() == 1 {
                 places.fields[column] = *field;
             }

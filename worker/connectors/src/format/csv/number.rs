@@ -5,10 +5,10 @@
 
 use ef_proto::connector::DecimalMark;
 
-/// The result of converting a number to plain notation.
+/// The result of converting a locale-formatted number, such as `1.234,5`, to standard notation.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum NormalizedNumber {
-    /// The number in plain notation.
+    /// The number in standard notation: a decimal point and no thousands separators.
     Plain(Vec<u8>),
     /// The separator could mark thousands or a fraction, as in `1,234`.
     Ambiguous,
@@ -19,7 +19,7 @@ pub(super) enum NormalizedNumber {
 /// The parts of a number: sign, digits with separators, and exponent.
 struct Parts {
     negative: bool,
-    /// Digits, `.`, `,`, and `_` for any other separator of groups.
+    /// The digits with their separators: `.`, `,`, and `_` in place of any other thousands separator.
     body: Vec<u8>,
     exponent: Vec<u8>,
 }
@@ -83,7 +83,8 @@ fn groups(whole: &[u8], mark: Option<u8>) -> bool {
     (1..=3).contains(&first.len()) && digits(first) && parts.all(|part| part.len() == 3 && digits(part))
 }
 
-/// The number in plain notation. `decimal`: the file's decimal separator, if it is known.
+/// Converts a locale-formatted number, such as `1.234,5`, to standard notation. `decimal`: the file's decimal
+/// separator, if it is known.
 pub(super) fn respelled(text: &[u8], decimal: Option<DecimalMark>) -> NormalizedNumber {
     let Some(Parts { negative, body, exponent }) = parts(text) else { return NormalizedNumber::No };
     let Some(decimal) = decimal.or_else(|| evidence(text)) else {

@@ -33,6 +33,7 @@ pub(super) struct CsvRecord {
     pub fields: Vec<CsvField>,
 }
 
+/// One field of a split CSV record: where it ends in the record's buffer, and whether it was quoted or NULL.
 pub(super) struct CsvField {
     end: usize,
     pub quoted: bool,
@@ -205,7 +206,7 @@ fn quoted_after_spaces(marks: &CsvSyntax, text: &[u8], last: bool) -> Option<usi
     let mut at = leading_spaces + 1;
     loop {
         match memchr::memchr(quote, &text[at..]) {
-            // The record is incomplete: the next bytes decide.
+            // The record is incomplete: only the next bytes can show whether a quote follows the spaces.
             None => return (!last).then_some(leading_spaces),
             Some(run) if text.get(at + run + 1) == Some(&quote) => at += run + 2,
             Some(run) => {

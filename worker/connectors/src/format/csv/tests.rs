@@ -354,7 +354,7 @@ fn delimiter_and_encoding_of_messages_are_detected() {
     }
 }
 
-/// A way to save the same table.
+/// One CSV dialect in which the test table can be saved.
 struct Dialect {
     delimiter: char,
     quote_all: bool,

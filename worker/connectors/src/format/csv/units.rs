@@ -1,4 +1,5 @@
-//! Units, and kinds of values, in lines of their own below a header: `°C`, `RN`, `Avg`.
+//! Recognises the lines below a CSV header that give each column's unit or kind of value, such as `°C`, `RN` (record
+//! number) or `Avg`.
 
 use super::cell::is_null_word;
 use super::layout::{is_text, reads};

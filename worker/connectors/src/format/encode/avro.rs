@@ -10,7 +10,7 @@ use ef_proto::error::ErrorCode;
 use ef_proto::schema::{DataType, Field, Schema};
 
 pub(super) struct AvroEncoder {
-    /// The bytes at the beginning of each record.
+    /// The bytes before each datum: the magic byte and schema id for `avro-confluent`, nothing for `avro`.
     prefix: Vec<u8>,
     schema: Schema,
 }

@@ -9,6 +9,7 @@ use arrow_array::RecordBatch;
 use ef_proto::connector::JsonOptions;
 use ef_proto::schema::{RowKind, Schema};
 
+/// Encodes changelog rows as `changelog-json` or `debezium-json`.
 pub(super) struct ChangelogJsonEncoder {
     object: JsonObjectWriter,
     changelog: bool,

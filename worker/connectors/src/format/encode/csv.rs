@@ -63,12 +63,12 @@ impl CsvEncoder {
     fn mark_empty(&self, start: usize, out: &mut Vec<u8>) -> Result<()> {
         match self.options.quote {
             Some(quote) => drop(out.splice(start..start, [quote, quote])),
-            // Without quotes a line of delimiters is a row.
+            // If quoting is disabled, a line of only delimiters is read back as a row, so it needs no marker.
             None if self.schema.len() > 1 => {}
             None => {
                 let what = format!(
-                    "csv: a row whose only column `{}` is empty would be lost, expected 'csv.null-literal', or \
-                     'csv.disable-quote-character' to be 'false'",
+                    "csv: a row whose only column `{}` is empty would be lost; set 'csv.null-literal', or \
+                     set 'csv.disable-quote-character' to 'false'",
                     self.schema.fields[0].name
                 );
                 return Err(Error::new(ErrorCode::Invalid, what));
@@ -87,7 +87,8 @@ impl CsvEncoder {
                 if self.write_field(view, row, out).is_none() {
                     let name = &self.schema.fields[i].name;
                     let what = format!(
-                        "csv: a value of column `{name}` needs quotes, expected 'csv.disable-quote-character' to be 'false'"
+                        "csv: a value of column `{name}` needs quotes; set 'csv.disable-quote-character' to \
+                         'false'"
                     );
                     return Err(Error::new(ErrorCode::Invalid, what));
                 }

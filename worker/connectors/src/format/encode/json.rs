@@ -37,7 +37,7 @@ impl super::RowEncoder for JsonEncoder {
             let before = out.len();
             self.object.write(&views, row, out);
             if let Some(kinds) = kinds {
-                // The slower insertion does not matter here: these rows are written to a terminal.
+                // Inserting `_op` afterwards is slow, which does not matter: these rows are written to a terminal.
                 let op =
                     format!("{{\"_op\":\"{}\"{}", kind(kinds[row])?.short(), if views.is_empty() { "" } else { "," });
                 out.splice(before..before + 1, op.into_bytes());
@@ -68,10 +68,10 @@ pub(super) struct JsonObjectWriter {
 
 enum Shape {
     Scalar,
-    /// The text before each value: `{"first":`, `,"second":` …
+    /// For each field of a ROW: the JSON text before its value (`{"first":`, `,"second":` …), and how the value is written.
     Row(Vec<(Vec<u8>, Shape)>),
     Array(Box<Shape>),
-    /// The shapes of the keys and of the values.
+    /// How the keys and the values of a MAP are written.
     Map(Box<[Shape; 2]>),
 }
 

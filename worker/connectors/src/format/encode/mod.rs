@@ -23,6 +23,7 @@ mod tests;
 pub(crate) mod text;
 pub(crate) mod view;
 
+/// Encodes batches of rows in one format, as lines of a file or as message payloads.
 pub trait RowEncoder: Send {
     /// Writes the beginning of a file.
     fn header(&mut self, _out: &mut Vec<u8>) {}

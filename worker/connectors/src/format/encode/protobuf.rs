@@ -149,7 +149,7 @@ impl Writer<'_> {
 }
 
 fn mismatch() -> Box<FieldParseError> {
-    problem("a column of another type arrived at the encoder")
+    problem("the encoder received a column of an unexpected type")
 }
 
 fn whole(values: &TypedValuesView, row: usize) -> Option<i64> {

@@ -7,6 +7,7 @@ use ef_proto::connector::RawOptions;
 use ef_proto::error::ErrorCode;
 use ef_proto::schema::{Field, Schema};
 
+/// Encodes rows in the `raw` format, in which the only column's value is the whole payload.
 pub(super) struct RawEncoder {
     big_endian: bool,
     text: bool,
@@ -22,7 +23,7 @@ impl RawEncoder {
 impl super::RowEncoder for RawEncoder {
     fn write(&mut self, batch: &RecordBatch, out: &mut Vec<u8>, end: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
         let [field] = &self.fields[..] else {
-            return Err(Error::invalid(format!("format 'raw' is one column, found {}", self.fields.len())));
+            return Err(Error::invalid(format!("format 'raw' needs exactly one column, found {}", self.fields.len())));
         };
         let view = TypedColumnView::new(batch.column(0), &field.ty)?;
         let big = self.big_endian;

@@ -10,6 +10,7 @@ use arrow_array::RecordBatch;
 use ef_proto::connector::TimestampFormat;
 use ef_proto::schema::Schema;
 
+/// Formats single column values as unquoted text, such as for keys, headers and URLs.
 pub(crate) struct PlainTextFormatter(JsonObjectWriter);
 
 impl PlainTextFormatter {

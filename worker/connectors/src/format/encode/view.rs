@@ -17,6 +17,7 @@ pub(crate) struct TypedColumnView<'a> {
     pub values: TypedValuesView<'a>,
 }
 
+/// The values of an Arrow array, downcast once to their concrete type.
 pub(crate) enum TypedValuesView<'a> {
     Null,
     Boolean(&'a BooleanArray),

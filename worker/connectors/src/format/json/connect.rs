@@ -8,11 +8,11 @@ use super::cursor::JsonCursor;
 use crate::format::records::FieldParseResult;
 use serde_json::Value;
 
-/// Largest number of bytes of a decimal's integer: more than databases support.
+/// Maximum size in bytes of a decimal's unscaled integer; more than any database supports.
 const BYTES_MAX: usize = 1024;
 
-/// Sets how a column and its nested fields are read, by its schema. `plain`: for columns whose schema has no logical
-/// type.
+/// Configures how a column and its nested fields are read, from its Kafka Connect schema. `plain`: the notation for
+/// columns whose schema has no logical type.
 pub(super) fn learn(column: &mut DecoderColumn, schema: &Value, plain: ValueNotation) {
     let scale = schema["parameters"]["scale"].as_str().and_then(|scale| scale.parse().ok());
     column.spelling = plain.of_connect(schema["name"].as_str().unwrap_or_default(), scale);
@@ -49,7 +49,7 @@ pub(super) fn decimal(text: &[u8], scale: i16) -> Option<String> {
             (*byte, carry) = (!*byte).overflowing_add(carry.into());
         }
     }
-    // Nine digits at a time, beginning with the last ones.
+    // Convert the integer to decimal digits, nine at a time, the least significant first.
     let mut digits: Vec<u8> = Vec::new();
     while bytes.iter().any(|byte| *byte != 0) {
         let mut rest = 0u64;

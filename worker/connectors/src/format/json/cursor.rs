@@ -28,6 +28,7 @@ pub(super) const POW10: [u64; 20] = {
 const ONES: u64 = 0x0101_0101_0101_0101;
 const HIGH: u64 = 0x8080_8080_8080_8080;
 
+/// A position in JSON text, with methods that read or skip the token there.
 pub(crate) struct JsonCursor<'a> {
     pub input: &'a [u8],
     pub at: usize,
@@ -39,7 +40,7 @@ pub(crate) struct JsonCursor<'a> {
     pub whole: &'static str,
     /// How `NaN` and `Infinity` are read, which are not valid JSON.
     pub non_finite: Option<NonFinitePolicy>,
-    /// Number of values that became NULL, and the first of them.
+    /// Number of values that became NULL because they could not be read; `first_nulled` has the first error.
     pub nulled: u64,
     pub first_nulled: Option<Box<FieldParseError>>,
 }
@@ -99,7 +100,7 @@ impl<'a> JsonCursor<'a> {
         }
     }
 
-    /// The byte at the cursor; at the end of the input a line end.
+    /// The byte at the cursor, or `\n` at the end of the input.
     #[inline(always)]
     pub fn peek(&self) -> u8 {
         match self.input.get(self.at) {
@@ -119,7 +120,7 @@ impl<'a> JsonCursor<'a> {
         }
     }
 
-    /// Keeps only the first `count` values that became NULL in this row.
+    /// Resets the count of this row's values that became NULL to `count`, forgetting the later ones.
     pub fn keep_nulled(&mut self, count: u64) {
         self.nulled = count;
         if count == 0 {
@@ -243,7 +244,7 @@ impl<'a> JsonCursor<'a> {
                 | word.wrapping_sub(ONES * 0x20) & !word)
                 & HIGH;
             if stop != 0 {
-                // The bit trick is exact only up to its first match.
+                // The word-wide test for special bytes is exact only up to its first match, so ignore the bytes after that.
                 let bits = stop.trailing_zeros() - 7;
                 high |= word & HIGH & !(u64::MAX << bits);
                 return (at + bits as usize / 8, high == 0);
@@ -476,7 +477,8 @@ impl<'a> JsonCursor<'a> {
         Ok(())
     }
 
-    /// Whether another element follows, and the cursor is at it; else the cursor is after the `close`.
+    /// Advances to the next element of an array or object. Returns false, with the cursor after the `close` bracket, if
+    /// there is none.
     #[inline(always)]
     pub fn more(&mut self, close: u8, first: &mut bool) -> FieldParseResult<bool> {
         let mut byte = self.peek();

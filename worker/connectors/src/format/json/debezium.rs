@@ -16,6 +16,7 @@ use ef_proto::schema::{OP_COLUMN, RowKind, Schema};
 use serde_json::Value;
 use std::ops::Range;
 
+/// Parses `debezium-json` change events into changelog rows.
 pub(crate) struct DebeziumParser {
     keys: JsonKeyIndex,
     schema_include: bool,
@@ -24,7 +25,7 @@ pub(crate) struct DebeziumParser {
     schema: Vec<u8>,
     lenient: bool,
     scratch: Vec<u8>,
-    /// A payload of several lines, joined to one.
+    /// Buffer in which a payload of several lines is joined into one line.
     line: Vec<u8>,
 }
 
@@ -32,7 +33,7 @@ pub(crate) struct DebeziumParser {
 pub(crate) fn decoder(schema: &Schema, options: &DebeziumJsonOptions) -> Result<RecordDecoder<DebeziumParser>> {
     let Some((op, columns)) = schema.fields.split_last().filter(|(op, _)| op.name == OP_COLUMN) else {
         return Err(Error::invalid(format!(
-            "format 'debezium-json' delivers `{OP_COLUMN}`, and the plan has no column for it"
+            "format 'debezium-json' produces the column `{OP_COLUMN}`, and the plan has no column for it"
         )));
     };
     debug_assert!(!op.nullable);
@@ -49,7 +50,7 @@ pub(crate) fn decoder(schema: &Schema, options: &DebeziumJsonOptions) -> Result<
     Ok(RecordDecoder::new(debezium, schema, options.json.on_error)?.spelled(spelling))
 }
 
-/// The positions of a change's parts; an empty range means `null`, or that the part is missing.
+/// The byte ranges of the fields of a Debezium change event; an empty range means `null`, or that the field is missing.
 #[derive(Default)]
 struct DebeziumEnvelope {
     before: Range<usize>,
@@ -138,8 +139,8 @@ impl DebeziumParser {
             match found.payload {
                 None => {
                     return Err(problem(
-                        "there is no `payload`, expected one beside the `schema` by \
-                                        'debezium-json.schema-include' = 'true'",
+                        "there is no `payload`; with 'debezium-json.schema-include' = 'true', one is \
+                         expected beside the `schema`",
                     ));
                 }
                 Some(payload) if payload.is_empty() => return Ok(0),
@@ -153,8 +154,8 @@ impl DebeziumParser {
             Some(op) => &input[op.start + 1..op.end - 1],
             None if found.payload.is_some() => {
                 return Err(problem(
-                    "there is no `op` but a `payload`, expected 'debezium-json.schema-include' = \
-                                    'true' for messages that have their schema with them",
+                    "there is no `op` but a `payload`; set 'debezium-json.schema-include' = 'true' for \
+                     messages that include their schema",
                 ));
             }
             None => return Err(problem("there is no `op`, expected 'c', 'r', 'u' or 'd'")),
@@ -181,7 +182,7 @@ impl DebeziumParser {
         }
     }
 
-    /// Applies the schema of a message, which is mostly the same as that of the last one.
+    /// Applies a message's Kafka Connect schema to the columns. It is usually the same as that of the previous message.
     fn learn(&mut self, schema: &[u8], columns: &mut [DecoderColumn]) {
         if self.schema == schema {
             return;

@@ -15,14 +15,15 @@ use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 pub(crate) enum JsonFileLayout {
     #[default]
     Lines,
-    /// Objects one after another, or arrays that are one value each.
+    /// A sequence of top-level JSON values that may span lines: objects, or arrays that are each read as one value.
     Values,
-    /// The items of one array.
+    /// The file is one JSON array, whose items are the rows.
     Items,
 }
 
-/// Whether a file with this beginning is read as a document, because its first value continues after the first line.
-/// None: a longer head is needed. `whole`: the file has no more bytes; `last`: there will be no longer head.
+/// Whether a JSON file with this beginning is a multi-line document rather than one value per line, because its first
+/// value continues after the first line. None: more bytes are needed. `whole`: the file has no more bytes; `last`: no
+/// more bytes will be offered.
 pub(super) fn is_document(head: &[u8], whole: bool, last: bool) -> Option<bool> {
     let mut cursor = JsonCursor { lenient: true, multiline: true, ..JsonCursor::new(head) };
     cursor.space();
@@ -34,14 +35,15 @@ pub(super) fn is_document(head: &[u8], whole: bool, last: bool) -> Option<bool> 
     let line = memchr::memchr(b'\n', &head[start..]).map(|length| start + length);
     let valid = cursor.skip(1).is_ok();
     Some(match line {
-        // All on one line. If it is longer than the head, it is more probably an array than a row.
+        // The first value is all on one line. If it is longer than the examined bytes, it is more likely an array of
+        // rows than one row.
         None if valid || whole => false,
         None if last => first == b'[',
         None => return None,
         Some(line) if valid => cursor.at > line,
-        // An array that ends too early.
+        // The file is an array whose closing bracket is missing.
         Some(_) if whole && first == b'[' && cursor.at >= head.len() => true,
-        // The error is in the last line, which may be truncated by the end of the head.
+        // The syntax error is in the last examined line, which may just be incomplete.
         Some(line) if cursor.at > line && memchr::memchr(b'\n', &head[cursor.at..]).is_none() && !whole => {
             if !last {
                 return None;
@@ -95,7 +97,7 @@ impl JsonDecoder {
         })
     }
 
-    /// Implements `RowDecoder::decode` for documents.
+    /// Implements `RowDecoder::decode` for JSON files whose values span several lines.
     pub(super) fn decode_document(&mut self, input: &[u8], last: bool) -> DecodeProgress {
         let mut cursor = JsonCursor { multiline: true, whole: "file", ..self.cursor(input) };
         let mut nulled = NulledFieldErrors::default();
@@ -139,7 +141,7 @@ impl JsonDecoder {
                 true => self.rows.append(&mut self.table, &mut cursor),
                 false => Err(cursor.unexpected("a JSON object")),
             };
-            // The last row is left for the final call, which notices a missing bracket.
+            // Leave the last row for the final call, which can then report a missing closing bracket.
             if read.is_ok() && !last && cursor.at == input.len() {
                 self.table.cut(rows);
                 break DecodeStopReason::Input;

@@ -5,7 +5,7 @@ use super::cursor::JsonCursor;
 use crate::format::records::FieldParseResult;
 use std::collections::HashMap;
 
-/// Largest number of remembered keys without a column. They are remembered to be skipped quickly.
+/// Maximum number of JSON keys without a column that are remembered, so that they can be skipped quickly.
 const LEARNED_MAX: usize = 1024;
 const LEARNED_KEY_BYTES: usize = 256;
 
@@ -58,7 +58,8 @@ impl JsonKeyIndex {
     pub fn new<'a>(names: impl Iterator<Item = &'a str>) -> JsonKeyIndex {
         let mut this = JsonKeyIndex::default();
         for name in names {
-            // A name that needs escapes in JSON never matches its `Key`, and is always looked up.
+            // A name that needs escapes in JSON never matches the fast comparison with its `Key`, and is always found
+            // through the hash map.
             this.lookup.entry(name.as_bytes().into()).or_insert(this.columns);
             this.order.push(this.columns);
             this.keys.push(Key::new(name.as_bytes()));

@@ -44,13 +44,13 @@ pub struct JsonDecoder {
     schema: SchemaRef,
     table: JsonRowBuilder,
     rows: JsonRowsLocation,
-    /// Number of input bytes in the open batch.
+    /// Number of input bytes that were decoded into the batch that is being built.
     bytes: usize,
     on_error: OnError,
     non_finite: Option<NonFinitePolicy>,
     /// How the rows of the current file are arranged.
     form: JsonFileLayout,
-    /// Whether `rows` was detected from the head of the file rather than set by the options.
+    /// Whether the location of the rows (`rows`) was detected from the start of the file rather than set by the options.
     is_found: bool,
 }
 
@@ -100,7 +100,7 @@ impl JsonDecoder {
         }
     }
 
-    /// Reads several values, with or without commas between them.
+    /// Reads the remaining JSON values of a line, with or without commas between them.
     #[inline(never)]
     fn rest_of_line(&mut self, cursor: &mut JsonCursor) -> FieldParseResult<()> {
         loop {
@@ -131,7 +131,8 @@ impl JsonDecoder {
         }
     }
 
-    /// Reads further values, each on its own lines. `end`: the end of the value before.
+    /// Reads the remaining JSON values of a message, each of which must start on a new line. `end`: the end of the
+    /// previous value.
     #[inline(never)]
     fn rest_of_message(&mut self, cursor: &mut JsonCursor, mut end: usize) -> FieldParseResult<()> {
         loop {
@@ -220,7 +221,7 @@ impl RowDecoder for JsonDecoder {
         DecodeProgress { consumed, lines, stop, nulled }
     }
 
-    /// Reads a value over any number of lines, and further ones after a line end.
+    /// Decodes a message: a JSON value over any number of lines, and any further values that start on a new line.
     #[inline]
     fn decode_record(
         &mut self,

@@ -11,15 +11,16 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Where the rows of a JSON file are, as detected from its head.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum DetectedRowsPath {
-    /// The root is the row, or has the rows.
+    /// The root value is itself a row, or an array of rows.
     Root,
-    /// The rows are in the arrays at these keys.
+    /// The rows are the items of the array at this path of keys.
     Behind(Vec<String>),
-    /// Objects at several keys have columns, so the position is ambiguous.
+    /// The location is ambiguous: the objects at each of these key paths have some of the table's columns.
     Perhaps(Vec<Vec<String>>),
 }
 
-/// The columns of objects by the keys that lead to them, and whether the objects are items of an array.
+/// For each path of keys in a JSON file: the table's columns that the objects there have, and whether those objects are
+/// items of an array.
 #[derive(Default)]
 struct Objects(BTreeMap<Vec<String>, (BTreeSet<usize>, bool)>);
 
@@ -32,7 +33,8 @@ pub(super) fn place(head: &[u8], whole: bool, keys: &JsonKeyIndex) -> DetectedRo
     let mut objects = Objects::default();
     let read = objects.look(&mut cursor, keys, &mut Vec::new(), 1, false);
     cursor.space();
-    // If there are several values, each is a row. A value that is longer than the head ends in its last line.
+    // Determine whether the file is a single value; if it has several, each is a row. Parsing a single value that is
+    // longer than the examined bytes fails only in their last line.
     let is_one = match read {
         Ok(()) => whole && cursor.at == head.len(),
         Err(_) => !whole && memchr::memchr(b'\n', &head[cursor.at.min(head.len())..]).is_none(),
@@ -53,7 +55,7 @@ pub(super) fn place(head: &[u8], whole: bool, keys: &JsonKeyIndex) -> DetectedRo
 }
 
 impl Objects {
-    /// Adds the objects of the value at the cursor.
+    /// Records the key path and columns of each object within the JSON value at the cursor.
     fn look(
         &mut self,
         cursor: &mut JsonCursor,

@@ -12,7 +12,7 @@ use ef_proto::connector::JsonOptions;
 pub(super) struct JsonRowBuilder {
     pub columns: Vec<DecoderColumn>,
     pub keys: JsonKeyIndex,
-    /// `'json.items'`: the column of each item of a row that is an array, if it is read.
+    /// For rows that are JSON arrays (`'json.items'`): the column for each array position, or None if that item is not read.
     pub items: Vec<Option<usize>>,
     pub rows: usize,
     /// Buffer for unescaped strings.
@@ -20,7 +20,7 @@ pub(super) struct JsonRowBuilder {
 }
 
 impl JsonRowBuilder {
-    /// Reads the object at the cursor as a row. After an error the caller must truncate the table.
+    /// Reads the object at the cursor as a row. After an error the caller must remove the partial row with `cut`.
     #[inline(always)]
     pub fn object(&mut self, cursor: &mut JsonCursor, depth: u32) -> FieldParseResult<()> {
         value::object(&mut self.columns, &mut self.keys, self.rows, cursor, &mut self.scratch, depth)?;
@@ -35,9 +35,10 @@ impl JsonRowBuilder {
     }
 }
 
+/// Where the rows are within a JSON value: at its root, under nested keys, or in a SenML pack.
 pub(super) enum JsonRowsLocation {
     Root,
-    /// The rows are at these nested keys.
+    /// The rows are at this path of nested keys.
     Behind(Vec<String>),
     Senml,
 }
@@ -54,7 +55,7 @@ impl JsonRowsLocation {
         }
     }
 
-    /// Appends the rows of the value at the cursor. After an error the caller must truncate the table.
+    /// Appends the rows of the value at the cursor. After an error the caller must remove the partial rows from `table`.
     pub fn append(&self, table: &mut JsonRowBuilder, cursor: &mut JsonCursor) -> FieldParseResult<()> {
         match self {
             JsonRowsLocation::Root if !table.items.is_empty() => arrays(table, &EnclosingMembers::new(), cursor, 1),
@@ -124,7 +125,7 @@ fn behind(
         return Err(problem("missing, and 'json.records' looks there for the rows").within(key));
     };
     cursor.at = next;
-    // null: there are no rows.
+    // A JSON `null` at the rows' location means that there are no rows.
     match cursor.peek() {
         b'n' => Ok(()),
         _ if inner.is_empty() && !table.items.is_empty() => arrays(table, outer, cursor, depth + 1),

@@ -10,14 +10,14 @@ use super::cursor::JsonCursor;
 use super::rows::JsonRowBuilder;
 use crate::format::records::FieldParseResult;
 
-/// Times below this one (2^28 s) are relative to the present.
+/// SenML times below this one (2^28 s) are relative to the present.
 const RELATIVE: i128 = (1 << 28) * UNITS;
 
-/// Sums are exact up to this number of decimals.
+/// The sum of a SenML base field and a record's field is exact up to this number of decimals.
 const DECIMALS: i8 = 12;
 const UNITS: i128 = 10i128.pow(DECIMALS as u32);
 
-/// The base fields, each with the field that it completes.
+/// SenML's base fields, each with the record field that it is combined with.
 const BASES: [(&[u8], &[u8]); 5] = [(b"bn", b"n"), (b"bt", b"t"), (b"bu", b"u"), (b"bv", b"v"), (b"bs", b"s")];
 const VALUES: [&[u8]; 5] = [b"v", b"vs", b"vb", b"vd", b"s"];
 
@@ -60,7 +60,7 @@ impl SenmlPack {
                 (b"t", base, own) => time(base, own),
                 (_, Some(base), Some(own)) if *field == b"n" => joined(base, own),
                 (b"u", base, own) => own.or(base).map(<[u8]>::to_vec),
-                // A base value does not apply to a record with another kind of value.
+                // The base value `bv` and base sum `bs` apply only to records that have their own `v` or `s`.
                 (b"v" | b"s", _, None) => None,
                 (_, Some(base), Some(own)) => sum(base, own),
                 (_, base, own) => own.or(base).map(<[u8]>::to_vec),
@@ -88,7 +88,7 @@ fn member(text: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     if text.len() > 1 {
         text.push(b',');
     }
-    // Names with a quote or a backslash cannot be those of columns that a pack fills.
+    // Drop quotes and backslashes from the name: no column that a SenML pack fills has them in its name.
     let plain = name.iter().filter(|byte| !matches!(byte, b'"' | b'\\' | 0..0x20));
     text.push(b'"');
     text.extend(plain);
@@ -96,7 +96,8 @@ fn member(text: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     text.extend_from_slice(value);
 }
 
-/// Joins two quoted strings. If one is not a string, the result is left for the column to refuse.
+/// Concatenates a SenML base string and a record's own string, both quoted. If one is not a string, the column later
+/// rejects the result.
 fn joined(base: &[u8], own: &[u8]) -> Option<Vec<u8>> {
     match (base.strip_suffix(b"\""), own.strip_prefix(b"\"")) {
         (Some(base), Some(own)) => Some([base, own].concat()),

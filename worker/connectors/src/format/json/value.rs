@@ -11,8 +11,8 @@ use crate::time::civil;
 use ef_proto::connector::NonFinitePolicy;
 use std::collections::HashMap;
 
-/// Floats are exact for integers up to this one, and for powers of ten up to 10^22 (10^10). Their quotient is then the
-/// nearest float, as a complete parser would find it.
+/// An `f64` holds integers up to this value exactly, and powers of ten up to 10^22 (10^10 for `f32`). Dividing the two
+/// then gives the nearest float, as a complete parser would find it.
 const EXACT_F64: u64 = 1 << 53;
 const EXACT_F32: u64 = 1 << 24;
 
@@ -173,7 +173,7 @@ fn rare(
             // Invalid JSON cannot become NULL: the whole row is bad.
             cursor.skip(depth + 1)?;
             column.nulls(1);
-            // NULLs inside of the value are dropped with it.
+            // The whole value becomes NULL, so values inside it that became NULL are no longer counted.
             cursor.keep_nulled(nulled);
             cursor.nulled += 1;
             cursor.first_nulled.get_or_insert_with(|| problem.within(&column.name));
@@ -295,7 +295,7 @@ fn non_finite(column: &mut DecoderColumn, cursor: &mut JsonCursor) -> FieldParse
     Ok(true)
 }
 
-/// The error for the scalar at `start` with this text.
+/// The error for a JSON scalar that its column cannot hold. `text` is its text, which begins at `start`.
 #[cold]
 fn refused(column: &DecoderColumn, text: &[u8], cursor: &mut JsonCursor, start: usize) -> Box<FieldParseError> {
     cursor.at = start;

@@ -26,7 +26,7 @@ fn magnitude_determines_the_unit_when_unambiguous() {
         ("1705314225273.9", Ok("2024-01-15 10:23:45.273")),
         ("1529507596945104", Ok("2018-06-20 15:13:16.945")),
         ("1529507596945104999", Ok("2018-06-20 15:13:16.945")),
-        // Test data, birthdays and "never" are read as milliseconds.
+        // Small numbers of test data, and times far in the past or future (birthdays, "never"), are read as milliseconds.
         ("0", Ok("1970-01-01 00:00:00")),
         ("1000", Ok("1970-01-01 00:00:01")),
         ("259200000", Ok("1970-01-04 00:00:00")),

@@ -430,7 +430,7 @@ fn bad_messages_are_reported_with_field_and_reason() {
         (&[0x42, 2, 0x10, 0x80], "column \"stock.value\": cut off in a varint"),
         (&[0xf3, 1], "column \"#30\": cut off in a varint"),
         (&[0xf4, 1], "column \"#30\": the end of a group that has not begun"),
-        (&[0xf3, 1, 0x5b, 0xf4, 1], "column \"#30\": the end of group 30 within another"),
+        (&[0xf3, 1, 0x5b, 0xf4, 1], "column \"#30\": the end of group 30 within another group"),
         (&[0x5b; 200], "column \"#11\": groups nested deeper than 100"),
         (&[0xf2, 1, 0x80], "column \"#30\": cut off in a varint"),
         (&[0x00], "0 is not a valid field number"),

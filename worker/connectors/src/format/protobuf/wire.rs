@@ -100,7 +100,7 @@ impl<'a> ProtobufWireReader<'a> {
         }
     }
 
-    /// The start and end of a byte range.
+    /// Reads a length-delimited value, and returns its start and end.
     #[inline(always)]
     pub fn span(&mut self) -> FieldParseResult<(usize, usize)> {
         let length = self.varint()?;
@@ -115,7 +115,7 @@ impl<'a> ProtobufWireReader<'a> {
         }
     }
 
-    /// Checks that the part ends with a complete field.
+    /// Checks that this part of the message ends with a complete field.
     pub fn whole(mut self) -> FieldParseResult<()> {
         while !self.is_empty() {
             let (number, wire_type) = self.tag()?;
@@ -143,7 +143,7 @@ impl<'a> ProtobufWireReader<'a> {
         while let Some(innermost) = open.last() {
             match self.tag()? {
                 (number, GROUP_END) if number == *innermost => drop(open.pop()),
-                (number, GROUP_END) => return Err(problem(format!("the end of group {number} within another"))),
+                (number, GROUP_END) => return Err(problem(format!("the end of group {number} within another group"))),
                 (_, GROUP) if open.len() == GROUPS_MAX => {
                     return Err(problem(format!("groups nested deeper than {GROUPS_MAX}")));
                 }

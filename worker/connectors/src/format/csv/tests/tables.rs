@@ -170,7 +170,7 @@ fn a_message_may_be_a_small_file_with_a_header() {
     }
 }
 
-/// A way to write one table of a file.
+/// The CSV dialect and column order of one of several tables in a test file.
 struct Layout {
     names: Vec<&'static str>,
     above: &'static str,

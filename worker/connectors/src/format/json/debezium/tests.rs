@@ -236,7 +236,8 @@ fn schema_defines_time_units_and_decimal_encoding() {
     ] {
         assert_eq!(times(unknown, Some(schema), after).as_deref(), Ok(expected), "{after}");
     }
-    // The schema also resolves birthdays and "never", whose unit cannot be inferred from their magnitude.
+    // The schema also gives the unit of times far in the past or future (birthdays, "never"), which cannot be inferred
+    // from their magnitude.
     let old = times(unknown, Some(PRECISE), r#"{"ts":-1000000}"#).unwrap();
     assert!(old.starts_with(r#"{"ts":"1969-12-31 23:59:59.000000""#), "{old}");
 }
