@@ -28,20 +28,21 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".edgeflow.bridge.v1")
         // efctl shows these messages as JSON and YAML.
         .type_attribute(".edgeflow.control.v1", "#[derive(serde::Serialize, serde::Deserialize)]")
-        // Users who write these messages may omit fields.
+        // Users who write these messages as JSON or YAML may omit fields.
         .message_attribute(".edgeflow.control.v1", "#[serde(default)]")
-        // The coordinator's log compares these messages, and prost does not derive `Eq` for repeated message fields.
+        // The coordinator's replicated log needs `Eq` on these messages, and prost does not derive it for messages with
+        // repeated message fields.
         .message_attribute(".edgeflow.control.v1.SiteJob", "#[derive(Eq)]")
         .message_attribute(".edgeflow.control.v1.Holdings", "#[derive(Eq)]")
         .message_attribute(".edgeflow.control.v1.Losses", "#[derive(Eq)]")
-        // Both ends of a bridge store this message.
+        // Both ends of a bridge (the row stream from a site to its parent) store this message, so it needs serde.
         .type_attribute(".edgeflow.bridge.v1.Start", "#[derive(serde::Serialize, serde::Deserialize)]")
         .type_attribute(".edgeflow.access.v1", "#[derive(serde::Serialize, serde::Deserialize)]")
         .compile_fds(services)?;
     Ok(())
 }
 
-/// The paths of all methods, for the test that each has a row in the coordinator's table of permissions.
+/// Lists the paths of all gRPC methods, for the test that checks that each has a row in the coordinator's permission table.
 fn methods(files: &tonic_prost_build::FileDescriptorSet) -> String {
     let mut paths = Vec::new();
     for file in &files.file {

@@ -2,7 +2,7 @@
 
 use crate::wire::generated::control::{Backlog, Site, SiteJob};
 
-/// Minimum age of a backlog from which a rate is estimated. A shorter period does not predict the next hours.
+/// Minimum age of a backlog for estimating how fast it grows. A shorter period does not predict the next hours.
 const RATE_FROM_MS: u64 = 10_000;
 
 const HOUR_MS: f64 = 3_600_000.0;

@@ -26,7 +26,7 @@ pub struct Manifest {
     pub epoch: Epoch,
     /// Trigger time in milliseconds since the Unix epoch. Used for display and retention, never for ordering.
     pub triggered_at_ms: i64,
-    /// The job's sources had all ended: restoring it finds nothing left to do.
+    /// All of the job's sources had ended, so a job restored from this checkpoint has nothing left to do.
     pub terminal: bool,
     pub max_parallelism: u16,
     pub operators: Vec<OperatorState>,
@@ -35,6 +35,7 @@ pub struct Manifest {
     pub models: ModelAssignment,
 }
 
+/// The checkpointed state of all subtasks of one operator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OperatorState {
     pub id: OperatorId,
@@ -57,11 +58,12 @@ pub struct SubtaskState {
     pub blob: Vec<u8>,
     /// The subtask had ended before the checkpoint.
     pub ended: bool,
-    /// `None` if written by an older worker, which did not count the contents.
+    /// A summary of the state's contents. `None` if written by an older worker, which did not count them.
     #[serde(default)]
     pub contents: Option<StateSummary>,
 }
 
+/// The file format of a subtask's keyed state in a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum KeyedStateLayout {
     /// One file of key-value entries in `worker/src/state/snapshot.rs`'s format.
@@ -98,7 +100,7 @@ pub mod path {
     }
 
     /// `shared/<operator>/<subtask>/<db_uid>/<incarnation>-<epoch>-<name>`. `db_uid` is fresh at every open of a
-    /// store, because two databases restored from one checkpoint continue with the same file numbers.
+    /// local state store, because two databases restored from one checkpoint continue with the same file numbers.
     pub fn state_file(
         operator: OperatorId,
         subtask: u32,

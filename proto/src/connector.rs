@@ -101,7 +101,7 @@ pub enum SinkConnector {
     Print {
         prefix: Option<String>,
     },
-    /// The bare final SELECT: a table on a terminal, NDJSON otherwise.
+    /// The output of a final SELECT without INSERT: a formatted table on a terminal, NDJSON otherwise.
     Stdout,
     Blackhole,
     Kafka(Box<KafkaSinkOptions>),
@@ -128,7 +128,7 @@ impl SourceConnector {
 }
 
 impl SinkConnector {
-    /// The value of `'connector'`; `stdout` has no table.
+    /// The value of `'connector'`. No table declares `stdout`, which is the output of a SELECT without INSERT.
     pub fn name(&self) -> &str {
         match self {
             SinkConnector::Filesystem(_) => "filesystem",
@@ -150,12 +150,13 @@ impl SinkConnector {
 /// column's name and i (except for `Past`, and `EventTime` that starts at `now`).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DatagenOptions {
-    /// None: as fast as possible.
+    /// The generation rate. `None`: as fast as possible.
     pub rows_per_second: Option<u64>,
-    /// `None`: unbounded. The shortest sequence column ends the source, so this is at most its length.
+    /// Number of rows to generate. `None`: unbounded. The shortest sequence column ends the source, so this is at most
+    /// its length.
     pub number_of_rows: Option<u64>,
     pub seed: u64,
-    /// One per physical column, in order.
+    /// One generator per physical column, in column order.
     pub fields: Vec<DatagenField>,
 }
 
@@ -168,7 +169,7 @@ pub enum DatagenField {
     Float { min: f64, max: f64, distinct: Option<u64>, null_rate: f64 },
     /// `length` hexadecimal digits (STRING) or random bytes (BYTES).
     Text { length: u32, distinct: Option<u64>, null_rate: f64 },
-    /// The clock minus uniform[0, max_past_ms]; for DATE, TIME, TIMESTAMP and TIMESTAMP_LTZ.
+    /// The current time minus a uniform random duration of up to `max_past_ms`; for DATE, TIME, TIMESTAMP and TIMESTAMP_LTZ.
     Past { max_past_ms: u64, null_rate: f64 },
     /// BOOLEAN, ROW, ARRAY, MAP: over the whole range of the type; `length` elements in a collection.
     Any { length: u32, null_rate: f64 },
@@ -185,7 +186,7 @@ pub enum DatagenField {
 pub struct NexmarkOptions {
     /// `'nexmark.table'`: generate only these events, with their fields as top-level columns. `None`: all events, nested.
     pub table: Option<NexmarkTable>,
-    /// `'events.num'`, which includes the events of the other tables. `None`: unbounded.
+    /// `'events.num'`: the total number of events, including those of the other Nexmark tables. `None`: unbounded.
     pub events: Option<u64>,
     /// `'first-event.rate'`: events per second of event time.
     pub event_rate: u64,
@@ -198,6 +199,7 @@ pub struct NexmarkOptions {
     pub disorder_ms: u64,
 }
 
+/// The kind of Nexmark event that a table contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NexmarkTable {
     Person,
@@ -205,6 +207,7 @@ pub enum NexmarkTable {
     Bid,
 }
 
+/// The format (`'format'`) in which a table's rows are encoded, with its options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum TableFormat {
     Json(JsonOptions),

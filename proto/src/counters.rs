@@ -15,7 +15,7 @@ pub enum CounterKind {
     Flow,
     /// Data that contributes to no result. Shown for the whole job, including its sites.
     Loss,
-    /// A non-fatal event, such as a source's connection error. Shown like a loss.
+    /// A non-fatal event, such as a source's connection error. Shown to users in the same places as `Loss` counters.
     Notice,
     /// How a task's thread spent its time.
     Time,
@@ -36,6 +36,7 @@ pub enum CounterUnit {
 
 macro_rules! counters {
     ($($id:ident, $name:literal, $unit:ident, $kind:ident, $help:literal;)+) => {
+        /// A metric that subtasks report, such as rows read or busy time.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Counter {
             $(#[doc = $help] $id),+
@@ -54,7 +55,7 @@ macro_rules! counters {
 }
 
 counters! {
-    // id, stored name, unit, kind, help
+    // Each row has: enum variant, stored name, unit, kind, help text.
     RowsIn, "rows_in", Rows, Flow, "Rows that an operator received, or a source read.";
     RowsOut, "rows_out", Rows, Flow, "Rows that an operator emitted.";
     Bytes, "bytes", Bytes, Flow, "Bytes that a source read or a sink wrote, in their external format.";

@@ -46,7 +46,7 @@ pub enum ErrorKind {
 }
 
 impl ErrorKind {
-    /// The kind that `error` or one of its sources implies by its type.
+    /// Derives the error kind from the Rust type of `error` or of one of its sources.
     pub fn of(error: &(dyn std::error::Error + 'static)) -> Option<ErrorKind> {
         std::iter::successors(Some(error), |error| error.source()).find_map(|error| {
             match error.downcast_ref::<io::Error>() {
@@ -69,7 +69,7 @@ pub enum ErrorSubject {
     Coordinators(Vec<String>),
 }
 
-/// An error as it crosses a process. The message is for users; code branches on the other fields.
+/// An error that can be sent to another process. The message is for users; code branches on the other fields.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{message}")]
 pub struct Error {
@@ -77,7 +77,7 @@ pub struct Error {
     pub message: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<ErrorKind>,
-    /// Boxed, because few errors have one and every `Result` is as large as its error.
+    /// What the error is about. Boxed to keep every `Result` small, since few errors have a subject.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<Box<ErrorSubject>>,
 }
@@ -92,7 +92,7 @@ impl Error {
         Error { code: self.code, message: message.into(), kind: self.kind, subject: self.subject.clone() }
     }
 
-    /// Sets the kind, unless the error has one: the code nearest to the cause knows best.
+    /// Sets the error's kind unless it already has one, because a kind set closer to the cause is more accurate.
     pub fn or_kind(self, kind: ErrorKind) -> Error {
         Error { kind: self.kind.or(Some(kind)), ..self }
     }

@@ -18,6 +18,7 @@ pub struct Expr {
     pub ty: DataType,
 }
 
+/// The operation of an expression node, with its operands.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ExprKind {
     Column(usize),
@@ -59,7 +60,7 @@ pub enum ExprKind {
         input: Box<Expr>,
         index: usize,
     },
-    /// A function by name: one of `function::Builtin`, or else one of DataFusion's library.
+    /// A call of a function by name: one of `function::Builtin`, or else a function of DataFusion's library.
     Call {
         function: String,
         args: Vec<Expr>,

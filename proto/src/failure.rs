@@ -38,7 +38,7 @@ impl JobFailure {
         failure
     }
 
-    /// A failure from the log. Entries of release 0.1.0 have no `detail`.
+    /// Builds a failure from an entry of the coordinator's log. Entries of release 0.1.0 have no `detail`.
     pub fn from_log(message: String, detail: Option<FailureDetail>) -> JobFailure {
         let detail = detail.unwrap_or_else(|| FailureDetail::from_legacy_message(&message));
         JobFailure { message, detail }

@@ -11,6 +11,7 @@ pub const CLUSTER: bool = !cfg!(feature = "lean");
 
 macro_rules! features {
     ($($variant:ident $feature:literal $what:literal;)+) => {
+        /// A part of EdgeFlow that a small standalone binary may be built without.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Feature {
             $(#[doc = $what] $variant),+

@@ -9,12 +9,12 @@ pub mod pattern;
 
 use crate::schema::DataType;
 
-/// Flags that a function's table row may have, in addition to its types.
+/// Flags that describe special properties of a built-in scalar or aggregate function.
 pub mod marks {
     /// The function is never constant-folded during planning, and never pushed below a filter.
     pub const VOLATILE: u32 = 1;
-    /// The name was added in a later version, when users could already have given it to their own functions. Theirs
-    /// take precedence.
+    /// The built-in function was added in a later release, so users may already have their own function of that name,
+    /// which takes precedence.
     pub const LATER: u32 = 1 << 1;
     /// Only the planner generates the call. The name appears in messages, but queries cannot call it.
     pub const INNER: u32 = 1 << 2;
@@ -26,7 +26,7 @@ pub mod marks {
     pub const BITMAP: u32 = 1 << 5;
     /// The aggregate is insensitive to duplicates, so DISTINCT has no effect.
     pub const ONCE: u32 = 1 << 6;
-    /// The aggregate's result over many rows reveals none of the individual values.
+    /// The aggregate's result over many rows reveals none of the individual values, which matters for data residency rules.
     pub const BLENDED: u32 = 1 << 7;
 }
 
@@ -51,7 +51,7 @@ macro_rules! functions {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Builtin { $($($id,)*)* }
 
-        /// A group of functions whose kernels are in the same file.
+        /// A group of built-in functions that are implemented in the same source file of the worker.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Family { $($family,)* }
 
@@ -117,7 +117,7 @@ impl Builtin {
         self.row().marks & marks == marks
     }
 
-    /// The accepted kinds of the argument at this position. 0 if there is no such argument.
+    /// The bit set of argument kinds (see `kinds`) accepted at this position. 0 if there is no such argument.
     pub fn kind(self, place: usize) -> u32 {
         let kinds = self.row().kinds;
         let repeated = self.repeated();
@@ -128,7 +128,7 @@ impl Builtin {
         }
     }
 
-    /// Number of arguments in the repeating group.
+    /// For a variadic function, the number of trailing arguments that repeat as a group.
     fn repeated(self) -> usize {
         self.row().kinds.iter().filter(|kind| **kind & kinds::MANY != 0).count()
     }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The id of a submitted job, chosen by the submitter (a UUID in a cluster, the state directory's id in `efctl run`).
+/// The id of a submitted job, chosen by the submitter (a UUID in a cluster, an id of the state directory in `efctl run`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct JobId(pub String);
 
@@ -32,13 +32,13 @@ pub struct Incarnation(pub u64);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WorkerId(pub String);
 
-/// One start of a region of a job on the workers that it is placed on.
+/// Identifies one start of a job's failover region on the workers that it is placed on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DeploymentId {
     pub job: JobId,
-    /// In `0..Tasks::regions` of the job's plan.
+    /// The index of the failover region, in `0..TaskGraph::regions` of the job's plan.
     pub region: u32,
-    /// Counted across all regions of the job, so it is unique per deployment.
+    /// Incarnations are counted across all failover regions of the job, so each deployment has its own.
     pub incarnation: Incarnation,
 }
 

@@ -55,8 +55,8 @@ pub const KEYS: &[&str] = &[
 
 const DURATION: &str = "a duration like '200 ms', '5 s', '10 min', '1 h'";
 
-/// Whether an option of a job that is divided among tiers applies only to the top tier. At a site it would fail the job
-/// permanently, or move its checkpoints off the site.
+/// Whether a `SET` option applies only to the top tier of a job that is divided among tiers. Applied at a site, such an
+/// option would let the job fail permanently, or move its checkpoints off the site.
 pub fn is_for_the_top(key: &str) -> bool {
     let ends =
         matches!(key, TOLERABLE | restart::TYPE | restart::FIXED_ATTEMPTS | restart::FIXED_DELAY | restart::ATTEMPTS);
@@ -67,18 +67,19 @@ pub fn is_for_the_top(key: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("SET '{key}': found {found}; accepted: {accepted}")]
 pub struct ConfigError {
-    /// An option that is set in the SQL file, for the planner to point at.
+    /// The key of an option that is set in the SQL file, so that the planner can point at it in the error.
     pub key: String,
     pub found: String,
     pub accepted: String,
 }
 
+/// The parsed `SET` options of a job that the runtime reads.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobConfig {
     pub checkpoints: CheckpointOptions,
     pub restart: RestartStrategy,
     pub compression: ExchangeCompression,
-    /// `'tier'`: the tier of operators whose placement no table determines.
+    /// `'tier'`: the tier for operators whose placement does not follow from any table.
     pub tier: Option<Tier>,
 }
 
@@ -143,7 +144,7 @@ impl CheckpointOptions {
         })
     }
 
-    /// Builds the checkpoint machine's configuration. `default_interval_ms` applies if the job sets no interval.
+    /// Builds the checkpoint state machine's configuration. `default_interval_ms` applies if the job sets no interval.
     pub fn config(&self, default_interval_ms: Option<u64>) -> CheckpointConfig {
         let default = CheckpointConfig::default();
         CheckpointConfig {
@@ -159,7 +160,7 @@ impl CheckpointOptions {
 /// `'exchange.compression'`: the compression of rows sent between workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExchangeCompression {
-    /// The worker decides, based on the peer's location.
+    /// Each worker decides whether to compress, based on where the receiving worker runs.
     #[default]
     Auto,
     None,

@@ -8,9 +8,10 @@ use crate::rpc::SubtaskLoad;
 use chrono::DateTime;
 use std::collections::BTreeSet;
 
-/// A notice is due if more than one in this many rows is affected.
+/// Users are warned if more than one in this many of a source's rows is late, bad or without a time.
 const SHARE: u64 = 20;
 
+/// A warning to users that many of a table's rows contribute to no result, for example because they are late.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LossNotice {
     /// Identifies the kind of loss and the table. `message` begins with it.
@@ -24,7 +25,7 @@ pub fn shown(millis: i64) -> String {
     time.map_or_else(|| format!("{millis} ms"), |time| time.format("%Y-%m-%d %H:%M:%S%.f").to_string())
 }
 
-/// Returns the notices for a job with these counters. Sources with fewer than `rows_min` rows produce none yet.
+/// Returns the warnings about lost rows for a job with these counters. Sources with fewer than `rows_min` rows produce none yet.
 pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNotice> {
     let mut notices = Vec::new();
     for op in &plan.operators {
@@ -49,7 +50,7 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
                 notices.push(LossNotice { key, message });
             }
         }
-        // For a source of partial results, the number of underlying rows is unknown.
+        // If a source reads pre-aggregated partial results, the number of original rows is unknown.
         let is_global =
             matches!(&op.kind, OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global);
         let merges = is_global && plan.inputs_of(op.id).any(|edge| sources.iter().any(|(id, _)| *id == edge.from));
@@ -99,7 +100,7 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
 /// The sources whose rows reach an operator, with their tables.
 fn sources_of(plan: &Plan, id: OperatorId) -> Vec<(OperatorId, &str)> {
     let mut above = BTreeSet::from([id]);
-    // Edges go from lower positions to higher ones.
+    // Operators are in topological order, so one backward pass finds everything upstream.
     for op in plan.operators.iter().rev() {
         if above.contains(&op.id) {
             above.extend(plan.inputs_of(op.id).map(|edge| edge.from));

@@ -1,35 +1,38 @@
 //! Which versions of the registry's models a job scores with.
 //!
-//! A plan has a [`ModelReference`] to each model. The leader resolves them to an [`ModelAssignment`], whose number is its generation. Each
+//! A plan has a [`ModelReference`] to each model. The leader resolves them to a [`ModelAssignment`], whose number is
+//! its generation. Each
 //! barrier carries the generation of the rows after it, and the manifest of its checkpoint has the whole assignment.
 
 use crate::keys::{combine, hash_u64};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The default alias of a reference. Rollouts move it.
+/// The alias of the model version that jobs use by default. A successful rollout moves it to the new version.
 pub const CHAMPION: &str = "champion";
 
-/// Keys and sites are divided into this many buckets; a share is a number of them.
+/// For model rollouts, keys and sites are hashed into this many buckets. A percentage is expressed as a number of buckets.
 pub const BUCKETS: u32 = 10_000;
 
-/// The prefix of an operator's blob that holds only guard counts. A job may drop these without asking the user.
+/// The prefix that marks an operator's non-keyed state as holding only the bad-row counts of model rollout guards. A
+/// job may drop such state without asking the user.
 pub const TALLIES: &[u8] = b"EFTALLY1";
 
-/// Option of a plan that `efctl run --registry` sets: the directory or URL of the registry.
+/// Option of a plan that `efctl run --registry` sets: the directory or URL of the model registry.
 pub const REGISTRY: &str = "job.registry";
 
-/// The subdirectory of a site's state that holds the mirror of its parent's registry.
+/// The subdirectory of a site's state that holds the mirror of its parent's model registry.
 pub const PARENT_MIRROR: &str = "above";
 
 const NAME_BYTES_MAX: usize = 100;
 
+/// A job's reference to a model in the registry, by alias or by version number.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ModelReference {
     pub model: String,
-    /// Empty if `version` is given.
+    /// The alias of the version to use, such as `champion`. Empty if `version` is set.
     pub alias: String,
-    /// 0: the version that has the alias.
+    /// A fixed version number. 0: use the version that `alias` points to.
     pub version: u32,
     /// The job may start before the model has a version, because it learns the model itself.
     pub optional: bool,
@@ -38,21 +41,23 @@ pub struct ModelReference {
 /// The model versions that all references of a job resolve to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelAssignment {
-    /// Starts at 1. 0: the job has no references.
+    /// The model generation: the sequence number of this set of model versions within the job, starting at 1. 0: the
+    /// job references no models.
     pub generation: u32,
-    /// In the order of `Plan::references`.
+    /// The versions for each model reference, in the order of `Plan::references`.
     pub models: Vec<ServedModel>,
 }
 
 /// The champion and candidate versions that one model reference resolves to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServedModel {
-    /// The reference as text.
+    /// The model reference as a string, such as `failure@champion`.
     pub reference: String,
     /// None: the model has no version yet.
     pub champion: Option<PinnedVersion>,
     pub candidate: Option<PinnedVersion>,
-    /// Number of buckets whose keys the candidate scores. 0: shadow mode, it scores all rows alongside the champion.
+    /// Number of hash buckets, out of 10,000, whose keys the candidate version scores. 0: shadow mode, in which it
+    /// scores all rows alongside the champion.
     pub share: u32,
     /// The id of the rollout in progress, even if its candidate is not used here. 0: none.
     pub rollout: u32,
@@ -80,8 +85,8 @@ pub fn check_name(what: &str, name: &str) -> Result<(), String> {
     ))
 }
 
-/// The bucket of a key's or a site's hash in a rollout. Buckets differ per rollout, so that two rollouts do not affect
-/// the same keys.
+/// Maps a key's or a site's hash to a bucket, which decides whether it gets a rollout's candidate version. The mapping
+/// differs per rollout, so that two rollouts do not affect the same keys.
 pub const fn bucket(rollout: u32, hash: u64) -> u32 {
     (hash_u64(combine(hash_u64(rollout as u64), hash)) % BUCKETS as u64) as u32
 }
@@ -124,7 +129,7 @@ impl ModelAssignment {
     }
 }
 
-/// For events: `failure@champion is version 3`.
+/// Formats the model versions for job events: `failure@champion is version 3`.
 impl fmt::Display for ModelAssignment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, served) in self.models.iter().enumerate() {
@@ -141,7 +146,7 @@ impl fmt::Display for ModelAssignment {
     }
 }
 
-/// Formats a share as `in the shadow` or `for 10% of the keys`.
+/// Formats the share of keys that a candidate model version scores as `in the shadow` or `for 10% of the keys`.
 pub fn shown_share(share: u32) -> String {
     match (share, share % 100) {
         (0, _) => "in the shadow".into(),

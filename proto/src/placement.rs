@@ -52,7 +52,7 @@ pub fn label(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// The environment variable that holds labels.
+/// The environment variable that holds the labels of a worker or site.
 pub const LABELS: &str = "EDGEFLOW_LABELS";
 
 /// Merges the labels of `--label-file`, [`LABELS`] and `--label`. For equal keys, the later one wins.
@@ -192,7 +192,7 @@ pub fn fits(pattern: &str, text: &str) -> bool {
     let Some(mut text) = text.strip_prefix(head) else { return false };
     let parts: Vec<&str> = rest.split('*').collect();
     let (last, middle) = parts.split_last().expect("split gives at least one part");
-    // The leftmost match of each part leaves the most text for the following parts.
+    // Match each literal part between two `*` as early as possible, which leaves the most text for the following parts.
     for part in middle {
         let Some(at) = text.find(part) else { return false };
         text = &text[at + part.len()..];

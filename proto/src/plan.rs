@@ -72,8 +72,8 @@ pub use window_aggregate::{AggregationPhase, WindowAggregate};
 pub use window_assign::WindowAssign;
 pub use window_join::WindowJoin;
 
-/// Plan option that the leader sets when it deploys a revision that has no checkpoint yet: each sink starts only once
-/// its server responds.
+/// Plan option that the leader sets when it deploys a new SQL revision that has no checkpoint yet. With it, each sink
+/// starts only once its server responds.
 pub const ON_TRIAL: &str = "job.on-trial";
 
 /// The operator graph and configuration of one job.
@@ -96,8 +96,8 @@ pub struct Plan {
     /// Operators that inherit state from the previous revision. Only set until this revision has completed a checkpoint.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub heirs: Vec<StateInheritance>,
-    /// The plans that earlier planner editions produce for the same SQL, where they may differ, newest first. Older
-    /// state is restored into them. Neither sent nor stored.
+    /// The plans that earlier versions of the planner produce for the same SQL, where they may differ, newest first.
+    /// They are used to restore state that those versions wrote. Neither sent nor stored.
     #[serde(skip)]
     pub earlier: Vec<Plan>,
 }
@@ -124,7 +124,7 @@ pub struct PlanEdge {
     /// Which input of `to`: 0, or 1 for the right side of a join. Several edges may feed one input (UNION ALL).
     pub input: usize,
     pub exchange: ExchangeStrategy,
-    /// Rows carry `_op` as their last column.
+    /// The edge is a changelog: rows carry their row kind in the last column, `_op`.
     pub changelog: bool,
 }
 
@@ -156,6 +156,7 @@ pub enum ExchangeStrategy {
 /// Declares the kinds of operators. Each has its own file, which implements `DescribeOperator` for it.
 macro_rules! operators {
     ($($kind:ident),+ $(,)?) => {
+        /// The kind of a plan operator, with its settings.
         #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
         pub enum OperatorKind {
             $($kind($kind)),+
@@ -190,7 +191,8 @@ operators! {
 }
 
 impl OperatorKind {
-    /// Whether the operator is one end of a bridge between two sites, over which rows are sent only at checkpoints.
+    /// Whether the operator is the sink or source of a bridge, which carries rows from a site to its parent, and only
+    /// at checkpoints.
     pub fn is_bridge(&self) -> bool {
         match self {
             OperatorKind::Source(source) => matches!(source.connector, SourceConnector::Bridge(_)),
@@ -199,7 +201,8 @@ impl OperatorKind {
         }
     }
 
-    /// The table that a source reads or a sink writes, and whether its rows carry `_op`. A bridge has none.
+    /// The table that a source reads or a sink writes, and whether its rows are a changelog. `None` for other
+    /// operators, and for the bridges between a job's parts.
     pub fn table(&self) -> Option<(&str, bool)> {
         match self {
             _ if self.is_bridge() => None,
@@ -209,7 +212,7 @@ impl OperatorKind {
         }
     }
 
-    /// Whether the operator keeps rows or results by key, in a store and in its share of the memory.
+    /// Whether the operator has keyed state, which needs a state backend and a share of the worker's memory.
     pub fn has_state(&self) -> bool {
         self.about().facts().inputs.iter().any(|input| input.rows != InputDistribution::Any)
     }
@@ -227,7 +230,7 @@ const fn is_false(flag: &bool) -> bool {
 impl Plan {
     /// The maximum number of stateful operators on a path from a source to this operator.
     pub fn states_before(&self, id: OperatorId) -> u32 {
-        // Edges go from lower positions to higher ones.
+        // Operators are in topological order, so each operator's inputs are computed before it.
         let mut before: BTreeMap<OperatorId, u32> = BTreeMap::new();
         for op in &self.operators {
             let count = |edge: &PlanEdge| {

@@ -27,7 +27,7 @@ pub enum WorkerMessage {
     },
     Log {
         lines: Vec<LogLine>,
-        /// Lines that did not fit into the worker's buffer.
+        /// Number of log lines that were dropped because the worker's buffer was full.
         lost: u64,
     },
 }
@@ -59,6 +59,7 @@ pub struct HeldDeployment {
     pub phase: DeploymentPhase,
 }
 
+/// The lifecycle phase of a deployment's tasks on one worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeploymentPhase {
     /// State is being restored, tasks are being started.
@@ -71,7 +72,7 @@ pub enum DeploymentPhase {
 /// A worker's resource usage and subtask metrics, sent with every heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WorkerLoad {
-    /// Thousandths of one core.
+    /// CPU usage, in thousandths of one core.
     pub cpu_millis: u32,
     pub resident_bytes: u64,
     pub subtasks: Vec<SubtaskLoad>,
@@ -102,12 +103,13 @@ pub struct SubtaskLoad {
     /// Time spent in an operator that is chained into another operator's task, including the operators that it calls.
     #[serde(default)]
     pub work_us: u64,
-    /// None: the subtask has no table, or its worker does not know [`AgentCommand::Sample`].
+    /// Sampled rows of the subtask's source or sink table. `None` if the subtask is neither a source nor a sink, or its
+    /// worker does not support [`AgentCommand::Sample`].
     #[serde(default)]
     pub sample: Option<RowSample>,
 }
 
-/// A sample of the rows that passed through a table since the last heartbeat.
+/// A sample of the rows that a source read or a sink wrote since the last heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowSample {
     /// One JSON object per row.
@@ -124,7 +126,7 @@ impl RowSample {
 }
 
 impl SubtaskLoad {
-    /// The load of a subtask that has done nothing yet.
+    /// The status and counters of a subtask that has done nothing yet.
     pub fn new(deployment: DeploymentId, subtask: SubtaskId) -> SubtaskLoad {
         SubtaskLoad {
             deployment,
@@ -143,7 +145,7 @@ impl SubtaskLoad {
         }
     }
 
-    /// Returns the load with one counter set to `value`.
+    /// Returns this subtask status with one counter set to `value`.
     pub fn with(mut self, counter: Counter, value: u64) -> SubtaskLoad {
         self.counts[counter] = value;
         self
@@ -157,7 +159,7 @@ pub struct SubtaskStall {
     /// Human-readable details: the server or directory, and its error.
     pub what: String,
     pub since_ms: u64,
-    /// The server is the state store, not that of a table.
+    /// True if the server that causes the stall is the state store; false if it is the server of a source or sink table.
     #[serde(default)]
     pub is_state_store: bool,
 }
@@ -169,7 +171,7 @@ pub enum SubtaskStallKind {
     Disk,
     /// A server is unreachable, or rejects requests.
     Server,
-    /// A log has reached its size limit.
+    /// An on-disk log that buffers rows has reached its size limit.
     Room,
 }
 
@@ -188,8 +190,8 @@ pub struct LaggingSite {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteAbsence {
     pub site: String,
-    /// When the site went offline. With `joined`: the event time at which it joined; its older rows are late. With
-    /// `late_rows`: when all of them had arrived.
+    /// When the site went offline. If `joined` is set: the event time at which it joined, before which its rows are
+    /// late. If `late_rows` is set: when the last of those rows arrived.
     pub since_ms: i64,
     /// The site no longer holds back event time.
     pub let_go: bool,
@@ -207,13 +209,13 @@ pub struct SinkBacklog {
     pub bytes: u64,
     /// When the oldest row was buffered. 0 if the backlog is empty.
     pub since_ms: u64,
-    /// Maximum size of the log.
+    /// Maximum size of the on-disk log that buffers the rows.
     pub limit_bytes: u64,
     /// Free space on the disk.
     pub free_bytes: u64,
-    /// Rows deleted to free space since the log was created.
+    /// Rows deleted from the buffer log to free space, since that log was created.
     pub dropped_rows: u64,
-    /// Input during the last hour in which the sink ran. 0: unknown.
+    /// The sink's input rate, measured over the last hour in which it ran. 0: unknown.
     #[serde(default)]
     pub rows_per_hour: u64,
     #[serde(default)]
@@ -229,6 +231,7 @@ pub struct LateRow {
     pub event_time_ms: i64,
 }
 
+/// A line of a worker's log, as it is forwarded to the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLine {
     pub at_ms: i64,
@@ -257,8 +260,8 @@ pub enum CoordinatorMessageBody {
         deleted_sites: Vec<String>,
         /// Jobs that were cancelled without a savepoint. The worker may delete their local data.
         ended_jobs: Vec<String>,
-        /// At least one site is connected, or only one is known. If so, offline sites are not caused by the local
-        /// network. Always false from older versions.
+        /// True if at least one child site is connected, or only one is known. The worker then assumes that other sites
+        /// are not offline because of a local network outage. Always false from older versions.
         site_connected: bool,
     },
     /// The `WorkerHello` is rejected, and the stream ends.
@@ -269,23 +272,24 @@ pub enum CoordinatorMessageBody {
     },
 }
 
-/// A command from the leader to the agent of one deployment.
+/// A command from the leader to the agent that runs one deployment's tasks on a worker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AgentCommand {
     Deploy(Box<DeployRequest>),
     /// Start the checkpoint `epoch` at the sources.
     Trigger {
         epoch: Epoch,
-        /// The model generation for the rows after the barrier: the current one, or the one prepared last.
+        /// The model generation (the number of the job's set of model versions) for the rows after the barrier: the
+        /// current one, or the one last loaded by `Prepare`.
         generation: u32,
     },
     /// Load these model versions alongside those in use, replacing any prepared earlier. The response is `Prepared`.
     Prepare(ModelAssignment),
-    /// `epoch` is durable and recorded: sinks may publish what they prepared up to it.
+    /// The checkpoint `epoch` is durable and recorded: sinks may commit the output that they prepared up to it.
     Complete {
         epoch: Epoch,
     },
-    /// `epoch` failed; what was uploaded for it may not be reused.
+    /// The checkpoint `epoch` failed. Files uploaded for it must not be reused.
     Abort {
         epoch: Epoch,
     },
@@ -304,7 +308,7 @@ pub enum AgentCommand {
     End,
 }
 
-/// A request to start the subtasks of a region that are placed on this worker.
+/// A request to start the subtasks of a failover region that are placed on this worker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DeployRequest {
     /// The plan as written by `Plan::encode`. The worker validates it, in a single process as well as in a cluster.
@@ -314,23 +318,23 @@ pub struct DeployRequest {
     pub restore: Option<Manifest>,
     /// Where the cluster keeps checkpoints, a directory or URL; this job's are in `jobs/<job>` of it.
     pub state: String,
-    /// How many of the worker's slots the deployment takes, which is its share of `worker.memory`.
+    /// Number of the worker's task slots that the deployment occupies, which determines its share of `worker.memory`.
     pub slots: u32,
     /// Set if the job has been stopped: sources end at their positions in `restore` and read nothing more, because
     /// windows may already have fired. If true, open windows fire, as after `AgentCommand::Stop`.
     pub stop: Option<bool>,
-    /// The directory or URL of the registry. Empty: the job uses none.
+    /// The directory or URL of the model registry. Empty: the job uses none.
     pub registry: String,
     /// The versions of models to start with.
     pub models: ModelAssignment,
 }
 
-/// Where the tasks of a region run.
+/// Which worker runs each task of a failover region.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RegionPlacement {
     /// The worker that receives this placement.
     pub here: WorkerId,
-    /// `host:port` of the exchange of every worker involved.
+    /// For every worker involved, the `host:port` at which it receives rows from other workers.
     pub peers: BTreeMap<WorkerId, String>,
     /// The worker of each subtask, keyed by the subtask of the task's root operator.
     pub tasks: BTreeMap<SubtaskId, WorkerId>,
@@ -350,7 +354,7 @@ impl RegionPlacement {
     }
 }
 
-/// An event that the agent of one deployment reports to the leader.
+/// An event that a worker reports to the leader about one deployment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum DeploymentReport {
     /// All tasks that are placed here have restored their state and run.
@@ -368,8 +372,8 @@ pub enum DeploymentReport {
     CheckpointWanted,
     /// The model versions of a `Prepare` were loaded, or could not be loaded.
     Prepared { generation: u32, refusal: Option<Error> },
-    /// A task has failed; the first failure is the job's cause. Operator 0: no operator is at fault, a worker is
-    /// shutting down or was lost.
+    /// A task has failed; the first failure is reported as the cause of the job's failure. `operator` is 0 if no
+    /// operator is at fault, because a worker is shutting down or was lost.
     Failed { operator: OperatorId, error: Error },
     /// All tasks have exited (after Stop, Cancel, a failure or the end of all inputs).
     Stopped,

@@ -112,7 +112,7 @@ pub struct Schema {
     pub fields: Vec<Field>,
 }
 
-/// The column that a changelog edge carries last: Int8, values of [`RowKind`].
+/// The name of the last column of changelog rows. It is an Int8 that holds the [`RowKind`].
 pub const OP_COLUMN: &str = "_op";
 
 /// The kind of change that a changelog row represents. The ordinals are stable: they are written to state and to the wire.

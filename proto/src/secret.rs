@@ -18,6 +18,7 @@ pub enum TemplateReference<'a> {
     Site(&'a str),
 }
 
+/// A part of an option value: literal text, or a reference to a secret or site label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TemplatePiece<'a> {
     Plain(&'a str),
@@ -100,7 +101,7 @@ impl SecretTemplate {
             match piece {
                 TemplatePiece::Plain(plain) => text.push_str(plain),
                 TemplatePiece::Reference(TemplateReference::Secret(name)) => text.push_str(&look_up(name)?),
-                // Labels were substituted earlier.
+                // Site labels were substituted earlier, so keep any remaining `${site:…}` as literal text.
                 TemplatePiece::Reference(TemplateReference::Site(name)) => text.extend([SITE, name, "}"]),
             }
         }

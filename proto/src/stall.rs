@@ -1,4 +1,5 @@
-//! Determines from the workers' loads why a running job is stalled: a full disk, an unresponsive server, or a table
+//! Determines from the subtask metrics in the workers' heartbeats why a running job is stalled: a full disk, an
+//! unresponsive server, or a table
 //! that holds back event time. No I/O.
 //!
 //! A job has one stall reason at a time, the first in the order of [`StallKind`]. A reason's message gives its start time
@@ -24,11 +25,13 @@ use watermarks::{is_of_sites, of};
 /// Shorter interruptions, such as a broker restart or a site reconnect, do not count as a stall.
 const LASTS_MS: u64 = 3_000;
 
-/// A table counts as silent after this time plus twice its usual pause between watermarks.
+/// A source table counts as silent once its watermark has not advanced for this time plus twice its usual pause between
+/// watermarks.
 const SILENT_MS: u64 = 5_000;
 
-/// A table has overtaken another if it kept advancing for this long plus twice the other's usual pause, and is also
-/// this far ahead in event time. Two tables that fall silent together, or at the same rows, do not wait for each other.
+/// A source table counts as waiting for a slower one if it kept advancing for this long plus twice the slower one's
+/// usual pause between watermarks, and is also this far ahead in event time. Two tables that fall silent together, or
+/// at the same event time, do not wait for each other.
 const LONGER_MS: u64 = 3_000;
 
 /// Sites whose event times differ by less than this count as advancing together.
@@ -41,7 +44,7 @@ pub enum StallKind {
     Disk,
     /// A server is unreachable, or rejects requests.
     Server,
-    /// A log has reached its size limit.
+    /// An on-disk log that buffers rows has reached its size limit.
     Room,
     /// No worker has free slots for the job.
     Workers,
@@ -88,6 +91,7 @@ pub fn failure(message: &str, cause: ErrorKind) -> StallReason {
     StallReason::new(kind, "failure", message.into()).caused_by(cause)
 }
 
+/// Why a job makes no progress, with the message for users.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StallReason {
     pub kind: StallKind,
@@ -95,7 +99,7 @@ pub struct StallReason {
     pub matter: String,
     /// The human-readable message.
     pub text: String,
-    /// Selects the remedy among those for `kind`.
+    /// The underlying error kind, which selects the remedy to suggest if `kind` has several.
     pub cause: ErrorKind,
 }
 
@@ -155,7 +159,7 @@ fn table(op: &PlanOperator) -> &str {
     }
 }
 
-/// Extracts `readings` from `slices of readings from gateway`, the planner's name for a stream between two sites.
+/// Extracts the table name `readings` from `slices of readings from gateway`, the planner's name for a stream between two sites.
 fn between_places<'a>(name: &'a str, way: &str) -> &'a str {
     let name = name.rsplit_once(way).map_or(name, |(name, _)| name);
     name.strip_prefix("slices of ").unwrap_or(name)
@@ -169,7 +173,7 @@ pub fn waits_for_time(op: &PlanOperator) -> bool {
 /// All upstream operators whose watermarks an operator waits for. `None` if an upstream window uses processing time.
 fn above(plan: &Plan, id: OperatorId) -> Option<BTreeSet<OperatorId>> {
     let mut above = BTreeSet::from([id]);
-    // Edges go from lower positions to higher ones.
+    // Operators are in topological order, so one backward pass finds everything upstream.
     for op in plan.operators.iter().rev() {
         if !above.contains(&op.id) {
             continue;
@@ -208,11 +212,12 @@ pub fn event_time(
         let least = holding().map(|(at, ..)| at).min()?;
         let site = |id| of(loads, id).find_map(|load| load.waits_for.as_ref());
         let is_offline = |id| site(id).is_some_and(|site| site.away_since_ms.is_some());
-        // Among sources with similar watermarks, prefer one whose site is offline: the others can still advance.
+        // Among the sources with nearly the lowest watermark, blame one whose site is offline, because the others can
+        // still advance.
         let are_last = holding().filter(|(at, ..)| at.saturating_sub(least) <= SITES_APART_MS as i64);
         let (at, source, hand) = are_last.min_by_key(|(at, id, _)| (!is_offline(**id), *at, **id))?;
         let waits_for = site(*source);
-        // Rows from sites arrive only with their checkpoints.
+        // Sites send their rows only at checkpoints, so allow for the checkpoint interval.
         let by_checkpoints_ms = plan.operator(*source).filter(|op| is_of_sites(op)).map_or(0, |_| interval_ms);
         let usual_ms = 2 * hand.usual_ms.max(by_checkpoints_ms);
         let is_behind = hands().any(|(_, other)| other.has_left(hand, usual_ms + LONGER_MS))
@@ -224,7 +229,7 @@ pub fn event_time(
             let since = since(hand.since_ms);
             format!("{who} since {since}; 'scan.watermark.idle-timeout' lets event time advance")
         };
-        // Rows may arrive through an ancestor of their site, which reports for both.
+        // A site's rows may be relayed by one of its ancestors, which then also reports that site's stall reason.
         let reported = |site: &str| sites.iter().find(|(name, _)| is_within(site, name));
         let why = match waits_for {
             Some(LaggingSite { site, away_since_ms: Some(offline_ms), .. }) => {

@@ -4,7 +4,7 @@
 use crate::checkpoint::StateSummary;
 use crate::wire::generated::control::StateMapping;
 
-/// Maximum number of sites named in a line; the rest are only counted.
+/// Maximum number of sites named in one sentence about lost state; the rest are only counted.
 const NAMED_MAX: usize = 3;
 
 /// Maximum number of sentences in a [`summary`].
@@ -18,7 +18,7 @@ pub struct StateLoss {
     pub changed: Vec<String>,
 }
 
-/// The operators with the same name, locally and at sites.
+/// The operators that have the same name, locally and at sites. Their lost state is described in one sentence.
 #[derive(Default)]
 struct OperatorGroup<'a> {
     name: &'a str,
@@ -100,8 +100,8 @@ impl OperatorGroup<'_> {
             left.changed.push(format!("{} {knows} only newer rows in {of}{places}", list(self.fresh)));
         }
         if self.refiltered {
-            let goes = verb("goes", "go", count);
-            left.changed.push(format!("{of} {goes} on with rows that the WHERE before has chosen{places}"));
+            let keeps = verb("keeps", "keep", count);
+            left.changed.push(format!("{of} {keeps} rows that the previous WHERE clause selected{places}"));
         }
     }
 
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(left(&[goes_on(&[], &[], false)]), StateLoss::default(), "all of it goes on");
         let changed = [
             "`AVG(t)`, `MIN(t)` know only newer rows in 34 open windows of 3 keys of `W`",
-            "34 open windows of 3 keys of `W` go on with rows that the WHERE before has chosen",
+            "34 open windows of 3 keys of `W` keep rows that the previous WHERE clause selected",
         ];
         let found = left(&[goes_on(&["SUM(parts)"], &["AVG(t)", "MIN(t)"], true)]);
         assert_eq!(found.lost, ["`SUM(parts)` is lost in 34 open windows of 3 keys of `W`"]);

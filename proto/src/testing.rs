@@ -1,4 +1,4 @@
-//! Small plans for unit tests, and the load of a subtask that has done nothing yet.
+//! Small plans for unit tests, and the metrics of a subtask that has done nothing yet.
 
 use crate::connector::{NexmarkOptions, SourceConnector};
 use crate::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId};

@@ -14,6 +14,7 @@ const MINUTE: i64 = 60_000;
 /// The names that mean UTC.
 const UTC: [&str; 9] = ["UTC", "GMT", "Z", "UCT", "ETC/UTC", "ETC/GMT", "ETC/UCT", "ETC/ZULU", "GREENWICH"];
 
+/// A time zone: a fixed offset from UTC, or a named zone with its transitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ZoneRules {
     /// A fixed offset east of UTC, in milliseconds.
@@ -105,7 +106,7 @@ impl ZoneRules {
         let (here, later) = (self.offset_ms(next), self.offset_ms(next.saturating_add(DAY)));
         let mut least = next.saturating_add(here);
         if later < here {
-            // Binary search: the transition is in `(before, at]`.
+            // Binary search for the zone's offset transition, which is in `(before, at]`.
             let (mut before, mut at) = (next, next.saturating_add(DAY));
             while at - before > 1 {
                 let middle = before + (at - before) / 2;

@@ -25,7 +25,8 @@ impl LogFlags {
     /// Returns the layer that writes the log. `level` applies unless RUST_LOG is set.
     pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>(self, level: &str) -> Box<dyn Layer<S> + Send + Sync> {
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| level.into());
-        // A line that cannot be written is dropped. The library would report that on standard error, and panic if it cannot.
+        // Drop a log line that cannot be written. By default `tracing` reports that failure on standard error, and
+        // panics if it cannot write there either.
         let layer = fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
         match self.log_format {
             LogFormat::Text => layer.with_filter(filter).boxed(),
@@ -36,7 +37,7 @@ impl LogFlags {
     /// Logs the fatal error that ends the process.
     pub fn fatal(self, error: impl Display) {
         match self.log_format {
-            // Standard error may be closed.
+            // Ignore write errors, because standard error may be closed.
             LogFormat::Text => drop(writeln!(std::io::stderr(), "error: {error}")),
             LogFormat::Json => tracing::error!("{error}"),
         }

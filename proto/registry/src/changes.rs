@@ -1,4 +1,4 @@
-//! Changes to a model's state. Each function builds the next log entry from the previous state.
+//! Changes to a model's state. Each function builds the next entry of the model's change log from the previous state.
 
 use crate::{Result, rollout};
 use ef_proto::error::{Error, ErrorCode};
@@ -6,7 +6,7 @@ use ef_proto::model::{CHAMPION, check_name};
 use ef_proto::plan::{PublishAction, PublishPolicy};
 use ef_proto::wire::generated::control::{ChangeModelRequest, ModelChange, ModelState, Rollout, RolloutPlan};
 
-/// `rollback` goes back through this many champions.
+/// Maximum number of previous champion versions that are remembered for `rollback`.
 const EARLIER_MAX: usize = 32;
 const ALIASES_MAX: usize = 64;
 const REASON_CHARS_MAX: usize = 500;
@@ -25,13 +25,13 @@ pub fn champion(state: &ModelState) -> Option<u32> {
 }
 
 impl ModelChangeBuilder {
-    /// Builds the entry, without its author.
+    /// Builds the change log entry, leaving its author unset.
     pub fn entry(self, kind: &str, message: String) -> ModelChange {
         let ModelChangeBuilder { number, at_ms, state, .. } = self;
         ModelChange { number, at_ms, by: String::new(), kind: kind.into(), message, state: Some(state) }
     }
 
-    /// Builds the entry for a user's request. The caller has checked that the version exists.
+    /// Builds the change log entry for a user's request. The caller has checked that the version exists.
     pub fn requested(self, request: &ChangeModelRequest) -> Result<ModelChange> {
         let alias = if request.alias.is_empty() { CHAMPION } else { &request.alias };
         let mut entry = match request.action.as_str() {
@@ -47,7 +47,7 @@ impl ModelChangeBuilder {
         Ok(entry)
     }
 
-    /// Moves an alias. A new champion ends the rollout.
+    /// Points an alias at a model version. Moving the alias `champion` ends any rollout in progress.
     pub fn promote(mut self, alias: &str, version: u32) -> Result<ModelChange> {
         check_name("alias", alias).map_err(Error::invalid)?;
         let state = &mut self.state;
@@ -106,8 +106,8 @@ impl ModelChangeBuilder {
         Ok(self.entry("ROLLOUT", message))
     }
 
-    /// Builds the entry for a version that a job has learned. Returns `None` if the log already has it. A rollout in
-    /// progress is never interrupted, and the first version needs no rollout.
+    /// Builds the change log entry for a model version that a job has learned. Returns `None` if the log already has
+    /// it. A rollout in progress is never interrupted, and a model's first version needs no rollout.
     pub fn learned(mut self, version: u32, publish: &PublishPolicy) -> Result<Option<ModelChange>> {
         if version <= self.state.learned {
             return Ok(None);
@@ -122,7 +122,9 @@ impl ModelChangeBuilder {
             }
             (_, _, PublishAction::Register) => self.entry("REGISTER", format!("version {version} is registered")),
             (_, Some(Rollout { candidate, .. }), _) => {
-                let message = format!("version {version} is only registered: version {candidate} is being rolled out");
+                let message = format!(
+                    "version {version} is registered but not rolled out: version {candidate} is being rolled out"
+                );
                 self.entry("REGISTER", message)
             }
         };

@@ -6,12 +6,14 @@
 use ef_proto::wire::generated::control::Tally;
 use std::collections::BTreeMap;
 
-/// The share of harmless candidates that may be rolled back.
+/// The test's false-positive rate: the share of harmless candidate versions that may be rolled back.
 const ALPHA: f64 = 0.05;
 
-/// With fewer rows for either version, the difference of the rates is not normally distributed.
+/// Minimum rows of both candidate and champion for the test. With fewer, the difference of their bad-row rates is not
+/// normally distributed.
 pub const ROWS_MIN: u64 = 30;
 
+/// The number of evaluated rows of a model version, and how many of them were bad.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BadRowRate {
     pub rows: u64,
@@ -19,7 +21,7 @@ pub struct BadRowRate {
 }
 
 impl BadRowRate {
-    /// Counts come from users' queries: they may be negative, or have more bad rows than rows.
+    /// Sanitizes the counts: they come from users' queries, so they may be negative, or have more bad rows than rows.
     pub fn new(rows: i64, bad: i64) -> BadRowRate {
         let rows = rows.max(0);
         BadRowRate { rows: rows as u64, bad: bad.clamp(0, rows) as u64 }
@@ -30,8 +32,8 @@ impl BadRowRate {
     }
 }
 
-/// Whether the candidate has a significantly higher rate of bad rows. `harm` is the difference that the test is most
-/// sensitive to. `tests` is the number of guards, which share the error rate.
+/// Whether the candidate has a significantly higher rate of bad rows than the champion. `harm` is the difference that
+/// the test is most sensitive to. `tests` is the number of guards being tested, which share the false-positive rate.
 pub fn is_worse(candidate: BadRowRate, champion: BadRowRate, harm: f64, tests: usize) -> bool {
     if candidate.rows.min(champion.rows) < ROWS_MIN || candidate.share() <= champion.share() {
         return false;
@@ -63,7 +65,7 @@ pub fn sum<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> Vec<Tally> {
 /// Adds rows that were counted during the rollout with this id (0: outside any rollout).
 pub fn count(tally: &mut Tally, rollout: u32, rows: i64, bad: i64) {
     (tally.rows, tally.bad) = (tally.rows.saturating_add(rows), tally.bad.saturating_add(bad));
-    // A restored savepoint may contain a higher rollout id from another registry.
+    // Rollout ids normally only grow, but a restored savepoint may contain a higher id from another registry.
     if rollout != 0 && rollout < tally.rollout {
         tally.rollout = 0;
     }

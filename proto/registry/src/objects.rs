@@ -20,10 +20,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// Maximum size of a model file, which is held in memory while it is stored or loaded.
 pub const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// A commit that is retried after a crash searches this many of the newest versions for its own.
+/// When a checkpoint commit is retried after a crash, this many of the newest model versions are searched for the one
+/// that it may already have stored.
 const REPEATS_WITHIN: u32 = 100;
 
-/// Maximum number of entries in a history, and number of versions in a description.
+/// Maximum number of change log entries returned as a model's history, and of versions in a model's description.
 const HISTORY_MAX: u32 = 1000;
 const DESCRIBED: u32 = 10;
 
@@ -31,10 +32,11 @@ const DESCRIBED: u32 = 10;
 const VERSIONS: &str = "v";
 const LOG: &str = "log";
 
+/// A handle to the model versions, change logs and model files in a directory or object store.
 #[derive(Clone, Debug)]
 pub struct ModelRegistry {
     root: StoreRoot,
-    /// The highest number seen in each series, by its directory.
+    /// The highest version or log entry number seen so far, by the directory that holds those objects.
     seen: Arc<Mutex<BTreeMap<String, u32>>>,
 }
 
@@ -86,7 +88,8 @@ impl ModelRegistry {
         Ok(names.iter().filter_map(|name| name.rsplit('/').next()?.strip_suffix(".json")?.parse().ok()).collect())
     }
 
-    /// The highest number of a series; 0: it is empty. Only the first call lists the series.
+    /// The highest number among a model's versions or log entries, as selected by `series`; 0 if there are none. Only
+    /// the first call lists the directory.
     async fn last(&self, model: &str, series: &str) -> Result<u32> {
         let directory = directory(model, series)?;
         let seen = || self.seen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -180,7 +183,7 @@ impl ModelRegistry {
         Ok(())
     }
 
-    /// Stores a version under the next number.
+    /// Stores a model version under the next free version number.
     async fn add(&self, mut version: ModelVersion, bytes: Bytes) -> Result<ModelVersion> {
         directory(&version.model, VERSIONS)?;
         self.put_file(&version, bytes).await?;
@@ -193,7 +196,7 @@ impl ModelRegistry {
         }
     }
 
-    /// Stores a user's file. The first version of a model becomes its champion.
+    /// Stores a model file uploaded by a user as a new version. The first version of a model becomes its champion.
     pub async fn register(&self, version: ModelVersion, bytes: Bytes, dry_run: bool) -> Result<ModelVersion> {
         if dry_run {
             return Ok(ModelVersion { number: self.last(&version.model, VERSIONS).await? + 1, ..version });
@@ -207,7 +210,8 @@ impl ModelRegistry {
         Ok(version)
     }
 
-    /// Stores a learned version and applies its publish action exactly once, even if the checkpoint's commit is retried.
+    /// Stores a version that a job has learned, and applies its publish action (promote, roll out or only register)
+    /// exactly once, even if the checkpoint's commit is retried.
     pub async fn publish(
         &self,
         version: ModelVersion,
@@ -248,7 +252,8 @@ impl ModelRegistry {
         Ok(())
     }
 
-    /// Appends the entry that `make` returns, if any. Calls `make` again if another writer appended first.
+    /// Appends the entry that `make` returns, if any, to the model's change log. Calls `make` again if another writer
+    /// appended first.
     pub async fn append(
         &self,
         model: &str,
@@ -289,7 +294,7 @@ impl ModelRegistry {
         let (last, mut changes) = (self.last(model, LOG).await?, Vec::new());
         for number in last.saturating_sub(most.min(HISTORY_MAX)) + 1..=last {
             match self.read(&numbered(model, LOG, number)?).await {
-                // A mirror keeps only its newest entries.
+                // A site's mirror of the registry keeps only the newest log entries, so older ones may be missing.
                 Err(error) if error.code == ErrorCode::NotFound => {}
                 read => changes.push(read?),
             }
@@ -297,7 +302,7 @@ impl ModelRegistry {
         Ok(changes)
     }
 
-    /// Versions and state of a model, without its uses.
+    /// Returns a model's versions and state, without the list of jobs that use it.
     pub async fn describe(&self, model: &str) -> Result<ModelDescription> {
         self.described(model, DESCRIBED).await
     }
@@ -324,7 +329,7 @@ impl ModelRegistry {
         let mut versions = Vec::new();
         for number in numbers {
             match self.version(model, number).await {
-                // A mirror has only the versions that its site needs.
+                // A site's mirror of the registry has only the versions that the site needs, so others may be missing.
                 Err(error) if error.code == ErrorCode::NotFound => {}
                 read => versions.push(read?),
             }
@@ -332,7 +337,8 @@ impl ModelRegistry {
         Ok(ModelDescription { name: model.into(), versions, change: Some(change), ..ModelDescription::default() })
     }
 
-    /// For a mirror: stores a version under its number at the parent, replacing any version with that number.
+    /// For a site's mirror of the registry: stores a version under the number that it has at the parent, replacing any
+    /// version with that number.
     pub async fn mirror_version(&self, version: &ModelVersion) -> Result<()> {
         let path = numbered(&version.model, VERSIONS, version.number)?;
         if self.create(&path, version).await? == CreateOutcome::Theirs {
@@ -344,7 +350,8 @@ impl ModelRegistry {
         Ok(())
     }
 
-    /// For a mirror, which has a single writer: deletes all but the `newest` versions and log entries of each model.
+    /// For a site's mirror of the registry, which has a single writer: deletes all but the `newest` versions and log
+    /// entries of each model.
     /// Also retains the versions for which `is_needed` returns true.
     pub async fn prune(&self, newest: usize, is_needed: impl Fn(&str, u32) -> bool) -> Result<()> {
         let mut files = BTreeSet::new();

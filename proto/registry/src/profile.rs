@@ -4,7 +4,7 @@ use ef_proto::wire::generated::control::FeatureProfile;
 
 const BINS: usize = 10;
 
-/// The profile of an input. Values that are not finite are left out.
+/// Computes the distribution of a model input's values. Values that are not finite are left out.
 pub fn of(name: &str, mut values: Vec<f64>) -> FeatureProfile {
     values.retain(|value| value.is_finite());
     values.sort_unstable_by(f64::total_cmp);

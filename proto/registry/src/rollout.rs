@@ -19,7 +19,7 @@ use ef_proto::plan::Score;
 use ef_proto::wire::generated::control::{ModelChange, ModelUse, Rollout, RolloutPlan, Stage, Tally};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The guard counts and uses that jobs and sites report for one model.
+/// What a rollout is decided on: the bad-row counts that jobs and sites report for one model, and which versions they use.
 #[derive(Clone, Copy)]
 pub struct RolloutEvidence<'a> {
     /// The tallies as summed by [`guard::sum`](crate::guard::sum).
@@ -27,6 +27,7 @@ pub struct RolloutEvidence<'a> {
     pub uses: &'a [ModelUse],
 }
 
+/// The result of evaluating a rollout: keep waiting, or append an entry to the model's change log.
 #[derive(Debug, PartialEq)]
 pub enum RolloutStep {
     /// Nothing changes; the string describes what the rollout is waiting for.
@@ -55,7 +56,7 @@ pub fn shown(rollout: &Rollout) -> String {
     )
 }
 
-/// Whether a site takes part in the current stage. The root coordinator (empty name) takes part only when all sites do.
+/// Whether a site takes part in the current rollout stage. The root coordinator (empty name) takes part only when all sites do.
 pub fn includes(rollout: &Rollout, site: &str, labels: &BTreeMap<String, String>) -> bool {
     match stage(rollout).map_or("", |stage| &stage.sites) {
         "" => true,
@@ -69,7 +70,7 @@ fn site_bucket(rollout: &Rollout, site: &str) -> u32 {
     bucket(rollout.id, hash_bytes(site.as_bytes()))
 }
 
-/// Returns the reason to roll back the candidate, if any. Sites also call this with their local counts.
+/// Returns the reason to roll back the rollout's candidate version, if any. Sites also call this with their local bad-row counts.
 pub fn harm(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_>) -> Option<String> {
     if let Some(refused) = evidence.uses.iter().find(|used| used.refused_rollout == rollout.id) {
         let at = if refused.site.is_empty() { String::new() } else { format!(" at site `{}`", refused.site) };
@@ -79,7 +80,7 @@ pub fn harm(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_>) -> 
     guards.iter().find_map(|guard| {
         let (new, _) = rates(rollout, rollout.candidate, guard, evidence);
         // Compare with the champion's rows from the same period, so that data drift is not blamed on the candidate. A
-        // candidate that has all keys from the start is compared with the champion's history.
+        // candidate that scores all keys from the start is compared with the champion's history.
         let (during, ever) = rates(rollout, champion, guard, evidence);
         let has_all = plan.stages.iter().all(|stage| stage.share == BUCKETS);
         let old = if during.rows < ROWS_MIN && has_all { ever } else { during };
@@ -113,7 +114,8 @@ pub fn step(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Opti
     let rows = |guard: &String| (guard.clone(), rates(&rollout, rollout.candidate, guard, evidence).0.rows);
     let judged: BTreeMap<String, u64> = guards(&rollout, evidence).iter().map(rows).collect();
     let is_shadow = stage(&rollout)?.share == 0;
-    // In shadow mode the candidate's rows reach no query, so only the built-in guards count them.
+    // In shadow mode the candidate's predictions are not emitted, so user-defined guards never see them; only the
+    // built-in guards do.
     for (guard, rows) in judged.iter().filter(|(guard, _)| !is_shadow || Score::GUARDS.contains(&guard.as_str())) {
         let new = rows.saturating_sub(rollout.judged.get(guard).copied().unwrap_or(0));
         if new < min_rows {
@@ -136,8 +138,8 @@ pub fn step(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Opti
     append(next.entry("STEP", message), &why)
 }
 
-/// Returns the guards that decide the rollout. Guards of earlier stages are kept, so that a briefly unavailable job is
-/// not ignored.
+/// Returns the guards (named counts of bad rows) that decide the rollout. Guards seen in earlier stages are kept, so
+/// that the guard of a briefly unavailable job is not ignored.
 fn guards(rollout: &Rollout, evidence: RolloutEvidence<'_>) -> BTreeSet<String> {
     let named = rollout.plan.iter().flat_map(|plan| &plan.guards);
     let mut guards: BTreeSet<String> = named.chain(rollout.judged.keys()).cloned().collect();
@@ -159,9 +161,9 @@ fn rates(rollout: &Rollout, version: u32, guard: &str, evidence: RolloutEvidence
     )
 }
 
-/// Returns the bucket limit that gives the stage its share of the connected sites (at least one), and the number of
-/// those sites. `None`: the stage already has them, or specifies no share. Sites that have taken part are never
-/// removed.
+/// For a rollout stage that covers a percentage of the connected sites: returns the hash bucket limit that selects that
+/// many (at least one), and their number. `None`: enough sites take part already, or the stage specifies no percentage.
+/// Sites that have taken part are never removed.
 fn widened(rollout: &Rollout, evidence: RolloutEvidence<'_>) -> Option<(u32, usize)> {
     let share = options::share(&stage(rollout)?.sites)?;
     let connected = evidence.uses.iter().filter(|used| used.scores && !used.site.is_empty() && used.state != "AWAY");

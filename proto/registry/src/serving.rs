@@ -12,7 +12,7 @@ pub struct ServingSite {
     pub labels: BTreeMap<String, String>,
 }
 
-/// Like [`Served`](ef_proto::model::Served), but with version numbers instead of files.
+/// Like [`ServedModel`](ef_proto::model::ServedModel), but with version numbers instead of files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ServingVersions {
     pub champion: Option<u32>,
@@ -22,7 +22,8 @@ pub struct ServingVersions {
 }
 
 impl ServingVersions {
-    /// Resolves `reference`. If `place` is `None`, resolves it for any site, as a coordinator must for its child sites.
+    /// Resolves a model reference to versions for the site `place`. With `None`, returns the versions that any site may
+    /// need, as a coordinator must for its child sites.
     pub fn of(reference: &ModelReference, state: &ModelState, place: Option<&ServingSite>) -> ServingVersions {
         let champion = match reference.version {
             0 => state.aliases.get(&reference.alias).copied(),

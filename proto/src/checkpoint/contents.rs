@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::fmt::{Display, Formatter, Result};
 
+/// Counts of what an operator's state holds, such as open windows and keys, for display to users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateSummary {
     /// Open windows, counted per key. Their results have not been emitted yet.

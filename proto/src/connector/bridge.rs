@@ -56,13 +56,13 @@ pub const BRIDGE_MESSAGE_BYTES_MAX: usize = 128 << 20;
 pub struct BridgeSinkOptions {
     /// Name of the stream, the same at both ends.
     pub stream: String,
-    /// Name of the site. Two jobs that write to one table in the cloud need different names.
+    /// The name under which the site sends. Two jobs that write to the same bridge table in the cloud need different names.
     pub site: String,
     /// Listen address of the receiving end. Empty: rows are relayed by the worker's own coordinator.
     pub address: String,
     /// `'log.max-size'`: disk space for buffered rows.
     pub log_bytes: u64,
-    /// If set, the oldest rows are dropped when the log is full. Otherwise the job blocks.
+    /// If set, the oldest rows are dropped when the buffer log is full. Otherwise the job blocks.
     #[serde(default)]
     pub drops_oldest: bool,
     /// Maximum bytes per second that this process sends over all its bridges.
@@ -76,24 +76,24 @@ pub struct BridgeSinkOptions {
 /// A table's options for sending its rows from a site to the parent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UplinkOptions {
-    /// `'offline.max-size'`
+    /// `'offline.max-size'`: disk space for the rows that are buffered for the parent.
     pub log_bytes: Option<u64>,
-    /// `'offline.on-full' = 'drop-oldest'`
+    /// `'offline.on-full' = 'drop-oldest'`: a full buffer drops its oldest rows instead of blocking the job.
     pub drops_oldest: bool,
-    /// `'link.rate-limit'`
+    /// `'link.rate-limit'`: maximum bytes per second that the site sends.
     pub rate_limit: Option<u64>,
-    /// `'link.priority' = 'high'`
+    /// `'link.priority' = 'high'`: these rows are sent before those of other tables.
     pub urgent: bool,
 }
 
-/// Options of the receiving end of a bridge.
+/// Options of the receiving end of a bridge, which carries rows from sites to their parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BridgeSourceOptions {
     pub stream: String,
     /// Listen address and port for the sites. Empty: they connect through the worker's own service.
     pub listen: String,
     pub on_gap: BridgeGapPolicy,
-    /// `'offline.max-hold'` of the table at the sites: a site that is offline for longer no longer holds back event
+    /// `'offline.max-hold'` of the table at the sites: a site that is offline for longer no longer holds back the parent's event
     /// time. `None`: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_hold_ms: Option<u64>,
@@ -124,8 +124,8 @@ impl UplinkOptions {
         })
     }
 
-    /// Merges the options of two tables that share a bridge: the larger log size applies, and rows are dropped only if
-    /// both allow it.
+    /// Merges the options of two tables whose rows are sent to the parent over the same bridge: the larger buffer size
+    /// applies, and rows are dropped only if both allow it.
     pub fn with(self, other: UplinkOptions) -> UplinkOptions {
         UplinkOptions {
             log_bytes: self.log_bytes.max(other.log_bytes),

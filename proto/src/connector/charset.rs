@@ -4,7 +4,7 @@ use super::OptionSpec;
 use super::options::{OptionError, TableOptions};
 use serde::{Deserialize, Serialize};
 
-/// A byte order mark in the text overrides the option.
+/// The character encoding of input text. A byte order mark in the text overrides it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TextCharset {
     /// UTF-8, unless the bytes clearly indicate another encoding.

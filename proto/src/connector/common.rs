@@ -103,7 +103,7 @@ pub struct CommonTableOptions {
     pub parallelism: Option<u32>,
     /// `'tier'` and `'site.selector'`: the table's placement.
     pub constraint: PlacementConstraint,
-    /// `'site.key'`: a column in which each value belongs to a single site.
+    /// `'site.key'`: a column whose values each occur at only one site.
     pub site_key: Option<String>,
     /// `'offline.max-hold'`: a site that is offline for longer no longer holds back its parent's event time. `None`: no limit.
     pub max_hold_ms: Option<u64>,
@@ -115,9 +115,10 @@ pub struct CommonTableOptions {
 /// Data residency rules: the columns of a source table whose values must not leave its tier.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataResidency {
-    /// `'residency.columns'`.
+    /// `'residency.columns'`: the columns whose values must not leave the table's tier.
     pub columns: Vec<String>,
-    /// `'residency.min-rows'`: an aggregate over this many rows may leave the tier. `None`: only counts may.
+    /// `'residency.min-rows'`: an aggregate of the restricted columns may leave the table's tier if it covers at least
+    /// this many rows. `None`: only counts may.
     pub min_rows: Option<u64>,
 }
 
@@ -130,7 +131,7 @@ impl DataResidency {
         let min_rows = RESIDENCY_ROWS.read(options, |text| units::parse_number(text).filter(|rows| *rows >= 2))?;
         if min_rows.is_some() && columns.is_none() {
             let (rows, columns) = (RESIDENCY_ROWS.name, RESIDENCY_COLUMNS.name);
-            let what = format!("option '{rows}' is about the columns of '{columns}', which is missing");
+            let what = format!("option '{rows}' applies to the columns of '{columns}', which is missing");
             return Err(RESIDENCY_ROWS.error(options, what));
         }
         Ok(DataResidency { columns: columns.unwrap_or_default(), min_rows })
@@ -138,7 +139,8 @@ impl DataResidency {
 }
 
 impl CommonTableOptions {
-    /// Also used for sinks, where only the constraint and the uplink priority apply.
+    /// Parses the connector-independent options. Also used for sinks, where only the placement constraint and
+    /// `'link.priority'` apply.
     pub fn parse(options: &mut TableOptions) -> Result<CommonTableOptions, OptionError> {
         let before = options.clone();
         let parsed = CommonTableOptions::parse_known(options);
@@ -180,8 +182,8 @@ impl CommonTableOptions {
     }
 }
 
-/// Flink's options for when a source emits watermarks. EdgeFlow's sources emit one after each batch, which satisfies both
-/// strategies: a row as new as the newest one is never late.
+/// Accepts Flink's options for when a source emits watermarks, which have no effect. EdgeFlow's sources emit one after
+/// each batch, which satisfies both `on-event` and `on-periodic`: a row as new as the newest one is never late.
 fn watermark_emission(options: &mut TableOptions) -> Result<(), OptionError> {
     EMIT_STRATEGY.read(options, |text| {
         let known = ["on-event", "on-periodic"];

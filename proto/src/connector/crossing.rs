@@ -9,12 +9,13 @@ use crate::schema::{Field, Schema};
 /// A character that does not occur in names written by users.
 const SEPARATOR: char = '\u{1f}';
 
-/// Builds a column name from its origin `made_of` and the target table columns `becomes`, such as `totals.n`.
+/// Builds the name of a column that a site sends to its parent, from its expression `made_of` and the sink columns
+/// `becomes` that it is written to, such as `totals.n`.
 pub fn crossing_name<'a>(made_of: &str, becomes: impl IntoIterator<Item = &'a String>) -> String {
     becomes.into_iter().fold(made_of.to_owned(), |name, column| format!("{name}{SEPARATOR}{column}"))
 }
 
-/// Splits a column name into its origin and its target table columns.
+/// Splits the name of a column that a site sends to its parent into its expression and the sink columns that it is written to.
 pub fn crossing(name: &str) -> (&str, Vec<&str>) {
     let mut parts = name.split(SEPARATOR);
     (parts.next().unwrap_or_default(), parts.collect())
@@ -56,14 +57,14 @@ mod tests {
         ]);
         for (made_of, becomes, ty, found) in [
             ("a", vec!["o.x"], Int32, Some(0)),
-            // Two columns were swapped: old rows keep the targets that the old revision gave them.
+            // The new SQL revision swaps two columns: buffered rows still go to the sink columns that the old revision chose.
             ("b", vec!["o.x"], Int32, Some(0)),
             ("a", vec!["o.y"], Int32, Some(1)),
             ("77aa", vec!["o.y"], Float64, Some(1)),
             ("77aa", vec!["o.z"], Float64, None),
             ("b", vec!["o.new"], Int32, Some(1)),
             ("77aa", vec!["o.new"], Int32, None),
-            // Ambiguous: two sent columns match the same column.
+            // Ambiguous: two columns sent by the site match the same expected column.
             ("77aa", vec!["p.x", "o.y"], Int32, None),
             ("b", vec!["p.x", "o.y"], Int32, Some(1)),
             ("ts", vec![], Int32, Some(3)),

@@ -81,7 +81,7 @@ pub struct CsvOptions {
     pub items: Option<u8>,
 }
 
-/// The settings of a table that sets no options.
+/// The CSV options of a table that sets none.
 impl Default for CsvOptions {
     fn default() -> CsvOptions {
         CsvOptions {

@@ -77,7 +77,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &TIME_DISORDER,
 ];
 
-/// Maximum length of generated values. A larger one is assumed to be a mistake.
+/// Maximum length of generated values. A larger `'fields.X.length'` is assumed to be a mistake.
 const LENGTH_MAX: u32 = 1 << 20;
 
 impl DatagenOptions {
@@ -87,8 +87,8 @@ impl DatagenOptions {
         let seed = SEED.number(options)?;
         let fields: Vec<_> =
             physical.fields.iter().map(|field| parse_field(options, field)).collect::<Result<_, _>>()?;
-        // As in Flink, the shortest sequence ends the source. The limit is stored here, so that pruning that column
-        // does not change it.
+        // As in Flink, the shortest sequence column ends the source. Store that as the row limit now, so that the limit
+        // remains if the planner prunes the column.
         for field in &fields {
             if let DatagenField::Sequence { start, end } = field {
                 let rows = (*end as i128 - *start as i128 + 1).min(u64::MAX as i128) as u64;

@@ -15,16 +15,17 @@ use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Sample values, tried in this order. After them, the accepted values listed in the error message are tried.
+/// Placeholder values for references that are unknown at planning time, tried in this order until the option parses.
+/// After them, the accepted values listed in the parser's error message are tried.
 const SAMPLES: [&str; 4] = ["1", "x", "x:1", "http://x"];
 
-/// Maximum number of sample values to try for one option.
+/// Maximum number of placeholder values to try for an option whose real value is unknown at planning time.
 const SAMPLES_MAX: usize = 64;
 
 /// Resolves a reference to a secret or site label, or returns why it cannot be resolved.
 pub type ReferenceResolver<'a> = &'a dyn Fn(TemplateReference<'_>) -> Result<String, String>;
 
-/// A lookup's connector, its format, and the options common to all lookups.
+/// A lookup table's connector, its format, and the options common to all lookup tables.
 pub type ParsedLookup = (LookupConnector, Option<TableFormat>, LookupOptions);
 
 /// The table definition from which a worker parses an operator's connector again, with its own labels and secrets.
@@ -39,7 +40,7 @@ pub struct DeferredOptions {
     /// All columns that the connector produces or receives.
     pub physical: Schema,
     pub primary_key: Vec<String>,
-    /// True for a sink whose rows carry their kind, and for a source whose deleted rows a query asks for.
+    /// True for a sink whose rows carry a row kind (`_op`), and for a source whose deletions a query reads.
     pub changelog: bool,
     /// The physical columns that the job reads from a source.
     pub keep: Vec<usize>,
@@ -64,7 +65,7 @@ impl DeferredOptions {
         }
     }
 
-    /// Whether a worker has values to fill in.
+    /// Whether the options reference site labels or secrets that a worker must substitute before parsing them.
     pub fn is_needed(&self) -> bool {
         !self.revealed.is_empty() || self.options.values().any(|text| names_site(text))
     }
@@ -108,7 +109,8 @@ impl DeferredOptions {
         LookupConnector::parse(options, &self.physical)
     }
 
-    /// Runs `parse` with sample values for all unresolved references. Returns its result and the options that it did not consume.
+    /// Runs `parse` with placeholder values for all references to labels and secrets. Returns its result and the
+    /// options that it did not consume.
     pub fn sample<T>(
         &mut self,
         parse: impl Fn(&DeferredOptions, &mut TableOptions) -> Result<T, OptionError>,
@@ -143,7 +145,8 @@ impl DeferredOptions {
             let key = error.key.clone();
             error.message = error.message.replace(&found(&sampled[&key]), &found(&self.options[&key]));
             if self.hides_secret(&key) {
-                // The option is not a template that may reference secrets, so substitute the secret's value.
+                // The connector does not resolve secrets in this option itself, so the secret's value must be
+                // substituted before parsing.
                 sample.first.get_or_insert(error);
                 self.revealed.push(key);
             } else {
@@ -152,8 +155,8 @@ impl DeferredOptions {
         }
     }
 
-    /// Parses the source with this site's values. `planned` is the result with sample values; `parse` is the parser
-    /// that the planner used.
+    /// Parses the source's options with this site's labels and secrets. `planned` is what the planner got with
+    /// placeholder values; `parse` is the parser that it used.
     pub fn source(
         &self,
         planned: &SourceConnector,
@@ -203,7 +206,7 @@ impl DeferredOptions {
         values: ReferenceResolver<'_>,
         parse: impl Fn(&DeferredOptions, &mut TableOptions) -> Result<T, OptionError>,
     ) -> Result<T, OptionError> {
-        // Options into which a value was substituted that itself looks like a reference.
+        // The options whose substituted value itself looks like a `${secret:…}` or `${site:…}` reference.
         let quoting = RefCell::new(BTreeSet::new());
         let texts = self.texts(&|key, reference| {
             let value = values(reference).map_err(|what| self.error(key, &what))?;
@@ -287,10 +290,10 @@ fn found(text: &str) -> String {
     format!("found '{text}'")
 }
 
-/// The sample values to try for one option.
+/// The search for a placeholder value with which an option parses at planning time.
 struct SampleSearch {
     samples: Vec<String>,
-    /// Index of the current sample.
+    /// Index of the placeholder value that is being tried.
     at: usize,
     /// The first error that the option caused.
     first: Option<OptionError>,
@@ -307,11 +310,11 @@ impl SampleSearch {
         self.samples[self.at].clone()
     }
 
-    /// Advances to the next sample. Fails if none is left, which means that the option is invalid with any value.
+    /// Advances to the next placeholder value. Fails if none is left, which means that the option is invalid with any value.
     fn next(&mut self, error: OptionError) -> Result<(), OptionError> {
         let expected = error.message.split_once("expected ").map_or("", |(_, expected)| expected);
         for word in expected.split('\'').skip(1).step_by(2) {
-            // Skip references that the message suggests: they are not valid sample values.
+            // Skip `${…}` references that the error message suggests: they cannot serve as placeholder values.
             if !word.contains("${") && !self.samples.iter().any(|known| known == word) {
                 self.samples.push(word.to_owned());
             }

@@ -6,6 +6,7 @@ use crate::schema::Schema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The table definition of a self-describing connector, whose options stay strings in the plan.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ConnectorSpec {
     /// The value of `'connector'`.
@@ -16,20 +17,22 @@ pub struct ConnectorSpec {
     pub columns: Schema,
     /// Names of the columns of its PRIMARY KEY.
     pub primary_key: Vec<String>,
-    /// Identifies the external data that stored positions and rows belong to. A running job accepts a new revision only
-    /// if this is unchanged. Empty: nothing is stored.
+    /// Identifies the external data that the read positions and rows in checkpoints refer to. A running job accepts a
+    /// new SQL revision only if this is unchanged. Empty: the connector checkpoints nothing.
     pub identity: String,
     /// A description for users, as in `efctl explain`: `postgres 'host/database' readings`.
     pub text: String,
 }
 
+/// A source table of a self-describing connector, which parses its own options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SourceSpec {
     pub connector: ConnectorSpec,
-    /// The source ends by itself.
+    /// The source is bounded: it ends without being stopped.
     pub bounded: bool,
 }
 
+/// A sink table of a self-describing connector, which parses its own options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SinkSpec {
     pub connector: ConnectorSpec,
@@ -37,6 +40,7 @@ pub struct SinkSpec {
     pub guarantee: SinkGuarantee,
 }
 
+/// A lookup table of a self-describing connector, which parses its own options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LookupSpec {
     pub connector: ConnectorSpec,

@@ -90,7 +90,7 @@ impl TableFormat {
         matches!(self, TableFormat::DebeziumJson(_))
     }
 
-    /// Whether the format writes row kinds. It then also receives them for insert-only rows.
+    /// Whether the format writes row kinds. If so, its input has the `_op` column even if the query is insert-only.
     pub const fn writes_changelog(&self) -> bool {
         matches!(self, TableFormat::ChangelogJson(_) | TableFormat::DebeziumJson(_))
     }
@@ -100,7 +100,8 @@ impl TableFormat {
         matches!(self, TableFormat::Csv(_) | TableFormat::Raw(_) | TableFormat::Avro(_))
     }
 
-    /// Skips bad rows entirely. Used with an error table, which receives them in full.
+    /// Makes the format skip a row with a bad field instead of setting the field to NULL. Used with an error table,
+    /// which receives the whole row.
     pub fn skip_errors(&mut self) {
         *self.on_error_mut() = OnError::Skip;
     }

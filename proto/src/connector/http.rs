@@ -47,7 +47,8 @@ const SECRET: [&str; 3] = ["authorization", "proxy-authorization", "cookie"];
 /// Headers that the HTTP client sets itself.
 const OWN: [&str; 4] = ["content-length", "transfer-encoding", "host", "connection"];
 
-/// Parses `'url'`, which must not contain a user. It may contain secrets, or be a single secret, which the worker then
+/// Parses `'url'`, which must not contain a user name or password. It may contain secrets, or be a single secret, which
+/// the worker then
 /// checks. `{…}` encloses a column name, which may be any string.
 pub(super) fn url(options: &mut TableOptions, option: &OptionSpec) -> Result<SecretTemplate, OptionError> {
     let url = option.template(options)?.ok_or_else(|| option.missing(options))?;
@@ -72,7 +73,7 @@ pub(super) fn url(options: &mut TableOptions, option: &OptionSpec) -> Result<Sec
 /// Parses `'headers.<name>'` and `'http.header.<name>'`.
 pub(super) fn headers(options: &mut TableOptions) -> Result<Vec<(String, SecretTemplate)>, OptionError> {
     let mut headers = Vec::new();
-    // The second prefix is Flink's.
+    // Also accept `http.header.`, the prefix that Flink's HTTP connector uses.
     for prefix in [HEADERS.name.trim_end_matches("NAME"), "http.header."] {
         for (name, _) in options.clone().with_prefix(prefix) {
             let key = format!("{prefix}{name}");

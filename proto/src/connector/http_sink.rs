@@ -55,7 +55,8 @@ pub(super) const IDEMPOTENCY_HEADER: OptionSpec = OptionSpec::new(
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HttpSinkOptions {
-    /// Contains no user. May reference secrets, because the webhook URLs of chat services are themselves secret.
+    /// The URL, which contains no user name or password. May reference secrets, because the webhook URLs of chat
+    /// services are themselves secret.
     pub url: SecretTemplate,
     pub method: HttpMethod,
     pub body: HttpBody,
@@ -86,11 +87,11 @@ pub enum HttpMethod {
 /// `'sink.batch.format'`: how a batch of rows is encoded as a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HttpBody {
-    /// `[{…},{…}]`
+    /// A JSON array of rows: `[{…},{…}]`.
     Array,
     /// One row per line.
     Lines,
-    /// The single row itself, if `'sink.batch.max-rows' = '1'`.
+    /// The body is one row without a wrapper. Used if `'sink.batch.max-rows' = '1'`.
     Row,
 }
 

@@ -79,13 +79,15 @@ pub struct JsonOptions {
     pub needs_all: bool,
 }
 
+/// How unquoted `NaN` and `Infinity` in JSON input are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NonFinitePolicy {
     Null,
-    /// Read them as the corresponding FLOAT or DOUBLE value.
+    /// Read `NaN` and `Infinity` as the corresponding FLOAT or DOUBLE value.
     Keep,
 }
 
+/// How timestamps are written in JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimestampFormat {
     /// `2026-03-14 06:59:00.273`
@@ -110,7 +112,7 @@ pub(super) fn json(options: &mut TableOptions, format: &str) -> Result<JsonOptio
         needs_all,
         ..JsonOptions::default()
     };
-    // The changelog formats have a fixed message structure.
+    // Only plain `json` has options for the message structure; that of the changelog formats is fixed.
     if format == "json" { form(options, json) } else { Ok(json) }
 }
 
@@ -160,7 +162,8 @@ fn form(options: &mut TableOptions, json: JsonOptions) -> Result<JsonOptions, Op
     Ok(JsonOptions { records, items, senml, non_finite: own(NAN).choice(options, words)?, ..json })
 }
 
-/// The keys of a path like `$.plant['line 1'].readings[*]`. Arrays are entered wherever they are, so `[*]` adds nothing.
+/// Splits a path like `$.plant['line 1'].readings[*]` into its keys. The decoder iterates over every array on the path
+/// anyway, so `[*]` is ignored.
 fn path(text: &str) -> Option<Vec<String>> {
     let mut rest = text.trim().strip_prefix('$')?;
     let mut keys = Vec::new();

@@ -126,7 +126,7 @@ pub enum KafkaClientKind {
     Producer,
 }
 
-/// The accepted values of a property.
+/// The accepted values of a Kafka client property.
 #[derive(Clone, Copy)]
 enum PropertyType {
     Text,
@@ -139,9 +139,9 @@ enum PropertyType {
 }
 
 struct Property {
-    /// The name in the table's options.
+    /// The property's name in the table's options.
     name: &'static str,
-    /// librdkafka's name.
+    /// The property's name in librdkafka.
     to: &'static str,
     of: KafkaClientKind,
     value: PropertyType,
@@ -155,7 +155,7 @@ const fn same(name: &'static str, of: KafkaClientKind, value: PropertyType) -> P
     Property { name, to: name, of, value }
 }
 
-/// The allowed properties, grouped by topic.
+/// The Kafka client properties that a table may set, grouped by purpose.
 const PROPERTIES: &[Property] = &[
     same("client.id", KafkaClientKind::Both, PropertyType::Text),
     same("client.rack", KafkaClientKind::Consumer, PropertyType::Text),
@@ -241,8 +241,8 @@ const PROPERTIES: &[Property] = &[
     same("queue.buffering.max.messages", KafkaClientKind::Producer, PropertyType::Number),
 ];
 
-/// The interval at which the Java client refreshes partition leaders. In librdkafka this property only expires them;
-/// refreshing has its own property, which allows at most an hour.
+/// The interval at which the Java client refreshes its metadata, such as partition leaders. In librdkafka this property
+/// only expires the metadata; the refresh interval is a separate property, which allows at most an hour.
 const METADATA_AGE: &str = "metadata.max.age.ms";
 const METADATA_REFRESH: &str = "topic.metadata.refresh.interval.ms";
 const METADATA_REFRESH_MAX_MS: u64 = 3_600_000;
@@ -363,7 +363,8 @@ impl KafkaClientOptions {
             of_sasl || of_ssl
         });
         if let Some((name, _)) = stray {
-            // Credentials or certificates that the protocol does not use: `security.protocol` is probably wrong.
+            // Reject credentials or certificates that the protocol does not use, because `security.protocol` is then
+            // probably wrong.
             let wanted =
                 if name.starts_with("sasl.") { "'SASL_SSL' or 'SASL_PLAINTEXT'" } else { "'SSL' or 'SASL_SSL'" };
             let key = format!("{PREFIX}security.protocol");
@@ -437,7 +438,7 @@ fn jaas_templates(
     template: SecretTemplate,
 ) -> Result<Vec<(String, SecretTemplate)>, OptionError> {
     if template.is_only_reference() {
-        // The whole value is a secret, which the worker parses.
+        // The whole JAAS configuration is one secret reference, so only the worker can parse it.
         return Ok(vec![("sasl.jaas.config".into(), template)]);
     }
     let login = parse_jaas(template.as_str());

@@ -55,12 +55,12 @@ pub struct KafkaSinkOptions {
     /// Write rows as upserts: the last row of a key wins, and deletions become tombstones.
     pub upsert: bool,
     pub key_format: Option<TableFormat>,
-    /// The table columns that form the key.
+    /// The table columns that form the Kafka record key.
     pub key_fields: Vec<String>,
-    /// Prefix that the key's columns have in the table, but not in the key.
+    /// A prefix that the key columns have in the table's schema, but not in the Kafka record key.
     pub key_prefix: String,
     pub value_format: TableFormat,
-    /// The key's columns are in the value, too.
+    /// The key columns are also written to the Kafka record's value.
     pub value_has_key: bool,
     pub guarantee: DeliveryGuarantee,
     pub id_prefix: String,
@@ -71,6 +71,7 @@ pub struct KafkaSinkOptions {
     pub allow_rewind: bool,
 }
 
+/// The Kafka sink's `'sink.delivery-guarantee'`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeliveryGuarantee {
     /// Rows may be lost or duplicated.
@@ -89,17 +90,20 @@ pub enum SinkPartitioner {
     RoundRobin,
 }
 
+/// `'sink.marker-lost'`: what the Kafka sink does on restore if Kafka has lost the progress marker that records which
+/// rows were committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MarkerLostPolicy {
     Fail,
-    /// Assume that the rows in doubt are already in Kafka.
+    /// Assume that the rows whose commit cannot be verified are already in Kafka.
     AssumeCommitted,
-    /// Send the rows in doubt, which may duplicate them.
+    /// Send the rows whose commit cannot be verified again, which may duplicate them.
     AssumeLost,
 }
 
 impl KafkaSinkOptions {
-    /// `schema` excludes `_op`. `primary_key` is as declared. `changelog` is true if rows carry `_op`.
+    /// Parses the Kafka sink's options. `schema` excludes the row kind column `_op`. `primary_key` is as declared.
+    /// `changelog` is true if rows carry `_op`.
     pub(super) fn parse(
         options: &mut TableOptions,
         schema: &Schema,
@@ -228,7 +232,7 @@ impl KafkaSinkOptions {
     }
 }
 
-/// Parses the key or value format, whose options have this prefix.
+/// Parses the format of the Kafka record's key or value, whose options have this prefix.
 fn side(
     options: &mut TableOptions,
     prefix: &str,

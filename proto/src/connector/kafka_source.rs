@@ -84,6 +84,7 @@ pub struct KafkaSourceOptions {
     pub value_has_key: bool,
 }
 
+/// The topics that a Kafka source reads: a list of names, or a pattern.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum KafkaTopics {
     /// `'topic' = 'a;b'`
@@ -92,6 +93,7 @@ pub enum KafkaTopics {
     Pattern(String),
 }
 
+/// Where a Kafka source resumes if its offset is missing or out of range (`auto.offset.reset`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KafkaOffsetReset {
     Earliest,
@@ -103,7 +105,8 @@ pub enum KafkaOffsetReset {
 pub enum KafkaStartupMode {
     Earliest,
     Latest,
-    /// The group's committed offsets. If there are none, `reset` applies; without that, the source fails.
+    /// The consumer group's committed offsets. If there are none, `auto.offset.reset` applies; if that is not set, the
+    /// source fails.
     Group,
     /// The first record of that time or later, in ms since the epoch.
     Timestamp(i64),
@@ -123,6 +126,7 @@ pub enum KafkaBoundedMode {
     Offsets(Vec<(i32, i64)>),
 }
 
+/// How a Kafka source decodes the record key into columns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KafkaKeyOptions {
     pub format: TableFormat,
@@ -185,7 +189,7 @@ impl KafkaSourceOptions {
         )?;
         let client = KafkaClientOptions::parse(options)?;
         let startup = match upsert {
-            // Read from the beginning: a key's current row may be the oldest record.
+            // An upsert-kafka table is always read from the beginning, because a key's current row may be the oldest record.
             Some(_) => KafkaStartupMode::Earliest,
             None => startup(options)?,
         };
@@ -216,7 +220,7 @@ impl KafkaSourceOptions {
         // As in Flink, a bounded source does not discover new partitions, or it might never end.
         let discovery_ms = discovery_ms.filter(|_| bounded == KafkaBoundedMode::Unbounded);
         let (key, value_has_key, value) = formats(options, physical, upsert)?;
-        // A table may be read and written. The sink's parser checks these options.
+        // Skip the `sink.` options: the table may also be written, and the sink's parser checks them.
         options.with_prefix("sink.");
         Ok((
             KafkaSourceOptions { client, topics, group, reset, startup, bounded, discovery_ms, key, value_has_key },
@@ -302,7 +306,7 @@ fn bounded(options: &mut TableOptions) -> Result<KafkaBoundedMode, OptionError> 
 }
 
 impl OffsetOptionGroup {
-    /// Checks that `option` is set exactly when the mode is `of`. Returns whether it is set.
+    /// Checks that `option` is set if and only if the startup or bounded mode is `of`. Returns whether it is set.
     fn belongs(
         &self,
         options: &mut TableOptions,
@@ -394,7 +398,8 @@ fn formats(
         (_, names) => names,
     };
     if !prefix.is_empty() && !except {
-        // A column can have only one name in the value.
+        // A key prefix requires `EXCEPT_KEY`: otherwise a key column would also be in the record's value, where its
+        // name, with or without the prefix, is ambiguous.
         let what = "option 'key.fields-prefix' is given, expected 'value.fields-include' = 'EXCEPT_KEY'";
         return Err(KEY_PREFIX.error(options, what));
     }
@@ -460,7 +465,7 @@ fn formats(
 }
 
 impl KafkaKeyOptions {
-    /// Whether columns of the key, and fields of its ROWs, are found by their names. Then unused ones can be left out.
+    /// Whether the key format finds columns and ROW fields by name rather than by position, so that unused ones can be pruned.
     pub fn is_by_name(&self) -> bool {
         matches!(self.format, TableFormat::Json(_))
     }

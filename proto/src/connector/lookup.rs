@@ -110,6 +110,7 @@ pub struct RedisLookupOptions {
     pub key_separator: String,
 }
 
+/// The Redis data type that holds each row of a lookup table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RedisLookupMode {
     /// `GET`: the value holds the non-key columns in the table's format, or the only non-key column as text.
@@ -134,7 +135,7 @@ pub struct HttpLookupOptions {
 /// Options common to all lookup tables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LookupOptions {
-    /// None: `'lookup.cache' = 'NONE'`.
+    /// The cache of lookup responses. `None` if `'lookup.cache' = 'NONE'`.
     pub cache: Option<LookupCacheOptions>,
     /// Retries after the first failed attempt.
     pub max_retries: u32,
@@ -250,7 +251,7 @@ impl LookupConnector {
             LookupConnector::Redis(_) => Vec::new(),
             LookupConnector::Described(lookup) => lookup.keys.clone(),
         };
-        // The join may compare with constants only.
+        // If the join compares the table's columns only with constants, those columns form the key.
         let joined = if joined.is_empty() { compared } else { joined };
         let wanted = [&named[..], primary_key, joined].into_iter().find(|names| !names.is_empty());
         let wanted = wanted.unwrap_or_default().to_vec();
@@ -269,7 +270,7 @@ impl LookupConnector {
         }
     }
 
-    /// Checks that a response without a format can be split into columns. `values` holds the non-key columns.
+    /// Checks that a lookup response can be read as plain text into the non-key columns `values`, if the table has no format.
     pub fn fits(&self, format: Option<&TableFormat>, values: &Schema) -> Result<(), String> {
         let LookupConnector::Redis(redis) = self else { return Ok(()) };
         if format.is_some() {
@@ -325,7 +326,7 @@ impl HttpLookupOptions {
             Ok(pieces) => pieces,
             Err(what) => return fail(options, what),
         };
-        // Row data must not determine the host.
+        // Allow `{column}` only after the host name, so that row data cannot choose the server.
         let path_starts = |text: &str| text.split_once("://").is_some_and(|(_, rest)| rest.contains(['/', '?']));
         match pieces.as_slice() {
             [UrlPiece::Text(first), _, ..] if !path_starts(first) => {

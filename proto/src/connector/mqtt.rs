@@ -14,11 +14,12 @@ mod topic;
 use format::{FORMAT, ON_ERROR, on_error};
 pub(super) use format::{sink_format, source_format};
 
-/// Minimum log size, enough for two segments.
+/// Minimum size of the ingest log, which stores received messages on disk: enough for two segment files.
 const LOG_BYTES_MIN: u64 = 4 << 20;
-/// Assumed size of a message. With deduplication, the keys' share of the log must hold twice the messages that may be in flight.
+/// Assumed size of an MQTT message, for the minimum size of the ingest log. With deduplication, the part of the log
+/// that retains old messages for their keys must hold twice as many messages as may be in flight.
 const REDELIVERED_BYTES: u64 = 512;
-/// Messages retained for their deduplication keys use at most 1/`KEYS_PART` of the log. Otherwise a full log could
+/// Messages retained for their deduplication keys use at most 1/`KEYS_PART` of the ingest log. Otherwise a full log could
 /// never drain, because no new messages would arrive to expire them.
 pub const KEYS_PART: u64 = 2;
 const DEDUP_BYTES_MIN: u64 = 1 << 20;
@@ -254,13 +255,14 @@ pub struct MqttSourceOptions {
 /// When a message is acknowledged to the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MqttAckMode {
-    /// Once it is in the ingest log on this worker's disk.
+    /// Acknowledge a message once it is in the ingest log on this worker's disk.
     Log,
-    /// Once a completed checkpoint covers it.
+    /// Acknowledge a message once a completed checkpoint covers it.
     Checkpoint,
 }
 
-/// The policy if the ingest log is missing, or starts after the checkpoint's position.
+/// What an MQTT source does on restore if its ingest log (the received messages on disk) is missing, or starts after
+/// the checkpoint's position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MqttGapPolicy {
     Fail,
@@ -276,6 +278,7 @@ pub struct MqttDedup {
     pub bytes: u64,
 }
 
+/// The payload column or MQTT user property by which duplicate messages are recognised.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum MqttDedupKey {
     Column(String),
@@ -285,7 +288,7 @@ pub enum MqttDedupKey {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MqttSinkOptions {
     pub connection: MqttConnectionOptions,
-    /// `{column}` is replaced by the row's value.
+    /// The topic to publish to, in which `{column}` is replaced by the row's value.
     pub topic: String,
     pub qos: u8,
     pub retain: bool,
@@ -444,7 +447,9 @@ impl MqttCommonOptions {
             ];
             if let Some((option, _)) = used.iter().find(|(_, used)| *used) {
                 let key = option.name;
-                let what = format!("option '{key}': MQTT 3.1.1 has no such thing, expected 'protocol.version' = '5'");
+                let what = format!(
+                    "option '{key}': MQTT 3.1.1 does not support this option, expected 'protocol.version' = '5'"
+                );
                 return Err(option.error(options, what));
             }
         }
@@ -494,7 +499,7 @@ impl MqttConnectionOptions {
 
 type IngestSettings = (Option<String>, Option<MqttDedup>, MqttAckMode, u64, MqttGapPolicy);
 
-/// Parses the source options. `physical` is set only if the table is read.
+/// Parses the MQTT source's options. `physical` is set only if the table is read.
 fn ingest(options: &mut TableOptions, physical: Option<&Schema>) -> Result<IngestSettings, OptionError> {
     let group = GROUP
         .read(options, |text| (!text.is_empty() && !text.contains(['/', '+', '#', '\0'])).then(|| text.to_owned()))?;

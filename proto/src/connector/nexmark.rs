@@ -48,7 +48,7 @@ impl NexmarkOptions {
         Ok(nexmark)
     }
 
-    /// All columns that a table of the model may declare; it may leave out columns, and fields of rows.
+    /// All columns that a Nexmark table may declare. A table may omit columns, and fields of ROW columns.
     pub fn columns(table: Option<NexmarkTable>) -> Vec<Field> {
         let columns = |fields: &[(&str, DataType)]| -> Vec<Field> {
             fields.iter().map(|(name, ty)| Field::new(*name, ty.clone(), true)).collect()

@@ -42,7 +42,8 @@ impl OptionSpec {
         OptionSpec { required: true, ..self }
     }
 
-    /// Returns the same option with other accepted values, for a different use of the table.
+    /// Returns the same option with another description of its accepted values, for example for a table that is written
+    /// rather than read.
     pub const fn accepting(self, accepts: &'static str) -> OptionSpec {
         OptionSpec { accepts, ..self }
     }

@@ -26,7 +26,8 @@ pub struct TableOptions {
     table: String,
     left: BTreeMap<String, String>,
     asked: BTreeSet<String>,
-    /// Options consumed as templates. The connector resolves their secrets itself, each time it connects.
+    /// Options consumed as templates (strings with `${secret:…}` references). The connector resolves their secrets
+    /// itself, each time it connects.
     templates: BTreeSet<String>,
 }
 
@@ -97,7 +98,8 @@ impl TableOptions {
         }
     }
 
-    /// Takes every option whose key begins with `prefix`, as templates. The returned keys have no prefix.
+    /// Consumes every option whose key begins with `prefix`, and marks it as a template, which may reference secrets.
+    /// The returned keys have no prefix.
     pub fn with_prefix(&mut self, prefix: &str) -> Vec<(String, String)> {
         let keys: Vec<String> = self.left.keys().filter(|key| key.starts_with(prefix)).cloned().collect();
         self.templates.extend(keys.iter().cloned());
@@ -126,7 +128,8 @@ impl TableOptions {
         })
     }
 
-    /// Copies the template marks of the nested options `inside`, adding `prefix` to their keys.
+    /// Records which of the nested options `inside` were consumed as templates (with secret references), adding
+    /// `prefix` to their keys.
     pub(super) fn take_over(&mut self, prefix: &str, inside: &TableOptions) {
         self.templates.retain(|key| !key.starts_with(prefix));
         self.templates.extend(inside.templates.iter().map(|key| format!("{prefix}{key}")));
@@ -138,12 +141,12 @@ impl TableOptions {
         taken.map(|(key, text)| (key.clone(), text.clone())).collect()
     }
 
-    /// Whether a parser has taken this option as plain text, with its secrets filled in.
+    /// Whether a parser has consumed this option as plain text, so that its secrets must be substituted before parsing.
     pub(super) fn is_taken_plain(&self, key: &str) -> bool {
         !self.left.contains_key(key) && !self.templates.contains(key)
     }
 
-    /// Whether a parser has taken this option as a template.
+    /// Whether a parser has consumed this option as a template, whose secrets the connector resolves itself.
     pub(super) fn is_template(&self, key: &str) -> bool {
         self.templates.contains(key)
     }
@@ -157,7 +160,8 @@ impl TableOptions {
         }
     }
 
-    /// Rejects references in options that were consumed since `before`, because their values must be known at planning time.
+    /// Rejects secret and label references in options that were consumed since `before`, because their values must be
+    /// known at planning time.
     pub fn check_known(&self, before: &TableOptions) -> Result<(), OptionError> {
         let mut taken = before.left.iter().filter(|(key, _)| !self.left.contains_key(*key));
         taken.try_for_each(|(key, text)| self.is_known(key, text))
@@ -175,7 +179,7 @@ impl TableOptions {
         Err(self.error(key, what))
     }
 
-    /// Refuses an option that no parser has asked for.
+    /// Fails if an option is left that no parser has consumed.
     pub fn finish(self) -> Result<(), OptionError> {
         let Some((key, _)) = self.left.first_key_value() else { return Ok(()) };
         let near = self.near(key);

@@ -66,7 +66,8 @@ impl SourceConnector {
         }
     }
 
-    /// Whether unused columns can be left out of keys.
+    /// Whether unused columns may be pruned from the source. False only for a Kafka record key whose format reads
+    /// columns by position.
     pub fn prunes_keys(&self) -> bool {
         match self {
             SourceConnector::Kafka(kafka) => kafka.key.as_ref().is_none_or(|key| key.is_by_name()),
@@ -74,7 +75,8 @@ impl SourceConnector {
         }
     }
 
-    /// Whether tombstones delete rows by the primary key with these columns. `wanted` is true if a query uses deletions.
+    /// Whether the source turns Kafka tombstones into deletions by this primary key; if not, it stops decoding their
+    /// keys. `wanted` is true if a query uses deletions.
     pub fn deletes(&mut self, primary_key: &[usize], wanted: bool) -> bool {
         let SourceConnector::Kafka(kafka) = self else { return false };
         let deletes = wanted && kafka.deletes_by(primary_key);
@@ -127,7 +129,7 @@ impl SourceConnector {
 impl SinkConnector {
     pub const fn takes_changelog(&self) -> SinkChangelogMode {
         match self {
-            // Formats without row kinds are refused where the format is parsed.
+            // A changelog written in a format without row kinds has already been rejected by the format's parser.
             SinkConnector::Filesystem(_) => SinkChangelogMode::Raw,
             SinkConnector::Print { .. } | SinkConnector::Stdout | SinkConnector::Blackhole => SinkChangelogMode::Raw,
             SinkConnector::Kafka(kafka) if kafka.upsert => SinkChangelogMode::Upsert,
@@ -163,7 +165,7 @@ impl SinkConnector {
             "bridge" => Ok((SinkConnector::Bridge(BridgeSinkOptions::parse(options)?), None)),
             "print" => Ok((SinkConnector::Print { prefix: PREFIX.take(options) }, None)),
             "blackhole" => Ok((SinkConnector::Blackhole, None)),
-            // The planner inserts the guard's counting operator before this sink.
+            // A `model-guard` table discards its rows; the planner inserts the operator that counts them before this sink.
             "model-guard" => MODEL.text(options).map(|_| (SinkConnector::Blackhole, None)),
             "kafka" | "upsert-kafka" => {
                 let upsert = connector == "upsert-kafka";

@@ -20,6 +20,7 @@ pub const DESCRIPTOR_BYTES_MAX: usize = 128 << 10;
 /// Maximum size of a descriptor file written by protoc.
 pub const FILE_BYTES_MAX: usize = 16 << 20;
 
+/// The protobuf message field that a column maps to.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MessageField {
     pub name: String,
@@ -29,6 +30,7 @@ pub struct MessageField {
     pub oneof: Option<u32>,
 }
 
+/// Whether a protobuf field is a single value, a repeated field or a map, with its types.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ProtobufFieldShape {
     /// `presence`: a field set to its default is distinguishable from an unset field.
@@ -116,7 +118,7 @@ pub fn compile(descriptor: &str, message: &str, schema: &Schema) -> Result<Proto
     })
 }
 
-/// Why a message does not fit a schema.
+/// Why a protobuf message type does not fit a table's schema.
 struct Mismatch {
     /// The column and its nested fields, outermost first. Empty if the message itself is at fault.
     path: Vec<String>,

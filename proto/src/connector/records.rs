@@ -76,8 +76,12 @@ const SUBJECT: OptionSpec = OptionSpec::new(
     "the subject to register the schema under, like 'topic-value'",
     "Name under which a sink registers its schema; every table that is written needs it.",
 );
-const BASIC_SOURCE: OptionSpec =
-    OptionSpec::new("basic-auth.credentials-source", "'USER_INFO'", "Where user and password are.").or("USER_INFO");
+const BASIC_SOURCE: OptionSpec = OptionSpec::new(
+    "basic-auth.credentials-source",
+    "'USER_INFO'",
+    "Source of the schema registry's user and password.",
+)
+.or("USER_INFO");
 const BASIC: OptionSpec =
     OptionSpec::new("basic-auth.user-info", OptionSpec::SECRET, "A secret of the form user:password.");
 const BEARER_SOURCE: OptionSpec =
@@ -121,7 +125,7 @@ pub struct ProtobufOptions {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AvroOptions {
     pub on_error: OnError,
-    /// `'avro.timestamp_mapping.legacy'`, default true: TIMESTAMP is written as `timestamp-*`, not as
+    /// `'avro.timestamp_mapping.legacy'`, default true: TIMESTAMP is written as the Avro logical type `timestamp-*`, not as
     /// `local-timestamp-*`.
     pub legacy_timestamps: bool,
 }
@@ -137,10 +141,11 @@ pub struct AvroConfluentOptions {
     pub auth: SchemaRegistryAuth,
 }
 
+/// The credentials for a Confluent schema registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SchemaRegistryAuth {
     None,
-    /// `user:password`.
+    /// HTTP basic authentication, with a secret of the form `user:password`.
     Basic(SecretTemplate),
     Bearer(SecretTemplate),
 }

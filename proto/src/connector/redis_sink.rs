@@ -105,7 +105,8 @@ impl RedisMode {
 }
 
 impl RedisSinkOptions {
-    /// `schema` without `_op`; `primary_key`: the columns of the table's PRIMARY KEY.
+    /// Parses the Redis sink's options. `schema` excludes the row kind column `_op`; `primary_key` holds the columns of
+    /// the table's PRIMARY KEY.
     pub(super) fn parse(
         options: &mut TableOptions,
         schema: &Schema,
@@ -164,7 +165,10 @@ impl RedisSinkOptions {
         let keys = schema.fields.iter().filter(|field| primary_key.contains(&field.name));
         match keys.clone().find(|field| !field.ty.has_text()) {
             Some(field) => {
-                let what = format!("PRIMARY KEY column `{}` is {}, which has no text for a key", field.name, field.ty);
+                let what = format!(
+                    "PRIMARY KEY column `{}` is {}, which cannot be written as text in a Redis key",
+                    field.name, field.ty
+                );
                 Err(options.error("connector", what))
             }
             None => Ok(()),

@@ -41,7 +41,7 @@ pub fn parse_memory_bytes(text: &str) -> Option<u64> {
     number.checked_mul(1u64 << shift)
 }
 
-/// Minimum memory for state.
+/// Minimum value of the memory budget for operator state.
 pub const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 /// Describes the values that [`parse_state_memory`] accepts.
@@ -60,7 +60,7 @@ pub fn parse_number<T: FromStr>(text: &str) -> Option<T> {
     text.trim().parse().ok()
 }
 
-/// A count of at least one.
+/// Parses an integer of at least 1.
 pub fn parse_count(text: &str) -> Option<u64> {
     parse_number(text).filter(|count| *count > 0)
 }

@@ -5,9 +5,9 @@ use crate::schema::DataType;
 
 pub const ANY: u32 = 1;
 pub const TEXT: u32 = 1 << 1;
-/// A string, or a number converted to a string.
+/// An argument that is a string, or a number, which is converted to a string.
 pub const DIGITS: u32 = 1 << 2;
-/// A string, or any scalar value converted to a string.
+/// An argument that is a string, or any scalar value, which is converted to a string.
 pub const WORDS: u32 = 1 << 3;
 /// A regular expression.
 pub const REGEX: u32 = 1 << 4;
@@ -26,7 +26,7 @@ pub const MAP: u32 = 1 << 13;
 pub const ROW: u32 = 1 << 14;
 /// An array of strings.
 pub const TEXTS: u32 = 1 << 15;
-/// A DOUBLE, or an array of them.
+/// An argument that is a DOUBLE or an array of DOUBLEs, such as the fractions of PERCENTILE.
 pub const SHARES: u32 = 1 << 16;
 /// Any value that can be written as JSON. Map keys must be strings.
 pub const JSON: u32 = 1 << 17;
@@ -34,9 +34,10 @@ pub const JSON: u32 = 1 << 17;
 pub const ITEM: u32 = 1 << 18;
 /// A value of the key type of the preceding map argument.
 pub const KEY: u32 = 1 << 19;
-/// An operand of exact arithmetic: an integer combined with a decimal has the precision of its type.
+/// An operand of integer or decimal arithmetic. An integer that is combined with a decimal counts as a decimal with as
+/// many digits as its type holds.
 pub const EXACT: u32 = 1 << 20;
-/// Values, arrays and maps that all have one type.
+/// All arguments with this flag must have the same type, whether they are scalars, arrays or maps.
 pub const SAME: u32 = 1 << 21;
 pub const SAME_ARRAYS: u32 = 1 << 22;
 pub const SAME_MAPS: u32 = 1 << 23;
@@ -49,7 +50,7 @@ pub const OPT: u32 = 1 << 30;
 /// The argument may be repeated any number of times. The trailing arguments with this flag repeat as a group.
 pub const MANY: u32 = 1 << 31;
 
-/// All kinds that accept values of this type.
+/// The bit set of all argument kinds that accept values of this type.
 pub fn of(ty: &DataType) -> u32 {
     let json = if writes(ty) { JSON } else { 0 };
     let any = ANY | ITEM | KEY | EXACT | SAME | json;

@@ -10,10 +10,10 @@
 
 use crate::keys::hash_bytes;
 
-/// Maximum size of a module, which is part of the plan and is stored in the coordinators' log.
+/// Maximum size of a WebAssembly module, which is part of the plan and is stored in the coordinators' log.
 pub const MODULE_BYTES_MAX: usize = 192 << 10;
 
-/// Name of the custom section that holds the declarations.
+/// Name of the WebAssembly custom section that declares a module's functions.
 pub const SECTION: &str = "edgeflow";
 
 /// Separates the function's name from its module's digest in a plan's reference.
@@ -21,15 +21,15 @@ const AT: char = '@';
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum UdfKind {
-    /// One value for each row.
+    /// A scalar function, which returns one value for each row.
     Scalar,
-    /// Any number of rows for each row.
+    /// A table function, which returns any number of rows for each row.
     Table,
-    /// One value for the rows of a group.
+    /// An aggregate function, which returns one value for the rows of a group.
     Aggregate,
 }
 
-/// A user-defined function as its module declares it.
+/// A user-defined function as its WebAssembly module declares it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UdfDeclaration {
     pub form: UdfKind,
@@ -42,7 +42,7 @@ pub struct UdfDeclaration {
     pub retracts: bool,
 }
 
-/// Suffixes that an aggregate's exports add to its name.
+/// Suffixes that are appended to a user-defined aggregate's name to form the names of its WebAssembly exports.
 pub const ADD: &str = "_add";
 pub const REMOVE: &str = "_remove";
 pub const MERGE: &str = "_merge";
@@ -63,7 +63,7 @@ pub fn shown(reference: &str) -> &str {
     of_reference(reference).map_or(reference, |(name, _)| name)
 }
 
-/// The digest that identifies the module in a plan.
+/// The digest that identifies a WebAssembly module in a plan.
 pub fn digest(module: &[u8]) -> String {
     format!("{:016x}", hash_bytes(module))
 }
@@ -94,7 +94,7 @@ pub fn is_native(module: &[u8]) -> bool {
     module.ends_with(NATIVE.as_bytes())
 }
 
-/// The functions that a module declares.
+/// Reads the declarations of the functions in a WebAssembly module.
 pub fn read(module: &[u8]) -> Result<Vec<UdfDeclaration>, String> {
     if module.len() > MODULE_BYTES_MAX {
         return Err(format!(

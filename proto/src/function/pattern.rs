@@ -39,7 +39,7 @@ struct RegexTranslator<'p> {
     outside: Vec<Flags>,
 }
 
-/// The translation of `$`: the end of the input, or the position before a final line terminator.
+/// The translation of Java's regex `$`: the end of the input, or the position before a final line terminator.
 pub const END: &str = r"(?=(?:\r\n|[\n\r\x{85}\x{2028}\x{2029}])?\z)";
 
 /// Translates a Java pattern. Most syntax errors are left for the regex crates to report.
@@ -100,7 +100,7 @@ impl RegexTranslator<'_> {
         Err(format!("regular expression '{}': {what}", self.pattern))
     }
 
-    /// Writes a literal character outside a class.
+    /// Writes a literal character outside a character class.
     fn letter(&mut self, c: char) {
         if self.flags.ignores_case && self.flags.all_letters {
             let _ = write!(self.out, "(?i:{})", escaped(c));
@@ -122,7 +122,7 @@ impl RegexTranslator<'_> {
         }
         self.rest.next();
         match self.rest.peek() {
-            // Flags, which apply to their own group or to the rest of the current one.
+            // Inline flags: `(?i:…)` applies them to its own group, and `(?i)` to the rest of the enclosing group.
             Some(c) if c.is_ascii_alphabetic() || matches!(c, '-' | ':') => {
                 let before = self.flags;
                 let mut is_on = true;
@@ -134,7 +134,8 @@ impl RegexTranslator<'_> {
                         Some('s') => self.flags.dot_takes_all = is_on,
                         Some('m') => self.flags.lines = is_on,
                         Some('x') => self.flags.comments = is_on,
-                        // `d` (only \n ends a line) is ignored; `.` and `$` are stricter without it.
+                        // Java's flag `d` (only \n ends a line) is ignored, so `.` and `$` still treat all line
+                        // terminators as line ends.
                         Some('d') => {}
                         Some(':') => {
                             self.outside.push(before);
@@ -317,7 +318,7 @@ impl RegexTranslator<'_> {
         Some(name)
     }
 
-    /// Adds the letters of the range in the opposite case.
+    /// For case-insensitive matching: adds the letters of `from..=to` in the opposite case to the current character class.
     fn other_case(&mut self, from: char, to: char) {
         for (low, high, other) in [('a', 'z', 'A'), ('A', 'Z', 'a')] {
             let (first, last) = (from.max(low), to.min(high));

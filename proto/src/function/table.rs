@@ -38,7 +38,7 @@ functions! {
         Chr "ef_chr" ["CHR"] "(integer)" [WHOLE] -> String;
         Overlay "ef_overlay" ["OVERLAY"] "(string, replacement, start [, length])" [TEXT, TEXT, WHOLE, OPT | WHOLE] -> String;
         Locate "ef_locate" ["LOCATE"] "(part, string [, from])" [TEXT, TEXT, OPT | WHOLE] -> Int32;
-        // With two arguments INSTR is DataFusion's `strpos`.
+        // The planner maps INSTR with two arguments to DataFusion's `strpos`; this function handles the longer forms.
         Instr "ef_instr" [] "(string, part [, from [, which]])" [TEXT, TEXT, WHOLE, OPT | WHOLE] -> Int32;
         Elt "ef_elt" ["ELT"] "(index, string, …)" [WHOLE, TEXT, MANY | TEXT] -> String;
     }
@@ -53,7 +53,7 @@ functions! {
         InetAton "ef_inet_aton" ["INET_ATON"] "(string)" [TEXT] -> Int64, LATER;
         InetNtoa "ef_inet_ntoa" ["INET_NTOA"] "(integer)" [WHOLE] -> String, LATER;
     }
-    // All integers are treated as BIGINT.
+    // The bit functions treat all integers as BIGINT.
     Bits {
         BitAnd "ef_bitand" ["BITAND"] "(integer, integer)" [WHOLE, WHOLE] -> Int64, LATER;
         BitOr "ef_bitor" ["BITOR"] "(integer, integer)" [WHOLE, WHOLE] -> Int64, LATER;
@@ -94,20 +94,21 @@ functions! {
             [TEXT, OPT | REGEX, OPT | REGEX] => |a| (a.len() != 2).then(|| Map(Box::new(String), Box::new(String))), LATER;
     }
     Json {
-        // With clauses: (string, path, on empty, its default, on error, its default), where the modes are NULL, ERROR or DEFAULT.
+        // With ON EMPTY or ON ERROR clauses, the arguments are (string, path, ON EMPTY mode, its default, ON ERROR
+        // mode, its default). A mode is NULL, ERROR or DEFAULT.
         JsonValue "ef_json_value" ["JSON_VALUE"] "(string, path)" [TEXT, TEXT, OPT | TEXT, OPT | TEXT, OPT | TEXT, OPT | TEXT]
             => |a| matches!(a.len(), 2 | 6).then_some(String);
-        // On error: TRUE, FALSE, UNKNOWN or ERROR.
+        // The optional ON ERROR clause is passed as TRUE, FALSE, UNKNOWN or ERROR.
         JsonExists "ef_json_exists" ["JSON_EXISTS"] "(string, path)" [TEXT, TEXT, OPT | TEXT] -> Boolean;
-        // An object or an array. Clauses: (…, wrapper, on empty, on error). The wrapper is WITHOUT, CONDITIONAL or UNCONDITIONAL,
-        // the others are NULL, EMPTY ARRAY, EMPTY OBJECT or ERROR.
+        // Returns a JSON object or array. Clauses are passed as further arguments: the wrapper (WITHOUT, CONDITIONAL or
+        // UNCONDITIONAL), then ON EMPTY and ON ERROR (NULL, EMPTY ARRAY, EMPTY OBJECT or ERROR).
         JsonQuery "ef_json_query" ["JSON_QUERY"] "(string, path)" [TEXT, TEXT, OPT | TEXT, OPT | TEXT, OPT | TEXT]
             => |a| matches!(a.len(), 2 | 5).then_some(String);
         // `s IS JSON kind`: VALUE, SCALAR, ARRAY or OBJECT. FALSE for NULL.
         IsJson "ef_is_json" ["IS JSON"] "(string, kind)" [TEXT, TEXT] -> Boolean;
         JsonQuote "ef_json_quote" ["JSON_QUOTE"] "(string)" [TEXT] -> String;
         JsonUnquote "ef_json_unquote" ["JSON_UNQUOTE"] "(string)" [TEXT] -> String;
-        // The first argument is the mode for NULL values, NULL or ABSENT. The planner appends a space and one character
+        // The first argument is the ON NULL mode, NULL or ABSENT. The planner appends to it a space and one character
         // per value: `+` for JSON that is embedded without quoting, otherwise `-`.
         JsonObject "ef_json_object" ["JSON_OBJECT"] "([KEY] string VALUE value, …)" [TEXT, MANY | TEXT, MANY | JSON] -> String,
             LATER | JSON_TEXT;
@@ -115,7 +116,8 @@ functions! {
         JsonString "ef_json_string" ["JSON_STRING"] "(value)" [JSON] -> String, LATER;
         // Normalizes JSON to the form that these functions write.
         Json "ef_json" ["JSON"] "(string)" [TEXT] -> String, LATER | JSON_TEXT;
-        // These take an ARRAY of JSON strings: the items, or objects with one key each.
+        // The final step of the JSON aggregates. The argument is the collected ARRAY of JSON strings: array items, or
+        // objects with one key each.
         JsonArrayAgg "ef_json_arrayagg" ["JSON_ARRAYAGG"] "(value)" [TEXTS] -> String, LATER;
         JsonObjectAgg "ef_json_objectagg" ["JSON_OBJECTAGG"] "([KEY] string VALUE value)" [TEXTS] -> String, LATER;
         ParseJson "ef_parse_json" ["PARSE_JSON"] "(string [, whether keys may be repeated])" [TEXT, OPT | BOOLEAN] -> String,
@@ -123,10 +125,10 @@ functions! {
         TryParseJson "ef_try_parse_json" ["TRY_PARSE_JSON"] "(string [, whether keys may be repeated])"
             [TEXT, OPT | BOOLEAN] -> String, LATER | VARIANT;
     }
-    // Math on the core's types. FLOOR, CEIL and ROUND of a decimal have the scale set in the plan.
+    // Numeric functions. FLOOR, CEIL and ROUND of a decimal return the scale that the planner chose.
     Math {
         Abs "ef_abs" ["ABS"] "(number)" [NUMBER] => first;
-        // Adds an integer digit if there is none: DECIMAL(2, 2) cannot hold 1.
+        // The result type gets an integer digit if the argument has none, because DECIMAL(2, 2) cannot hold 1.
         Sign "ef_sign" ["SIGN"] "(number)" [NUMBER] => |a| match a[0] {
             Decimal { precision, scale } if scale as u8 == precision && precision < 38 => {
                 Some(Decimal { precision: precision + 1, scale })
@@ -158,8 +160,8 @@ functions! {
         Divide "ef_divide" [] OPERANDS [EXACT, EXACT] => |a| exact(a, quotient);
         Modulo "ef_modulo" [] OPERANDS [EXACT, EXACT] => |a| exact(a, remainder);
     }
-    // Uses Java's random generator. With a literal seed each row gets the next number, otherwise the first number for
-    // its own seed.
+    // Seeded random numbers from Java's generator. With a literal seed, each row gets the next number of one sequence;
+    // otherwise each row gets the first number for its own seed.
     Random {
         Rand "ef_rand" [] "(seed)" [WHOLE] -> Float64, VOLATILE;
         RandInteger "ef_rand_integer" ["RAND_INTEGER"] "(seed, bound)" [WHOLE, WHOLE] -> Int32, VOLATILE;
@@ -213,14 +215,14 @@ functions! {
             => |a| Some(Map(Box::new(item(a)?), Box::new(item(&a[1..])?))), LATER;
         MapUnion "ef_map_union" ["MAP_UNION"] "(map, …), all of one type" [SAME_MAPS, MANY | SAME_MAPS] => first, LATER;
     }
-    // The argument types do not include the field names, so the planner fills those in.
+    // The result's field names cannot be derived from the argument types, so the planner fills them in.
     Objects {
         ObjectOf "ef_object_of" ["OBJECT_OF"] "(class, name, value, …)" [TEXT, MANY | TEXT, MANY | ANY]
             => |a| Some(row(a[1..].iter().skip(1).step_by(2))), LATER;
         ObjectUpdate "ef_object_update" ["OBJECT_UPDATE"] "(row, name, value, …)" [ROW, MANY | TEXT, MANY | ANY] => first, LATER;
     }
     Percentile {
-        // Takes a MAP from values to their frequencies.
+        // The final step of PERCENTILE. The argument is the collected MAP from values to their frequencies.
         Percentile "ef_percentile" ["PERCENTILE"] "(number, share from 0 to 1 or an array of them [, frequency])" [MAP, SHARES]
             => |a| match &a[0] {
                 Map(value, times) if **times == Int32 && (value.is_numeric() || **value == Bytes) => Some(a[1].clone()),
@@ -246,14 +248,14 @@ functions! {
     }
     // Building blocks of ML_ACCURACY and the other model metrics. The first argument is the metric's SQL name.
     Metrics {
-        // The loss of one row, whose mean is the metric.
+        // The loss of one row. The metric is the mean of these losses.
         MlLoss "ef_ml_loss" ["ML_ACCURACY", "ML_LOG_LOSS", "ML_MAE", "ML_RMSE"] JUDGED [TEXT, ANY, ANY]
             => |a| are_judged(&a[1..]).then_some(Float64), INNER;
-        // The number under which ML_COUNTS counts the row.
+        // Encodes a row's label and prediction as one integer, whose occurrences the aggregate ML_COUNTS counts.
         MlCell "ef_ml_cell" ["ML_PRECISION", "ML_RECALL", "ML_F1", "ML_ROC_AUC"] JUDGED [TEXT, ANY, ANY]
             => |a| are_judged(&a[1..]).then_some(Int64), INNER;
         MlMetric "ef_ml_metric" [] "(metric, counts, average)" [TEXT, BYTES, TEXT] -> Float64;
-        // PSI, or the share of missing values.
+        // Computes a drift metric: the population stability index (PSI), or the share of missing values.
         MlDrift "ef_ml_drift" [] "(metric, counts, shares)" [TEXT, BYTES, BYTES] -> Float64;
     }
     Time {
@@ -278,7 +280,7 @@ functions! {
         // The clock is read once per batch.
         CurrentTimestamp "ef_current_timestamp" ["CURRENT_TIMESTAMP", "CURRENT_ROW_TIMESTAMP", "NOW", "PROCTIME"]
             "()" [] -> TimestampLtz(Milli), VOLATILE;
-        // The watermark before the row; NULL until there is one.
+        // The watermark when the row arrives; NULL until the first watermark.
         CurrentWatermark "ef_current_watermark" ["CURRENT_WATERMARK"] "(the column of a watermark)" [TIME] => |a| match a[0] {
             Timestamp(_) => Some(Timestamp(Milli)),
             TimestampLtz(_) => Some(TimestampLtz(Milli)),
@@ -289,7 +291,7 @@ functions! {
         ToWall "ef_to_wall" [] "(instant, zone)" [TIME, TEXT]
             => |a| if let TimestampLtz(unit) = a[0] { Some(Timestamp(unit)) } else { None };
         // Converts a local time in a zone to an instant. If the string that the timestamp was parsed from has its own
-        // offset, the timestamp is already that instant.
+        // offset, the timestamp is already an instant and is not converted.
         ToInstant "ef_to_instant" [] "(timestamp, zone [, text])" [TIME, TEXT, OPT | TEXT]
             => |a| if let Timestamp(unit) = a[0] { Some(TimestampLtz(unit)) } else { None };
     }
@@ -344,7 +346,7 @@ fn moved(args: &[DataType]) -> Option<DataType> {
     if let [Date | Time, Interval] = args { first(args) } else { None }
 }
 
-/// The result of an operator between exact numbers.
+/// The result type of an arithmetic operator on integers or decimals.
 fn exact(args: &[DataType], rule: fn(PrecisionAndScale, PrecisionAndScale) -> DataType) -> Option<DataType> {
     let wide = |ty| digits(ty).map(|(precision, scale)| (precision.into(), scale.into()));
     Some(rule(wide(&args[0])?, wide(&args[1])?))

@@ -15,7 +15,7 @@ pub(super) const RESET: &str = "restart-strategy.exponential-delay.reset-backoff
 pub(super) const JITTER: &str = "restart-strategy.exponential-delay.jitter-factor";
 pub(super) const ATTEMPTS: &str = "restart-strategy.exponential-delay.attempts-before-reset-backoff";
 
-// Flink's defaults.
+// Flink's defaults for the restart strategies.
 const INITIAL_MS: u64 = 1_000;
 const MAX_MS: u64 = 60_000;
 const MULTIPLIER_DEFAULT: f64 = 1.5;
@@ -96,7 +96,10 @@ impl RestartStrategy {
             if let Some(key) = keys.iter().find(|key| of != kind && options.is_set(key)) {
                 return Err(ConfigError {
                     key: key.to_string(),
-                    found: format!("it beside the restart strategy {}, which does not use it", kind.name()),
+                    found: format!(
+                        "this option together with the restart strategy {}, which does not use it",
+                        kind.name()
+                    ),
                     accepted: format!("SET '{TYPE}' = '{}', or leave it out", of.name()),
                 });
             }
@@ -126,7 +129,9 @@ impl RestartStrategy {
             return Err(ConfigError {
                 key: key.into(),
                 found: format!("a first delay of {initial_ms} ms and a longest one of {max_ms} ms"),
-                accepted: format!("a first one that is no longer than the longest; SET '{other}' gives the other"),
+                accepted: format!(
+                    "a first delay that is no longer than the longest; SET '{other}' sets the other delay"
+                ),
             });
         }
         let number = |text: &str| text.parse::<f64>().ok().filter(|n| n.is_finite());
@@ -189,7 +194,7 @@ impl RestartTracker {
                         self.attempts = 0;
                     }
                 }
-                // Beyond this exponent the power is infinite for any f64, which gives the maximum delay.
+                // Cap the exponent: a larger one would overflow the power to infinity anyway, which gives the maximum delay.
                 let backoff = initial_ms as f64 * multiplier.powi(self.attempts.min(1 << 20) as i32);
                 let spread = backoff + backoff * jitter * (2.0 * random - 1.0);
                 let delay_ms = if spread < max_ms as f64 { (spread as u64).max(initial_ms) } else { max_ms };

@@ -137,7 +137,7 @@ fn delays_grow_to_the_maximum_and_reset_after_the_threshold() {
     let mut now = 1_000_000;
     for expected in [1_000, 2_000, 4_000, 5_000, 5_000] {
         assert_eq!(job.next(now, 0.5), Some(expected));
-        // The job runs, but for less than the reset threshold.
+        // The job runs again, but not long enough for the restart delay to be reset.
         now += expected + 59_999;
     }
     now += 1;
@@ -180,7 +180,7 @@ fn jitter_spreads_the_delay_in_both_directions_within_the_bounds() {
         }
         job.next(now, chance).expect("without end")
     };
-    // 1 s, then 10 s, each ±10 %, but never below the initial delay.
+    // The restart delays are 1 s, then 10 s, each with ±10 % jitter, but never below the initial delay.
     assert_eq!([delay(1, 0.0), delay(1, 0.5), delay(1, 1.0)], [1_000, 1_000, 1_100]);
     assert_eq!([delay(2, 0.0), delay(2, 0.5), delay(2, 1.0)], [9_000, 10_000, 11_000]);
     assert_eq!([delay(3, 0.0), delay(3, 0.5), delay(3, 1.0)], [60_000; 3]);

@@ -39,6 +39,7 @@ impl Default for CheckpointConfig {
     }
 }
 
+/// An input to the checkpoint state machine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
     /// Time has passed. The tick interval determines how late a trigger or a timeout can be.
@@ -55,7 +56,7 @@ pub enum Event {
         subtask: SubtaskId,
         reason: String,
     },
-    /// The manifest is durable and recorded.
+    /// The checkpoint's manifest is durable in the store, and the checkpoint is recorded as complete.
     ManifestPut {
         epoch: Epoch,
     },
@@ -77,33 +78,35 @@ pub enum Event {
         subtasks: Vec<SubtaskId>,
         reason: String,
     },
-    /// All subtasks run (again).
+    /// All subtasks are running, after the first start or a restart.
     Running,
 }
 
+/// A step that the checkpoint state machine asks the job's leader to execute.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// To all agents: start the checkpoint.
+    /// Notify all workers of the job to start the checkpoint.
     Trigger { epoch: Epoch, cause: CheckpointCause },
     /// Write and record the manifest, then report `ManifestPut` or `ManifestFailed`.
     PutManifest(ManifestParts),
-    /// To all agents: sinks commit, stores may reuse the files.
+    /// Notify all workers that the checkpoint is complete: sinks commit, and state backends may reuse its files in
+    /// later checkpoints.
     Complete(Epoch),
-    /// To all agents: the checkpoint is aborted, and files uploaded for it must not be reused.
+    /// Notify all workers that the checkpoint is aborted, and files uploaded for it must not be reused.
     Abort { epoch: Epoch, reason: String },
     /// Fail the job, because too many checkpoints failed in a row.
     FailJob { reason: String },
-    /// These completed checkpoints are no longer needed.
+    /// Delete these completed checkpoints, which are no longer retained.
     Retire(Vec<Epoch>),
     /// Every sink has published everything up to this epoch.
     Published(Epoch),
     /// All subtasks have ended, the terminal checkpoint is complete and published: the job has finished.
     Final(Epoch),
-    /// The event is stale or unknown. It is returned so that tests and logs can see it.
+    /// Do nothing: the event is stale or unknown. It is returned so that tests and logs can see it.
     Ignore(Event),
 }
 
-/// Why a checkpoint was triggered. If several causes coincide, the last variant wins.
+/// Why a checkpoint was triggered. If several causes coincide, the one declared last here wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckpointCause {
     Periodic,
@@ -122,6 +125,7 @@ pub struct ManifestParts {
     pub states: Vec<(SubtaskId, SubtaskState)>,
 }
 
+/// The state machine that triggers, completes, aborts and retires one job's checkpoints. It does no I/O.
 #[derive(Debug)]
 pub struct CheckpointMachine {
     config: CheckpointConfig,
@@ -132,13 +136,13 @@ pub struct CheckpointMachine {
     phase: Phase,
     /// The highest epoch ever triggered.
     last: Epoch,
-    /// Completed and not yet retired, ascending.
+    /// The checkpoints that are complete and still retained, in ascending order.
     completed: VecDeque<Epoch>,
-    /// The newest checkpoint that this machine completed, for which commits are expected.
+    /// The newest checkpoint that this state machine completed. Sinks are expected to report their commits for it.
     newest_completed: Option<Epoch>,
     published: Option<Epoch>,
     requested: bool,
-    /// Some subtasks are not running, so nothing is triggered.
+    /// Some subtasks are not running, so no checkpoint is triggered.
     paused: bool,
     failures_in_a_row: u32,
     /// Start of the current interval: the last trigger, or when all subtasks first ran.
@@ -156,8 +160,8 @@ enum Phase {
         triggered_at_ms: u64,
         acks: BTreeMap<SubtaskId, SubtaskState>,
     },
-    /// All acks have arrived. Only the store's response ends this phase. It has no timeout, because a manifest that is
-    /// still being written may yet become valid.
+    /// All subtasks have acked, and the manifest is being written. Only the store's response ends this phase. It has no
+    /// timeout, because a manifest that is still being written may yet become valid.
     Publishing {
         epoch: Epoch,
         cause: CheckpointCause,
@@ -197,7 +201,8 @@ impl CheckpointMachine {
         }
     }
 
-    /// Takes over the completed checkpoints that are in the store (ascending), so that retention counts them.
+    /// Adds the completed checkpoints that are already in the store, in ascending order, so that they count towards the
+    /// retention limit.
     pub fn retaining(mut self, completed: impl IntoIterator<Item = Epoch>) -> CheckpointMachine {
         self.completed = completed.into_iter().collect();
         assert!(self.completed.iter().is_sorted(), "completed checkpoints come in ascending order");
@@ -205,13 +210,13 @@ impl CheckpointMachine {
         self
     }
 
-    /// Starts paused: nothing is triggered before the first `Running`.
+    /// Starts paused: no checkpoint is triggered before the first `Event::Running`.
     pub fn paused(mut self) -> CheckpointMachine {
         self.paused = true;
         self
     }
 
-    /// Triggers nothing more before the next `Running`. A checkpoint in flight continues.
+    /// Triggers no more checkpoints before the next `Event::Running`. A checkpoint in flight continues.
     pub fn pause(&mut self) {
         self.paused = true;
     }
@@ -222,7 +227,8 @@ impl CheckpointMachine {
         assert!(self.in_flight().is_none(), "a job is rescaled between two checkpoints");
         assert!(sinks.is_subset(&subtasks), "every sink is a subtask");
         self.ended.retain(|subtask| subtasks.contains(subtask));
-        // On start, a sink publishes what its checkpoint holds and reports that as usual.
+        // Reset the commit progress: on start, each sink commits the pending output in its restored checkpoint and
+        // reports that as usual.
         self.committed = sinks.into_iter().map(|sink| (sink, Epoch(0))).collect();
         self.subtasks = subtasks;
         self.paused = true;
@@ -238,7 +244,7 @@ impl CheckpointMachine {
         matches!(self.phase, Phase::Publishing { .. })
     }
 
-    /// Whether the terminal checkpoint is in flight or complete, so that the job ends in its current form.
+    /// Whether the job's final checkpoint is in flight or complete, so that the job will finish without further changes.
     pub fn is_ending(&self) -> bool {
         match self.phase {
             Phase::Collecting { cause, .. } | Phase::Publishing { cause, .. } => cause == CheckpointCause::Terminal,
@@ -255,12 +261,12 @@ impl CheckpointMachine {
         }
     }
 
-    /// Completed and not yet retired, ascending.
+    /// The checkpoints that are complete and still retained, in ascending order.
     pub fn retained(&self) -> impl Iterator<Item = Epoch> {
         self.completed.iter().copied()
     }
 
-    /// The newest checkpoint that this machine saw complete.
+    /// The newest checkpoint that this state machine saw complete.
     pub fn newest_completed(&self) -> Option<Epoch> {
         self.newest_completed
     }
@@ -306,7 +312,7 @@ impl CheckpointMachine {
             (Phase::Collecting { epoch, cause, triggered_at_ms, acks }, Event::Acked { epoch: of, subtask, state })
                 if *epoch == of && self.subtasks.contains(&subtask) =>
             {
-                acks.entry(subtask).or_insert(state); // idempotent: a repeated ack changes nothing
+                acks.entry(subtask).or_insert(state); // A repeated ack changes nothing.
                 if acks.len() == self.subtasks.len() {
                     let parts = ManifestParts {
                         epoch: of,
@@ -408,7 +414,7 @@ impl CheckpointMachine {
         self.publish(actions);
     }
 
-    /// Reports once that all sinks have published a completed epoch. Earlier epochs may be covered by a later report.
+    /// Emits `Action::Published` once all sinks have committed a completed epoch. One such action may also cover earlier epochs.
     fn publish(&mut self, actions: &mut Vec<Action>) {
         let Some(newest) = self.newest_completed else { return };
         let upto = self.committed.values().copied().min().unwrap_or(newest);

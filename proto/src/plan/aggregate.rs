@@ -9,14 +9,16 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AggregateCall {
     pub function: AggregateFunction,
-    /// Name and module of an [`AggregateFunction::Own`] ([`crate::function::module::reference`]).
+    /// For a user-defined aggregate ([`AggregateFunction::Own`]): its name and WebAssembly module
+    /// ([`crate::function::module::reference`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own: Option<String>,
-    /// Column of the input; None for COUNT(*).
+    /// The input column that is the argument. `None` for `COUNT(*)`.
     pub arg: Option<usize>,
-    /// Type of the argument (`Null` for `COUNT(*)`). The global phase needs it, but no longer sees the column.
+    /// Type of the argument (`Null` for `COUNT(*)`). The global phase of a two-phase aggregation needs it, but receives
+    /// only partial results.
     pub arg_ty: DataType,
-    /// A Boolean column: only rows where it is TRUE are counted.
+    /// The Boolean input column of a FILTER clause: only rows where it is TRUE are aggregated.
     pub filter: Option<usize>,
     pub distinct: bool,
     /// Type of the result.
@@ -40,7 +42,7 @@ impl AggregateCall {
         let function = self.function;
         match self.arg {
             None if !matches!(function, AggregateFunction::Count | AggregateFunction::Own) => {
-                return Err(format!("{function:?} of no column"));
+                return Err(format!("{function:?} has no argument column"));
             }
             None if self.arg_ty != DataType::Null => return Err("COUNT(*) with an argument type".into()),
             None => {}
@@ -121,12 +123,13 @@ aggregates! {
     }, BLENDED;
     Min = 4 ["MIN"] SINGLE single, |of| vec![of.arg_ty.clone()], ONCE;
     Max = 5 ["MAX"] SINGLE single, |of| vec![of.arg_ty.clone()], ONCE;
-    // Flink returns the argument's type here too, but an integer deviation is useless, so these return DOUBLE.
+    // Flink's standard deviations and variances return the argument's type, but an integer result is useless, so these
+    // return DOUBLE.
     StddevPop = 6 ["STDDEV_POP"] "(number)" double, spread, BLENDED;
     StddevSamp = 7 ["STDDEV_SAMP", "STDDEV"] "(number)" double, spread, BLENDED;
     VarPop = 8 ["VAR_POP"] "(number)" double, spread, BLENDED;
     VarSamp = 9 ["VAR_SAMP", "VARIANCE"] "(number)" double, spread, BLENDED;
-    // By arrival order, NULLs skipped.
+    // First and last are by arrival order, and NULLs are skipped.
     FirstValue = 10 ["FIRST_VALUE"] "(value)" |arg| Some(arg.clone()), |_| vec![];
     LastValue = 11 ["LAST_VALUE"] "(value)" |arg| Some(arg.clone()), |_| vec![];
     // All values in arrival order, including NULLs.
@@ -143,7 +146,7 @@ aggregates! {
     BitmapOr = 16 ["BITMAP_OR_AGG"] "(bitmap)" bitmap, |_| vec![DataType::Bytes], LATER | BITMAP | ONCE;
     BitmapAnd = 17 ["BITMAP_AND_AGG"] "(bitmap)" bitmap, |_| vec![DataType::Bytes], LATER | BITMAP | ONCE;
     BitmapXor = 18 ["BITMAP_XOR_AGG"] "(bitmap)" bitmap, |_| vec![DataType::Bytes], LATER | BITMAP;
-    // The count of each number. ML_F1, ML_ROC_AUC and ML_DRIFT are computed from it.
+    // Counts how often each integer occurs. ML_F1, ML_ROC_AUC and ML_DRIFT are computed from these counts.
     MlCounts = 19 ["ML_COUNTS"] "(BIGINT)"
         |arg| (*arg == DataType::Int64).then_some(DataType::Bytes), |_| vec![DataType::Bytes], LATER;
 }
@@ -154,7 +157,8 @@ fn single(arg: &DataType) -> Option<DataType> {
     (!arg.is_nested() && *arg != DataType::Interval).then(|| arg.clone())
 }
 
-/// The argument's numeric type. A decimal gets the maximum precision and a scale of at least `least`.
+/// The result type of SUM or AVG: the argument's numeric type. A decimal gets the maximum precision and a scale of at
+/// least `least`.
 fn exact(arg: &DataType, least: i8) -> Option<DataType> {
     match arg {
         DataType::Decimal { scale, .. } => Some(DataType::Decimal { precision: 38, scale: (*scale).max(least) }),
@@ -166,7 +170,8 @@ fn double(arg: &DataType) -> Option<DataType> {
     arg.is_numeric().then_some(DataType::Float64)
 }
 
-/// Count, mean, sum of squared differences from the mean (Welford).
+/// The partial result columns of variance and standard deviation: count, mean, and sum of squared differences from the
+/// mean (Welford).
 fn spread(_: &AggregateCall) -> Vec<DataType> {
     vec![DataType::Int64, DataType::Float64, DataType::Float64]
 }

@@ -27,7 +27,7 @@ impl Calc {
     }
 }
 
-/// Whether the last expression is this column.
+/// Whether the projection's last expression passes this input column through unchanged.
 pub(super) fn passes(project: &[Expr], column: usize) -> bool {
     project.last().is_some_and(|last| last.kind == ExprKind::Column(column))
 }

@@ -7,6 +7,7 @@ use crate::expr::Expr;
 use crate::model::ModelReference;
 use crate::schema::{DataType, Schema};
 
+/// What each kind of operator declares about itself: its requirements, output columns, identity and display text.
 pub trait DescribeOperator {
     fn facts(&self) -> OperatorProperties;
 
@@ -41,6 +42,7 @@ pub trait DescribeOperator {
     }
 }
 
+/// An operator's requirements for its inputs, whether it emits retractions, and which time attribute it uses.
 pub struct OperatorProperties {
     /// The operator's requirements for each input.
     pub inputs: Vec<InputRequirement>,
@@ -70,9 +72,10 @@ pub struct InputRequirement {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InputDistribution {
     Any,
-    /// Rows with equal values in these columns go to the same subtask, which keeps state for them. Without columns, all rows do.
+    /// Rows with equal values in these columns go to the same subtask, which keeps state for them. With no columns, all
+    /// rows go to one subtask.
     ByKey(Vec<usize>),
-    /// Each subtask keeps all rows.
+    /// The input is broadcast: each subtask receives and keeps all rows.
     All,
 }
 
@@ -106,11 +109,12 @@ pub struct OutputColumn {
     pub origin: ColumnOrigin,
 }
 
+/// The lineage of an output column: the input columns that it is copied or computed from.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ColumnOrigin {
     /// An unchanged input column: the input's index and the column's index.
     Input(usize, usize),
-    /// Like `InputRequirement`, but NULL if an outer join finds no matching row in that input.
+    /// Like `Input`, but NULL if an outer join finds no matching row in that input.
     Outer(usize, usize),
     /// Computed from these columns of the first input. The string is for display, such as `UNNEST({})`, with `{}`
     /// standing for their expression.
@@ -118,7 +122,7 @@ pub enum ColumnOrigin {
 }
 
 impl OutputColumn {
-    /// A column that reveals no input value.
+    /// An output column that is not derived from the values of any input column.
     pub fn new(ty: DataType) -> OutputColumn {
         OutputColumn::made(ty, vec![], "")
     }

@@ -18,7 +18,7 @@ pub struct GroupAggregate {
 
 impl DescribeOperator for GroupAggregate {
     fn facts(&self) -> OperatorProperties {
-        // SELECT DISTINCT
+        // Without aggregates, this is a SELECT DISTINCT.
         let changes =
             if self.aggregates.is_empty() { OutputChangelogMode::AsInputs } else { OutputChangelogMode::Updates };
         let inputs = vec![InputRequirement::by_key(self.keys.clone(), self.retracting)];

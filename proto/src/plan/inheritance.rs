@@ -13,7 +13,8 @@ pub struct StateInheritance {
     pub new: OperatorId,
     /// The aggregates whose values the state holds, in stored order.
     pub written: Vec<AggregateCall>,
-    /// For each aggregate of the new operator, its 1-based index in `written`. 0: it is new, and sees only future rows.
+    /// For each aggregate of the new operator, its 1-based index in `written`. 0: the aggregate is new, and covers only
+    /// rows that arrive after the change.
     pub from: Vec<usize>,
     /// Descriptions of the aggregates that are kept, that are new, and whose values are dropped.
     pub kept: Vec<String>,
@@ -24,7 +25,7 @@ pub struct StateInheritance {
 }
 
 impl StateInheritance {
-    /// Whether the state must be rewritten, because its layout differs from the new operator's.
+    /// Whether the inherited state must be rewritten, because its aggregates are laid out differently from the new operator's.
     pub fn rewrites(&self) -> bool {
         self.from.len() != self.written.len() || self.from.iter().enumerate().any(|(at, from)| *from != at + 1)
     }

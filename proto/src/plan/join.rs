@@ -133,7 +133,7 @@ impl DescribeOperator for Join {
             (true, true) => OutputChangelogMode::AsInputs,
             (true, false) => OutputChangelogMode::None,
         };
-        // Inner and semi joins emit on a match, so their rows do not wait for event time.
+        // Inner and semi joins emit as soon as rows match, so unlike outer and anti joins they do not wait for the watermark.
         let interval = self.interval.filter(|_| !matches!(self.kind, JoinKind::Inner | JoinKind::Semi));
         let time = interval.map(|interval| TimeDomain::Event { column: interval.left_time });
         OperatorProperties { changes, time, ..meet(&self.keys, [self.left_retracting, self.right_retracting]) }
@@ -148,10 +148,15 @@ impl DescribeOperator for Join {
             TimeDomain::Event { column: interval.left_time }.check(&left)?;
             TimeDomain::Event { column: interval.right_time }.check(&right)?;
             if self.left_retracting || self.right_retracting || self.matches_nulls {
-                return Err("an interval join takes no changelog, and NULL is not equal to NULL".into());
+                return Err(
+                    "an interval join accepts neither changelog input nor NULL keys that match each other".into()
+                );
             }
             if interval.least_ms > interval.most_ms {
-                return Err(format!("an interval from {} to {} ms", interval.least_ms, interval.most_ms));
+                return Err(format!(
+                    "the bounds of the interval join are invalid: from {} to {} ms",
+                    interval.least_ms, interval.most_ms
+                ));
             }
         }
         let mut made = joined(self.kind, &self.keys, self.filter.as_ref(), &left, &right)?;

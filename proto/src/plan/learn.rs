@@ -7,16 +7,16 @@ use super::*;
 /// `ML_LEARN`: emits the input columns, then the model's prediction from before it learned from the row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Learn {
-    /// The declared columns without METADATA outputs. Its bindings name the outputs of [`LearnerConfig::graph_outputs`].
+    /// The model as declared, without its METADATA outputs. Its `bindings` name outputs from [`LearnerConfig::graph_outputs`].
     pub model: ModelSpec,
     pub learner: LearnerConfig,
     pub args: Vec<usize>,
-    /// None for k-means.
+    /// The input column with the training label. `None` for k-means.
     pub label: Option<usize>,
-    /// Each key has a model of its own.
+    /// The key columns. A separate model is learned for each key.
     pub keys: Vec<usize>,
     pub ttl_ms: Option<u64>,
-    /// None: the model stays in the operator's state.
+    /// When the model is published to the registry. `None`: it stays in the operator's state.
     pub publish: Option<PublishPolicy>,
 }
 
@@ -45,9 +45,9 @@ pub struct LearnerConfig {
     pub clip: f64,
     /// The weight of rows of the positive (second) class in binary classification.
     pub positive_weight: f64,
-    /// Trees are fitted to at most this many of the newest rows.
+    /// Boosted trees are fitted to at most this many of the newest rows.
     pub window_rows: u64,
-    /// A larger budget gives more trees.
+    /// The training budget of boosted trees: a larger value gives more trees.
     pub budget: f64,
     /// New trees replace the old ones only if their loss on the newest rows, which neither has seen, is lower.
     pub only_better: bool,
@@ -56,17 +56,18 @@ pub struct LearnerConfig {
 /// When a learner publishes a model version, and what the registry does with it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PublishPolicy {
-    /// 0: no versions are published periodically.
+    /// Time between two published model versions. 0: none are published periodically.
     pub interval_ms: u64,
     pub on_loss: bool,
     pub on_drift: bool,
-    /// Minimum number of rows between two versions.
+    /// Minimum number of rows learned between two published model versions.
     pub min_rows: u64,
     pub action: PublishAction,
     /// The options of the rollout, as the planner has checked them.
     pub rollout: BTreeMap<String, String>,
 }
 
+/// What happens to a newly learned model version: it becomes the champion, starts a rollout, or is only registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PublishAction {
     Promote,
@@ -78,16 +79,17 @@ pub enum PublishAction {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Change {
     pub detector: ChangeDetectorKind,
-    /// A column of type DOUBLE.
+    /// The DOUBLE input column in which changes are detected.
     pub value: usize,
     pub keys: Vec<usize>,
     pub ttl_ms: Option<u64>,
-    /// ADWIN: its confidence. Page-Hinkley: the change that is tolerated.
+    /// For the ADWIN detector, its confidence parameter. For Page-Hinkley, the size of change that is tolerated.
     pub delta: f64,
     /// The cumulative deviation at which Page-Hinkley reports a change.
     pub threshold: f64,
 }
 
+/// The algorithm with which `ML_CHANGE` detects change points in a series of values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeDetectorKind {
     Adwin,
@@ -127,7 +129,8 @@ impl LearnerConfig {
 }
 
 impl OperatorKind {
-    /// Whether the operator registers versions when their checkpoint is complete, as a sink publishes rows.
+    /// Whether the operator publishes model versions to the registry. It does so when their checkpoint completes, like
+    /// a transactional sink.
     pub fn publishes_models(&self) -> bool {
         matches!(self, OperatorKind::Learn(learn) if learn.publish.is_some())
     }
@@ -152,7 +155,8 @@ impl DescribeOperator for Learn {
     }
 
     fn identity(&self) -> String {
-        // Learning rates may change between revisions; these fields determine what the stored parameters mean.
+        // Only the settings that determine what the stored model parameters mean go into the operator id. So a new SQL
+        // revision can change the learning rate and keep the state.
         let LearnerConfig { algorithm, scales, classes, .. } = &self.learner;
         let Learn { args, label, keys, .. } = self;
         format!("learn {} {} {scales} {classes:?} {args:?} {label:?} {keys:?}", self.model.name, algorithm.name())

@@ -16,19 +16,20 @@ use std::fmt::Write;
 pub struct LookupJoin {
     pub table: String,
     pub connector: LookupConnector,
-    /// None: the values are plain text.
+    /// The format of lookup responses. `None`: the values are plain text.
     pub format: Option<TableFormat>,
     pub options: LookupOptions,
     /// Inner or Left. With Left, a row without a match is emitted once, with NULLs.
     pub kind: JoinKind,
     /// The lookup key, in the connector's order. A row with a NULL key matches nothing.
     pub keys: Vec<LookupKey>,
-    /// The table's columns that are used, including key columns.
+    /// The lookup table's columns that are used, including key columns.
     pub right: Schema,
     /// An additional join condition over the input's columns and then `right`'s.
     pub filter: Option<Expr>,
 }
 
+/// One key column of a lookup table, and the value that it is looked up with.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LookupKey {
     /// The key column of the lookup table. It has the same type as `value`.
@@ -36,6 +37,7 @@ pub struct LookupKey {
     pub value: LookupKeyValue,
 }
 
+/// The value for one key column of a lookup: an input column or a constant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LookupKeyValue {
     /// A column of the input.
@@ -126,7 +128,7 @@ impl DescribeOperator for LookupJoin {
     }
 
     fn label(&self, output: &Schema) -> String {
-        // The input's columns are the first of the output's.
+        // The output starts with the input's columns, so its schema can supply the names of the key columns.
         let on: Vec<String> = self.keys.iter().map(|key| key.text(output)).collect();
         format!("LookupJoin({} on {})", self.table, on.join(", "))
     }

@@ -13,7 +13,7 @@ pub struct Over {
     pub calls: Vec<OverCall>,
     /// `SET 'table.exec.state.ttl'`: ms of processing time since a key's last change. `None`: state never expires.
     pub ttl_ms: Option<u64>,
-    /// The emit order of rows with equal times, if there are no calls. Empty: arrival order.
+    /// How rows with equal times are ordered, if the operator only sorts and has no function calls. Empty: arrival order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ties: Vec<SortColumn>,
     /// The operator implements a query's ORDER BY: a row is late only if a newer one has been emitted.
@@ -21,6 +21,7 @@ pub struct Over {
     pub sorts: bool,
 }
 
+/// A function call over an OVER window: an aggregate over a frame, or LAG.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum OverCall {
     Framed(FramedAggregate),
@@ -42,10 +43,11 @@ pub struct OverFrame {
     pub preceding: Option<u64>,
 }
 
+/// Whether an OVER frame is measured in rows (ROWS) or in time (RANGE).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FrameUnit {
     Rows,
-    /// By time; rows with equal times are peers.
+    /// The frame is a time range, and includes all rows with the same time as the current row.
     Range,
 }
 
@@ -59,7 +61,7 @@ pub struct LagCall {
 }
 
 impl OverCall {
-    /// The call's result column, which may reveal any of its input values.
+    /// The call's result column. For data residency checks, it counts as revealing the values of its input columns.
     pub(super) fn output(&self, input: &Schema) -> Result<OutputColumn, String> {
         Ok(match self {
             OverCall::Framed(FramedAggregate { aggregate, .. }) => {
@@ -109,7 +111,7 @@ impl DescribeOperator for Over {
     }
 
     fn identity(&self) -> String {
-        // Add nothing for arrival order, so that the ids of older plans stay the same.
+        // Without tie-breaking columns, add nothing to the identity string, so that operator ids of older plans stay the same.
         let ties = if self.ties.is_empty() { String::new() } else { format!(" order {}", identity::order(&self.ties)) };
         format!("over by {:?} {} {}{ties}", self.keys, self.time.identity(), identity::over(&self.calls))
     }

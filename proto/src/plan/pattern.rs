@@ -13,9 +13,9 @@ pub struct Match {
     pub time: TimeDomain,
     /// The pattern: variables in sequence, with strict contiguity.
     pub variables: Vec<PatternVariable>,
-    /// The values that conditions and measures read.
+    /// The values, such as `LAST(A.price)`, that the DEFINE conditions and MEASURES read.
     pub items: Vec<PatternItem>,
-    /// Expressions over `items`.
+    /// The MEASURES, as expressions over `items`.
     pub measures: Vec<Expr>,
     pub skip: MatchSkipStrategy,
     /// The variable of [`MatchSkipStrategy::ToFirst`] and [`MatchSkipStrategy::ToLast`].
@@ -37,11 +37,11 @@ pub struct PatternVariable {
     pub most: Option<u32>,
     /// Matches as many rows as possible: the next variable gets no row that satisfies this variable's condition.
     pub greedy: bool,
-    /// An expression over the items. `None`: every row matches.
+    /// The variable's DEFINE condition, as an expression over [`Match::items`]. `None`: every row matches.
     pub condition: Option<Expr>,
 }
 
-/// A value computed from the rows of a partial match, including the current row.
+/// A value that MATCH_RECOGNIZE computes from the rows of a partial match, including the current row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PatternItem {
     /// The variable whose rows are read. None: all rows of the match.
@@ -49,6 +49,7 @@ pub struct PatternItem {
     pub kind: PatternItemKind,
 }
 
+/// How a MATCH_RECOGNIZE value is computed from the matched rows: FIRST, LAST or an aggregate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PatternItemKind {
     First(NavigationColumn),
@@ -63,7 +64,7 @@ pub struct NavigationColumn {
     pub offset: u64,
 }
 
-/// Where the next match may begin.
+/// The AFTER MATCH SKIP clause: where the next match may begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum MatchSkipStrategy {
     PastLast,
@@ -85,7 +86,7 @@ impl PatternItem {
 }
 
 impl Match {
-    /// The input columns that the items read.
+    /// The input columns that the pattern's conditions and measures read.
     pub fn columns(&self) -> impl Iterator<Item = usize> {
         self.items
             .iter()
@@ -141,12 +142,14 @@ impl DescribeOperator for Match {
         let mut items = Vec::with_capacity(self.items.len());
         for item in &self.items {
             if item.variable.is_some_and(|variable| variable >= self.variables.len()) {
-                return Err("an item of a variable that is not in the pattern".into());
+                return Err("a condition or measure refers to a variable that is not in the pattern".into());
             }
             if let PatternItemKind::Aggregate(aggregate) = &item.kind {
                 aggregate.check(input)?;
             }
-            let ty = item.ty(input).ok_or_else(|| format!("an item of a column that is not among {}", input.len()))?;
+            let ty = item.ty(input).ok_or_else(|| {
+                format!("a condition or measure refers to a column that is not among the input's {}", input.len())
+            })?;
             items.push(Field::new("item", ty, true));
         }
         let items = Schema::new(items);
@@ -166,7 +169,7 @@ impl DescribeOperator for Match {
             return Err("the next match begins at a variable that is not in the pattern".into());
         }
         let mut made = OutputColumn::picked(input, &self.keys, "key")?;
-        // A measure may depend on any of these columns.
+        // For column lineage, assume that each measure depends on every column that the pattern reads.
         let read: Vec<usize> = self.columns().collect();
         for measure in &self.measures {
             expression(measure, &items, "measure")?;
@@ -179,7 +182,7 @@ impl DescribeOperator for Match {
         let (variables, items) =
             (list(&self.variables, PatternVariable::identity), list(&self.items, PatternItem::identity));
         let measures = list(&self.measures, identity::expression);
-        // Add nothing for arrival order, so that the ids of older plans stay the same.
+        // Without tie-breaking columns, add nothing to the identity string, so that operator ids of older plans stay the same.
         let ties = if self.ties.is_empty() { String::new() } else { format!(" order {}", identity::order(&self.ties)) };
         let (keys, by, variable, within) = (&self.keys, self.time.identity(), self.skip_variable, self.within_ms);
         format!("match by {keys:?} {by} {variables} {items} {measures} {:?} {variable:?} {within:?}{ties}", self.skip)

@@ -17,15 +17,15 @@ pub struct Predict {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ModelSpec {
     pub name: String,
-    /// `onnx`, `registry` or `learn`. The last two have no digest.
+    /// Where the model comes from: `onnx` (a file), `registry` or `learn`. With the last two, `digest` is unused.
     pub provider: String,
-    /// The file, or the model's name in the registry.
+    /// The path of the model file, or the model's name in the registry.
     pub path: String,
     /// CRC32 and length of the file that was checked at planning time. A worker rejects a different file.
     pub digest: String,
     pub inputs: Schema,
     pub outputs: Schema,
-    /// Name of the graph's output for each declared output, in order (`'onnx.outputs'`, or by name, or by position).
+    /// Name of the ONNX graph's output for each declared output, in order (`'onnx.outputs'`, or by name, or by position).
     pub bindings: Vec<String>,
     /// Rows per inference call.
     pub batch_rows: u32,

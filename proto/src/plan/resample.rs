@@ -5,20 +5,20 @@ use super::validate::column;
 use super::window::{check_zone, zone_identity};
 use super::*;
 
-/// For each key and each point in time, emits the newest row so far, with the point in the column `time`, followed by
-/// that row's age in seconds (Float64).
+/// `RESAMPLE`: for each key and each multiple of `step_ms`, emits the key's newest row so far. The column `time` is set
+/// to that sample time, and the row's age in seconds (Float64) is appended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Resample {
     pub keys: Vec<usize>,
     /// The column of event time.
     pub time: usize,
-    /// The points in time are the multiples of this step.
+    /// The sample times are the multiples of this step.
     pub step_ms: i64,
-    /// The time zone that the points are aligned to. `None`: UTC.
+    /// The time zone that the sample times are aligned to. `None`: UTC.
     pub zone: Option<String>,
     /// A row older than this gives NULL in all columns except the keys and the time.
     pub max_age_ms: Option<i64>,
-    /// A key's state is dropped once its row is older than this.
+    /// A key's state is dropped once its newest row is older than this.
     pub forget_ms: i64,
     /// DOUBLE columns that are interpolated linearly towards the next row, if that is at most `max_age_ms` after the
     /// previous one.
@@ -26,7 +26,7 @@ pub struct Resample {
 }
 
 impl Resample {
-    /// How long a point is delayed to wait for the next row.
+    /// How long the output for a sample time is delayed, to wait for the next row to interpolate towards.
     pub fn delay_ms(&self) -> i64 {
         self.max_age_ms.filter(|_| !self.linear.is_empty()).unwrap_or(0)
     }
@@ -47,7 +47,7 @@ impl DescribeOperator for Resample {
         OutputColumn::picked(input, &self.keys, "key")?;
         check_zone(self.zone.as_deref(), TimeDomain::Event { column: self.time }.check(input)? == Some(true))?;
         if self.step_ms <= 0 || self.delay_ms() < 0 {
-            return Err("a length of time is not positive".into());
+            return Err("a duration of RESAMPLE is not positive".into());
         }
         for at in &self.linear {
             if *column(input, *at, "value")? != DataType::Float64 {

@@ -9,14 +9,14 @@ use crate::model::ModelReference;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Score {
     pub reference: ModelReference,
-    /// The columns that each version must fit, without the METADATA outputs.
+    /// The declared inputs and outputs that each model version must fit, without the METADATA outputs.
     pub model: ModelSpec,
     /// For each declared output: [`Score::VERSION`], [`Score::VARIANT`], or empty for the model's next output.
     pub metadata: Vec<String>,
     pub args: Vec<usize>,
     /// The columns whose values route a row to the champion or the candidate.
     pub split_keys: Vec<usize>,
-    /// An inference call that takes longer counts against the guard `latency`.
+    /// An inference call that takes longer than this counts as bad for the rollout guard `latency`.
     pub slow_ms: u64,
 }
 
@@ -26,12 +26,12 @@ pub struct Bins {
     pub reference: ModelReference,
     /// The names of the model's inputs.
     pub features: Vec<String>,
-    /// Columns of type DOUBLE.
+    /// The DOUBLE input column for each of `features`.
     pub args: Vec<usize>,
 }
 
-/// Sums the rows of a table with `'connector' = 'model-guard'`: a version, its number of evaluated rows, and a count
-/// per guard. It emits no rows.
+/// Sums the rows written to a table with `'connector' = 'model-guard'`, for model rollouts. Each row has a model
+/// version, its number of evaluated rows, and a count of bad rows per guard. The operator emits no rows.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Guard {
     pub reference: ModelReference,
@@ -45,7 +45,7 @@ impl Score {
     pub const VERSION: &str = "version";
     pub const VARIANT: &str = "variant";
 
-    /// The built-in guards, which every `Score` operator counts.
+    /// The names of the built-in rollout guards (counts of bad rows), which every `Score` operator counts.
     pub const ERRORS: &str = "errors";
     pub const LATENCY: &str = "latency";
     pub const ALERTS: &str = "alerts";
@@ -96,10 +96,11 @@ impl DescribeOperator for Score {
 }
 
 impl Bins {
-    /// The bin of a value that is NULL or NaN.
+    /// The histogram bin of a model input that is NULL or NaN.
     pub const MISSING: i64 = -1;
 
-    /// The appended columns: the input's name, the version, the profile's bin shares as little-endian f64, and the value's bin.
+    /// The appended columns: the model input's name, the model version, the share of each bin in the training data as
+    /// little-endian f64, and the value's bin.
     pub fn added() -> Vec<Field> {
         let columns = [
             ("__ef_feature", DataType::String),
@@ -149,7 +150,7 @@ impl DescribeOperator for Bins {
 impl Guard {
     pub const CONNECTOR: &str = "model-guard";
 
-    /// The guard that counts wrong predictions, from which accuracy is derived.
+    /// The name of the rollout guard that counts wrong predictions, from which accuracy is derived.
     pub const WRONG: &str = "wrong";
 }
 

@@ -9,9 +9,9 @@ use crate::connector::{DeliveryGuarantee, SinkConnector, SinkGuarantee, TableFor
 pub struct Sink {
     pub table: String,
     pub connector: SinkConnector,
-    /// None for print, stdout and blackhole.
+    /// The format of the written rows. `None` for print, stdout and blackhole.
     pub format: Option<TableFormat>,
-    /// The input carries `_op`.
+    /// The input is a changelog, with the row kind in the column `_op`.
     pub changelog: bool,
     /// The columns of the PRIMARY KEY, for a sink that upserts by it; else empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -20,7 +20,8 @@ pub struct Sink {
 
 impl DescribeOperator for Sink {
     fn facts(&self) -> OperatorProperties {
-        // The keys also determine partitioning, but the input may already be partitioned by them, so the planner handles that.
+        // An upsert sink needs its input partitioned by key, but does not require that here: the input may already be
+        // partitioned so, and the planner adds an exchange if not.
         OperatorProperties::new(vec![InputRequirement::any(self.changelog)])
     }
 
@@ -55,7 +56,7 @@ impl DescribeOperator for Sink {
                 format!("bridge '{}' of '{}' to {}", bridge.stream, bridge.site, bridge.address)
             }
         };
-        // A bridge between the parts of a job has no column names of its own.
+        // A bridge that the planner inserted between the parts of a job has no table, so show its input's column names.
         let is_between = matches!(&self.connector, SinkConnector::Bridge(bridge) if bridge.address.is_empty());
         let schema = if is_between { &inputs[0] } else { output };
         let connector = given.unwrap_or(connector);

@@ -51,8 +51,8 @@ pub struct WatermarkSpec {
     pub expr: Expr,
     /// A split without rows for this long becomes idle and stops holding back the others. `None`: never.
     pub idle_timeout_ms: Option<u64>,
-    /// A time that is further than this ahead of the worker's clock and the other rows does not advance the watermark.
-    /// `None`: no limit.
+    /// A timestamp that is more than this ahead of both the worker's clock and the other rows does not advance the
+    /// watermark. `None`: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_ahead_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "WatermarkProgress::is_by_row")]
@@ -65,9 +65,9 @@ pub enum WatermarkProgress {
     /// With every row, following the watermark expression. Older rows that arrive afterwards are late.
     #[default]
     ByRow,
-    /// Only as far as the source can tell, by looking ahead, that no older rows follow.
+    /// The source reads ahead, and advances the watermark only as far as it knows that no older rows follow.
     LookAhead,
-    /// At the end of the input only.
+    /// The watermark advances only at the end of the input.
     AtEnd,
 }
 

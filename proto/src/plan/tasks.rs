@@ -9,6 +9,7 @@ use crate::ids::{OperatorId, SubtaskId};
 use crate::placement::PlacementConstraint;
 use std::collections::BTreeMap;
 
+/// A tree of chained operators that run in one thread per subtask.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlanTask {
     pub root: OperatorId,
@@ -16,7 +17,7 @@ pub struct PlanTask {
     pub operators: Vec<OperatorId>,
     pub parallelism: u32,
     pub constraint: PlacementConstraint,
-    /// In `0..Tasks::regions`.
+    /// The index of the task's failover region, in `0..TaskGraph::regions`.
     pub region: u32,
 }
 
@@ -26,6 +27,7 @@ impl PlanTask {
     }
 }
 
+/// A plan's operators grouped into tasks, and its tasks grouped into failover regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskGraph {
     /// Sorted by their roots' positions in the plan.
@@ -85,11 +87,11 @@ impl Plan {
         TaskGraph { tasks, regions }
     }
 
-    /// Gives connected tasks the same region number, in the order of their first task.
+    /// Gives connected tasks the same failover region number, in the order of their first task.
     fn number_regions(&self, roots: &BTreeMap<OperatorId, OperatorId>, tasks: &mut [PlanTask]) -> u32 {
         let position: BTreeMap<OperatorId, usize> =
             tasks.iter().enumerate().map(|(position, task)| (task.root, position)).collect();
-        // Union-find: each task points to an earlier task of its region, and the first task to itself.
+        // Union-find: each task points to an earlier task of its failover region, and the first task to itself.
         let mut first: Vec<usize> = (0..tasks.len()).collect();
         let find = |first: &[usize], mut at: usize| {
             while first[at] != at {

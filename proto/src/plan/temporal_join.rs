@@ -8,7 +8,7 @@ use super::*;
 /// its key that was valid at its time. Output: the left columns, then the right ones.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TemporalJoin {
-    /// Left rows without a version are emitted with NULLs.
+    /// A left outer join: left rows without a matching version of the right table are emitted with NULLs.
     pub outer: bool,
     /// The equi-join keys as (left column, right column), with equal types. The right columns are the versioned table's key.
     pub keys: Vec<(usize, usize)>,
@@ -45,7 +45,7 @@ impl DescribeOperator for TemporalJoin {
         let right = plain(&inputs[1], true);
         match &self.shared {
             Some(key) if key.iter().any(|column| *column >= right.len()) => {
-                return Err("shared rows without their key".into());
+                return Err("a broadcast temporal join refers to a key column that does not exist".into());
             }
             Some(_) => {}
             None if self.keys.is_empty() => return Err("a join without a key".into()),

@@ -8,9 +8,11 @@ use super::validate::column;
 use super::window::{check_zone, zone_identity};
 use super::*;
 
-/// A key without new readings gets rows for at most this many windows or points in time, unless the query sets another limit.
+/// After a key's last reading, rows are generated for it in at most this many windows or `RESAMPLE` steps, unless the
+/// query sets another limit.
 pub const SILENT_STEPS_MAX: i64 = 100_000;
 
+/// An aggregate function that depends on the event-time order of a key's readings, such as a counter's increase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimeSeriesFunction {
     Increase,
@@ -21,12 +23,14 @@ pub enum TimeSeriesFunction {
     Changes,
 }
 
-/// An additive DOUBLE column that [`Figures`] emits for a time-series aggregate. NULL if the readings add nothing.
+/// A partial result of a time-series aggregate: a DOUBLE column that the [`Figures`] operator emits and a downstream
+/// aggregate sums. NULL if the readings add nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeSeriesPart {
-    /// The sum of a counter's steps, of values times milliseconds, or the number of changes.
+    /// The accumulated quantity: a counter's increase, the sum of values times their duration in milliseconds, or the
+    /// number of changes.
     Amount,
-    /// The milliseconds over which the amount accumulated.
+    /// The milliseconds over which `Amount` accumulated.
     Time,
     /// The newest value, which serves as the mean if no time has passed between the readings.
     Value,
@@ -61,7 +65,7 @@ impl TimeSeriesFunction {
         matches!(self, TimeSeriesFunction::Increase | TimeSeriesFunction::Rate)
     }
 
-    /// Whether a value is held until the next reading.
+    /// Whether the function treats a reading's value as valid until the next reading.
     pub const fn holds(self) -> bool {
         matches!(self, TimeSeriesFunction::Mean | TimeSeriesFunction::Integral | TimeSeriesFunction::InState)
     }
@@ -81,17 +85,18 @@ pub struct TimeSeriesCall {
     pub measure: TimeSeriesFunction,
     /// A DOUBLE column; for [`TimeSeriesFunction::Changes`], a column of any type.
     pub value: usize,
-    /// The counter wraps around to 0 when it reaches this value.
+    /// The value at which the measured counter wraps around to 0.
     pub rollover: Option<f64>,
-    /// A larger step of the counter is ignored.
+    /// If the measured counter increases by more than this between two readings, the increase is ignored.
     pub max_step: Option<f64>,
-    /// Maximum time for which a value is held.
+    /// Maximum time for which a reading's value stays valid if no newer reading follows.
     pub max_age_ms: Option<i64>,
 }
 
-/// The operator that prepares time-series aggregates. It emits the input's columns, a Boolean, then the parts of each
-/// call. The Boolean is TRUE in passed-through input rows, which have no parts. A row with parts has its key, a time
-/// inside its window, and NULL in the other columns.
+/// The operator that turns readings into additive partial results for time-series aggregates. It emits the input's
+/// columns, a Boolean, then the partial results of each call. The Boolean is TRUE in passed-through input rows, which
+/// have no partial results. The other rows have their key, a time inside their window, and NULL in the remaining input
+/// columns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Figures {
     pub keys: Vec<usize>,
@@ -102,7 +107,7 @@ pub struct Figures {
     /// See [`WindowAggregate::zone`].
     pub zone: Option<String>,
     pub figures: Vec<TimeSeriesCall>,
-    /// Input rows are also passed through, for other aggregates.
+    /// The input rows are also emitted, because the query has ordinary aggregates besides the time-series ones.
     pub passes: bool,
     pub ttl_ms: Option<u64>,
 }

@@ -8,7 +8,7 @@ use super::*;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TopN {
     pub keys: Vec<usize>,
-    /// Rows with equal values stay in the order in which they arrived.
+    /// The sort order. Rows with equal sort values stay in arrival order.
     pub order: Vec<SortColumn>,
     pub limit: u64,
     pub numbered: bool,
@@ -87,16 +87,18 @@ impl DescribeOperator for TopN {
         if let Some(time) = self.time {
             time.check(input)?;
             if self.limit != 1 || self.order.len() != 1 {
-                return Err("deduplication by time with a limit or an order of more than one".into());
+                return Err("deduplication by time needs a limit of 1 and exactly one sort column".into());
             }
         }
         if self.inserts && self.retracting && self.time.is_some() {
-            return Err("deduplication of a changelog is not final".into());
+            return Err("deduplication of a changelog cannot have insert-only output".into());
         }
         made.extend(self.numbered.then(|| OutputColumn::new(DataType::Int64)));
         for call in &self.calls {
             if !matches!(call, OverCall::Framed(call) if call.frame.preceding.is_none()) || self.numbered {
-                return Err("an OVER window by a value that does not cover all preceding rows".into());
+                return Err("an OVER window that is not ordered by time supports only aggregates over all preceding \
+                 rows, without row numbers"
+                    .into());
             }
             made.push(call.output(input)?);
         }

@@ -18,7 +18,7 @@ impl Plan {
             let from: BTreeSet<OperatorId> =
                 edges.filter_map(|edge| behind.get(&edge.from)).flatten().copied().collect();
             let counts = match &op.kind {
-                // Only the latest row of a key matters, regardless of earlier ones.
+                // A temporal join uses only the latest row of a key, so it need not have seen the row that an update replaces.
                 OperatorKind::TemporalJoin(_) => false,
                 OperatorKind::TopN(top) => top.time != Some(TimeDomain::Processing),
                 kind => kind.has_state(),
@@ -32,8 +32,8 @@ impl Plan {
         pairs
     }
 
-    /// Returns the operators in `held` that cannot keep their state, because an operator that they update, or that
-    /// updates them, starts from scratch. Sources keep their positions.
+    /// Of the operators with restored state (`held`), returns those that must drop it, because an operator that they
+    /// send updates to, or receive updates from, starts from scratch. Sources keep their read positions.
     pub fn severed(&self, held: &BTreeSet<OperatorId>) -> BTreeSet<OperatorId> {
         let has_state = |id: OperatorId| self.operator(id).is_some_and(|op| op.kind.has_state());
         let pairs: Vec<_> = self.updates().into_iter().filter(|(from, _)| has_state(*from)).collect();

@@ -112,7 +112,8 @@ impl Plan {
         }
         let made = match &from.kind {
             OperatorKind::Calc(calc) if self.passes_updates(from.id, calc, inserting)? => Some(true),
-            // A Calc may convert insert-only rows to a changelog, for a union with one.
+            // A Calc's output may be marked either way, because it may convert insert-only rows to a changelog for a
+            // union with one.
             OperatorKind::Calc(_) => None,
             kind => Some(edge.output == EdgeOutput::Main && kind.about().facts().changes != OutputChangelogMode::None),
         };
@@ -158,7 +159,7 @@ impl Plan {
     fn input_schema(&self, to: OperatorId, input: usize) -> Result<(Schema, bool), String> {
         let mut found: Option<(Schema, bool)> = None;
         for edge in self.inputs_of(to).filter(|edge| edge.input == input) {
-            let from = self.operator(edge.from).ok_or("an edge from nowhere")?;
+            let from = self.operator(edge.from).ok_or("an edge starts at an operator that does not exist")?;
             let schema = self.output_schema(from, edge.output)?;
             match &found {
                 None => found = Some((schema, edge.changelog)),
@@ -203,7 +204,7 @@ impl Plan {
             return Err(format!("loses `{OP_COLUMN}` of a changelog"));
         }
         if types(&op.schema) != expected {
-            return Err(format!("its columns are {}, and it makes ({})", columns(&op.schema), names(&expected)));
+            return Err(format!("its columns are {}, but it produces ({})", columns(&op.schema), names(&expected)));
         }
         Ok(())
     }
@@ -226,7 +227,7 @@ impl Plan {
             (Some(other), InputDistribution::ByKey(keys)) => {
                 Err(format!("input {input} is not exchanged by its keys {keys:?} but by {other:?}"))
             }
-            _ => Err("the rows that all subtasks share do not go to all".into()),
+            _ => Err("an input that every subtask needs in full is not broadcast".into()),
         }
     }
 }

@@ -29,7 +29,8 @@ pub enum WindowKind {
     Session {
         gap_ms: i64,
     },
-    /// The rows already carry their window's bounds, in columns of type Timestamp(ms) or TimestampLtz(ms).
+    /// The rows already carry their window's bounds from an upstream operator, in columns of type Timestamp(ms) or
+    /// TimestampLtz(ms).
     Attached {
         start: usize,
         end: usize,
@@ -42,7 +43,7 @@ pub enum TimeDomain {
     /// Event time: this column (Timestamp or TimestampLtz of any unit). Rows with NULL there are counted as
     /// dropped (`null_time_rows`) and go to no window.
     Event { column: usize },
-    /// The subtask's clock at the row's arrival.
+    /// Processing time: the subtask's clock when the row arrives.
     Processing,
 }
 
@@ -57,7 +58,7 @@ pub struct WindowGrid {
 }
 
 impl WindowKind {
-    /// The grid of aligned windows. `None` if the windows differ per row or per key.
+    /// The step and size of aligned windows, which are the same for all rows. `None` if the windows differ per row or per key.
     pub const fn grid(&self) -> Option<WindowGrid> {
         let (size_ms, step_ms, offset_ms, cumulates) = match *self {
             WindowKind::Tumble { size_ms, offset_ms } => (size_ms, size_ms, offset_ms, false),
@@ -158,8 +159,8 @@ pub(super) fn check_zone(zone: Option<&str>, ltz: bool) -> ValidationResult {
     }
 }
 
-/// The zone's part of an operator id, because windows in different zones cannot share state. Empty for UTC, so that
-/// older ids stay the same.
+/// The time zone's contribution to the string that an operator id is hashed from, because windows in different zones
+/// cannot share state. Empty for UTC, so that older ids stay the same.
 pub fn zone_identity(zone: Option<&str>) -> String {
     zone.filter(|zone| *zone != "UTC").map_or_else(String::new, |zone| format!(" in {zone}"))
 }

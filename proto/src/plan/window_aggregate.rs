@@ -18,7 +18,7 @@ pub struct WindowAggregate {
     /// TIMESTAMP(3), and window_time is an instant. `None`: UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Columns of the input.
+    /// The input columns to group by.
     pub keys: Vec<usize>,
     pub aggregates: Vec<AggregateCall>,
     pub phase: AggregationPhase,
@@ -36,8 +36,8 @@ pub enum AggregationPhase {
     /// Before an exchange: pre-aggregates rows between two barriers, and never treats a row as late.
     Local,
     Global,
-    /// Before a bridge: keeps each slice by key until the watermark has passed its end, across checkpoints. Late rows are dropped
-    /// here.
+    /// Pre-aggregates at a site, before rows are sent to its parent. Keeps each time slice of a window by key, across
+    /// checkpoints, until the watermark has passed its end. Late rows are dropped here.
     Slices,
 }
 
@@ -92,7 +92,7 @@ impl DescribeOperator for WindowAggregate {
             }
         } else {
             self.window.check(input)?;
-            // With a zone, attached window bounds are local times.
+            // With a time zone, window bounds that an upstream operator has attached to the rows are local times, not instants.
             let ltz = self.ltz && !(self.zone.is_some() && matches!(self.window, WindowKind::Attached { .. }));
             if self.time.check(input)?.is_some_and(|found| found != ltz) {
                 return Err("the window columns and the time column differ in time zone".into());
@@ -133,7 +133,8 @@ impl DescribeOperator for WindowAggregate {
         let (phase, input) = (self.phase.prefix(), &inputs[0]);
         let mut window = self.window.text(input, self.zone.as_deref());
         let calls = if self.phase == AggregationPhase::Global {
-            // The global phase no longer sees the functions' argument columns.
+            // The global phase receives only partial results, so show the names of the result columns instead of the
+            // calls' arguments.
             let names = output.fields.iter().skip(self.keys.len()).take(self.aggregates.len());
             names.map(|field| format!("merge({})", field.name)).collect::<Vec<_>>().join(", ")
         } else {

@@ -24,7 +24,7 @@ impl DescribeOperator for WindowAssign {
         let input = &inputs[0];
         self.window.check(input)?;
         if self.window.grid().is_none() {
-            return Err("assigns windows that only an aggregate can".into());
+            return Err("session and attached windows can only be assigned by a window aggregate".into());
         }
         let ltz = self.time.check(input)?.unwrap_or(true);
         check_zone(self.zone.as_deref(), ltz)?;

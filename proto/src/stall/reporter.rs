@@ -9,16 +9,17 @@ const REPORT_AFTER_MS: u64 = 5_000;
 /// The same cause is reported at most once in this period, so that a flapping server does not flood the events.
 const AGAIN_MS: u64 = 600_000;
 
-/// A restarted job may hit the same stall again within this time.
+/// After a job restarts, wait this long before reporting that its stall has ended, because it may hit the same stall again.
 const AGAIN_WITHIN_MS: u64 = 5_000;
 
-/// A new leader detects a job's stall reason within this time: sites reconnect, and silent tables become apparent.
+/// After a leader change, wait this long before reporting that a stall has ended: sites must reconnect, and silent
+/// source tables take time to detect.
 const FOUND_WITHIN_MS: u64 = 90_000;
 
 /// The prefix of the event that reports the end of a stall. `JobStallTracker::resumed` looks for it in stored events.
 const RESUMED: &str = "resumed after ";
 
-/// The same prefix in events stored by release 0.1.0.
+/// The prefix of the end-of-stall event as release 0.1.0 stored it.
 const LEGACY_RESUMED: &str = "goes on after ";
 
 /// Tracks one job's stall, and decides when to report its start and end.
@@ -27,13 +28,13 @@ pub struct JobStallTracker {
     now: Option<StallReason>,
     /// When the job stalled.
     stands_ms: u64,
-    /// When the current reason began. `None` once it has been reported.
+    /// When the current stall reason began. `None` once it has been reported.
     since_ms: Option<u64>,
     /// The last message reported for this stall.
     told: Option<String>,
     /// Until this time, the stall is not considered to have ended.
     unsure_until_ms: u64,
-    /// When each cause was last reported.
+    /// When each stall cause (`StallReason::matter`) was last reported.
     matters: BTreeMap<String, u64>,
 }
 
@@ -66,7 +67,8 @@ impl JobStallTracker {
         let (matter, text) = (found.matter.clone(), found.text.clone());
         self.now = Some(found);
         self.matters.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < AGAIN_MS);
-        // A recently reported cause is deferred rather than dropped, because it may last for hours this time.
+        // If this cause was reported recently, defer the report instead of dropping it, because the stall may last for
+        // hours this time.
         if self.matters.contains_key(&matter) {
             return None;
         }
@@ -115,7 +117,7 @@ mod tests {
     use super::super::StallKind;
     use super::*;
 
-    /// The messages reported during these seconds while this cause persists.
+    /// Steps the tracker through these seconds with the same stall cause, and returns the messages that it reports.
     fn told(watch: &mut JobStallTracker, seconds: std::ops::Range<u64>, about: Option<&str>) -> Vec<String> {
         let found =
             |second| about.map(|about| StallReason::new(StallKind::Server, about, format!("{about}, since {second}")));

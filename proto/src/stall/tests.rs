@@ -1,4 +1,4 @@
-//! Tests of the stall reason that is derived from a job's loads.
+//! Tests of the stall reason that is derived from the metrics of a job's subtasks.
 
 use super::watermarks::END_OF_TIME;
 use super::*;
@@ -55,19 +55,19 @@ fn union() -> Plan {
     plan(table("oslo"), table("bergen"), TimeDomain::Event { column: 0 })
 }
 
-/// One table for all sites, beside one that the cloud reads.
+/// A plan with one source table that all sites read, and one that the cloud reads.
 fn fleet() -> Plan {
     let readings = table("slices of readings from gateway", sites(), None);
     plan(readings, table("orders", endless(), Some(WatermarkProgress::ByRow)), TimeDomain::Event { column: 0 })
 }
 
-/// A table at each of two factories.
+/// A plan with a source table at each of two factory sites.
 fn factories() -> Plan {
     let [oslo, bergen] = ["oslo from gateway", "bergen from gateway"].map(|name| table(name, sites(), None));
     plan(oslo, bergen, TimeDomain::Event { column: 0 })
 }
 
-/// The load of a source whose watermark is `behind` seconds after `START`.
+/// The reported metrics of a source whose watermark is `behind` seconds after `START`.
 fn reads(operator: u64, rows_in: u64, behind: Option<u64>) -> SubtaskLoad {
     let watermark_ms = behind.map(|seconds| (START - seconds * SECOND) as i64);
     SubtaskLoad { watermark_ms, ..load(operator).with(Counter::RowsIn, rows_in) }
@@ -82,7 +82,7 @@ fn waits(site: &str, away_since_ms: Option<u64>, behind_ms: u64) -> SubtaskLoad 
     SubtaskLoad { waits_for, ..reads(OSLO, 100, Some(5)) }
 }
 
-/// The stall reason after these loads have been reported every second for `seconds`.
+/// The stall reason after these subtask metrics have been reported every second for `seconds`.
 fn after(seconds: u64, plan: &Plan, loads: &[SubtaskLoad]) -> Option<String> {
     let sites = BTreeMap::from([("plant-b".to_string(), "table `b`: the disk of `data` is full".to_string())]);
     let loads: Vec<&SubtaskLoad> = loads.iter().collect();
@@ -253,7 +253,7 @@ fn table_that_has_caught_up_does_not_wait_for_the_other() {
     let read =
         |operator, at_ms: u64| SubtaskLoad { watermark_ms: Some((START + at_ms) as i64), ..reads(operator, 9, None) };
     for second in 0..600 {
-        // The table ends at the same rows, a moment later.
+        // The second table stops at the same event time as the first, a moment later.
         let bergen_ms = if second < 150 { 0 } else { 100_900 };
         let loads = [read(OSLO, 1_000 * second.min(100)), read(BERGEN, bergen_ms)];
         let (loads, now_ms) = (loads.iter().collect::<Vec<_>>(), START + second * SECOND);

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 /// The assumed pause between a table's watermarks, until one has been measured.
 const USUAL_MS: u64 = 2_500;
 
-/// A table that is this far ahead in event time has overtaken the other, regardless of when they fell silent.
+/// A source table that is this far ahead of another in event time counts as waiting for it, regardless of when their
+/// watermarks last advanced.
 const APART_MS: i64 = 60_000;
 
 /// The watermark of a source that has ended.
@@ -24,9 +25,9 @@ pub(super) struct SourceProgress {
     pub at: Option<i64>,
     /// When the watermark last changed.
     pub since_ms: u64,
-    /// The usual pause between watermarks: the last pause, capped at the point where it would be reported, and decaying
-    /// only slowly. So a table with rows once a minute is soon recognized as such, and a day-long outage does not delay
-    /// reporting the next one.
+    /// The usual pause between watermark advances: the last pause, capped at the length that would be reported as a
+    /// stall, and decaying only slowly. So a table with rows once a minute soon stops counting as stalled, and a
+    /// day-long outage does not delay reporting the next one.
     pub usual_ms: u64,
     pub rows: u64,
 }
@@ -34,7 +35,8 @@ pub(super) struct SourceProgress {
 impl SourceProgress {
     fn next(before: Option<&SourceProgress>, at: Option<i64>, rows: u64, now_ms: u64) -> SourceProgress {
         let Some(before) = before else { return SourceProgress { at, since_ms: now_ms, usual_ms: USUAL_MS, rows } };
-        // Partitions without rows hold back the others only from the first row on, so that row restarts the timer.
+        // Empty partitions hold back event time only once another partition has rows, so the source's first row
+        // restarts the stall timer.
         let stands = before.at == at && (before.rows > 0 || rows == 0);
         let stood_ms = now_ms.saturating_sub(before.since_ms);
         if stands {
@@ -47,7 +49,7 @@ impl SourceProgress {
         SourceProgress { at, since_ms: now_ms, usual_ms, rows }
     }
 
-    /// Whether this source has rows in windows that wait for `other`, which it has been ahead of for `for_ms`.
+    /// Whether this source has rows in windows that wait for the slower source `other`, and has been ahead of it for `for_ms`.
     pub fn has_left(&self, other: &SourceProgress, for_ms: u64) -> bool {
         let (Some(at), Some(behind)) = (self.at, other.at) else { return false };
         let ahead_ms = at.saturating_sub(behind);
@@ -61,7 +63,7 @@ impl SourceProgress {
 pub struct SourceWatermarks(pub(super) BTreeMap<OperatorId, SourceProgress>);
 
 impl SourceWatermarks {
-    /// Updates the watermarks from the newest loads. Call it before each query.
+    /// Updates the watermarks from the newest subtask metrics. Call it before reading them.
     pub fn look(&mut self, plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) {
         let sources = plan.operators.iter().filter(|op| has_event_time(op));
         let hand = |op: &PlanOperator| {
@@ -69,7 +71,8 @@ impl SourceWatermarks {
             let at = of(loads, op.id).filter(holds).map(|load| load.watermark_ms.unwrap_or(i64::MIN)).min();
             let rows = of(loads, op.id).map(|load| load.counts[Counter::RowsIn]).sum();
             let hand = SourceProgress::next(self.0.get(&op.id), at, rows, now_ms);
-            // Restart the timer while the site is offline, so that it has time to send its backlog after reconnecting.
+            // Restart the source's stall timer while the site is offline, so that it has time to send its backlog after
+            // reconnecting.
             let is_offline =
                 |load: &SubtaskLoad| load.waits_for.as_ref().is_some_and(|site| site.away_since_ms.is_some());
             let since_ms = if of(loads, op.id).any(is_offline) { now_ms } else { hand.since_ms };
@@ -78,7 +81,8 @@ impl SourceWatermarks {
         self.0 = sources.map(hand).collect();
     }
 
-    /// Restarts all timers. Used while the job is stalled for another reason, when a silent source cannot be blamed.
+    /// Restarts the stall timers of all sources. Used while the job is stalled for another reason, when a silent source
+    /// cannot be blamed.
     pub fn rest(&mut self, now_ms: u64) {
         self.0.values_mut().for_each(|hand| hand.since_ms = now_ms);
     }
@@ -102,7 +106,7 @@ fn has_event_time(op: &PlanOperator) -> bool {
     let OperatorKind::Source(Source { watermark, connector, .. }) = &op.kind else { return false };
     match watermark {
         Some(watermark) => watermark.progress == WatermarkProgress::ByRow || !connector.is_bounded(),
-        // Sites send their own watermarks.
+        // A bridge source has no WATERMARK definition, but receives watermarks from its sites.
         None => matches!(connector, SourceConnector::Bridge(_)),
     }
 }

@@ -1,4 +1,4 @@
-//! Manifest and subtask states.
+//! Protobuf conversions of the checkpoint manifest and of subtask states.
 
 use super::enumeration::{enumeration, known};
 use super::fault::{list, narrow, nested};

@@ -1,4 +1,4 @@
-//! Options of connectors and formats.
+//! Protobuf conversions of the options of connectors and formats.
 
 use super::enumeration::{enumeration, known};
 use super::fault::{WireError, chosen, list, nested, required};

@@ -1,4 +1,4 @@
-//! Options of the format `csv`.
+//! Protobuf conversions of the options of the format `csv`.
 
 use super::enumeration::{enumeration, known};
 use super::fault::{narrow, nested};
@@ -9,7 +9,7 @@ use crate::connector::{CsvOptions, CsvReadOptions, DecimalMark, TextCharset, Tim
 enumeration!(TextCharset as Charset: Auto, Utf8, Utf16, Utf16Le, Utf16Be, Windows1252);
 enumeration!(DecimalMark: Point, Comma);
 
-// Plans of older versions have no `reading`, and must keep their encoding.
+// Omit the field `reading` if it is the default: plans of older versions lack it, and must re-encode to the same bytes.
 message!(CsvOptions {
     on_error, delimiter, quote, escape, null_literal, comments, header, spelling: TimeParseOptions { date_order, epoch_unit },
     reading, items,

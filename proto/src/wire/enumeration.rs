@@ -4,6 +4,7 @@
 use super::fault::WireError;
 use std::fmt;
 
+/// An enum without payload that is sent in protobuf as a stable number.
 pub(super) trait WireEnum: Copy + fmt::Debug + 'static {
     const ALL: &'static [Self];
     fn number(self) -> i32;

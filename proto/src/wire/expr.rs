@@ -143,7 +143,7 @@ fn operands(kind: &Kind) -> u64 {
 }
 
 fn character(code: u32) -> Result<char, WireError> {
-    char::from_u32(code).ok_or_else(|| WireError::new("like.escape", format!("{code} is not a character")))
+    char::from_u32(code).ok_or_else(|| WireError::new("like.escape", format!("{code} is not a Unicode code point")))
 }
 
 impl From<&LiteralValue> for wire::Scalar {

@@ -4,6 +4,7 @@
 
 use prost::Message;
 
+/// The magic bytes and version with which one kind of protobuf message is framed and checksummed.
 pub(crate) struct MessageFraming {
     /// The name used in error messages, such as "checkpoint manifest".
     pub what: &'static str,

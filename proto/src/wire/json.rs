@@ -1,4 +1,4 @@
-//! Options of the format `json`.
+//! Protobuf conversions of the options of the format `json`.
 
 use super::enumeration::known;
 use super::generated::plan as wire;

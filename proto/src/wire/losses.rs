@@ -23,14 +23,15 @@ impl Losses {
         counts
     }
 
-    /// Adds the counters of `more`, but not its messages.
+    /// Adds the counters of `more`, but not its event messages.
     pub fn add(&mut self, more: &Losses) {
         let mut counts = self.counts();
         counts.add(&more.counts());
         *self = Losses { said: std::mem::take(&mut self.said), ..Losses::new(&counts) };
     }
 
-    /// Counters that have their own message fields. Older versions write and read only these.
+    /// The counters that have dedicated protobuf fields instead of entries in the map of counters. Older versions write
+    /// and read only these.
     fn fields(&mut self) -> [(Counter, &mut u64); 4] {
         [
             (Counter::LateRows, &mut self.late_rows),

@@ -3,7 +3,7 @@
 //! `message!(Datagen { rows_per_second, number_of_rows, seed, fields: list });` writes `From<&Datagen>` for the
 //! message `wire::Datagen`, and `TryFrom<wire::Datagen>` for `Datagen`. A field by itself is copied. The word after a
 //! colon is the form in which the field is sent: the `@write` rules below list the forms, and the function of the
-//! same name reads the field, or returns a [`Fault`](super::Fault) with its name. A forgotten field does not compile.
+//! same name reads the field, or returns a [`WireError`](super::WireError) with its name. A forgotten field does not compile.
 //!
 //! `message!(Field { name, ty: r#type, nullable } => Field { name, r#type: required, nullable });` is for a message
 //! that has another name or other fields. The part before the arrow is both the pattern that destructures our value and
@@ -80,12 +80,13 @@ macro_rules! message {
     };
     (@read $message:ident $field:ident $form:ident) => { $form($message.$field, message!(@name $field))? };
 
-    // `type` is `r#type` in Rust.
+    // Strip the `r#` of raw identifiers such as `r#type`, to get the protobuf field name.
     (@name $field:ident) => { stringify!($field).trim_start_matches("r#") };
 }
 pub(super) use message;
 
-/// Like `message!`, for a struct that may gain fields that its message will never have; see `newer_options.rs`.
+/// Like `message!`, for a struct whose protobuf message is frozen: fields added to the struct later are sent as JSON;
+/// see `newer_options.rs`.
 macro_rules! frozen {
     ($type:ident $fields:tt) => {
         frozen!($type as $type $fields);

@@ -1,4 +1,4 @@
-//! Operators that learn or use the registry, and assignments of versions.
+//! Protobuf conversions of the operators that learn models or use the model registry, and of a job's model versions.
 
 use super::enumeration::{enumeration, known};
 use super::fault::{columns, list, narrow, nested, required};

@@ -1,4 +1,4 @@
-//! Options of the `mqtt` connector.
+//! Protobuf conversions of the options of the `mqtt` connector.
 
 use super::enumeration::{enumeration, known};
 use super::fault::{WireError, chosen, list, narrow, nested, required, template};

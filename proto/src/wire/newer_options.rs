@@ -7,8 +7,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-/// Returns, as JSON, the options of `value` that are missing in `known`, its round trip through the frozen message.
-/// Empty if there are none.
+/// Returns, as JSON, the options of `value` that its protobuf message has no field for. `known` is `value` after a
+/// round trip through that message. Empty if there are none.
 pub(super) fn beside<T: Serialize>(value: &T, known: Result<T, WireError>) -> String {
     let Ok(known) = known else { return String::new() };
     let json = |value: &T| serde_json::to_value(value).expect("options are names, strings and numbers");
@@ -26,7 +26,7 @@ pub(super) fn with<T: Serialize + DeserializeOwned>(known: T, newer: &str) -> Re
     serde_json::from_value(all).map_err(fault)
 }
 
-/// Builds a struct from the fields of its frozen message. Other fields get their defaults.
+/// Builds an options struct from the fields that its protobuf message has. Fields added to the struct later get their defaults.
 pub(super) fn build<T: DeserializeOwned>(fields: Map<String, Value>) -> Result<T, WireError> {
     serde_json::from_value(Value::Object(fields)).map_err(|error| WireError::new("", error.to_string()))
 }
@@ -87,7 +87,7 @@ mod tests {
         pace: Option<u64>,
     }
 
-    /// Keeps only the options that the frozen message has.
+    /// Keeps only the options that have a field in the protobuf message.
     fn frozen(options: &Options) -> Result<Options, WireError> {
         let mut fields = Map::new();
         put(&mut fields, "server", &Server { host: options.server.host.clone(), retries: None })?;

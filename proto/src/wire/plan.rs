@@ -34,7 +34,8 @@ impl Plan {
         let plan = Plan::try_from(message).map_err(|fault| Error::invalid(format!("plan.{fault}")))?;
         if plan.encode() != bytes {
             return Err(Error::invalid(
-                "the plan holds what this version of EdgeFlow does not know; a newer version has written it",
+                "the plan contains fields that this version of EdgeFlow does not know; a newer version has \
+                 written it",
             ));
         }
         plan.validate().map_err(|e| Error::invalid(format!("the plan is not valid: {e}")))?;

@@ -19,7 +19,7 @@ message!(DeploymentId { job, region, incarnation } => Deployment {
 });
 message!(SubtaskId { operator, index } => Subtask { operator: id(OperatorId), index });
 
-/// The name of a kind on the wire, which is the one that serde stores. Empty for none.
+/// The name of an error kind on the wire, which is the same as its serde name. Empty for `None`.
 fn kind_name(kind: Option<ErrorKind>) -> String {
     serde_json::to_value(kind).ok().and_then(|name| name.as_str().map(String::from)).unwrap_or_default()
 }
@@ -30,7 +30,7 @@ fn named_kind(name: String) -> Option<ErrorKind> {
 
 impl From<&Error> for wire::Fault {
     fn from(error: &Error) -> wire::Fault {
-        // Workers report no other subject.
+        // A model version is the only `ErrorSubject` that workers report.
         let (model, model_version) = match error.subject.as_deref() {
             Some(ErrorSubject::Model { name, version }) => (name.clone(), *version),
             Some(ErrorSubject::Sql { .. } | ErrorSubject::Coordinators(_)) | None => (String::new(), 0),
@@ -105,7 +105,8 @@ message!(WorkerHello as Hello {
 message!(HeldDeployment as Held { deployment: required, phase: known });
 message!(WorkerLoad as Load { cpu_millis, resident_bytes, subtasks: list });
 
-/// Counters that have their own message fields. Older versions write and read only these.
+/// The counters that have dedicated protobuf fields instead of entries in the map of counters. Older versions write and
+/// read only these.
 fn fields(load: &mut wire::SubtaskLoad) -> [(Counter, &mut u64); 10] {
     let losses = load.losses.get_or_insert_default();
     [

@@ -1,4 +1,4 @@
-//! Types and schemas.
+//! Protobuf conversions of SQL types and schemas.
 
 use super::enumeration::{WireEnum, enumeration, known};
 use super::fault::{WireError, chosen, list, narrow, nested, required};

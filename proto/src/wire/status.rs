@@ -14,7 +14,7 @@ pub const CODE_KEY: &str = "ef-code";
 /// accept 16 KiB of headers.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
-/// The code's name in the metadata, and the gRPC code for generic clients.
+/// Maps an EdgeFlow error code to its name in the gRPC metadata, and to the gRPC status code for generic clients.
 fn forms(code: ErrorCode) -> (&'static str, tonic::Code) {
     match code {
         ErrorCode::Invalid => ("invalid", tonic::Code::InvalidArgument),
@@ -53,10 +53,12 @@ impl Error {
     pub fn from_status(status: &Status) -> Error {
         let named = status.metadata().get(CODE_KEY).and_then(|name| name.to_str().ok());
         let named = named.and_then(|name| ErrorCode::ALL.iter().find(|code| code_name(**code) == name));
-        // gRPC reads the first byte of a plain HTTP response body as a compression flag.
+        // This error means that a plain HTTP server answered: gRPC reads the first byte of its response body as a
+        // compression flag.
         if named.is_none() && status.message().contains("invalid compression flag") {
             return Error::invalid(
-                "an HTTP server answers at this port; that of a coordinator is the one of its --listen",
+                "an HTTP server answers at this port, not a coordinator; use the port of the coordinator's \
+                 --listen",
             );
         }
         let code = named.copied().unwrap_or_else(|| foreign(status));
@@ -74,7 +76,7 @@ impl Error {
     }
 }
 
-/// The code for a status that EdgeFlow did not create.
+/// The error code for a gRPC status that EdgeFlow did not create.
 fn foreign(status: &Status) -> ErrorCode {
     use tonic::Code as Grpc;
     match status.code() {

@@ -29,7 +29,7 @@ proptest! {
         prop_assert_eq!(there_and_back(&plan), Ok(plan));
     }
 
-    /// The CRC is valid, as if the sender had a bug rather than the transport.
+    /// The corrupted plan gets a valid CRC, as if the sender had a bug, so that decoding gets past the checksum.
     #[test]
     fn a_damaged_plan_is_refused_or_is_another_plan_and_never_panics(seed in any::<u64>()) {
         let mut random = RandomPlanGenerator::new(seed);
@@ -234,7 +234,7 @@ fn nodes_that_are_no_tree_are_refused() {
 
 #[test]
 fn fields_of_a_newer_version_are_not_skipped() {
-    // Field 15 of the plan, which a newer coordinator might use.
+    // Append an unknown protobuf field (number 15) to the plan, as a newer coordinator might.
     let mut bytes = valid::plan().encode();
     bytes.splice(bytes.len() - 4..bytes.len() - 4, [15 << 3, 1]);
     seal(&mut bytes);
@@ -269,7 +269,7 @@ fn deep(depth: usize) -> Expr {
 fn a_deep_expression_is_refused_here_and_there() {
     assert_eq!(Expr::try_from(wire::Expr::from(&deep(expr::DEPTH_MAX))), Ok(deep(expr::DEPTH_MAX)));
 
-    // Too deep for any stack, so only its flat form can be built.
+    // A tree this deep would overflow any stack, so build only its flat list of nodes.
     let mut nodes = wire::Expr::from(&deep(2)).nodes;
     let unary = nodes[1].clone();
     nodes.extend(std::iter::repeat_n(unary, 1_000_000));

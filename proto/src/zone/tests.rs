@@ -11,7 +11,7 @@ fn at(text: &str) -> i64 {
 const CHANGES: [(&str, &str); 9] = [
     ("Europe/Oslo", "2025-03-30 01:00:00"),
     ("Europe/Oslo", "2025-10-26 01:00:00"),
-    // At midnight, forward and back.
+    // Daylight-saving transitions at midnight, forward and back.
     ("America/Santiago", "2025-09-07 04:00:00"),
     ("America/Havana", "2025-11-02 05:00:00"),
     ("Asia/Beirut", "2022-03-26 22:00:00"),

@@ -40,7 +40,7 @@ fn finished(copied: Option<std::result::Result<Result<()>, tokio::task::JoinErro
     match copied {
         None => Ok(()),
         Some(Ok(result)) => result,
-        Some(Err(e)) => Err(Error::new(ErrorCode::Internal, format!("copying a state file went wrong: {e}"))),
+        Some(Err(e)) => Err(Error::new(ErrorCode::Internal, format!("the task that copies a state file failed: {e}"))),
     }
 }
 

@@ -13,7 +13,7 @@ pub fn raise_descriptors() -> io::Result<u64> {
     }
     if limit.rlim_cur < limit.rlim_max {
         limit.rlim_cur = limit.rlim_max;
-        // SAFETY: as above.
+        // SAFETY: `setrlimit` only reads `limit`, which lives until it returns.
         if unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limit) } != 0 {
             return Err(io::Error::last_os_error());
         }

@@ -10,12 +10,13 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Upper bound of the limit. Only a single larger chunk may exceed it.
+/// Upper bound of the adaptive limit on bytes in flight. Only a single larger chunk may exceed it.
 const BYTES_MAX: usize = 8 * PART_BYTES;
-/// Smaller transfers are exempt from the limit.
+/// Smaller transfers are exempt from the limit on bytes in flight.
 const SMALL_BYTES: usize = 256 << 10;
 
-/// A chunk faster than `QUICK` raises the limit by its size; one slower than `SLOW` halves it.
+/// A chunk transferred faster than `QUICK` raises the limit on bytes in flight by its size; one slower than `SLOW`
+/// halves that limit.
 const QUICK: Duration = Duration::from_secs(2);
 const SLOW: Duration = Duration::from_secs(10);
 
@@ -50,7 +51,7 @@ impl CongestionWindow {
 }
 
 static WINDOW: Mutex<CongestionWindow> = Mutex::new(CongestionWindow::new());
-/// Held by the first waiter in the queue.
+/// The FIFO queue for transfer permits: the task that holds this lock is next.
 static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 static ARRIVED: Notify = Notify::const_new();
 
@@ -71,7 +72,8 @@ pub async fn permit(bytes: usize) -> TransferPermit {
     }
     let _turn = TURN.lock().await;
     while !window().depart(bytes) {
-        // `Notify` stores a wake-up since the last check, which suffices because there is only one waiter.
+        // No wake-up is lost: `Notify` stores one that arrived since the last check, and only the task at the head of
+        // the queue waits here.
         ARRIVED.notified().await;
     }
     TransferPermit { bytes, since: Instant::now() }

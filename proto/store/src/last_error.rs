@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub struct LastStoreError(Arc<Mutex<Option<String>>>);
 
 impl LastStoreError {
-    /// Records the outcome of a request. `None`: it succeeded, or failed with a final response.
+    /// Records the transient error of a request to the store. `None`: the request succeeded, or failed with an error
+    /// that is not retried.
     #[cfg_attr(not(feature = "remote-stores"), allow(dead_code, reason = "directories answer at once"))]
     pub fn hear(&self, why: Option<String>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = why;

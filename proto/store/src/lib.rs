@@ -58,7 +58,7 @@ const PART_BYTES: usize = 5 << 20;
 /// own retries and timeouts.
 const ATTEMPTS: usize = 3;
 
-/// The timeout at startup, while a user is waiting.
+/// The timeout for store requests at startup, which is short because a user is waiting.
 #[cfg(feature = "remote-stores")]
 const BRIEF: Duration = Duration::from_secs(5);
 
@@ -86,9 +86,9 @@ pub struct StoreRoot {
 /// How long to retry requests to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryBudget {
-    /// A few seconds, because a user is waiting.
+    /// Retry for only a few seconds, because a user is waiting.
     Brief,
-    /// The timeouts that the options set.
+    /// Retry for as long as the `state.store.*` options allow.
     Full,
 }
 
@@ -156,7 +156,8 @@ impl StoreRoot {
                 let last_error = LastStoreError::default();
                 let root =
                     StoreRoot::new(remote::client(remote, options, patience, &last_error)?, remote.prefix.clone());
-                // Azure has real directories with a hierarchical namespace; without one, listings simply find none.
+                // An Azure account with a hierarchical namespace has real directories. Assume so for every account:
+                // without that namespace, listings simply find no empty directories.
                 let keeps_directories = remote.cloud == location::CloudProvider::Azure;
                 Ok(StoreRoot { keeps_directories, retry_timeout: patience.retry_timeout(options), last_error, ..root })
             }
@@ -193,11 +194,12 @@ impl StoreRoot {
                 "it overwrites objects despite a create-only put (it ignores `If-None-Match: *`), so that \
                  two processes could write one checkpoint; a store with conditional puts is expected",
             )),
-            Err(e) => Err(unavailable("cannot tell whether it keeps conditional puts", &e)),
+            Err(e) => Err(unavailable("cannot check whether the store enforces conditional puts", &e)),
         }
     }
 
-    /// Reads a missing object. S3 and others answer "forbidden" if the access key may not list objects.
+    /// Checks that reading a missing object reports "not found". S3 and others answer "forbidden" instead if the access
+    /// key may not list objects.
     async fn probe_missing(&self, name: &str) -> Result<()> {
         match self.store.head(&self.object(&format!("{name}-missing"))).await {
             Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(()),
@@ -215,7 +217,7 @@ impl StoreRoot {
         self.last_error.now()
     }
 
-    /// Returns the root of a subdirectory.
+    /// Returns a handle to a subdirectory of this store location.
     pub fn below(&self, path: &str) -> StoreRoot {
         let local = self.local.as_ref().map(|local| local.join(path));
         StoreRoot { prefix: self.object(path), local, ..self.clone() }
@@ -347,7 +349,9 @@ impl StoreRoot {
             })
             .map(|()| found)
         });
-        let walked = walked.await.map_err(|e| Error::new(ErrorCode::Internal, format!("a listing has ended: {e}")))?;
+        let walked = walked
+            .await
+            .map_err(|e| Error::new(ErrorCode::Internal, format!("the task that lists the directory failed: {e}")))?;
         walked.map_err(|e| Error::new(ErrorCode::Unavailable, format!("cannot list `{directory}`: {e}")))
     }
 
@@ -378,7 +382,8 @@ impl StoreRoot {
     }
 }
 
-/// Files are written as `name#1` before they get their final name. In object names, `#` is escaped.
+/// Whether this is an unfinished file, which is written as `name#1` before it gets its final name. Finished objects
+/// cannot match, because `#` is escaped in their names.
 fn is_half_written(path: &str) -> bool {
     let number = path.rsplit_once('#').map(|(_, number)| number);
     number.is_some_and(|number| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 const ACCEPTED: &str = "a directory, `file:///absolute/path`, `s3://bucket/prefix`, `gs://bucket/prefix`, \
      `az://container/prefix` or `abfs://container@account.dfs.core.windows.net/prefix` is accepted";
 
+/// Where checkpoints are stored: in memory, in a local directory, or in an object store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreLocation {
     /// An in-memory store, for tests.

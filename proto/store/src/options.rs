@@ -16,6 +16,7 @@ pub const SECRET_KEY: &str = "state.store.secret-key";
 pub const REQUEST_TIMEOUT: &str = "state.store.request-timeout";
 pub const RETRY_TIMEOUT: &str = "state.store.retry-timeout";
 
+/// The `state.store.*` options for connecting to an object store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreOptions {
     /// Overrides the cloud's default endpoint.

@@ -2,7 +2,7 @@
 //! name means a complete file.
 //!
 //! The steps: write to a temporary name (`name#1`), fsync, hard-link to the final name, which never overwrites, and
-//! fsync the directories. A crash may leave a `name#1` behind; [`Root::half_written`](crate::Root::half_written) lists
+//! fsync the directories. A crash may leave a `name#1` behind; [`StoreRoot::half_written`](crate::StoreRoot::half_written) lists
 //! those.
 
 use crate::{CreateOutcome, create_directory};
@@ -91,7 +91,7 @@ impl PartialFile {
             let path = PathBuf::from(path);
             match File::options().write(true).create_new(true).open(&path) {
                 Ok(file) => return Ok(PartialFile { file, path }),
-                // The part file of another writer, alive or dead.
+                // Another writer, running or crashed, has this temporary name; try the next number.
                 Err(e) if e.kind() == ErrorKind::AlreadyExists => {}
                 Err(e) => return Err(e),
             }
@@ -110,7 +110,7 @@ impl PartialFile {
 
 impl Drop for PartialFile {
     fn drop(&mut self) {
-        // A file that cannot be removed is only garbage.
+        // Ignore the error: a leftover temporary file only wastes space.
         let _ = std::fs::remove_file(&self.path);
     }
 }
@@ -205,7 +205,7 @@ mod tests {
         create(&disk, &target, scratch.path(), b"whole").expect_err("the directory's sync fails");
         let inode = || std::fs::metadata(&target).expect("it has its name").ino();
         let first = inode();
-        // Prevents the inode number from being reused.
+        // Keep the file open, so that its inode number cannot be reused.
         let _open = File::open(&target).expect("readable");
         disk.steps();
         disk.fails_at.set(None);

@@ -102,7 +102,7 @@ fn key_pair(options: &StoreOptions) -> Result<Option<(String, String)>, Error> {
 
 fn retry(options: &StoreOptions, patience: RetryBudget) -> RetryConfig {
     let retry_timeout = patience.retry_timeout(options);
-    // The timeout is the real limit. Backoff doubles from 100 ms to 15 s, so the count is only a safeguard.
+    // `retry_timeout` is the real limit on retries. Backoff doubles from 100 ms to 15 s, so `max_retries` is only a safeguard.
     RetryConfig { max_retries: 100, retry_timeout, ..RetryConfig::default() }
 }
 
@@ -115,7 +115,7 @@ fn request_timeout(options: &StoreOptions, patience: RetryBudget) -> Duration {
 
 fn client_options(endpoint: Option<&str>, options: &StoreOptions) -> Result<ClientOptions, Error> {
     Ok(ClientOptions::new()
-        // The HTTP connector sets each request's timeout by its size instead.
+        // Disable the client's fixed timeout: `IdleTimeoutConnector` sets each request's timeout by its size instead.
         .with_timeout_disabled()
         .with_connect_timeout(CONNECT_TIMEOUT.min(options.request_timeout))
         .with_allow_http(plain_http(endpoint, options)?))

@@ -22,6 +22,7 @@ pub enum ContentOrigin {
     Held(Bytes),
 }
 
+/// Reads a state file in chunks, and verifies its size and CRC against the manifest.
 pub struct StateFileReader {
     origin: ContentOrigin,
     file: StateFile,
@@ -100,7 +101,8 @@ impl StateFileReader {
         let (size, piece) = match get(root, &object, range).await {
             Ok(read) => read,
             Err(error) => match root.store.head(&object).await {
-                // Each store rejects a range beyond the object's end with a different error.
+                // Detect a truncated object by its size, because each store rejects a range beyond the object's end
+                // with a different error.
                 Ok(found) if found.size != self.file.bytes => (found.size, Bytes::new()),
                 _ => return Err(self.unreadable(root, &error)),
             },

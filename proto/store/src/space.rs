@@ -25,7 +25,7 @@ pub fn space(directory: &Path) -> Option<DiskSpace> {
 /// Bytes that this process can write. For root, that includes the file system's reserved blocks.
 pub fn writable(directory: &Path) -> Option<u64> {
     let disk = status(directory)?;
-    // SAFETY: geteuid has no conditions.
+    // SAFETY: `geteuid` has no preconditions.
     let is_root = unsafe { libc::geteuid() } == 0;
     Some(block_bytes(&disk).saturating_mul(if is_root { disk.f_bfree } else { disk.f_bavail }))
 }

@@ -74,7 +74,9 @@ async fn put_in_directory(
         // A concurrent copy finished first.
         Err(e) if e.kind() == ErrorKind::AlreadyExists => {
             let found = find(to, file).await?;
-            found.ok_or_else(|| failed(std::io::Error::other("it was created and deleted meanwhile")))
+            found.ok_or_else(|| {
+                failed(std::io::Error::other("another writer created and deleted the file concurrently"))
+            })
         }
         Err(e) => Err(failed(e)),
     }
@@ -113,7 +115,8 @@ pub async fn put_in_parts(origin: ContentOrigin, to: &StoreRoot, file: &StateFil
             Err(Failed::Source(error)) => return Err(error),
             Err(Failed::Put(error)) => error,
         };
-        // The store forgets a completed upload, so a retried completion fails with "not found".
+        // The store forgets a multipart upload once it is complete, so a retried completion request fails with "not
+        // found" although the object exists.
         let may_be_there = matches!(error, object_store::Error::Generic { .. } | object_store::Error::NotFound { .. });
         match if may_be_there { find(to, file).await } else { Ok(None) } {
             Ok(Some(found)) => return Ok(found),
@@ -152,14 +155,19 @@ async fn upload(mut source: StateFileReader, to: &StoreRoot, file: &StateFile) -
     let uploaded = uploaded.await;
     if uploaded.is_err() {
         parts.shutdown().await;
-        // Leftover parts are invisible; a lifecycle rule of the bucket removes them.
+        // Ignore a failed abort: leftover upload parts are invisible, and a lifecycle rule of the bucket removes them.
         let _ = upload.abort().await;
     }
     uploaded
 }
 
 fn arrived(part: std::result::Result<object_store::Result<()>, JoinError>) -> std::result::Result<(), Failed> {
-    let ended = |e| Failed::Source(Error::new(ErrorCode::Internal, format!("a part's upload has ended: {e}")));
+    let ended = |e| {
+        Failed::Source(Error::new(
+            ErrorCode::Internal,
+            format!("the task that uploads a part of a state file failed: {e}"),
+        ))
+    };
     part.map_err(ended)?.map_err(Failed::Put)
 }
 

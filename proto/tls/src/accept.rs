@@ -20,6 +20,7 @@ const HANDSHAKES_MAX: usize = 256;
 /// Maximum established connections that the server has not yet accepted.
 const READY: usize = 16;
 
+/// The stream of a server's incoming connections, after their TLS handshake if there is one.
 pub type AcceptedConnections = ReceiverStream<io::Result<AcceptedStream>>;
 
 /// Accepts connections until the returned stream is dropped. Without `tls` they are passed on unchanged.

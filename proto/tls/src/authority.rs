@@ -18,15 +18,17 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use time::OffsetDateTime;
 
-/// Maximum number of retained roots; a member may miss one fewer rotations than this. Rustls does not follow longer chains.
+/// Maximum number of retained root certificates, because rustls does not follow longer chains. An offline member can
+/// still connect if it has missed fewer root rotations than this.
 const ROOTS_MAX: usize = 6;
 const ROOT_LIFE: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
-/// The start of 2026. A root's lifetime counts from no earlier than this, in case it is created by a clock that was
-/// reset to 1970.
+/// The start of 2026. A root certificate's lifetime counts from no earlier than this, in case it is created while the
+/// clock is reset to 1970.
 const EARLIEST_MS: u64 = 1_767_225_600_000;
 /// Tolerated clock skew of members.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(3600);
-/// RFC 5280 asks for a positive number of 20 bytes at most, and browsers for 64 random bits.
+/// Length of a certificate's serial number. RFC 5280 requires a positive number of at most 20 bytes, and browsers
+/// require 64 random bits.
 const SERIAL_BYTES: usize = 16;
 /// Length of an uncompressed P-256 point.
 pub(crate) const PUBLIC_KEY_BYTES: usize = 65;
@@ -36,7 +38,8 @@ pub(crate) const PUBLIC_KEY_BYTES: usize = 65;
 pub struct CertificateAuthority {
     /// The cluster's id.
     pub cluster: String,
-    /// The last root signs. Each earlier root has cross-signed its successor.
+    /// The root certificates, oldest first. The last one signs new certificates, and each earlier one has cross-signed
+    /// its successor.
     roots: Vec<RootCertificate>,
 }
 
@@ -80,7 +83,7 @@ impl CertificateAuthority {
         old.map(RootCertificate::print).transpose()
     }
 
-    /// The root that the next rotation discards. Members that know no newer root will be locked out.
+    /// The root certificate that the next rotation discards. Members that know no newer root will be locked out.
     pub fn oldest_root(&self) -> Result<Option<Fingerprint>, Error> {
         let oldest = self.roots.first().filter(|_| self.roots.len() == ROOTS_MAX);
         oldest.map(RootCertificate::print).transpose()
@@ -91,7 +94,8 @@ impl CertificateAuthority {
         self.roots.iter().filter(|root| !root.dropped).map(|root| root.certificate.as_str()).collect()
     }
 
-    /// The issue time for certificates: the clock, but no earlier than the signing root's creation, since such a clock is wrong.
+    /// The issue time for certificates: `clock_ms`, but no earlier than the creation of the signing root, because an
+    /// earlier clock must be wrong.
     pub fn time_ms(&self, clock_ms: u64) -> u64 {
         clock_ms.max(self.signing().made_at_ms)
     }
@@ -120,13 +124,14 @@ impl CertificateAuthority {
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial()?);
         let expires_at_ms = self.time_ms(now_ms) + life.as_millis() as u64;
-        // Backdate to the root's creation: a device whose clock stopped knows no later time than that of its own
-        // certificate. Use `now` if it is earlier, because the clock may have been ahead when the root was created.
+        // Backdate the certificate to the root's creation, so that it is also valid for a device whose clock has
+        // stopped: such a device assumes the issue time of its own certificate. Use `now` if it is earlier, because the
+        // clock may have been ahead when the root was created.
         let begins_at_ms = self.signing().made_at_ms.min(now_ms);
         (params.not_before, params.not_after) = (earlier(begins_at_ms), time(expires_at_ms));
         let leaf =
             params.signed_by(&MemberPublicKey(public_key), &self.signing().issuer(&self.cluster)?).map_err(failed)?;
-        // The signing root comes last: see `pin`.
+        // Put the signing root last in the chain, where root pinning (`pin.rs`) expects it.
         let vouched = self.roots.iter().rev().filter_map(|root| root.vouched.as_ref());
         let rest = vouched.chain(self.roots.iter().map(|root| &root.certificate));
         let certificate = std::iter::once(leaf.pem()).chain(rest.cloned()).collect();
@@ -192,13 +197,14 @@ impl RootCertificate {
     }
 
     fn issuer(&self, cluster: &str) -> Result<Issuer<'static, KeyPair>, Error> {
-        let damaged = |e| Error::corrupt(format!("the key of root {} does not read back: {e}", self.number));
+        let damaged =
+            |e| Error::corrupt(format!("the stored key of root certificate {} cannot be parsed: {e}", self.number));
         let key = KeyPair::from_pem(&self.key).map_err(damaged)?;
         Ok(Issuer::new(RootCertificate::params(cluster, self.number, self.made_at_ms), key))
     }
 
     fn print(&self) -> Result<Fingerprint, Error> {
-        let damaged = |e| Error::corrupt(format!("root {} does not read back: {e}", self.number));
+        let damaged = |e| Error::corrupt(format!("the stored root certificate {} cannot be parsed: {e}", self.number));
         Ok(fingerprint(&CertificateDer::from_pem_slice(self.certificate.as_bytes()).map_err(damaged)?))
     }
 }
@@ -206,7 +212,7 @@ impl RootCertificate {
 /// A random serial number. One key may get many certificates, and each needs its own number.
 fn serial() -> Result<SerialNumber, Error> {
     let mut bytes = [0; SERIAL_BYTES];
-    let failed = |_| Error::new(ErrorCode::Internal, "the system gives no random numbers");
+    let failed = |_| Error::new(ErrorCode::Internal, "the system's random number generator failed");
     SystemRandom::new().fill(&mut bytes).map_err(failed)?;
     // Make the number positive and of fixed length.
     bytes[0] = bytes[0] & 0x7f | 0x40;

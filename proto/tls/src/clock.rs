@@ -5,7 +5,8 @@ use rustls::pki_types::UnixTime;
 use std::io;
 use time::OffsetDateTime;
 
-/// Adds both times to a handshake error about validity. `host` is the server whose certificate was checked.
+/// If the handshake failed because a certificate is expired or not yet valid, adds the local time and the certificate's
+/// validity limit to the error. `host` is the server whose certificate was checked.
 pub fn explain(error: io::Error, host: &str) -> io::Error {
     let cause = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::InvalidCertificate(fault)) = cause else { return error };

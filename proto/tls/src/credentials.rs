@@ -19,10 +19,11 @@ pub struct TlsCredentials {
     pub certificate: String,
     pub key: String,
     pub roots: String,
-    /// Milliseconds since 1970. A local clock that shows an earlier time is ignored. 0: unknown.
+    /// When the certificate was issued, in ms since 1970. If the local clock shows an earlier time, this time is used
+    /// instead. 0: unknown.
     #[serde(default)]
     pub issued_at_ms: u64,
-    /// 0: not known.
+    /// When the certificate expires, in ms since 1970. 0: unknown.
     #[serde(default)]
     pub expires_at_ms: u64,
     /// Servers are verified by host name, as with externally issued certificates, rather than by their role.
@@ -92,14 +93,14 @@ impl MemberKeyPair {
     pub fn from_pem(pem: &str) -> Result<MemberKeyPair, Error> {
         rcgen::KeyPair::from_pem(pem)
             .map(MemberKeyPair)
-            .map_err(|e| Error::corrupt(format!("a stored key does not read back: {e}")))
+            .map_err(|e| Error::corrupt(format!("a stored private key cannot be parsed: {e}")))
     }
 
     pub fn pem(&self) -> String {
         self.0.serialize_pem()
     }
 
-    /// The public key as a P-256 point, as an [`Authority`](crate::Authority) expects it.
+    /// The public key as a P-256 point, as a [`CertificateAuthority`](crate::CertificateAuthority) expects it.
     pub fn public(&self) -> Vec<u8> {
         self.0.der_bytes().to_vec()
     }
@@ -114,7 +115,7 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), Error> {
     let new = Path::new(&name);
     let write = || {
         let mut file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(new)?;
-        // A leftover temporary file may have other permissions.
+        // Set the permissions explicitly, because a leftover temporary file keeps its old ones when it is reopened.
         file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;

@@ -21,10 +21,12 @@ pub enum AlpnProtocol {
     Http,
 }
 
+/// The TLS credentials in use, with the rustls configurations built from them.
 #[derive(Debug)]
 pub struct ActiveTlsConfig {
     pub credentials: TlsCredentials,
-    /// `None` if the certificate names no member, as an externally issued one may not.
+    /// The cluster member that the certificate names. `None` if it names none, which is possible for an externally
+    /// issued certificate.
     pub identity: Option<MemberIdentity>,
     grpc: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
@@ -32,6 +34,7 @@ pub struct ActiveTlsConfig {
     clients: [Arc<ClientConfig>; MemberRole::ALL.len()],
 }
 
+/// A shared handle to a process's TLS credentials, which can be replaced at run time.
 #[derive(Clone, Debug)]
 pub struct ReloadableCredentials(Arc<watch::Sender<Arc<ActiveTlsConfig>>>);
 

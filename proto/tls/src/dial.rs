@@ -26,7 +26,7 @@ const SOCKET_BYTES_MAX: usize = 107;
 pub enum ClientTransport {
     Plain,
     Tls {
-        /// Also determines which name the server's certificate must have.
+        /// The rustls configuration, which also determines the name that the server's certificate must have.
         config: Arc<ClientConfig>,
         /// The SNI name to send if the host is not a valid TLS server name. `None`: such a host is an error.
         name: Option<ServerName<'static>>,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How often the files are checked. Their contents are compared, because Kubernetes swaps symlinks, which changes no
+/// How often the certificate files are checked. Their contents are compared, because Kubernetes swaps symlinks, which changes no
 /// file's modification time.
 const LOOK: Duration = Duration::from_secs(10);
 
@@ -27,7 +27,8 @@ impl TlsFiles {
         TlsCredentials::from_files(&self.certificate, &self.key, &self.roots)
     }
 
-    /// Reloads the files whenever they change, for the life of the process. `failures` counts unusable contents.
+    /// Reloads the certificate files whenever they change, for the life of the process. `failures` counts the reloads
+    /// that found unusable contents.
     pub async fn follow(self, current: ReloadableCredentials, fits: ReplacementCheck, failures: Arc<AtomicU64>) {
         let mut last = Ok(current.get().credentials.clone());
         loop {
@@ -45,7 +46,7 @@ impl TlsFiles {
         }
     }
 
-    /// Reloads the files once, and returns whether the credentials changed. `last` is the previous read, so that
+    /// Reloads the certificate files once, and returns whether the credentials changed. `last` is the previous read, so that
     /// unusable contents are reported only once.
     pub fn look(
         &self,

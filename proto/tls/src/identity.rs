@@ -87,7 +87,7 @@ fn decoded(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// The fingerprint of a certificate's public key, in the form of [`Key::public`](crate::Key::public).
+/// The fingerprint of a certificate's public key, in the form of [`MemberKeyPair::public`](crate::MemberKeyPair::public).
 pub(crate) fn public_key(certificate: &rustls::pki_types::CertificateDer<'_>) -> Option<crate::Fingerprint> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
     let info = certificate.subject_public_key_info();

@@ -30,7 +30,7 @@ pub fn inside() -> (InProcessConnector, InProcessListener) {
 impl InProcessConnector {
     pub(super) async fn connect(&self) -> io::Result<TokioIo<DuplexStream>> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
-        let gone = |_| io::Error::new(io::ErrorKind::ConnectionRefused, "the service of this process has ended");
+        let gone = |_| io::Error::new(io::ErrorKind::ConnectionRefused, "the in-process server has stopped");
         self.0.send(far).await.map_err(gone)?;
         Ok(TokioIo::new(near))
     }

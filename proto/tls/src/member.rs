@@ -39,7 +39,7 @@ pub struct StoredIdentity {
     /// The tier and the site pattern that the token is restricted to. Empty: any.
     pub tier: String,
     pub site: String,
-    /// Has no certificate until the member has joined.
+    /// The member's TLS credentials. They contain no certificate until it has joined the cluster.
     pub credentials: TlsCredentials,
     /// A key that was sent to a coordinator for signing, but whose certificate is not stored yet. The response may have
     /// been lost.
@@ -114,11 +114,12 @@ pub fn is_same(new: &ActiveTlsConfig, old: &ActiveTlsConfig) -> Result<()> {
     let named = |at: &ActiveTlsConfig| at.identity.as_ref().map_or_else(|| "no member".into(), MemberIdentity::uri);
     match new.identity == old.identity {
         true => Ok(()),
-        false => Err(Error::invalid(format!("the new one is for `{}`, not for `{}`", named(new), named(old)))),
+        false => Err(Error::invalid(format!("the new certificate is for `{}`, not for `{}`", named(new), named(old)))),
     }
 }
 
-/// The credentials that sessions with the coordinator use, and the channel on which they report how the coordinator reacted.
+/// The TLS credentials for connections to the coordinator, and a channel on which those connections report whether the
+/// coordinator accepted the certificate.
 #[derive(Clone, Debug)]
 pub struct MemberHandle {
     current: ReloadableCredentials,
@@ -139,7 +140,7 @@ impl MemberHandle {
         self.current.way(MemberRole::Coordinator)
     }
 
-    /// Records that a coordinator responded, and which root it reported as signing.
+    /// Records that a coordinator responded, and which root certificate it currently signs with.
     pub fn was_answered(&self, root: Option<&str>) {
         self.sign(|signs| {
             let before = signs.clone();
@@ -149,7 +150,7 @@ impl MemberHandle {
         });
     }
 
-    /// Records that a reachable coordinator apparently closed the connection after seeing the certificate.
+    /// Records that a reachable coordinator apparently rejected this member's certificate, by closing the connection.
     pub fn was_refused(&self) {
         self.sign(|signs| !std::mem::replace(&mut signs.refused, true));
     }

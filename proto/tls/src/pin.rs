@@ -16,8 +16,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub const OTHER_ROOT: &str =
     "the root that the token names is not this coordinator's: it is another cluster, or its root was replaced";
 
-/// The pinned root by which a user's tools verify the coordinator. If the coordinator has a new root that the old one
-/// cross-signed, `newest` holds it, so that the pin can be updated before the old root is dropped.
+/// The pinned root certificate by which a user's tools verify the coordinator. If the coordinator has a new root that
+/// the old one cross-signed, `newest` holds it, so that the pin can be updated before the old root is dropped.
 #[derive(Clone, Debug)]
 pub struct RootPin {
     pub root: Fingerprint,
@@ -92,8 +92,8 @@ impl ServerCertVerifier for Verifier {
         let pinned = between.iter().find(|sent| fingerprint(sent) == self.pin.root);
         let pinned = pinned.ok_or_else(|| rustls::Error::General(OTHER_ROOT.into()))?;
         let verified = self.check(pinned, certificate, between, now)?;
-        // The authority sends its newest root last. If the certificate also chains directly to it, both roots vouch for
-        // the certificate.
+        // The coordinator sends its newest root last in the chain. If the server certificate also chains directly to
+        // that root, both the pinned and the newest root vouch for it.
         if let Some(newest) = between.last()
             && self.check(newest, certificate, &[], now).is_ok()
         {

@@ -11,8 +11,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tonic::transport::server::Connected;
 
+/// A server's incoming connection, with a counter of the bytes received on it.
 pub type AcceptedStream = CountingStream<TransportStream>;
 
+/// A connection over plain TCP, TLS or a Unix socket.
 #[derive(Debug)]
 pub enum TransportStream {
     Plain(TcpStream),

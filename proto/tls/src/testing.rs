@@ -23,7 +23,7 @@ pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis() as u64
 }
 
-/// A cluster's own authority, which is older than all certificates that tests need.
+/// A certificate authority whose root was created before any certificate that tests need.
 pub fn authority() -> ef_tls::CertificateAuthority {
     const MONTH_MS: u64 = 30 * 86_400_000;
     ef_tls::CertificateAuthority::new("c1".into(), now_ms() - MONTH_MS).expect("made")
@@ -50,7 +50,7 @@ pub struct MockEnrolmentServer {
     pub url: String,
     pub token: AccessToken,
     server: ReloadableCredentials,
-    /// The requests so far, each with whether the connection authenticated the requested name.
+    /// The enrolment requests so far, each with whether its connection had a client certificate for the requested name.
     pub asked: Arc<watch::Sender<Vec<(EnrolRequest, bool)>>>,
     state: Arc<Mutex<MockEnrolmentState>>,
 }

@@ -134,7 +134,7 @@ fn each_certificate_of_a_key_has_a_number_of_its_own() {
 #[tokio::test]
 async fn wrong_clock_at_issue_time_locks_no_member_out() {
     let (now, year_ms) = (now_ms(), 365 * 86_400_000);
-    // The authority's clock when the root was created and when the certificate was issued.
+    // Each case is the authority's clock when the root was created, and when the certificate was issued.
     for (made, issued) in [(now, 0), (0, now), (now + year_ms, now), (now + year_ms, 0)] {
         let authority = CertificateAuthority::new("c1".into(), made).expect("made");
         let coordinator =

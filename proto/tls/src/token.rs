@@ -45,7 +45,8 @@ pub struct TokenSecret([u8; SECRET_BYTES]);
 impl TokenSecret {
     pub fn new() -> Result<TokenSecret, Error> {
         let mut bytes = [0; SECRET_BYTES];
-        let failed = |_| Error::new(ef_proto::error::ErrorCode::Internal, "the system gives no random numbers");
+        let failed =
+            |_| Error::new(ef_proto::error::ErrorCode::Internal, "the system's random number generator failed");
         SystemRandom::new().fill(&mut bytes).map_err(failed)?;
         Ok(TokenSecret(bytes))
     }
@@ -74,7 +75,8 @@ impl fmt::Debug for TokenSecret {
 /// A join or API token. Its Debug output omits the secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessToken {
-    /// `None`: the coordinator's certificate was issued externally, and is verified by host name.
+    /// The fingerprint of the root certificate by which to verify the coordinator. `None`: its certificate was issued
+    /// externally, and is verified by host name.
     pub root: Option<Fingerprint>,
     pub id: String,
     pub secret: TokenSecret,

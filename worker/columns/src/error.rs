@@ -19,14 +19,14 @@ pub trait ErrorContext<T> {
     fn internal(self, what: impl FnOnce() -> String) -> Result<T>;
 }
 
-/// Keeps the kind that the type of `cause` implies, such as a full disk.
+/// Wraps `cause` in an error with this code and context, keeping the `ErrorKind` that its type implies, such as a full disk.
 fn wrap<E: Display + 'static>(code: ErrorCode, what: String, cause: E) -> Error {
     let any: &dyn Any = &cause;
     let cause = cause.to_string();
     let kind = match (any.downcast_ref::<std::io::Error>(), any.downcast_ref::<Error>()) {
         (Some(error), _) => ErrorKind::of(error),
         (_, Some(error)) => error.kind,
-        // RocksDB and Arrow pass the operating system's error on only as a string.
+        // Check the message for a full disk, because RocksDB and Arrow pass on the operating system's error only as a string.
         _ => {
             (code == ErrorCode::Unavailable && cause.contains("No space left on device")).then_some(ErrorKind::DiskFull)
         }

@@ -17,8 +17,8 @@ pub enum StreamElement {
     /// No row with an earlier event time (ms since the epoch) follows, except late ones. A row with exactly this time
     /// is not late.
     Watermark(i64),
-    /// A watermark after which the sources have nothing more to read for now, so rows with exactly this time need not
-    /// wait for others.
+    /// A watermark after which the sources have nothing more to read for now. Operators can then process rows with
+    /// exactly this time without waiting for more of them.
     Settled(i64),
     Barrier(CheckpointBarrier),
     /// This channel is idle, and holds back no watermark until its next `Data` or `Watermark`. The value is how many
@@ -36,6 +36,7 @@ pub struct CheckpointBarrier {
     /// The last checkpoint that the source knew to be complete when this one began. A barrier from another worker may
     /// overtake that checkpoint's completion notification, and the snapshot needs it to know which files it can reuse.
     pub completed: Epoch,
-    /// The generation of the job's models for the rows after the barrier. 0: the job has no models.
+    /// The model generation (the number of the job's set of model versions) for the rows after the barrier. 0: the job
+    /// has no models.
     pub generation: u32,
 }

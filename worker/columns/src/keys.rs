@@ -22,7 +22,7 @@ use columns::{bytes_array, bytes_of};
 pub use hash::hash_rows;
 use index::KeyHashIndex;
 
-/// Sentinel group for a key that is not in the table.
+/// The group number (a key's dense index) that stands for a key that is not in the `KeyTable`.
 pub const NO_GROUP: u32 = u32::MAX;
 
 /// Interns keys: maps each distinct key to a group number, dense from 0. The groups of removed keys are reused.
@@ -30,23 +30,23 @@ pub struct KeyTable {
     types: Vec<DataType>,
     index: KeyHashIndex,
     keys: KeyStorage,
-    /// Groups of removed keys, available for reuse.
+    /// The group numbers (dense key indices) of removed keys, available for reuse.
     free: Vec<u32>,
-    /// The exclusive upper bound of all groups assigned so far.
+    /// The exclusive upper bound of all group numbers (dense key indices) assigned so far.
     bound: u32,
-    /// (group, row) of the keys that the last `intern` added.
+    /// The keys that the last `intern` added, as (group number, row in the batch).
     fresh: Vec<(u32, u32)>,
 }
 
-/// The keys by group.
+/// The key values of a `KeyTable`, indexed by group number.
 enum KeyStorage {
     /// No key columns: one group.
     None,
-    /// One column of a type that fits an i64. `null` is the group of NULL.
+    /// One key column of a type that fits an i64. `null` is the group number of the NULL key.
     Int { values: Vec<i64>, null: u32, wide: Vec<i64> },
-    /// One STRING or BYTES column. `null` is the group of NULL.
+    /// One STRING or BYTES key column. `null` is the group number of the NULL key.
     Bytes { arena: KeyArena, null: u32 },
-    /// Anything else, in Arrow's row format.
+    /// Any other key columns, in Arrow's row format.
     Rows { arena: KeyArena, converter: Arc<RowConverter>, rows: Rows, hashes: Vec<u64> },
 }
 
@@ -102,17 +102,17 @@ impl KeyTable {
         self.len() == 0
     }
 
-    /// The exclusive upper bound of all groups. Accumulators are resized to it.
+    /// The exclusive upper bound of all group numbers (dense key indices). Accumulator arrays are resized to it.
     pub fn bound(&self) -> usize {
         self.bound as usize
     }
 
-    /// (group, row) of the keys that the last call of [`KeyTable::intern`] added.
+    /// The keys that the last call of [`KeyTable::intern`] added, as (group number, row in the batch).
     pub fn fresh(&self) -> &[(u32, u32)] {
         &self.fresh
     }
 
-    /// Looks up the group of each selected row's key, adding new keys. `hashes` covers all rows of the columns;
+    /// Looks up the group number of each selected row's key, adding new keys. `hashes` covers all rows of the columns;
     /// `groups` is overwritten.
     pub fn intern(
         &mut self,
@@ -255,7 +255,7 @@ impl KeyTable {
         }
     }
 
-    /// Removes the key of `group`. The group will be reused for another key.
+    /// Removes the key with the number `group`. That number will be reused for another key.
     pub fn remove(&mut self, group: u32) {
         let hash = self.hash_of(group);
         match &mut self.keys {
@@ -297,7 +297,7 @@ impl KeyTable {
         }
     }
 
-    /// Returns the keys of these groups as columns, in the same order.
+    /// Returns the keys with these group numbers as columns, in the same order.
     pub fn export(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
         match &self.keys {
             KeyStorage::None => Ok(Vec::new()),
@@ -320,7 +320,7 @@ impl KeyTable {
         }
     }
 
-    /// Appends the key of `group` as bytes for the store: distinct keys have distinct bytes.
+    /// Appends the key with the number `group` as bytes for the state backend. Distinct keys have distinct bytes.
     pub fn encode(&self, group: u32, out: &mut Vec<u8>) {
         match &self.keys {
             KeyStorage::None => {}

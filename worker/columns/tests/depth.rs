@@ -9,7 +9,7 @@ use ef_proto::function::Builtin;
 use ef_proto::schema::{DataType, Field, Schema};
 use std::sync::Arc;
 
-/// Rust's default for a thread, which is what tasks have.
+/// Rust's default stack size for a thread, which is what task threads have.
 const STACK_BYTES: usize = 2 << 20;
 
 fn int(value: i64) -> Expr {

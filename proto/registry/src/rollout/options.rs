@@ -6,13 +6,13 @@ use ef_proto::placement::SiteSelector;
 use ef_proto::wire::generated::control::{RolloutPlan, Stage};
 use std::collections::BTreeMap;
 
-/// The names of all options.
+/// The names of all rollout options.
 pub const OPTIONS: [&str; 7] = ["mode", "steps", "sites", "every", "min-rows", "guard", "harm"];
 
-/// Maximum length of an option value, because every log entry contains the plan.
+/// Maximum length of a rollout option's value, because every change log entry contains the rollout plan.
 const TEXT_BYTES_MAX: usize = 1000;
 
-/// Parses `10%` or `0.5 %` into a number of buckets, at least one.
+/// Parses a percentage such as `10%` or `0.5 %` into a number of hash buckets out of 10,000, at least one.
 pub(super) fn share(text: &str) -> Option<u32> {
     let percent: f64 = text.trim().strip_suffix('%')?.trim().parse().ok()?;
     let buckets = (percent / 100.0 * f64::from(BUCKETS)).round();
@@ -43,11 +43,11 @@ pub fn plan(options: &BTreeMap<String, String>) -> Result<RolloutPlan, String> {
     if !waves.iter().all(|wave| share(wave).is_some() || !wave.ends_with('%') && SiteSelector::parse(wave).is_ok()) {
         return Err(wrong("sites", "waves of sites, each a share or a selector, as in plant=a;50%"));
     }
-    // A rollout that ends in a promotion must end with a wave that covers all sites.
+    // A rollout that ends in a promotion must end with a wave (a group of sites) that covers all sites.
     if waves.is_empty() || !holds && waves.last().is_some_and(|wave| share(wave) != Some(BUCKETS)) {
         waves.push("");
     }
-    // The first wave goes through all steps; later waves use only the last step.
+    // The first wave of sites goes through all steps (growing shares of the keys); later waves use only the last step.
     let first = steps.iter().map(|share| (*share, waves[0]));
     let later = waves[1..].iter().map(|sites| (steps[steps.len() - 1], *sites));
     let guards: Vec<String> =

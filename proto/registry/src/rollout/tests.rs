@@ -39,7 +39,7 @@ impl Trial {
         self.tallies = crate::guard::sum(self.tallies.iter().chain([&tally]));
     }
 
-    /// Steps the rollout. Returns the kind of the new entry, or what the rollout is waiting for.
+    /// Steps the rollout. Returns the kind of the new change log entry, or what the rollout is waiting for.
     fn look(&mut self, after_ms: u64) -> String {
         self.now_ms += after_ms;
         match step(self.next(), RolloutEvidence { tallies: &self.tallies, uses: &self.uses }).unwrap() {

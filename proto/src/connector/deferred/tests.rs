@@ -12,7 +12,7 @@ enum Used {
     LookedUp,
 }
 
-/// A table, and options for it with a value marked by `<` and `>`.
+/// A group of test cases: a table, and options in which `<` and `>` mark the part that is replaced by a reference.
 type Family = (Used, &'static [(&'static str, &'static str)], &'static [(&'static str, &'static str)]);
 
 const FAMILIES: &[Family] = &[
@@ -173,7 +173,7 @@ fn given(options: &BTreeMap<&str, String>) -> DeferredOptions {
     DeferredOptions { keep: vec![0, 1], ..DeferredOptions::new("t", &options, &physical, &keys) }
 }
 
-/// Parses the options as the planner does, and then as a worker with this value does.
+/// Parses the options as the planner does, and then as a worker does whose label or secret has this value.
 fn filled(used: Used, given: &mut DeferredOptions, value: &str) -> Result<String, OptionError> {
     let values = |_: TemplateReference<'_>| Ok(value.to_owned());
     let (text, mut left) = match used {
@@ -241,7 +241,7 @@ fn values_that_change_the_plan_are_refused() {
         let expected = format!("table `t`: option '{key}': found '${{site:x}}', expected its value");
         assert!(error.key == key && error.message.starts_with(&expected), "{error}");
     }
-    // The sample value determines the column; a different value at another site would change the plan.
+    // The planner's placeholder value selects a column, so a different value at a site would change the plan.
     let mut options: BTreeMap<&str, String> = base.iter().map(|(key, text)| (*key, text.to_string())).collect();
     options.insert("mqtt.dedup.key", "${site:x}".into());
     let error = filled(Used::Read, &mut given(&options), "a").expect_err("a column that the job reads");

@@ -132,7 +132,7 @@ fn the_key_follows_from_address_primary_key_and_comparisons() {
     let plain: Vec<_> = HTTP.iter().map(|(k, v)| if *k == "url" { (*k, "https://h/d") } else { (*k, *v) }).collect();
     let plain = parse(&plain).expect("accepted").0;
     assert_eq!(plain.keys(&names(&["id"]), &compared, &compared), Ok(names(&["id"])));
-    // With neither, the key is the join keys; comparisons with constants are applied to the response.
+    // Without URL placeholders or a primary key, the lookup key is the join keys; comparisons with constants filter the response.
     assert_eq!(plain.keys(&[], &compared, &names(&["site"])), Ok(names(&["site"])));
     assert_eq!(plain.keys(&[], &compared, &[]), Ok(compared));
 }

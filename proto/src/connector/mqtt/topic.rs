@@ -1,6 +1,6 @@
 //! MQTT topic filters: validation, matching, and detection of overlaps that deliver a message twice (MQTT 5 §4.7). No I/O.
 
-/// Maximum length of a filter, which leaves space for the prefix `$share/<group>/`.
+/// Maximum length of an MQTT topic filter, which leaves space for the prefix `$share/<group>/`.
 const FILTER_BYTES: usize = super::TEXT_BYTES - 1_024;
 
 /// Returns why a topic filter is invalid, if it is.
@@ -23,8 +23,8 @@ pub(super) fn wrong_filter(filter: &str) -> Option<&'static str> {
     None
 }
 
-/// A broker may deliver one copy of a message for each filter that matches it (MQTT 5 §3.3.4), so a filter whose topics
-/// another one matches too is left out.
+/// Removes each topic filter that another one covers, because a broker may deliver one copy of a message for each
+/// filter that matches it (MQTT 5 §3.3.4).
 pub(super) fn without_covered(filters: Vec<String>) -> Vec<String> {
     let is_covered = |at: usize| {
         let others = filters.iter().enumerate().filter(|(other, _)| *other != at);

@@ -161,7 +161,7 @@ impl ProtobufSyntax {
     }
 }
 
-/// The messages and enums of a set by their full names.
+/// The messages and enums of a protobuf descriptor set by their full names.
 pub struct DescriptorIndex {
     messages: HashMap<String, (MessageDescriptor, ProtobufSyntax)>,
     enums: HashMap<String, EnumDescriptor>,

@@ -10,7 +10,8 @@ const TABLE_MAX: u32 = 1024;
 pub struct ProtobufMessage {
     /// The field of each column, in the order of the schema.
     pub fields: Vec<MessageField>,
-    /// Oneof members without a column, which clear the members that have one: (field number, oneof index).
+    /// Oneof members that map to no column, as (field number, oneof index). Reading one clears the columns of the other
+    /// members of its oneof.
     pub rivals: Vec<(u32, u32)>,
     table: Vec<FieldTarget>,
     /// Fields with numbers above `TABLE_MAX`, sorted by number.

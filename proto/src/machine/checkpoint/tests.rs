@@ -86,7 +86,7 @@ fn next_periodic_checkpoint_waits_for_interval_and_pause() {
     machine.step(Event::Tick, 0);
     machine.step(Event::Tick, 100);
     ack_all(&mut machine, 1, 149);
-    // The interval passes while the manifest is being written: only the pause counts then.
+    // The checkpoint interval elapses while the manifest is being written, so only the minimum pause delays the next trigger.
     assert_eq!(machine.step(Event::Tick, 205), []);
     assert_eq!(machine.step(Event::ManifestPut { epoch: Epoch(1) }, 210), [Action::Complete(Epoch(1))]);
     assert_eq!(machine.step(Event::Tick, 219), []);
@@ -121,7 +121,7 @@ fn more_failures_in_a_row_than_tolerable_fail_the_job() {
     machine.step(Event::Request, 0);
     assert!(matches!(machine.step(declined(1), 1)[..], [Action::Abort { .. }]));
     machine.step(Event::Request, 2);
-    run_through(&mut machine, 2, 3); // a success in between resets the count
+    run_through(&mut machine, 2, 3); // A successful checkpoint resets the count of consecutive failures.
     machine.step(Event::Request, 4);
     ack_all(&mut machine, 3, 5);
     let failed = Event::ManifestFailed { epoch: Epoch(3), reason: "no space".into() };
@@ -205,7 +205,8 @@ fn stale_events_are_named_and_change_nothing() {
 /// One step of a history: the event, its time, and the resulting actions.
 type Step = (Event, u64, Vec<Action>);
 
-/// Checks the invariants without knowing the machine. The error names the violated one.
+/// Checks a history of events and actions against the checkpoint invariants, independently of the state machine's code.
+/// The error names the violated invariant.
 fn check(history: &[Step], retained: usize) -> Result<(), String> {
     let mut highest = 0;
     let mut in_flight: Option<u64> = None;
@@ -312,7 +313,7 @@ fn any_event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// Simulates a working agent and store, with random events in between. A response for the epoch in flight is the most
+/// Simulates a healthy worker and store, with random events in between. A response for the epoch in flight is the most
 /// likely event.
 fn history(config: CheckpointConfig, script: Vec<(Event, u8, u64)>) -> Vec<Step> {
     let mut machine = machine(config);
@@ -424,14 +425,14 @@ fn checker_finds_planted_bugs() {
         bad.iter_mut().for_each(|(event, _, actions)| bug(event, actions));
         check(&bad, 2).expect_err("the planted bug was not seen")
     };
-    // Complete on the last ack, before the manifest is durable.
+    // Planted bug: the checkpoint completes on the last ack, before the manifest is durable.
     plant(&|_, actions| {
         if let [Action::PutManifest(parts)] = &actions[..] {
             let epoch = parts.epoch;
             actions.push(Action::Complete(epoch));
         }
     });
-    // An epoch is used twice.
+    // Planted bug: an epoch is used twice.
     plant(&|_, actions| {
         actions.iter_mut().for_each(|action| {
             if let Action::Trigger { epoch, .. } = action {
@@ -439,7 +440,7 @@ fn checker_finds_planted_bugs() {
             }
         });
     });
-    // Retention drops one too many.
+    // Planted bug: retention deletes one checkpoint too many.
     plant(&|_, actions| {
         actions.iter_mut().for_each(|action| {
             if let Action::Retire(epochs) = action {
@@ -448,21 +449,21 @@ fn checker_finds_planted_bugs() {
             }
         });
     });
-    // Retention never happens.
+    // Planted bug: old checkpoints are never deleted.
     plant(&|_, actions| actions.retain(|action| !matches!(action, Action::Retire(_))));
-    // Complete after an abort.
+    // Planted bug: a checkpoint completes after it was aborted.
     plant(&|_, actions| {
         if let Some(Action::Complete(epoch)) = actions.first().cloned() {
             actions.insert(0, Action::Abort { epoch, reason: String::new() });
         }
     });
-    // The manifest is put although one ack is a duplicate of another subtask's.
+    // Planted bug: the manifest is written although one ack is a duplicate of another subtask's.
     plant(&|event, _| {
         if let Event::Acked { subtask: id, .. } = event {
             *id = subtask(1, 0);
         }
     });
-    // Published before the sink has committed.
+    // Planted bug: an epoch is reported as published before the sink has committed.
     plant(&|_, actions| {
         if let Some(Action::Complete(epoch)) = actions.first().cloned() {
             actions.push(Action::Published(epoch));

@@ -127,7 +127,7 @@ fn invalid_windows_are_refused() {
             kind!(plan, 4, WindowAssign).window = WindowKind::Cumulate { max_ms: 10, step_ms: 4, offset_ms: 0 };
         }),
         ("SESSION: -1 ms", |plan| kind!(plan, 3, WindowAggregate).window = WindowKind::Session { gap_ms: -1 }),
-        ("windows that only an aggregate can", |plan| {
+        ("can only be assigned by a window aggregate", |plan| {
             kind!(plan, 4, WindowAssign).window = WindowKind::Session { gap_ms: 10 };
         }),
         ("window start: column 0 is STRING", |plan| {
@@ -156,7 +156,7 @@ fn invalid_windows_are_refused() {
 #[test]
 fn aggregates_of_wrong_types_are_refused() {
     refused(&[
-        ("Avg of no column", |plan| kind!(plan, 3, WindowAggregate).aggregates[1].arg = None),
+        ("Avg has no argument column", |plan| kind!(plan, 3, WindowAggregate).aggregates[1].arg = None),
         ("COUNT(*) with an argument type", |plan| {
             kind!(plan, 3, WindowAggregate).aggregates[0].arg_ty = DataType::Int64;
         }),

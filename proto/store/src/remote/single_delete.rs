@@ -16,12 +16,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a signature is valid, which is also the tolerated clock skew.
+/// How long a signed delete URL is valid, which is also the tolerated clock skew.
 const VALID: Duration = Duration::from_secs(600);
 
 /// Maximum concurrent delete requests.
 const AT_ONCE: usize = 10;
 
+/// An S3 store that deletes each object with its own request, because some S3-compatible stores lack bulk deletes.
 #[derive(Clone, Debug)]
 pub struct SingleDeleteS3 {
     store: Arc<AmazonS3>,
@@ -47,7 +48,8 @@ impl SingleDeleteS3 {
         let url = self.store.signed_url("DELETE".parse().expect("a method"), location, VALID).await?;
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.method_mut() = "DELETE".parse().expect("a method");
-        *request.uri_mut() = url.as_str().parse().map_err(|_| failed("a URL that cannot be requested".into()))?;
+        *request.uri_mut() =
+            url.as_str().parse().map_err(|_| failed("the signed URL is not a valid request URI".into()))?;
         let answer = self.http.execute(request).await.map_err(|error| failed(Box::new(error)))?;
         let status = answer.status();
         if status.is_success() || status.as_u16() == 404 {

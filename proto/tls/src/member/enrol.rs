@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
 
 const CONNECT: Duration = Duration::from_secs(5);
-/// Timeout for the response. The coordinator must first commit the new member to its log.
+/// Timeout for the response to an enrolment request. The coordinator must first commit the new member to its replicated log.
 const ANSWER: Duration = Duration::from_secs(20);
 
 /// Whether the error is transient, so that another coordinator or a later attempt may succeed.
@@ -57,7 +57,7 @@ async fn ask(url: &str, way: &ClientTransport, request: EnrolRequest) -> Result<
 
 /// A request by a machine with a join token for its first certificate.
 pub struct Enrolment<'a> {
-    /// The directory of its `identity.json`.
+    /// The directory of the machine's `identity.json`.
     pub directory: &'a Path,
     pub role: MemberRole,
     pub name: &'a str,
@@ -67,7 +67,8 @@ pub struct Enrolment<'a> {
 }
 
 impl Enrolment<'_> {
-    /// Joins the cluster and updates `kept`. Retries until a coordinator responds; an error is that coordinator's rejection.
+    /// Joins the cluster and updates the stored identity `kept`. Retries until a coordinator responds; an error is that
+    /// coordinator's rejection.
     pub async fn join(&self, kept: &mut StoredIdentity, clocks: &RenewalClocks) -> Result<()> {
         let (way, key) = self.prepare(kept)?;
         let (mut pauses, mut logged) = (RenewalBackoff::default(), String::new());
@@ -98,8 +99,8 @@ impl Enrolment<'_> {
         let kind = self.role.name();
         let Some(root) = self.token.root else {
             return Err(Error::invalid(format!(
-                "--join: this coordinator has certificates from outside and gives none to {kind}s; give this {kind} its own \
-                 by --tls-cert, --tls-key and --tls-ca"
+                "--join: this coordinator uses externally issued certificates and issues none to {kind}s; \
+                 give this {kind} its own by --tls-cert, --tls-key and --tls-ca"
             )));
         };
         let way = PinnedTransport::new(root)?.way;

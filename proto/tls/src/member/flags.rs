@@ -40,7 +40,7 @@ impl CoordinatorFlags<'_> {
             return wrong("a token or a certificate is used over https:// only");
         }
         if plain > 0 && plain < urls.len() {
-            return wrong("either all of them are https:// or none is");
+            return wrong("either all coordinator URLs must be https:// or none");
         }
         Ok((urls, token))
     }
@@ -53,7 +53,7 @@ impl CoordinatorFlags<'_> {
         }
         match std::fs::read_to_string(given) {
             Ok(text) => AccessToken::parse(&text).map(Some).map_err(|e| Error::invalid(format!("--join {given}: {e}"))),
-            // The token file was only needed for the first start.
+            // The machine has already joined, so a missing token file is fine: it was only needed for the first start.
             Err(e) if e.kind() == ErrorKind::NotFound && is_member => Ok(None),
             // Do not echo the value: it may be a truncated token.
             Err(e) => Err(Error::invalid(format!(
@@ -93,9 +93,9 @@ impl CoordinatorFlags<'_> {
                  `efctl token create --role {role}` prints, or give --tls-cert, --tls-key and --tls-ca"
             ))),
             Some("http") if !self.insecure && !is_loopback(host) => Err(Error::invalid(format!(
-                "{flag} {text}: it is on another machine, and the connection is not encrypted; join the \
-                 cluster with --join TOKEN, which `efctl token create --role {role}` prints, or give \
-                 --insecure if the network between is trusted"
+                "{flag} {text}: the coordinator is on another machine, and the connection is not encrypted; \
+                 join the cluster with --join TOKEN, which `efctl token create --role {role}` prints, or \
+                 give --insecure if the network between is trusted"
             ))),
             Some(scheme @ ("http" | "https")) => Ok(format!("{scheme}://{host}:{port}")),
             _ => Err(malformed()),

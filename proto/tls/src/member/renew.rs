@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Maximum sleep before the wall clock is checked again, because it may have been adjusted.
+/// Maximum sleep before the renewal time is compared with the wall clock again, because the clock may have been adjusted.
 const LOOK_MS: u64 = 60_000;
 
 /// The process's wall clock and monotonic clock, in milliseconds since the epoch.
@@ -27,13 +27,14 @@ pub struct RenewalSignals {
     pub root: Option<String>,
     /// A coordinator has refused the certificate. Its clock may be right and the member's wrong.
     pub refused: bool,
-    /// The certificate was reissued for its existing key, which still needs to be replaced.
+    /// The certificate was reissued for the same key as before, so another renewal must still replace that key.
     pub old_key: bool,
 }
 
+/// What a cluster member must do next to keep its certificate valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenewalAction {
-    /// Nothing to do before this time.
+    /// No renewal is needed before this time.
     At(u64),
     /// Request a certificate for a new key, authenticating with the current one.
     Renew,
@@ -153,14 +154,15 @@ impl CertificateRenewer {
         saved
     }
 
-    /// Requests a certificate over a connection without client authentication, which is safe because only the key's
-    /// owner can use it. Also tries the next key, which the coordinator knows if the last response was lost.
+    /// Requests a new certificate for the member's existing key, over a connection without client authentication. That
+    /// is safe because only the key's owner can use the certificate. Also tries `next_key`, which the coordinator knows
+    /// if the response to the last renewal was lost.
     async fn revive(&mut self) -> Result<()> {
         let roots = self.kept.credentials.root_prints()?;
         let keys = [self.kept.credentials.key.clone(), self.kept.next_key.clone()];
-        let mut last = Error::new(ErrorCode::Corrupt, "no root is known");
+        let mut last = Error::new(ErrorCode::Corrupt, "no root certificate is stored");
         for key in keys.iter().filter(|key| !key.is_empty()) {
-            // Try the newest root, which is last, first.
+            // Try the root certificates from newest to oldest.
             for root in roots.iter().rev() {
                 match self
                     .renew(&PinnedTransport::since(*root, self.kept.credentials.issued_at_ms)?.way, key.clone())

@@ -146,7 +146,7 @@ fn unusable_files_change_nothing_and_are_reported_once() {
     let current = ReloadableCredentials::new(files.read().expect("readable")).expect("usable");
     let mut last = files.read();
     assert_eq!(files.look(&current, is_same, &mut last), Ok(false), "nothing is new");
-    // The certificate is written before its key.
+    // Simulate a half-finished update: the new certificate is written, but its key is not yet.
     std::fs::write(&files.certificate, &second.certificate).expect("writable");
     let error = files.look(&current, is_same, &mut last).expect_err("they do not fit");
     assert!(!error.message.contains("PRIVATE"), "{error}");

@@ -10,6 +10,7 @@ use arrow_schema::SchemaRef;
 use ef_proto::plan::Calc;
 use ef_proto::schema::{DataType, Schema};
 
+/// A filter and projection that are compiled to kernels and run on batches.
 pub struct CompiledCalc {
     filter: Option<CompiledExpr>,
     project: Vec<CompiledExpr>,

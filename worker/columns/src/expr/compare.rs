@@ -47,7 +47,7 @@ fn pack2<T: Copy>(left: &[T], right: &[T], f: impl Fn(T, T) -> bool) -> BooleanB
 pub(crate) trait SqlOrd: Copy {
     fn same(self, other: Self) -> bool;
     fn less(self, other: Self) -> bool;
-    /// Whether the value is not NaN, so that the native operators are correct with it as the right operand.
+    /// Whether the value is not NaN, so that Rust's comparison operators give SQL's order with it as the right operand.
     fn plain(self) -> bool {
         true
     }
@@ -108,7 +108,8 @@ const fn flipped(op: BinaryOp) -> BinaryOp {
 
 fn with_literal<T: SqlOrd + PartialOrd>(op: BinaryOp, values: &[T], literal: T) -> BooleanBuffer {
     if literal.plain() {
-        // A NaN in the column is greater than the literal. The negated forms express that with one comparison.
+        // In SQL's order, a NaN in the column is greater than the literal. Negating the opposite operator, as in `!(v
+        // <= literal)`, gives that result with one comparison.
         #[expect(clippy::neg_cmp_op_on_partial_ord, reason = "NaN >= literal is true in SQL")]
         return match op {
             BinaryOp::Eq => pack(values, |v| v == literal),

@@ -187,7 +187,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
             BinaryOp::Mul => finish(wide(a).wrapping_mul(wide(b)), ls + rs),
             BinaryOp::Div if b == 0 => Err("division by zero".into()),
             BinaryOp::Div => {
-                // a/10^ls / (b/10^rs) at the result's scale.
+                // The quotient is (a / 10^ls) / (b / 10^rs). At the result's scale, that is a * 10^up / b.
                 let up = scale - ls + rs;
                 let power = power256(up.unsigned_abs());
                 if up < 0 {

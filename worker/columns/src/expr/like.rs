@@ -77,7 +77,7 @@ impl Matcher {
     }
 }
 
-/// Matches with a single backtracking point, the last `%`. Linear in memory, and at worst text × pattern in time.
+/// Matches a general LIKE pattern, backtracking only to the last `%`. Needs linear memory, and at worst text × pattern time.
 fn general(parts: &[PatternToken], text: &str) -> bool {
     let (mut part, mut rest) = (0, text);
     let mut back: Option<(usize, &str)> = None;

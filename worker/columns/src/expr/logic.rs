@@ -58,7 +58,7 @@ pub(crate) fn combine(and: bool, left: &BooleanArray, right: &BooleanArray) -> B
         let (l, r) = (left.values(), right.values());
         return BooleanArray::new(if and { l & r } else { l | r }, None);
     }
-    // One decisive operand determines the result; otherwise both must be non-NULL.
+    // FALSE in AND, or TRUE in OR, determines the result even if the other operand is NULL. Otherwise both must be non-NULL.
     let decides = &known_as(left, !and) | &known_as(right, !and);
     let agrees = &known_as(left, and) & &known_as(right, and);
     let values = if and { agrees.clone() } else { decides.clone() };

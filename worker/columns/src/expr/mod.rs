@@ -71,7 +71,8 @@ impl CompiledExpr {
     /// Like `evaluate`, for separate columns of `rows` rows each.
     pub fn evaluate_columns(&mut self, columns: &[ArrayRef], rows: usize, ctx: &EvalContext) -> Result<ArrayRef> {
         if rows == 0 {
-            // Return early: a failing constant would be evaluated for one row, although no row needs it.
+            // Return early for an empty batch: constants are evaluated as one row, so a failing one would raise an
+            // error that no row needs.
             return Ok(value::nulls(&self.ty, 0));
         }
         let EvalContext { now_ms, watermark_ms } = *ctx;

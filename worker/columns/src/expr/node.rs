@@ -21,6 +21,7 @@ pub(crate) struct EvalInput<'a> {
     pub watermark_ms: Option<i64>,
 }
 
+/// A node of a compiled expression tree.
 pub(crate) enum ExprNode {
     Column(usize),
     Constant(ArrayRef),
@@ -31,7 +32,7 @@ pub(crate) enum ExprNode {
         kernel: Kernel,
         args: Vec<ExprNode>,
         text: String,
-        /// Equal arguments give equal results: constants need one call for all rows.
+        /// The kernel is deterministic, so with constant arguments one call serves all rows.
         pure: bool,
     },
     Logic {
@@ -47,13 +48,14 @@ pub(crate) enum ExprNode {
     },
 }
 
-/// A condition (constant TRUE for ELSE) and its result, with the columns that each reads.
+/// One branch of a CASE: a condition (constant TRUE for ELSE) and its result, with the columns that each reads.
 pub(crate) struct CaseBranch {
     pub when: ExprNode,
     pub then: ExprNode,
     pub when_columns: Vec<usize>,
     pub then_columns: Vec<usize>,
-    /// The expression cannot fail on any row, so it is evaluated on all rows, which is cheaper than filtering first.
+    /// The expression cannot fail on any row, so it is evaluated on the whole batch, which is cheaper than first
+    /// filtering the rows that reach this branch.
     pub when_total: bool,
     pub then_total: bool,
 }
@@ -127,7 +129,7 @@ fn subset(node: &ExprNode, columns: &[usize], chosen: &BooleanBuffer, rows: &Eva
     let mut narrowed = rows.columns.to_vec();
     for index in columns {
         narrowed[*index] = arrow_select::filter::filter(&narrowed[*index], &filter)
-            .map_err(|e| Error::new(ErrorCode::Internal, format!("rows of a branch: {e}")))?;
+            .map_err(|e| Error::new(ErrorCode::Internal, format!("cannot select the rows of a branch: {e}")))?;
     }
     let rows = EvalInput { columns: &narrowed, len, now_ms: rows.now_ms, watermark_ms: rows.watermark_ms };
     Ok(node.evaluate(&rows)?.to_array(len))
@@ -150,7 +152,7 @@ fn scatter(values: &BooleanArray, chosen: &BooleanBuffer) -> ArrayRef {
 
 fn case(branches: &[CaseBranch], otherwise: &CaseBranch, ty: &DataType, rows: &EvalInput) -> Result<ColumnOrConstant> {
     let mut open = BooleanBuffer::new_set(rows.len);
-    // For each result row, the index of its part and its row in that part.
+    // For each result row: which branch's result array holds its value, and at which position.
     let mut places = vec![(0usize, 0usize); rows.len];
     let mut parts: Vec<ArrayRef> = Vec::new();
     for branch in branches.iter().chain([otherwise]) {
@@ -199,5 +201,5 @@ fn case(branches: &[CaseBranch], otherwise: &CaseBranch, ty: &DataType, rows: &E
     let parts: Vec<&dyn Array> = parts.iter().map(|part| part.as_ref()).collect();
     crate::select::interleave(&parts, &places)
         .map(ColumnOrConstant::Array)
-        .map_err(|e| Error::new(ErrorCode::Internal, format!("branches of a CASE of type {ty}: {e}")))
+        .map_err(|e| Error::new(ErrorCode::Internal, format!("cannot merge the branches of a CASE of type {ty}: {e}")))
 }

@@ -14,10 +14,11 @@ use std::sync::Arc;
 /// arguments are constants, it is called for one row. An error names the offending value.
 pub(crate) type Kernel = Box<dyn Fn(&[ColumnOrConstant], usize) -> Result<ArrayRef, String> + Send + Sync>;
 
+/// The value of an expression for a batch: one value per row, or one constant for all rows.
 #[derive(Clone, Debug)]
 pub(crate) enum ColumnOrConstant {
     Array(ArrayRef),
-    /// An array of one row.
+    /// A constant for all rows, stored as an array of length 1.
     Constant(ArrayRef),
 }
 
@@ -89,7 +90,7 @@ pub(crate) fn typed<T: ArrowPrimitiveType>(array: PrimitiveArray<T>, ty: &DataTy
     Arc::new(array.with_data_type(ty.to_arrow()))
 }
 
-/// Applies `f` to every pair of values. `f` must tolerate the arbitrary values under NULLs.
+/// Applies `f` to every pair of values. `f` must tolerate the arbitrary values stored in NULL positions.
 pub(crate) fn zip<T: ArrowPrimitiveType>(
     left: &ColumnOrConstant,
     right: &ColumnOrConstant,
@@ -154,7 +155,8 @@ pub(crate) fn try_zip<T: ArrowPrimitiveType>(
     Ok(typed(array, ty))
 }
 
-/// Applies `f` to every value, and returns a mask of the values that it rejects. `f` also sees the arbitrary values under NULLs.
+/// Applies `f` to every value, and returns a mask of the values that it rejects. `f` also sees the arbitrary values
+/// stored in NULL positions.
 pub(crate) fn try_map<A: ArrowPrimitiveType, B: ArrowPrimitiveType>(
     array: &PrimitiveArray<A>,
     f: impl Fn(A::Native) -> Option<B::Native>,
@@ -290,7 +292,7 @@ impl<'a> I64Reader<'a> {
 
 /// Like [`I64Reader::of`], but fails if the type is not represented by an integer.
 pub(crate) fn longs<'a>(value: &'a ColumnOrConstant, ty: &DataType) -> Result<I64Reader<'a>, String> {
-    I64Reader::of(value, ty).ok_or_else(|| format!("{ty} is not carried by an integer"))
+    I64Reader::of(value, ty).ok_or_else(|| format!("{ty} is not represented as an integer"))
 }
 
 pub(crate) fn i32s<'a>(array: &'a ArrayRef, ty: &DataType) -> &'a [i32] {
@@ -340,7 +342,7 @@ pub(crate) fn of_ticks(ticks: Int64Array, ty: &DataType) -> Result<ArrayRef, Str
             TimestampUnit::Micro => typed(ticks.reinterpret_cast::<TimestampMicrosecondType>(), ty),
             TimestampUnit::Nano => typed(ticks.reinterpret_cast::<TimestampNanosecondType>(), ty),
         },
-        other => return Err(format!("{other} has no ticks")),
+        other => return Err(format!("{other} is not a date, time or timestamp type")),
     })
 }
 
@@ -362,7 +364,7 @@ pub(crate) fn from_longs(
             TimestampUnit::Micro => build::<TimestampMicrosecondType>(rows, ty, value),
             TimestampUnit::Nano => build::<TimestampNanosecondType>(rows, ty, value),
         },
-        other => Err(format!("{other} is not carried by an integer")),
+        other => Err(format!("{other} is not represented as an integer")),
     }
 }
 
@@ -424,7 +426,7 @@ pub(crate) fn row_of(
     StructArray::try_new(fields, columns, nulls).map(|a| Arc::new(a) as ArrayRef).map_err(|e| e.to_string())
 }
 
-/// Applies a ROW's NULLs to one of its fields. A value hidden under a NULL row must not fail a cast.
+/// Sets a ROW's field to NULL wherever the ROW itself is NULL, so that the arbitrary value stored there cannot fail a cast.
 pub(crate) fn masked(column: &ArrayRef, rows: Option<&NullBuffer>) -> Result<ArrayRef, String> {
     let Some(rows) = rows else { return Ok(column.clone()) };
     arrow_select::nullif::nullif(column, &BooleanArray::new(!rows.inner(), None)).map_err(|e| e.to_string())

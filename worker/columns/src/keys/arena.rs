@@ -1,8 +1,9 @@
-//! Storage for keys that do not fit in an i64, by group.
+//! Storage for keys that do not fit in an i64, indexed by their group number in the `KeyTable`.
 
 use crate::error::{Error, Result};
 
-/// Byte strings by group. Removed ones remain as garbage until that exceeds half of the arena.
+/// Key bytes in one buffer, indexed by group number. The bytes of removed keys remain as garbage until they exceed half
+/// of the buffer.
 #[derive(Default)]
 pub struct KeyArena {
     bytes: Vec<u8>,
@@ -24,7 +25,7 @@ pub fn same_bytes(a: &[u8], b: &[u8]) -> bool {
     }
 }
 
-/// The length that marks a removed span.
+/// The length value that marks a removed key's entry in the arena.
 const DEAD: u32 = u32::MAX;
 
 impl KeyArena {

@@ -39,7 +39,7 @@ pub fn from_i64(ty: &DataType, values: Vec<i64>, valid: Option<Vec<bool>>) -> Re
     where
         T::Native: TryFrom<i64> + Default,
     {
-        // NULL slots hold anything; real values came from a column of this type.
+        // NULL positions may hold any value. All other values came from a column of this type, so they fit.
         let values: Vec<T::Native> = values.into_iter().map(|v| T::Native::try_from(v).unwrap_or_default()).collect();
         Arc::new(PrimitiveArray::<T>::new(values.into(), nulls).with_data_type(ty))
     }

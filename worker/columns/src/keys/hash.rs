@@ -9,7 +9,7 @@ use arrow_schema::{DataType as Arrow, TimeUnit};
 use ef_proto::keys::{HASH_NULL, combine, float_bits, hash_bytes, hash_u64};
 
 /// The hash of every row over `columns`, left to right; `out` is overwritten. Without columns `out` is left empty:
-/// the caller knows that there is one group.
+/// the caller knows that all rows then have the same key.
 pub fn hash_rows(columns: &[ArrayRef], out: &mut Vec<u64>) -> Result<()> {
     out.clear();
     for (i, column) in columns.iter().enumerate() {

@@ -1,12 +1,13 @@
 //! The hash index of a [`super::KeyTable`]: open addressing with linear probing and backward-shift deletion. Each slot
 //! is one u64 (the hash's low 32 bits, and the group plus one). Keys are needed only for comparison, not for growing.
 
-/// From this many slots on, a table no longer fits in the cache, and prefetching pays off.
+/// From this many hash table slots on, the index no longer fits in the CPU cache, and prefetching pays off.
 const BIG: usize = 1 << 15;
 
+/// An open-addressing hash table from key hashes to the keys' group numbers.
 #[derive(Default)]
 pub struct KeyHashIndex {
-    /// 0 marks an empty slot.
+    /// The hash table slots. Each holds the hash's low 32 bits and the group number plus one; 0 marks an empty slot.
     slots: Vec<u64>,
     len: usize,
 }
@@ -26,14 +27,14 @@ impl KeyHashIndex {
         super::prefetch(self.slots.as_ptr().wrapping_add(hash as u32 as usize & self.mask()));
     }
 
-    /// The group in the first slot of `hash`, whatever its key.
+    /// The group number in the first hash table slot that is probed for `hash`, without comparing keys.
     #[inline(always)]
     pub fn peek(&self, hash: u64) -> Option<u32> {
         let slot = *self.slots.get(hash as u32 as usize & self.mask())?;
         (slot != 0).then(|| (slot as u32).wrapping_sub(1))
     }
 
-    /// Finds the group with this hash for which `same` returns true.
+    /// Finds the group number of the key with this hash for which `same` returns true.
     #[inline(always)]
     pub fn find(&self, hash: u64, same: impl Fn(u32) -> bool) -> Option<u32> {
         if self.slots.is_empty() {
@@ -53,10 +54,10 @@ impl KeyHashIndex {
         }
     }
 
-    /// Adds a group that is not in the index.
+    /// Adds the group number of a key that is not yet in the hash table.
     #[inline]
     pub fn insert(&mut self, hash: u64, group: u32) {
-        // At most 5/8 full: linear probing stays short, and ten million keys fit 2^24 slots.
+        // Keep the hash table at most 5/8 full: linear probing stays short, and ten million keys fit into 2^24 slots.
         if (self.len + 1) * 8 > self.slots.len() * 5 {
             self.grow();
         }
@@ -92,7 +93,7 @@ impl KeyHashIndex {
             assert!(self.slots[hole] != 0, "group {group} is not in the index");
             hole = (hole + 1) & mask;
         }
-        // Close the hole by shifting back the following entries that may move there.
+        // Backward-shift deletion: fill the emptied hash table slot with following entries whose probe sequence includes it.
         let mut at = hole;
         loop {
             at = (at + 1) & mask;

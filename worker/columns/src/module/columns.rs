@@ -34,7 +34,7 @@ fn width(ty: &Arrow) -> Option<usize> {
     }
 }
 
-/// The bytes that the columns need in a module's memory.
+/// The bytes that the columns need in a WebAssembly module's memory.
 pub fn bytes(columns: &[ArrayRef], rows: usize) -> usize {
     let of = |column: &ArrayRef| {
         let valid = if column.null_count() > 0 { aligned(rows) } else { 0 };
@@ -54,7 +54,8 @@ fn text(column: &ArrayRef) -> (&[i32], &[u8]) {
     (ends, &bytes[ends[0] as usize..ends[ends.len() - 1] as usize])
 }
 
-/// Writes a list of columns at `start`, where there must be enough space. Returns the address after it.
+/// Writes a list of columns into a WebAssembly module's memory at `start`, where there must be enough space. Returns
+/// the address after the list.
 pub fn write(columns: &[ArrayRef], rows: usize, memory: &mut [u8], start: u32) -> Result<u32, String> {
     let mut at = start as usize + aligned(8 + COLUMN * columns.len());
     let mut head = [rows as u32, columns.len() as u32].map(u32::to_le_bytes).concat();
@@ -94,13 +95,13 @@ pub fn write(columns: &[ArrayRef], rows: usize, memory: &mut [u8], start: u32) -
     Ok(at as u32)
 }
 
-/// Reads a result of `rows` rows at an address that the module returned.
+/// Reads a function's result of `rows` rows from the WebAssembly module's memory, at the address that it returned.
 pub fn read(memory: &[u8], at: u32, rows: usize, ty: &DataType) -> Result<ArrayRef, String> {
     let DataType::Array(item) = ty else { return column(memory, at as usize, rows, ty) };
-    let DataType::Row(fields) = item.as_ref() else { return Err(format!("a result of type {ty}")) };
+    let DataType::Row(fields) = item.as_ref() else { return Err(format!("a result of type {ty} is not supported")) };
     let [count, columns] = numbers(memory, at as usize)?;
     if columns as usize != fields.len() + 1 {
-        return Err(format!("it gave {columns} columns; expected: {} and their ends", fields.len()));
+        return Err(format!("the function returned {columns} columns; expected: {} and their ends", fields.len()));
     }
     let count = count as usize;
     let [_, ends, _] = numbers(memory, at as usize + 8)?;
@@ -111,7 +112,7 @@ pub fn read(memory: &[u8], at: u32, rows: usize, ty: &DataType) -> Result<ArrayR
     });
     let columns = columns.collect::<Result<Vec<_>, _>>()?;
     let (Arrow::List(field), Arrow::Struct(of_rows)) = (ty.to_arrow(), item.to_arrow()) else {
-        return Err(format!("a result of type {ty}"));
+        return Err(format!("a result of type {ty} is not supported"));
     };
     let rows = StructArray::try_new(of_rows, columns, None).map_err(|error| error.to_string())?;
     let list = ListArray::try_new(field, ends, Arc::new(rows), None);
@@ -138,7 +139,7 @@ fn column(memory: &[u8], at: usize, rows: usize, ty: &DataType) -> Result<ArrayR
         }
         ty => {
             let arrow = ty.to_arrow();
-            let width = arrow.primitive_width().ok_or_else(|| format!("a result of type {ty}"))?;
+            let width = arrow.primitive_width().ok_or_else(|| format!("a result of type {ty} is not supported"))?;
             let values = Buffer::from(part(memory, values, rows * width)?);
             let data = ArrayData::builder(arrow).len(rows).add_buffer(values).nulls(nulls);
             make_array(data.align_buffers(true).build().map_err(failed)?)
@@ -155,14 +156,15 @@ fn places(memory: &[u8], at: u32, rows: usize, most: usize) -> Result<OffsetBuff
     let bytes = part(memory, at, 4 * (rows + 1))?;
     let places: Vec<i32> = bytes.chunks_exact(4).map(|b| i32::from_le_bytes([b[0], b[1], b[2], b[3]])).collect();
     if places[0] != 0 || places.windows(2).any(|pair| pair[0] > pair[1]) || places[rows] as usize > most {
-        return Err("it gave ends that do not ascend from 0 within its memory".into());
+        return Err("the function returned offsets (`ends`) that do not ascend from 0 within its memory".into());
     }
     Ok(OffsetBuffer::new(ScalarBuffer::from(places)))
 }
 
 fn part(memory: &[u8], at: u32, length: usize) -> Result<&[u8], String> {
     let part = memory.get(at as usize..).and_then(|rest| rest.get(..length));
-    part.filter(|_| at != 0 || length == 0).ok_or_else(|| "it gave a column outside of its memory".to_string())
+    part.filter(|_| at != 0 || length == 0)
+        .ok_or_else(|| "the function returned a column outside of its memory".to_string())
 }
 
 fn numbers<const N: usize>(memory: &[u8], at: usize) -> Result<[u32; N], String> {

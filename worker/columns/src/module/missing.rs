@@ -4,6 +4,7 @@ use crate::error::{Error, Result};
 use arrow_array::ArrayRef;
 use ef_proto::schema::DataType;
 
+/// A stub for builds without WebAssembly support, which rejects every module.
 pub struct Sandbox;
 
 impl Sandbox {

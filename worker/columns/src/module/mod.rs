@@ -42,10 +42,10 @@ impl Module {
     }
 }
 
-/// The modules that some deployment has loaded, by digest.
+/// The loaded modules of user-defined functions, by digest. An entry lives as long as some deployment uses it.
 static MODULES: LazyLock<Mutex<HashMap<String, Weak<Module>>>> = LazyLock::new(Mutex::default);
 
-/// Keeps a plan's modules loaded. Its operators can find their functions as long as this value exists.
+/// Keeps a plan's modules of user-defined functions loaded. Its operators can find their functions as long as this value exists.
 #[derive(Clone)]
 pub struct LoadedModules(#[expect(dead_code, reason = "keeps the modules alive for lookups by name")] Vec<Arc<Module>>);
 
@@ -87,8 +87,9 @@ impl ModuleFunction {
         Ok(ModuleFunction { name: name.into(), module })
     }
 
-    /// Calls the export with the function's name and the suffix `end`. An aggregate needs two lists: states by group,
-    /// and arguments by row. The result has as many rows as the first list.
+    /// Calls the module's export whose name is the function's name plus the suffix `end`. An aggregate takes two lists
+    /// of columns: its states, one per group, and its arguments, one per row. The result has as many rows as the first
+    /// list.
     pub fn call(
         &self,
         end: &str,

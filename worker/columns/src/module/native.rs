@@ -19,16 +19,19 @@ pub fn add(
     function: impl Fn(&[ArrayRef], usize) -> Result<ArrayRef, String> + Send + Sync + 'static,
 ) -> Result<(), String> {
     let declared = module::read(&module::native(&[declaration]))?;
-    let [declared] = declared.as_slice() else { return Err("one function at a time".into()) };
+    let [declared] = declared.as_slice() else { return Err("a declaration must contain exactly one function".into()) };
     if declared.form == module::UdfKind::Aggregate {
-        return Err(format!("`{}`: aggregates are functions of WebAssembly modules", declared.name));
+        return Err(format!(
+            "`{}`: an aggregate cannot be a native function; it needs a WebAssembly module",
+            declared.name
+        ));
     }
     let mut functions = FUNCTIONS.lock().unwrap_or_else(PoisonError::into_inner);
     functions.insert(declared.name.clone(), (declaration.into(), Arc::new(function)));
     Ok(())
 }
 
-/// The module that declares all registered functions, for plans. `None` if there are none.
+/// Builds a module without code that declares all registered native functions, to be included in plans. `None` if there are none.
 pub fn declarations() -> Option<Vec<u8>> {
     let functions = FUNCTIONS.lock().unwrap_or_else(PoisonError::into_inner);
     let lines: Vec<&str> = functions.values().map(|(declaration, _)| declaration.as_str()).collect();

@@ -7,14 +7,14 @@ use ef_proto::schema::DataType;
 use std::sync::{LazyLock, Mutex, PoisonError};
 use wasmtime::{Caller, Config, Engine, Extern, InstancePre, Linker, Memory, ResourceLimiter, Store, TypedFunc};
 
-/// Maximum total size of one instance's memories and tables.
+/// Maximum total size of one WebAssembly instance's memories and tables.
 const MEMORY_BYTES_MAX: usize = 64 << 20;
-/// An instance that uses more memory is not reused.
+/// A WebAssembly instance that uses more memory than this is discarded instead of being returned to the pool.
 const KEPT_BYTES_MAX: usize = 4 << 20;
-/// Maximum number of pooled instances.
+/// Maximum number of pooled WebAssembly instances.
 const IDLE_MAX: usize = 16;
-/// Fuel (instructions) per call, plus an allowance per row of a few milliseconds. A call that needs more is assumed not
-/// to terminate.
+/// Wasmtime fuel (instructions) for each call; each row adds a further few milliseconds' worth. A call that runs out of
+/// fuel is assumed not to terminate.
 const FUEL: u64 = 100_000_000;
 const FUEL_OF_ROW: u64 = 1_000_000;
 
@@ -24,6 +24,7 @@ static ENGINE: LazyLock<std::result::Result<Engine, String>> = LazyLock::new(|| 
     Engine::new(&config).map_err(|error| error.to_string())
 });
 
+/// A compiled WebAssembly module with a pool of isolated instances.
 pub struct Sandbox {
     code: Vec<u8>,
     ready: InstancePre<MemoryLimiter>,
@@ -53,7 +54,7 @@ impl ResourceLimiter for MemoryLimiter {
         Ok(self.grow(current, desired, maximum, 1))
     }
 
-    /// Counts each table element as one pointer.
+    /// Charges each element of a WebAssembly table to the memory limit as one pointer.
     fn table_growing(&mut self, current: usize, desired: usize, maximum: Option<usize>) -> wasmtime::Result<bool> {
         Ok(self.grow(current, desired, maximum, size_of::<usize>()))
     }
@@ -71,7 +72,8 @@ struct Instance {
 impl Sandbox {
     pub fn compile(code: &[u8]) -> Result<Sandbox> {
         let engine = ENGINE.as_ref().map_err(|error| Error::new(crate::error::ErrorCode::Internal, error.clone()))?;
-        let module = wasmtime::Module::new(engine, code).invalid(|| "a module of functions".into())?;
+        let module =
+            wasmtime::Module::new(engine, code).invalid(|| "cannot load a WebAssembly module of functions".into())?;
         let mut linker: Linker<MemoryLimiter> = Linker::new(engine);
         let fail = |mut caller: Caller<'_, MemoryLimiter>, at: u32, length: u32| -> wasmtime::Result<()> {
             let memory = caller.get_export("memory").and_then(Extern::into_memory);
@@ -91,7 +93,8 @@ impl Sandbox {
                 import.name()
             )));
         }
-        let ready = linker.instantiate_pre(&module).invalid(|| "a module of functions".into())?;
+        let ready =
+            linker.instantiate_pre(&module).invalid(|| "cannot load a WebAssembly module of functions".into())?;
         let module = Sandbox { code: code.to_vec(), ready, idle: Mutex::default() };
         let first = module.instance().map_err(Error::invalid)?;
         module.idle.lock().unwrap_or_else(PoisonError::into_inner).push(first);
@@ -148,7 +151,7 @@ impl Instance {
         let function: TypedFunc<(u32, u32), u32> = self
             .instance
             .get_typed_func(&mut self.store, name)
-            .map_err(|_| "the module exports it with other arguments than (i32, i32) -> i32")?;
+            .map_err(|_| "the module's export of the function does not have the signature (i32, i32) -> i32")?;
         let lists = [Some((columns, rows)), more];
         let bytes: usize = lists.iter().flatten().map(|(columns, rows)| columns::bytes(columns, *rows)).sum();
         let wanted = u32::try_from(bytes).map_err(|_| "a batch of more than 4 GiB")?;

@@ -129,7 +129,7 @@ fn functions_are_available_while_their_module_is_loaded() {
 
 #[test]
 fn table_function_returns_rows_with_their_input_row() {
-    // Two rows for the first row, none for the second: 10, 20.
+    // The table function returns two output rows (10 and 20) for the first input row, and none for the second.
     let data = r#"(data (i32.const 512) "\02\00\00\00\02\00\00\00"
                      "\00\00\00\00\40\02\00\00\00\00\00\00" "\50\02\00\00\00\00\00\00\00\00\00\00")
                   (data (i32.const 576) "\00\00\00\00\02\00\00\00\02\00\00\00")

@@ -6,13 +6,15 @@
 
 use crate::frame::END_OF_TIME;
 
-/// Minimum idle time, however short the idle timeout is: a row may still be in a broker, or a file may be about to be
-/// polled again.
+/// Minimum idle time before event time advances with the clock, however short the idle timeout is: a row may still be
+/// in a broker, or a file may be about to be polled again.
 const SILENCE_MS: i64 = 2_000;
 
-/// Additional delay for each upstream window operator.
+/// While inputs are idle, event time lags by this much more for each upstream window operator, so that its results arrive first.
 const LEVEL_MS: i64 = 1_000;
 
+/// Extrapolates an operator's event time with the clock while all its inputs are idle, so that finished windows are
+/// emitted.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IdleEventTime {
     levels: u32,

@@ -26,7 +26,7 @@ pub enum DateParseError {
     Order,
 }
 
-/// English month names, which are tried first. Any prefix of at least three letters matches.
+/// English month names, which are tried before those of other languages. Any prefix of at least three letters matches.
 const MONTHS: [&str; 12] = [
     "january",
     "february",

@@ -27,7 +27,7 @@ struct Channel {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatermarkChange {
     None,
-    /// The watermark advanced. `i64::MIN`: the task is active again, but has no watermark yet.
+    /// The watermark advanced. The value `i64::MIN` means that the task is active again, but has no watermark yet.
     Advanced(i64),
     /// The task is idle from now on, after first advancing the watermark to this value, if any.
     Idle(Option<i64>),
@@ -41,7 +41,7 @@ pub struct WatermarkMerger {
     /// The maximum watermark of any channel, excluding `END_OF_TIME`.
     greatest: Option<i64>,
     idle: bool,
-    /// The watermark that was last reported downstream as settled.
+    /// The last watermark that was reported downstream as settled, meaning that the sources had nothing more to read.
     settled: Option<i64>,
 }
 
@@ -52,7 +52,7 @@ impl WatermarkMerger {
         merge
     }
 
-    /// Opens a channel, which holds back the result until it sends a watermark or becomes idle. Channels may be opened
+    /// Opens a channel, which holds back the merged watermark until it sends a watermark or becomes idle. Channels may be opened
     /// in any order. An idle task stays idle until a channel advances.
     pub fn open(&mut self, channel: usize) {
         if self.channels.len() <= channel {
@@ -62,7 +62,7 @@ impl WatermarkMerger {
         self.channels[channel] = Channel { watermark: i64::MIN, idle: false, closed: false, settled: false };
     }
 
-    /// Opens a channel at an earlier known watermark. The merged watermark is updated when a channel next advances.
+    /// Opens a channel whose watermark is already known. The merged watermark is updated when a channel next advances.
     pub fn open_at(&mut self, channel: usize, watermark: i64) {
         self.open(channel);
         self.channels[channel].watermark = watermark;
@@ -104,13 +104,14 @@ impl WatermarkMerger {
         change
     }
 
-    /// Notes that the channel has delivered rows, so it is no longer settled.
+    /// Notes that the channel has delivered rows, which clears its mark of having nothing more to read (`settled`).
     pub fn stir(&mut self, channel: usize) {
         self.channels[channel].settled = false;
         self.settled = None;
     }
 
-    /// The watermark at which event time has settled, unless that was already reported downstream. Idleness implies it.
+    /// Returns the merged watermark if it has settled: no channel at that watermark has anything more to read for now.
+    /// `None` if that was already reported downstream, or is implied because the task is idle.
     pub fn settled(&mut self) -> Option<i64> {
         let current = self.current.filter(|at| !self.idle && *at != END_OF_TIME && self.settled != Some(*at))?;
         let waits = |c: &Channel| !c.closed && !c.idle && !c.settled && c.watermark <= current;
@@ -206,7 +207,7 @@ mod tests {
         m.stir(1);
         assert_eq!(m.settled(), None);
         assert_eq!((m.settle(1, 5), m.settled()), (WatermarkChange::None, Some(5)), "there were rows since");
-        // The first channel has been settled the whole time.
+        // The first channel is still marked as having nothing more to read (settled).
         assert_eq!((m.advance(1, 20), m.settled()), (WatermarkChange::Advanced(10), Some(10)));
         assert_eq!((m.advance(0, 15), m.settled()), (WatermarkChange::Advanced(15), None));
         m.idle(0);

@@ -7,6 +7,7 @@
 use crate::error::{Error, Result};
 use ef_proto::zone::{WallClock, ZoneRules};
 
+/// Converts instants to the local time of the zone that windows are aligned to. Without a zone, times are unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct WindowTimeZone(Option<WallClock>);
 
@@ -22,7 +23,7 @@ impl WindowTimeZone {
         self.0.is_some()
     }
 
-    /// Converts a row's time to the windows' time scale.
+    /// Converts a row's time to the local time that windows are aligned to. Without a zone, it is unchanged.
     #[inline]
     pub fn of_row(&mut self, time: i64) -> i64 {
         match &mut self.0 {
@@ -31,7 +32,7 @@ impl WindowTimeZone {
         }
     }
 
-    /// Converts a watermark to the windows' time scale: the latest local time that will not recur.
+    /// Converts a watermark to the windows' time zone: the latest local time that will not recur after a daylight-saving change.
     pub fn passed(&self, watermark: i64) -> i64 {
         self.0.as_ref().map_or(watermark, |clock| clock.zone.passed_ms(watermark))
     }

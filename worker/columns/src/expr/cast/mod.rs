@@ -143,7 +143,8 @@ fn shown_map(map: &MapArray) -> Result<MapArray, String> {
     Ok(shown.as_map().clone())
 }
 
-/// Compacts a list or map by removing unreferenced items: those outside a slice, and those under a NULL.
+/// Compacts a list or map column by removing the child items that no row references: those outside the column's slice,
+/// and those that belong to a NULL row.
 fn shown(array: &ArrayRef, offsets: &[i32], items: usize) -> Result<ArrayRef, String> {
     if array.nulls().is_none() && offsets[0] == 0 && offsets[array.len()] as usize == items {
         return Ok(array.clone());

@@ -28,7 +28,7 @@ fn truncate(value: f64) -> Option<i64> {
 }
 
 fn decimal_to_float(value: i128, scale: i8) -> f64 {
-    // Division is exact while both operands are exactly representable. Otherwise, convert via a string.
+    // Dividing by the power of ten is correctly rounded if both operands fit a double exactly. Otherwise, convert via a string.
     if value.unsigned_abs() < 1 << 53 && (0..=22).contains(&scale) {
         return value as f64 / POWERS[scale as usize] as f64;
     }

@@ -16,10 +16,11 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A selected item: the argument's index, and the item's position in that argument's item column.
+/// An array item selected for the result: the index of the function argument, and the item's position in that
+/// argument's flattened items.
 type Pick = (usize, usize);
 
-/// Selects the items of a row's result. `None`: the result is NULL.
+/// Selects the array items that form one row's result. `None`: the result is NULL.
 type Choose = fn(&ArrayArguments, usize, &mut Vec<Pick>) -> Option<()>;
 
 pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Result<Kernel, String> {
@@ -141,16 +142,16 @@ impl ArrayCall {
     }
 }
 
-/// The items of one argument.
+/// The flattened items of one argument of an array function, for all rows of a batch.
 struct ArgumentItems {
     column: ArrayRef,
-    /// The list that assigns the items to rows. `None`: the argument is not an array, but one item per row.
+    /// The list array whose offsets assign the items to rows. `None`: the argument is not an array, but one item per row.
     list: Option<ListArray>,
     /// Comparable keys of the items. `None` if the function does not compare them.
     keys: Option<Rows>,
 }
 
-/// The arguments of one batch.
+/// The arguments of an array function for one batch.
 struct ArrayArguments {
     sides: Vec<ArgumentItems>,
     options: Vec<Vec<Option<i64>>>,
@@ -249,7 +250,7 @@ impl ArrayArguments {
             if is_there && chosen.len() > 1 {
                 return Err(format!("ELEMENT takes an array of one item, found {}", chosen.len()));
             }
-            // The index after the last argument refers to a single NULL.
+            // For a NULL result, pick from the extra one-row NULL column that follows the last argument.
             picks.push(chosen.first().copied().filter(|_| is_there).unwrap_or((self.sides.len(), 0)));
         }
         self.copy(&picks)

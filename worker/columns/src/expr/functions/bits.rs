@@ -92,7 +92,7 @@ fn converted(digits: &str, from: i64, to: i64) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// The bit and byte order of a number in a frame.
+/// The bit and byte order of a number in a binary device frame.
 #[derive(Clone, Copy)]
 enum BitOrder {
     /// Bit 0 is the highest bit of the first byte, and the number begins with its highest bit.
@@ -147,7 +147,8 @@ fn width(bits: i64, order: BitOrder, ty: &DataType) -> Result<usize, String> {
     fits.then_some(bits as usize).ok_or_else(|| format!("the number has {bits} bits, expected {expected}"))
 }
 
-/// The kernel of a READ function. `number` converts a field's raw bits and width to its value.
+/// The kernel of a function that reads a number from a bit field of a binary frame. `number` converts a field's raw
+/// bits and width to its value.
 fn read<T: ArrowPrimitiveType>(
     types: Vec<DataType>,
     literals: &LiteralArguments,
@@ -157,7 +158,7 @@ fn read<T: ArrowPrimitiveType>(
     let order = match literals.text(3) {
         Some(name) => BitOrder::of(name)?,
         None if types.len() == 3 => BitOrder::Big,
-        None => return Err("the order is computed, expected a string literal in single quotes".into()),
+        None => return Err("the bit order is not a constant, expected a string literal in single quotes".into()),
     };
     literals.int(2).map(|bits| width(bits, order, &ty)).transpose()?;
     Ok(Box::new(move |args, rows| {
@@ -176,7 +177,8 @@ fn read<T: ArrowPrimitiveType>(
     }))
 }
 
-/// Converts registers to two big-endian bytes each. Returns `None` if a register is NULL or exceeds 16 bits.
+/// Converts a row's array of 16-bit device registers to two big-endian bytes each. Returns `None` if a register is NULL
+/// or exceeds 16 bits.
 fn registers<'a>(arrays: &ColumnOrConstant, row: usize, bytes: &'a mut Vec<u8>) -> Option<&'a [u8]> {
     let registers = arrays.cells::<ListArray>().get(row).filter(|registers| registers.null_count() == 0)?;
     bytes.clear();

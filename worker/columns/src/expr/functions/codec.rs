@@ -75,7 +75,7 @@ fn hex(bytes: Option<&[u8]>, out: &mut Vec<u8>) -> bool {
     bytes.is_some()
 }
 
-/// Decodes two digits per byte. With an odd number of digits, the first becomes a zero byte.
+/// Decodes two hexadecimal digits per byte. With an odd number of digits, the first digit becomes a zero byte.
 fn unhex(text: &str) -> Option<Vec<u8>> {
     let digits: Vec<u8> = text.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect::<Option<_>>()?;
     let (odd, pairs) = digits.split_at(digits.len() % 2);

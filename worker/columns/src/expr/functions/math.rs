@@ -49,7 +49,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
             }
             DataType::Float64 => Box::new(move |args, _| Ok(map::<Float64Type>(&args[0], &ty, sign))),
             DataType::Decimal { precision, scale } => {
-                // The result 1 overflows a type such as DECIMAL(2, 2), and becomes NULL.
+                // The sign 1 does not fit a type such as DECIMAL(2, 2), and then becomes NULL.
                 let one = POWERS[scale.max(0) as usize];
                 Box::new(move |args, rows| {
                     let values = args[0].cells::<Decimal128Array>();
@@ -118,7 +118,7 @@ type Rescale = fn(i128, i8, i8) -> Option<i128>;
 
 /// Rounds the shortest decimal representation: ROUND(1.005, 2) is 1.01, although the double is slightly less than 1.005.
 fn round_float(value: f64, digits: i64, rescale: Rescale) -> f64 {
-    // A double has at most 17 significant digits, so it has none beyond this position.
+    // No double has significant digits beyond decimal place 340, so rounding there changes nothing.
     if !value.is_finite() || digits > 340 {
         return value;
     }
@@ -133,7 +133,7 @@ fn round_float(value: f64, digits: i64, rescale: Rescale) -> f64 {
     };
     let fraction = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len() as i64);
     let whole: i128 = mantissa.bytes().filter(u8::is_ascii_digit).fold(0, |n, b| n * 10 + (b - b'0') as i128);
-    // The number is `whole` at this scale.
+    // The number equals `whole` / 10^`scale`.
     let scale = fraction - exponent;
     if digits >= scale {
         return value;

@@ -15,10 +15,10 @@ use ef_proto::plan::Bins;
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
 
-/// The share assumed for an empty bin in the PSI, whose logarithm would otherwise be infinite.
+/// The share assumed for an empty bin in the population stability index, whose logarithm would otherwise be infinite.
 const SHARE_MIN: f64 = 1e-4;
 
-/// The count of each number: the value of ML_COUNTS.
+/// The value of the aggregate ML_COUNTS: how often each integer occurred.
 pub type MlCounts = BTreeMap<i64, i64>;
 
 /// Serializes the counts as ascending (number, count) pairs of little-endian i64.
@@ -59,7 +59,8 @@ impl Numbers {
     fn of(&self, arg: &ColumnOrConstant, rows: usize) -> Result<Float64Array, String> {
         let column = arg.to_array(rows);
         let Some(cast) = &self.0 else {
-            // Never 0 or 1, which are the classes of a binary classifier.
+            // Hash a string label to a class number that is never 0 or 1, because those would be taken for the classes
+            // of a binary classifier.
             let class = |text: &str| f64::from(hash_bytes(text.as_bytes()) as i32 | 2);
             return Ok(column.as_string::<i32>().iter().map(|text| text.map(class)).collect());
         };
@@ -125,8 +126,8 @@ fn cell(metric: &str, (label, prediction): (f64, f64)) -> Result<i64, String> {
     Ok(i64::from(class(label)?) << 32 | i64::from(class(prediction)? as u32))
 }
 
-/// The bin of a score, monotonic in the score. Probabilities of rare failures are close to 0, so bins are uniform in
-/// log odds near 0.5, and widen slowly from there. Probabilities use at most 3,000 bins.
+/// Maps a prediction score to a histogram bin for ROC AUC, monotonically. Probabilities of rare failures are close to
+/// 0, so bins are uniform in log odds near 0.5, and widen slowly from there. Probabilities use at most 3,000 bins.
 fn bin(score: f64) -> i64 {
     const EDGE: f64 = 2048.0;
     let place = match score {
@@ -162,7 +163,8 @@ fn roc_auc(counts: &MlCounts) -> Option<f64> {
     (negatives > 0.0 && positives > 0.0).then(|| ordered / (negatives * positives))
 }
 
-/// Precision, recall or F1: of class 1 if the classes are 0 and 1, else the mean over all classes. A ratio without rows is 0.
+/// Precision, recall or F1: of class 1 if the classes are 0 and 1, else the mean over all classes. A ratio with a zero
+/// denominator counts as 0.
 fn of_classes(metric: &str, counts: &MlCounts, is_macro: bool) -> Option<f64> {
     // By class: rows predicted correctly, rows with that label, rows with that prediction.
     let mut classes: BTreeMap<i32, [f64; 3]> = BTreeMap::new();

@@ -40,6 +40,7 @@ use ef_proto::schema::DataType;
 #[cfg(feature = "functions")]
 use library::compile as library_call;
 
+/// A compiled function call: a finished expression node, or a kernel with its compiled arguments.
 pub(crate) enum CompiledCall {
     Node(ExprNode),
     Kernel { kernel: Kernel, args: Vec<ExprNode>, pure: bool },
@@ -206,7 +207,7 @@ fn kernel(
     }
 }
 
-/// Operators that the planner typed by Flink's rules.
+/// The kernel of an arithmetic operator whose result type follows Flink's rules rather than DataFusion's.
 fn operator(builtin: Builtin, types: &[DataType], ty: &DataType) -> std::result::Result<Kernel, String> {
     let op = match builtin {
         Builtin::Plus => BinaryOp::Add,

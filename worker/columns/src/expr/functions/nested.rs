@@ -94,7 +94,8 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                 })
             }
             DataType::Map(key, _) => {
-                let equal = compare::binary(BinaryOp::Eq, key, key).ok_or_else(|| format!("keys of type {key}"))?;
+                let equal = compare::binary(BinaryOp::Eq, key, key)
+                    .ok_or_else(|| format!("map keys of type {key} cannot be compared"))?;
                 Box::new(move |args, rows| {
                     let array = args[0].to_array(rows);
                     let map = array.as_map();

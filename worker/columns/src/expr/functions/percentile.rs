@@ -69,7 +69,10 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                     let (value, weight) = unpacked(weighted.value(at))?;
                     Some((value, weight.saturating_mul(times.value(at).into())))
                 };
-                (0..weighted.len()).map(read).collect::<Option<_>>().ok_or("a weighted value has 16 bytes")?
+                (0..weighted.len())
+                    .map(read)
+                    .collect::<Option<_>>()
+                    .ok_or("a packed value and frequency of PERCENTILE must have 16 bytes")?
             }
         };
         let counted = |row: usize| {
@@ -102,7 +105,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             valid.push(found.len() > before);
         }
         let arrow_schema::DataType::List(field) = DataType::Array(Box::new(DataType::Float64)).to_arrow() else {
-            return Err("an array is a list".into());
+            return Err("the result type of PERCENTILE is not an Arrow list".into());
         };
         let found: ArrayRef = Arc::new(arrow_array::Float64Array::from(found));
         let list = ListArray::try_new(field, OffsetBuffer::from_lengths(lengths), found, Some(NullBuffer::from(valid)));
@@ -140,7 +143,7 @@ mod tests {
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
-    /// The reference interpolates between the two neighbouring values in the fully expanded, sorted list.
+    /// The expected value is computed naively, by interpolating between two neighbours in the sorted list of all repeated values.
     #[test]
     fn percentile_of_counts_equals_that_of_the_expanded_values() {
         for seed in 0..300 {

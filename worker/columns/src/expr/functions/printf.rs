@@ -8,7 +8,7 @@ use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{Array, ArrayRef};
 use ef_proto::schema::DataType;
 
-/// Maximum width or precision, because a string is limited to 16 MiB.
+/// Maximum width or precision in a PRINTF format, because a string is limited to 16 MiB.
 const LENGTH_MAX: usize = 16 << 20;
 
 /// One argument of PRINTF in one row.
@@ -87,7 +87,7 @@ fn local(text: &str) -> String {
 /// Applies the format. Returns `None` if Java would reject it.
 fn formatted(format: &str, args: &[Arg]) -> Result<Option<String>, String> {
     let (mut out, mut rest) = (String::new(), format);
-    // The next argument in order, and the last one that was written.
+    // The index of the next argument in order, and of the last one used, which the flag `<` repeats.
     let (mut next, mut last) = (0, None);
     while let Some((before, after)) = rest.split_once('%') {
         out.push_str(before);
@@ -155,7 +155,7 @@ impl Spec {
         self.flags.contains(&flag)
     }
 
-    /// Whether the spec has only these flags, ignoring `<`, which selects the argument.
+    /// Whether the format specifier has only these flags, ignoring `<`, which reuses the previous argument.
     fn only(&self, flags: &[u8]) -> bool {
         self.flags.iter().all(|flag| *flag == b'<' || flags.contains(flag))
     }

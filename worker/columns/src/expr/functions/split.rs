@@ -36,7 +36,8 @@ pub(super) fn split() -> Kernel {
     })
 }
 
-/// A pattern of STR_TO_MAP. One without special characters needs no regular expression.
+/// A separator pattern of STR_TO_MAP. If it has no special characters, it is matched as plain text instead of as a
+/// regular expression.
 enum Separator {
     Plain(String),
     #[cfg(feature = "regex")]

@@ -31,7 +31,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                 if pad.is_empty() {
                     return Ok(false);
                 }
-                // A character takes at most four bytes.
+                // A UTF-8 character takes at most four bytes, so this bounds the padded string's size.
                 if length > BYTES_MAX / 4 {
                     return Err(too_long(format!("a string padded to {length} characters")));
                 }

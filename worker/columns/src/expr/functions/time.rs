@@ -64,7 +64,7 @@ fn part(name: &str) -> Result<TimePart, String> {
         "MICROSECOND" => TimePart::Microsecond,
         "NANOSECOND" => TimePart::Nanosecond,
         "EPOCH" => TimePart::Epoch,
-        // Generated for a cast such as to TIMESTAMP(2).
+        // The planner generates the unit `SECOND(n)` for casts that reduce the precision, such as to TIMESTAMP(2).
         other if let Some(digits) = other.strip_prefix("SECOND(").and_then(|rest| rest.strip_suffix(')')) => {
             match digits.parse() {
                 Ok(digits @ 1..=9) => TimePart::Digits(digits),
@@ -234,7 +234,8 @@ pub(super) fn kernel(
         Builtin::Extract => {
             let part = part(literals.text(0).ok_or("the unit must be a literal")?)?;
             if types[1] == DataType::Interval {
-                of_interval(part, IntervalMonthDayNano::ZERO).ok_or("an interval has no such part")?;
+                of_interval(part, IntervalMonthDayNano::ZERO)
+                    .ok_or("this unit cannot be extracted from an interval")?;
                 return Ok(Box::new(move |args, rows| {
                     let intervals = args[1].cells::<IntervalMonthDayNanoArray>();
                     build::<Int64Type>(rows, &ty, |row| Ok(intervals.get(row).and_then(|v| of_interval(part, v))))
@@ -252,14 +253,14 @@ pub(super) fn kernel(
             let zone = literals.text(2).map(ZoneRules::parse).transpose()?;
             Box::new(move |args, rows| {
                 let times = longs(&args[1], &types[1])?;
-                // Ticks per second, and the factor back to the input's unit: a date is rounded in milliseconds and
-                // converted back to days.
+                // Ticks per second for rounding, and the factor that converts the result back to the input's unit: a
+                // date is rounded in milliseconds and converted back to days.
                 let (per_second, back) = match &types[1] {
                     DataType::Date => (1000, MILLIS_PER_DAY),
                     DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => (civil::ticks_per_second(*unit), 1),
                     _ => (1000, 1),
                 };
-                let beyond = |t: i64| format!("{t} of {ty} is too near the end of time to be rounded");
+                let beyond = |t: i64| format!("the {ty} value {t} is too close to the limit of its type to be rounded");
                 from_longs(rows, &ty, |row| {
                     let Some(t) = times.get(row) else { return Ok(None) };
                     let at = t.checked_mul(back).ok_or_else(|| beyond(t))?;
@@ -282,7 +283,9 @@ pub(super) fn kernel(
                 let times = longs(&args[0], &types[0])?;
                 let texts = args.get(2).map(ColumnOrConstant::texts);
                 let mut clock = WallClock::new(zone);
-                let beyond = |t: i64| format!("{t} of {ty} is too near the end of time for another zone");
+                let beyond = |t: i64| {
+                    format!("the {ty} value {t} is too close to the limit of its type to be converted to another zone")
+                };
                 from_longs(rows, &ty, |row| {
                     let Some(t) = times.get(row) else { return Ok(None) };
                     let moved = if to_wall {
@@ -298,7 +301,7 @@ pub(super) fn kernel(
         }
         Builtin::TimestampDiff => {
             let part = part(literals.text(0).ok_or("the unit must be a literal")?)?;
-            difference(part, (0, 0), (0, 0)).ok_or("times have no difference in this unit")?;
+            difference(part, (0, 0), (0, 0)).ok_or("the difference of two times cannot be computed in this unit")?;
             Box::new(move |args, rows| {
                 let (a, b) = (longs(&args[1], &types[1])?, longs(&args[2], &types[2])?);
                 build::<Int32Type>(rows, &ty, |row| {
@@ -505,7 +508,8 @@ fn difference(part: TimePart, a: (i64, u32), b: (i64, u32)) -> Option<i128> {
     })
 }
 
-/// Whole months between two times. As in Flink, the last day of a month to the last day of a shorter month counts as one.
+/// Whole months between two times. As in Flink, the span from the last day of a month to the last day of a shorter
+/// month counts as complete.
 fn months_between(a: (i64, u32), b: (i64, u32)) -> i128 {
     if b < a {
         return -months_between(b, a);

@@ -6,7 +6,7 @@ fn try_cast(input: Expr, ty: DataType) -> Expr {
     Expr { kind: ExprKind::Cast { input: Box::new(input), safe: true }, ty }
 }
 
-/// The planner rejects casts by its table, so the table and the kernels must support the same casts.
+/// The planner accepts casts according to `DataType::casts_to`, so that function and the kernels must support the same casts.
 #[test]
 fn the_table_of_casts_and_the_kernels_agree() {
     use DataType as T;

@@ -37,8 +37,8 @@ fn strings() {
     check_fails(call(JsonValue, vec![text("{}"), text("a.b")]), "JSON path");
 }
 
-/// Tries arguments of all types that a function's table row accepts: the kernel never panics, and some calls return a
-/// value or NULL.
+/// Calls each built-in function with all argument types that its declaration accepts: the kernel never panics, and some
+/// calls return a value or NULL.
 #[test]
 fn each_function_accepts_its_declared_arguments() {
     let array = |items: Vec<Expr>| call(MakeArray, items);
@@ -299,7 +299,7 @@ fn times() {
     ] {
         check(call(Extract, vec![text(unit), interval(months, nanos)]), expected);
     }
-    check_fails(call(Extract, vec![text("WEEK"), interval(0, 1)]), "no such part");
+    check_fails(call(Extract, vec![text("WEEK"), interval(0, 1)]), "cannot be extracted from an interval");
     check(interval(-14, 0).cast(DataType::String), "-1-02");
     check(interval(0, -90_000_000_000).cast(DataType::String), "-0 00:01:30.000");
     let diff = |unit, a, b| call(TimestampDiff, vec![text(unit), timestamp(a), timestamp(b)]);

@@ -100,7 +100,7 @@ fn shown(array: &ArrayRef, ty: &DataType) -> Vec<String> {
     (0..array.len()).map(|row| texts.get(row).map_or("NULL".into(), str::to_string)).collect()
 }
 
-/// Moves a tree's literals into columns, so that the same expression has nothing to fold.
+/// Replaces a tree's literals with columns, so that the expression is evaluated without constant folding.
 fn unfold(expr: &Expr, columns: &mut Vec<(DataType, ArrayRef)>) -> Expr {
     let mut expr = expr.clone();
     let fixed = |kind: &ExprKind| {
@@ -136,7 +136,7 @@ fn unfold(expr: &Expr, columns: &mut Vec<(DataType, ArrayRef)>) -> Expr {
     expr
 }
 
-/// The value of an expression of literals: as a folded constant and as columns of three rows, which must agree.
+/// Evaluates an expression of literals twice, constant-folded and over columns of three rows, and checks that both agree.
 fn value(expr: &Expr) -> Result<String> {
     let (schema, one) = batch(vec![]);
     let folded = evaluate(expr, &schema, &one).map(|array| shown(&array, &expr.ty));

@@ -60,7 +60,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
     }
 }
 
-/// A column of type NULL has no null buffer.
+/// Whether the row is NULL. A column of type NULL needs its own check, because it has no null buffer.
 fn is_null(column: &ArrayRef, row: usize) -> bool {
     column.is_null(row) || *column.data_type() == arrow_schema::DataType::Null
 }
@@ -99,12 +99,12 @@ fn merged<'a>(objects: impl Iterator<Item = &'a str>, out: &mut Vec<u8>) -> Resu
 
 /// A value argument of JSON_OBJECT or JSON_ARRAY.
 enum JsonArgument {
-    /// A JSON string, which is embedded unchanged.
+    /// A string that already contains JSON, which is embedded without quoting.
     Json,
     Value(JsonValueWriter),
 }
 
-/// Returns whether the mode is ABSENT, and how to write the arguments at these positions.
+/// Returns whether NULL values are omitted (ABSENT ON NULL), and how to write the arguments at these positions.
 fn parts(
     types: &[DataType],
     literals: &LiteralArguments,
@@ -224,7 +224,7 @@ fn quoted(key: &str) -> Vec<u8> {
 /// How the values of a type are written as JSON.
 enum JsonValueWriter {
     Null,
-    /// TRUE and FALSE.
+    /// A BOOLEAN value.
     Flag,
     /// Integers.
     Whole(DataType, WriteValueFn),

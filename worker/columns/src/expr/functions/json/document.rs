@@ -34,13 +34,14 @@ fn levels(text: &str) -> usize {
     deepest
 }
 
+/// The type of a JSON value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JsonValueKind {
     Object,
     List,
     Text,
     Number,
-    /// TRUE and FALSE.
+    /// A JSON boolean.
     Flag,
     Null,
 }
@@ -128,7 +129,7 @@ impl<'de> Visitor<'de> for Field<'_> {
     }
 }
 
-/// Compares a key with a name without allocating.
+/// Compares a JSON object's key with a name, without allocating.
 struct KeyEquals<'k>(&'k str);
 
 impl<'de> DeserializeSeed<'de> for KeyEquals<'_> {

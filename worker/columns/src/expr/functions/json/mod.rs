@@ -33,7 +33,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
     }
 }
 
-/// Why a path found no usable value: selects the ON EMPTY or the ON ERROR clause.
+/// Why a JSON path found no usable value, which determines whether the ON EMPTY or the ON ERROR clause applies.
 enum Miss {
     Empty,
     Wrong,
@@ -53,7 +53,7 @@ fn is_single(kind: JsonValueKind) -> bool {
     matches!(kind, JsonValueKind::Text | JsonValueKind::Number | JsonValueKind::Flag)
 }
 
-/// The keyword of a clause, which the planner passes as the argument at position `at`.
+/// The keyword of a clause such as ON ERROR, which the planner passes as the argument at position `at`.
 fn word<'a>(args: &'a [ColumnOrConstant], at: usize, row: usize, default: &'static str) -> &'a str {
     args.get(at).and_then(|words| words.texts().get(row)).unwrap_or(default)
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use std::cmp::Ordering;
 
-/// Maximum nesting depth of a filter.
+/// Maximum nesting depth of a filter in a JSON path.
 const LEVELS_MAX: usize = 20;
 
 #[derive(Debug)]
@@ -171,7 +171,7 @@ const COMPARISONS: [(&str, Comparison); 6] = [
     (">", |order| order == Some(Ordering::Greater)),
 ];
 
-/// Parses steps and returns the remaining input. `ends` holds the characters that end a name after a dot.
+/// Parses the steps of a JSON path and returns the remaining input. `ends` holds the characters that end a name after a dot.
 fn steps<'t>(mut rest: &'t str, ends: &[char], levels: usize) -> Option<(Vec<Step>, &'t str)> {
     let mut steps = Vec::new();
     loop {

@@ -15,6 +15,7 @@ use ef_proto::expr::Expr;
 use ef_proto::schema::DataType;
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 
+/// A function that plans call by its DataFusion name, but that the worker implements itself.
 #[derive(Clone, Copy)]
 pub(crate) enum StandardFunction {
     /// A function from strings to a string, with its minimum and maximum number of arguments.
@@ -86,7 +87,7 @@ pub(super) fn by_name(name: &str) -> Option<StandardFunction> {
     FUNCTIONS.iter().find(|(known, _)| *known == name).map(|(_, function)| *function)
 }
 
-/// Compiles a call of `name`. Returns `None` if there is no kernel here for this name and these types.
+/// Compiles a call of `name`. Returns `None` if there is no built-in kernel for this name and these types.
 pub(crate) fn compile(
     name: &str,
     args: &[Expr],

@@ -53,7 +53,7 @@ pub(super) fn random() -> Kernel {
     })
 }
 
-/// Version 4 of RFC 9562: all but the six bits of version and variant are random.
+/// The kernel of UUID(): a version 4 UUID (RFC 9562), in which all but the six bits of version and variant are random.
 pub(super) fn uuid() -> Kernel {
     let rng = RandomBits::default();
     Box::new(move |_, rows| {

@@ -59,7 +59,7 @@ pub(super) fn lower(args: &[&str], out: &mut Vec<u8>) {
     out.extend_from_slice(args[0].to_lowercase().as_bytes());
 }
 
-/// The second argument is a set of characters; without it only spaces are removed.
+/// Trims a string. The second argument is the set of characters to remove; without it, only spaces are removed.
 pub(super) fn trim<const START: bool, const END: bool>(args: &[&str], out: &mut Vec<u8>) {
     let set = args.get(1).copied().unwrap_or(" ");
     let is_removed = |c: char| set.chars().any(|member| member == c);
@@ -68,7 +68,7 @@ pub(super) fn trim<const START: bool, const END: bool>(args: &[&str], out: &mut 
     out.extend_from_slice(text.as_bytes());
 }
 
-/// A word is a run of letters and digits.
+/// Capitalizes each word, where a word is a run of letters and digits.
 pub(super) fn capitalize(args: &[&str], out: &mut Vec<u8>) {
     let mut is_in_word = false;
     for c in args[0].chars() {
@@ -98,8 +98,8 @@ pub(super) fn reverse(args: &[&str], out: &mut Vec<u8>) {
     args[0].chars().rev().for_each(|c| push(c, out));
 }
 
-/// TRANSLATE. A character's first position in the second argument applies; if the third has no counterpart, the
-/// character is removed.
+/// TRANSLATE: replaces each character that occurs in the second argument with the character at the same position in the
+/// third, or removes it if the third is too short. A character's first occurrence counts.
 pub(super) fn translate(args: &[&str], out: &mut Vec<u8>) {
     let (from, to) = (args[1], args[2]);
     let is_ascii = from.is_ascii() && to.is_ascii();
@@ -122,7 +122,7 @@ pub(super) fn first_code() -> Kernel {
     })
 }
 
-/// The position of the second text in the first, from 1; 0 if it is not there.
+/// The 1-based position of the second string in the first; 0 if it does not occur.
 pub(super) fn position() -> Kernel {
     Box::new(|args, rows| {
         let (texts, parts) = (args[0].texts(), args[1].texts());

@@ -59,7 +59,8 @@ pub fn schema() -> Schema {
     Schema::new(fields.map(|(i, ty)| Field::new(format!("c{i}"), ty.clone(), true)).collect())
 }
 
-/// A batch of `rows` random rows. Each column has its own share of NULLs, with values under them; every other batch is
+/// A batch of `rows` random rows. Each column has its own share of NULLs, with arbitrary values in the NULL positions;
+/// every other batch is
 /// a slice of a larger one.
 pub fn batch(rng: &mut SmallRng, rows: usize) -> RecordBatch {
     let schema = schema();
@@ -222,7 +223,7 @@ fn string(rng: &mut SmallRng) -> String {
     }
 }
 
-/// A random value of the type, never NULL at the top.
+/// A random non-NULL value of the type. Nested items may be NULL.
 pub fn scalar(rng: &mut SmallRng, ty: &DataType) -> LiteralValue {
     const DAY: i64 = 86_400_000;
     // Years -8999 to 9000, so that results of additions stay in the range that chrono and the patterns support.

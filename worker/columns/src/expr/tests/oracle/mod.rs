@@ -79,7 +79,8 @@ fn same(ours: &ArrayRef, theirs: &ArrayRef) -> std::result::Result<(), String> {
     Err(format!("row {row}: {:?}, expected {:?}", ours.slice(row, 1), theirs.slice(row, 1)))
 }
 
-/// Compares the subject with DataFusion on the batch. Returns the disagreement, or the numbers of agreeing values and failures.
+/// Compares the evaluator under test (`subject`) with DataFusion on the batch. Returns the disagreement, or the numbers
+/// of agreeing values and failures.
 fn compare(subject: Subject, expr: &Expr, batch: &RecordBatch) -> std::result::Result<Agreement, String> {
     let ours = subject(expr, batch);
     match expected(expr, batch) {
@@ -123,7 +124,7 @@ struct Agreement {
     failures: usize,
 }
 
-/// The smallest part of the tree that disagrees, and how.
+/// Finds the smallest subtree on which the evaluator and DataFusion disagree, and describes the difference.
 fn blame(subject: Subject, expr: &Expr, batch: &RecordBatch, found: String) -> String {
     for child in expr.children() {
         if let Err(found) = compare(subject, child, batch) {
@@ -146,7 +147,7 @@ fn blame(subject: Subject, expr: &Expr, batch: &RecordBatch, found: String) -> S
 struct Tally {
     values: usize,
     failures: usize,
-    /// Operators and functions at the root of a tree that had at least one value.
+    /// The operators and functions that were the root of a random tree that produced at least one value.
     seen: BTreeSet<String>,
 }
 
@@ -206,7 +207,7 @@ fn random_trees_agree_with_datafusion() {
     ] {
         assert!(tally.seen.contains(name), "no value of {name} was compared");
     }
-    // The other functions have no DataFusion equivalent; `functions` tests their values.
+    // The built-in functions not listed here have no DataFusion equivalent; the test module `functions` checks their values.
     use Builtin::*;
     for function in [
         ToTimestampLtz,

@@ -102,12 +102,13 @@ impl RandomTreeGenerator<'_> {
         if from == *ty {
             return input;
         }
-        // Rule: a CAST does not fail on numeric overflow; `casts` tests the results.
+        // Rule: unlike in DataFusion, a CAST does not fail on numeric overflow, so generate TRY_CAST instead. The test
+        // module `casts` checks the overflow results.
         let safe = safe || ty.is_numeric() && (from.is_numeric() || from == DataType::Boolean);
         kind(ExprKind::Cast { input: Box::new(input), safe }, ty.clone())
     }
 
-    /// A field of a row, an element of an array, a value of a map; the largest or smallest of some.
+    /// Generates an access to a ROW field, array element or map value, or a GREATEST or LEAST call.
     fn access(&mut self, ty: &DataType, depth: usize) -> Expr {
         if let DataType::Row(fields) = data::row()
             && let Some(index) = fields.iter().position(|f| f.ty == *ty)
@@ -187,7 +188,8 @@ impl RandomTreeGenerator<'_> {
         }
     }
 
-    /// Items are leaves, because it is unspecified whether a failing item is evaluated after a match.
+    /// Generates an IN list. Its items are only columns and literals, which cannot fail, because it is unspecified
+    /// whether a failing item is evaluated after a match.
     fn in_list(&mut self, ty: &DataType, d: usize) -> Expr {
         let input = Box::new(self.expr(ty, d));
         let fixed = self.rng.random::<bool>();

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 type Row<'a> = &'a [ScalarValue];
 
-/// A function of whole columns.
+/// Wraps a function over whole columns as a DataFusion expression.
 fn columns(
     args: Vec<DataFusionExpr>,
     to: &Arrow,
@@ -257,7 +257,7 @@ pub fn unit(expr: &Expr) -> &str {
     }
 }
 
-/// The interval of one unit.
+/// An interval of one `unit`, such as one day.
 pub fn one(unit: &str) -> ScalarValue {
     const SECOND: i64 = 1_000_000_000;
     let (months, days, nanos) = match unit {

@@ -68,7 +68,7 @@ pub fn plain_float(input: DataFusionExpr) -> DataFusionExpr {
     })
 }
 
-/// Drops fractional digits beyond any scale, because DataFusion parses only a limited number.
+/// Drops fractional digits beyond the largest decimal scale, because DataFusion parses only a limited number of digits.
 fn cut(text: String) -> String {
     let end = text.find('.').map_or(text.len(), |point| text.len().min(point + 31));
     text[..end].into()
@@ -131,7 +131,7 @@ static MOMENT: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 /// Normalizes a string for DataFusion's parser, or makes it unparsable: trims it, truncates an integer's fraction, and
-/// accepts only these spellings of NaN and Infinity.
+/// accepts only Flink's spellings of NaN and Infinity.
 pub fn readable(input: DataFusionExpr, to: &DataType) -> DataFusionExpr {
     let to = to.clone();
     texts(input, move |text| {

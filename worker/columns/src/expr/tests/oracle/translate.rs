@@ -86,6 +86,7 @@ const MICROS: Arrow = Arrow::Timestamp(TimeUnit::Microsecond, None);
 /// A CAST or a TRY_CAST.
 type Step = fn(DataFusionExpr, &Arrow) -> DataFusionExpr;
 
+/// Translates EdgeFlow expressions to DataFusion physical expressions, which compute the expected results.
 pub struct DataFusionTranslator {
     pub schema: SchemaRef,
 }
@@ -151,7 +152,7 @@ impl DataFusionTranslator {
             ExprKind::Field { input, index } => {
                 let DataType::Row(fields) = &input.ty else { unreachable!("only rows have fields") };
                 let (row, name) = (self.expr(input), literal(fields[*index].name.as_str()));
-                // Rule: a field of a NULL row is NULL; DataFusion returns the hidden value.
+                // Rule: a field of a NULL row is NULL; DataFusion returns whatever the child array holds at that position.
                 let known = is_not_null(row.clone()).expect("any type");
                 when(known, self.function("get_field", vec![row, name]), None)
             }
@@ -324,12 +325,12 @@ impl DataFusionTranslator {
             // Rule: positions count from 1 and only forwards; DataFusion's negative ones count from the end.
             Builtin::ElementAt if matches!(args[0].ty, DataType::Array(_)) => {
                 let last = cast(self.function("cardinality", vec![arg(0)]), &Arrow::Int64);
-                // Evaluate the list first, or AND could short-circuit its error.
+                // Put the list's test first, or AND could short-circuit and hide an error in evaluating the list.
                 let inside =
                     op(op(arg(1), Operator::LtEq, last), Operator::And, op(arg(1), Operator::Gt, literal(0i64)));
                 when(inside, plain("array_element"), None)
             }
-            // Rule: a NULL map has no values; DataFusion returns the hidden ones.
+            // Rule: a NULL map has no values; DataFusion returns the entries that its offsets still cover.
             Builtin::ElementAt => {
                 let found = self.function("array_element", vec![plain("map_extract"), literal(1i64)]);
                 when(is_not_null(arg(0)).expect("any type"), found, None)
@@ -376,7 +377,7 @@ impl DataFusionTranslator {
             "EPOCH" if ty.is_timestamp() => cast(self.function("floor", vec![part]), &Arrow::Int64),
             // Rule: Sunday is 1 (Flink's DAYOFWEEK), not 0.
             "DOW" => op(cast(part, &Arrow::Int64), Operator::Plus, literal(1i64)),
-            // Rule: only the fraction of the second.
+            // Rule: MILLISECOND is only the fraction of the second; DataFusion also includes the whole seconds.
             "MILLISECOND" => op(cast(part, &Arrow::Int64), Operator::Modulo, literal(1000i64)),
             "MICROSECOND" => op(cast(part, &Arrow::Int64), Operator::Modulo, literal(1_000_000i64)),
             _ => cast(part, &Arrow::Int64),
