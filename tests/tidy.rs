@@ -10,15 +10,15 @@ use std::path::{Path, PathBuf};
 /// For each module of a crate: the modules of the same crate it may use. Siblings do not see each other.
 const PROTO: &[(&str, &[&str])] = &[
     ("ids", &[]),
-    ("place", &[]),
+    ("placement", &[]),
     ("secret", &[]),
     ("schema", &["ids"]),
     ("keys", &["ids"]),
     ("function", &["ids", "schema", "keys"]),
     ("expr", &["ids", "schema", "keys", "function"]),
-    ("connector", &["ids", "place", "secret", "schema", "keys", "function", "expr", "error"]),
+    ("connector", &["ids", "placement", "secret", "schema", "keys", "function", "expr", "error"]),
     ("model", &["keys"]),
-    ("plan", &["model", "ids", "place", "schema", "keys", "function", "expr", "connector", "zone"]),
+    ("plan", &["model", "ids", "placement", "schema", "keys", "function", "expr", "connector", "zone"]),
     ("error", &[]),
     ("failure", &["error"]),
     ("job_state", &[]),
@@ -26,21 +26,33 @@ const PROTO: &[(&str, &[&str])] = &[
     ("zone", &["features"]),
     ("counters", &[]),
     ("losses", &["ids", "plan", "rpc", "counters"]),
-    ("standstill", &["ids", "place", "connector", "plan", "rpc", "losses", "counters", "error"]),
+    ("stall", &["ids", "placement", "connector", "plan", "rpc", "losses", "counters", "error"]),
     ("checkpoint", &["model", "ids", "schema", "keys", "expr", "connector", "plan", "error", "wire"]),
     (
         "rpc",
-        &["model", "ids", "place", "schema", "keys", "expr", "connector", "plan", "checkpoint", "error", "counters"],
+        &[
+            "model",
+            "ids",
+            "placement",
+            "schema",
+            "keys",
+            "expr",
+            "connector",
+            "plan",
+            "checkpoint",
+            "error",
+            "counters",
+        ],
     ),
     ("machine", &["ids", "keys", "checkpoint", "error"]),
-    ("job_config", &["place", "connector", "machine"]),
+    ("job_config", &["placement", "connector", "machine"]),
     (
         "wire",
         &[
             "secret",
             "model",
             "ids",
-            "place",
+            "placement",
             "schema",
             "keys",
             "function",
@@ -54,7 +66,7 @@ const PROTO: &[(&str, &[&str])] = &[
         ],
     ),
     ("backlog", &["wire"]),
-    ("left", &["checkpoint", "wire"]),
+    ("state_loss", &["checkpoint", "wire"]),
     ("testing", &["ids", "connector", "plan", "rpc"]),
 ];
 
@@ -69,10 +81,10 @@ const STORE: &[(&str, &[&str])] = &[
     ("publish", &["sync"]),
     ("source", &[]),
     ("space", &[]),
-    ("trouble", &[]),
+    ("last_error", &[]),
     ("transfer", &["flight", "publish", "source"]),
     ("copy", &["source", "transfer"]),
-    ("remote", &["describe", "location", "options", "trouble"]),
+    ("remote", &["describe", "location", "options", "last_error"]),
 ];
 
 const COORDINATOR: &[(&str, &[&str])] = &[
@@ -95,7 +107,7 @@ const COORDINATOR: &[(&str, &[&str])] = &[
     ("file_log", &["log"]),
     ("device", &["file_log", "leader", "models", "uplink"]),
     ("process", &["audit", "device", "flags", "leader", "models", "raft", "security", "api", "uplink"]),
-    ("program", &["flags", "leader", "process"]),
+    ("cli", &["flags", "leader", "process"]),
 ];
 
 /// The folders of the planner, in the order of its phases. Each uses only those before it.
@@ -126,7 +138,7 @@ const COLUMNS: &[(&str, &[&str])] = &[
 /// The modules that connectors share. Every other module is a connector, or opens one.
 const CONNECTORS: &[(&str, &[&str])] = &[
     ("secrets", &[]),
-    ("room", &[]),
+    ("disk_budget", &[]),
     ("resources", &[]),
     ("bugs", &[]),
     ("staged", &[]),
@@ -148,7 +160,7 @@ const WORKER: &[(&str, &[&str])] = &[
     ("task", &["config", "barrier", "model", "state", "operator", "exchange"]),
     ("agent", &["config", "barrier", "model", "state", "operator", "exchange", "task", "clock"]),
     ("faults", &["config"]),
-    ("program", &["agent", "clock", "config", "faults", "model"]),
+    ("command_line", &["agent", "clock", "config", "faults", "model"]),
     ("testing", &[]),
 ];
 

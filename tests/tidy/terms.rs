@@ -5,7 +5,11 @@ use super::{root, without_tests};
 use std::path::{Path, PathBuf};
 
 /// Strings that are hashed into operator ids or stored, and so cannot change.
-const STORED: &[&str] = &[];
+const STORED: &[&str] = &[
+    "figures {window}{zone} {} by {:?} {figures}",
+    "Figures(by=[{keys}], time={time}, select=[{calls}]{})",
+    "goes on after ",
+];
 
 /// The retired phrases, each with its replacement.
 fn retired() -> Vec<(&'static str, &'static str)> {

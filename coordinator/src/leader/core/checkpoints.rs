@@ -3,7 +3,7 @@
 use super::run::{ChangePhase, CheckpointPhase, CheckpointView, PendingCheckpoint, SuspendPhase, sinks};
 use super::{LeaderCore, LeaderEffect};
 use crate::insight::traces::TraceStep as Traced;
-use crate::meta::{CheckpointRecord, JobState, MetaCommand};
+use crate::meta::{CheckpointRecord, MetaCommand};
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile};
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::failure::JobFailure;

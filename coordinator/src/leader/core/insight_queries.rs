@@ -1,7 +1,7 @@
 //! Answers the read-only queries of the web UI and `efctl why`.
 
+use super::LeaderCore;
 use super::run::JobExecution;
-use super::{LeaderCore, view};
 use crate::insight::{failures, sites};
 use crate::leader::mailbox::{InsightQuery, InsightResponse};
 use crate::meta::JobRecord;

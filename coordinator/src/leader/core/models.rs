@@ -8,7 +8,7 @@
 use super::run::{CheckpointPhase, JobExecution};
 use super::{LeaderCore, RequestId};
 use crate::leader::mailbox::{DesiredModelVersions, LeaderResponse, ModelJob, RejectedModelVersions};
-use crate::meta::{JobRecord, JobState, MetaCommand, ModelAssignmentChange};
+use crate::meta::{JobRecord, MetaCommand, ModelAssignmentChange};
 use ef_proto::error::ErrorSubject;
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::failure::JobFailure;

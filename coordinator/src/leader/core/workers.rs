@@ -10,7 +10,6 @@ use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, JobId, OperatorId, WorkerId};
 use ef_proto::machine::checkpoint::Event as Step;
 use ef_proto::plan::OperatorKind;
-use ef_proto::plan::OperatorKind;
 use ef_proto::rpc::{
     AgentCommand, CoordinatorMessageBody, DeploymentReport, HeldDeployment, LogLine, SubtaskLoad, WorkerHello,
     WorkerLoad, WorkerMessage,
