@@ -64,6 +64,7 @@ if [ "$stage" = test ]; then
 	need clang clang
 	need wasm-ld lld
 	need shellcheck shellcheck
+	need mosquitto_pub mosquitto-clients
 	duckdb="$HOME/.cache/edgeflow/duckdb"
 	if lacks duckdb && [ ! -x "$duckdb/duckdb_cli/duckdb" ]; then need pip3 python3-pip; fi
 	if lacks mosquitto; then servers="$servers mosquitto"; fi

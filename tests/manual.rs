@@ -2,6 +2,7 @@
 //! what their examples show; links resolve. Examples that need something that a test lacks are listed in [`NEEDS`].
 
 mod pages;
+mod tutorial;
 
 use crate::upkeep::{numbers, written};
 use ef_tests::efctl;
@@ -45,6 +46,7 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/security.md", "", "a network with several machines"),
     ("docs/troubleshooting.md", "efctl get", "a job"),
     ("docs/troubleshooting.md", "efctl why", "a job"),
+    ("docs/tutorial.md", "", "one shell session, which manual/tutorial.rs runs"),
     ("docs/upgrade.md", "", "a service, which a test of its own has"),
 ];
 
