@@ -1,5 +1,21 @@
 //! Runs a job in this process, as `efctl run` does by default. Leader, worker and tasks are the same as in a cluster,
 //! but leader and worker communicate over an in-process channel, and the leader's replicated log is in memory.
+//!
+//! ```no_run
+//! use ef_client::embedded::{self, Resume, RunOptions};
+//!
+//! let sql = "CREATE TABLE t (n INT) WITH ('connector' = 'datagen', 'number-of-rows' = '3'); SELECT n FROM t";
+//! let options = RunOptions {
+//!     plan: embedded::plan(sql, &Default::default(), "example", None)?,
+//!     state_dir: Some("state".into()),
+//!     resume: Resume::Last,
+//!     memory_bytes: None,
+//!     secrets_dir: None,
+//!     commit_early: false,
+//! };
+//! println!("{}", embedded::run(options, &mut |_| {})?.summary.status);
+//! # Ok::<(), String>(())
+//! ```
 
 mod directories;
 #[cfg(feature = "small")]

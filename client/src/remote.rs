@@ -4,6 +4,16 @@
 //! With several coordinators, the one that answered last is tried first. A read-only call is retried when the
 //! connection breaks. A mutating call is retried only if it was certainly not received; otherwise the error states that
 //! the outcome is unknown, because only the caller can find out.
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let client = ef_client::remote::Client::connect("http://127.0.0.1:7070", false)?;
+//! for job in client.list_jobs(Default::default()).await?.jobs {
+//!     println!("{} is {}", job.name, job.state);
+//! }
+//! # Ok(())
+//! # }
+//! ```
 
 mod address;
 mod fault;

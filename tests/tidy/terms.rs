@@ -49,15 +49,15 @@ fn comments_and_strings(source: &str) -> (Vec<String>, Vec<&str>) {
             length
         } else if from.starts_with('"') && code.ends_with("r#") {
             until("\"#", 1)
-        } else if from.starts_with('"') {
+        } else if let Some(after_quote) = from.strip_prefix('"') {
             let is_raw = code.ends_with('r') && !code[..code.len() - 1].ends_with(char::is_alphabetic);
             let mut is_escaped = false;
-            let end = from[1..].find(|c| {
+            let end = after_quote.find(|c| {
                 let ends = c == '"' && !is_escaped;
                 is_escaped = c == '\\' && !is_escaped && !is_raw;
                 ends
             });
-            let text = &from[1..end.map_or(from.len(), |end| end + 1)];
+            let text = &after_quote[..end.unwrap_or(after_quote.len())];
             strings.push(text);
             (text.len() + 2).min(from.len())
         } else {

@@ -13,7 +13,7 @@ use ef_coordinator::uplink::{DeviceEmbeddedJob, ParentFlags};
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::SubmitRequest;
-use ef_tls::{ClientTransport, in_process};
+use ef_tls::{ClientTransport, inside};
 use ef_worker::agent::LogBufferLayer;
 use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::connector::BridgeRegistry;

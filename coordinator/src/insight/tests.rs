@@ -12,7 +12,7 @@ use ef_proto::counters::Counter;
 use ef_proto::ids::{DeploymentId, Incarnation, JobId, OperatorId, SubtaskId};
 use ef_proto::plan::{Calc, EdgeOutput, ExchangeStrategy, OperatorKind, Plan, PlanEdge, PlanOperator, Sink};
 use ef_proto::rpc::{RowSample, SubtaskLoad};
-use ef_proto::wire::generated::control::{Backlog, Finding, JobEvent, Site, SiteJob};
+use ef_proto::wire::generated::control::{Backlog, Finding, Site, SiteJob};
 
 /// A plan of two tasks with four subtasks each: `read` and `parse`, then, after a keyed exchange, `count`, `score` and `write`.
 fn plan() -> Plan {

@@ -18,7 +18,7 @@ use ef_proto::wire::generated::control::site_report::Body as Report;
 use ef_proto::wire::generated::control::sites_server::{Sites, SitesServer};
 use ef_proto::wire::generated::control::*;
 use ef_tls::member::RenewalClocks;
-use ef_tls::{ClientTransport, MemberRole, in_process};
+use ef_tls::{ClientTransport, MemberRole, inside};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;

@@ -285,7 +285,8 @@ fn table_that_catches_up_is_not_waited_for() {
 fn most_severe_stall_is_reported_once_it_lasts() {
     let plan = fleet();
     let meets = |operator, kind, what: &str, since: u64| {
-        let obstacle = Some(SubtaskStall { kind, what: what.into(), since_ms: START + since * SECOND });
+        let obstacle =
+            Some(SubtaskStall { is_state_store: false, kind, what: what.into(), since_ms: START + since * SECOND });
         SubtaskLoad { obstacle, ..load(operator) }
     };
     let refused = meets(OSLO, SubtaskStallKind::Server, "connection refused", 1);

@@ -97,7 +97,7 @@ impl SimFleet {
             let subtask = SubtaskId { operator, index: 0 };
             let mut load = SubtaskLoad::new(above.deployment.clone(), subtask);
             let (kind, what, since_ms) = (SubtaskStallKind::Disk, what.clone(), *since_ms);
-            load.obstacle = Some(SubtaskStall { kind, what, since_ms });
+            load.obstacle = Some(SubtaskStall { is_state_store: false, kind, what, since_ms });
             stall::obstacle(&above.plan, &[&load], self.now.max(since_ms + 10_000))
         });
         let said = SiteJob {

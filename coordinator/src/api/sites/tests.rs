@@ -23,7 +23,7 @@ impl Rig {
         let (handle, asked) = leader(move |request| match request {
             Ask::SiteHello { hello, .. } if hello.site == "stranger" => Err(Error::invalid("no such tier")),
             Ask::SiteHello { link, .. } => {
-                link.publish_state(wanted(&[("a", 1), ("b", 2)]));
+                link.tell(wanted(&[("a", 1), ("b", 2)]));
                 *kept.lock().expect("no panics") = Some(link);
                 Ok(Answer::Done)
             }
@@ -43,8 +43,8 @@ impl Rig {
         Rig { asked, link, close, address }
     }
 
-    fn publish_state(&self, wanted_updates: SiteJobListUpdate) {
-        self.link.lock().expect("no panics").as_ref().expect("a site has dialled").publish_state(wanted_updates);
+    fn tell(&self, wanted_updates: SiteJobListUpdate) {
+        self.link.lock().expect("no panics").as_ref().expect("a site has dialled").tell(wanted_updates);
     }
 
     async fn dial(&self, site: &str) -> Dialled {
@@ -110,14 +110,14 @@ async fn site_gets_missing_revisions_before_the_job_list() {
     site.hears_all(&["welcome"]).await;
     site.has(&[("a", 1), ("b", 1)]).await;
     site.hears_all(&["text b#2", "run a#1 b#2"]).await;
-    rig.publish_state(wanted(&[("a", 1)]));
+    rig.tell(wanted(&[("a", 1)]));
     site.hears_all(&["run a#1"]).await;
     // A revision was removed in the meantime, so a newer list will follow.
-    rig.publish_state(wanted(&[("a", 2), ("gone", 1)]));
+    rig.tell(wanted(&[("a", 2), ("gone", 1)]));
     site.hears_all(&["text a#2"]).await;
-    rig.publish_state(wanted(&[("a", 2), ("b", 2)]));
+    rig.tell(wanted(&[("a", 2), ("b", 2)]));
     site.hears_all(&["text b#2", "run a#2 b#2"]).await;
-    rig.publish_state(Err(Error::new(ErrorCode::Conflict, "two machines")));
+    rig.tell(Err(Error::new(ErrorCode::Conflict, "two machines")));
     let end = site.hears().await.expect_err("the stream ends");
     assert!(end.code == ErrorCode::Conflict && end.message.contains("two machines"), "{end}");
     let is_lost = |request: &Ask| matches!(request, Ask::SiteLost { site, .. } if site == "plant-a");

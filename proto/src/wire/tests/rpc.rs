@@ -169,7 +169,12 @@ fn subtask_load(g: &mut RandomPlanGenerator) -> SubtaskLoad {
             joined: g.flag(),
             late_rows: g.number(),
         }),
-        obstacle: g.option(|g| SubtaskStall { kind: g.any(), what: g.text(), since_ms: g.number() }),
+        obstacle: g.option(|g| SubtaskStall {
+            kind: g.any(),
+            what: g.text(),
+            since_ms: g.number(),
+            is_state_store: g.number() % 2 == 0,
+        }),
         idle: g.flag(),
         waits_for: g.option(|g| LaggingSite {
             site: g.text(),

@@ -9,7 +9,7 @@ use super::batch_cuts::DownstreamWindowEnds;
 use super::{
     ParkedLateRows, RecentRowsWatermark, RowTimeEvaluator, SettledTimeTracker, SourceEventTime, WatermarkPace,
 };
-use crate::connector::{PollResult, Sink, Source, SourceBatch, SubtaskContext, source_trait};
+use crate::connector::{PollResult, Sink, Source, SourceBatch, SubtaskContext, source};
 use crate::error::Result;
 use crate::exchange::{GateSender, InputGate, gate};
 use crate::expr::CompiledCalc;

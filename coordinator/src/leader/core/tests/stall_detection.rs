@@ -63,7 +63,7 @@ fn unreachable_server_is_the_stall_reason_until_it_returns() {
     assert_eq!(reason(&mut cluster), (String::new(), String::new()));
     let since_ms = cluster.now;
     let (kind, what) = (SubtaskStallKind::Server, "no broker".to_string());
-    let refused = Some(SubtaskStall { kind, what, since_ms });
+    let refused = Some(SubtaskStall { is_state_store: false, kind, what, since_ms });
     reads(&mut cluster, |load| load.obstacle.clone_from(&refused));
     cluster.pass(2_000);
     assert_eq!(reason(&mut cluster).0, "", "it may be back in a moment");
@@ -134,7 +134,12 @@ fn checkpoint_that_waits_for_the_log_blames_neither_tasks_nor_the_store() {
 fn new_leader_reports_the_end_of_a_stall_from_an_earlier_leader() {
     let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 4)]);
     let since_ms = cluster.now;
-    let refused = Some(SubtaskStall { kind: SubtaskStallKind::Server, what: "no broker".into(), since_ms });
+    let refused = Some(SubtaskStall {
+        is_state_store: false,
+        kind: SubtaskStallKind::Server,
+        what: "no broker".into(),
+        since_ms,
+    });
     reads(&mut cluster, |load| load.obstacle.clone_from(&refused));
     cluster.pass(20_000);
     cluster.restart_leader();

@@ -14,7 +14,7 @@ fn schema() -> Schema {
     Schema::new(vec![Field::new("n", DataType::Int64, true)])
 }
 
-fn open(options: Options) -> BatchSink<HttpSinkOptions> {
+fn open(options: Options) -> BatchSink<HttpSinkBuffer> {
     let json = JsonOptions::default();
     let sink = plan::Sink {
         table: "t".into(),
@@ -23,7 +23,7 @@ fn open(options: Options) -> BatchSink<HttpSinkOptions> {
         changelog: false,
         keys: vec![],
     };
-    HttpSinkOptions::open(&options, &sink, &schema(), &place(), None).expect("it opens")
+    HttpSinkBuffer::open(&options, &sink, &schema(), &place(), None).expect("it opens")
 }
 
 fn rows(numbers: std::ops::Range<i64>) -> RecordBatch {
