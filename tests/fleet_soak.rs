@@ -130,7 +130,7 @@ impl SoakRun {
 
 #[test]
 #[ignore = "takes an hour: `make soak`"]
-fn factories_with_a_fault_every_minute_need_no_more_as_time_goes_on() {
+fn factories_with_a_fault_every_minute_use_constant_resources() {
     let seconds = std::env::var("EDGEFLOW_SOAK").expect("`make soak` sets EDGEFLOW_SOAK");
     let seconds: u64 = seconds.parse().expect("EDGEFLOW_SOAK is a number of seconds");
     let seed = seed();

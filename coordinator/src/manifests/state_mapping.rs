@@ -98,7 +98,8 @@ fn unprepared<'a>(manifest: &Manifest, plan: &'a Plan) -> impl Iterator<Item = (
     pairs.filter_map(move |(from, to)| Some((plan.operator(to)?, plan.operator(from)?)))
 }
 
-/// Rejects a new operator that would receive retractions for rows it never saw. `fresh_start_hint` is the hint on how to start without state.
+/// Rejects a new operator that would receive retractions for rows it never saw. `fresh_start_hint` is the hint on how to
+/// start without state.
 pub(super) fn check_updates(manifest: &Manifest, plan: &Plan, fresh_start_hint: &str) -> Result<()> {
     let Some((new, from)) = unprepared(manifest, plan).next() else { return Ok(()) };
     Err(Error::invalid(format!(

@@ -81,7 +81,8 @@ impl Group<'_> {
     }
 }
 
-/// Assigns the tasks of one region to workers. `previous` is where its subtasks last ran, in the form of [`SchedulerPlacement::tasks`].
+/// Assigns the tasks of one region to workers. `previous` is where its subtasks last ran, in the form of
+/// [`SchedulerPlacement::tasks`].
 pub fn place(
     tasks: &[&PlanTask],
     workers: &[WorkerView],

@@ -5,7 +5,8 @@ use super::units;
 use crate::secret::SecretTemplate;
 use std::str::FromStr;
 
-/// Declares a table option. `N` is `String` if the name depends on the table: see [`OptionSpec::of_format`] and [`OptionSpec::of_column`].
+/// Declares a table option. `N` is `String` if the name depends on the table: see [`OptionSpec::of_format`] and
+/// [`OptionSpec::of_column`].
 #[derive(Clone, Copy, Debug)]
 pub struct OptionSpec<N = &'static str> {
     pub name: N,

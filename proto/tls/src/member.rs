@@ -1,6 +1,6 @@
 //! Cluster membership of a worker or site: its credentials and their renewal. They are stored in `identity.json`.
-//! [`Enrolment`] requests the first certificate from a coordinator, a [`CertificateRenewer`] renews it, and [`CoordinatorFlags`] checks the
-//! command-line flags for connecting to the coordinator.
+//! [`Enrolment`] requests the first certificate from a coordinator, a [`CertificateRenewer`] renews it, and
+//! [`CoordinatorFlags`] checks the command-line flags for connecting to the coordinator.
 
 mod enrol;
 mod flags;

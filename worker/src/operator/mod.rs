@@ -1,7 +1,7 @@
 //! Operators: synchronous, single-threaded, without channels or I/O. Each has its own file; `build` creates one from its plan.
 //!
-//! The task calls an operator with batches, watermarks and the clock, and the operator emits rows through [`OutputCollector`]. The
-//! task forwards watermarks itself, after the operator has emitted the rows that they trigger.
+//! The task calls an operator with batches, watermarks and the clock, and the operator emits rows through
+//! [`OutputCollector`]. The task forwards watermarks itself, after the operator has emitted the rows that they trigger.
 
 use crate::error::{Error, ErrorCode, Result};
 use ef_proto::features::Feature;

@@ -62,7 +62,8 @@ pub trait KeyedStateStore: Send {
     /// Records that snapshot `sequence` was uploaded as these files. They are not reused until it is confirmed.
     fn uploaded(&mut self, _sequence: u64, _files: Vec<ef_proto::checkpoint::StateFile>) {}
 
-    /// Records that the checkpoint of snapshot `sequence` (see `StagedSnapshot`) has completed, so later snapshots may reuse its files.
+    /// Records that the checkpoint of snapshot `sequence` (see `StagedSnapshot`) has completed, so later snapshots may
+    /// reuse its files.
     fn confirm(&mut self, sequence: u64);
 
     /// Returns a callback that makes a call blocked in the store fail soon. Nothing is written after that.

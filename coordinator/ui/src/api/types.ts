@@ -362,6 +362,7 @@ export interface ModelUse {
   reason: string;
   refused_rollout: number;
   scores: boolean;
+  refused_version: number;
 }
 
 export interface ModelVersion {

@@ -6,8 +6,8 @@
 //! cancelled task stops waiting at once.
 //!
 //! A sink is a [`BatchSink`], which decides when rows are sent. A sink for a web service supplies three things: a row
-//! encoder ([`RequestRowEncoder`]), the body of a request, and the interpretation of the response ([`Service`](web::Service)). The
-//! table options that such sinks share are in `options`, which the planner uses too.
+//! encoder ([`RequestRowEncoder`]), the body of a request, and the interpretation of the response
+//! ([`Service`](web::Service)). The table options that such sinks share are in `options`, which the planner uses too.
 
 #[cfg(any(feature = "redis", feature = "http"))]
 mod batch;

@@ -82,7 +82,8 @@ impl PatternKeyState {
         self.kind = PartialMatchStorage::Together(runs, done);
     }
 
-    /// Processes the next row and returns the matches that are now complete. Their rows stay available until [`PatternKeyState::trim`].
+    /// Processes the next row and returns the matches that are now complete. Their rows stay available until
+    /// [`PatternKeyState::trim`].
     pub fn step(
         &mut self,
         rules: &PatternAutomaton,

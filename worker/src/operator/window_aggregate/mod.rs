@@ -5,8 +5,8 @@
 //! rows are counted and, if a late output is planned, forwarded unchanged. A watermark jump costs work only for windows
 //! that have rows.
 //!
-//! At a site (`AggregationPhase::Slices`), windows are not merged: a slice is emitted as partial results when the watermark passes
-//! its end. Later rows for it that still belong to an open window are emitted with the next watermark.
+//! At a site (`AggregationPhase::Slices`), windows are not merged: a slice is emitted as partial results when the watermark
+//! passes its end. Later rows for it that still belong to an open window are emitted with the next watermark.
 
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};

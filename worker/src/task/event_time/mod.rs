@@ -1,9 +1,9 @@
-//! Watermark generation for one source subtask. [`SourceEventTime`] takes the source's poll results and returns [`SourceEmission`]s:
-//! the rows and watermarks that the task emits. No I/O and no clock.
+//! Watermark generation for one source subtask. [`SourceEventTime`] takes the source's poll results and returns
+//! [`SourceEmission`]s: the rows and watermarks that the task emits. No I/O and no clock.
 //!
 //! Each input partition has its own watermark, and [`partition_watermarks`] merges them. If the table declares `WATERMARK FOR`,
-//! [`row_time`] computes the rows' times, ignoring those from devices with a wrong clock ([`future_timestamps`]). [`WatermarkPace`] selects
-//! one of three rules for advancing the watermark.
+//! [`row_time`] computes the rows' times, ignoring those from devices with a wrong clock ([`future_timestamps`]).
+//! [`WatermarkPace`] selects one of three rules for advancing the watermark.
 
 mod batch_cuts;
 mod future_timestamps;

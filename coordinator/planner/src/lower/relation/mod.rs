@@ -1,5 +1,5 @@
-//! Translates nodes of the logical plan to operators, with one file per kind of node. A [`rel::PendingRelation`] describes the rows
-//! between them.
+//! Translates nodes of the logical plan to operators, with one file per kind of node. A [`rel::PendingRelation`] describes
+//! the rows between them.
 
 pub mod aggregate;
 pub mod changelog;

@@ -7,7 +7,8 @@ use ef_proto::keys::key_group;
 
 const HOP: WindowKind = WindowKind::Hop { size_ms: 20, slide_ms: 10, offset_ms: 0 };
 
-/// An operator that counts and sums by key: the site's phase (`AggregationPhase::Slices`), or the global phase over these key groups.
+/// An operator that counts and sums by key: the site's phase (`AggregationPhase::Slices`), or the global phase over these
+/// key groups.
 fn made(window: &WindowKind, phase: AggregationPhase, key_groups: Range<u16>) -> WindowAggregateOperator {
     let calls = [aggregates(true)[0].clone(), aggregates(true)[3].clone()];
     let (input, output) = match phase {
