@@ -95,7 +95,7 @@ fn shown(YearTraceLine { at_ms, site, words }: &YearTraceLine) -> String {
 }
 
 #[test]
-fn fleet_that_is_left_alone_loses_nothing_and_waits_for_nobody_who_is_gone() {
+fn fleet_that_is_left_alone_loses_nothing_and_waits_for_no_deleted_site() {
     if let Some(seed) = number("EDGEFLOW_YEAR") {
         let mut world = SimFleet::new(draw(seed), YearInjectedBug::None);
         world.ignores_failures = true;
