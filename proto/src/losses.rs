@@ -63,7 +63,7 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
             }
         };
         let first_bad = mine.iter().find_map(|load| load.first_bad.as_deref());
-        let first = first_bad.map_or_else(String::new, |first| format!("; the first: {first}"));
+        let first = first_bad.map_or_else(String::new, |first| format!("; the first error: {first}"));
         if let OperatorKind::Source(_) = op.kind {
             notice("bad rows", sum(Counter::BadRows), first.clone());
             notice("fields that could not be read", sum(Counter::FailedFields), first);
@@ -76,7 +76,7 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
         let late = match (&op.kind, first_late) {
             (kind, first) if is_in_order || matches!(kind, OperatorKind::Join(_) | OperatorKind::TemporalJoin(_)) => {
                 let first = first.map_or_else(String::new, |(time, reached)| {
-                    format!("; the first had the time {time}, and event time was at {reached}")
+                    format!("; the first late row had the time {time}, and event time was at {reached}")
                 });
                 let (what, helps) = match is_in_order {
                     true => ("newer ones had been emitted", "keeps such rows"),
@@ -85,7 +85,8 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
                 format!(" arrived after {what} ({}){first}; a greater delay in WATERMARK FOR {helps}", op.name)
             }
             (_, Some((end, reached))) => format!(
-                " are in no window ({}); the last window of the first had ended at {end}, and event time was at {reached}",
+                " are in no window ({}); the last window of the first late row had ended at {end}, and event \
+                 time was at {reached}",
                 op.name
             ),
             (_, None) => format!(" are in no window ({})", op.name),
@@ -162,7 +163,7 @@ mod tests {
         let first_late = Some(LateRow { window_end_ms: 1_000, event_time_ms: 3_500 });
         let loads = [load(2, 10), SubtaskLoad { first_late, ..load(5, 0).with(Counter::LateRows, 4) }];
         let notices = notices(&plan, &loads.iter().collect::<Vec<_>>(), 0);
-        let text = "late rows of table `b`: 4 of 10 arrived after newer ones had been emitted (op 5); the first had the \
+        let text = "late rows of table `b`: 4 of 10 arrived after newer ones had been emitted (op 5); the first late row had the \
                     time 1970-01-01 00:00:01, and event time was at 1970-01-01 00:00:03.500; a greater delay in WATERMARK \
                     FOR keeps such rows";
         assert_eq!(notices.iter().map(|notice| notice.message.as_str()).collect::<Vec<_>>(), [text]);
@@ -199,6 +200,6 @@ mod tests {
     fn bad_row_notice_includes_the_first_row() {
         let first_bad = Some("in.csv:7: `x` is no INT".into());
         let bad = SubtaskLoad { first_bad, ..load(1, 90).with(Counter::BadRows, 10) };
-        assert_eq!(messages(&[bad], 0), ["bad rows of table `a`: 10 of 100; the first: in.csv:7: `x` is no INT"]);
+        assert_eq!(messages(&[bad], 0), ["bad rows of table `a`: 10 of 100; the first error: in.csv:7: `x` is no INT"]);
     }
 }

@@ -57,7 +57,9 @@ fn numbered(model: &str, series: &str, number: u32) -> Result<String> {
 fn blob_path(sha256: &str) -> Result<String> {
     match sha256.len() == 64 && sha256.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
         true => Ok(format!("blobs/sha256/{sha256}")),
-        false => Err(Error::invalid("a sha256 of 64 hexadecimal digits in lower case is expected")),
+        false => {
+            Err(Error::invalid("the model's sha256 is not valid: 64 hexadecimal digits in lower case are expected"))
+        }
     }
 }
 

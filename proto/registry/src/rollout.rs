@@ -119,7 +119,9 @@ pub fn step(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Opti
     for (guard, rows) in judged.iter().filter(|(guard, _)| !is_shadow || Score::GUARDS.contains(&guard.as_str())) {
         let new = rows.saturating_sub(rollout.judged.get(guard).copied().unwrap_or(0));
         if new < min_rows {
-            return Some(RolloutStep::Wait(format!("rows: guard `{guard}` has {new} of {min_rows} in this stage")));
+            return Some(RolloutStep::Wait(format!(
+                "more rows: guard `{guard}` has {new} of {min_rows} in this stage"
+            )));
         }
     }
     let left_ms = rollout.since_ms.saturating_add(every_ms).saturating_sub(next.at_ms);

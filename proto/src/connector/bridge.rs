@@ -13,17 +13,27 @@ const LOG: &str = "a size of at least 4 mb like '64 mb', '10 gb'";
 const LOG_BYTES_MIN: u64 = 4 << 20;
 const RATE_MIN: u64 = 1 << 10;
 
-const STREAM: OptionSpec = OptionSpec::new("stream", NAME, "Name of the stream, the same at both ends.").required();
-const SITE: OptionSpec = OptionSpec::new("site", NAME, "At the site: the name of the site that sends the rows.");
+const STREAM: OptionSpec = OptionSpec::new(
+    "stream",
+    NAME,
+    "Name of the bridge's stream; the sending and the receiving table must use the same.",
+)
+.required();
+const SITE: OptionSpec = OptionSpec::new("site", NAME, "At the site: the name under which this site sends its rows.");
 const SITE_ADDRESS: OptionSpec =
-    OptionSpec::new("address", ADDRESS, "At the site: where the table in the cloud listens.");
+    OptionSpec::new("address", ADDRESS, "At the site: the address on which the bridge table in the cloud listens.");
 const LOG_SIZE: OptionSpec =
     OptionSpec::new("log.max-size", LOG, "At the site: disk space for buffered rows.").or("1 gb");
-const LISTEN: OptionSpec = OptionSpec::new("listen", ADDRESS, "In the cloud: address and port for the sites.");
+const LISTEN: OptionSpec = OptionSpec::new(
+    "listen",
+    ADDRESS,
+    "In the cloud: address and port on which the table accepts connections from sites.",
+);
 const ON_GAP: OptionSpec = OptionSpec::new(
     "on-gap",
     "'fail' or 'continue'",
-    "In the cloud: whether the job fails when a site no longer has rows that were not read, or counts them as lost.",
+    "In the cloud: what happens when a site has deleted rows that were not read yet: the job fails, or \
+     counts them as lost and continues.",
 )
 .or("fail");
 
@@ -36,7 +46,7 @@ pub(super) const OFFLINE_SIZE: OptionSpec =
 pub(super) const OFFLINE_ON_FULL: OptionSpec = OptionSpec::new(
     "offline.on-full",
     "'wait' or 'drop-oldest'",
-    "What a site does when that space is full: the job waits, or the oldest rows are dropped.",
+    "What a site does when its buffer (offline.max-size) is full: the job waits, or the oldest rows are dropped.",
 )
 .or("wait");
 pub(super) const RATE_LIMIT: OptionSpec = OptionSpec::new(
@@ -44,9 +54,12 @@ pub(super) const RATE_LIMIT: OptionSpec = OptionSpec::new(
     "bytes a second, at least 1 kb, like '64 kb', '1 mb'",
     "Maximum bytes per second that a site sends.",
 );
-pub(super) const PRIORITY: OptionSpec =
-    OptionSpec::new("link.priority", "'normal' or 'high'", "With high, a site sends these rows before others.")
-        .or("normal");
+pub(super) const PRIORITY: OptionSpec = OptionSpec::new(
+    "link.priority",
+    "'normal' or 'high'",
+    "With high, a site sends this table's rows to its parent before those of other tables.",
+)
+.or("normal");
 
 /// Largest message of the bridge's protocol, for both ends and for the coordinators that relay it.
 pub const BRIDGE_MESSAGE_BYTES_MAX: usize = 128 << 20;

@@ -39,26 +39,30 @@ const EMIT_GAP: OptionSpec = OptionSpec::new(
 const PARALLELISM: OptionSpec = OptionSpec::new(
     "scan.parallelism",
     OptionSpec::COUNT,
-    "Subtasks that read the table; without it, as many as the job has.",
+    "Number of subtasks that read the table; defaults to the job's parallelism.",
 );
-const TIER: OptionSpec =
-    OptionSpec::new("tier", "'device', 'gateway', 'regional' or 'cloud'", "Tier of the machines that have the table.");
+const TIER: OptionSpec = OptionSpec::new(
+    "tier",
+    "'device', 'gateway', 'regional' or 'cloud'",
+    "Tier of the machines on which the table is read or written.",
+);
 const SELECTOR: OptionSpec = OptionSpec::new(
     "site.selector",
     "labels with their values like 'plant=a,line=*'",
-    "Labels of the workers and sites that have the table.",
+    "Labels that select the workers and sites on which the table is read or written.",
 );
 const SITE_KEY: OptionSpec =
     OptionSpec::new("site.key", "the name of a column", "A column in which each value belongs to a single site.");
 const RESIDENCY_COLUMNS: OptionSpec = OptionSpec::new(
     "residency.columns",
     "names of columns like 'name,plate'",
-    "Columns whose values do not leave the table's tier.",
+    "Columns whose values must not be sent to machines outside the table's tier.",
 );
 const RESIDENCY_ROWS: OptionSpec = OptionSpec::new(
     "residency.min-rows",
     "a number of rows, at least 2",
-    "Aggregates of these columns may leave the tier if they cover this many rows; without it, only counts may.",
+    "Aggregates of residency.columns may leave the table's tier if they cover at least this many rows; if \
+     unset, only counts may.",
 );
 const MAX_HOLD: OptionSpec = OptionSpec::new(
     "offline.max-hold",

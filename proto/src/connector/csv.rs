@@ -13,17 +13,18 @@ const CHARACTER: &str = "one ASCII character, or '\\t'";
 const HEADER: OptionSpec = OptionSpec::new(
     "header",
     OptionSpec::FLAG,
-    "Each file has a line with the column names; without it, this is detected, and a sink writes none.",
+    "Whether each file has a header line with the column names; if unset, a source detects it and a sink \
+     writes none.",
 );
 const DELIMITER: OptionSpec = OptionSpec::new(
     "field-delimiter",
     CHARACTER,
-    "Character between fields; without it, it is detected, and a sink writes a comma.",
+    "Character between fields; if unset, a source detects it and a sink writes a comma.",
 );
 const DECIMAL: OptionSpec = OptionSpec::new(
     "decimal-separator",
     "'.' or ','",
-    "Character before the fraction of a number; without it, it is detected.",
+    "Decimal separator of numbers; if unset, it is detected from the data.",
 );
 const SKIP_LINES: OptionSpec = OptionSpec::new(
     "skip-lines",

@@ -5,7 +5,7 @@ use super::{DatagenField, DatagenOptions, OptionSpec, units};
 use crate::schema::{DataType, Field, Schema};
 
 pub(super) const ROWS_PER_SECOND: OptionSpec =
-    OptionSpec::new("rows-per-second", OptionSpec::COUNT, "Rate of the rows; without it, as fast as possible.");
+    OptionSpec::new("rows-per-second", OptionSpec::COUNT, "Rows generated per second; if unset, as many as possible.");
 const NUMBER_OF_ROWS: OptionSpec =
     OptionSpec::new("number-of-rows", OptionSpec::NUMBER, "The table ends after this many rows.");
 pub(super) const SEED: OptionSpec =
@@ -26,12 +26,12 @@ const MAX: OptionSpec =
 const DISTINCT: OptionSpec = OptionSpec::new(
     "fields.X.distinct",
     OptionSpec::COUNT,
-    "How many different values there are; without it, any number.",
+    "Number of distinct values that are generated; if unset, there is no limit.",
 );
 const LENGTH: OptionSpec = OptionSpec::new(
     "fields.X.length",
     "an integer from 1 to 1048576",
-    "Length of strings and bytes, and of collections, for which the default is 3.",
+    "Length of generated strings, bytes and collections; for collections the default is 3.",
 )
 .or("100");
 const COLLECTION_LENGTH: OptionSpec = LENGTH.or("3");
@@ -39,13 +39,13 @@ const NULL_RATE: OptionSpec = OptionSpec::new("fields.X.null-rate", "a number fr
 const MAX_PAST: OptionSpec = OptionSpec::new(
     "fields.X.max-past",
     OptionSpec::DURATION,
-    "Times are the current time minus at most this duration.",
+    "Generated timestamps lie up to this long before the current time.",
 )
 .or("0 s");
 const TIME_START: OptionSpec = OptionSpec::new(
     "fields.X.event-time.start",
     "'now' or a time like '2026-03-14 00:00:00'",
-    "Time of the first row, if times increase with each row.",
+    "Timestamp of the first row, for a column whose timestamps increase with each row.",
 )
 .or("now");
 const TIME_STEP: OptionSpec = OptionSpec::new(
@@ -54,9 +54,12 @@ const TIME_STEP: OptionSpec = OptionSpec::new(
     "Time between one row and the next.",
 )
 .or("1 ms");
-const TIME_DISORDER: OptionSpec =
-    OptionSpec::new("fields.X.event-time.max-disorder", OptionSpec::DURATION, "Rows are out of order by up to this.")
-        .or("0 s");
+const TIME_DISORDER: OptionSpec = OptionSpec::new(
+    "fields.X.event-time.max-disorder",
+    OptionSpec::DURATION,
+    "Maximum time by which generated rows are out of order.",
+)
+.or("0 s");
 
 /// All options of the connector.
 pub const OPTIONS: &[&OptionSpec] = &[
@@ -216,7 +219,10 @@ fn ordered(
     if in_order {
         return Ok(());
     }
-    let what = format!("option '{}' is greater than '{}', expected it to be at most that", low.name, high.name);
+    let what = format!(
+        "option '{}' is greater than '{}', expected a value that does not exceed the latter",
+        low.name, high.name
+    );
     Err(low.error(options, what))
 }
 

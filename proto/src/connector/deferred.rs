@@ -219,8 +219,11 @@ impl DeferredOptions {
         let parsed = parse(self, &mut options);
         // Substituted values are literal, but a connector that resolves secrets itself would interpret them as references.
         if let Some(key) = quoting.take().iter().find(|key| options.is_template(key)) {
-            return Err(self
-                .error(key, "a value that is filled in contains '${secret:' or '${site:', which is not allowed here"));
+            return Err(self.error(
+                key,
+                "the value substituted for a placeholder contains '${secret:' or '${site:', which is not \
+                 allowed here",
+            ));
         }
         parsed.map_err(|mut error| {
             let key = &error.key;
@@ -275,8 +278,8 @@ impl DeferredOptions {
         if is_same {
             return Ok(());
         }
-        let what =
-            "what is filled in here would change how the job is planned; such an option has to be the same everywhere";
+        let what = "the value substituted for the placeholder would change how the job is planned; such an option \
+             has to be the same everywhere";
         let message = format!("table `{}`: {}: {what}", self.table, self.describe());
         Err(OptionError { key: "connector".into(), message })
     }

@@ -15,7 +15,7 @@ const FORMAT: OptionSpec = format::FORMAT;
 const COMPRESSION: OptionSpec = OptionSpec::new(
     "compression",
     "'auto', 'none', 'gzip' or 'zstd'",
-    "Compression of the files; auto reads by file extension and writes uncompressed.",
+    "Compression of the files; with auto, a source goes by the file extension and a sink does not compress.",
 )
 .or("auto");
 const MONITOR_INTERVAL: OptionSpec = OptionSpec::new(
@@ -35,12 +35,16 @@ const ON_TRUNCATED: OptionSpec = OptionSpec::new(
     "'fail' or 'keep-rows'",
     "What to do with a truncated compressed file.",
 );
-const ROLLING_SIZE: OptionSpec =
-    OptionSpec::new("sink.rolling-policy.file-size", SIZE, "A file is closed when it is this large.").or("128 mb");
+const ROLLING_SIZE: OptionSpec = OptionSpec::new(
+    "sink.rolling-policy.file-size",
+    SIZE,
+    "The sink starts a new file when the current one reaches this size.",
+)
+.or("128 mb");
 const ROLLING_INTERVAL: OptionSpec = OptionSpec::new(
     "sink.rolling-policy.rollover-interval",
     OptionSpec::DURATION,
-    "A file is closed when it is this old, and at each checkpoint.",
+    "The sink starts a new file when the current one has been open this long, and at each checkpoint.",
 )
 .or("30 min");
 

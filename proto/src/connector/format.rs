@@ -9,7 +9,7 @@ use crate::schema::{DataType, Schema};
 pub(super) const FORMAT: OptionSpec = OptionSpec::new(
     "format",
     "'json', 'csv', 'raw', 'debezium-json', 'protobuf', 'avro' or 'avro-confluent' (for a table that is read)",
-    "How a row is written; the options of the format begin with its name.",
+    "Format in which rows are encoded; the options of a format begin with its name, as in csv.header.",
 )
 .required();
 const WRITTEN: OptionSpec =

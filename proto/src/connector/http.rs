@@ -11,7 +11,8 @@ pub(super) const URL: OptionSpec = OptionSpec::new(
     "Address of the service, or a secret that holds one.",
 )
 .required();
-pub(super) const HEADERS: OptionSpec = OptionSpec::new("headers.NAME", OptionSpec::TEXT, "A header of each request.");
+pub(super) const HEADERS: OptionSpec =
+    OptionSpec::new("headers.NAME", OptionSpec::TEXT, "HTTP header NAME, sent with each request.");
 pub(super) const FORMAT: OptionSpec = format::FORMAT.accepting("'json'");
 pub(super) const CONNECT: OptionSpec =
     OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Timeout for connecting.").or("10 s");

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 const BATCH_BYTES_MAX: u64 = 64 << 20;
 
 pub(super) const METHOD: OptionSpec =
-    OptionSpec::new("method", "'POST' or 'PUT'", "Method of the requests.").or("POST");
+    OptionSpec::new("method", "'POST' or 'PUT'", "HTTP method of the requests.").or("POST");
 pub(super) const BATCH_FORMAT: OptionSpec = OptionSpec::new(
     "sink.batch.format",
     "'array' or 'lines'",
@@ -32,13 +32,13 @@ pub(super) const BATCH_BYTES: OptionSpec = OptionSpec::new(
 pub(super) const BATCH_INTERVAL: OptionSpec = OptionSpec::new(
     "sink.batch.interval",
     OptionSpec::DURATION,
-    "A request is sent after this time; '0 s' disables the timer.",
+    "Longest time that rows are buffered before a request is sent; '0 s' disables this limit.",
 )
 .or("1 s");
 pub(super) const MAX_RETRIES: OptionSpec = OptionSpec::new(
     "sink.max-retries",
     "an integer, or nothing to retry forever",
-    "How often a batch is sent again after a failure; without it there is no limit.",
+    "Maximum number of retries of a failed batch; if unset, there is no limit.",
 );
 pub(super) const ON_CLIENT_ERROR: OptionSpec = OptionSpec::new(
     "sink.on-client-error",
@@ -49,7 +49,7 @@ pub(super) const ON_CLIENT_ERROR: OptionSpec = OptionSpec::new(
 pub(super) const IDEMPOTENCY_HEADER: OptionSpec = OptionSpec::new(
     "sink.idempotency-header",
     "the name of a header, or '' for none",
-    "Header with a key that stays the same when a request is retried.",
+    "HTTP header for an idempotency key, which stays the same when a request is retried.",
 )
 .or("Idempotency-Key");
 

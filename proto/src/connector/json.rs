@@ -20,18 +20,18 @@ pub(super) const FAIL_ON_MISSING: OptionSpec =
 const RECORDS: OptionSpec = OptionSpec::new(
     "records",
     "a path like '$.readings[*]'",
-    "Where the rows are in a message; without it, the message is a row, or an array of rows.",
+    "JSON path to the rows within a message; if unset, the message is a row, or an array of rows.",
 );
 const ITEMS: OptionSpec = OptionSpec::new(
     "items",
     "names of columns like 'ts, value'",
-    "The columns of a row that is an array, in the order of its items; an empty name skips an item.",
+    "For rows that are JSON arrays: the column for each array item, in order; an empty name skips an item.",
 );
 const SENML: OptionSpec = OptionSpec::new("senml", OptionSpec::FLAG, "Reads SenML packs (RFC 8428).").or("false");
 const NAN: OptionSpec = OptionSpec::new(
     "nan",
     "'fail', 'null' or 'keep'",
-    "What NaN and Infinity without quotes become: an error, NULL, or the number.",
+    "How an unquoted NaN or Infinity in JSON is read: as an error, as NULL, or as that floating-point value.",
 )
 .or("fail");
 

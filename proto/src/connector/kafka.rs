@@ -29,16 +29,16 @@ const CLIENT: OptionSpec = OptionSpec::new(
     "A property of the client, such as linger.ms, under its name in the Java client.",
 );
 pub(super) const FORMAT: OptionSpec =
-    OptionSpec { help: "Format of the record's value; value.format is the same.", ..format::FORMAT };
+    OptionSpec { help: "Format of the record's value; value.format is an alias.", ..format::FORMAT };
 pub(super) const VALUE_FORMAT: OptionSpec = OptionSpec {
     name: "value.format",
     required: false,
-    help: "The same as format; options of the format then begin with value.",
+    help: "Alias of format; the format's options then take the prefix `value.`.",
     ..FORMAT
 };
 pub(super) const KEY_FORMAT: OptionSpec = OptionSpec {
     name: "key.format",
-    help: "Format of the record's key; options of the format then begin with key.",
+    help: "Format of the record's key; the format's options take the prefix `key.`.",
     ..VALUE_FORMAT
 };
 const UPSERT_KEY_FORMAT: OptionSpec = KEY_FORMAT.required();
@@ -52,9 +52,12 @@ pub(super) const KEY_PREFIX: OptionSpec = OptionSpec::new(
     OptionSpec::TEXT,
     "Prefix that the key's columns have in the table, but not in the key.",
 );
-pub(super) const VALUE_FIELDS: OptionSpec =
-    OptionSpec::new("value.fields-include", "'ALL' or 'EXCEPT_KEY'", "Whether the value has the key's columns, too.")
-        .or("ALL");
+pub(super) const VALUE_FIELDS: OptionSpec = OptionSpec::new(
+    "value.fields-include",
+    "'ALL' or 'EXCEPT_KEY'",
+    "Whether the record's value also contains the key columns.",
+)
+.or("ALL");
 
 /// All options of `kafka`.
 pub const OPTIONS: &[&OptionSpec] = &[

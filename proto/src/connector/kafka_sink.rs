@@ -44,7 +44,7 @@ pub(super) const MARKER_LOST: OptionSpec = OptionSpec::new(
 pub(super) const ALLOW_REWIND: OptionSpec = OptionSpec::new(
     "sink.allow-output-rewind",
     OptionSpec::FLAG,
-    "Whether a start from an old checkpoint may write rows that are already in Kafka again.",
+    "Whether a job restored from an old checkpoint may write rows a second time that are already in Kafka.",
 )
 .or("false");
 

@@ -47,21 +47,37 @@ pub(super) const STARTUP: OffsetOptionGroup = OffsetOptionGroup {
     mode: OptionSpec::new(
         "scan.startup.mode",
         "'earliest-offset', 'latest-offset', 'group-offsets', 'timestamp' or 'specific-offsets'",
-        "Where the first start begins to read; later starts resume from their checkpoint.",
+        "Where the job begins to read on its first start; later starts resume from a checkpoint.",
     )
     .or("group-offsets"),
-    timestamp: OptionSpec::new("scan.startup.timestamp-millis", TIMESTAMP, "The time, for the mode timestamp."),
-    offsets: OptionSpec::new("scan.startup.specific-offsets", OFFSETS, "The offsets, for the mode specific-offsets."),
+    timestamp: OptionSpec::new(
+        "scan.startup.timestamp-millis",
+        TIMESTAMP,
+        "Record timestamp that selects the offsets when the mode is timestamp.",
+    ),
+    offsets: OptionSpec::new(
+        "scan.startup.specific-offsets",
+        OFFSETS,
+        "Offset of each partition when the mode is specific-offsets.",
+    ),
 };
 pub(super) const BOUNDED: OffsetOptionGroup = OffsetOptionGroup {
     mode: OptionSpec::new(
         "scan.bounded.mode",
         "'unbounded', 'latest-offset', 'group-offsets', 'timestamp' or 'specific-offsets'",
-        "Where the table ends.",
+        "Offsets at which the source stops reading, which makes the table bounded.",
     )
     .or("unbounded"),
-    timestamp: OptionSpec::new("scan.bounded.timestamp-millis", TIMESTAMP, "The time, for the mode timestamp."),
-    offsets: OptionSpec::new("scan.bounded.specific-offsets", OFFSETS, "The offsets, for the mode specific-offsets."),
+    timestamp: OptionSpec::new(
+        "scan.bounded.timestamp-millis",
+        TIMESTAMP,
+        "Record timestamp that selects the offsets when the mode is timestamp.",
+    ),
+    offsets: OptionSpec::new(
+        "scan.bounded.specific-offsets",
+        OFFSETS,
+        "Offset of each partition when the mode is specific-offsets.",
+    ),
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

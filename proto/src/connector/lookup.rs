@@ -18,7 +18,8 @@ pub const CAPACITY_DEFAULT: u32 = 100;
 pub const TIMEOUT_MS_DEFAULT: u64 = 3 * 60 * 1_000;
 
 const CACHE: OptionSpec =
-    OptionSpec::new("lookup.cache", "'NONE' or 'PARTIAL'", "With PARTIAL, responses are cached.").or("NONE");
+    OptionSpec::new("lookup.cache", "'NONE' or 'PARTIAL'", "With PARTIAL, the results of lookups are cached.")
+        .or("NONE");
 const CACHE_ROWS: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.max-rows",
     OptionSpec::COUNT,
@@ -27,24 +28,27 @@ const CACHE_ROWS: OptionSpec = OptionSpec::new(
 const CACHE_BYTES: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.max-bytes",
     OptionSpec::SIZE,
-    "Memory of the cache; the least recently used rows are evicted first.",
+    "Maximum memory of the lookup cache; the least recently used rows are evicted first.",
 )
 .or("16 mb");
 const EXPIRE_AFTER_WRITE: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.expire-after-write",
     OptionSpec::DURATION,
-    "How long a response is cached; without it, until it is evicted.",
+    "How long a lookup result stays cached after it was fetched; if unset, until it is evicted.",
 );
 const EXPIRE_AFTER_ACCESS: OptionSpec = OptionSpec::new(
     "lookup.partial-cache.expire-after-access",
     OptionSpec::DURATION,
-    "How long an unused response is cached; without it, until it is evicted.",
+    "How long a lookup result stays cached after its last use; if unset, until it is evicted.",
 );
-const CACHE_MISSING: OptionSpec =
-    OptionSpec::new("lookup.partial-cache.cache-missing-key", OptionSpec::FLAG, "Also cache that a key has no row.")
-        .or("true");
+const CACHE_MISSING: OptionSpec = OptionSpec::new(
+    "lookup.partial-cache.cache-missing-key",
+    OptionSpec::FLAG,
+    "Whether lookups that found no row are cached too.",
+)
+.or("true");
 const MAX_RETRIES: OptionSpec =
-    OptionSpec::new("lookup.max-retries", "an integer of at least 0", "Attempts after the first one that failed.")
+    OptionSpec::new("lookup.max-retries", "an integer of at least 0", "Maximum number of retries of a failed lookup.")
         .or("3");
 const CAPACITY: OptionSpec = OptionSpec::new(
     "lookup.async.buffer-capacity",
@@ -59,7 +63,7 @@ const TIMEOUT: OptionSpec = OptionSpec::new(
 const MISSING_RETRIES: OptionSpec = OptionSpec::new(
     "lookup.missing.max-retries",
     "an integer of at least 0",
-    "How often the lookup of a key that has no row yet is retried.",
+    "Maximum number of retries of a lookup that found no row.",
 )
 .or("0");
 const MISSING_DELAY: OptionSpec = OptionSpec::new(
@@ -278,7 +282,10 @@ impl LookupConnector {
         }
         if redis.mode == RedisLookupMode::String && values.len() > 1 {
             let names: Vec<&str> = values.fields.iter().map(|field| field.name.as_str()).collect();
-            return Err(format!("one value for the columns {}, expected a 'format' = 'json'", names.join(", ")));
+            return Err(format!(
+                "a single text value cannot fill the columns {}, expected a 'format' = 'json'",
+                names.join(", ")
+            ));
         }
         match values.fields.iter().find(|field| !field.ty.has_text()) {
             Some(field) => Err(format!("column `{}` of type {} cannot be read from text", field.name, field.ty)),

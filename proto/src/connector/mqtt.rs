@@ -51,7 +51,7 @@ const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "Th
 const CA: OptionSpec = OptionSpec::new(
     "tls.ca.pem",
     "PEM text",
-    "Certificate of the authority that signed the broker's; without it, the system's roots.",
+    "CA certificate for verifying the broker; defaults to the system's root certificates.",
 );
 const CERTIFICATE: OptionSpec = OptionSpec::new("tls.cert.pem", "PEM text", "Certificate of the client.");
 const KEY: OptionSpec =
@@ -74,7 +74,8 @@ const INFLIGHT: OptionSpec = OptionSpec::new(
 const GROUP: OptionSpec = OptionSpec::new(
     "shared.group",
     "a name without '/', '+' and '#'",
-    "The subtasks share the messages, also with other clients of the same group.",
+    "Group of an MQTT shared subscription: the broker divides the messages among the subtasks and other \
+     clients of the group.",
 );
 const ACK: OptionSpec = OptionSpec::new(
     "ack",
@@ -85,13 +86,13 @@ const ACK: OptionSpec = OptionSpec::new(
 const LOG_SIZE: OptionSpec = OptionSpec::new(
     "ingest.log.max-size",
     "a size of at least 4 mb like '64 mb', '1 gb'",
-    "Size of the log in which a subtask keeps received messages.",
+    "Maximum size of the on-disk log in which a subtask keeps received messages.",
 )
 .or("1 gb");
 const LOG_ON_GAP: OptionSpec = OptionSpec::new(
     "ingest.log.on-gap",
     "'fail' or 'continue'",
-    "What the job does when a checkpoint needs messages that the log does not have.",
+    "What the job does when it restores a checkpoint that needs messages missing from the ingest log.",
 )
 .or("fail");
 const DEDUP_KEY: OptionSpec = OptionSpec::new(
@@ -99,11 +100,18 @@ const DEDUP_KEY: OptionSpec = OptionSpec::new(
     "a column of the payload of type STRING, BYTES or an integer type, or 'property:NAME'",
     "The column or user property by which repeated messages are recognised.",
 );
-const DEDUP_WINDOW: OptionSpec =
-    OptionSpec::new("mqtt.dedup.window", OptionSpec::DURATION, "How long these keys are kept at least.").or("10 min");
-const DEDUP_SIZE: OptionSpec =
-    OptionSpec::new("mqtt.dedup.max-size", "a size of at least 1 mb like '32 mb'", "Memory for these keys.")
-        .or("32 mb");
+const DEDUP_WINDOW: OptionSpec = OptionSpec::new(
+    "mqtt.dedup.window",
+    OptionSpec::DURATION,
+    "Minimum time for which deduplication keys (mqtt.dedup.key) are remembered.",
+)
+.or("10 min");
+const DEDUP_SIZE: OptionSpec = OptionSpec::new(
+    "mqtt.dedup.max-size",
+    "a size of at least 1 mb like '32 mb'",
+    "Maximum memory for deduplication keys (mqtt.dedup.key).",
+)
+.or("32 mb");
 const RETAIN: OptionSpec = OptionSpec::new(
     "sink.retain",
     OptionSpec::FLAG,
@@ -113,7 +121,7 @@ const RETAIN: OptionSpec = OptionSpec::new(
 const MESSAGE_EXPIRY: OptionSpec = OptionSpec::new(
     "sink.message-expiry",
     "a duration of whole seconds like '60 s'",
-    "The broker drops a message after this time.",
+    "The broker discards a message that is still undelivered this long after it was published.",
 );
 const CONTENT_TYPE: OptionSpec =
     OptionSpec::new("sink.content-type", "at most 65535 bytes of text", "Content type that is sent with each message.");
@@ -125,7 +133,7 @@ const USER_PROPERTIES: OptionSpec = OptionSpec::new(
 const FLUSH_TIMEOUT: OptionSpec = OptionSpec::new(
     "sink.flush-timeout",
     "a duration of at least 1 s like '60 s'",
-    "How long the broker may accept nothing before the job fails.",
+    "The job fails if the broker accepts no message for this long.",
 )
 .or("60 s");
 
@@ -569,8 +577,10 @@ fn brokers(options: &mut TableOptions) -> Result<Vec<MqttBroker>, OptionError> {
         Some(brokers) => Ok(brokers),
         None if text.contains('@') => {
             let expected = URL.accepts;
-            let what =
-                format!("option 'url': found a user in it, expected {expected}; 'username' and 'password' name it");
+            let what = format!(
+                "option 'url': found a user in it, expected {expected}; give the credentials in 'username' \
+                 and 'password'"
+            );
             Err(URL.error(options, what))
         }
         None => Err(URL.unaccepted(options, &text)),

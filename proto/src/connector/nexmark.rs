@@ -8,7 +8,8 @@ use crate::schema::{DataType, Field, Schema, TimestampUnit};
 const TABLE: OptionSpec = OptionSpec::new(
     "nexmark.table",
     "'person', 'auction' or 'bid'",
-    "The table has the columns of this event; without it, event_type and a ROW for each kind.",
+    "Kind of event whose columns the table has; if unset, the table has event_type and a ROW column for each \
+     kind.",
 );
 const EVENTS: OptionSpec = OptionSpec::new(
     "events.num",
@@ -16,12 +17,13 @@ const EVENTS: OptionSpec = OptionSpec::new(
     "The table ends after this many events, including those of the other tables.",
 );
 const EVENT_RATE: OptionSpec =
-    OptionSpec::new("first-event.rate", OptionSpec::COUNT, "Events for each second of event time.").or("10000");
+    OptionSpec::new("first-event.rate", OptionSpec::COUNT, "Number of events per second of event time.").or("10000");
 const BASE_TIME: OptionSpec =
     OptionSpec::new("base-time", "a time like '2026-03-14 06:59:00'", "Event time of the first event, in UTC.")
         .or("2026-01-01 00:00:00");
 const MAX_DISORDER: OptionSpec =
-    OptionSpec::new("max-disorder", OptionSpec::DURATION, "Events are out of order by up to this.").or("0 s");
+    OptionSpec::new("max-disorder", OptionSpec::DURATION, "Maximum time by which generated events are out of order.")
+        .or("0 s");
 
 /// All options of the connector.
 pub const OPTIONS: &[&OptionSpec] = &[&TABLE, &EVENTS, &ROWS_PER_SECOND, &EVENT_RATE, &BASE_TIME, &MAX_DISORDER, &SEED];

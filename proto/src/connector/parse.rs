@@ -14,7 +14,7 @@ use super::{
 use super::{OptionSpec, SinkConnector, SourceConnector, TableFormat, format};
 use crate::schema::Schema;
 
-const PREFIX: OptionSpec = OptionSpec::new("print-identifier", OptionSpec::TEXT, "Text before each row.");
+const PREFIX: OptionSpec = OptionSpec::new("print-identifier", OptionSpec::TEXT, "Prefix printed before each row.");
 /// The option of `model-guard`.
 const MODEL: OptionSpec =
     OptionSpec::new("model", OptionSpec::TEXT, "The registry name of the model that the guard evaluates.").required();

@@ -14,14 +14,15 @@ use crate::schema::{DataType, Schema, TimestampUnit};
 use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};
 
-const RAW_CHARSET: OptionSpec = OptionSpec::new("charset", "'UTF-8'", "Encoding of text, which is UTF-8.").or("UTF-8");
+const RAW_CHARSET: OptionSpec =
+    OptionSpec::new("charset", "'UTF-8'", "Encoding of text; only UTF-8 is supported.").or("UTF-8");
 const ENDIANNESS: OptionSpec =
     OptionSpec::new("endianness", "'big-endian' or 'little-endian'", "Order of the bytes of binary numbers.")
         .or("big-endian");
 const ENCODING: OptionSpec = OptionSpec::new(
     "encoding",
     "'text' or 'binary'",
-    "How numbers and BOOLEAN are written; in MQTT tables as text, unless it is set.",
+    "Whether numbers and BOOLEAN are encoded as text or binary; MQTT tables default to text.",
 )
 .or("binary");
 /// All options of `raw`, without the format's prefix.
@@ -35,7 +36,7 @@ pub const DEBEZIUM_OPTIONS: &[&OptionSpec] =
 const MESSAGE: OptionSpec = OptionSpec::new(
     "message-class-name",
     "the full name of a message like 'shop.v1.Order'",
-    "Full name of the message.",
+    "Full name of the Protobuf message type.",
 )
 .required();
 const DESCRIPTOR_FILE: OptionSpec = OptionSpec::new(
@@ -59,7 +60,7 @@ pub const PROTOBUF_OPTIONS: &[&OptionSpec] =
     &[&MESSAGE, &DESCRIPTOR_FILE, &READ_DEFAULTS, &NULL_STRING, &IGNORE_ERRORS];
 
 const AVRO_ENCODING: OptionSpec =
-    OptionSpec::new("encoding", "'binary'", "Encoding of datums, which is binary.").or("binary");
+    OptionSpec::new("encoding", "'binary'", "Avro encoding; only binary is supported.").or("binary");
 const LEGACY_TIMESTAMPS: OptionSpec = OptionSpec::new(
     "timestamp_mapping.legacy",
     OptionSpec::FLAG,
@@ -82,11 +83,19 @@ const BASIC_SOURCE: OptionSpec = OptionSpec::new(
     "Source of the schema registry's user and password.",
 )
 .or("USER_INFO");
-const BASIC: OptionSpec =
-    OptionSpec::new("basic-auth.user-info", OptionSpec::SECRET, "A secret of the form user:password.");
-const BEARER_SOURCE: OptionSpec =
-    OptionSpec::new("bearer-auth.credentials-source", "'STATIC_TOKEN'", "Where the token is.").or("STATIC_TOKEN");
-const BEARER: OptionSpec = OptionSpec::new("bearer-auth.token", OptionSpec::SECRET, "A token, as a secret.");
+const BASIC: OptionSpec = OptionSpec::new(
+    "basic-auth.user-info",
+    OptionSpec::SECRET,
+    "Credentials for the schema registry, as a secret of the form user:password.",
+);
+const BEARER_SOURCE: OptionSpec = OptionSpec::new(
+    "bearer-auth.credentials-source",
+    "'STATIC_TOKEN'",
+    "Source of the schema registry's bearer token.",
+)
+.or("STATIC_TOKEN");
+const BEARER: OptionSpec =
+    OptionSpec::new("bearer-auth.token", OptionSpec::SECRET, "Bearer token for the schema registry, as a secret.");
 pub const CONFLUENT_OPTIONS: &[&OptionSpec] =
     &[&REGISTRY, &SUBJECT, &BASIC, &BEARER, &BASIC_SOURCE, &BEARER_SOURCE, &LEGACY_TIMESTAMPS, &AVRO_ENCODING];
 

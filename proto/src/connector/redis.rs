@@ -21,12 +21,14 @@ const COMMAND: OptionSpec =
 /// The HTTP connector's name for the timeout is accepted too.
 const REQUEST: OptionSpec = OptionSpec { name: "request.timeout", help: "The same as command.timeout.", ..COMMAND };
 const KEY_PREFIX: OptionSpec =
-    OptionSpec::new("key.prefix", OptionSpec::TEXT, "Text before the values of the PRIMARY KEY in a key.").or("");
+    OptionSpec::new("key.prefix", OptionSpec::TEXT, "Prefix of each Redis key, before the PRIMARY KEY values.").or("");
 const KEY_SEPARATOR: OptionSpec =
-    OptionSpec::new("key.separator", OptionSpec::TEXT, "Text between the values of the PRIMARY KEY in a key.").or(":");
+    OptionSpec::new("key.separator", OptionSpec::TEXT, "Separator between the PRIMARY KEY values in a Redis key.")
+        .or(":");
 const FORMAT: OptionSpec = OptionSpec {
     required: false,
-    help: "Format of the whole row; without it, the text of the only column.",
+    help: "Format that encodes the whole row as the Redis value; if unset, the value is the text of the only \
+     non-key column.",
     ..format::FORMAT
 };
 

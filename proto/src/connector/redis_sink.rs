@@ -25,8 +25,11 @@ pub(super) const TTL: OptionSpec = OptionSpec::new(
     "a duration of at least 1 ms like '10 min', '7 d'",
     "A key expires if it is not written again for this long.",
 );
-pub(super) const STREAM_MAXLEN: OptionSpec =
-    OptionSpec::new("stream.maxlen", OptionSpec::COUNT, "About how many entries of a stream are kept.");
+pub(super) const STREAM_MAXLEN: OptionSpec = OptionSpec::new(
+    "stream.maxlen",
+    OptionSpec::COUNT,
+    "Approximate maximum number of entries kept in a Redis stream.",
+);
 pub(super) const FLUSH_ROWS: OptionSpec = OptionSpec::new(
     "sink.buffer-flush.max-rows",
     OptionSpec::COUNT,
@@ -36,7 +39,7 @@ pub(super) const FLUSH_ROWS: OptionSpec = OptionSpec::new(
 pub(super) const FLUSH_INTERVAL: OptionSpec = OptionSpec::new(
     "sink.buffer-flush.interval",
     OptionSpec::DURATION,
-    "A batch is sent after this time; '0 s' disables the timer.",
+    "Longest time that rows are buffered before a batch is sent; '0 s' disables this limit.",
 )
 .or("1 s");
 pub(super) const GUARANTEE: OptionSpec = OptionSpec::new(
@@ -140,8 +143,10 @@ impl RedisSinkOptions {
         let mode = self.mode.name();
         match (&self.key, primary_key) {
             (Some(_), _) if self.mode.upserts() => {
-                let what =
-                    format!("option 'key': '{mode}' takes it from the PRIMARY KEY, expected 'key.prefix' or none");
+                let what = format!(
+                    "option 'key': '{mode}' takes the Redis key from the PRIMARY KEY, expected 'key.prefix' \
+                     or none"
+                );
                 return Err(KEY.error(options, what));
             }
             (None, []) if self.mode.upserts() => {
@@ -156,7 +161,8 @@ impl RedisSinkOptions {
                 return Err(KEY.error(options, what));
             }
             (Some(_), [_, ..]) => {
-                let what = "option 'key': the PRIMARY KEY makes the keys of this table, expected only one of them";
+                let what = "option 'key': the PRIMARY KEY already defines the Redis keys of this table, expected only \
+                 one of them";
                 return Err(KEY.error(options, what));
             }
             (Some(key), []) if key.is_empty() => return Err(KEY.unaccepted(options, key)),
@@ -186,7 +192,7 @@ impl RedisSinkOptions {
             return Err(GUARANTEE.error(options, what));
         }
         if self.ttl_ms.is_some() && self.mode == RedisMode::Pubsub {
-            let what = "option 'ttl': a channel keeps nothing, expected it with 'string', 'hash' or 'stream'";
+            let what = "option 'ttl': a channel keeps nothing, expected 'ttl' only with 'string', 'hash' or 'stream'";
             return Err(TTL.error(options, what));
         }
         Ok(())

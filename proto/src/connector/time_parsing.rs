@@ -12,7 +12,7 @@ pub(super) const DATE_ORDER: OptionSpec = OptionSpec::new(
 pub(super) const EPOCH_UNIT: OptionSpec = OptionSpec::new(
     "epoch-unit",
     "'s', 'ms', 'us' or 'ns'",
-    "Unit of times that are numbers; without it, their size decides.",
+    "Unit of numeric (epoch) timestamps; if unset, it is inferred from their magnitude.",
 );
 
 /// Options for parsing ambiguous dates and times. A field is `None` if its option is not set.

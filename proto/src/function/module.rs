@@ -98,7 +98,8 @@ pub fn is_native(module: &[u8]) -> bool {
 pub fn read(module: &[u8]) -> Result<Vec<UdfDeclaration>, String> {
     if module.len() > MODULE_BYTES_MAX {
         return Err(format!(
-            "{} bytes, and a module has at most {MODULE_BYTES_MAX}; build it for size (opt-level = \"s\", lto, strip)",
+            "the module has {} bytes, and a module has at most {MODULE_BYTES_MAX}; build it for size \
+             (opt-level = \"s\", lto, strip)",
             module.len()
         ));
     }
@@ -143,7 +144,7 @@ pub fn read(module: &[u8]) -> Result<Vec<UdfDeclaration>, String> {
         declared.push(function);
     }
     if declared.is_empty() {
-        return Err(format!("a module without the section `{SECTION}`, which declares its functions"));
+        return Err(format!("the module lacks the section `{SECTION}`, which declares its functions"));
     }
     Ok(declared)
 }
@@ -193,10 +194,10 @@ fn number(bytes: &mut &[u8]) -> Result<u32, String> {
         *bytes = rest;
         value |= u64::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
-            return u32::try_from(value).map_err(|_| "a length of more than 32 bits".into());
+            return u32::try_from(value).map_err(|_| "the module contains a length of more than 32 bits".into());
         }
     }
-    Err("a length of more than 32 bits".into())
+    Err("the module contains a length of more than 32 bits".into())
 }
 
 #[cfg(test)]
@@ -249,7 +250,7 @@ mod tests {
         let wrong = [
             (b"(module)".to_vec(), "not a WebAssembly module"),
             (b"\0asm\x0d\0\x01\0".to_vec(), "a WebAssembly component"),
-            (module("", &["f"]), "without the section `edgeflow`"),
+            (module("", &["f"]), "lacks the section `edgeflow`"),
             (module("scalar f(DOUBLE) RETURNS DOUBLE", &["g"]), "`f` is not exported"),
             (module("aggregate f(DOUBLE) RETURNS DOUBLE", &["f_add", "f_merge"]), "`f_result` is not exported"),
             (module("function f(DOUBLE)", &["f"]), "says `function f(DOUBLE)`; accepted: scalar"),

@@ -334,7 +334,7 @@ impl CheckpointMachine {
                 self.complete(of, terminal, now, &mut actions);
             }
             (Phase::Publishing { epoch, .. }, Event::ManifestFailed { epoch: of, reason }) if *epoch == of => {
-                self.abort(of, format!("its manifest could not be written: {reason}"), now, &mut actions);
+                self.abort(of, format!("the checkpoint's manifest could not be written: {reason}"), now, &mut actions);
             }
             (_, Event::Committed { epoch, subtask })
                 if self.newest_completed.is_some_and(|newest| epoch <= newest)

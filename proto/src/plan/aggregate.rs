@@ -67,7 +67,7 @@ impl AggregateCall {
             (_, result) => result.as_ref() == Ok(ty),
         };
         if !fits {
-            return Err(format!("{function:?} of {arg} does not make {ty}"));
+            return Err(format!("{function:?} of {arg} does not return {ty}"));
         }
         Ok(())
     }

@@ -108,7 +108,7 @@ pub(super) fn joined(
     for (l, r) in keys {
         let (l, r) = (column(left, *l, "left key")?, column(right, *r, "right key")?);
         if l != r {
-            return Err(format!("a key is {l} on the left and {r} on the right"));
+            return Err(format!("a join key is {l} on the left and {r} on the right"));
         }
     }
     if let Some(filter) = filter {
@@ -141,7 +141,7 @@ impl DescribeOperator for Join {
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         if self.keys.is_empty() {
-            return Err("a join without a key".into());
+            return Err("the join has no key".into());
         }
         let (left, right) = (plain(&inputs[0], self.left_retracting), plain(&inputs[1], self.right_retracting));
         if let Some(interval) = &self.interval {

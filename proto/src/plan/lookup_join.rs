@@ -78,7 +78,7 @@ impl DescribeOperator for LookupJoin {
             return Err(format!("a lookup cannot be a {:?} join", self.kind));
         }
         if self.keys.is_empty() {
-            return Err("a lookup without a key".into());
+            return Err("the lookup join has no key".into());
         }
         let mut from = Vec::new();
         for (i, LookupKey { field, value }) in self.keys.iter().enumerate() {
@@ -86,7 +86,7 @@ impl DescribeOperator for LookupJoin {
                 return Err(format!("key `{}` twice", field.name));
             }
             if !field.ty.has_text() {
-                return Err(format!("key `{}` is {}, which has no text", field.name, field.ty));
+                return Err(format!("key `{}` is {}, which has no text form", field.name, field.ty));
             }
             match value {
                 LookupKeyValue::Column(index) => {
@@ -106,7 +106,10 @@ impl DescribeOperator for LookupJoin {
             }
             let used = self.right.fields.iter().find(|right| right.name == field.name);
             if let Some(used) = used.filter(|used| used.ty != field.ty) {
-                return Err(format!("key `{}` is {}, and the column {}", field.name, field.ty, used.ty));
+                return Err(format!(
+                    "key `{}` is {}, but the column of that name is {}",
+                    field.name, field.ty, used.ty
+                ));
             }
         }
         self.connector.fits(self.format.as_ref(), &self.values())?;

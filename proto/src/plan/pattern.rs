@@ -155,14 +155,17 @@ impl DescribeOperator for Match {
         let items = Schema::new(items);
         for variable in &self.variables {
             if variable.most.is_some_and(|most| most < variable.least || most == 0) {
-                return Err(format!("a variable of at least {} and at most {:?} rows", variable.least, variable.most));
+                return Err(format!(
+                    "a pattern variable has an invalid quantifier: at least {} and at most {:?} rows",
+                    variable.least, variable.most
+                ));
             }
             if let Some(fits) = &variable.condition {
                 condition(fits, &items, "condition")?;
             }
         }
         if self.variables.iter().all(|variable| variable.least == 0) {
-            return Err("a pattern that matches an empty sequence".into());
+            return Err("the pattern can match an empty sequence of rows, which is not allowed".into());
         }
         let skips = matches!(self.skip, MatchSkipStrategy::ToFirst | MatchSkipStrategy::ToLast);
         if skips != self.skip_variable.is_some_and(|variable| variable < self.variables.len()) {

@@ -44,7 +44,7 @@ impl ModelSpec {
             }
         }
         if self.bindings.iter().collect::<HashSet<_>>().len() > self.outputs.len() {
-            return Err("more bindings than outputs".into());
+            return Err("the prediction has more bindings than the model has outputs".into());
         }
         let scored =
             |field: &Field| OutputColumn::made(field.ty.clone(), args.to_vec(), format!("{}({{}})", self.name));

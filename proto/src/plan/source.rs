@@ -94,10 +94,10 @@ impl DescribeOperator for Source {
         self.project.iter().try_for_each(|expr| expression(expr, &self.physical, "column"))?;
         if changelog {
             if !carries_op(&self.physical) {
-                return Err(format!("is a changelog, and its columns are {}", columns(&self.physical)));
+                return Err(format!("the source is a changelog, but its columns are {}", columns(&self.physical)));
             }
             if !passes(&self.project, self.physical.len() - 1) {
-                return Err(format!("loses `{OP_COLUMN}` of a changelog"));
+                return Err(format!("the projection drops the column `{OP_COLUMN}` of a changelog"));
             }
         }
         if let Some(watermark) = &self.watermark {

@@ -48,7 +48,7 @@ impl DescribeOperator for TemporalJoin {
                 return Err("a broadcast temporal join refers to a key column that does not exist".into());
             }
             Some(_) => {}
-            None if self.keys.is_empty() => return Err("a join without a key".into()),
+            None if self.keys.is_empty() => return Err("the join has no key".into()),
             None => {
                 TimeDomain::Event { column: self.left_time }.check(&inputs[0])?;
                 TimeDomain::Event { column: self.right_time }.check(&inputs[1])?;

@@ -80,8 +80,10 @@ impl DescribeOperator for TopN {
             OutputColumn::passed(0, input, input.len() - usize::from(self.retracting)).collect();
         let orders = self.order.iter().map(|order| order.column);
         match self.keys.iter().copied().chain(orders).find(|column| *column >= made.len()) {
-            Some(column) => return Err(format!("column {column} of {}", made.len())),
-            None if self.order.is_empty() => return Err("Top-N without an order".into()),
+            Some(column) => {
+                return Err(format!("Top-N refers to column {column}, but its input has {} columns", made.len()));
+            }
+            None if self.order.is_empty() => return Err("Top-N has no sort order".into()),
             None => {}
         }
         if let Some(time) = self.time {
@@ -103,8 +105,10 @@ impl DescribeOperator for TopN {
             made.push(call.output(input)?);
         }
         match self.window_end {
-            Some(_) if self.retracting => return Err("window Top-N of a changelog".into()),
-            Some(end) if !self.keys.contains(&end) => return Err("window Top-N whose window is not a key".into()),
+            Some(_) if self.retracting => return Err("window Top-N does not accept a changelog as input".into()),
+            Some(end) if !self.keys.contains(&end) => {
+                return Err("window Top-N is not partitioned by its window".into());
+            }
             Some(end) => drop(TimeDomain::Event { column: end }.check(input)?),
             None => made.push(OutputColumn::new(DataType::Int8)),
         }

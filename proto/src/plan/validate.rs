@@ -105,7 +105,7 @@ impl Plan {
         let schema = self.output_schema(from, edge.output).map_err(|error| format!("{here}: {error}"))?;
         let inputs = to.kind.about().facts().inputs.len();
         if edge.input >= inputs {
-            return Err(format!("{here}: input {} of an operator with {inputs}", edge.input));
+            return Err(format!("{here}: leads to input {} of an operator with {inputs} inputs", edge.input));
         }
         if edge.changelog && !carries_op(&schema) {
             return Err(format!("{here}: is a changelog without `{OP_COLUMN}` as its last column"));
@@ -126,15 +126,19 @@ impl Plan {
             return Err(format!("{here}: is marked {is}"));
         }
         match &edge.exchange {
-            ExchangeStrategy::Forward if from.parallelism != to.parallelism => {
-                Err(format!("{here}: forward from {} to {} subtasks", from.parallelism, to.parallelism))
-            }
+            ExchangeStrategy::Forward if from.parallelism != to.parallelism => Err(format!(
+                "{here}: a forward exchange needs equal parallelism, but goes from {} to {} subtasks",
+                from.parallelism, to.parallelism
+            )),
             ExchangeStrategy::Hash(columns) => {
                 if columns.is_empty() {
-                    return Err(format!("{here}: hash of no columns"));
+                    return Err(format!("{here}: the hash exchange has no columns"));
                 }
                 match columns.iter().find(|column| **column >= schema.len()) {
-                    Some(column) => Err(format!("{here}: hash of column {column} of {}", schema.len())),
+                    Some(column) => Err(format!(
+                        "{here}: the hash exchange uses column {column}, but there are {} columns",
+                        schema.len()
+                    )),
                     None => Ok(()),
                 }
             }
@@ -184,14 +188,18 @@ impl Plan {
             (0..needs.len()).map(|input| self.input_schema(op.id, input)).collect::<Result<_, _>>()?;
         for (input, (_, changelog)) in needs.iter().zip(&inputs) {
             match input.changelog {
-                Some(false) if *changelog => return Err("does not take a changelog, and its input is one".into()),
-                Some(true) if !*changelog => return Err("takes a changelog, and its input is not one".into()),
+                Some(false) if *changelog => {
+                    return Err("the operator does not take a changelog, and its input is one".into());
+                }
+                Some(true) if !*changelog => {
+                    return Err("the operator takes a changelog, and its input is not one".into());
+                }
                 _ => {}
             }
         }
         let inputs: Vec<Schema> = inputs.into_iter().map(|(schema, _)| schema).collect();
         if !matches!(op.kind, OperatorKind::Sink(_)) && self.outputs_of(op.id).next().is_none() {
-            return Err("nothing reads its output".into());
+            return Err("nothing reads the operator's output".into());
         }
         for (input, InputRequirement { rows, .. }) in needs.iter().enumerate() {
             self.check_rows(op, input, rows)?;
@@ -201,7 +209,7 @@ impl Plan {
             && self.passes_updates(op.id, calc, inserting)?
             && !passes(&calc.project, inputs[0].len() - 1)
         {
-            return Err(format!("loses `{OP_COLUMN}` of a changelog"));
+            return Err(format!("the projection drops the column `{OP_COLUMN}` of a changelog"));
         }
         if types(&op.schema) != expected {
             return Err(format!("its columns are {}, but it produces ({})", columns(&op.schema), names(&expected)));
@@ -217,7 +225,10 @@ impl Plan {
             InputDistribution::All => ExchangeStrategy::Broadcast,
             InputDistribution::ByKey(_) if op.parallelism == 1 => return Ok(()),
             InputDistribution::ByKey(keys) if keys.is_empty() => {
-                return Err(format!("has no keys and {} subtasks", op.parallelism));
+                return Err(format!(
+                    "the operator has no keys and {} subtasks, but needs keys to run in parallel",
+                    op.parallelism
+                ));
             }
             InputDistribution::ByKey(keys) => ExchangeStrategy::Hash(keys.clone()),
         };
@@ -251,7 +262,9 @@ pub(super) fn carries_op(schema: &Schema) -> bool {
 
 pub(super) fn column<'a>(schema: &'a Schema, index: usize, what: &str) -> Result<&'a DataType, String> {
     let field = schema.fields.get(index);
-    field.map(|field| &field.ty).ok_or_else(|| format!("{what}: column {index} of {}", schema.len()))
+    field
+        .map(|field| &field.ty)
+        .ok_or_else(|| format!("{what}: column {index} does not exist, there are {} columns", schema.len()))
 }
 
 pub(super) fn expression(expr: &Expr, input: &Schema, what: &str) -> ValidationResult {

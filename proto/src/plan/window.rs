@@ -93,7 +93,7 @@ impl WindowKind {
         let (part, whole) = (lengths[0], lengths[lengths.len() - 1]);
         match part > 0 && whole > 0 && whole % part == 0 {
             true => Ok(()),
-            false => Err(format!("{name}: {whole} ms by {part} ms")),
+            false => Err(format!("{name}: the size of {whole} ms is not a positive multiple of the step of {part} ms")),
         }
     }
 
@@ -153,7 +153,9 @@ pub(super) fn check_bounds(input: &Schema, (start, end): (usize, usize)) -> Vali
 
 pub(super) fn check_zone(zone: Option<&str>, ltz: bool) -> ValidationResult {
     match zone {
-        Some(zone) if !ltz => Err(format!("its windows are in {zone}, and its times are not instants")),
+        Some(zone) if !ltz => {
+            Err(format!("the windows are in time zone {zone}, but the time column is not TIMESTAMP_LTZ"))
+        }
         Some(zone) => ZoneRules::parse(zone).map(drop),
         None => Ok(()),
     }

@@ -78,7 +78,7 @@ impl DescribeOperator for WindowAggregate {
                 return Err(format!("{:?} cannot be merged from partial results", aggregate.function));
             }
             if self.late_output {
-                return Err("late rows have no output in two phases".into());
+                return Err("a two-phase window aggregate cannot have an output for late rows".into());
             }
         }
         check_zone(self.zone.as_deref(), self.ltz)?;

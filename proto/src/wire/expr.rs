@@ -73,7 +73,9 @@ impl TryFrom<wire::Expr> for Expr {
         }
         match made.pop() {
             Some(root) if made.is_empty() => Ok(root.expr),
-            Some(_) => Err(WireError::new("nodes", format!("the last one leaves {} others unused", made.len()))),
+            Some(_) => {
+                Err(WireError::new("nodes", format!("the expression's last node leaves {} others unused", made.len())))
+            }
             None => Err(WireError::new("nodes", "is missing")),
         }
     }
@@ -91,7 +93,10 @@ fn grow(node: wire::Node, made: &mut Vec<Tree>) -> Result<Tree, WireError> {
     let ty = required(node.r#type, "type")?;
     let takes = operands(&kind);
     let Some(first) = (made.len() as u64).checked_sub(takes) else {
-        return Err(WireError::new("", format!("takes {takes} operands, and only {} are left before it", made.len())));
+        return Err(WireError::new(
+            "",
+            format!("the expression node takes {takes} operands, and only {} are left before it", made.len()),
+        ));
     };
     let operands = made.split_off(first as usize);
     let depth = 1 + operands.iter().map(|tree| tree.depth).max().unwrap_or(0);

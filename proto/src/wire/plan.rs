@@ -28,7 +28,7 @@ impl Plan {
     /// Decodes and validates a plan.
     pub fn decode(bytes: &[u8]) -> Result<Plan, Error> {
         if bytes.len() > BYTES_MAX {
-            return Err(Error::invalid(format!("a plan of {} bytes; at most {BYTES_MAX} are read", bytes.len())));
+            return Err(Error::invalid(format!("the plan has {} bytes; at most {BYTES_MAX} are read", bytes.len())));
         }
         let message: wire::Plan = FRAME.open(bytes).map_err(Error::invalid)?;
         let plan = Plan::try_from(message).map_err(|fault| Error::invalid(format!("plan.{fault}")))?;

@@ -226,8 +226,14 @@ fn nodes_that_are_no_tree_are_refused() {
         ..column()
     };
     assert_eq!(decode(vec![]), Err("nodes: is missing".into()));
-    assert_eq!(decode(vec![column(), column()]), Err("nodes: the last one leaves 1 others unused".into()));
-    let many = format!("nodes[1]: takes {} operands, and only 1 are left before it", u64::from(u32::MAX) * 2 + 1);
+    assert_eq!(
+        decode(vec![column(), column()]),
+        Err("nodes: the expression's last node leaves 1 others unused".into())
+    );
+    let many = format!(
+        "nodes[1]: the expression node takes {} operands, and only 1 are left before it",
+        u64::from(u32::MAX) * 2 + 1
+    );
     assert_eq!(decode(vec![column(), case(u32::MAX)]), Err(many));
     assert!(decode(vec![column(), case(0)]).is_ok());
 }

@@ -191,8 +191,8 @@ impl StoreRoot {
             Err(object_store::Error::AlreadyExists { .. }) if found? == "first" => self.probe_missing(&name).await,
             Err(e @ object_store::Error::NotImplemented { .. }) => Err(unavailable("cannot create objects", &e)),
             Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Err(Error::invalid(
-                "it overwrites objects despite a create-only put (it ignores `If-None-Match: *`), so that \
-                 two processes could write one checkpoint; a store with conditional puts is expected",
+                "the store overwrites objects despite a create-only put (it ignores `If-None-Match: *`), so \
+                 that two processes could write one checkpoint; a store with conditional puts is expected",
             )),
             Err(e) => Err(unavailable("cannot check whether the store enforces conditional puts", &e)),
         }
@@ -204,8 +204,8 @@ impl StoreRoot {
         match self.store.head(&self.object(&format!("{name}-missing"))).await {
             Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(object_store::Error::PermissionDenied { .. }) => Err(Error::invalid(
-                "it reports an object that does not exist as forbidden (403); the permission to list the \
-                 bucket is missing (S3: `s3:ListBucket`, not bound to a prefix; Google: \
+                "the store reports an object that does not exist as forbidden (403); the permission to list \
+                 the bucket is missing (S3: `s3:ListBucket`, not bound to a prefix; Google: \
                  `storage.objects.list`)",
             )),
             Err(e) => Err(unavailable("cannot look for an object", &e)),

@@ -172,7 +172,7 @@ async fn put_waits_for_another_one_of_the_same_object() {
 
 #[tokio::test]
 async fn store_that_ignores_the_condition_is_refused() {
-    let error = faulty(&[], true).probe(7).await.expect_err("it overwrites");
+    let error = faulty(&[], true).probe(7).await.expect_err("the store overwrites");
     assert!(error.code == ErrorCode::Invalid && error.message.contains("If-None-Match"), "{error}");
     let good = faulty(&[Fault::LoseAnswer], false);
     assert_eq!(good.probe(7).await, Ok(()));

@@ -141,7 +141,7 @@ impl CertificateAuthority {
     /// Starts a root rotation: a new root signs from now on.
     pub fn begin_replacement(&mut self, now_ms: u64) -> Result<(), Error> {
         if self.old_root()?.is_some() {
-            return Err(Error::new(ErrorCode::Conflict, "the root is being replaced already"));
+            return Err(Error::new(ErrorCode::Conflict, "the root certificate is being replaced already"));
         }
         let old = self.signing();
         let new = RootCertificate::new(&self.cluster, old.number + 1, now_ms, Some(old))?;
@@ -171,7 +171,8 @@ impl RootCertificate {
         now_ms: u64,
         before: Option<&RootCertificate>,
     ) -> Result<RootCertificate, Error> {
-        let failed = |e: rcgen::Error| Error::new(ErrorCode::Internal, format!("cannot make a root: {e}"));
+        let failed =
+            |e: rcgen::Error| Error::new(ErrorCode::Internal, format!("cannot create a root certificate: {e}"));
         let key = MemberKeyPair::new()?.pem();
         let pair = KeyPair::from_pem(&key).map_err(failed)?;
         let mut params = RootCertificate::params(cluster, number, now_ms);

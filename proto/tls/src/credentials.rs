@@ -86,7 +86,7 @@ pub struct MemberKeyPair(rcgen::KeyPair);
 
 impl MemberKeyPair {
     pub fn new() -> Result<MemberKeyPair, Error> {
-        let failed = |e| Error::new(ErrorCode::Internal, format!("cannot make a key: {e}"));
+        let failed = |e| Error::new(ErrorCode::Internal, format!("cannot generate a private key: {e}"));
         rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map(MemberKeyPair).map_err(failed)
     }
 

@@ -73,7 +73,7 @@ impl ActiveTlsConfig {
         let provider = provider();
         let mut roots = RootCertStore::empty();
         for root in credentials.trusted()? {
-            roots.add(root).map_err(|e| Error::invalid(format!("a root cannot be used: {e}")))?;
+            roots.add(root).map_err(|e| Error::invalid(format!("a root certificate cannot be used: {e}")))?;
         }
         let roots = Arc::new(roots);
         let failed = |e: rustls::Error| Error::invalid(format!("the certificate cannot be used with its key: {e}"));
@@ -81,7 +81,8 @@ impl ActiveTlsConfig {
         // Members present client certificates, but users do not. The server decides what a connection without one may do.
         let members =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).allow_unauthenticated();
-        let members = members.build().map_err(|e| Error::invalid(format!("the roots cannot be used: {e}")))?;
+        let members =
+            members.build().map_err(|e| Error::invalid(format!("the root certificates cannot be used: {e}")))?;
         let mut grpc = ServerConfig::builder_with_details(provider.clone(), clock())
             .with_safe_default_protocol_versions()
             .map_err(failed)?
@@ -92,7 +93,8 @@ impl ActiveTlsConfig {
         grpc.alpn_protocols = vec![b"h2".to_vec()];
         http.alpn_protocols = vec![b"http/1.1".to_vec()];
         let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
-        let servers = servers.build().map_err(|e| Error::invalid(format!("the roots cannot be used: {e}")))?;
+        let servers =
+            servers.build().map_err(|e| Error::invalid(format!("the root certificates cannot be used: {e}")))?;
         let mut client = ClientConfig::builder_with_details(provider, clock())
             .with_safe_default_protocol_versions()
             .map_err(failed)?

@@ -14,7 +14,7 @@ impl ClientTransport {
             Some(pem) => {
                 let file = TlsCredentials { roots: pem.into(), ..TlsCredentials::default() };
                 for root in file.trusted()? {
-                    trusted.add(root).map_err(|e| Error::invalid(format!("a root cannot be used: {e}")))?;
+                    trusted.add(root).map_err(|e| Error::invalid(format!("a root certificate cannot be used: {e}")))?;
                 }
             }
             None => drop(trusted.add_parsable_certificates(rustls_native_certs::load_native_certs().certs)),

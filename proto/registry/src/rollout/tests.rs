@@ -59,10 +59,10 @@ fn each_stage_needs_its_time_and_its_own_rows_of_each_guard() {
     trial.count(2, "errors", 2, 100, 0);
     assert_eq!(trial.look(400), "the end of this stage in 1 s");
     assert_eq!(trial.look(600), "STEP", "a shadow needs no labels");
-    assert_eq!(trial.look(5_000), "rows: guard `errors` has 0 of 100 in this stage");
+    assert_eq!(trial.look(5_000), "more rows: guard `errors` has 0 of 100 in this stage");
     trial.count(2, "errors", 2, 100, 0);
     trial.tallies.retain(|tally| tally.guard == "errors");
-    assert_eq!(trial.look(0), "rows: guard `false_alerts` has 0 of 100 in this stage", "its job is away");
+    assert_eq!(trial.look(0), "more rows: guard `false_alerts` has 0 of 100 in this stage", "its job is away");
     trial.count(2, "false_alerts", 2, 100, 3);
     trial.count(1, "false_alerts", 2, 100, 2);
     assert_eq!(trial.look(0), "PROMOTE");
@@ -86,7 +86,7 @@ fn harm_is_measured_against_the_champion_in_the_same_time() {
 fn candidate_that_a_site_cannot_load_is_rolled_back() {
     let mut trial = Trial::new(&[]);
     trial.uses.push(ModelUse { refused_rollout: 1, ..ModelUse::default() });
-    assert!(trial.look(0).starts_with("rows"), "that was an earlier rollout");
+    assert!(trial.look(0).starts_with("more rows"), "that was an earlier rollout");
     trial.uses.push(ModelUse { refused_rollout: 2, site: "a".into(), ..ModelUse::default() });
     assert_eq!(trial.look(0), "ROLLBACK");
 }
@@ -102,7 +102,7 @@ fn wave_has_a_connected_site_and_the_last_one_has_all() {
     };
     assert_eq!((members(&trial).len(), trial.look(0).as_str()), (0, "STEP"));
     let [first] = members(&trial)[..] else { panic!("one of three") };
-    assert!(trial.look(0).starts_with("rows"));
+    assert!(trial.look(0).starts_with("more rows"));
     trial.uses.iter_mut().filter(|used| used.site == first).for_each(|used| used.state = "AWAY".into());
     assert_eq!((trial.look(0).as_str(), members(&trial).len()), ("STEP", 2), "another takes its place");
     trial.count(2, "errors", 2, 100, 0);

@@ -153,7 +153,12 @@ fn plain_value_needs_one_column_and_hash_fields_need_a_text_form() {
     let redis = parse(&REDIS).expect("accepted").0;
     let part = |columns: &[usize]| Schema::new(columns.iter().map(|at| schema().fields[*at].clone()).collect());
     assert_eq!(redis.fits(None, &part(&[1])), Ok(()));
-    assert!(redis.fits(None, &part(&[1, 2])).expect_err("two").contains("one value for the columns site, room"));
+    assert!(
+        redis
+            .fits(None, &part(&[1, 2]))
+            .expect_err("two")
+            .contains("a single text value cannot fill the columns site, room")
+    );
     let hash = parse(&[&REDIS[..], &[("mode", "hash")]].concat()).expect("accepted").0;
     assert_eq!(hash.fits(None, &part(&[1, 2])), Ok(()));
     assert!(hash.fits(None, &part(&[3])).expect_err("nested").contains("column `tags`"));

@@ -156,7 +156,7 @@ fn an_error_names_the_key_what_was_found_and_what_would_be_accepted() {
         (
             vec![("connector", "datagen"), ("fields.id.min", "5"), ("fields.id.max", "4")],
             "fields.id.min",
-            "table `t`: option 'fields.id.min' is greater than 'fields.id.max', expected it to be at most that",
+            "table `t`: option 'fields.id.min' is greater than 'fields.id.max', expected a value that does not exceed the latter",
         ),
         (
             vec![("connector", "datagen"), ("tier", "moon")],

@@ -78,7 +78,7 @@ fn invalid_options_are_refused_with_key_found_and_expected() {
         (&["id"], &two(), &[], "mode", "option 'mode' is missing, expected 'string', 'hash', 'stream' or 'pubsub'"),
         (&["id"], &two(), &[("mode", "list")], "mode", "found 'list', expected 'string', 'hash'"),
         (&[], &two(), &[("mode", "hash")], "mode", "'hash' needs to know the rows' keys, expected a PRIMARY KEY"),
-        (&["id"], &two(), &[("mode", "hash"), ("key", "k")], "key", "takes it from the PRIMARY KEY"),
+        (&["id"], &two(), &[("mode", "hash"), ("key", "k")], "key", "takes the Redis key from the PRIMARY KEY"),
         (&[], &two(), &[("mode", "stream")], "key", "option 'key' is missing, expected the name of a stream"),
         (&["id"], &two(), &[("mode", "stream"), ("key", "k")], "key", "expected only one of them"),
         (&["id"], &nested, &[("mode", "hash")], "connector", "`id` is ARRAY<BIGINT>, which has no text"),

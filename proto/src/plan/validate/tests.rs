@@ -52,17 +52,19 @@ fn inconsistent_graphs_are_refused() {
         ("parallelism 129 is not in 1..=128", |plan| at(plan, 1).parallelism = 129),
         ("an edge names operator", |plan| edge(plan, 1, 2).from = OperatorId(99)),
         ("not in topological order", |plan| plan.operators.swap(0, 1)),
-        ("input 1 of an operator with 1", |plan| edge(plan, 2, 3).input = 1),
-        ("forward from 1 to 2 subtasks", |plan| at(plan, 2).parallelism = 2),
-        ("hash of no columns", |plan| edge(plan, 3, 7).exchange = ExchangeStrategy::Hash(vec![])),
-        ("hash of column 9 of 6", |plan| edge(plan, 3, 7).exchange = ExchangeStrategy::Hash(vec![9])),
+        ("leads to input 1 of an operator with 1 inputs", |plan| edge(plan, 2, 3).input = 1),
+        ("but goes from 1 to 2 subtasks", |plan| at(plan, 2).parallelism = 2),
+        ("the hash exchange has no columns", |plan| edge(plan, 3, 7).exchange = ExchangeStrategy::Hash(vec![])),
+        ("hash exchange uses column 9, but there are 6", |plan| {
+            edge(plan, 3, 7).exchange = ExchangeStrategy::Hash(vec![9])
+        }),
         ("is a changelog without", |plan| edge(plan, 1, 2).changelog = true),
         ("append-only, and its rows are updates", |plan| edge(plan, 7, 10).changelog = false),
         ("has no output Late", |plan| edge(plan, 1, 2).output = EdgeOutput::Late),
         ("has no output Errors", |plan| edge(plan, 2, 3).output = EdgeOutput::Errors),
         ("a sink has no output", |plan| edge(plan, 11, 12).from = OperatorId(10)),
         ("nothing feeds input 0", |plan| plan.edges.retain(|edge| edge.to != OperatorId(3))),
-        ("nothing reads its output", |plan| plan.edges.retain(|edge| edge.from != OperatorId(11))),
+        ("nothing reads the operator's output", |plan| plan.edges.retain(|edge| edge.from != OperatorId(11))),
         ("the edges of input 0 differ", |plan| {
             let other = PlanEdge { to: OperatorId(9), ..edge(plan, 2, 3).clone() };
             plan.edges.push(other);
@@ -76,7 +78,7 @@ fn changelogs_reach_only_operators_that_accept_them() {
         ("takes a changelog, and its input is not one", |plan| kind!(plan, 9, Sink).changelog = true),
         ("does not take a changelog, and its input is one", |plan| kind!(plan, 10, Sink).changelog = false),
         ("takes a changelog, and its input is not one", |plan| kind!(plan, 7, GroupAggregate).retracting = true),
-        ("key: column 20 of", |plan| kind!(plan, 9, Sink).keys = vec![20]),
+        ("key: column 20 does not exist", |plan| kind!(plan, 9, Sink).keys = vec![20]),
         ("its columns are", |plan| at(plan, 2).schema.fields[1].ty = DataType::Int32),
     ]);
 }
@@ -119,14 +121,18 @@ fn sources_and_calcs_with_wrong_expressions_are_refused() {
 #[test]
 fn invalid_windows_are_refused() {
     refused(&[
-        ("TUMBLE: 0 ms", |plan| kind!(plan, 4, WindowAssign).window = WindowKind::Tumble { size_ms: 0, offset_ms: 0 }),
-        ("HOP: 10 ms by 3 ms", |plan| {
+        ("TUMBLE: the size of 0 ms", |plan| {
+            kind!(plan, 4, WindowAssign).window = WindowKind::Tumble { size_ms: 0, offset_ms: 0 }
+        }),
+        ("HOP: the size of 10 ms is not a positive multiple of the step of 3 ms", |plan| {
             kind!(plan, 4, WindowAssign).window = WindowKind::Hop { size_ms: 10, slide_ms: 3, offset_ms: 0 };
         }),
-        ("CUMULATE: 10 ms by 4 ms", |plan| {
+        ("CUMULATE: the size of 10 ms is not a positive multiple of the step of 4 ms", |plan| {
             kind!(plan, 4, WindowAssign).window = WindowKind::Cumulate { max_ms: 10, step_ms: 4, offset_ms: 0 };
         }),
-        ("SESSION: -1 ms", |plan| kind!(plan, 3, WindowAggregate).window = WindowKind::Session { gap_ms: -1 }),
+        ("SESSION: the size of -1 ms", |plan| {
+            kind!(plan, 3, WindowAggregate).window = WindowKind::Session { gap_ms: -1 }
+        }),
         ("can only be assigned by a window aggregate", |plan| {
             kind!(plan, 4, WindowAssign).window = WindowKind::Session { gap_ms: 10 };
         }),
@@ -135,11 +141,11 @@ fn invalid_windows_are_refused() {
         }),
         ("the time column 0 is STRING", |plan| kind!(plan, 4, WindowAssign).time = TimeDomain::Event { column: 0 }),
         ("differ in time zone", |plan| kind!(plan, 3, WindowAggregate).ltz = true),
-        ("its times are not instants", |plan| kind!(plan, 3, WindowAggregate).zone = Some("Europe/Oslo".into())),
-        ("time zone 'Mars' is not known", |plan| kind!(plan, 5, WindowJoin).zone = Some("Mars".into())),
-        ("late rows have no output in two phases", |plan| {
-            kind!(plan, 3, WindowAggregate).phase = AggregationPhase::Local
+        ("the time column is not TIMESTAMP_LTZ", |plan| {
+            kind!(plan, 3, WindowAggregate).zone = Some("Europe/Oslo".into())
         }),
+        ("time zone 'Mars' is not known", |plan| kind!(plan, 5, WindowJoin).zone = Some("Mars".into())),
+        ("cannot have an output for late rows", |plan| kind!(plan, 3, WindowAggregate).phase = AggregationPhase::Local),
         ("has no local phase", |plan| {
             let window = kind!(plan, 3, WindowAggregate);
             (window.phase, window.window) = (AggregationPhase::Local, WindowKind::Session { gap_ms: 10 });
@@ -162,8 +168,8 @@ fn aggregates_of_wrong_types_are_refused() {
         }),
         ("column 0 is STRING, not DOUBLE", |plan| kind!(plan, 3, WindowAggregate).aggregates[1].arg = Some(0)),
         ("FILTER column 0 is STRING", |plan| kind!(plan, 3, WindowAggregate).aggregates[1].filter = Some(0)),
-        ("does not make STRING", |plan| kind!(plan, 3, WindowAggregate).aggregates[1].ty = DataType::String),
-        ("key: column 9 of", |plan| kind!(plan, 7, GroupAggregate).keys = vec![9]),
+        ("does not return STRING", |plan| kind!(plan, 3, WindowAggregate).aggregates[1].ty = DataType::String),
+        ("key: column 9 does not exist", |plan| kind!(plan, 7, GroupAggregate).keys = vec![9]),
     ]);
 }
 
@@ -171,11 +177,11 @@ fn aggregates_of_wrong_types_are_refused() {
 fn joins_lookups_and_models_that_do_not_fit_are_refused() {
     refused(&[
         ("left window start: column 0", |plan| kind!(plan, 5, WindowJoin).left_window = (0, 1)),
-        ("a key is BIGINT on the left and STRING on the right", |plan| {
+        ("a join key is BIGINT on the left and STRING on the right", |plan| {
             kind!(plan, 5, WindowJoin).keys = vec![(1, 0)];
         }),
         ("a lookup cannot be a Semi join", |plan| kind!(plan, 11, LookupJoin).kind = JoinKind::Semi),
-        ("a lookup without a key", |plan| kind!(plan, 11, LookupJoin).keys.clear()),
+        ("the lookup join has no key", |plan| kind!(plan, 11, LookupJoin).keys.clear()),
         ("key `id` twice", |plan| kind!(plan, 11, LookupJoin).keys[1].field.name = "id".into()),
         ("key `id` is STRING, and column 1 is BIGINT", |plan| {
             kind!(plan, 11, LookupJoin).keys[0].value = LookupKeyValue::Column(1);
@@ -185,7 +191,7 @@ fn joins_lookups_and_models_that_do_not_fit_are_refused() {
         }),
         ("0 columns for the 1 inputs of the model", |plan| kind!(plan, 6, Predict).args.clear()),
         ("and column 0 is STRING", |plan| kind!(plan, 6, Predict).args = vec![0]),
-        ("more bindings than outputs", |plan| {
+        ("more bindings than the model has outputs", |plan| {
             kind!(plan, 6, Predict).model.bindings = vec!["a".into(), "b".into()];
         }),
     ]);

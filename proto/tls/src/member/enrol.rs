@@ -34,7 +34,7 @@ pub(super) async fn enrol(
         public_key: MemberKeyPair::from_pem(key)?.public(),
         token: token.into(),
     };
-    let mut last = Error::new(ErrorCode::Unavailable, "no coordinator is known");
+    let mut last = Error::new(ErrorCode::Unavailable, "no coordinator address is known");
     for url in urls {
         match ask(url, way, request.clone()).await {
             Err(error) if passes(&error) => last = error.with_message(format!("{url}: {}", error.message)),

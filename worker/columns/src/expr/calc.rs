@@ -25,7 +25,7 @@ impl CompiledCalc {
         if calc.project.len() != output.len() {
             return Err(Error::new(
                 ErrorCode::Internal,
-                format!("a projection of {} columns for a schema of {}", calc.project.len(), output.len()),
+                format!("the projection has {} columns, but its schema has {}", calc.project.len(), output.len()),
             ));
         }
         let mut used = Vec::new();
@@ -73,7 +73,7 @@ impl CompiledCalc {
         let filter = filter.build();
         let mut columns: Vec<ArrayRef> = batch.columns().to_vec();
         for index in &self.used {
-            columns[*index] = filter.filter(&columns[*index]).internal(|| format!("filter of column {index}"))?;
+            columns[*index] = filter.filter(&columns[*index]).internal(|| format!("cannot filter column {index}"))?;
         }
         self.project(&columns, rows, ctx).map(Some)
     }

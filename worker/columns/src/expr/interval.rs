@@ -152,7 +152,7 @@ fn days_of(v: IntervalMonthDayNano) -> IntervalMonthDayNano {
 }
 
 fn out_of_range(t: i64, ty: &DataType) -> String {
-    format!("{t} moved by the interval is out of the range of {ty}")
+    format!("the time {t} moved by the interval is out of the range of {ty}")
 }
 
 /// Nanoseconds of a moment since the epoch (of a time: since midnight).

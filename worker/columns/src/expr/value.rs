@@ -190,7 +190,7 @@ pub(crate) fn build_texts(
             if builder.values_slice().len() + text.len() > i32::MAX as usize {
                 return Err("the strings of one batch are longer than 2 GiB".into());
             }
-            builder.append_value(std::str::from_utf8(&text).map_err(|_| "bytes that are not UTF-8".to_string())?);
+            builder.append_value(std::str::from_utf8(&text).map_err(|_| "the bytes are not UTF-8".to_string())?);
         } else {
             builder.append_null();
         }

@@ -55,7 +55,9 @@ pub fn from_i64(ty: &DataType, values: Vec<i64>, valid: Option<Vec<bool>>) -> Re
         Arrow::Timestamp(TimeUnit::Millisecond, _) => column::<TimestampMillisecondType>(ty, values, nulls),
         Arrow::Timestamp(TimeUnit::Microsecond, _) => column::<TimestampMicrosecondType>(ty, values, nulls),
         Arrow::Timestamp(TimeUnit::Nanosecond, _) => column::<TimestampNanosecondType>(ty, values, nulls),
-        other => return Err(Error::new(ErrorCode::Internal, format!("no integers in a column of type {other}"))),
+        other => {
+            return Err(Error::new(ErrorCode::Internal, format!("cannot read integers from a column of type {other}")));
+        }
     })
 }
 

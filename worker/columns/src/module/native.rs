@@ -47,7 +47,7 @@ pub(super) fn call(name: &str, columns: &[ArrayRef], rows: usize, ty: &DataType)
     match result.len() == rows && *result.data_type() == ty.to_arrow() {
         true => Ok(result),
         false => Err(format!(
-            "{name}: it gave {} values of type {}; expected: {rows} of {}",
+            "{name}: the function returned {} values of type {}; expected: {rows} of {}",
             result.len(),
             result.data_type(),
             ty.to_arrow()
@@ -79,6 +79,6 @@ mod tests {
         let doubled = call(Arc::new(Int64Array::from(vec![1, 2])), DataType::Int64).expect("called");
         assert_eq!(doubled.as_primitive::<Int64Type>().values(), &[2, 4]);
         let error = call(Arc::new(Int64Array::from(vec![1])), DataType::Int64).unwrap_err();
-        assert!(error.contains("it gave 1 values"), "{error}");
+        assert!(error.contains("the function returned 1 values"), "{error}");
     }
 }

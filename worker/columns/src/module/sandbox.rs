@@ -81,7 +81,7 @@ impl Sandbox {
                 let text = memory.data(&caller).get(at as usize..)?.get(..length as usize)?;
                 Some(String::from_utf8_lossy(text).into_owned())
             });
-            Err(wasmtime::Error::msg(text.unwrap_or_else(|| "it failed without a message".into())))
+            Err(wasmtime::Error::msg(text.unwrap_or_else(|| "the function failed without a message".into())))
         };
         linker.func_wrap("edgeflow", "fail", fail).internal(|| "the sandbox".into())?;
         let allowed = |import: &wasmtime::ImportType<'_>| (import.module(), import.name()) == ("edgeflow", "fail");
@@ -154,7 +154,7 @@ impl Instance {
             .map_err(|_| "the module's export of the function does not have the signature (i32, i32) -> i32")?;
         let lists = [Some((columns, rows)), more];
         let bytes: usize = lists.iter().flatten().map(|(columns, rows)| columns::bytes(columns, *rows)).sum();
-        let wanted = u32::try_from(bytes).map_err(|_| "a batch of more than 4 GiB")?;
+        let wanted = u32::try_from(bytes).map_err(|_| "a batch of more than 4 GiB cannot be passed to the function")?;
         let mut at = self.reserve.call(&mut self.store, wanted).map_err(|error| reason(&error))?;
         let memory = self.memory.data_mut(&mut self.store);
         let available = memory.len().checked_sub(at as usize);
@@ -178,8 +178,8 @@ impl Instance {
 /// Describes the error, without the module's backtrace addresses.
 fn reason(error: &wasmtime::Error) -> String {
     match error.downcast_ref::<wasmtime::Trap>() {
-        Some(wasmtime::Trap::OutOfFuel) => "it does not terminate".into(),
-        Some(wasmtime::Trap::UnreachableCodeReached) => "it has trapped (a panic or an abort)".into(),
+        Some(wasmtime::Trap::OutOfFuel) => "the function does not terminate".into(),
+        Some(wasmtime::Trap::UnreachableCodeReached) => "the function has trapped (a panic or an abort)".into(),
         Some(trap) => trap.to_string(),
         None => error.root_cause().to_string(),
     }

@@ -62,8 +62,8 @@ fn columns_of_all_types_go_in_and_come_back() {
 fn failing_function_reports_an_error_and_the_next_call_works() {
     let one: ArrayRef = Arc::new(Int32Array::from(vec![1]));
     let wrong = [
-        ("(loop $l (br $l)) (i32.const 0)", "f: it does not terminate"),
-        ("(unreachable)", "f: it has trapped"),
+        ("(loop $l (br $l)) (i32.const 0)", "f: the function does not terminate"),
+        ("(unreachable)", "f: the function has trapped"),
         ("(call $fail (i32.const 64) (i32.const 15)) (i32.const 0)", "f: the pump is dry"),
         ("(i32.const 131064)", "outside of its memory"),
         ("(i32.const -8)", "outside of its memory"),

@@ -120,7 +120,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
             }
             other => return Err(format!("{other} has no elements")),
         },
-        other => return Err(format!("{} is not a function of any type", other.name())),
+        other => return Err(format!("{} is not one of the functions that accept any type", other.name())),
     })
 }
 

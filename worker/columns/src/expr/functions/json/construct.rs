@@ -83,7 +83,7 @@ fn merged<'a>(objects: impl Iterator<Item = &'a str>, out: &mut Vec<u8>) -> Resu
             is_escaped = byte == b'\\' && !is_escaped;
             is_end
         });
-        let key = &field[..end.ok_or("an object without a key")? + 2];
+        let key = &field[..end.ok_or("an entry of a JSON object has no key")? + 2];
         let key: String = serde_json::from_str(key).map_err(|error| error.to_string())?;
         fields.push((key, field));
     }

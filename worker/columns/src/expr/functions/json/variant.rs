@@ -25,7 +25,7 @@ pub(super) fn parse(lenient: bool) -> Kernel {
             };
             let written = match document::read(text) {
                 Some(value) => write(value, allows_repeated, out),
-                None => Err("it is not JSON".into()),
+                None => Err("the text is not JSON".into()),
             };
             match written {
                 Ok(()) => Ok(true),
@@ -57,7 +57,7 @@ fn write(value: &RawValue, allows_repeated: bool, out: &mut Vec<u8>) -> Result<(
                 // For duplicate names, the last one wins.
                 if fields.get(at + 1).is_some_and(|(next, _)| next == name) {
                     if !allows_repeated {
-                        return Err(format!("key '{name}' is there twice"));
+                        return Err(format!("key '{name}' occurs twice"));
                     }
                     continue;
                 }
