@@ -58,7 +58,8 @@ impl Sink for NotNullSink {
             .map(NullBuffer::into_inner)
             .ok_or_else(|| Error::new(ErrorCode::Internal, "the NOT NULL check found no null mask"))?;
         let kept = arrow_select::filter::filter_record_batch(batch, &BooleanArray::new(whole, None));
-        let kept = kept.map_err(|e| Error::new(ErrorCode::Internal, format!("rows without NULL: {e}")))?;
+        let kept =
+            kept.map_err(|e| Error::new(ErrorCode::Internal, format!("cannot filter out the rows with NULL: {e}")))?;
         self.dropped += (batch.num_rows() - kept.num_rows()) as u64;
         self.sink.write(&kept)
     }

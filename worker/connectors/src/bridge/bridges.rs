@@ -151,7 +151,7 @@ impl BridgeRegistry {
         let before = sources.hubs.insert(stream.to_owned(), hub.clone());
         drop(sources);
         if let Some(before) = before {
-            lock(&before).end("another start of the job reads the stream now");
+            lock(&before).end("another run of the job reads the stream now");
         }
         SourceRegistration { stream: stream.to_owned(), hub, sources: self.sources.clone() }
     }
@@ -187,7 +187,7 @@ impl bridge_server::Bridge for BridgeSourceService {
         let first =
             first.map_err(|_| Status::deadline_exceeded("the site has not sent its Hello message in time"))??;
         let Some(Up { body: Some(Body::Hello(hello)) }) = &first else {
-            return Err(Status::invalid_argument("the first message of a call is its Hello"));
+            return Err(Status::invalid_argument("the first message of a bridge call must be Hello"));
         };
         let hub = lock(&self.0).hubs.get(&hello.stream).cloned();
         let no_reader = || Status::unavailable(format!("no job reads stream '{}' here now", hello.stream));

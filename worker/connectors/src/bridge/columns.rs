@@ -47,7 +47,10 @@ pub fn write(batch: &RecordBatch, into: &mut Vec<u8>) -> Result<()> {
                 into.push(1);
                 write_bytes(nulls.inner().sliced().as_slice(), into)?;
                 let there = BooleanArray::new(nulls.inner().clone(), None);
-                write_values(&filter(column, &there).internal(|| "rows for a log".into())?, into)?;
+                write_values(
+                    &filter(column, &there).internal(|| "cannot select rows for a bridge's log".into())?,
+                    into,
+                )?;
             }
         }
     }
@@ -97,7 +100,7 @@ fn kind(ty: &DataType) -> DataType {
 /// Reinterprets the column's bytes as another Arrow type, without converting values.
 fn cast(column: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     let data = column.to_data().into_builder().data_type(to.clone()).build();
-    Ok(make_array(data.corrupt(|| format!("values of type {to}"))?))
+    Ok(make_array(data.corrupt(|| format!("cannot decode values of type {to}"))?))
 }
 
 /// Writes a `column` without NULLs.
@@ -189,7 +192,7 @@ fn write_numbers<T: Number>(values: &[T], into: &mut Vec<u8>) -> Result<()> {
         packed = chunk.write_meta(packed)?;
         chunk.write_page(0, packed)
     });
-    write_part(&packed.internal(|| "numbers for a log".into())?, into);
+    write_part(&packed.internal(|| "cannot pack numbers for a bridge's log".into())?, into);
     Ok(())
 }
 
@@ -241,7 +244,8 @@ fn read_strings(count: usize, input: &mut Input<'_>) -> Result<ArrayRef> {
 fn write_other(column: ArrayRef, into: &mut Vec<u8>) -> Result<()> {
     let schema = alone(column.data_type());
     let mut encoder = IpcBatchEncoder::new(schema.clone(), BatchCompression::Zstd)?;
-    let batch = RecordBatch::try_new(schema, vec![column]).internal(|| "a column for a log".into())?;
+    let batch =
+        RecordBatch::try_new(schema, vec![column]).internal(|| "cannot encode a column for a bridge's log".into())?;
     let EncodedBatch { metadata, body } = encoder.encode(&batch)?;
     write_part(&metadata, into);
     write_part(&body, into);
@@ -266,7 +270,8 @@ fn write_part(part: &[u8], into: &mut Vec<u8>) {
 
 /// Writes the bytes, compressed if that makes them smaller.
 fn write_bytes(bytes: &[u8], into: &mut Vec<u8>) -> Result<()> {
-    let packed = zstd::bulk::compress(bytes, ZSTD_LEVEL).internal(|| "bytes for a log".into())?;
+    let packed =
+        zstd::bulk::compress(bytes, ZSTD_LEVEL).internal(|| "cannot compress data for a bridge's log".into())?;
     let is_packed = packed.len() < bytes.len();
     into.push(is_packed.into());
     write_part(if is_packed { &packed } else { bytes }, into);
@@ -336,7 +341,7 @@ fn aligned(bytes: Vec<u8>) -> Buffer {
 }
 
 fn damaged() -> Error {
-    Error::corrupt("its rows are damaged")
+    Error::corrupt("the chunk's rows are damaged")
 }
 
 #[cfg(test)]

@@ -141,10 +141,10 @@ impl ReceiverHub {
             }
             Some(Body::Hello(hello)) => Event::Hello { session, hello },
             Some(Body::Chunk(bytes)) => {
-                let (first, count, _) = journal::body(&bytes).ok_or("a chunk that is damaged")?;
+                let (first, count, _) = journal::body(&bytes).ok_or("the site has sent a chunk that is damaged")?;
                 Event::Chunk { session, chunk: ReceivedChunk { first, end: first.saturating_add(count.into()), bytes } }
             }
-            None => return Err("a message of an unknown kind".into()),
+            None => return Err("the site has sent a message of an unknown kind".into()),
         };
         self.step(event);
         Ok(())
@@ -163,7 +163,7 @@ impl BridgeListener {
     pub fn start(address: &str, hub: SharedReceiverHub) -> Result<BridgeListener> {
         let at: SocketAddr = address.parse().invalid(|| format!("address `{address}`"))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.unavailable(|| "a runtime for a bridge".into())?;
+        let runtime = runtime.unavailable(|| "cannot start the async runtime of a bridge".into())?;
         let stop = Arc::new(Notify::new());
         let stopped = stop.clone();
         let run = move || {

@@ -38,7 +38,7 @@ pub fn go_back(
         );
     }
     drop(journal);
-    std::fs::remove_dir_all(log).unavailable(|| format!("{name}: its old log"))?;
+    std::fs::remove_dir_all(log).unavailable(|| format!("{name}: cannot delete its old log"))?;
     let mut journal = open().map_err(failed)?;
     journal.skip_to(end);
     Ok(journal)

@@ -253,7 +253,7 @@ impl BridgeReceiver {
     fn hello(&mut self, session: u64, hello: Hello) -> Vec<Action> {
         let mut actions = Vec::new();
         let Some(last) = hello.starts.last().copied() else {
-            return vec![Action::Close { session, why: "a Hello without a start" }];
+            return vec![Action::Close { session, why: "the site's Hello message names no job start" }];
         };
         let site = self.sites.entry(hello.site.clone()).or_insert_with(|| {
             // A site seen for the first time is read from the start of its log, or from its oldest remaining record if

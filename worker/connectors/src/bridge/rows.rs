@@ -74,7 +74,8 @@ impl ChunkEncoder {
             .filter(|_| form == ChunkEncoding::Message);
         let mut schema = wire::Schema::from(schema).encode_to_vec();
         if form == ChunkEncoding::Columns {
-            schema = zstd::bulk::compress(&schema, 0).internal(|| "the columns of a log".into())?;
+            schema =
+                zstd::bulk::compress(&schema, 0).internal(|| "cannot compress the schema of a bridge's log".into())?;
         }
         Ok(ChunkEncoder { schema, rows, encoder })
     }
@@ -255,7 +256,7 @@ fn part(bytes: &mut Bytes) -> Result<Bytes> {
 }
 
 fn damaged() -> Error {
-    Error::corrupt("its rows are truncated")
+    Error::corrupt("the chunk's rows are truncated")
 }
 
 #[cfg(test)]

@@ -314,7 +314,7 @@ impl World {
                         site.first = site.first.max(next);
                         self.acknowledged += 1;
                     }
-                    sender::Action::Gap(next) => return Err(format!("a gap from {next} on")),
+                    sender::Action::Gap(next) => return Err(format!("the sender reports a gap from record {next} on")),
                     sender::Action::Fenced(_) => (site.link, site.fenced) = (None, true),
                 }
             }

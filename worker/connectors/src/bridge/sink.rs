@@ -243,7 +243,8 @@ impl BridgeSink {
     /// Writes buffered rows to the log, in chunks that are large compared with their headers.
     fn flush(&mut self) -> Result<()> {
         let Some(first) = self.waiting.first() else { return Ok(()) };
-        let rows = concat_batches(first.schema_ref(), &self.waiting).internal(|| "rows for a log".into())?;
+        let rows = concat_batches(first.schema_ref(), &self.waiting)
+            .internal(|| "cannot concatenate rows for a bridge's log".into())?;
         let pieces = self.waiting_bytes.div_ceil(CHUNK_BYTES).clamp(1, rows.num_rows());
         let pieces = pieces.max(rows.num_rows().div_ceil(ROWS_MAX));
         (self.waiting, self.waiting_bytes) = (Vec::new(), 0);
@@ -458,7 +459,7 @@ impl Sink for BridgeSink {
         let (log, identity, released) = (self.journal.id(), self.progress.identity(), self.progress.released());
         let (_, _, since_ms) = self.unacknowledged.since(released, end);
         let position = Position { version: VERSION, log, end, identity, released, since_ms };
-        serde_json::to_vec(&position).internal(|| "position of a bridge's sink".into())
+        serde_json::to_vec(&position).internal(|| "cannot encode the position of a bridge's sink".into())
     }
 
     fn commit(&mut self, permit: &CommitPermit) -> Result<()> {
@@ -580,7 +581,7 @@ impl Drop for BridgeSink {
     fn drop(&mut self) {
         self.progress.stop();
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("{}: {}", self.name, Error::new(ErrorCode::Internal, "its sender has panicked"));
+            tracing::error!("{}: {}", self.name, Error::new(ErrorCode::Internal, "the bridge's sender has panicked"));
         }
         if self.last.load(Ordering::Acquire) {
             self.clear();

@@ -78,7 +78,8 @@ impl BridgeSource {
     ) -> Result<BridgeSource> {
         let (mut cursors, mut kept, mut settled_ms) = (BTreeMap::new(), None, None);
         for blob in restored.iter().filter(|_| place.index == 0) {
-            let position: Position = serde_json::from_slice(blob).corrupt(|| "position of a bridge".into())?;
+            let position: Position =
+                serde_json::from_slice(blob).corrupt(|| "cannot encode or decode the position of a bridge".into())?;
             check_version("a bridge", position.version, VERSION)?;
             if position.stream != options.stream && options.listen.is_empty() {
                 // The savepoint belongs to another job, whose parts at the sites have ended, so its read positions do not apply.
@@ -151,7 +152,7 @@ impl BridgeSource {
         let settled_ms = self.partitions.settles_ms((self.clock)());
         let position =
             Position { version: VERSION, stream: self.stream.clone(), sites, unmet: Some(partitions), settled_ms };
-        serde_json::to_vec(&position).internal(|| "position of a bridge".into())
+        serde_json::to_vec(&position).internal(|| "cannot encode or decode the position of a bridge".into())
     }
 
     /// The highest watermark of the job's other inputs.

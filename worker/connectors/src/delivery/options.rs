@@ -14,7 +14,7 @@ pub const URL: OptionSpec = OptionSpec::new(
 )
 .required();
 pub const USERNAME: OptionSpec = OptionSpec::new("username", OptionSpec::TEXT, "User of Basic authentication.");
-pub const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "Password of this user.");
+pub const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "Password for Basic authentication.");
 
 /// A connector's names for the options in [`WebSinkOptions`].
 pub struct WebOptionNames {
@@ -44,13 +44,13 @@ pub const NAMES: WebOptionNames = WebOptionNames {
     interval: OptionSpec::new(
         "sink.batch.interval",
         OptionSpec::DURATION,
-        "A request is sent after this time; `0 s`: not by time.",
+        "Longest time that rows are buffered before a request is sent; `0 s` disables this limit.",
     )
     .or("1 s"),
     retries: OptionSpec::new(
         "sink.max-retries",
         "an integer, or nothing to retry forever",
-        "How often a request is sent again after a failure; without it there is no limit.",
+        "Maximum number of retries of a failed request; if unset, there is no limit.",
     ),
     refusal: OptionSpec::new(
         "sink.on-client-error",

@@ -187,7 +187,8 @@ impl<S: WebService> WebClient<S> {
             secrets: place.secrets.clone(),
             guard,
             client: http::client(guard, 1, connect, request, &place.table)?,
-            runtime: runtime.unavailable(|| format!("table `{}`: a runtime for HTTP", place.table))?,
+            runtime: runtime
+                .unavailable(|| format!("table `{}`: cannot start the async runtime for HTTP", place.table))?,
             failures: 0,
         };
         web.reveal()?;

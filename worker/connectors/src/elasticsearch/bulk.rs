@@ -69,7 +69,11 @@ impl WebService for Bulk {
         let (again, refused) = (count(StatusClass::Again), count(StatusClass::Refused));
         let outcome = match (again, refused) {
             (0, 0) => return DeliveryOutcome::Delivered,
-            (_, 0) => answer.again(&format!("{again} of {} items: {}", items.len(), first(StatusClass::Again))),
+            (_, 0) => answer.again(&format!(
+                "{again} of {} items failed temporarily: {}",
+                items.len(),
+                first(StatusClass::Again)
+            )),
             _ => answer.refused(refused, &first(StatusClass::Refused), self.on_refusal),
         };
         rows.retain(|row| verdicts[row] == StatusClass::Again);

@@ -15,7 +15,8 @@ const HOSTS: OptionSpec = OptionSpec::new(
 const INDEX: OptionSpec = OptionSpec::new(
     "index",
     "text like 'readings' or 'readings-{ts|yyyy-MM-dd}'",
-    "Index of the documents. `{…}` holds a column, or a TIMESTAMP column and its format pattern.",
+    "Index that documents are written to. `{…}` is replaced by a column's value, or by a TIMESTAMP column \
+     formatted with a pattern.",
 )
 .required();
 const DELIMITER: OptionSpec = OptionSpec::new(
@@ -24,7 +25,8 @@ const DELIMITER: OptionSpec = OptionSpec::new(
     "Separates the values of the PRIMARY KEY in a document's id.",
 )
 .or("_");
-const API_KEY: OptionSpec = OptionSpec::new("api-key", OptionSpec::SECRET, "API key, instead of a user.");
+const API_KEY: OptionSpec =
+    OptionSpec::new("api-key", OptionSpec::SECRET, "API key, used instead of username and password.");
 const FORMAT: OptionSpec = OptionSpec::new("format", "'json'", "Documents are JSON.").or("json");
 const TIMESTAMPS: OptionSpec =
     OptionSpec::new("json.timestamp-format.standard", "'SQL' or 'ISO-8601'", "How times are written.").or("ISO-8601");

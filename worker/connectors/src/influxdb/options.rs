@@ -10,7 +10,7 @@ use ef_proto::secret::SecretTemplate;
 const MEASUREMENT: OptionSpec = OptionSpec::new(
     "measurement",
     "text like 'readings' or 'plant-{site}'",
-    "Name of the points; by default the table's name. `{…}` holds a column.",
+    "Measurement name of the points; defaults to the table's name. `{…}` is replaced by a column's value.",
 );
 const TAGS: OptionSpec = OptionSpec::new(
     "tags",
@@ -20,7 +20,8 @@ const TAGS: OptionSpec = OptionSpec::new(
 const TIME: OptionSpec = OptionSpec::new(
     "time",
     "a column of type TIMESTAMP",
-    "Time of the points; without it the TIMESTAMP column of the PRIMARY KEY, or the only one.",
+    "Column with the timestamp of each point; defaults to the TIMESTAMP column of the PRIMARY KEY, or the \
+     table's only one.",
 );
 const DATABASE: OptionSpec = OptionSpec::new("database", OptionSpec::TEXT, "Database of InfluxDB 1 (`/write?db=`).");
 const BUCKET: OptionSpec =
@@ -30,7 +31,8 @@ const TOKEN: OptionSpec = OptionSpec::new("token", OptionSpec::SECRET, "API toke
 const SERVER: OptionSpec = OptionSpec::new(
     "server",
     "'influxdb', 'questdb' or 'victoriametrics'",
-    "The server whose rules apply to backslashes in tags and to line ends; without it such values are refused.",
+    "Kind of server, which decides how backslashes in tags and line ends are written; if unset, values that \
+     contain them are rejected.",
 );
 const COMPRESSION: OptionSpec =
     OptionSpec::new("compression", "'none' or 'gzip'", "Compression of requests.").or("none");

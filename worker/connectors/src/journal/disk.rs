@@ -43,7 +43,7 @@ impl JournalDirectory {
     pub fn open(path: &Path) -> io::Result<JournalDirectory> {
         ef_store::create_directory(path)?;
         let lock = FileLock::take(&path.join("lock"))?
-            .ok_or_else(|| io::Error::new(ErrorKind::WouldBlock, "another process or task holds it"))?;
+            .ok_or_else(|| io::Error::new(ErrorKind::WouldBlock, "another process or task holds the log's lock"))?;
         // A killed process may have renamed files without syncing.
         sync_directory(path)?;
         Ok(JournalDirectory { path: path.to_path_buf(), open: None, begun: None, _lock: lock })

@@ -147,7 +147,7 @@ impl<D: JournalStorage> DurableLog<D> {
                 Action::Write => None,
                 Action::Full => return Ok(None),
                 Action::Refuse => {
-                    return Err(io::Error::other("a rewind has failed: repeat it, or open the log again"));
+                    return Err(io::Error::other("a rewind of the log has failed: repeat it, or open the log again"));
                 }
                 Action::Sync | Action::Cut { .. } | Action::Delete { .. } => unreachable!("{action:?} writes no chunk"),
             };
@@ -210,7 +210,7 @@ impl<D: JournalStorage> DurableLog<D> {
             synced.unavailable(failed)?;
         }
         if to < self.first() || to > self.next() {
-            let what = format!("log: it has records {} to {}; cannot rewind to {to}", self.first(), self.next());
+            let what = format!("the log has records {} to {}; cannot rewind to {to}", self.first(), self.next());
             return Err(Error::corrupt(what));
         }
         let Some(segment) = self.index.holder(to) else { return self.delete_behind(None).unavailable(failed) };

@@ -264,7 +264,7 @@ fn rewind_off_a_chunk_boundary_is_refused_and_changes_nothing() {
     let disk = SimDisk::default();
     let mut journal = six_records(&disk);
     assert!(matches!(journal.write(&chunk_of(6, 5, 6, 0)), JournalWriteResult::Ok));
-    for (to, said) in [(8, "no chunk begins with record 8"), (12, "it has records 0 to 11")] {
+    for (to, said) in [(8, "no chunk begins with record 8"), (12, "the log has records 0 to 11")] {
         let error = journal.rewind(to).expect_err("there is no such place");
         assert!(error.message.contains(said), "{error}");
     }

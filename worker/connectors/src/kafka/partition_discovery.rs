@@ -261,13 +261,13 @@ impl PartitionDiscovery {
         let Some(first) = recreated.first() else { return Ok(recreated) };
         let Some(reset) = self.options.reset else {
             let what = format!(
-                "topic {} has been deleted and made again: the offset of its partition {} refers to the old \
+                "topic {} has been deleted and recreated: the offset of its partition {} refers to the old \
                  topic; to read the new topic set 'properties.auto.offset.reset' to 'earliest' or 'latest'",
                 first.topic, first.number
             );
             return Err(Error::new(ErrorCode::Conflict, what));
         };
-        tracing::warn!("{}: topic {} has been deleted and made again; its offsets are reset", self.name, first.topic);
+        tracing::warn!("{}: topic {} has been deleted and recreated; its offsets are reset", self.name, first.topic);
         // The new topic may have fewer partitions.
         let (there, gone): (Vec<_>, Vec<_>) = recreated.into_iter().partition(|of| listed.contains(of));
         found.retain(|of, _| !gone.contains(of));

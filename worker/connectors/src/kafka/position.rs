@@ -114,7 +114,8 @@ impl RestoredKafkaState {
     pub fn read(blobs: &[Vec<u8>]) -> Result<RestoredKafkaState> {
         let mut restored = RestoredKafkaState::default();
         for blob in blobs {
-            let blob: Blob = serde_json::from_slice(blob).corrupt(|| "position of a Kafka source".into())?;
+            let blob: Blob =
+                serde_json::from_slice(blob).corrupt(|| "cannot decode the position of a Kafka source".into())?;
             check_version("a Kafka source", blob.version, VERSION)?;
             if blob.started {
                 restored.origin.started = true;

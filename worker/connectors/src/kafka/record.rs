@@ -300,7 +300,9 @@ impl KafkaRecordDecoder {
             columns.push(match *from {
                 RecordPart::Value(at) => match &keep {
                     None => value.column(at).clone(),
-                    Some(keep) => take(value.column(at), keep, None).internal(|| "rows of a batch".into())?,
+                    Some(keep) => {
+                        take(value.column(at), keep, None).internal(|| "cannot select the rows of a batch".into())?
+                    }
                 },
                 RecordPart::Key(at) => key.as_ref().expect("columns of the key").column(at).clone(),
                 RecordPart::Metadata(at) => metadata[at].clone(),
@@ -312,7 +314,7 @@ impl KafkaRecordDecoder {
         };
         let options = RecordBatchOptions::new().with_row_count(Some(rows + gone));
         let batch = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)
-            .internal(|| "columns of value, key and metadata".into())?;
+            .internal(|| "cannot combine the columns of value, key and metadata".into())?;
         Ok(SourceBatch {
             lane,
             batch,
@@ -333,7 +335,7 @@ fn with_nulls(batch: &RecordBatch, rows: &[u32]) -> Result<RecordBatch> {
     let columns = columns.collect::<std::result::Result<Vec<_>, _>>();
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
     let batch = columns.and_then(|columns| RecordBatch::try_new_with_options(batch.schema(), columns, &options));
-    batch.internal(|| "NULL as a value".into())
+    batch.internal(|| "cannot build the row for a NULL record value".into())
 }
 
 const NOT_ONE: &str = "the key is not exactly one row";
@@ -375,7 +377,7 @@ impl TombstoneRows {
                 (Some(key), _) => interleave(&[&**column, &**keys.column(key)], &places),
                 (None, _) => take(&**column, &plain, None),
             };
-            *column = made.internal(|| "rows of deleted keys".into())?;
+            *column = made.internal(|| "cannot build the rows of deleted keys".into())?;
         }
         Ok(rows.len())
     }
@@ -427,8 +429,11 @@ impl KafkaKeyDecoder {
         let Some(rows) = self.rows.take() else { return Ok(batch) };
         let rows = UInt32Array::from(rows);
         let columns = batch.columns().iter().map(|column| take(column, &rows, None));
-        let columns = columns.collect::<std::result::Result<Vec<_>, _>>().internal(|| "keys of a batch".into())?;
+        let columns = columns
+            .collect::<std::result::Result<Vec<_>, _>>()
+            .internal(|| "cannot build the key columns of a batch".into())?;
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
-        RecordBatch::try_new_with_options(batch.schema(), columns, &options).internal(|| "keys of a batch".into())
+        RecordBatch::try_new_with_options(batch.schema(), columns, &options)
+            .internal(|| "cannot build the key columns of a batch".into())
     }
 }

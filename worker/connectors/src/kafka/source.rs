@@ -135,7 +135,7 @@ impl KafkaSourceReader {
         std::thread::Builder::new()
             .name("kafka-finder".into())
             .spawn(move || finder.run(&answer, &gone))
-            .unavailable(|| "a thread for Kafka".into())?;
+            .unavailable(|| "cannot start a thread for Kafka".into())?;
         Ok(KafkaSourceReader {
             name,
             options: options.clone(),
@@ -240,7 +240,7 @@ impl KafkaSourceReader {
                     let (topic, partition) = (message.topic(), message.partition());
                     return Err(Error::new(
                         ErrorCode::Internal,
-                        format!("topic {topic} partition {partition}: a record in no queue"),
+                        format!("topic {topic} partition {partition}: a record arrived outside the partition's queue"),
                     ));
                 }
                 Err(KafkaError::MessageConsumptionFatal(code)) => {
@@ -367,7 +367,9 @@ impl KafkaSourceReader {
                             "offset {wanted} is out of range: the partition is empty and continues at offset {high}"
                         )
                     }
-                    Ok((low, high)) => format!("offset {wanted} is out of range, it has {low} to {}", high - 1),
+                    Ok((low, high)) => {
+                        format!("offset {wanted} is out of range, the partition has offsets {low} to {}", high - 1)
+                    }
                     Err(_) => format!("offset {wanted} is out of range, {reason}"),
                 };
                 Err(Error::invalid(format!(
@@ -381,7 +383,7 @@ impl KafkaSourceReader {
             E::TopicAuthorizationFailed => Err(client::explain_code(code, &what, &self.options.client.bootstrap, None)),
             _ => {
                 client.context().record_error(code, reason);
-                client.context().warn(&format!("{what}: {reason}; it is tried again"));
+                client.context().warn(&format!("{what}: {reason}; the read is tried again"));
                 Ok(())
             }
         }

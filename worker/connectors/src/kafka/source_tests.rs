@@ -498,7 +498,10 @@ fn startup_errors_are_reported_clearly() {
         ("scan.startup.mode", "specific-offsets"),
         ("scan.startup.specific-offsets", "partition:0,offset:42"),
     ]);
-    assert!(error.contains("topic t partition 0: offset 42 is out of range, it has 0 to 4"), "{error}");
+    assert!(
+        error.contains("topic t partition 0: offset 42 is out of range, the partition has offsets 0 to 4"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -538,7 +541,7 @@ fn recreated_topic_is_not_read_from_the_old_offset() {
     new.numbers("t", 0, 1000..1300);
     let mut source = new.table(&bounded).open(0, 1, std::slice::from_ref(&blob)).expect("opens");
     let error = read(source.as_mut(), |_| false).expect_err("another topic");
-    assert!(error.message.contains("topic t has been deleted and made again"), "{error}");
+    assert!(error.message.contains("topic t has been deleted and recreated"), "{error}");
     let reset = [&bounded[..], &[("properties.auto.offset.reset", "earliest")]].concat();
     let mut source = new.table(&reset).open(0, 1, std::slice::from_ref(&blob)).expect("opens");
     assert_eq!(numbers(&read(source.as_mut(), |_| false).expect("reads").0), (1000..1300).collect::<Vec<_>>());

@@ -111,7 +111,7 @@ impl LookupDecoder {
     fn batch(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options)
-            .internal(|| "rows of a lookup".into())
+            .internal(|| "cannot build the result rows of a lookup".into())
     }
 }
 
@@ -165,11 +165,15 @@ impl Documents<'_> {
         if schema.fields().is_empty() {
             let options = RecordBatchOptions::new().with_row_count(Some(self.rows));
             return RecordBatch::try_new_with_options(schema.clone(), vec![], &options)
-                .internal(|| "rows of a lookup".into());
+                .internal(|| "cannot build the result rows of a lookup".into());
         }
-        let rows = concat_batches(schema, &self.batches).internal(|| "rows of a lookup".into())?;
+        let rows =
+            concat_batches(schema, &self.batches).internal(|| "cannot build the result rows of a lookup".into())?;
         if rows.num_rows() != self.rows {
-            return Err(Error::new(ErrorCode::Internal, "rows of a lookup are lost"));
+            return Err(Error::new(
+                ErrorCode::Internal,
+                "a lookup's result has a different number of rows than were decoded",
+            ));
         }
         Ok(rows)
     }

@@ -249,7 +249,7 @@ impl Connection {
             let next = u64::from(failures) + 1;
             // Logged more and more rarely, because an outage may last for days.
             if failures.is_power_of_two() {
-                tracing::warn!("{}: {}; attempt {next} in {wait_ms} ms", self.name, link_error.words());
+                tracing::warn!("{}: {}; connection attempt {next} in {wait_ms} ms", self.name, link_error.words());
             }
             attempt += 1;
             if self.pause(Duration::from_millis(wait_ms)).await {

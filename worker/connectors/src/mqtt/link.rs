@@ -311,7 +311,7 @@ impl MqttDialler {
                 // Some brokers close the connection when they do not support the version, others when they do not
                 // accept the client id.
                 let why = match connection.version {
-                    MqttVersion::V5 => "; does it speak MQTT 5, or only 3.1.1 ('protocol.version')?",
+                    MqttVersion::V5 => "; does the broker support MQTT 5, or only 3.1.1 ('protocol.version')?",
                     MqttVersion::V311 => "",
                 };
                 return Err(MqttConnectionError::Passing(format!(

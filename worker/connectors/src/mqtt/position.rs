@@ -67,13 +67,14 @@ pub struct RestoredMqttState {
 pub fn write(job: &str, ack: MqttAckMode, filters: &[String], slots: Vec<SlotPosition>) -> Result<Vec<u8>> {
     let job = Some(job.to_owned());
     let position = Position { version: VERSION, ack, filters: filters.to_vec(), slots, job };
-    serde_json::to_vec(&position).internal(|| "position of an mqtt source".into())
+    serde_json::to_vec(&position).internal(|| "cannot encode or decode the position of an mqtt source".into())
 }
 
 pub fn read(blobs: &[Vec<u8>], ack: MqttAckMode) -> Result<RestoredMqttState> {
     let mut restored = RestoredMqttState::default();
     for blob in blobs {
-        let position: Position = serde_json::from_slice(blob).corrupt(|| "position of an mqtt source".into())?;
+        let position: Position =
+            serde_json::from_slice(blob).corrupt(|| "cannot encode or decode the position of an mqtt source".into())?;
         check_version("an mqtt source", position.version, VERSION)?;
         if position.ack != ack {
             return Err(Error::invalid(

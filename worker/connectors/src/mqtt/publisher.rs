@@ -283,12 +283,14 @@ impl Publisher {
         if ack.max_qos.is_some_and(|most| most < self.qos) {
             let most = ack.max_qos.unwrap_or(0);
             return Err(MqttConnectionError::Lasting(format!(
-                "the broker offers QoS {most} at most, 'qos' is {}",
+                "the broker offers QoS {most} at most, but 'qos' is {}",
                 self.qos
             )));
         }
         if self.retain && !ack.retain_available {
-            return Err(MqttConnectionError::Lasting("the broker retains no messages, 'sink.retain' is 'true'".into()));
+            return Err(MqttConnectionError::Lasting(
+                "the broker retains no messages, but 'sink.retain' is 'true'".into(),
+            ));
         }
         self.welcome = true;
         lock(&self.outgoing.state).link_error = None;

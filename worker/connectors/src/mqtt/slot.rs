@@ -197,7 +197,7 @@ impl MqttSessionSlot {
                 (NextChunk::OnDisk, None) => {
                     return Err(Error::new(
                         ErrorCode::Internal,
-                        format!("{}: message {} is gone", self.name, self.next),
+                        format!("{}: message {} is gone from the ingest log", self.name, self.next),
                     ));
                 }
             };
@@ -221,7 +221,10 @@ impl MqttSessionSlot {
         if error.code == ErrorCode::Corrupt && from < self.emit_from {
             self.next = to.min(self.emit_from);
             let to = self.next;
-            tracing::warn!("{}: {error}; the keys of messages {from} to {to} are not known any more", self.name);
+            tracing::warn!(
+                "{}: {error}; the deduplication keys of messages {from} to {to} are not known any more",
+                self.name
+            );
             return Ok(());
         }
         match (error.code, self.on_gap, behind) {
@@ -304,8 +307,11 @@ fn open_log(
         None
     } else if old.log != Some(log.journal.id()) && !is_successor {
         let wanted = old.log.unwrap_or_default();
-        let what =
-            if opened.files == 0 { "there is none".into() } else { format!("here is log {:016x}", log.journal.id()) };
+        let what = if opened.files == 0 {
+            "there is none".into()
+        } else {
+            format!("this worker has log {:016x}", log.journal.id())
+        };
         Some(format!(
             "the checkpoint reads log {wanted:016x} from message {} on, and {what}: that log is on the disk \
              of the worker that ran this subtask before, and holds the only copy of messages that were \

@@ -344,7 +344,7 @@ fn job_from_a_savepoint_killed_before_its_first_checkpoint_resumes_its_own_log()
     std::fs::rename(log, second.path().join("other").join("1")).unwrap();
     let error =
         source(&broker, &[], &at("other", Some(second.path())), &[savepoint]).err().expect("not its own").message;
-    assert!(error.contains("and here is log"), "{error}");
+    assert!(error.contains("and this worker has log"), "{error}");
 }
 
 #[test]

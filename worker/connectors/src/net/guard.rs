@@ -28,7 +28,8 @@ impl AddressGuard {
 
     /// Checks whether the worker may connect to this address of `host`. Err: the reason, for the user.
     pub fn admit(self, host: &str, address: IpAddr) -> Result<(), String> {
-        let refusal = |why| format!("'{host}' has the address {address}, which this worker does not speak to ({why})");
+        let refusal =
+            |why| format!("'{host}' has the address {address}, which this worker is not allowed to connect to ({why})");
         self.check(address).map_err(refusal)
     }
 

@@ -22,7 +22,7 @@ pub fn client(guard: AddressGuard, idle: usize, connect: Duration, request: Dura
         .connect_timeout(connect)
         .timeout(request)
         .dns_resolver(Arc::new(GuardedResolver(guard)));
-    client.build().unavailable(|| format!("table `{table}`: an HTTP client"))
+    client.build().unavailable(|| format!("table `{table}`: cannot create an HTTP client"))
 }
 
 /// Parses a URL whose secrets are resolved. Host names are checked when they are resolved; IP literals are not
@@ -155,9 +155,9 @@ mod tests {
             ("ftp://host/", Some("expected http or https")),
             ("http://u:hunter2@host/", Some("found a user before the host")),
             ("http://u@host/", Some("found a user before the host")),
-            ("http://169.254.169.254/latest", Some("which this worker does not speak to")),
-            ("http://0xa9fea9fe/", Some("which this worker does not speak to")),
-            ("http://[::ffff:169.254.169.254]/", Some("which this worker does not speak to")),
+            ("http://169.254.169.254/latest", Some("which this worker is not allowed to connect to")),
+            ("http://0xa9fea9fe/", Some("which this worker is not allowed to connect to")),
+            ("http://[::ffff:169.254.169.254]/", Some("which this worker is not allowed to connect to")),
         ] {
             match (address(text, OPEN), expected) {
                 (Ok(_), None) => {}

@@ -82,7 +82,7 @@ impl RedisDialler {
         } else {
             found.iter().map(|address| ConnectionAddr::Tcp(address.ip().to_string(), *port)).collect()
         };
-        let mut last = self.later("the name has no address");
+        let mut last = self.later("the host name has no address");
         for target in targets {
             match self.open(target, identity.clone()) {
                 Ok(connection) => return Ok(connection),

@@ -206,7 +206,7 @@ impl PostgresServerOptions {
         let url = URL.text(options)?;
         // The part before an `@` may be a password, so the error does not quote the URL.
         if url.contains('@') || url.contains("password=") {
-            let what = "option 'url': found a user in it, expected 'username' and 'password' = '${secret:name}'";
+            let what = "option 'url': found a user in the URL, expected 'username' and 'password' = '${secret:name}'";
             return Err(options.error(URL.name, what.into()));
         }
         let Some((host, port, database, tls)) = address(&url) else {

@@ -20,7 +20,7 @@ impl World {
             }
             if next > site.committed() {
                 return Err(format!(
-                    "a checkpoint above has record {next}, committed are those below {}",
+                    "the parent's checkpoint has record {next}, but only records below {} are committed",
                     site.committed()
                 ));
             }
@@ -82,7 +82,7 @@ impl World {
         match site.rows.get(..next) {
             Some(below) if below.iter().filter(is_kept).eq(&read) => Ok(()),
             _ => Err(format!(
-                "{read:?} is read of {:?} without {:?}, and the cursor is at {next}",
+                "read {read:?}, expected {:?} without the lost rows {:?}, and the cursor is at {next}",
                 site.rows, self.state.lost
             )),
         }
@@ -94,7 +94,7 @@ impl World {
         let site = self.sites.last().expect("there is one");
         let rows: HashSet<u64> = self.state.rows.iter().chain(&self.state.lost).copied().collect();
         match site.rows[..site.committed() as usize].iter().find(|row| !rows.contains(row)) {
-            Some(row) => Err(format!("row {row} has not come")),
+            Some(row) => Err(format!("committed row {row} has not arrived")),
             None => Ok(()),
         }
     }

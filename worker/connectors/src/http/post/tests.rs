@@ -170,7 +170,7 @@ fn secrets_are_masked_even_if_the_service_echoes_them() {
 fn forbidden_addresses_are_refused_by_ip_and_by_name() {
     for url in ["http://169.254.169.254/latest", "http://[fe80::1]/", "http://[::ffff:169.254.169.254]/"] {
         let error = poster(&options(url), &place(), OPEN).err().expect("refused");
-        assert!(error.message.contains("which this worker does not speak to"), "{error}");
+        assert!(error.message.contains("which this worker is not allowed to connect to"), "{error}");
     }
     let (url, said) = service(|_, _| ok());
     let by_name = url.replace("127.0.0.1", "localhost");

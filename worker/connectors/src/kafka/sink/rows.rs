@@ -55,7 +55,9 @@ impl RecordPartEncoder {
         match &self.columns {
             None => self.encoder.encode_rows(batch, &mut self.buffer, &mut self.ends),
             Some(columns) => {
-                let part = batch.project(columns).map_err(|e| Error::invalid(format!("columns of a record: {e}")))?;
+                let part = batch
+                    .project(columns)
+                    .map_err(|e| Error::invalid(format!("cannot select the columns of a Kafka record: {e}")))?;
                 self.encoder.encode_rows(&part, &mut self.buffer, &mut self.ends)
             }
         }

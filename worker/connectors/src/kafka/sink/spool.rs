@@ -183,7 +183,7 @@ impl SpoolSegment {
         };
         self.scan(0, u64::MAX, |bytes| crc.update(bytes), counted)?;
         if (rows, crc.finalize()) != (self.rows, self.crc32) {
-            return Err(Error::corrupt(format!("the spool of epoch {} is not what was written", self.epoch)));
+            return Err(Error::corrupt(format!("the spool file of epoch {} is not what was written", self.epoch)));
         }
         self.is_intact.store(true, Ordering::Relaxed);
         Ok(())

@@ -204,7 +204,7 @@ impl TransactionalProducer {
         if let Some(commits) = &mut self.loses_after {
             *commits = (*commits + 1) % 5;
             if *commits == 0 {
-                return Err(KafkaSinkFailure::ForNow("the answer got lost".into()));
+                return Err(KafkaSinkFailure::ForNow("the broker's response was lost".into()));
             }
         }
         (self.producer, self.group) = (Some(producer), Some(group));

@@ -161,7 +161,7 @@ impl TableScanner {
             self.order.iter().map(|name| find(&self.table, name, &real).cloned()).collect::<Result<Vec<_>>>()?;
         if let Some(column) = order.iter().find(|column| !column.not_null) {
             let what = format!(
-                "column `{}` of {} may be NULL, and rows without it would not be read",
+                "column `{}` of {} may be NULL, and rows with NULL in it would not be read",
                 column.name, self.table
             );
             return Err(Error::invalid(format!("{what}, expected NOT NULL or another 'scan.column'")).into());

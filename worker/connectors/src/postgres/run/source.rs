@@ -114,7 +114,7 @@ impl PostgresSource {
         if batches.len() == 1 {
             return Ok(batches.swap_remove(0));
         }
-        concat_batches(&schema, &batches).internal(|| format!("rows of table `{}`", self.table))
+        concat_batches(&schema, &batches).internal(|| format!("cannot concatenate the rows of table `{}`", self.table))
     }
 }
 
@@ -163,7 +163,8 @@ impl Source for PostgresSource {
     fn position(&self) -> Result<Vec<u8>> {
         match self.phase {
             Phase::Idle(_) => Ok(Vec::new()),
-            _ => serde_json::to_vec(&self.position).internal(|| format!("the position of source `{}`", self.table)),
+            _ => serde_json::to_vec(&self.position)
+                .internal(|| format!("cannot encode the position of source `{}`", self.table)),
         }
     }
 

@@ -134,7 +134,7 @@ impl UncommittedEpochs {
             return Ok((Vec::new(), Bytes::new()));
         }
         let head = Head { version: VERSION, file, crc32: crc32fast::hash(&body), epochs };
-        let head = serde_json::to_vec(&head).internal(|| "the head of rows that wait".into())?;
+        let head = serde_json::to_vec(&head).internal(|| "cannot encode the header of the uncommitted rows".into())?;
         Ok((head, body.into()))
     }
 

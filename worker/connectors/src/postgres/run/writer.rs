@@ -239,8 +239,9 @@ impl PostgresWriter {
         PostgresCommitMark { writer, epoch }: &PostgresCommitMark,
     ) -> std::result::Result<bool, PostgresCallError> {
         let marks = self.marks.as_ref();
-        let marks =
-            marks.ok_or_else(|| Error::new(ErrorCode::Internal, "rows have a mark and there is no table for it"))?;
+        let marks = marks.ok_or_else(|| {
+            Error::new(ErrorCode::Internal, "the rows have a commit marker, but there is no table for commit markers")
+        })?;
         let sql = format!(
             "INSERT INTO {marks} AS m (writer, epoch) VALUES ($1, $2) ON CONFLICT (writer) DO UPDATE \
              SET epoch = EXCLUDED.epoch, written_at = now() WHERE m.epoch < EXCLUDED.epoch RETURNING true"
