@@ -43,16 +43,28 @@ pub const TYPED: &[ConnectorInfo] = &[
     about("datagen", &[Read], "Random or sequential rows, for testing.", option_lists::DATAGEN, &[]),
     about("nexmark", &[Read], "The events of an auction, for benchmarks.", option_lists::NEXMARK, &[]),
     about("print", &[Written], "Rows on standard output, with the table's name.", option_lists::PRINT, &[]),
-    about("model-guard", &[Written], "Counts that evaluate the versions of a model.", option_lists::GUARD, &[]),
-    about("blackhole", &[Written], "Nothing: rows are counted and dropped.", &[], &[]),
+    about(
+        "model-guard",
+        &[Written],
+        "Receives the counts by which the versions of a model are evaluated in a rollout.",
+        option_lists::GUARD,
+        &[],
+    ),
+    about("blackhole", &[Written], "Discards all rows, after counting them.", &[], &[]),
 ];
 
 /// The formats, which are the values of `'format'`. Their option names are listed without the format's prefix.
 pub const FORMATS: &[ConnectorInfo] = &[
-    about("json", &[Read, Written, LookedUp], "An object for each row.", option_lists::JSON, &[]),
+    about("json", &[Read, Written, LookedUp], "One JSON object per row.", option_lists::JSON, &[]),
     about("csv", &[Read, Written], "Fields with a delimiter between them.", option_lists::CSV, &[]),
     about("raw", &[Read, Written], "The only column is the whole line or message.", option_lists::RAW, &[]),
-    about("changelog-json", &[Written], "Each change of a row with its kind.", option_lists::CHANGELOG_JSON, &[]),
+    about(
+        "changelog-json",
+        &[Written],
+        "JSON with each change of a row and its row kind.",
+        option_lists::CHANGELOG_JSON,
+        &[],
+    ),
     about(
         "debezium-json",
         &[Read, Written],

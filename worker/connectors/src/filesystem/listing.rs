@@ -153,7 +153,7 @@ fn walk(path: &Path, gone: MissingFilePolicy, may_go: bool, into: &mut Vec<Strin
         meta => meta.invalid(shown)?,
     };
     if !meta.is_dir() {
-        let text = path.to_str().ok_or("its name is not UTF-8").invalid(shown)?;
+        let text = path.to_str().ok_or("the file's name is not UTF-8").invalid(shown)?;
         into.push(text.to_string());
         return Ok(());
     }

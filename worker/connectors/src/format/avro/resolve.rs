@@ -117,7 +117,7 @@ fn node(
             AvroValueReader::Union(nodes)
         }
         (AvroType::Null, _) if nullable => AvroValueReader::Null,
-        (AvroType::Null, _) => return Err("null, and the column is NOT NULL".into()),
+        (AvroType::Null, _) => return Err("the value is null, and the column is NOT NULL".into()),
         (AvroType::Boolean, T::Boolean) => AvroValueReader::Boolean,
         (AvroType::Int(AvroLogicalType::None), _) if whole => AvroValueReader::Whole,
         (AvroType::Long(AvroLogicalType::None), T::Int64) => AvroValueReader::Whole,

@@ -140,18 +140,18 @@ impl Parser {
     fn object(&mut self, object: &Map<String, Value>, namespace: &str, depth: usize) -> Result<AvroType, String> {
         let text = |key: &str| object.get(key).and_then(Value::as_str);
         let Some(kind) = text("type") else {
-            let inner = object.get("type").ok_or("a schema without a 'type'")?;
+            let inner = object.get("type").ok_or("the schema has an object without a 'type'")?;
             return self.parse(inner, namespace, depth + 1);
         };
         let logical = logical(object);
         match kind {
             "record" | "error" | "enum" | "fixed" => {}
             "array" => {
-                let items = object.get("items").ok_or("an array without 'items'")?;
+                let items = object.get("items").ok_or("the schema has an array without 'items'")?;
                 return Ok(AvroType::Array(self.parse(items, namespace, depth + 1)?.into()));
             }
             "map" => {
-                let values = object.get("values").ok_or("a map without 'values'")?;
+                let values = object.get("values").ok_or("the schema has a map without 'values'")?;
                 return Ok(AvroType::Map(self.parse(values, namespace, depth + 1)?.into()));
             }
             "int" => return Ok(AvroType::Int(logical.only(&[AvroLogicalType::Date, AvroLogicalType::TimeMillis]))),
@@ -162,7 +162,7 @@ impl Parser {
             "bytes" => return Ok(AvroType::Bytes(logical.decimal())),
             other => return self.by_name(other, namespace),
         }
-        let name = text("name").ok_or_else(|| format!("a {kind} without a 'name'"))?;
+        let name = text("name").ok_or_else(|| format!("the schema has a {kind} without a 'name'"))?;
         let full = full_name(name, text("namespace").unwrap_or(namespace));
         let namespace = full.rsplit_once('.').map_or("", |(namespace, _)| namespace).to_owned();
         if self.named.len() == NAMED_MAX {
@@ -176,21 +176,27 @@ impl Parser {
         }
         self.named[at] = match kind {
             "enum" => {
-                let symbols = object.get("symbols").and_then(Value::as_array).ok_or("an enum without 'symbols'")?;
+                let symbols = object
+                    .get("symbols")
+                    .and_then(Value::as_array)
+                    .ok_or("the schema has an enum without 'symbols'")?;
                 AvroNamedType::Enum(symbols.iter().filter_map(Value::as_str).map(str::to_owned).collect())
             }
             "fixed" => {
                 let size = object.get("size").and_then(Value::as_u64).and_then(|size| usize::try_from(size).ok());
-                let size = size.ok_or("a fixed without a 'size'")?;
+                let size = size.ok_or("the schema has a fixed without a 'size'")?;
                 let logical = if (size, logical) == (16, AvroLogicalType::Uuid) { logical } else { logical.decimal() };
                 AvroNamedType::Fixed(size, logical)
             }
             _ => {
-                let fields = object.get("fields").and_then(Value::as_array).ok_or("a record without 'fields'")?;
+                let fields =
+                    object.get("fields").and_then(Value::as_array).ok_or("the schema has a record without 'fields'")?;
                 let mut parsed = Vec::with_capacity(fields.len());
                 for field in fields {
-                    let name = field.get("name").and_then(Value::as_str).ok_or("a field without a 'name'")?;
-                    let ty = field.get("type").ok_or_else(|| format!("field '{name}' without a 'type'"))?;
+                    let name =
+                        field.get("name").and_then(Value::as_str).ok_or("the schema has a field without a 'name'")?;
+                    let ty =
+                        field.get("type").ok_or_else(|| format!("the schema has a field '{name}' without a 'type'"))?;
                     let ty = self.parse(ty, &namespace, depth + 1).map_err(|e| format!("field '{name}': {e}"))?;
                     if parsed.iter().any(|(other, _)| other == name) {
                         return Err(format!("record '{full}' has two fields named '{name}'"));

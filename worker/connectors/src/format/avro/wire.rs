@@ -47,7 +47,11 @@ impl<'a> AvroWireReader<'a> {
     #[inline]
     fn wide(&mut self) -> FieldParseResult<i64> {
         let (value, length) = varint::read(&self.input[self.at..]).ok_or_else(|| {
-            problem(if self.left() >= 10 { "a number has more than 64 bits" } else { "cut off in a number" })
+            problem(if self.left() >= 10 {
+                "a number has more than 64 bits"
+            } else {
+                "the message is cut off in a number"
+            })
         })?;
         self.at += length;
         Ok(unzigzag(value))
@@ -115,7 +119,7 @@ impl<'a> AvroWireReader<'a> {
 
     pub fn skip(&mut self, schema: &ParsedAvroSchema, ty: &AvroType, depth: usize) -> FieldParseResult<()> {
         if depth > DEPTH_MAX {
-            return Err(problem(format!("nested deeper than {DEPTH_MAX}")));
+            return Err(problem(format!("the value is nested deeper than {DEPTH_MAX} levels")));
         }
         match ty {
             AvroType::Null => Ok(()),

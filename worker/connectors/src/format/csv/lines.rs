@@ -110,7 +110,10 @@ impl CsvDecoder {
             self.agrees = false;
             let shown: String = String::from_utf8_lossy(record).trim().chars().take(200).collect();
             self.note(SkippedLineKind::Table, || {
-                format!("the file holds several tables; columns follow each new header, first {shown}")
+                format!(
+                    "the file holds several tables; columns are mapped by each new header, the first of which is \
+                 {shown}"
+                )
             });
         }
         self.layout = layout;

@@ -207,10 +207,10 @@ impl DebeziumParser {
         if at.is_empty() {
             let why = match kind {
                 RowKind::UpdateBefore | RowKind::Delete => {
-                    "null or missing, and the change retracts a row; a PostgreSQL table needs REPLICA \
-                     IDENTITY FULL"
+                    "the row image is null or missing, and the change retracts a row; a PostgreSQL table \
+                     needs REPLICA IDENTITY FULL"
                 }
-                _ => "null or missing, and the change adds a row",
+                _ => "the row image is null or missing, and the change adds a row",
             };
             return Err(problem(why).within(name));
         }

@@ -63,7 +63,7 @@ impl<'a> ProtobufWireReader<'a> {
         let left = &self.input[self.at..self.end];
         let (value, length) = varint::read(left).ok_or_else(|| {
             problem(match left.get(9) {
-                None => "cut off in a varint",
+                None => "the message is cut off in a varint",
                 Some(0..0x80) => "a varint has more than 64 bits",
                 Some(_) => "a varint has more than 10 bytes",
             })
@@ -130,7 +130,7 @@ impl<'a> ProtobufWireReader<'a> {
             VARINT | FIXED32 | FIXED64 => self.number(wire_type).map(drop),
             SPAN => self.span().map(drop),
             GROUP => self.skip_group(number),
-            GROUP_END => Err(problem("the end of a group that has not begun")),
+            GROUP_END => Err(problem("found the end of a group that has not begun")),
             other => Err(problem(format!("unknown wire type {other}"))),
         };
         skipped.map_err(|problem| problem.within(&format!("#{number}")))
@@ -143,7 +143,9 @@ impl<'a> ProtobufWireReader<'a> {
         while let Some(innermost) = open.last() {
             match self.tag()? {
                 (number, GROUP_END) if number == *innermost => drop(open.pop()),
-                (number, GROUP_END) => return Err(problem(format!("the end of group {number} within another group"))),
+                (number, GROUP_END) => {
+                    return Err(problem(format!("found the end of group {number} within another group")));
+                }
                 (_, GROUP) if open.len() == GROUPS_MAX => {
                     return Err(problem(format!("groups nested deeper than {GROUPS_MAX}")));
                 }

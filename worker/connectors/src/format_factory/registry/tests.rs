@@ -134,7 +134,7 @@ fn denied_registry_address_is_not_contacted() {
         let error = HttpSchemaRegistry::open(&options(url, SchemaRegistryAuth::None), &place(), closed)
             .err()
             .expect("it is denied");
-        let expected = "which this worker does not speak to";
+        let expected = "which this worker is not allowed to connect to";
         assert!(error.code == ErrorCode::Invalid && error.message.contains(expected), "{}", error.message);
     }
     assert!(server.heard.lock().unwrap().is_empty());
