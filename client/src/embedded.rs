@@ -325,7 +325,7 @@ impl RunningEmbeddedJob {
                 tracing::warn!(reason = now.failure, "checkpoint failed");
             }
             if std::mem::replace(&mut restarts, now.restarts) < now.restarts {
-                tell_meanwhile(format_args!("the job has failed and starts again: {}", now.reason));
+                tell_meanwhile(format_args!("the job has failed and is restarting: {}", now.reason));
             }
             if waits != now.waits {
                 match now.waits.as_str() {
@@ -347,7 +347,7 @@ impl RunningEmbeddedJob {
             }
             tokio::select! {
                 changed = self.progress.changed() => if changed.is_err() {
-                    return Outcome::Failed("the leader has stopped".into());
+                    return Outcome::Failed("the embedded coordinator has stopped".into());
                 },
                 Some(request) = self.requests.recv() => match request {
                     StopRequest::StopWithCheckpoint => self.last.wanted = true,

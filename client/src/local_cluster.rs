@@ -67,7 +67,7 @@ impl Cluster {
         let program = |name: &str| {
             let path = options.binaries.join(name);
             let missing =
-                || format!("`{name}` is not beside efctl in {}; `make build` makes it", options.binaries.display());
+                || format!("`{name}` is not beside efctl in {}; `make build` builds it", options.binaries.display());
             if path.is_file() { Ok(path) } else { Err(missing()) }
         };
         let (coordinator, worker) = (program("ef-coordinator")?, program("ef-worker")?);
@@ -76,13 +76,13 @@ impl Cluster {
             Some(given) => (std::path::absolute(given).map_err(|e| format!("{}: {e}", given.display()))?, None),
             None => {
                 let temporary = tempfile::Builder::new().prefix("edgeflow-cluster-").tempdir();
-                let temporary = temporary.map_err(|e| format!("cannot make a temporary directory: {e}"))?;
+                let temporary = temporary.map_err(|e| format!("cannot create a temporary directory: {e}"))?;
                 (temporary.path().to_path_buf(), Some(temporary))
             }
         };
         for name in ["logs", "state"] {
             let path = data_dir.join(name);
-            std::fs::create_dir_all(&path).map_err(|e| format!("cannot make {}: {e}", path.display()))?;
+            std::fs::create_dir_all(&path).map_err(|e| format!("cannot create {}: {e}", path.display()))?;
         }
         let lock = lock(&data_dir)?;
         let logs = data_dir.join("logs");

@@ -176,7 +176,7 @@ impl Client {
                     }
                     CallFailure::Lost(reason) if kind == CallKind::Change => {
                         let what = "the connection to the coordinator at";
-                        let then = "it may or may not have done what was asked";
+                        let then = "the request may or may not have been carried out";
                         return Err(Error::new(
                             ErrorCode::Unavailable,
                             format!("{what} {} broke: {reason}; {then}", peer.url),

@@ -150,7 +150,7 @@ impl fmt::Display for Summary {
                 Counter::LateRows => Some(late.join(", ")),
                 Counter::FailedFields => self.failed_field.as_ref().map(|first| format!("the first: {first}")),
                 Counter::AheadRows => {
-                    self.ahead_time.as_ref().map(|first| format!("the first has the timestamp {first}"))
+                    self.ahead_time.as_ref().map(|first| format!("the first such row has the timestamp {first}"))
                 }
                 _ => None,
             };

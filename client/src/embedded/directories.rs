@@ -24,13 +24,13 @@ pub struct Directories {
 
 impl Directories {
     pub fn open(state_dir: Option<&str>) -> Result<Directories, String> {
-        let temporary = |e: std::io::Error| format!("cannot make a temporary directory: {e}");
+        let temporary = |e: std::io::Error| format!("cannot create a temporary directory: {e}");
         match state_dir.map(StoreLocation::parse).transpose().map_err(|e| e.message)? {
             // Put the local state databases next to the checkpoints, so that snapshots and restores stay on one disk.
             Some(StoreLocation::Directory(state)) => {
                 let shown = state.display();
                 ef_store::create_directory(&state)
-                    .map_err(|e| format!("cannot make the state directory {shown}: {e}"))?;
+                    .map_err(|e| format!("cannot create the state directory {shown}: {e}"))?;
                 let lock = lock(&state)?;
                 sweep_work_directories(&state);
                 let holder = tempfile::Builder::new()

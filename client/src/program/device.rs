@@ -48,11 +48,16 @@ fn in_literals(values: Values) -> Values {
 fn check(args: &StandaloneArgs, directory: &str) -> Result<(), String> {
     let has = |name: &str| Path::new(directory).join(name).exists();
     if args.run.fresh || args.run.restore.is_some() || args.run.summary_json.is_some() {
-        Err("--fresh, --restore and --summary-json are not for a device of a fleet: its parent starts and ends its jobs".into())
+        Err("--fresh, --restore and --summary-json cannot be used on a device of a fleet: its parent coordinator \
+         starts and ends its jobs"
+            .into())
     } else if directory.contains("://") {
         Err(format!("--state-dir {directory}: a device of a fleet needs a directory on its own disk"))
     } else if has("jobs") {
-        Err(format!("`{directory}` has the state of a job that ran alone; give a device another --state-dir"))
+        Err(format!(
+            "`{directory}` has the state of a job that ran without a parent coordinator; give a device another \
+         --state-dir"
+        ))
     } else if has("log") {
         Err(format!("`{directory}` is the data directory of a coordinator; give a device another --state-dir"))
     } else {

@@ -35,7 +35,9 @@ impl CoordinatorAddress {
             each.map(|text| CoordinatorAddress::parse(text, insecure)).collect::<Result<_, _>>()?;
         if found.is_empty() {
             let accepted = super::URL_DEFAULT;
-            return Err(Error::invalid(format!("no URL of a coordinator; one such as {accepted} would be accepted")));
+            return Err(Error::invalid(format!(
+                "no coordinator URL is given; one such as {accepted} would be accepted"
+            )));
         }
         Ok(found)
     }

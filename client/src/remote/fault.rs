@@ -46,7 +46,8 @@ pub(super) fn fault(status: &Status) -> CallFailure {
 /// Converts a coordinator's gRPC status into an error.
 pub fn error_of(status: &Status) -> Error {
     if status.code() == tonic::Code::Unimplemented {
-        let message = "the coordinator does not know this call: it is of another version, or not a coordinator";
+        let message =
+            "the coordinator does not know this call: it runs another version, or the server is not a coordinator";
         return Error::invalid(message);
     }
     let mut error = Error::from_status(status);
@@ -69,7 +70,7 @@ pub(super) fn all_failed(faults: &[(&str, CallFailure)]) -> Error {
     };
     let text = faults.iter().map(each).collect::<Vec<_>>().join("; ");
     if faults.iter().any(|(_, fault)| matches!(fault, CallFailure::NotLeader(_))) {
-        return Error::new(ErrorCode::NotLeader, format!("no coordinator leads: {text}"));
+        return Error::new(ErrorCode::NotLeader, format!("no coordinator is the leader: {text}"));
     }
     let misdirected = faults.iter().all(|(_, fault)| matches!(fault, CallFailure::Misdirected(_)));
     let code = if misdirected { ErrorCode::Invalid } else { ErrorCode::Unavailable };

@@ -141,8 +141,8 @@ impl CoordinatorPeer {
             CallFailure::Unreached(reason) if reason.contains("UnknownIssuer") || reason.contains(OTHER_ROOT) => {
                 CallFailure::Misdirected(match self.known {
                     ServerVerification::Root(_) => {
-                        let either =
-                            "it is not of the cluster that the token is for, or the cluster has a new root since";
+                        let either = "it does not belong to the cluster that issued the token, or the cluster's root \
+                             certificate has been replaced since";
                         format!("{either}; log in with efctl login {} and a new token", self.url)
                     }
                     ServerVerification::Host { token: true } => {

@@ -47,7 +47,7 @@ async fn plain_http_to_other_machines_requires_insecure() {
     assert!(error.code == ErrorCode::Invalid && error.message.contains("--insecure"), "{error}");
     Client::connect("http://10.1.2.3:7070", true).expect("as asked");
     let error = Client::connect(" , ", false).map(|_| ()).expect_err("nothing there");
-    assert!(error.message.contains("no URL"), "{error}");
+    assert!(error.message.contains("no coordinator URL"), "{error}");
 }
 
 #[tokio::test]

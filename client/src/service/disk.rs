@@ -70,7 +70,7 @@ impl UplinkWriteRate {
             return (format!("{room}: {fast} at 1 MB a second, {slow} at 10 kB{each}"), false);
         }
         if self.bytes_per_hour < 1.0 {
-            return (format!("{room}; none arrived recently"), false);
+            return (format!("{room}; no such rows arrived recently"), false);
         }
         let disk_ms = lasts_ms(self.bytes_per_hour);
         let estimate = format!("{room}: {} at the recent rate", age(disk_ms));
@@ -108,7 +108,10 @@ impl Disk {
         let is_full = || ef_store::writable(data_dir).is_some_and(|free| free < START_BYTES);
         if is_full() {
             match std::fs::remove_file(&reserve) {
-                Ok(()) => tracing::warn!("the disk of `{}` is full; its reserve is used", data_dir.display()),
+                Ok(()) => tracing::warn!(
+                    "the disk of `{}` is full; the space that was reserved for this case is being used",
+                    data_dir.display()
+                ),
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {}
                 Err(e) => return Err(unavailable(e)),
             }
@@ -176,7 +179,10 @@ impl Disk {
         let is_whole = |file: &File| file.metadata().is_ok_and(|file| file.len() > rest);
         // A reserve file that is missing or already shrunk has no space to release.
         if reserve.is_ok_and(|file| is_whole(&file) && file.set_len(rest).is_ok()) {
-            tracing::warn!("the disk of `{}` is full; part of its reserve is used", self.data_dir.display());
+            tracing::warn!(
+                "the disk of `{}` is full; part of the space that was reserved for this case is being used",
+                self.data_dir.display()
+            );
         }
     }
 
@@ -191,7 +197,7 @@ impl Disk {
             // Write actual zeros, because a sparse file reserves no space.
             let written = std::fs::write(&reserve, vec![0; self.reserve_bytes as usize]);
             if let Err(error) = written {
-                tracing::debug!("there is no reserve for the next start yet: {error}");
+                tracing::debug!("cannot reserve disk space for the next start yet: {error}");
             }
         }
     }
@@ -244,7 +250,7 @@ mod tests {
             "{estimate}"
         );
         let (estimate, is_warning) = UplinkWriteRate { hours: 24.0, ..UplinkWriteRate::default() }.describe(1 << 30);
-        assert!(!is_warning && estimate.ends_with("none arrived recently"), "{estimate}");
+        assert!(!is_warning && estimate.ends_with("no such rows arrived recently"), "{estimate}");
     }
 
     #[test]

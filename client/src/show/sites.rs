@@ -75,9 +75,12 @@ pub fn lost(site: &Site, now_ms: u64) -> String {
     });
     let rows: String = match rows {
         // A restarted coordinator has no report from the site yet.
-        _ if site.jobs.iter().all(|job| job.state.is_empty()) => "it is not known what waits there".into(),
+        _ if site.jobs.iter().all(|job| job.state.is_empty()) => {
+            "it is not known how many unsent rows wait at the site".into()
+        }
         1.. if known == BacklogAccuracy::About => format!(
-            "about {} rows ({}) wait there, if they came as before since it was seen last, {seen} ago; they are lost",
+            "about {} rows ({}) wait there, estimated from its earlier rate and the time since it was last \
+             seen, {seen} ago; they are lost",
             count(rows),
             size(bytes)
         ),
@@ -208,7 +211,7 @@ mod tests {
     #[test]
     fn deleting_a_site_reports_what_is_lost() {
         let mut site = away(20 * MB, 0, 0);
-        assert_eq!(lost(&site, 160_000), "it is not known what waits there");
+        assert_eq!(lost(&site, 160_000), "it is not known how many unsent rows wait at the site");
         site.jobs[0].state = "RUNNING".into();
         assert!(lost(&site, 160_000).starts_with("10 rows (20"), "{}", lost(&site, 160_000));
         assert!(lost(&site, 160_000).contains("60s ago"), "{}", lost(&site, 160_000));

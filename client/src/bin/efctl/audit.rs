@@ -61,7 +61,9 @@ pub async fn run(args: AuditArgs, session: &mut CliSession) -> Result<(), Exit> 
         Some(fault) if args.verify => return Err(Exit::Failed(fault)),
         Some(fault) => session.tell(fault),
         None if number < args.since_line => session.tell("no changes found"),
-        None if args.verify => session.tell(format_args!("all lines up to {number} are as they were written")),
+        None if args.verify => {
+            session.tell(format_args!("all audit log lines up to {number} are as they were written"))
+        }
         None => {}
     }
     Ok(())

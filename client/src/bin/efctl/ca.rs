@@ -72,10 +72,14 @@ async fn replace(
     let begins = before.old_root.is_empty();
     if dry_run {
         let what = match () {
-            () if begins => "a new root would sign".to_string(),
+            () if begins => "a new root would sign certificates".to_string(),
             () if before.waiting_for.is_empty() => format!("the old root {} would be dropped", before.old_root),
             () if force => {
-                format!("the old root {} would be dropped; to join again: {}", before.old_root, waiting(&before))
+                format!(
+                    "the old root {} would be dropped; these members would have to join again: {}",
+                    before.old_root,
+                    waiting(&before)
+                )
             }
             () => format!("the old root {} would stay; waiting for {}", before.old_root, waiting(&before)),
         };
@@ -87,7 +91,7 @@ async fn replace(
         authority = session.client.replace_root(ReplaceRootRequest { force }).await?;
     }
     if begins {
-        session.line(format_args!("root {} signs from now on", authority.root))?;
+        session.line(format_args!("root {} signs certificates from now on", authority.root))?;
     }
     if wait.is_wanted() {
         let client = session.client.clone();
@@ -109,7 +113,9 @@ async fn replace(
             }
         });
         let waited = session.unless_interrupted(pending_message, done).await?;
-        authority = wait::reached(waited, wait, |last| format!("the old root still waits for {}", waiting(last)))?;
+        authority = wait::reached(waited, wait, |last| {
+            format!("the old root cannot be dropped yet: it still waits for {}", waiting(last))
+        })?;
     }
     match (authority.old_root.as_str(), authority.waiting_for.len()) {
         ("", _) => session.line("the old root is dropped"),

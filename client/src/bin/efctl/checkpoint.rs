@@ -34,7 +34,8 @@ pub async fn run(args: CheckpointArgs, session: &mut CliSession) -> Result<(), E
     let pending_message = format!("the checkpoint of job {job} continues");
     let waited = session.unless_interrupted(pending_message, done).await?;
     let checkpoint = wait::reached(waited, wait, |_| format!("the checkpoint of job {job} is not complete"))?;
-    let checkpoint = checkpoint.ok_or_else(|| Exit::Failed(format!("job {job} has ended without the checkpoint")))?;
+    let checkpoint = checkpoint
+        .ok_or_else(|| Exit::Failed(format!("job {job} has ended before the requested checkpoint completed")))?;
     let Checkpoint { epoch, duration_ms, bytes, new_bytes, reason, .. } = &checkpoint;
     if checkpoint.state == "FAILED" {
         return Err(Exit::Failed(format!("checkpoint {epoch} of job {job} failed: {reason}")));

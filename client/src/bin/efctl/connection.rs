@@ -94,7 +94,7 @@ impl ConnectionArgs {
 
 pub fn options(context: &Context) -> Result<Options, Error> {
     let read = |path: &Path| {
-        let failed = |e| Error::invalid(format!("cannot read the roots in {}: {e}", path.display()));
+        let failed = |e| Error::invalid(format!("cannot read the root certificates in {}: {e}", path.display()));
         std::fs::read_to_string(path).map_err(failed)
     };
     let roots = context.ca.as_deref().map(read).transpose()?;

@@ -37,7 +37,7 @@ pub fn run(args: DemoArgs) -> Result<(), Exit> {
         return Ok(());
     }
     let folder = tempfile::Builder::new().prefix("efctl-demo-").tempdir();
-    let folder = folder.map_err(|error| Exit::Failed(format!("cannot make a temporary directory: {error}")))?;
+    let folder = folder.map_err(|error| Exit::Failed(format!("cannot create a temporary directory: {error}")))?;
     let (model, verdicts) = (folder.path().join("pumps.onnx"), folder.path().join("verdicts"));
     std::fs::write(&model, MODEL)
         .map_err(|error| Exit::Failed(format!("cannot write {}: {error}", model.display())))?;

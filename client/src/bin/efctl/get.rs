@@ -177,7 +177,7 @@ async fn follow(
             }
         };
         if std::mem::take(&mut disconnected) {
-            session.tell("the coordinator is back");
+            session.tell("the coordinator is reachable again");
         }
     }
 }

@@ -179,7 +179,7 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
         ),
     });
     if elsewhere.is_none() {
-        session.tell("HOST:PORT is the coordinator's address for other machines");
+        session.tell("replace HOST:PORT with the address at which other machines reach the coordinator");
     }
     Ok(())
 }

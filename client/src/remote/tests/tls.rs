@@ -40,7 +40,7 @@ async fn coordinator_is_known_by_the_root_that_the_token_names() {
     assert!(error.message.ends_with(&format!("log in with efctl login {}", fake.url)), "{error}");
     let foreign = token(Some(super::tls::authority().root().expect("readable")));
     let error = ask(&fake.url, Some(&foreign), None).await.expect_err("another cluster");
-    assert!(error.message.contains("not of the cluster that the token is for"), "{error}");
+    assert!(error.message.contains("does not belong to the cluster that issued the token"), "{error}");
     assert!(!error.message.contains(&foreign.secret.reveal()) && !is_unreachable(&error), "{error}");
 }
 

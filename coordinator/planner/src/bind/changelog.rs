@@ -46,7 +46,7 @@ pub fn plan(call: &TableCall, input: LogicalPlan) -> std::result::Result<Logical
             let ty = DataType::from_arrow(input.schema().field(at).data_type());
             if ty != Some(DataType::String) {
                 let error = PlannerError::new(format!("column `{}` is not a STRING", column.value), place(&column));
-                return Err(error.or_at(call.span).hint("accepted: a column with words such as 'INSERT'"));
+                return Err(error.or_at(call.span).hint("accepted: a column with operation names such as 'INSERT'"));
             }
         }
     }

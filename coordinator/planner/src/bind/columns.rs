@@ -16,7 +16,7 @@ pub fn find(input: &LogicalPlan, ident: &Ident) -> Result<Column, PlannerError> 
         [] => Err(PlannerError::new(format!("column `{}` does not exist", ident.value), place(ident))
             .hint(near(&ident.value, columns.iter().map(|column| column.name.as_str())))),
         _ => Err(PlannerError::new(format!("column `{}` is ambiguous", ident.value), place(ident))
-            .hint("accepted: a subquery or view that names it once")),
+            .hint("accepted: a subquery or view in which only one column has this name")),
     }
 }
 

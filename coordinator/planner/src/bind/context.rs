@@ -170,7 +170,7 @@ impl ExprPlanner for FlinkExpressions {
             let text = |arrow: &Arrow| closed(arrow).map_or(arrow.to_string(), |ty| ty.to_string());
             let at =
                 [&left, &right].map(span_of).into_iter().filter(SqlSpan::is_known).min().unwrap_or(SqlSpan::UNKNOWN);
-            let error = PlannerError::new(format!("`{op}` between {} and {}", text(&l), text(&r)), at);
+            let error = PlannerError::new(format!("`{op}` between {} and {} is not supported", text(&l), text(&r)), at);
             Err(error.hint(hint).into())
         };
         if comparison {

@@ -156,8 +156,11 @@ impl<'a> TableScope<'a> {
         };
         if matches!(kind, ColumnKind::Proctime) || !ty.is_timestamp() {
             let found = if ty.is_timestamp() { "PROCTIME()".to_string() } else { ty.to_string() };
-            return Err(PlannerError::new(format!("a watermark on `{}`, which is {found}", name.text), name.span)
-                .hint("accepted: a column of type TIMESTAMP(3) or TIMESTAMP_LTZ(3)"));
+            return Err(PlannerError::new(
+                format!("cannot define a watermark on `{}`, which is {found}", name.text),
+                name.span,
+            )
+            .hint("accepted: a column of type TIMESTAMP(3) or TIMESTAMP_LTZ(3)"));
         }
         let (expr, schema) = self.resolve(expr, span)?;
         let fail = |error| from_datafusion(error, span);

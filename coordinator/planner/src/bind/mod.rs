@@ -133,7 +133,7 @@ impl Binder<'_> {
                     if statement.unless_exists {
                         return Ok(());
                     }
-                    return Err(PlannerError::new(format!("model `{}` is already there", name.text), name.span));
+                    return Err(PlannerError::new(format!("model `{}` already exists", name.text), name.span));
                 }
                 catalog.models.insert(name.text.clone(), Arc::new(model::create(self.models, &statement)?));
             }
@@ -143,7 +143,7 @@ impl Binder<'_> {
                     if unless_exists {
                         return Ok(());
                     }
-                    return Err(PlannerError::new(format!("function `{}` is already there", name.text), name.span));
+                    return Err(PlannerError::new(format!("function `{}` already exists", name.text), name.span));
                 }
                 catalog.functions.insert(key, Arc::new(udf::create(self.models, &name, &source)?));
             }
@@ -222,7 +222,10 @@ impl Binder<'_> {
     fn columns(&self, query: &ast::Query, table: &CreateTable, span: SqlSpan) -> Result<Vec<ColumnDef>, PlannerError> {
         if let Some(column) = table.columns.first() {
             let error = PlannerError::new("columns in a CREATE TABLE … AS SELECT", column.name.span);
-            return Err(error.hint("accepted: columns with types, then INSERT INTO; or those of the query alone"));
+            return Err(error.hint(
+                "accepted: declare columns with types and then use INSERT INTO; or declare no columns, to use \
+             those of the query",
+            ));
         }
         let (plan, places) = self.query(query.clone(), span)?;
         let plan = unique_names(plan).and_then(analyze).map_err(|error| places.error(error, span))?;
@@ -251,8 +254,11 @@ impl Binder<'_> {
     ) -> Result<(), PlannerError> {
         let Some(table) = self.bound.catalog.tables.get(&name.text).cloned() else {
             if self.bound.catalog.views.contains_key(&name.text) {
-                return Err(PlannerError::new(format!("`{}` is a view", name.text), name.span)
-                    .hint("accepted: INSERT INTO a table"));
+                return Err(PlannerError::new(
+                    format!("`{}` is a view and cannot be written to", name.text),
+                    name.span,
+                )
+                .hint("accepted: INSERT INTO a table"));
             }
             return Err(name.unknown("table", self.bound.catalog.tables.keys().map(String::as_str)));
         };
@@ -362,7 +368,7 @@ fn taken(catalog: &SqlCatalog, name: &SpannedName, unless_exists: bool) -> Resul
     if unless_exists {
         return Ok(true);
     }
-    Err(PlannerError::new(format!("{what} `{}` is already there", name.text), name.span)
+    Err(PlannerError::new(format!("{what} `{}` already exists", name.text), name.span)
         .hint("accepted: another name, or CREATE … IF NOT EXISTS"))
 }
 

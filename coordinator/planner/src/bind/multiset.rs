@@ -14,7 +14,9 @@ const SIDES: [&str; 2] = ["__ef_left", "__ef_right"];
 pub fn plan(function: &str, left: LogicalPlan, right: LogicalPlan, span: SqlSpan) -> Result<LogicalPlan> {
     let (wanted, found) = (left.schema().fields().len(), right.schema().fields().len());
     if wanted != found {
-        let message = format!("{function} of a query with {wanted} columns and one with {found}");
+        let message = format!(
+            "{function} of a query with {wanted} columns and one with {found}: both need the same number of columns"
+        );
         return Err(PlannerError::new(message, span).into());
     }
     let names: Vec<String> = left.schema().fields().iter().map(|field| field.name().clone()).collect();

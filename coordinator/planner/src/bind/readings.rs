@@ -87,7 +87,7 @@ pub fn resample(call: &TableCall, input: LogicalPlan, zone: Option<String>) -> R
     if !linear.is_empty() && max_age_ms.is_none() {
         let hint =
             "accepted: max_age => INTERVAL '5' MINUTE; this is how long an interpolated point waits for the next row";
-        return Err(PlannerError::new("RESAMPLE: linear without max_age", call.span).hint(hint));
+        return Err(PlannerError::new("RESAMPLE: linear without max_age is not supported", call.span).hint(hint));
     }
     let usual_ms = step_ms.saturating_mul(SILENT_STEPS_MAX).max(max_age_ms.unwrap_or(0));
     let forget_ms = length(call, "FORGET_AFTER", max_age_ms.unwrap_or(1))?.unwrap_or(usual_ms);

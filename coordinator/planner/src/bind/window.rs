@@ -37,7 +37,7 @@ pub fn window(
     let intervals = parameters.iter().filter(|(_, kind)| matches!(kind, ParameterKind::Number(_)));
     let mandatory: Vec<&str> = intervals.map(|(name, _)| *name).collect();
     if let Some((_, at)) = lengths.iter().take(mandatory.len()).find(|(millis, _)| *millis <= 0) {
-        return Err(PlannerError::new(format!("{name} with a length of zero or less"), *at)
+        return Err(PlannerError::new(format!("{name} with a length of zero or less is not possible"), *at)
             .hint("accepted: an INTERVAL of at least one millisecond"));
     }
     if let ([part, _], [(length, _), (size, at), ..]) = (mandatory.as_slice(), lengths.as_slice())

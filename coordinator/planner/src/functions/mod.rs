@@ -116,7 +116,7 @@ impl ScalarUDFImpl for BuiltinUdf {
     }
 
     fn invoke_with_args(&self, _args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        Err(DataFusionError::NotImplemented(format!("{} is evaluated by the worker", self.name())))
+        Err(DataFusionError::NotImplemented(format!("{} is evaluated by the worker, not by the planner", self.name())))
     }
 }
 
@@ -180,7 +180,7 @@ impl AggregateUDFImpl for FlinkAggregate {
     }
 
     fn accumulator(&self, _args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Err(DataFusionError::NotImplemented(format!("{} is evaluated by the worker", self.name())))
+        Err(DataFusionError::NotImplemented(format!("{} is evaluated by the worker, not by the planner", self.name())))
     }
 }
 

@@ -58,7 +58,7 @@ pub fn result(core: &BuiltinUdf, args: &ReturnFieldArgs) -> Result<Option<FieldR
             for pair in 0..args.arg_fields.len().saturating_sub(1) / 2 {
                 let name = match args.scalar_arguments[2 * pair + 1] {
                     Some(ScalarValue::Utf8(Some(name))) => name,
-                    _ => return Err(refuse("names of fields that are written as they are, such as 'x'")?),
+                    _ => return Err(refuse("field names as string literals, such as 'x'")?),
                 };
                 let value = Field::new(name, args.arg_fields[2 * pair + 2].data_type().clone(), true);
                 let known = fields.iter_mut().find(|field| field.name() == name);

@@ -35,7 +35,9 @@ impl AggregateUDFImpl for TimeSeriesUdaf {
     }
 
     fn accumulator(&self, _args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Err(DataFusionError::NotImplemented(format!("{TIME_SERIES_UDAF} is evaluated by the worker")))
+        Err(DataFusionError::NotImplemented(format!(
+            "{TIME_SERIES_UDAF} is evaluated by the worker, not by the planner"
+        )))
     }
 }
 

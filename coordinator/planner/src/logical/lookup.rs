@@ -114,7 +114,7 @@ fn is_looked_up(plan: &LogicalPlan) -> bool {
 /// newest version is joined, and the table's primary key is returned instead.
 fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, Vec<Column>, SqlSpan), PlannerError> {
     let Some((Expr::Column(column), &AsOfMarker { span, table: table_at, .. })) = of(time) else {
-        return Err(PlannerError::new("FOR SYSTEM_TIME AS OF an expression", SqlSpan::UNKNOWN));
+        return Err(PlannerError::new("FOR SYSTEM_TIME AS OF an expression is not supported", SqlSpan::UNKNOWN));
     };
     let index = join.left.schema().maybe_index_of_column(column);
     let found = index.map(|index| attribute(&join.left, index));
@@ -161,7 +161,9 @@ fn check(join: &Join, time: &Expr) -> Result<(), PlannerError> {
     const ACCEPTED: &str =
         "accepted: FOR SYSTEM_TIME AS OF o.proc_time, where the left table has `proc_time AS PROCTIME()`";
     let Some((Expr::Column(column), &AsOfMarker { span, .. })) = of(time) else {
-        return Err(PlannerError::new("FOR SYSTEM_TIME AS OF an expression", SqlSpan::UNKNOWN).hint(ACCEPTED));
+        return Err(
+            PlannerError::new("FOR SYSTEM_TIME AS OF an expression is not supported", SqlSpan::UNKNOWN).hint(ACCEPTED)
+        );
     };
     let wrong = |what: String| Err(PlannerError::new(format!("FOR SYSTEM_TIME AS OF {what}"), span).hint(ACCEPTED));
     let Some(index) = join.left.schema().maybe_index_of_column(column) else {

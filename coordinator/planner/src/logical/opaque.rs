@@ -297,7 +297,10 @@ impl ScalarUDFImpl for OpaqueUdf {
     }
 
     fn invoke_with_args(&self, _args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        Err(DataFusionError::NotImplemented(format!("{} is evaluated by the worker", self.form.word())))
+        Err(DataFusionError::NotImplemented(format!(
+            "{} is evaluated by the worker, not by the planner",
+            self.form.word()
+        )))
     }
 }
 

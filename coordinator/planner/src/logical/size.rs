@@ -72,7 +72,10 @@ pub fn plan(plan: &LogicalPlan, statement: SqlSpan) -> Result<(), PlannerError> 
         });
         return checked.map_err(|error| error.or_at(statement));
     }
-    let message = format!("a query of more than {PLAN_NODES_MAX} operators, or {PLAN_DEPTH_MAX} on top of one another");
+    let message = format!(
+        "a query of more than {PLAN_NODES_MAX} operators, or more than {PLAN_DEPTH_MAX} levels of them, is not \
+     supported"
+    );
     Err(PlannerError::new(message, statement)
         .hint("each use of a view or WITH query counts with all its operators; split the query into several jobs"))
 }

@@ -83,7 +83,8 @@ impl UserDefinedLogicalNodeCore for TemporalNode {
     }
 
     fn with_exprs_and_inputs(&self, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<TemporalNode> {
-        let broken = || DataFusionError::Internal("a temporal join has lost a part".into());
+        let broken =
+            || DataFusionError::Internal("a temporal join was rebuilt without one of its inputs or expressions".into());
         let mut exprs = exprs.into_iter();
         let columns: Vec<Expr> = exprs.by_ref().take(self.versions.columns().len()).collect();
         let columns = nodes::columns(columns)?;

@@ -52,7 +52,7 @@ pub fn create(
     let upper = name.text.to_uppercase();
     let taken = names::known_names().contains(&upper) && !names::yields(&upper);
     if taken {
-        let error = PlannerError::new(format!("function `{}` is there already", name.text), name.span);
+        let error = PlannerError::new(format!("function `{}` already exists", name.text), name.span);
         return Err(error.hint("accepted: a name that no built-in function has"));
     }
     let wrong = |message: String| PlannerError::new(message, source.span);
@@ -203,7 +203,10 @@ impl ScalarUDFImpl for UserFunctionAdapter {
     }
 
     fn invoke_with_args(&self, _args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        Err(DataFusionError::NotImplemented(format!("{} is evaluated by the worker", self.function.name)))
+        Err(DataFusionError::NotImplemented(format!(
+            "{} is evaluated by the worker, not by the planner",
+            self.function.name
+        )))
     }
 }
 
@@ -225,7 +228,10 @@ impl AggregateUDFImpl for UserFunctionAdapter {
     }
 
     fn accumulator(&self, _args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Err(DataFusionError::NotImplemented(format!("{} is evaluated by the worker", self.function.name)))
+        Err(DataFusionError::NotImplemented(format!(
+            "{} is evaluated by the worker, not by the planner",
+            self.function.name
+        )))
     }
 }
 

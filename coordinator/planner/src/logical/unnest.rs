@@ -84,7 +84,7 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
     });
     found.map_err(|error| from_datafusion(error, SqlSpan::UNKNOWN))?;
     match left {
-        Some(span) => Err(PlannerError::new("UNNEST that joins no table", span).hint(ACCEPTED)),
+        Some(span) => Err(PlannerError::new("UNNEST that joins no table is not supported", span).hint(ACCEPTED)),
         None => Ok(plan),
     }
 }
@@ -108,7 +108,7 @@ fn node(join: Join) -> Result<LogicalPlan> {
         (JoinType::Left, None) => true,
         (JoinType::Left, Some(_)) => {
             let error = PlannerError::new("LEFT JOIN UNNEST with a condition is not supported", items.span);
-            return Err(error.hint("accepted: ON TRUE, and a WHERE").into());
+            return Err(error.hint("accepted: ON TRUE, and a WHERE for the condition").into());
         }
         _ => return Err(PlannerError::new("this join with UNNEST is not supported", items.span).hint(ACCEPTED).into()),
     };

@@ -134,7 +134,8 @@ impl PlannerSettings {
         let place = config.get("parallelism.default").map_or(SqlSpan::UNKNOWN, |setting| setting.span);
         for (found, span) in set.map(|set| (set, place)).into_iter().chain([(settings.parallelism, SqlSpan::UNKNOWN)]) {
             if found > u32::from(max) {
-                let message = format!("parallelism {found} is more than the {max} key groups");
+                let message =
+                    format!("parallelism {found} is more than the {max} key groups (the maximum parallelism)");
                 let hint = format!("accepted: 1 to {max}, or a larger SET 'pipeline.max-parallelism'");
                 return Err(PlannerError::new(message, span).hint(hint));
             }
@@ -170,7 +171,7 @@ pub fn without_checkpoints(plan: &Plan) -> Vec<String> {
     }
     let off = format!("SET '{}' = '0 s'", job_config::INTERVAL);
     if plan.operators.iter().any(|op| op.kind.is_bridge()) {
-        return vec![format!("{off} has no effect: rows of sites arrive by checkpoints")];
+        return vec![format!("{off} has no effect: rows from sites are delivered with checkpoints, so these stay on")];
     }
     let waits = |op: &PlanOperator| match &op.kind {
         OperatorKind::Sink(sink) if sink.connector.guarantee() == SinkGuarantee::ExactlyOnce => Some(format!(

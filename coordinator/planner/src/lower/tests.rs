@@ -390,7 +390,7 @@ fn model_arguments_are_cast_to_the_declared_types() {
 fn what_is_not_supported_is_rejected_by_name() {
     let two = "CREATE TABLE o (k STRING, t TIMESTAMP(3), WATERMARK FOR t AS t) WITH ('connector' = 'datagen');";
     let table: &[(&str, &str)] = &[
-        ("SELECT n.k FROM o AS n JOIN o ON n.k < o.k;", "a join without an equal column is not supported"),
+        ("SELECT n.k FROM o AS n JOIN o ON n.k < o.k;", "a join without an equality condition is not supported"),
         ("SELECT n.k FROM o AS n, o;", "a cross join is not supported"),
         ("SELECT * FROM nab ORDER BY device_id;", "ORDER BY without LIMIT is not supported"),
         ("SELECT * FROM nab OFFSET 2;", "this LIMIT is not supported"),

@@ -54,7 +54,11 @@ pub fn expand(body: &mut SetExpr) -> Result<(), PlannerError> {
         sets = sets.iter().flat_map(|set| more.iter().map(move |more| [set.clone(), more.clone()].concat())).collect();
         if sets.len() > SETS_MAX {
             let message = format!("a GROUP BY with more than {SETS_MAX} sets of columns");
-            return Err(unsupported(message, select.group_by.span(), "accepted: CUBE of six columns"));
+            return Err(unsupported(
+                message,
+                select.group_by.span(),
+                "accepted: at most as many sets as a CUBE of six columns has",
+            ));
         }
     }
     let spelling = ExprNormalizer::new(select);

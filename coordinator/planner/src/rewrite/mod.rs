@@ -333,7 +333,7 @@ impl QueryRewriter {
             let (factor, alias) = ttl::input(select, &ttl)?;
             if let TableFactor::Table { version: Some(_), .. } = factor {
                 let error = PlannerError::new(format!("the hint STATE_TTL: `{}` is looked up", ttl.input), ttl.span);
-                return Err(error.hint("accepted: inputs whose rows are kept"));
+                return Err(error.hint("accepted: inputs whose rows are kept in state"));
             }
             let mut input = factor.clone();
             if let TableFactor::Table { alias, .. } | TableFactor::Derived { alias, .. } = &mut input {
@@ -378,8 +378,10 @@ impl QueryRewriter {
                 "accepted: in WHERE, with AND and OR",
             )),
             Expr::Value(literal) if matches!(&literal.value, Value::SingleQuotedString(text) if names_site(text)) => {
-                let error =
-                    PlannerError::new("`${site:…}` has no value in an expression, which may run elsewhere", span(at));
+                let error = PlannerError::new(
+                    "`${site:…}` has no value in an expression, which may run elsewhere than at the site",
+                    span(at),
+                );
                 Err(error
                     .hint("accepted: in options of tables; a column `site STRING METADATA` has the name of the site"))
             }

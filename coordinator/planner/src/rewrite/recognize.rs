@@ -74,13 +74,17 @@ pub fn recognize(
     let mut variables = Vec::new();
     sequence(&pattern, at, &mut variables)?;
     if let Some(ParsedPatternVariable { name, greedy: true, .. }) = variables.last() {
-        let error =
-            PlannerError::new(format!("the pattern ends with `{name}`, which may take rows without end"), span(at));
+        let error = PlannerError::new(
+            format!("the pattern ends with `{name}`, which may match an unlimited number of rows"),
+            span(at),
+        );
         return Err(error.hint(format!("accepted: `{name}` with ? after its quantifier, or another variable after it")));
     }
     if variables.iter().all(|variable| variable.least == 0) {
-        let error =
-            PlannerError::new("every variable of the pattern may be left out, so that it fits no rows", span(at));
+        let error = PlannerError::new(
+            "every variable of the pattern may be left out, so the pattern could match zero rows",
+            span(at),
+        );
         return Err(error.hint("accepted: at least one variable that needs a row, as in PATTERN (a b?)"));
     }
     let position = |name: &Ident, variables: &[ParsedPatternVariable]| {
@@ -98,8 +102,10 @@ pub fn recognize(
         Some(AfterMatchSkip::ToLast(name)) => (MatchSkipStrategy::ToLast, Some(position(name, &variables)?)),
     };
     if skip_variable == Some(0) && (skip == MatchSkipStrategy::ToFirst || variables[0].most == Some(1)) {
-        let error =
-            PlannerError::new("AFTER MATCH SKIP TO the first row of the match would find it for ever", span(at));
+        let error = PlannerError::new(
+            "AFTER MATCH SKIP TO the first row of the match would find the same match endlessly",
+            span(at),
+        );
         return Err(error.hint("accepted: AFTER MATCH SKIP PAST LAST ROW, SKIP TO NEXT ROW, or a later variable"));
     }
     let names: Vec<String> = variables.iter().map(|variable| variable.name.clone()).collect();
@@ -165,7 +171,7 @@ fn sequence(
             return Err(error.hint("accepted: another name, with the same condition"));
         }
         if into.len() == usize::from(u8::MAX) {
-            return Err(PlannerError::new("a pattern with more than 255 variables", span(name.span)));
+            return Err(PlannerError::new("a pattern with more than 255 variables is not supported", span(name.span)));
         }
         // As in Flink, a fixed number of rows and `?` are not greedy.
         let greedy = greedy && most != Some(least) && (least, most) != (0, Some(1));
@@ -200,7 +206,9 @@ fn sequence(
                 _ => return Err(unsupported("a quantifier after a group", at, PATTERNS)),
             };
             if most.is_some_and(|most| most == 0 || most < least) {
-                return Err(PlannerError::new(format!("`{symbol}{quantifier}` fits no row"), span(at)).hint(PATTERNS));
+                return Err(
+                    PlannerError::new(format!("`{symbol}{quantifier}` matches no row"), span(at)).hint(PATTERNS)
+                );
             }
             variable(symbol, least, most, greedy)
         }

@@ -49,7 +49,7 @@ impl QueryRewriter {
             let value_at = span(value.span());
             let value_at = if value_at.is_known() { value_at } else { at };
             match slots.get_mut(slot) {
-                None => return wrong(format!("{name} with {} arguments", list.args.len()), value_at),
+                None => return wrong(format!("{name} with {} arguments is not supported", list.args.len()), value_at),
                 Some(taken) if taken.is_some() => {
                     return wrong(format!("an argument of {name} is given twice"), value_at);
                 }
@@ -98,11 +98,11 @@ impl QueryRewriter {
             call.args.push(TableCallArgument { parameter, value, span: at });
         }
         if !call.partition_by.is_empty() && name.ends_with("_CHANGELOG") {
-            return wrong(format!("PARTITION BY in {name}"), at);
+            return wrong(format!("PARTITION BY in {name} is not supported"), at);
         }
         let is_keyed = shape.parameters.iter().any(|(_, kind)| matches!(kind, ParameterKind::KeyedTable));
         if !call.partition_by.is_empty() && !is_keyed {
-            return Err(PlannerError::new(format!("PARTITION BY in {name}"), at).hint(
+            return Err(PlannerError::new(format!("PARTITION BY in {name} is not supported"), at).hint(
                 "accepted: GROUP BY over the window; only SESSION, RESAMPLE, ML_LEARN and ML_CHANGE take PARTITION BY",
             ));
         }

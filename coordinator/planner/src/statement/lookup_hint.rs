@@ -59,7 +59,7 @@ impl LookupHint {
         let Some(table) = table else { return refuse("'table' is missing".into()) };
         if !matches!(retry, 0 | 4) {
             return refuse(
-                "'retry-predicate', 'retry-strategy', 'fixed-delay' and 'max-attempts' belong together".into(),
+                "'retry-predicate', 'retry-strategy', 'fixed-delay' and 'max-attempts' must be given together".into(),
             );
         }
         Ok(LookupHint { select, table, values, span })
@@ -89,7 +89,10 @@ impl LookupHint {
                 _ => {}
             }
         }
-        let error = PlannerError::new(format!("the hint LOOKUP: the query looks up no `{}`", self.table), self.span);
+        let error = PlannerError::new(
+            format!("the hint LOOKUP: the query has no lookup join with `{}`", self.table),
+            self.span,
+        );
         Err(match known.is_empty() {
             true => error.hint("accepted: a table of JOIN t FOR SYSTEM_TIME AS OF o.proc_time"),
             false => error.hint(format!("accepted: {}", known.join(", "))),

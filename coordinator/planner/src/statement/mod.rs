@@ -50,7 +50,7 @@ pub fn parse(source: &SubstitutedSql) -> Result<(Vec<ParsedStatement>, StateTtlH
         {
             begin_set(&mut parser).map_err(|error| from_parser(error, at))?;
             if set.replace(at).is_some() {
-                return Err(PlannerError::new("a statement set inside a statement set", at));
+                return Err(PlannerError::new("a statement set inside a statement set is not allowed", at));
             }
             continue;
         } else {

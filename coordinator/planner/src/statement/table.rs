@@ -103,7 +103,7 @@ fn element(parser: &mut Parser, table: &mut CreateTable) -> Result<(), PlannerEr
     if word(parser, "PRIMARY") {
         expect_word(parser, "KEY").map_err(located)?;
         if !table.primary_key.is_empty() {
-            return Err(PlannerError::new("a second PRIMARY KEY", span(key_at.span)));
+            return Err(PlannerError::new("a second PRIMARY KEY is not allowed", span(key_at.span)));
         }
         table.primary_key.push(column.clone());
         field.nullable = false;
@@ -121,6 +121,6 @@ fn enforced(parser: &mut Parser) -> Result<(), PlannerError> {
     if words(parser, "NOT ENFORCED") {
         return Ok(());
     }
-    Err(PlannerError::new("a primary key that is enforced", span(parser.peek_token().span))
+    Err(PlannerError::new("a primary key that is enforced is not supported", span(parser.peek_token().span))
         .hint("accepted: PRIMARY KEY (column, …) NOT ENFORCED: uniqueness is assumed, not checked"))
 }

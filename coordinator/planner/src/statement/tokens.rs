@@ -50,8 +50,11 @@ pub fn tokens(source: &SubstitutedSql) -> Result<(Vec<TokenWithSpan>, SqlHints),
             }
             Token::Whitespace(_) | Token::EOF => {}
             Token::DoubleQuotedString(text) => {
-                return Err(PlannerError::new(format!("double quotes around {text}"), span(token.span))
-                    .hint(format!("accepted: `{text}` for an identifier, '{text}' for a string")));
+                return Err(PlannerError::new(
+                    format!("double quotes around {text} are not supported"),
+                    span(token.span),
+                )
+                .hint(format!("accepted: `{text}` for an identifier, '{text}' for a string")));
             }
             // The pattern's parser refuses `|` with a better message.
             Token::Pipe if kept.iter().any(|token| is_word(token, "MATCH_RECOGNIZE")) => kept.push(token),

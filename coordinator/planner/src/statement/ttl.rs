@@ -27,7 +27,7 @@ pub fn parse(options: WithOptions, span: SqlSpan) -> Result<Vec<StateTtlHint>, P
     let one = |(input, text): (String, String)| {
         let ms = parse_duration_ms(&text).and_then(|ms| i64::try_from(ms).ok());
         let wrong = || PlannerError::new(format!("the hint STATE_TTL: '{input}' = '{text}' is not a duration"), span);
-        let ms = ms.ok_or_else(|| wrong().hint("accepted: '12 h', '1 d', and '0 s' for ever"))?;
+        let ms = ms.ok_or_else(|| wrong().hint("accepted: '12 h', '1 d', or '0 s' to keep state for ever"))?;
         Ok(StateTtlHint { input, ms, span })
     };
     options.values.into_iter().map(one).collect()

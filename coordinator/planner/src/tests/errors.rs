@@ -18,8 +18,8 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ("BEGIN STATEMENT SET;\nINSERT INTO o SELECT k, 1 FROM s;", "the statement set is not closed", 1, 1),
     ("BEGIN STATEMENT SET;\nDROP TABLE s;\nEND;", "only INSERT INTO is allowed in a statement set", 2, 1),
     // Declarations.
-    ("CREATE TABLE s (k INT);", "table `s` is already there", 1, 14),
-    ("CREATE VIEW o AS SELECT k FROM s;", "table `o` is already there", 1, 13),
+    ("CREATE TABLE s (k INT);", "table `s` already exists", 1, 14),
+    ("CREATE VIEW o AS SELECT k FROM s;", "table `o` already exists", 1, 13),
     ("CREATE TABLE t ();", "unexpected `)`", 1, 17),
     ("CREATE TABLE t (a INT, b INT,\n  a INT);", "column `a` is declared twice", 2, 3),
     ("CREATE TABLE t (a ARRAY<INT NOT NULL>);", "without NOT NULL", 1, 25),
@@ -121,14 +121,14 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ("SELECT DISTINCT ON (k) k FROM s;", "DISTINCT ON is not supported", 1, 1),
     (
         "CREATE TABLE t (n INT) WITH ('connector' = 'datagen');\nSELECT a.n FROM t AS a JOIN t AS b ON a.n < b.n;",
-        "a join without an equal column is not supported",
+        "a join without an equality condition is not supported",
         2,
         39,
     ),
     ("SELECT k FROM s WHERE k SIMILAR TO k;", "SIMILAR TO without a literal pattern is not supported", 1, 23),
     (
         "SELECT * FROM s MATCH_RECOGNIZE (ORDER BY ts MEASURES a.v AS v PATTERN (a b+) DEFINE a AS a.v > 1);",
-        "the pattern ends with `b`, which may take rows without end",
+        "the pattern ends with `b`, which may match an unlimited number of rows",
         1,
         15,
     ),
@@ -164,7 +164,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ),
     (
         "SELECT * FROM s MATCH_RECOGNIZE (ORDER BY ts MEASURES a.v AS v AFTER MATCH SKIP TO FIRST a PATTERN (a b) DEFINE a AS a.v > 1);",
-        "would find it for ever",
+        "would find the same match endlessly",
         1,
         15,
     ),

@@ -169,9 +169,9 @@ fn lookup_hint_applies_to_one_join() {
 
     let join = "1 FROM orders AS o JOIN flat FOR SYSTEM_TIME AS OF o.proc_time AS f ON device_id = f.id;";
     for (hint, expected) in [
-        ("'table' = 'g'", "the query looks up no `g`"),
+        ("'table' = 'g'", "the query has no lookup join with `g`"),
         ("'capacity' = '1'", "'table' is missing"),
-        ("'table' = 'f', 'max-attempts' = '1'", "belong together"),
+        ("'table' = 'f', 'max-attempts' = '1'", "must be given together"),
         ("'table' = 'f', 'speed' = '1'", "'speed' is not known"),
         ("'table' = 'f', 'capacity' = 'much'", "found 'much'"),
     ] {

@@ -111,7 +111,7 @@ const PARTS: &[(&str, &str, FlinkSupport)] = &[
     (
         "joins without an equality",
         "SELECT t.k FROM t JOIN v ON t.n > v.n;",
-        Missing("without an equal column", "add a condition with `=`. If one input is bounded, any condition is allowed"),
+        Missing("without an equality condition", "add a condition with `=`. If one input is bounded, any condition is allowed"),
     ),
     (
         "interval joins",

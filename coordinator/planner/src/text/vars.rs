@@ -76,7 +76,7 @@ pub fn substitute(sql: &str, vars: &BTreeMap<String, String>) -> Result<Substitu
     scan(sql, &mut |name, _| {
         vars.get(name).cloned().ok_or_else(|| match vars.is_empty() {
             true => String::new(),
-            false => format!("; set are: {}", vars.keys().cloned().collect::<Vec<_>>().join(", ")),
+            false => format!("; variables that are set: {}", vars.keys().cloned().collect::<Vec<_>>().join(", ")),
         })
     })
 }
@@ -260,6 +260,6 @@ mod tests {
         let error = substitute("SELECT 1;\nSELECT '${path}'", &vars(&[("other", "1")])).unwrap_err();
         assert_eq!((error.line, error.column), (2, 9));
         assert!(error.to_string().contains("variable `path` is not set"), "{error}");
-        assert!(error.to_string().contains("set are: other"), "{error}");
+        assert!(error.to_string().contains("variables that are set: other"), "{error}");
     }
 }

@@ -109,7 +109,7 @@ async fn change(
     let ModelChangeArgs { model, reason, dry_run, wait, output } = args;
     if wait.is_wanted() && matches!(registry, Models::Own { .. }) {
         return Err(Exit::Usage(
-            "--wait needs a coordinator, which knows the jobs; `efctl run --listen` is one".into(),
+            "--wait needs a coordinator, which knows the jobs; `efctl run --listen` also acts as a coordinator".into(),
         ));
     }
     let reason = reason.clone().unwrap_or_default();

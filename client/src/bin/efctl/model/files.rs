@@ -123,7 +123,7 @@ fn difference(new: &ModelRunner, old: &ModelRunner, rows: &NumericCsvRows) -> Re
         }
         most = new.iter().zip(old).map(|(new, old)| (new - old).abs()).chain(most).max_by(f64::total_cmp);
     }
-    most.ok_or_else(|| Exit::Usage("--like: no row of the profile has all its columns".into()))
+    most.ok_or_else(|| Exit::Usage("--like: no sample row of the model's profile has values in all its columns".into()))
 }
 
 pub async fn test(args: TestModelArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {

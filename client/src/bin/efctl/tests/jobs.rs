@@ -302,7 +302,7 @@ async fn watching_prints_the_rows_that_change() {
     assert!(heads.starts_with("ID ") && running.contains("RUNNING"), "{out}");
     // The REASON column appears only once a job has a reason.
     assert!(heads_now.ends_with("REASON") && failed.contains("FAILED"), "{out}");
-    assert_has(&efctl.err.text(), &["the coordinator is back"]);
+    assert_has(&efctl.err.text(), &["the coordinator is reachable again"]);
 }
 
 #[tokio::test]

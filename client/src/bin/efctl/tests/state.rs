@@ -46,7 +46,7 @@ async fn an_older_checkpoint_is_not_taken_for_the_requested_one() {
     assert_eq!(message, "checkpoint 9 of job pumps-1 failed: subtask a/0 did not ack");
     fake.change(|world| world.states.push_back("FAILED"));
     let message = efctl(&fake, &["checkpoint", "pumps", "--wait"]).await.failed(1);
-    assert_eq!(message, "job pumps-1 has ended without the checkpoint");
+    assert_eq!(message, "job pumps-1 has ended before the requested checkpoint completed");
 }
 
 #[tokio::test]

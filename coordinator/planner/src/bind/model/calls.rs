@@ -103,8 +103,11 @@ impl ModelFunctionCall<'_> {
         let (idents, at) = self.descriptors.last().copied().unwrap_or((&[], self.call.span));
         if wanted.len() != idents.len() {
             let listed: Vec<String> = wanted.iter().map(|field| format!("{} {}", field.name, field.ty)).collect();
-            let message =
-                format!("model `{name}` has {} inputs, the descriptor {} columns", wanted.len(), idents.len());
+            let message = format!(
+                "model `{name}` has {} inputs, but the DESCRIPTOR lists {} columns",
+                wanted.len(),
+                idents.len()
+            );
             return Err(self.error(message, at).hint(format!("accepted: columns for {}", listed.join(", "))));
         }
         let fitted = |(ident, Field { name: input, ty, .. }): (&Ident, &Field)| {
@@ -183,7 +186,7 @@ impl ModelFunctionCall<'_> {
         }
         if learner.algorithm == LearningAlgorithm::BoostedTrees && !keys.is_empty() {
             return wrong(
-                "boosted trees with PARTITION BY".into(),
+                "boosted trees with PARTITION BY are not supported".into(),
                 "accepted: one model, with the key among its inputs",
             );
         }

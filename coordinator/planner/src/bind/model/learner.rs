@@ -15,36 +15,65 @@ const WINDOW_VALUES_MAX: u64 = 8 << 20;
 const ALGORITHMS: &str =
     "'linear-regression', 'logistic-regression', 'softmax-regression', 'naive-bayes', 'k-means' or 'boosted-trees'";
 const POSITIVE: &str = "a number greater than 0";
-const NOT_NEGATIVE: &str = "a number from 0";
+const NOT_NEGATIVE: &str = "a number of 0 or more";
 
 const ALGORITHM: OptionSpec = OptionSpec::new("algorithm", ALGORITHMS, "What is learned.").required();
 const SCALE: OptionSpec = OptionSpec::new("scale", "'standard' or 'none'", "Inputs are standardised.").or("standard");
-const RATE: OptionSpec =
-    OptionSpec::new("learning-rate", POSITIVE, "The step of SGD, and the least step of k-means.").or("0.01");
+const RATE: OptionSpec = OptionSpec::new(
+    "learning-rate",
+    POSITIVE,
+    "The step size of SGD; for k-means, the minimum step size of a centroid.",
+)
+.or("0.01");
 const INTERCEPT_RATE: OptionSpec =
-    OptionSpec::new("intercept-rate", NOT_NEGATIVE, "The step of the intercept.").or("0.01");
-const L2: OptionSpec = OptionSpec::new("l2", NOT_NEGATIVE, "Pulls the weights towards 0.").or("0");
-const CLIP: OptionSpec = OptionSpec::new("clip", POSITIVE, "The largest gradient of the loss.").or("1e12");
+    OptionSpec::new("intercept-rate", NOT_NEGATIVE, "The step size of SGD for the model's intercept.").or("0.01");
+const L2: OptionSpec =
+    OptionSpec::new("l2", NOT_NEGATIVE, "The strength of L2 regularisation, which pulls the weights towards 0.")
+        .or("0");
+const CLIP: OptionSpec =
+    OptionSpec::new("clip", POSITIVE, "Gradients of the loss are clipped to this size.").or("1e12");
 const CLASSES: OptionSpec =
-    OptionSpec::new("classes", "2 to 256 different labels with commas between", "The labels.").or("0, 1");
+    OptionSpec::new("classes", "2 to 256 different labels, separated by commas", "The labels.").or("0, 1");
 const WEIGHT: OptionSpec =
-    OptionSpec::new("positive-weight", POSITIVE, "The weight of a row of the second class.").or("1");
-const CLUSTERS: OptionSpec = OptionSpec::new("clusters", "a number from 2 to 256", "The k of k-means.").required();
+    OptionSpec::new("positive-weight", POSITIVE, "The training weight of rows of the positive (second) class.").or("1");
+const CLUSTERS: OptionSpec =
+    OptionSpec::new("clusters", "a number from 2 to 256", "The number of clusters that k-means finds.").required();
 const TASK: OptionSpec =
     OptionSpec::new("task", "'classification' or 'regression'", "What trees predict.").or("classification");
 const WINDOW: OptionSpec =
-    OptionSpec::new("window.rows", OptionSpec::COUNT, "Trees are fitted to the newest rows.").or("50000");
-const BUDGET: OptionSpec =
-    OptionSpec::new("budget", "a number from 0.1 to 2", "A larger budget gives more trees.").or("1");
-const INTERVAL: OptionSpec =
-    OptionSpec::new("publish.interval", OptionSpec::DURATION, "Between two versions; 0: no timer.").or("15 min");
-const ON: OptionSpec = OptionSpec::new("publish.on", "'loss', 'drift' or both", "Changes that make a version.").or("");
-const MIN_ROWS: OptionSpec =
-    OptionSpec::new("publish.min-rows", OptionSpec::COUNT, "Rows between two versions.").or("1000");
+    OptionSpec::new("window.rows", OptionSpec::COUNT, "Trees are trained on this many of the newest rows.").or("50000");
+const BUDGET: OptionSpec = OptionSpec::new(
+    "budget",
+    "a number from 0.1 to 2",
+    "The training budget of boosted trees: a larger one builds more trees.",
+)
+.or("1");
+const INTERVAL: OptionSpec = OptionSpec::new(
+    "publish.interval",
+    OptionSpec::DURATION,
+    "The time between two published model versions; `0 s` disables the timer.",
+)
+.or("15 min");
+const ON: OptionSpec = OptionSpec::new(
+    "publish.on",
+    "'loss', 'drift' or both",
+    "Also publish a model version when the training loss changes or an input drifts.",
+)
+.or("");
+const MIN_ROWS: OptionSpec = OptionSpec::new(
+    "publish.min-rows",
+    OptionSpec::COUNT,
+    "The minimum number of training rows before the first model version and between versions.",
+)
+.or("1000");
 const ACTION: OptionSpec =
     OptionSpec::new("publish.action", "'promote', 'rollout' or 'register'", "What follows.").or("promote");
-const IF: OptionSpec =
-    OptionSpec::new("publish.if", "'always' or 'better'", "New trees must beat the old ones.").or("always");
+const IF: OptionSpec = OptionSpec::new(
+    "publish.if",
+    "'always' or 'better'",
+    "With 'better', new trees are published only if they beat the old ones.",
+)
+.or("always");
 
 #[cfg(test)]
 pub const OPTIONS: &[&OptionSpec] = &[
@@ -130,7 +159,9 @@ fn learner(model: &ModelSpec, options: &mut TableOptions) -> Result<LearnerConfi
         match (learner.classes.len(), algorithm) {
             (2, _) => learner.positive_weight = WEIGHT.get(options, positive)?,
             (_, Softmax | NaiveBayes) => {}
-            _ => return Err(CLASSES.error(options, "this algorithm has two classes; 'softmax-regression' has more")),
+            _ => {
+                return Err(CLASSES.error(options, "this algorithm has two classes; use 'softmax-regression' for more"));
+            }
         }
     }
     Ok(learner)

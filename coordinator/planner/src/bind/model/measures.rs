@@ -67,7 +67,7 @@ pub fn drift(
     span: SqlSpan,
 ) -> std::result::Result<LogicalPlan, PlannerError> {
     if size_ms <= 0 {
-        let error = PlannerError::new("ML_DRIFT with a length of zero or less", size_at);
+        let error = PlannerError::new("ML_DRIFT with a length of zero or less is not possible", size_at);
         return Err(error.hint("accepted: an INTERVAL of at least one millisecond"));
     }
     let columns = binned.schema().columns();
@@ -75,7 +75,7 @@ pub fn drift(
         |wanted| (0..columns.len()).find(|at| attribute(&binned, *at) == Ok(wanted)).map(|at| columns[at].clone());
     let event = with(TimeAttributeKind::Event).map(TimeAttribute::Event);
     let Some(time) = event.or_else(|| with(TimeAttributeKind::Processing).map(TimeAttribute::Processing)) else {
-        let error = PlannerError::new("ML_DRIFT over rows without a time attribute", span);
+        let error = PlannerError::new("ML_DRIFT over rows without a time attribute is not supported", span);
         return Err(error.hint("accepted: a table with a WATERMARK, or with a column AS PROCTIME()"));
     };
     let planned = || {

@@ -15,18 +15,30 @@ use ef_proto::schema::{DataType, Field, Schema};
 
 const PROVIDERS: &str = "accepted: 'provider' = 'onnx' (a file), 'registry' or 'learn'";
 
-const NAME: OptionSpec =
-    OptionSpec::new("name", OptionSpec::TEXT, "The model's name in the registry, if that is another.");
-const ALIAS: OptionSpec = OptionSpec::new("alias", OptionSpec::TEXT, "The alias whose version scores.").or(CHAMPION);
+const NAME: OptionSpec = OptionSpec::new(
+    "name",
+    OptionSpec::TEXT,
+    "The model's name in the registry, if it differs from its name in the SQL.",
+);
+const ALIAS: OptionSpec =
+    OptionSpec::new("alias", OptionSpec::TEXT, "The registry alias that selects the model version to score with.")
+        .or(CHAMPION);
 const VERSION: OptionSpec =
-    OptionSpec::new("version", OptionSpec::COUNT, "This version scores, whatever the aliases are.");
-const OUTPUTS: OptionSpec =
-    OptionSpec::new("onnx.outputs", OptionSpec::TEXT, "The graph's output for each declared one.");
+    OptionSpec::new("version", OptionSpec::COUNT, "A fixed model version to score with, regardless of aliases.");
+const OUTPUTS: OptionSpec = OptionSpec::new(
+    "onnx.outputs",
+    OptionSpec::TEXT,
+    "The names of the ONNX graph's outputs, one for each declared OUTPUT column.",
+);
 const BATCH_ROWS: OptionSpec =
-    OptionSpec::new("onnx.batch-rows", "a number from 1 to 65536", "Rows in a call of the model.").or("1024");
-const SLOW: OptionSpec =
-    OptionSpec::new("guard.latency", OptionSpec::DURATION, "A slower call counts for the guard `latency`.")
-        .or("100 ms");
+    OptionSpec::new("onnx.batch-rows", "a number from 1 to 65536", "The maximum number of rows in one inference call.")
+        .or("1024");
+const SLOW: OptionSpec = OptionSpec::new(
+    "guard.latency",
+    OptionSpec::DURATION,
+    "If an inference call takes longer, the `latency` guard counts its rows as bad.",
+)
+.or("100 ms");
 
 /// The options of the providers `registry` and `learn`.
 #[cfg(test)]

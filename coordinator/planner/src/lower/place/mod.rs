@@ -210,9 +210,11 @@ impl PlacementSolver<'_> {
                 let name = kind.about().facts().sql.split_once(' ').map_or("query", |(_, name)| name);
                 (format!("the {name} over all sites runs"), key)
             }
-            _ => ("rows of several places meet".into(), ""),
+            _ => ("rows of several places are combined".into(), ""),
         };
-        let message = format!("table `{table}` is at tier {here}, and {what} at tier {above}: rows do not go down");
+        let message = format!(
+            "table `{table}` is at tier {here}, and {what} at tier {above}: rows cannot be sent to a lower tier"
+        );
         let hint = format!("accepted: a table at tier {above}{}{more}", if more.is_empty() { "" } else { ", " });
         PlannerError::new(message, self.place_of(table, "tier")).hint(hint)
     }
@@ -287,7 +289,7 @@ impl PlacementSolver<'_> {
             }
             _ => ("a query".into(), self.placement.statements[node.0]),
         };
-        let message = format!("{table} updates rows, and only final rows go up from tier {from} to tier {to}");
+        let message = format!("{table} updates rows, and only final rows can be sent from tier {from} to tier {to}");
         let hint = format!("accepted: results in a table at tier {from}, or a table to read at tier {to}");
         PlannerError::new(message, span).hint(hint)
     }

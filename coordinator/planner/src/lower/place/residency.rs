@@ -294,8 +294,8 @@ impl ResidencyChecker<'_> {
         };
         let name = &table.name;
         let message = format!(
-            "`{}` would leave tier {from} for {what} at tier {to}, and column `{}` of table `{name}` stays by \
-             'residency.columns'",
+            "`{}` would leave tier {from} for {what} at tier {to}, and column `{}` of table `{name}` must \
+             not leave it, as set by 'residency.columns'",
             kept.expression, kept.column
         );
         let least = self.residency(kept.source).and_then(|residency| residency.min_rows);
@@ -309,7 +309,7 @@ impl ResidencyChecker<'_> {
             (Some(count), None) if !gathers => {
                 format!("accepted: 'residency.min-rows' = '10' in table `{name}`, with HAVING {count} >= 10")
             }
-            _ if is_late => "accepted: no 'late.table', whose rows have all columns".into(),
+            _ if is_late => "accepted: no 'late.table', because late rows contain all columns".into(),
             _ if matches!(kind, OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_)) => format!(
                 "accepted: a GROUP BY over a window, with a column among its keys that is the 'site.key' of table `{name}`, or \
                  METADATA `site`: that runs at tier {from}"

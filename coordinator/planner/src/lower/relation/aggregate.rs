@@ -372,7 +372,9 @@ pub fn call_of(
     };
     let sql = function.sql();
     if !params.order_by.is_empty() {
-        return Err(fail(format!("ORDER BY inside {sql} is not supported")).hint("values come in order of arrival"));
+        return Err(
+            fail(format!("ORDER BY inside {sql} is not supported")).hint("values are aggregated in order of arrival")
+        );
     }
     if params.distinct && matches!(function, AggregateFunction::FirstValue | AggregateFunction::LastValue) {
         return Err(fail(format!("{sql}(DISTINCT …) is not supported")).hint(format!("accepted: {sql}(column)")));

@@ -213,7 +213,7 @@ impl RelationLowering<'_> {
                 }
             }
         }
-        all.ok_or_else(|| PlannerError::new("a UNION of nothing", SqlSpan::UNKNOWN))
+        all.ok_or_else(|| PlannerError::new("a UNION has no inputs", SqlSpan::UNKNOWN))
     }
 
     pub fn operator(&mut self, node: &OperatorNode) -> Result<PendingRelation, PlannerError> {

@@ -443,7 +443,7 @@ fn indivisible_jobs_are_refused_with_position() {
         ),
         (
             over(&sums("g"), GATEWAY, GATEWAY),
-            "the GROUP BY over all sites runs at tier cloud: rows do not go down",
+            "the GROUP BY over all sites runs at tier cloud: rows cannot be sent to a lower tier",
             "'site.key' = 'column'",
             2,
         ),
@@ -462,7 +462,7 @@ fn indivisible_jobs_are_refused_with_position() {
         (over(&processing, GATEWAY, ""), "a window on processing time runs at tier cloud", "a WATERMARK", 3),
         (
             format!("{changelog}{}INSERT INTO o SELECT k, v FROM g;", written("o", "")),
-            "table `g` updates rows, and only final rows go up from tier gateway to tier cloud",
+            "table `g` updates rows, and only final rows can be sent from tier gateway to tier cloud",
             "results in a table at tier gateway",
             1,
         ),

@@ -97,7 +97,7 @@ pub fn after(expr: &mut Expr, own: &UserFunctionMap) -> Result<(), PlannerError>
             (Expr::Tuple(one), Expr::Tuple(other)) if one.len() == 2 && other.len() == 2 => {
                 opaque::call(&Opaque::Overlaps, one.iter().chain(other).cloned().collect(), span(at))
             }
-            _ => return Err(PlannerError::new("OVERLAPS without two periods", span(at)).hint(PERIODS)),
+            _ => return Err(PlannerError::new("OVERLAPS without two periods is not supported", span(at)).hint(PERIODS)),
         },
         // Compare rows field by field, also as join keys, because DataFusion treats NULLs inside a row as equal.
         Expr::BinaryOp { left, op: BinaryOperator::Eq, right }

@@ -47,7 +47,10 @@ pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
         if is_cast || known.iter().copied().flatten().any(|unit| unit.eq_ignore_ascii_case(found)) {
             return Ok(());
         }
-        Err((format!("unit of time `{found}`"), format!("accepted: {}", known.concat().join(", "))))
+        Err((
+            format!("unit of time `{found}` is not supported here"),
+            format!("accepted: {}", known.concat().join(", ")),
+        ))
     };
     for place in 0..args.len() {
         let Some(pattern) = text(place) else { continue };

@@ -284,7 +284,7 @@ impl ExprLowering<'_> {
                 (OpaqueOperation::NullIf, [value, other]) => {
                     self.null_if(value, other, self.ty(whole)?).map_err(located)
                 }
-                _ => Err(fail(format!("{name} with {} arguments", call.args.len()))),
+                _ => Err(fail(format!("{name} with {} arguments is not supported", call.args.len()))),
             };
         }
         if let Some(own) = udf::of_scalar(&call.func) {

@@ -31,7 +31,10 @@ impl ExprLowering<'_> {
         let moment =
             |ty: &DataType| ty.is_timestamp() || matches!(ty, DataType::Date | DataType::Time | DataType::Null);
         if !moment(&one.ty) || !moment(&other.ty) && other.ty != DataType::Interval {
-            let error = PlannerError::new(format!("a period from {} to {}", one.ty, other.ty), SqlSpan::UNKNOWN);
+            let error = PlannerError::new(
+                format!("a period from {} to {} is not supported", one.ty, other.ty),
+                SqlSpan::UNKNOWN,
+            );
             return Err(error.hint("accepted: (time, time), (time, INTERVAL '1' HOUR)"));
         }
         if other.ty == DataType::Interval {

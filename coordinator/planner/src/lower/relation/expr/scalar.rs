@@ -51,7 +51,7 @@ fn scalar(value: &ScalarValue) -> Result<LiteralValue, String> {
         ScalarValue::Time64Microsecond(Some(v)) => LiteralValue::Int(v / 1_000),
         ScalarValue::Time64Nanosecond(Some(v)) => LiteralValue::Int(v / 1_000_000),
         ScalarValue::TimestampSecond(Some(v), _) => {
-            LiteralValue::Int(v.checked_mul(1_000).ok_or("a timestamp beyond the range of milliseconds")?)
+            LiteralValue::Int(v.checked_mul(1_000).ok_or("a timestamp is too large to be represented in milliseconds")?)
         }
         ScalarValue::TimestampMillisecond(Some(v), _)
         | ScalarValue::TimestampMicrosecond(Some(v), _)
@@ -80,7 +80,7 @@ fn scalar(value: &ScalarValue) -> Result<LiteralValue, String> {
 }
 
 fn duration(ticks: i64, nanos: i64) -> Result<LiteralValue, String> {
-    let nanos = ticks.checked_mul(nanos).ok_or("an interval beyond 292 years")?;
+    let nanos = ticks.checked_mul(nanos).ok_or("an interval beyond 292 years is not supported")?;
     Ok(LiteralValue::Interval { months: 0, days: 0, nanos })
 }
 

@@ -111,8 +111,11 @@ impl RelationLowering<'_> {
             JoinType::Inner => JoinKind::Inner,
             JoinType::Left => JoinKind::Left,
             other => {
-                return Err(PlannerError::new(format!("a {other} join with FOR SYSTEM_TIME AS OF"), span)
-                    .hint("accepted: JOIN, LEFT JOIN"));
+                return Err(PlannerError::new(
+                    format!("a {other} join with FOR SYSTEM_TIME AS OF is not supported"),
+                    span,
+                )
+                .hint("accepted: JOIN, LEFT JOIN"));
             }
         };
         let mut left = self.final_rows(&join.left, "a lookup join", span)?;
@@ -308,7 +311,8 @@ fn keys(
         Some(PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: CAST(… AS {ty}) = {name}")))
     };
     if names.is_empty() {
-        let message = format!("a lookup of table `{}` without an equality with one of its columns", table.name);
+        let message =
+            format!("a lookup of table `{}` without an equality with one of its columns is not supported", table.name);
         let error = PlannerError::new(message, SqlSpan::UNKNOWN).hint("accepted: ON o.device_id = d.id");
         return Err(cast(None).unwrap_or(error));
     }

@@ -25,7 +25,7 @@ impl RelationLowering<'_> {
             let is_small = ends(&inputs.left, inputs.plans[0]) || ends(&inputs.right, inputs.plans[1]);
             if excluding.is_none() && !is_small {
                 let is_cross = join.on.is_empty() && join.filter.is_none();
-                let what = if is_cross { "a cross join" } else { "a join without an equal column" };
+                let what = if is_cross { "a cross join" } else { "a join without an equality condition" };
                 return Err(PlannerError::new(format!("{what} is not supported"), span(join)).hint(
                     "accepted: ON l.column = r.column, and more conditions with AND; without it one side \
                      must be bounded, as files are",
