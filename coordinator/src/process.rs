@@ -92,7 +92,8 @@ impl RunningCoordinator {
             insecure || (!always && listen.ip().is_loopback() && http.is_none_or(|http| http.ip().is_loopback()));
         if open && !insecure && had_login(&data_dir) {
             tracing::warn!(
-                "no login is needed on {listen}, though this coordinator has required one before; --tls turns it on"
+                "no login is needed on {listen}, though this coordinator has required one before; --tls \
+                 requires a login again"
             );
         }
         let security = match certificates {

@@ -166,13 +166,14 @@ impl access_server::Access for AccessService {
             (None, Some(role @ (MemberRole::Worker | MemberRole::Site))) => {
                 // Fails with externally issued certificates: without the built-in authority, machines cannot join by token.
                 security.old_root()?;
-                let unknown =
-                    || Error::invalid(format!("tier `{tier}`; device, gateway, regional and cloud are accepted"));
+                let unknown = || {
+                    Error::invalid(format!("unknown tier `{tier}`; device, gateway, regional and cloud are accepted"))
+                };
                 let tier = if tier.is_empty() { None } else { Some(Tier::parse(&tier).ok_or_else(unknown)?) };
                 TokenGrant::Join { role, tier, site }
             }
             _ => {
-                let message = format!("role `{named}`; viewer, operator, admin, worker and site are accepted");
+                let message = format!("unknown role `{named}`; viewer, operator, admin, worker and site are accepted");
                 return Err(Error::invalid(message).into());
             }
         };

@@ -76,7 +76,7 @@ where
         let end = tokio::select! {
             end = forward_items(&listener, follow, ask) => end,
             () = listener.closed() => Ok(()),
-            () = closed(closing) => Err(Error::new(ErrorCode::Unavailable, "the coordinator is going down")),
+            () = closed(closing) => Err(Error::new(ErrorCode::Unavailable, "the coordinator is shutting down")),
         };
         if let Err(error) = end {
             // If the client has disconnected, the error is dropped.

@@ -82,7 +82,7 @@ fn coordinator(page: &mut MetricsWriter, metric_values: &ClusterMetrics) {
     let ClusterMetrics { cluster, process, certificate, .. } = metric_values;
     page.family("edgeflow_build_info", "gauge", "Always 1; the version is in the label.");
     page.sample("edgeflow_build_info", &[("version", &cluster.version)], 1);
-    page.one("edgeflow_leader_term", "gauge", "Term of the leader.", cluster.term);
+    page.one("edgeflow_leader_term", "gauge", "Raft term of the leading coordinator.", cluster.term);
     let help = "When the coordinator started, in seconds since 1970.";
     page.one("edgeflow_coordinator_start_time_seconds", "gauge", help, seconds(cluster.started_at_ms));
     let metric_values = [
@@ -114,7 +114,7 @@ fn coordinator(page: &mut MetricsWriter, metric_values: &ClusterMetrics) {
                  through its lifetime.";
             page.one("edgeflow_coordinator_certificate_expiry_seconds", "gauge", help, seconds(*expires_at_ms));
         }
-        let help = "New certificates that could not be used; the old ones stayed in force.";
+        let help = "Certificate reloads that failed; the old certificate stayed in use.";
         page.one("edgeflow_coordinator_certificate_failures_total", "counter", help, *failures);
     }
     for (name, kind, help, value) in metric_values {
@@ -145,7 +145,9 @@ fn jobs(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
     family("rows_in_total", "counter", "Rows that the sources read.", &|j| Some(j.job.rows_in.to_string()));
     family("rows_out_total", "counter", "Rows that the sinks wrote.", &|j| Some(j.job.rows_out.to_string()));
     family("restarts_total", "counter", "Restarts after a failure.", &|j| Some(j.job.restarts.to_string()));
-    family("parallelism", "gauge", "Subtasks of the widest operator.", &|j| Some(j.job.parallelism.to_string()));
+    family("parallelism", "gauge", "The highest parallelism among the job's operators.", &|j| {
+        Some(j.job.parallelism.to_string())
+    });
     family("checkpoints_completed_total", "counter", "Checkpoints that completed.", &|j| {
         Some(j.counts.as_ref()?.completed.to_string())
     });

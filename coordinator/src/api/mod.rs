@@ -177,7 +177,7 @@ pub async fn bind(grpc: SocketAddr, http: Option<SocketAddr>) -> Result<ApiListe
     let (http_at, http) = match bind(http.unwrap_or(HTTP_USUAL), "HTTP", "--http") {
         Err(taken) if http.is_none() => {
             let free = bind(SocketAddr::new(HTTP_USUAL.ip(), 0), "HTTP", "--http")?;
-            tracing::warn!("{taken}; HTTP is at {} for now", free.0);
+            tracing::warn!("{taken}; HTTP is served at {} instead", free.0);
             free
         }
         bound => bound?,

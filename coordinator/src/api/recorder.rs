@@ -80,7 +80,9 @@ impl ChartFile {
             }
         };
         match &written {
-            Err(error) if !self.has_failed => tracing::warn!(%error, "cannot store charts in {}", self.path.display()),
+            Err(error) if !self.has_failed => {
+                tracing::warn!(%error, "cannot store the metric history for charts in {}", self.path.display())
+            }
             _ => {}
         }
         self.has_failed = written.is_err();

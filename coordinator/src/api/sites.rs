@@ -71,7 +71,7 @@ impl sites_server::Sites for SitesService {
             let mut site = String::new();
             let stop = async {
                 tokio::select! {
-                    () = closing => unavailable("the coordinator is going down"),
+                    () = closing => unavailable("the coordinator is shutting down"),
                     Ok(()) = signs.changed() => unavailable("the coordinator has a new root certificate; reconnect"),
                 }
             };
@@ -117,7 +117,7 @@ impl Session {
         stop: impl Future<Output = Error>,
     ) -> Error {
         let mut stop = std::pin::pin!(stop);
-        let late = |_| Error::invalid(format!("no Hello within {} s", GREETING.as_secs()));
+        let late = |_| Error::invalid(format!("the site sent no Hello within {} s", GREETING.as_secs()));
         let hello = tokio::select! {
             hello = timeout(GREETING, self.greeting(&mut reports)) => hello.map_err(late).flatten(),
             end = &mut stop => return end,
@@ -174,7 +174,9 @@ impl Session {
         publish_state(first).await?;
         let inbound = async {
             while let Some(report) = next(&mut reports).await? {
-                let Report::State(state) = report else { return Err(Error::invalid("a second Hello on one stream")) };
+                let Report::State(state) = report else {
+                    return Err(Error::invalid("the site sent a second Hello on one stream"));
+                };
                 publish_state(state).await?;
             }
             Ok(())
@@ -200,7 +202,7 @@ impl Session {
             wanted_updates
                 .changed()
                 .await
-                .map_err(|_| Error::new(ErrorCode::Unavailable, "the coordinator is going down"))?;
+                .map_err(|_| Error::new(ErrorCode::Unavailable, "the coordinator is shutting down"))?;
         }
     }
 

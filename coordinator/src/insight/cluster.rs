@@ -22,7 +22,7 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 
 pub fn lost_worker(id: &str, silent_ms: u64) -> Finding {
     let text = format!("Worker `{id}` has not reported for {}.", span(silent_ms));
-    let mend = "Check its machine and its log, and start it again. If it is gone for good, cordon it.";
+    let mend = "Check the worker's machine and log, and start the worker again. If it is gone for good, cordon it.";
     let commands = [format!("efctl describe worker {}", quoted(id)), format!("efctl cordon {}", quoted(id))];
     FindingSubject::named("worker", id).finds(FindingSeverity::Warning, "worker_lost", text, mend, &commands)
 }
@@ -65,7 +65,8 @@ pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms:
         ));
     }
     let text = format!("The certificate of {} `{}` {when}.", holder.about, holder.name);
-    let mend = "It is renewed when that machine connects: start the machine, bring its link back, and check its clock. If it is gone for good, revoke it.";
+    let mend = "The certificate is renewed when that machine connects: start the machine, bring its link back, and \
+     check its clock. If it is gone for good, revoke it.";
     let commands = ["efctl get members".into(), format!("efctl revoke {} {}", holder.about, quoted(holder.name))];
     Some(holder.finds(severity, "certificate", text, mend, &commands))
 }

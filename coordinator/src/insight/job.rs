@@ -49,7 +49,7 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
             FindingSeverity::Notice,
             "change",
             text,
-            "Wait for it, or relieve the bottleneck.",
+            "Wait for the checkpoint, or relieve the bottleneck.",
             &commands,
         ));
     }
@@ -128,7 +128,7 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
         ),
         StallKind::Room => (
             "waits for free space in a log",
-            "Bring back the receiver of these rows, or give the log a greater size in its table.",
+            "Restore the receiver of the buffered rows, or raise the log's size limit in its table's options.",
             &["efctl submit FILE --replace JOB"],
         ),
         StallKind::Workers => (
@@ -137,10 +137,10 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
             &["efctl get workers", "efctl rescale JOB -p 1"],
         ),
         StallKind::Failure if is_of_store(cause) => {
-            ("has failed, and starts again", store_remedy(cause), &["efctl events JOB"])
+            ("has failed, and is restarting", store_remedy(cause), &["efctl events JOB"])
         }
         StallKind::Failure => (
-            "has failed, and starts again",
+            "has failed, and is restarting",
             failure_remedy(cause),
             &["efctl logs JOB", "efctl submit FILE --replace JOB"],
         ),
@@ -177,10 +177,10 @@ fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>
             "Fix the sender, or the table's columns and format. An 'error.table' keeps such rows; if there \
              is one, they are in it."
         }
-        Counter::LateRows => "Allow more disorder in WATERMARK FOR, or keep such rows in a 'late.table'.",
-        _ => "The job's events and log show which rows they are.",
+        Counter::LateRows => "Allow more out-of-orderness in WATERMARK FOR, or keep late rows in a 'late.table'.",
+        _ => "The job's events and log show which rows are skipped.",
     };
-    let text = format!("The job leaves input out: {sum} {counter}. {}{first}", counter.help());
+    let text = format!("The job skips some input: {sum} {counter}. {}{first}", counter.help());
     job.finds(FindingSeverity::Warning, "losses", text, mend, &[format!("efctl describe job {}", job.id)])
 }
 

@@ -80,7 +80,8 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         ));
     }
     if is_offline {
-        let mend = "Check its link and its power; its rows wait there. Delete it only if it will not come back.";
+        let mend = "Check the site's network link and power; its rows wait there. Delete the site only if it will not \
+         come back.";
         let commands = [describe(), format!("efctl delete site {}", quoted(name))];
         return Some(subject.finds(FindingSeverity::Warning, "site_away", offline_for() + ".", mend, &commands));
     }
@@ -89,7 +90,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     if filled >= FILLED {
         let text =
             format!("The disk of site `{name}` is filling up: its log of waiting rows is {} full.", percent(filled));
-        let mend = format!("Its link is too slow, or the job here does not accept the rows. {disk_remedy}");
+        let mend = format!("The site's link is too slow, or the job here does not accept the rows. {disk_remedy}");
         return Some(subject.finds(FindingSeverity::Warning, "site_disk", text, &mend, &[describe()]));
     }
     if (1..FREE_BYTES_MIN).contains(&site.free_bytes) {
@@ -98,13 +99,13 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
             FindingSeverity::Warning,
             "site_disk",
             text,
-            "Free up space on its disk.",
+            "Free up space on the site's disk.",
             &[describe()],
         ));
     }
     (site.state == "CLONED").then(|| {
         let text = format!("Two machines connect as site `{name}`.");
-        let mend = "Give one of them another --site and an empty data directory.";
+        let mend = "Give one of the two machines another --site and an empty data directory.";
         subject.finds(FindingSeverity::Warning, "site_cloned", text, mend, &[describe()])
     })
 }

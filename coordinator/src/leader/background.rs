@@ -385,7 +385,8 @@ pub async fn replace(
     if let Some(dir) = dir(&plan).filter(|new| dir(&old).as_ref() != Some(new) && *new != job.state_root) {
         let kept = &job.state_root;
         return Err(Error::invalid(format!(
-            "SET 'execution.checkpointing.dir' = '{dir}': the job keeps its checkpoints in `{kept}`; they cannot move with it"
+            "SET 'execution.checkpointing.dir' = '{dir}': the job keeps its checkpoints in `{kept}`; a new \
+             revision cannot change that directory"
         )));
     }
     let manifest = match (manifest, job.newest()) {

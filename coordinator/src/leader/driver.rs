@@ -222,7 +222,7 @@ impl LeaderLoop {
                     if CLUSTER && entry.by == self.options.nonce && !author.call.is_empty() {
                         let (what, on) = audit::subject(&line);
                         let request = author.call.split('/').next();
-                        tracing::info!(request, who = author.name, what, on, "a change is recorded");
+                        tracing::info!(request, who = author.name, what, on, "a change is recorded in the audit log");
                     }
                     if let Some(Err(error)) = self.audit.as_mut().map(|audit| audit.write(index, &line)) {
                         tracing::warn!(%error, "cannot write the audit log yet");
@@ -423,7 +423,7 @@ impl LeaderLoop {
             if then.moves_to(&now, &job.id, newest.epoch) {
                 self.moved.insert(job.id.clone(), state.clone());
             } else if then.may_hold(&job.id) {
-                tracing::info!(job = %job.id, state = %job.state_root, "the job keeps its checkpoints where they are");
+                tracing::info!(job = %job.id, state = %job.state_root, "the job keeps its checkpoints in their existing directory");
             }
         }
     }
@@ -476,7 +476,9 @@ impl LeaderLoop {
                     let _ = results.send(event).await;
                     let _ = match answer.await {
                         Ok(result) => caller.send(result),
-                        Err(_) => caller.send(Err(Error::new(ErrorCode::Unavailable, "the coordinator is going down"))),
+                        Err(_) => {
+                            caller.send(Err(Error::new(ErrorCode::Unavailable, "the coordinator is shutting down")))
+                        }
                     };
                 }
                 Err(error) => drop(caller.send(Err(error))),

@@ -362,7 +362,7 @@ impl LeaderHandle {
     }
 
     pub async fn call(&self, request: LeaderRequest) -> Result<LeaderResponse, Error> {
-        let gone = || Error::new(ErrorCode::Unavailable, "the coordinator is going down");
+        let gone = || Error::new(ErrorCode::Unavailable, "the coordinator is shutting down");
         let (reply, answer) = oneshot::channel();
         self.send(LeaderMessage::Request { request, caller: self.caller.clone(), reply }).await?;
         answer.await.map_err(|_| gone())?
@@ -370,7 +370,7 @@ impl LeaderHandle {
 
     /// Sends a message, waiting while the mailbox is full.
     pub async fn send(&self, message: LeaderMessage) -> Result<(), Error> {
-        let gone = |_| Error::new(ErrorCode::Unavailable, "the coordinator is going down");
+        let gone = |_| Error::new(ErrorCode::Unavailable, "the coordinator is shutting down");
         self.mailbox.send(message).await.map_err(gone)
     }
 }

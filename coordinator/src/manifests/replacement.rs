@@ -68,15 +68,18 @@ fn source(old: &SourceConnector, new: &SourceConnector) -> std::result::Result<V
             }
             if new.monitor_interval_ms.is_none() && old.path != new.path {
                 return Err(format!(
-                    "'path' was `{}` and is `{}`, and the list of files was made at its start",
+                    "'path' was `{}` and is `{}`, and the list of files was fixed when the job started",
                     old.path, new.path
                 ));
             }
         }
         (Kafka(old), Kafka(new)) => {
             if old.client.bootstrap != new.client.bootstrap {
-                notices
-                    .push("other 'properties.bootstrap.servers'; they must be those of the same Kafka cluster".into());
+                notices.push(
+                    "'properties.bootstrap.servers' has changed; the new servers must belong to the same \
+                     Kafka cluster"
+                        .into(),
+                );
             }
             let named = |topics: &KafkaTopics| match topics {
                 KafkaTopics::Names(names) => names.join(";"),
@@ -94,7 +97,9 @@ fn source(old: &SourceConnector, new: &SourceConnector) -> std::result::Result<V
                 return Err("'ack' was changed".into());
             }
             if old.connection.brokers != new.connection.brokers {
-                notices.push("another 'url'; what another broker has kept for the job is not read".into());
+                notices.push(
+                    "'url' has changed; messages that the previous broker has kept for the job are not read".into(),
+                );
             }
         }
         (Bridge(old), Bridge(new)) if old.stream != new.stream => {
@@ -115,7 +120,7 @@ fn source(old: &SourceConnector, new: &SourceConnector) -> std::result::Result<V
 fn same_identity(old: &ConnectorSpec, new: &ConnectorSpec) -> std::result::Result<(), String> {
     match old.identity.is_empty() || (&old.name, &old.identity) == (&new.name, &new.identity) {
         true => Ok(()),
-        false => Err(format!("it was {} and is {}", old.text, new.text)),
+        false => Err(format!("it was {} and is now {}", old.text, new.text)),
     }
 }
 
@@ -224,6 +229,6 @@ mod tests {
             Vec::<String>::new(),
             "the session has both for a while"
         );
-        assert!(source_notices(&mqtt("h", "x"), &mqtt("i", "x"))[0].contains("another 'url'"));
+        assert!(source_notices(&mqtt("h", "x"), &mqtt("i", "x"))[0].contains("'url' has changed"));
     }
 }

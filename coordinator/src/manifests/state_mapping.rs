@@ -114,8 +114,8 @@ pub(super) fn check_updates(manifest: &Manifest, plan: &Plan, fresh_start_hint: 
 pub fn half_read(manifest: &Manifest, plan: &Plan) -> Vec<String> {
     let of_table = |(new, from): (&PlanOperator, &PlanOperator)| match &from.kind {
         OperatorKind::Source(source) => Some(format!(
-            "table `{}` resumes from its position: `{}` lacks the rows before, and updates still retract \
-             them; under another name the table is read from its beginning",
+            "table `{}` resumes from its position: `{}` lacks the rows before that position, and updates \
+             still retract them; under another name the table is read from its beginning",
             source.table, new.name
         )),
         _ => None,

@@ -143,10 +143,10 @@ impl ClusterMetadata {
                     first.waits &= stopping.waits;
                     first.alone |= stopping.alone;
                     // The first stop has already ended the sources; a second savepoint is taken from the same checkpoint.
-                    return job.event(at_ms, "STATE", "is to stop already");
+                    return job.event(at_ms, "STATE", "the job is already stopping");
                 }
                 job.stopping = Some(stopping);
-                job.give_up(at_ms, "the job is to stop");
+                job.give_up(at_ms, "the job is being stopped");
                 set(job, at_ms, JobState::Stopping, "takes its last checkpoint".into());
             }
             MetaCommand::Cancel { job, at_ms } => {
@@ -333,7 +333,7 @@ impl ClusterMetadata {
     fn relocate(&mut self, id: &JobId, at_ms: u64, state: String) {
         let Some(job) = self.jobs.get_mut(id) else { return };
         let old = std::mem::replace(&mut job.state_root, state.clone());
-        job.event(at_ms, "STATE", format!("its checkpoints are in `{state}`, and no longer in `{old}`"));
+        job.event(at_ms, "STATE", format!("the job's checkpoints are in `{state}`, and no longer in `{old}`"));
         let below = format!("{}/", old.trim_end_matches('/'));
         for savepoint in self.savepoints.values_mut().filter(|savepoint| savepoint.job == *id) {
             if let Some(rest) = savepoint.path.strip_prefix(&below) {

@@ -105,7 +105,7 @@ impl JobRecord {
             self.pending = Some(more);
         }
         if self.stopping.is_some() {
-            self.give_up(at_ms, "the job is to stop");
+            self.give_up(at_ms, "the job is being stopped");
         }
     }
 

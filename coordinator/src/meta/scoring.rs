@@ -49,7 +49,7 @@ impl JobRecord {
                 None
             }
             ModelAssignmentChange::Drop(reason) => {
-                scoring.next.take().map(|next| format!("generation {} is not used: {reason}", next.generation))
+                scoring.next.take().map(|next| format!("model generation {} is not used: {reason}", next.generation))
             }
         };
         message.into_iter().for_each(|message| self.event(at_ms, "MODEL", message));

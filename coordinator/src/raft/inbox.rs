@@ -51,7 +51,9 @@ impl RaftInbox {
         if data.is_empty() || data.len() > PROPOSAL_BYTES_MAX {
             // Empty entries are reserved for raft, which appends one per election.
             let bytes = data.len();
-            return Err(Error::invalid(format!("a proposal has 1 to {PROPOSAL_BYTES_MAX} bytes, not {bytes}")));
+            return Err(Error::invalid(format!(
+                "a raft proposal must have 1 to {PROPOSAL_BYTES_MAX} bytes, not {bytes}"
+            )));
         }
         let mut state = self.lock();
         if state.ended {

@@ -116,7 +116,7 @@ fn or_abort(run: impl FnOnce() -> Result<(), Error>) {
     // Unwind safety is not a concern: the process aborts after a panic.
     match catch_unwind(AssertUnwindSafe(run)) {
         Ok(Ok(())) => return,
-        Ok(Err(error)) => tracing::error!(%error, "the replicated log cannot continue: the process ends"),
+        Ok(Err(error)) => tracing::error!(%error, "the replicated log cannot continue, so the process exits"),
         // The panic hook has already printed the details.
         Err(_) => tracing::error!("the replicated log has hit an internal error, so the process exits"),
     }

@@ -156,7 +156,11 @@ async fn ask(action: SiteReconcilerAction, handle: LeaderHandle, path: PathBuf) 
             handle.call(LeaderRequest::StopJob(request)).await.map(|_| SiteActionResult::Taken)
         }
         SiteReconcilerAction::Hold { job, hold } => {
-            tracing::info!(job, hold, "the parent has stopped this job with a savepoint, or resumes from that");
+            tracing::info!(
+                job,
+                hold,
+                "the parent has stopped this job with a savepoint, or is resuming it from that savepoint"
+            );
             handle.call(LeaderRequest::Hold { job: JobId(job), hold }).await.map(|_| SiteActionResult::Taken)
         }
         SiteReconcilerAction::Report(_) => unreachable!("a report has no response"),

@@ -89,8 +89,8 @@ impl ParentFlags {
         check_site(&site).map_err(|error| Error::invalid(format!("--site: {error}")))?;
         if !known.site.is_empty() && known.site != site && has_jobs(&directory) {
             return Err(Error::invalid(format!(
-                "--site {site}: this data directory is that of site `{}`, with its jobs and rows; start it under that name, or the \
-                 new site in another --data-dir",
+                "--site {site}: this data directory belongs to site `{}`, with its jobs and rows; start it \
+                 under that name, or the new site in another --data-dir",
                 known.site
             )));
         }

@@ -43,7 +43,8 @@ async fn ask(mut up: watch::Receiver<Option<ParentConnection>>, request: PlanReq
             // An older parent lacks this method, or has no entry for it in its permission table.
             _ if matches!(status.code(), tonic::Code::Unimplemented | tonic::Code::PermissionDenied) => {
                 return Err(Error::invalid(format!(
-                    "the parent does not plan for this device ({error}); it needs a version of EdgeFlow that has `efctl build`"
+                    "the parent does not plan SQL for this device ({error}); it needs a version of EdgeFlow \
+                     that has `efctl build`"
                 )));
             }
             ErrorCode::Invalid => return Err(error),

@@ -88,7 +88,7 @@ impl BridgeRelay {
     }
 
     async fn pass(&self, caller: Option<Arc<ApiCaller>>, mut ups: Streaming<Up>, out: &Answers) -> Result<(), Status> {
-        let silent = |_| Status::deadline_exceeded(format!("no Hello within {} s", PATIENCE.as_secs()));
+        let silent = |_| Status::deadline_exceeded(format!("the sender sent no Hello within {} s", PATIENCE.as_secs()));
         let Some(first) = timeout(PATIENCE, ups.message()).await.map_err(silent)?? else { return Ok(()) };
         let Some(Body::Hello(Hello { stream, .. })) = &first.body else {
             return Err(Status::invalid_argument("the first message must be a Hello"));

@@ -119,7 +119,7 @@ impl WorkerStreamSession {
             SessionEnd::Replaced => {
                 Err(Error::new(ErrorCode::Unavailable, "the coordinator has a new root certificate; reconnect").into())
             }
-            SessionEnd::Closing => Err(Error::new(ErrorCode::Unavailable, "the coordinator is going down").into()),
+            SessionEnd::Closing => Err(Error::new(ErrorCode::Unavailable, "the coordinator is shutting down").into()),
             SessionEnd::Refused(error) => {
                 tracing::warn!(worker, session, from, %error, "worker refused");
                 Ok(wire::Order::from(&CoordinatorMessage { term, body: CoordinatorMessageBody::Refused(error) }))
@@ -153,7 +153,10 @@ async fn next(reports: &mut Streaming<wire::Report>) -> Result<WorkerMessage, Se
     let report = reports.message().await.map_err(|status| match status.source() {
         Some(_) => SessionEnd::Gone(Error::from_status(&status).message),
         // A status without a source is a decoding error, not a transport error.
-        None => SessionEnd::Refused(Error::invalid(format!("a report does not decode: {}", status.message()))),
+        None => SessionEnd::Refused(Error::invalid(format!(
+            "a report from the worker cannot be decoded: {}",
+            status.message()
+        ))),
     })?;
     let report = report.ok_or_else(|| SessionEnd::Gone("the worker ended the stream".into()))?;
     report.try_into().map_err(|fault: WireError| SessionEnd::Refused(Error::invalid(format!("report.{fault}"))))
@@ -166,7 +169,9 @@ async fn inbound<F: Future<Output = Result<(), Error>>>(
 ) -> SessionEnd {
     loop {
         let report = match next(reports).await {
-            Ok(WorkerMessage::Hello(_)) => return SessionEnd::Refused(Error::invalid("a second Hello on one stream")),
+            Ok(WorkerMessage::Hello(_)) => {
+                return SessionEnd::Refused(Error::invalid("the worker sent a second Hello on one stream"));
+            }
             Ok(report) => report,
             Err(end) => return end,
         };

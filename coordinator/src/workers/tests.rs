@@ -205,7 +205,7 @@ async fn undecodable_bytes_are_refused_too() {
     let order: CoordinatorMessage =
         orders.message().await.expect("no status").expect("an order").try_into().expect("decodes");
     match order.body {
-        CoordinatorMessageBody::Refused(error) => assert!(error.message.contains("does not decode"), "{error}"),
+        CoordinatorMessageBody::Refused(error) => assert!(error.message.contains("cannot be decoded"), "{error}"),
         other => panic!("{other:?}"),
     }
     assert!(orders.message().await.expect("a clean end").is_none());

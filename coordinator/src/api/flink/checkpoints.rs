@@ -119,8 +119,8 @@ type Triggered = Result<(StatusCode, Json<Value>), FlinkError>;
 
 async fn trigger(FlinkJobPath { handle, row, .. }: FlinkJobPath, body: &[u8], stops: bool) -> Triggered {
     let body = if body.is_empty() { b"{}" } else { body };
-    let asked: Trigger =
-        serde_json::from_slice(body).map_err(|error| Error::invalid(format!("the request's body: {error}")))?;
+    let asked: Trigger = serde_json::from_slice(body)
+        .map_err(|error| Error::invalid(format!("the request's body cannot be parsed: {error}")))?;
     let directory = asked.directory.unwrap_or_default();
     limits::path("savepoint's directory", &directory)?;
     let id = if stops || asked.cancel == Some(true) {

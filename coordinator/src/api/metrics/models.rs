@@ -24,13 +24,15 @@ pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies
             page.sample(name, &labels, value(used));
         }
     };
-    of_uses("edgeflow_model_version", "The version that a job scores with; 0: none.", |used| used.version);
+    of_uses("edgeflow_model_version", "The model version that a job scores with; 0 if it has none.", |used| {
+        used.version
+    });
     of_uses(
         "edgeflow_model_candidate_version",
-        "The candidate version that is tried alongside the current one; 0: none.",
+        "The candidate model version that is tried alongside the current one; 0 if there is none.",
         |used| used.candidate,
     );
-    of_uses("edgeflow_model_behind", "1 while the job does not yet run its assigned versions.", |used| {
+    of_uses("edgeflow_model_behind", "1 while the job does not yet run its assigned model versions.", |used| {
         (used.state != "CURRENT").into()
     });
     let mut of_tallies = |name: &str, kind: &str, help: &str, tallies: &[&Tally], value: fn(&Tally) -> f64| {
@@ -41,10 +43,20 @@ pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies
         }
     };
     let all: Vec<&Tally> = tallies.iter().collect();
-    of_tallies("edgeflow_model_judged_rows_total", "counter", "Rows that a guard has judged.", &all, |it| {
-        it.rows as f64
-    });
-    of_tallies("edgeflow_model_bad_rows_total", "counter", "Rows that a guard has counted.", &all, |it| it.bad as f64);
+    of_tallies(
+        "edgeflow_model_judged_rows_total",
+        "counter",
+        "Scored rows that a model guard has evaluated.",
+        &all,
+        |it| it.rows as f64,
+    );
+    of_tallies(
+        "edgeflow_model_bad_rows_total",
+        "counter",
+        "Scored rows that a model guard has counted as bad.",
+        &all,
+        |it| it.bad as f64,
+    );
     let mut by_guard: BTreeMap<String, Vec<&Tally>> = BTreeMap::new();
     for tally in tallies {
         // Sanitize the rollout guard's name for use in a metric name: a site may report any string.
@@ -52,10 +64,12 @@ pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies
         by_guard.entry(name).or_default().push(tally);
     }
     for (name, tallies) in by_guard.iter().filter(|(name, _)| !TAKEN.contains(&name.as_str())) {
-        let help = "Rows that the guard of this name has counted.";
+        let help = "Scored rows that the model guard of this name has counted as bad.";
         of_tallies(&format!("edgeflow_model_{name}_total"), "counter", help, tallies, |it| it.bad as f64);
     }
-    let (wrong, help) =
-        (by_guard.remove(Guard::WRONG).unwrap_or_default(), "The share of judged rows that are not `wrong`.");
+    let (wrong, help) = (
+        by_guard.remove(Guard::WRONG).unwrap_or_default(),
+        "The share of evaluated rows that the guard `wrong` has not counted as wrong predictions.",
+    );
     of_tallies("edgeflow_model_accuracy", "gauge", help, &wrong, |it| 1.0 - it.bad as f64 / it.rows as f64);
 }

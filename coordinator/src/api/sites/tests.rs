@@ -157,5 +157,5 @@ async fn site_is_notified_of_coordinator_shutdown() {
     let mut site = rig.dial("plant-a").await;
     site.hears_all(&["welcome"]).await;
     rig.close.send_replace(true);
-    assert!(site.hears().await.is_err_and(|end| end.message.contains("going down")));
+    assert!(site.hears().await.is_err_and(|end| end.message.contains("shutting down")));
 }

@@ -305,9 +305,10 @@ pub fn check_tables(old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
     };
     let tables = split.tables.iter().map(|table| format!("`{table}`")).collect::<Vec<_>>().join(", ");
     Err(Error::invalid(format!(
-        "rows that wait at sites are for {tables}, and would not reach all of them; submit what is new as a job of its own, or \
-         leave the rows behind with --allow-non-restored-state"
-    )).or_kind(ErrorKind::StateLoss))
+        "rows that wait at sites are for {tables}, and would not reach all of them in the new revision; \
+         submit what is new as a job of its own, or leave the rows behind with --allow-non-restored-state"
+    ))
+    .or_kind(ErrorKind::StateLoss))
 }
 
 /// Rejects a revision that adds a NOT NULL column for which rows of the old revision have no value: all rows buffered
@@ -381,7 +382,7 @@ fn write(plan: &Plan, format: &str) -> Result<String> {
         "" | "text" => Ok(plan::text(plan)),
         "json" => json(plan),
         "dot" => Ok(plan::dot(plan)),
-        other => Err(Error::invalid(format!("format `{other}`; text, json and dot are accepted"))),
+        other => Err(Error::invalid(format!("unknown format `{other}`; text, json and dot are accepted"))),
     }
 }
 

@@ -143,7 +143,7 @@ impl LeaderCore {
         if let Err(error) = result {
             let reason = error.message;
             if error.code == ErrorCode::Conflict {
-                let reason = format!("the manifest of checkpoint {epoch}: {reason}");
+                let reason = format!("cannot write the manifest of checkpoint {epoch}: {reason}");
                 return self.fail(job, JobFailure::new(ErrorKind::StateStore, reason), now);
             }
             self.note_checkpoint_error(job, error.kind);
@@ -196,7 +196,7 @@ impl LeaderCore {
         let starts_change = self.starts_change(job, epoch, now);
         if starts_change {
             // Block further checkpoints until the regions are redeployed.
-            let reason = "a part of the job is to be redeployed".to_string();
+            let reason = "a part of the job is about to be redeployed".to_string();
             self.step_machine(job, Step::Restarting { subtasks: Vec::new(), reason }, now);
         }
         // If the pending job change cannot proceed yet, it waits until the sinks have committed.

@@ -202,7 +202,7 @@ impl LeaderCore {
             None if models == scoring.current.models => return,
             Some(_) if models == scoring.current.models => {
                 let reason =
-                    switch.refusals.last().map_or("its versions are no longer wanted", |(last, _)| &last.reason);
+                    switch.refusals.last().map_or("its model versions are no longer wanted", |(last, _)| &last.reason);
                 let dropped = ModelAssignmentChange::Drop(reason.into());
                 return self.assign(id, dropped, now);
             }

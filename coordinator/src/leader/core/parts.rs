@@ -121,7 +121,7 @@ impl LeaderCore {
                 1 => format!("worker {}", names[0]),
                 count => format!("the {count} workers of this cluster in that tier"),
             };
-            Some(format!("tables in tier {tier} are at the sites of this tier, and not on {whom}"))
+            Some(format!("tables in tier {tier} run at the sites of this tier, and not on {whom}"))
         };
         tiers.into_iter().filter_map(notice).collect()
     }

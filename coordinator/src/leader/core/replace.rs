@@ -38,7 +38,7 @@ impl LeaderCore {
     fn replaceable(&self, named: &str) -> Result<&JobRecord> {
         let job = self.in_state(named, &REPLACEABLE, "replace the SQL of")?;
         if self.runs.get(&job.id).is_some_and(|run| run.machine.is_ending()) {
-            let message = format!("job `{}` is at its end: it has read all its inputs", job.name);
+            let message = format!("job `{}` is about to finish: it has read all its inputs", job.name);
             return Err(Error::new(ErrorCode::Conflict, message));
         }
         Ok(job)
@@ -86,8 +86,9 @@ impl LeaderCore {
         let (old, revision) = (meta.revision, meta.next_revision().max(self.revision_at_sites(meta) + 1));
         let (before, tasks) = (Plan::decode(&meta.plan)?.tasks(), Plan::decode(&change.plan)?.tasks());
         let regions: Vec<u32> = (0..before.regions.max(tasks.regions)).collect();
-        self.could_place(job, &tasks, &regions)
-            .map_err(|reason| Error::new(ErrorCode::Conflict, format!("it would not fit: {reason}")))?;
+        self.could_place(job, &tasks, &regions).map_err(|reason| {
+            Error::new(ErrorCode::Conflict, format!("the new revision would not fit on the workers: {reason}"))
+        })?;
         response.revision = revision;
         response.at_sites.iter_mut().for_each(|lost| lost.away = self.is_offline(&lost.site));
         response.notices.extend(self.idle_workers(change.text.as_ref().and_then(|text| text.part.as_ref())));
@@ -209,8 +210,8 @@ impl LeaderCore {
         run.change = ChangePhase::Proceeds;
         let is_held = self.meta.jobs.get(job).is_some_and(|job| job.parts == SitePartsMode::Held);
         let (which, then) = match is_held {
-            true => ("sinks", "they do when the job resumes"),
-            false => ("sinks that the new revision does not have", "the others are lost with them"),
+            true => ("sinks", "they publish the rest when the job resumes"),
+            false => ("sinks that the new revision does not have", "the unpublished rows are lost"),
         };
         let message =
             format!("{which} have not published all rows of checkpoint {epoch} within {PUBLISH_MS} ms; {then}");

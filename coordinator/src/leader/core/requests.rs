@@ -54,8 +54,8 @@ impl LeaderCore {
         let response = match request {
             // `efctl run` accepts no other jobs, because its next start would not know about them.
             LeaderRequest::Submit(_) | LeaderRequest::Preview(_) if self.config.alone => {
-                let message =
-                    "this is `efctl run`, which runs the job of its file; submit to a coordinator or to `efctl serve`";
+                let message = "this is `efctl run`, which runs only the job of its file; submit to a coordinator or to \
+                     `efctl serve`";
                 return Err(Error::new(ErrorCode::Conflict, message));
             }
             LeaderRequest::Submit(request) if request.part.is_some() => return self.submit_part(id, request),
@@ -452,8 +452,9 @@ impl LeaderCore {
             self.reply(id, Ok(LeaderResponse::RescaleJob(response)));
             return Ok(());
         }
-        self.could_place(job_id, &tasks, &regions)
-            .map_err(|reason| Error::new(ErrorCode::Conflict, format!("it would not fit: {reason}")))?;
+        self.could_place(job_id, &tasks, &regions).map_err(|reason| {
+            Error::new(ErrorCode::Conflict, format!("the rescaled job would not fit on the workers: {reason}"))
+        })?;
         let widest = |plan: &Plan| plan.operators.iter().map(|op| op.parallelism).max().unwrap_or(0);
         let message = format!("rescaled from parallelism {} to {}", widest(&old), widest(&new));
         let pending = PendingJobChange { regions, rescale: Some(change), message };

@@ -38,7 +38,7 @@ impl LeaderCore {
             return refused(format!("its parent is site `{own}`; its name must begin with `{own}/`"));
         }
         if hello.labels.len() > LABELS_MAX {
-            return refused(format!("{} labels; at most {LABELS_MAX} are accepted", hello.labels.len()));
+            return refused(format!("it has {} labels; at most {LABELS_MAX} are accepted", hello.labels.len()));
         }
         let texts = hello.labels.iter().flat_map(|(key, value)| [key, value]).chain([&hello.version]);
         if let Some(long) = texts.into_iter().find(|text| text.chars().count() > TEXT_CHARS_MAX) {

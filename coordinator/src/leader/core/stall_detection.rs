@@ -122,7 +122,7 @@ pub(super) fn resumed(job: &JobRecord, now: u64) -> JobStallTracker {
 /// The stall reason of a job's part at a site.
 fn why(site_report: &SiteJob) -> Option<String> {
     match site_report.state.as_str() {
-        "FAILED" => Some(format!("its part has failed: {}", site_report.reason)),
+        "FAILED" => Some(format!("its part of the job has failed: {}", site_report.reason)),
         "STOPPING" | "CANCELLING" | "STOPPED" | "FINISHED" | "CANCELLED" => None,
         _ => Some(site_report.reason.clone()).filter(|reason| !reason.is_empty()),
     }

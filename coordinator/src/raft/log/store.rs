@@ -51,7 +51,7 @@ impl RaftStorage {
         )?;
         let found = format::decode(&disk.read(format::KEY)?).map_err(|e| disk.locate(e))?;
         if found != id {
-            return Err(disk.locate(Error::invalid(format!("it is that of node {found}, not of node {id}"))));
+            return Err(disk.locate(Error::invalid(format!("it belongs to node {found}, not to node {id}"))));
         }
         let hard_state = hard_state::decode(&disk.read(hard_state::KEY)?).map_err(|e| disk.locate(e))?;
         let snapshot = snapshot::decode(&disk.read(snapshot::KEY)?).map_err(|e| disk.locate(e))?;

@@ -254,7 +254,7 @@ fn log_of_another_node_or_version_is_refused_as_such() {
     drop(five(scratch.path()));
     let error = RaftStorage::open(scratch.path(), 2, Arc::default()).err().expect("is that of node 1");
     assert_eq!(error.code, ErrorCode::Invalid);
-    assert!(error.message.ends_with("it is that of node 1, not of node 2"), "{error}");
+    assert!(error.message.ends_with("it belongs to node 1, not to node 2"), "{error}");
 
     tamper(scratch.path(), |db, batch| {
         let payload = [&7u32.to_be_bytes()[..], b"from the future"].concat();

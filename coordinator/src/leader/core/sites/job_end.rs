@@ -94,7 +94,9 @@ impl LeaderCore {
         let (waits, is_sent) = (!sending.is_empty(), offline.len() < sending.len());
         let reason = match offline.is_empty() {
             true => "the sites are sending the rows that they have read".to_string(),
-            false => format!("waits for sites that are offline: {}; `efctl stop --force` does not", named(&offline)),
+            false => {
+                format!("waits for sites that are offline: {}; `efctl stop --force` does not wait", named(&offline))
+            }
         };
         let Some(run) = self.runs.get_mut(job) else { return };
         if !waits {

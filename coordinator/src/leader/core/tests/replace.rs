@@ -409,7 +409,7 @@ fn stop_and_cancel_overtake_a_replacement() {
             true => LeaderRequest::StopJob(StopJobRequest { job: "j".into(), ..StopJobRequest::default() }),
             false => LeaderRequest::CancelJob(CancelJobRequest { job: "j".into(), dry_run: false }),
         });
-        assert_eq!(given_up(&cluster), if stops { "the job is to stop" } else { "the job is CANCELLED" });
+        assert_eq!(given_up(&cluster), if stops { "the job is being stopped" } else { "the job is CANCELLED" });
         let id = ask(&mut cluster, request(LESS));
         assert_eq!(cluster.replies[&id].as_ref().expect_err("too late").code, ErrorCode::Conflict);
     }
@@ -434,7 +434,7 @@ fn job_at_its_end_is_not_replaced() {
     cluster.ends(COPIES);
     assert!(cluster.core.runs[&JobId("j".into())].machine.is_ending());
     let id = ask(&mut cluster, request(OTHER));
-    assert!(cluster.replies[&id].as_ref().expect_err("too late").message.contains("is at its end"));
+    assert!(cluster.replies[&id].as_ref().expect_err("too late").message.contains("is about to finish"));
 }
 
 #[test]

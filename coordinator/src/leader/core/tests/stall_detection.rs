@@ -229,7 +229,7 @@ fn stopping_job_reports_the_site_it_waits_for() {
     answer(&mut cluster, LeaderRequest::StopJob(stop)).expect("all are there");
     gateway.hang_up(&mut cluster);
     cluster.pass(2_000);
-    let why = "waits for sites that are offline: plant-a; `efctl stop --force` does not";
+    let why = "waits for sites that are offline: plant-a; `efctl stop --force` does not wait";
     assert_eq!(reason(&mut cluster), ("site".into(), why.into()));
 }
 

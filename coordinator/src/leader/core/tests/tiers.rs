@@ -24,7 +24,7 @@ fn tier_with_a_site_runs_at_sites_regardless_of_workers() {
     let response = submit(&mut cluster, text(SQL)).expect("planned");
     assert_eq!(cluster.cut.take().expect("divided").tiers, [Tier::Gateway, Tier::Regional, Tier::Cloud]);
     assert!(regional.wanted().contains(&(response.job, 1)));
-    let told = "tables in tier gateway are at the sites of this tier, and not on worker `w2`";
+    let told = "tables in tier gateway run at the sites of this tier, and not on worker `w2`";
     assert_eq!(response.notices, [told]);
     let dry_run = SubmitRequest { dry_run: true, ..text(SQL) };
     assert_eq!(submit(&mut cluster, dry_run).expect("planned").notices, [told]);
