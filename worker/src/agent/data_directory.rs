@@ -64,7 +64,8 @@ impl WorkerDataDir {
     /// Like `id`, but uses `proposed` if no id is stored yet.
     pub fn id_or(&self, proposed: Option<String>) -> Result<WorkerId> {
         if let Some(id) = self.read("id")? {
-            check_id(&id).map_err(|e| Error::corrupt(format!("the file `id` of the data directory: {e}")))?;
+            check_id(&id)
+                .map_err(|e| Error::corrupt(format!("the file `id` of the data directory is invalid: {e}")))?;
             return Ok(WorkerId(id));
         }
         // The generated id differs between processes, because `nonce` uses the standard library's randomly keyed hasher.

@@ -438,7 +438,7 @@ impl<'a> Builder<'a> {
                     let lookup =
                         connector::lookup(spec, &self.place(&spec.table, op, index), Box::new(move || clock()));
                     let input =
-                        inputs.first().ok_or_else(|| Error::new(ErrorCode::Internal, "a lookup join without input"));
+                        inputs.first().ok_or_else(|| Error::new(ErrorCode::Internal, "a lookup join has no input"));
                     let join = |lookup| LookupJoinOperator::new(spec, input?, &op.schema, lookup);
                     lookup.and_then(join).map(|join| -> Box<dyn operator::StreamOperator> { Box::new(join) })
                 }

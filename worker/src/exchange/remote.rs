@@ -100,7 +100,7 @@ impl NetworkExchange {
         let runtime = Handle::current();
         runtime.spawn(async move {
             if let Err(e) = serving.await {
-                tracing::error!("the exchange at {address} has ended: {}", causes(&e));
+                tracing::error!("the server for data exchange between workers at {address} has ended: {}", causes(&e));
             }
         });
         Ok(Arc::new(NetworkExchange {

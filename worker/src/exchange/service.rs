@@ -70,7 +70,7 @@ pub(super) fn caller(
             Ok(Some(name.clone()))
         }
         _ => Err(Status::permission_denied(format!(
-            "only {}s of this cluster, with a certificate for that role, may call",
+            "only {}s of this cluster, with a certificate for that role, may call this service",
             role.name()
         ))),
     }
@@ -179,8 +179,8 @@ impl RemoteChannelReader {
                 self.claimed.inlet.left(self.claimed.channel);
                 return Ok(FrameOutcome::Over);
             }
-            Some(Body::Open(_)) => return Err("a second Open in one call".into()),
-            None => return Err("a frame of an unknown kind".into()),
+            Some(Body::Open(_)) => return Err("received a second Open in one call".into()),
+            None => return Err("received a frame of an unknown kind".into()),
         };
         self.push(frame, 0)
     }
@@ -188,7 +188,10 @@ impl RemoteChannelReader {
     fn data(&mut self, data: wire::Data) -> Result<FrameOutcome, String> {
         let wire::Data { metadata, body, credit_bytes } = data;
         if (body.len() as u64) > credit_bytes {
-            return Err(format!("a batch of {} bytes that claims to take {credit_bytes} bytes of credit", body.len()));
+            return Err(format!(
+                "received a batch of {} bytes that claims to take {credit_bytes} bytes of credit",
+                body.len()
+            ));
         }
         let bytes = usize::try_from(credit_bytes)
             .map_err(|_| format!("a batch of {credit_bytes} bytes is too large for this machine"))?;
@@ -204,7 +207,9 @@ impl RemoteChannelReader {
                 self.over = true;
                 Ok(FrameOutcome::Closed)
             }
-            Err(GatePushError::Overrun) => Err("the sender has sent more than twice its credit".into()),
+            Err(GatePushError::Overrun) => {
+                Err("the sender has sent more than twice its credit (the flow-control limit)".into())
+            }
         }
     }
 

@@ -120,7 +120,7 @@ pub fn numbers(column: &dyn Array) -> Result<Vec<f64>> {
         Arrow::Int32 => of::<Int32Type>(column, f64::from),
         Arrow::Int64 => of::<Int64Type>(column, |v| v as f64),
         Arrow::Boolean => column.as_boolean().values().iter().map(|v| if v { 1.0 } else { 0.0 }).collect(),
-        other => return Err(Error::invalid(format!("a model's input cannot be {other}"))),
+        other => return Err(Error::invalid(format!("a model's input cannot be of type {other}"))),
     })
 }
 
@@ -220,7 +220,7 @@ pub fn bind(
             return Err(format!("'onnx.outputs' names {} outputs for {} declared ones", wanted.len(), outputs.len()));
         }
         let bound = wanted.iter().map(|name| {
-            by_name(name).ok_or_else(|| format!("'onnx.outputs' names `{name}`, the graph has {}", listed()))
+            by_name(name).ok_or_else(|| format!("'onnx.outputs' names `{name}`, but the graph has {}", listed()))
         });
         bound.collect::<std::result::Result<_, _>>()?
     } else if let Some(bounds) = outputs.fields.iter().map(|field| by_name(&field.name)).collect() {
@@ -232,7 +232,7 @@ pub fn bind(
         let mut bounds = Vec::new();
         for field in &outputs.fields {
             if output >= found.len() {
-                return Err(format!("OUTPUT declares {} columns, the graph has {}", outputs.len(), listed()));
+                return Err(format!("OUTPUT declares {} columns, but the graph has {}", outputs.len(), listed()));
             }
             let whole = matches!(field.ty, DataType::Array(_)) || (column == 0 && width(output) == 1);
             bounds.push(ModelOutputBinding { output, column: (!whole).then_some(column) });
@@ -305,7 +305,7 @@ pub fn bound_columns(
     valid: Option<NullBuffer>,
 ) -> Result<Vec<ArrayRef>> {
     let column = |(field, binding): (&ef_proto::schema::Field, &String)| {
-        let wrong = || Error::invalid(format!("output `{}` cannot be `{binding}`", field.name));
+        let wrong = || Error::invalid(format!("model output `{}` cannot be mapped to `{binding}`", field.name));
         let bound = ModelOutputBinding::named(binding, names).ok_or_else(wrong)?;
         let (mut column, tensor) = (OutputColumnBuilder::new(&field.ty)?, &tensors[bound.output]);
         let width = column.extend(tensor, bound, tensor.shape[0]).ok_or_else(wrong)?;
@@ -348,7 +348,7 @@ impl OutputColumnBuilder {
             DataType::Int64 => TensorValues::Int64(vec![]),
             DataType::Boolean => TensorValues::Boolean(vec![]),
             DataType::String => TensorValues::Text(vec![]),
-            other => return Err(Error::invalid(format!("a model's output cannot be {other}"))),
+            other => return Err(Error::invalid(format!("a model's output cannot be of type {other}"))),
         }))
     }
 

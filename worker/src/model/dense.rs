@@ -225,10 +225,10 @@ impl RowOp for DenseNetwork {
 
     fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String> {
         let (&[rows, columns], Some(values)) = (&input.shape[..], input.values.float32()) else {
-            return Err(format!("takes a matrix of numbers, found {:?}", input.shape));
+            return Err(format!("expects a matrix of numbers as input, found {:?}", input.shape));
         };
         if columns != self.inputs {
-            return Err(format!("reads {} features, the input has {columns}", self.inputs));
+            return Err(format!("expects {} features, but the input has {columns}", self.inputs));
         }
         let mut out = vec![0.0; rows * self.outputs];
         self.run_fastest(&values, &mut out);

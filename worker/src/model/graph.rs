@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// ONNX operators that the tract library miscomputes or cannot load, each with the alternative to suggest in the error.
 const REFUSED: [(&str, &str); 4] = [
-    ("QLinearAdd", "export without quantising additions"),
+    ("QLinearAdd", "export the model without quantising additions"),
     ("QLinearSoftmax", "export with Softmax in floats"),
     ("SVMClassifier", "use a tree ensemble, a linear model or an MLP"),
     ("SVMRegressor", "use a tree ensemble, a linear model or an MLP"),

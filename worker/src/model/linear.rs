@@ -35,7 +35,7 @@ impl RowOp for ElementwiseOp {
     }
 
     fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String> {
-        let values = input.values.float32().ok_or("takes numbers, found text")?;
+        let values = input.values.float32().ok_or("expects numbers as input, found text")?;
         let values = values.iter().copied().map(self.function).collect();
         Ok(vec![Tensor::new(input.shape.clone(), TensorValues::Float32(values))])
     }
@@ -87,11 +87,13 @@ impl RowOp for LinearModelOp {
 
     fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String> {
         let (outputs, columns) = (self.intercepts.len(), self.coefficients.len() / self.intercepts.len());
-        let &[rows, found] = &input.shape[..] else { return Err(format!("takes a matrix, found {:?}", input.shape)) };
+        let &[rows, found] = &input.shape[..] else {
+            return Err(format!("expects a matrix as input, found {:?}", input.shape));
+        };
         if found != columns {
-            return Err(format!("reads {columns} features, the input has {found}"));
+            return Err(format!("expects {columns} features, but the input has {found}"));
         }
-        let values = input.values.float32().ok_or("takes numbers, found text")?;
+        let values = input.values.float32().ok_or("expects numbers as input, found text")?;
         let (mut scores, mut winners) = (Vec::with_capacity(rows * outputs), Vec::with_capacity(rows));
         for row in values.chunks_exact(columns) {
             let score = |(weights, intercept): (&[f32], &f32)| {

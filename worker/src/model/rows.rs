@@ -171,7 +171,7 @@ impl RowOp for ByColumn {
             return Err(format!("has {} parameters for {columns} columns", wrong.len()));
         }
         let of = |parameter: &[f32], i: usize| parameter[if parameter.len() == 1 { 0 } else { i % columns }];
-        let mut output = input.values.float32().ok_or("takes numbers, found text")?.into_owned();
+        let mut output = input.values.float32().ok_or("expects numbers as input, found text")?.into_owned();
         for (i, value) in output.iter_mut().enumerate() {
             match self {
                 ByColumn::Scale { offset, scale } => *value = (*value - of(offset, i)) * of(scale, i),

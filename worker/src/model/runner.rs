@@ -116,7 +116,7 @@ fn warm_up(
 /// Runs `load`, and reports a panic in it as an invalid model file.
 fn caught<T>(load: impl FnOnce() -> std::result::Result<T, String>) -> Result<T> {
     let loaded = std::panic::catch_unwind(std::panic::AssertUnwindSafe(load));
-    loaded.unwrap_or_else(|_| Err("the graph is inconsistent".into())).map_err(Error::invalid)
+    loaded.unwrap_or_else(|_| Err("the model's graph is inconsistent".into())).map_err(Error::invalid)
 }
 
 /// Describes a model file's inputs and outputs for users. If the input shapes are known, the model is run on a row of zeros.
@@ -135,7 +135,7 @@ pub fn signature(file: &[u8]) -> Result<String> {
             }
         }
         if graph.inputs.is_empty() || outputs.is_empty() {
-            return Err("the graph has no inputs or no outputs".into());
+            return Err("the model's graph has no inputs or no outputs".into());
         }
         Ok(format!(
             "{} → {}",
@@ -285,7 +285,7 @@ impl ModelRunner {
                     ));
                 }
                 let taken = column.extend(tensor, *bound, to - from);
-                *width = taken.ok_or("an output has changed its type").internal(|| format!("model `{name}`"))?;
+                *width = taken.ok_or("a model output has changed its type").internal(|| format!("model `{name}`"))?;
             }
             from = to;
         }

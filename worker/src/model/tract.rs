@@ -60,7 +60,7 @@ impl TractEngine {
         };
         // A malformed graph may trip an assertion inside tract; report that as an invalid file.
         std::panic::catch_unwind(std::panic::AssertUnwindSafe(build))
-            .map_err(|_| "the graph is inconsistent".to_string())?
+            .map_err(|_| "the model's graph is inconsistent".to_string())?
             .map_err(|e| {
                 let causes: Vec<String> = e.chain().map(|cause| cause.to_string()).collect();
                 // The outer contexts name the node; the innermost cause describes the error.

@@ -145,7 +145,10 @@ impl TreeEnsemble {
         for i in 0..weights.len() {
             let id = if single { 0 } else { weight_ids[i] };
             if id < 0 || id as usize >= trees.scores {
-                return Err(format!("{prefix} id {id} of a leaf is not below {}", trees.scores));
+                return Err(format!(
+                    "{prefix} id {id} of a tree leaf is out of range: it must be below {}",
+                    trees.scores
+                ));
             }
             leaves.entry((leaf_trees[i], leaf_nodes[i])).or_default().push((id as u32, weights[i]));
         }
@@ -334,12 +337,12 @@ impl RowOp for TreeEnsemble {
     fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String> {
         let (rows, columns) = match &input.shape[..] {
             [rows, columns] => (*rows, *columns),
-            shape => return Err(format!("takes a matrix, found shape {shape:?}")),
+            shape => return Err(format!("expects a matrix as input, found shape {shape:?}")),
         };
         if columns < self.features.max(1) {
-            return Err(format!("reads {} features, the input has {columns}", self.features));
+            return Err(format!("expects {} features, but the input has {columns}", self.features));
         }
-        let input = input.values.float32().ok_or("takes numbers, found text")?;
+        let input = input.values.float32().ok_or("expects numbers as input, found text")?;
         let width = if let EnsembleKind::Classifier { classes, .. } = self.output { classes } else { self.scores };
         let mut out = Vec::with_capacity(rows * width);
         let mut winners = Vec::with_capacity(rows);

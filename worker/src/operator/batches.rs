@@ -31,6 +31,6 @@ pub fn take_retractions(batch: &mut RecordBatch, is_changelog: bool) -> Result<V
     }
     let kinds = batch.remove_column(batch.num_columns() - 1);
     let kinds = kinds.as_primitive_opt::<Int8Type>();
-    let kinds = kinds.ok_or_else(|| Error::new(ErrorCode::Internal, "a changelog without its `_op` column"))?;
+    let kinds = kinds.ok_or_else(|| Error::new(ErrorCode::Internal, "a changelog lacks its `_op` column"))?;
     Ok(kinds.values().iter().map(|kind| RowKind::from_i8(*kind).is_some_and(RowKind::retracts)).collect())
 }

@@ -168,7 +168,7 @@ impl StreamOperator for GroupAggregateOperator {
 
         let signs = if self.plan.retracting {
             let ops = batch.column(batch.num_columns() - 1).as_primitive_opt::<Int8Type>();
-            let ops = ops.ok_or_else(|| Error::new(ErrorCode::Internal, "a changelog without its `_op` column"))?;
+            let ops = ops.ok_or_else(|| Error::new(ErrorCode::Internal, "a changelog lacks its `_op` column"))?;
             self.signs.clear();
             self.signs.extend(ops.values().iter().map(|op| {
                 let retracts = *op == RowKind::UpdateBefore as i8 || *op == RowKind::Delete as i8;

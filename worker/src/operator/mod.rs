@@ -87,8 +87,9 @@ pub fn build(
     max_parallelism: u16,
     key_groups: Range<u16>,
 ) -> Result<Box<dyn StreamOperator>> {
-    let input =
-        |i: usize| inputs.get(i).ok_or_else(|| Error::new(ErrorCode::Internal, format!("input {i} is missing")));
+    let input = |i: usize| {
+        inputs.get(i).ok_or_else(|| Error::new(ErrorCode::Internal, format!("input {i} of the operator is missing")))
+    };
     Ok(match kind {
         OperatorKind::Join(_) | OperatorKind::WindowJoin(_) | OperatorKind::TemporalJoin(_)
             if !Feature::Joins.is_built() =>

@@ -141,7 +141,9 @@ impl ResampleOperator {
         let points =
             SliceBoundaries::of(&WindowKind::Tumble { size_ms: plan.step_ms, offset_ms: 0 }, plan.zone.as_deref())?;
         Ok(ResampleOperator {
-            points: points.ok_or_else(|| Error::new(ErrorCode::Internal, "TUMBLE has no slices"))?,
+            points: points.ok_or_else(|| {
+                Error::new(ErrorCode::Internal, "cannot derive the time grid of RESAMPLE from its TUMBLE window")
+            })?,
             format: RowFormat::of(&input.fields).invalid(|| "rows with these columns cannot be resampled".into())?,
             output: output.to_arrow(),
             tracks: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,

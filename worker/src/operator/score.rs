@@ -73,7 +73,7 @@ impl RegistryPredictOperator {
         };
         if rows == 1 {
             if self.logged.len() < LOGGED_MAX && self.logged.insert(version) {
-                tracing::warn!("version {version} of {error}; such rows have NULL outputs");
+                tracing::warn!("version {version} of {error}; rows on which the model fails have NULL outputs");
             }
             return Ok((self.nulls(1), usize::from(complete(args).is_none_or(|valid| valid.is_valid(0)))));
         }

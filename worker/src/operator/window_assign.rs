@@ -78,7 +78,8 @@ impl WindowAssignOperator {
             ))),
         };
         let window = &spec.window;
-        let windows = window.grid().ok_or_else(|| Error::invalid(format!("rows cannot be assigned to {window:?}")))?;
+        let windows =
+            window.grid().ok_or_else(|| Error::invalid(format!("rows cannot be assigned to the window {window:?}")))?;
         if windows.size_ms <= 0 || windows.step_ms <= 0 {
             return Err(Error::invalid(format!("window lengths must be positive, found {window:?}")));
         }

@@ -204,8 +204,9 @@ impl KeyedStateStore for RocksStore {
         self.flush_batch()?;
         let failed = || "cannot read state from RocksDB".to_string();
         let cf = self.db.cf_handle(rocksdb::DEFAULT_COLUMN_FAMILY_NAME);
-        let cf =
-            cf.ok_or_else(|| Error::new(crate::error::ErrorCode::Internal, "RocksDB without its column family"))?;
+        let cf = cf.ok_or_else(|| {
+            Error::new(crate::error::ErrorCode::Internal, "RocksDB lacks the column family for the state")
+        })?;
         let options = ReadOptions::default();
         for (chunk, keys) in keys.chunks(LOOKUPS).enumerate() {
             let found = self.db.batched_multi_get_cf_opt(&cf, keys.iter().copied(), keys.is_sorted(), &options);

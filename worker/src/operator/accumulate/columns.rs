@@ -16,7 +16,10 @@ pub fn ints(array: &ArrayRef) -> Result<&Int64Array> {
 }
 
 pub fn decimals(array: &ArrayRef) -> Result<&arrow_array::PrimitiveArray<Decimal128Type>> {
-    array.as_any().downcast_ref().ok_or_else(|| Error::new(ErrorCode::Internal, "a DECIMAL was planned here"))
+    array
+        .as_any()
+        .downcast_ref()
+        .ok_or_else(|| Error::new(ErrorCode::Internal, "expected a DECIMAL column, as planned"))
 }
 
 pub fn scale_of(ty: &DataType) -> i8 {

@@ -320,5 +320,5 @@ impl<L: AccumulatorValue> AccumulatorKind for FirstLastAccumulator<L> {
 }
 
 pub fn needed(arg: Option<&ArrayRef>) -> Result<&ArrayRef> {
-    arg.ok_or_else(|| Error::new(ErrorCode::Internal, "an aggregate without its argument"))
+    arg.ok_or_else(|| Error::new(ErrorCode::Internal, "an aggregate lacks its argument"))
 }

@@ -256,7 +256,7 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
         F::BitmapAnd => column(BitmapCombineAccumulator::<AND>),
         F::BitmapXor => column(BitmapCombineAccumulator::<XOR>),
         F::ArrayAgg | F::Collect | F::Own | F::MlCounts => {
-            return Err(Error::new(ErrorCode::Internal, "an aggregate without an accumulator"));
+            return Err(Error::new(ErrorCode::Internal, "an aggregate has no accumulator"));
         }
     })
 }

@@ -112,7 +112,8 @@ impl ModelVersionPublisher {
     pub fn restore(&mut self, blobs: &[Vec<u8>]) -> Result<()> {
         for blob in blobs {
             let message = blob.strip_prefix(&ModelVersionPublisher::NOTHING);
-            let message = message.ok_or_else(|| Error::corrupt("the versions of an ML_LEARN have an unknown form"))?;
+            let message = message
+                .ok_or_else(|| Error::corrupt("the stored model versions of an ML_LEARN have an unknown form"))?;
             let staged = PublisherState::decode(message).corrupt(|| "the versions of an ML_LEARN".into())?.staged;
             self.waiting.staged.extend(staged.into_iter().map(|staged| StagedModelVersion { epoch: 0, ..staged }));
         }
@@ -132,7 +133,7 @@ impl ModelVersionPublisher {
                     Err(error) if error.code == ErrorCode::Unavailable => {
                         server.meets(
                             SubtaskStallKind::Server,
-                            format!("the registry does not accept the version: {error}"),
+                            format!("the model registry does not accept the version: {error}"),
                         );
                         tokio::time::sleep(RETRY_INTERVAL).await;
                     }

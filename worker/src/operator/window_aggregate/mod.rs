@@ -105,7 +105,7 @@ impl WindowAggregateOperator {
         let broken = |what: &str| Error::new(ErrorCode::Internal, format!("window aggregate: {what}"));
         let slicer = WindowSlicer::of(&plan.window);
         if matches!(plan.window, WindowKind::Session { .. }) {
-            return Err(broken("SESSION has its own operator"));
+            return Err(broken("SESSION windows must be run by the session window operator"));
         }
         if slicer.is_none() && plan.phase != AggregationPhase::Single {
             return Err(broken("windows attached by an upstream operator do not support two-phase aggregation"));

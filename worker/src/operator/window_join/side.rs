@@ -137,7 +137,7 @@ impl WindowJoinCodec {
 
     /// Decodes the rows of concatenated chunks.
     pub fn decode(&self, mut chunks: &[u8]) -> Result<Vec<RecordBatch>> {
-        let broken = || Error::corrupt("rows of a window join in the state end early");
+        let broken = || Error::corrupt("rows of a window join in the state are cut short");
         let parser = self.converter.parser();
         let mut batches = Vec::new();
         while !chunks.is_empty() {
