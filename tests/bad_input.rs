@@ -52,7 +52,7 @@ fn cases() -> Vec<Case> {
             "join of endless tables without an equal column",
             "CREATE TABLE e (v INT) WITH ('connector' = 'datagen'); SELECT a.v FROM e AS a JOIN e AS b ON a.v < b.v;",
             2,
-            &["line 3", "a join without an equal column", "one side must be bounded"],
+            &["line 3", "a join without an equality condition", "one side must be bounded"],
         ),
         over_sensor("order by", "SELECT * FROM sensor ORDER BY v;", 2, &["line 3", "ORDER BY"]),
         over_sensor("match_recognize", "SELECT * FROM sensor MATCH_RECOGNIZE (PATTERN (A) DEFINE A AS v > 1);", 2, &["line 3"]),

@@ -201,7 +201,7 @@ fn wrong_calls_are_refused_with_what_is_accepted() {
         ("JSON_OBJECT('a' VALUE MAP[1, 2])", "with strings as keys"),
         ("JSON_OBJECT(1 VALUE 1)", "string VALUE value"),
         ("JSON_ARRAY(JSON('{'))", "is not JSON"),
-        ("PARSE_JSON('{\"a\":1,\"a\":2}')", "key 'a' is there twice"),
+        ("PARSE_JSON('{\"a\":1,\"a\":2}')", "key 'a' occurs twice"),
         ("PARSE_JSON('[1]')['a']", "expected an object for a key"),
         ("'text'['a']", "variant"),
         ("MAP_FROM_ARRAYS(ARRAY['a', 'b'], ARRAY[1])", "2 keys and 1 values"),

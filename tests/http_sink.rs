@@ -138,5 +138,5 @@ fn secrets_go_to_the_service_and_nowhere_else() {
     assert!(done.stderr.contains("401 Unauthorized"), "{}", done.stderr);
     assert!(!done.stderr.contains("t0p-secret"), "{}", done.stderr);
     let denied = EfctlRun::sql(work.path(), &job(&url, 5, None, "")).env("EDGEFLOW_DENY_PRIVATE_ADDRESSES", "1").done();
-    assert!(denied.stderr.contains("which this worker does not speak to"), "{}", denied.stderr);
+    assert!(denied.stderr.contains("which this worker is not allowed to connect to"), "{}", denied.stderr);
 }

@@ -69,7 +69,7 @@ fn readings_within_a_message_are_rows_with_the_fields_around_them() {
     assert_eq!(found[2], json!({"site": "north", "at": "2026-03-14 07:00:00.000", "id": "oil", "v": 1.0}));
     assert_eq!(found[3], json!({"site": "roof", "at": "2026-03-14 07:00:00.000", "id": "air", "v": 7.5}));
     let error = read(work.path(), &text, columns, ", 'json.records' = '$.reading[*]'").expect_err("no such key");
-    assert!(error.contains("\"reading\": missing, and 'json.records' looks there"), "{error}");
+    assert!(error.contains("\"reading\": the field is missing, and 'json.records' looks there"), "{error}");
     let error = read(work.path(), &text, columns, ", 'json.records' = 'readings'").expect_err("no path");
     assert!(error.contains("expected a path like '$.readings[*]'"), "{error}");
 }

@@ -212,7 +212,9 @@ fn source_errors_name_the_topic_or_broker() {
     let offsets = "'scan.startup.mode' = 'specific-offsets', 'scan.startup.specific-offsets' = 'partition:0,offset:42'";
     let failed = run(&topic, offsets);
     assert!(
-        failed.contains(&format!("topic {topic} partition 0: offset 42 is out of range, it has 0 to 9")),
+        failed.contains(&format!(
+            "topic {topic} partition 0: offset 42 is out of range, the partition has offsets 0 to 9"
+        )),
         "{failed}"
     );
     // The previous job read nothing, so it committed no offsets for this topic's group.
@@ -273,7 +275,7 @@ fn recreated_topic_is_read_from_the_start_if_configured() {
     kafka.client().delete_topic(&topic).expect("it is deleted");
     make(1000..4000);
     let failed = error(start("").done());
-    assert!(failed.contains(&format!("topic {topic} has been deleted and made again")), "{failed}");
+    assert!(failed.contains(&format!("topic {topic} has been deleted and recreated")), "{failed}");
     let mut running = start(", 'properties.auto.offset.reset' = 'earliest'").start().expect("efctl starts");
     running.until(|| written(work.path()).len() >= 4000).expect("all rows of the new topic come");
     running.signal(libc::SIGINT);

@@ -100,9 +100,9 @@ fn job_faults_fire_alerts_and_fixes_resolve_them() {
         "--replace",
         &ctl.write_sql("skips", &skips),
     );
-    await_fixed(ctl, "poisoned", &["starts again"]);
+    await_fixed(ctl, "poisoned", &["is restarting"]);
     watch.fires("RowsAreLost", "poisoned");
-    says(ctl, "poisoned", &["leaves input out", "seven"]);
+    says(ctl, "poisoned", &["skips some input", "seven"]);
     watch.fires("JobFailed", "fails");
     apply_fix(ctl, &says(ctl, "fails", &["has failed", "seven"]), "submit", &ctl.write_sql("fails", &skips));
     await_fixed(ctl, "fails", &["has failed"]);

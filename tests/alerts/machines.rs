@@ -53,7 +53,7 @@ fn member_faults_fire_alerts_and_fixes_resolve_them() {
     watch.fires("CertificateEnds", "w1");
     watch.answers("cluster.json", "", |query| query.contains("certificate") || query.contains("finding"));
     says(&cluster, "w1", &["certificate", "expired", "renewed"]);
-    apply_fix(&cluster, &says(&cluster, "w1", &["has not reported", "start it again"]), "describe", "");
+    apply_fix(&cluster, &says(&cluster, "w1", &["has not reported", "start the worker again"]), "describe", "");
     cluster.restart(ClusterProcessId::Worker(0));
     await_fixed(&cluster, "w1", &[]);
 

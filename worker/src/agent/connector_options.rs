@@ -197,7 +197,10 @@ mod tests {
         assert!(user("$it's {me}").is_ok());
         for value in ["${secret:size}", "${secret:"] {
             let error = user(value).expect_err(value).message;
-            assert!(error.contains("option 'username': a value that is filled in contains '${secret:'"), "{error}");
+            assert!(
+                error.contains("option 'username': the value substituted for a placeholder contains '${secret:'"),
+                "{error}"
+            );
         }
     }
 

@@ -11,7 +11,7 @@ use ef_coordinator::process::{CoordinatorOptions, RunningCoordinator};
 use ef_logs::LogFlags;
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
-use ef_tls::{ClientTransport, in_process};
+use ef_tls::{ClientTransport, inside};
 use ef_worker::agent::LogBufferLayer;
 use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::connector::BridgeRegistry;
