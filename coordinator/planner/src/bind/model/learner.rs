@@ -33,7 +33,7 @@ const L2: OptionSpec =
 const CLIP: OptionSpec =
     OptionSpec::new("clip", POSITIVE, "Gradients of the loss are clipped to this size.").or("1e12");
 const CLASSES: OptionSpec =
-    OptionSpec::new("classes", "2 to 256 different labels, separated by commas", "The labels.").or("0, 1");
+    OptionSpec::new("classes", "2 to 256 different labels, separated by commas", "The class labels that the model predicts.").or("0, 1");
 const WEIGHT: OptionSpec =
     OptionSpec::new("positive-weight", POSITIVE, "The training weight of rows of the positive (second) class.").or("1");
 const CLUSTERS: OptionSpec =
@@ -67,7 +67,7 @@ const MIN_ROWS: OptionSpec = OptionSpec::new(
 )
 .or("1000");
 const ACTION: OptionSpec =
-    OptionSpec::new("publish.action", "'promote', 'rollout' or 'register'", "What follows.").or("promote");
+    OptionSpec::new("publish.action", "'promote', 'rollout' or 'register'", "What happens to a version after it is published.").or("promote");
 const IF: OptionSpec = OptionSpec::new(
     "publish.if",
     "'always' or 'better'",
