@@ -8,7 +8,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// A saved login. Implements neither `Debug` nor `Display`, so that the token's secret is never printed.
+/// A login saved by `efctl login`: a coordinator's address and the credentials for it. Implements neither `Debug` nor
+/// `Display`, so that the token's secret is never printed.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Context {
     pub name: String,
@@ -38,7 +39,7 @@ impl Context {
     }
 }
 
-/// The contents of the contexts file: all saved logins, and which one is current.
+/// All logins that `efctl login` has saved, and which one is current.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contexts {
     /// Name of the current context.
@@ -81,12 +82,12 @@ impl Contexts {
     }
 }
 
-/// Path of the file that stores the contexts.
+/// The path of the file in which `efctl login` saves logins.
 #[derive(Clone, Debug)]
 pub struct Store(pub PathBuf);
 
 impl Store {
-    /// The user's file under `$XDG_CONFIG_HOME` or `~/.config`. None if neither is defined.
+    /// The user's file of saved logins, under `$XDG_CONFIG_HOME` or `~/.config`. None if neither is defined.
     pub fn of_user() -> Option<Store> {
         let from = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
         let below = from("XDG_CONFIG_HOME").or_else(|| from("HOME").map(|home| home.join(".config")))?;
@@ -117,7 +118,7 @@ impl Store {
         serde_json::from_str(&text).map_err(|e| Error::corrupt(format!("{path} is not a valid contexts file: {e}")))
     }
 
-    /// Updates the file under a lock. If `change` fails, the file is left unchanged.
+    /// Updates the file of saved logins under a lock. If `change` fails, the file is left unchanged.
     pub fn change<T>(&self, change: impl FnOnce(&mut Contexts) -> Result<T, Error>) -> Result<T, Error> {
         let directory = self.0.parent().expect("the file is in a directory");
         let failed =

@@ -77,7 +77,7 @@ const TURNS: usize = 8;
 /// Interval between progress updates of the running job.
 const VIEW: Duration = Duration::from_millis(500);
 
-/// Where a run starts from.
+/// The state that a job starts from: its last checkpoint, a given checkpoint, or empty state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resume {
     /// The last completed checkpoint in the state directory, or empty state if there is none.
@@ -103,7 +103,7 @@ pub struct RunOptions {
     pub commit_early: bool,
 }
 
-/// A snapshot of the running job's metrics.
+/// A snapshot of a running job's metrics, for the live status line.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub rows_in_per_second: u64,
@@ -125,7 +125,8 @@ pub fn run(options: RunOptions, show: &mut dyn FnMut(&View)) -> Result<Ended, St
     run_served(options, None, "", show)
 }
 
-/// Like [`run`], and also serves the coordinator's API. `sql` is the job's SQL, which the API returns on request.
+/// Runs a job in this process until it ends, and serves the coordinator's API. `sql` is the job's SQL, which the API
+/// returns on request.
 pub fn run_served(
     options: RunOptions,
     listen: Option<Listen>,
@@ -135,7 +136,7 @@ pub fn run_served(
     run_at(options, listen.map(Ports::from), sql, show)
 }
 
-/// Like [`run_served`], but the HTTP address is optional.
+/// Runs a job in this process until it ends, and serves the coordinator's API if `ports` is given.
 pub fn run_at(
     options: RunOptions,
     ports: Option<Ports>,
@@ -145,7 +146,7 @@ pub fn run_at(
     run_in(options, BTreeMap::new(), ports, sql, show)
 }
 
-/// Like [`run_at`], with site labels that table options may refer to.
+/// Runs a job in this process like [`run_at`]. `labels` are the site labels that table options may refer to.
 pub fn run_in(
     options: RunOptions,
     labels: BTreeMap<String, String>,
@@ -161,7 +162,8 @@ pub fn run_in(
     block_on(Builder::new_multi_thread().worker_threads(2), running)
 }
 
-/// Like [`run_in`], for a standalone binary: serves no API, and may resume from the state of another version of the job.
+/// Runs the job of a standalone binary in this process, without serving an API. The job may resume from the state of
+/// another version of it.
 pub(crate) fn run_version(
     options: RunOptions,
     labels: BTreeMap<String, String>,
@@ -303,7 +305,7 @@ fn identity(plan: &Plan, boot: u64, memory_bytes: u64) -> WorkerHello {
     }
 }
 
-/// The running job, with the channels to watch and stop it.
+/// A job that is running in this process, with the channels to watch and stop it.
 struct RunningEmbeddedJob {
     id: JobId,
     handle: leader::LeaderHandle,

@@ -53,7 +53,7 @@ pub struct Cluster {
     _lock: FileLock,
 }
 
-/// A process that has exited unexpectedly.
+/// A process of a local cluster that has exited unexpectedly.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Death {
     pub is_coordinator: bool,

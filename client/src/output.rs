@@ -8,7 +8,7 @@ pub fn tell(line: impl Display) {
     let _ = writeln!(stderr(), "{line}");
 }
 
-/// Like [`tell`], but first clears the live status line of a running job.
+/// Clears the live status line of a running job, then writes a line to stderr.
 pub fn tell_meanwhile(line: impl Display) {
     let clear = if stderr().is_terminal() { "\r\x1b[K" } else { "" };
     tell(format_args!("{clear}{line}"));

@@ -70,7 +70,7 @@ const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Whether a call only reads, and so may be retried when its outcome is unknown.
+/// Whether a call to the coordinator only reads or makes a change. Only a read may be retried when its outcome is unknown.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CallKind {
     Read,
@@ -115,7 +115,7 @@ fn longer(pause: Duration) -> Duration {
 }
 
 impl Client {
-    /// Like [`Client::open`], without a login.
+    /// Creates a client for the coordinators at `urls`, without a login token. See [`Client::open`].
     pub fn connect(urls: &str, insecure: bool) -> Result<Client, Error> {
         Client::open(urls, Options { insecure, ..Options::default() })
     }
@@ -244,7 +244,7 @@ calls! { control:
 }
 
 calls! { insight:
-    /// Returns what needs attention in the cluster or in one job, and how to fix it.
+    /// Returns the problems diagnosed in the cluster or in one job, each with its fix.
     Read why(WhyRequest) -> Findings;
 }
 
@@ -253,7 +253,8 @@ calls! { models:
     Read describe_model(ModelRequest) -> ModelDescription;
     Read get_version(VersionRequest) -> ModelVersion;
     Read history(HistoryRequest) -> HistoryResponse;
-    /// Returns once the model registry has stored the change; jobs switch to the new model version afterwards.
+    /// Changes which version of a model is used, as by a promotion, rollout or rollback. Returns once the model
+    /// registry has stored the change; jobs switch to the new version afterwards.
     Change change_model(ChangeModelRequest) -> ModelChange;
 }
 

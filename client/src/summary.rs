@@ -29,7 +29,7 @@ pub struct Summary {
     pub cpu_seconds: f64,
     pub peak_rss_bytes: u64,
     pub checkpoints: Checkpoints,
-    /// Copies of values in `counts`, for applications that read them by these field names.
+    /// Copies of individual counters, for applications that read them by these field names.
     #[serde(skip)]
     pub late_rows: u64,
     #[serde(skip)]
@@ -75,7 +75,7 @@ impl Summary {
     }
 }
 
-/// Counter values, serialized with one field per counter, including those that are 0.
+/// A job's counter values in the JSON summary, serialized with one field per counter, including those that are 0.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Figures(pub CounterValues);
 

@@ -16,7 +16,7 @@ const DATA_DIR: &str = "/var/lib/edgeflow/coordinator";
 pub enum Exit {
     Done,
     Failed(String),
-    /// Bad usage or bad SQL; the message is complete.
+    /// Invalid arguments or invalid SQL. Holds the complete error message.
     Usage(String),
     NotFound(String),
     /// The time limit of a wait was reached.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// Prefix of the hidden work directories in a state directory. Leftover directories with this prefix are deleted.
 const WORK_PREFIX: &str = ".edgeflow-work-";
 
-/// The directories of one run. Temporary ones are deleted on drop.
+/// The state and work directories of a job that runs in this process. Temporary ones are deleted on drop.
 pub struct Directories {
     pub state: StoreLocation,
     /// Whether the state is deleted when the process exits.

@@ -20,12 +20,13 @@ pub fn plan(sql: &str, vars: &BTreeMap<String, String>, name: &str, parallelism:
     plan_with_models(sql, vars, name, parallelism).map(|(plan, _)| plan)
 }
 
-/// The notices from planning, and the contents of the files that the SQL refers to.
+/// The contents of the files that a job's SQL refers to (models, protobuf descriptors, WebAssembly modules), and the
+/// planner's notices.
 #[derive(Debug, Default)]
 pub struct Files {
     /// Notices about SQL that has no effect, one line each.
     pub notices: Vec<String>,
-    /// The inference runtime's description of each declared model, by file path.
+    /// The model inference engine's description of each declared model, by file path.
     pub models: Vec<(String, ModelSpec)>,
     /// Descriptors of protobuf messages, by `planner::descriptor_key`.
     pub descriptors: BTreeMap<String, String>,
@@ -52,7 +53,8 @@ impl Files {
     }
 }
 
-/// Like [`plan`], and also returns the contents of the files that the SQL refers to, for a remote planner that cannot read them.
+/// Plans the SQL, and returns the plan with the contents of the files that the SQL refers to, for a remote planner that
+/// cannot read them.
 pub fn plan_with_models(
     sql: &str,
     vars: &BTreeMap<String, String>,
@@ -85,7 +87,7 @@ pub fn plan_editions(
     Ok(([newest].into_iter().chain(earlier).collect(), Files { notices, ..unpoisoned(models.0.into_inner()) }))
 }
 
-/// Inspects models and reads files for the planner, and records the results.
+/// The planner's access to local model, descriptor and module files. It records what it reads, for submission with the job.
 #[derive(Default)]
 struct RecordingInspector(Mutex<Files>);
 

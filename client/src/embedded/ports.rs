@@ -7,7 +7,7 @@ use ef_coordinator::security::machine_names;
 use ef_proto::error::Error;
 use std::net::SocketAddr;
 
-/// Where the API of a running job listens.
+/// The gRPC and HTTP addresses on which a job that runs in this process serves the coordinator's API.
 #[derive(Clone, Copy, Debug)]
 pub struct Listen {
     pub grpc: SocketAddr,
@@ -16,7 +16,8 @@ pub struct Listen {
     pub insecure: bool,
 }
 
-/// Like [`Listen`], but the HTTP address is optional.
+/// The addresses on which a job that runs in this process serves the coordinator's API: one for gRPC, and optionally
+/// one for HTTP.
 #[derive(Clone, Copy, Debug)]
 pub struct Ports {
     pub grpc: SocketAddr,

@@ -22,8 +22,8 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
         // rollout guards.
         other => other.uses_registry(),
     });
-    // MQTT sources and bridge sources (rows from other sites) need checkpoints to acknowledge received rows, or to trim
-    // the log that buffers them.
+    // MQTT sources and sources that receive rows from other sites need checkpoints: only then do they acknowledge
+    // received rows, or trim the log that buffers them.
     let acknowledges = plan.operators.iter().any(|op| match &op.kind {
         OperatorKind::Source(source) => {
             matches!(source.connector, SourceConnector::Mqtt(_) | SourceConnector::Bridge(_))
@@ -50,9 +50,9 @@ pub fn registry(plan: &Plan, state: &str, clock: Arc<ForwardOnlyClock>) -> Resul
     })
 }
 
-/// Rejects a restore from an older checkpoint if rows committed to Kafka since then would be written again. Must run
-/// before this run's checkpoints replace those after `restored`, which need not be readable. The Kafka sink reports the
-/// same error in cases that only the broker can detect.
+/// Rejects a restore from an older checkpoint if rows committed to Kafka since then would be written again. Must be
+/// called before this run's checkpoints overwrite the checkpoints newer than `restored`; these do not have to be
+/// readable. The Kafka sink reports the same error in cases that only the broker can detect.
 pub fn check_rewind(plan: &Plan, restored: Epoch, newest: Epoch) -> Result<(), String> {
     if restored >= newest {
         return Ok(());

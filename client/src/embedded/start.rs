@@ -62,16 +62,16 @@ impl Start {
                 "the state is from an earlier version of EdgeFlow: the job resumes as that version planned \
                  it, and gives the results that it gave; see \"State of earlier versions\" in docs/state.md",
             );
-            // The job runs with an earlier planner edition's plan, so drop `version`, which describes the newest
-            // edition's operators.
+            // The job runs with the plan of an earlier planner edition, so discard the stored job version, which
+            // describes the operators of the newest edition.
             version = None;
         }
         if let Some(version) = version {
             version.take_over(&state, plan, restore.as_mut()).await?;
         }
         manifests.check_or_create_job(plan, restore.as_ref(), now_ms).await?;
-        // New epochs must also be higher than that of the restored checkpoint, which may be another job's: a sink that
-        // may commit one epoch also commits all earlier epochs.
+        // New epochs must be higher than those in the state directory, and higher than that of the restored checkpoint,
+        // which may be another job's: permission for a sink to commit one epoch covers all earlier epochs.
         let highest = manifests.highest_epoch().await?;
         let last_epoch = highest.max(restore.as_ref().map(|manifest| manifest.epoch)).unwrap_or_default();
         Ok(Start { manifests: Arc::new(manifests), restore, incarnation, completed, last_epoch })

@@ -22,7 +22,7 @@ pub(super) struct ClusterProcess {
     log: PathBuf,
     /// The file that receives standard output: the ready line and the rows of `print` tables.
     out: PathBuf,
-    /// Lengths in bytes of the files `out` and `log` before this process started.
+    /// Lengths in bytes of the process's stdout and stderr files before it started.
     out_before: u64,
     log_before: u64,
     reported: bool,

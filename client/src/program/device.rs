@@ -98,7 +98,8 @@ async fn serve(
         labels: parent.labels.clone(),
         ..LeaderConfig::new(state_place(&directory.join("state"))?)
     };
-    // Rows for the parent pass from the worker's bridge connectors to the local coordinator in process, without a network port.
+    // Rows bound for the parent coordinator pass from the worker to the local coordinator inside this process, without
+    // a network port.
     let (relay, within) = inside();
     let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));
     let mut device =

@@ -1,4 +1,4 @@
-//! File layout of a standalone binary: the runtime, the model files, the [`Job`], and a trailer with the job's length
+//! File layout of a standalone binary: the runtime executable, the model files, the [`Job`], and a trailer with the job's length
 //! and checksum. The kernel loads only the runtime.
 
 use ef_proto::keys::hash_bytes;
@@ -9,12 +9,12 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-/// The last bytes of a standalone binary. Its runtime and its appended job always have the same EdgeFlow version, so
-/// only one format needs to be read.
+/// The magic bytes at the end of a standalone binary. The executable and the job appended to it always have the same
+/// EdgeFlow version, so no older file format needs to be readable.
 const MAGIC: [u8; 8] = *b"EFJOB\0\0\x01";
 const TRAILER: usize = 24;
 
-/// The job that `efctl build` appends to a runtime to make a standalone binary.
+/// A planned job as stored in a standalone binary: `efctl build` appends it to a runtime executable.
 #[derive(Clone, PartialEq, Message)]
 pub struct Job {
     /// The job's name, SQL and model metadata, and the values of the variables that are fixed in the plan.

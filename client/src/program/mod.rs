@@ -1,4 +1,4 @@
-//! Standalone binaries: a runtime with a job's plan and models appended to the same file. `efctl build` writes such a
+//! Standalone binaries: a runtime executable with a job's plan and models appended to the same file. `efctl build` writes such a
 //! file, and [`main`] runs it. The runtime is either `ef-runtime`, which has no planner, or `efctl` itself.
 
 mod about;

@@ -1,4 +1,4 @@
-//! Metadata embedded in a runtime's file: its version, CPU architecture and cargo features. It lets `efctl build`
+//! Metadata embedded in a runtime executable: its version, CPU architecture and cargo features. It lets `efctl build`
 //! choose among runtimes that this machine cannot execute.
 
 use ef_proto::features::Feature;
@@ -9,13 +9,13 @@ const MARK: &str = "\0EdgeFlow runtime: ";
 const LINE_BYTES_MAX: usize = 320;
 static LINE: [u8; LINE_BYTES_MAX] = line();
 
-/// Lists the cargo features that link additional libraries into the runtime.
+/// Lists the cargo features that link additional libraries into the runtime executable.
 macro_rules! libraries {
     ($($feature:literal)+) => { [$(($feature, cfg!(feature = $feature))),+] };
 }
 const LIBRARIES: &[(&str, bool)] = &libraries!("boosting" "functions" "http" "kafka" "mqtt" "onnx" "postgres" "redis" "regex" "remote-stores" "rocksdb" "schema-registry" "wasm");
 
-/// All runtime features, and whether this build has each.
+/// All cargo features that a runtime executable can have, and whether this build has each.
 pub const FEATURES: [(&str, bool); Feature::ALL.len() + LIBRARIES.len()] = {
     let (mut all, mut at) = ([("", false); _], 0);
     while at < all.len() {
@@ -48,7 +48,7 @@ const fn line() -> [u8; LINE_BYTES_MAX] {
     line
 }
 
-/// The EdgeFlow version, CPU architecture and cargo features of a runtime executable.
+/// The build metadata of an executable that can run a planned job: its EdgeFlow version, CPU architecture and cargo features.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Runtime {
     pub version: String,
@@ -58,14 +58,14 @@ pub struct Runtime {
 }
 
 impl Runtime {
-    /// The runtime of this process.
+    /// The build metadata of this process's executable.
     pub fn own() -> Runtime {
         // `black_box` ensures that the metadata line is in the executable exactly once and in one piece, so that `efctl
         // build` finds it.
         Runtime::parse(&black_box(&LINE)[MARK.len()..]).expect("the line is well-formed")
     }
 
-    /// Reads the metadata from an executable. Returns None if the file is not a runtime.
+    /// Reads the metadata from an executable. Returns None if the file is not an EdgeFlow runtime executable.
     pub fn of(file: &[u8]) -> Option<Runtime> {
         let mark = &black_box(&LINE)[..MARK.len()];
         memchr::memmem::find_iter(file, mark).find_map(|at| Runtime::parse(&file[at + MARK.len()..]))

@@ -35,9 +35,9 @@ pub struct World {
     /// The checkpoint that the next trigger creates.
     pub next_checkpoint: Option<Checkpoint>,
     pub savepoints: Vec<Savepoint>,
-    /// Upcoming states of the job replacement in progress, each with its reason; consumed one per call, like `states`.
+    /// Upcoming states of the job replacement in progress, each with its reason; each `describe_job` call consumes one.
     pub replacement_states: VecDeque<(&'static str, &'static str)>,
-    /// Upcoming savepoint states; consumed one per call, like `states`.
+    /// Upcoming savepoint states; each request for the savepoint consumes one.
     pub savepoint_states: VecDeque<&'static str>,
     pub events: Vec<JobEvent>,
     pub logs: Vec<LogLine>,
@@ -142,7 +142,7 @@ impl World {
     }
 }
 
-/// A running fake coordinator.
+/// A running fake coordinator, against which tests run the client.
 pub struct Fake {
     pub url: String,
     address: SocketAddr,

@@ -13,7 +13,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use tokio::time::{Instant, sleep};
 use tonic::{Response, Status, Streaming};
 
-/// The item type of a resumable stream.
+/// An item, such as a job event or log line, of a response stream that can be reopened after a lost connection.
 pub trait Item: Sized + Send + 'static {
     type Request: Clone + Send + Sync;
 
@@ -62,7 +62,7 @@ impl Item for LogLine {
     }
 }
 
-/// A stream that reconnects automatically.
+/// A stream of events or log lines from the coordinator that reconnects automatically.
 pub struct Follow<T: Item> {
     client: Client,
     request: T::Request,

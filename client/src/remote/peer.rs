@@ -33,7 +33,7 @@ pub struct Options {
 /// A gRPC channel to a coordinator that adds the login token to each call.
 pub type Connection = InterceptedService<Channel, Login>;
 
-/// Adds the token to each call.
+/// A gRPC interceptor that adds the login token to each call.
 #[derive(Clone)]
 pub struct Login(Option<MetadataValue<Ascii>>);
 

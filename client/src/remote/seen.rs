@@ -6,7 +6,7 @@ use std::collections::{HashMap, VecDeque};
 /// Maximum number of remembered item ids (half a megabyte). This exceeds the number of items that a coordinator retains per job.
 const REMEMBERED_MAX: usize = 1 << 16;
 
-/// Drops the items that a coordinator sends again after a stream is reopened.
+/// A filter that drops the events or log lines that a coordinator sends again after their stream is reopened.
 #[derive(Debug, Default)]
 pub(super) struct ReplayFilter {
     /// Ids of the items returned so far, oldest first.

@@ -14,7 +14,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 /// Effectively unlimited, but small enough to add to an `Instant`.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 
-/// How a wait ended, with the last observed value.
+/// The result of polling the cluster for a condition: whether it was met within the time limit, and the last observed value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Waited<T> {
     Done(T),

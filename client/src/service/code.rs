@@ -4,8 +4,8 @@
 use std::ffi::{c_int, c_void};
 use std::time::Duration;
 
-/// The two delays after which the binary's code pages are released: a small job has finished starting after the first,
-/// a service and its jobs after the second.
+/// The two delays after which the binary's code pages are released. The first is long enough for a small job to start,
+/// the second for a service and its jobs.
 const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
 
 /// Releases the pages of code and constants that startup has touched. Pages that are still needed are reloaded from the

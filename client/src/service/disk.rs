@@ -27,8 +27,8 @@ const LIMIT_MIN: u64 = 32 << 20;
 
 /// Interval between checks of the free space.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of free-space checks between measurements of the data directory's size (`MEASURE`) and between updates of the
-/// write rate (`NOTE`).
+/// The data directory's size is measured every `MEASURE` checks of the free disk space, and the write rate is updated
+/// every `NOTE` checks.
 const MEASURE: u32 = 10;
 const NOTE: u32 = 60;
 /// The write rate is averaged over this many hours, and is valid after the first minute.

@@ -57,7 +57,7 @@ pub fn run(runtime: &mut Builder, service: impl Future<Output = Result<(), Error
     })
 }
 
-/// Resource limits of a service's worker, from its flags.
+/// The resource limits of the worker in `efctl serve` or on a fleet device, from the command line.
 pub struct Budget<'a> {
     pub memory: Option<&'a str>,
     pub disk: Option<&'a str>,
@@ -118,7 +118,7 @@ impl Service {
         }
     }
 
-    /// Runs the worker in the coordinator's tier and site until a signal arrives or `fails` reports that the
+    /// Runs the worker in the coordinator's tier and site until a shutdown signal arrives or `fails` reports that the
     /// coordinator has failed.
     pub async fn work(
         self,

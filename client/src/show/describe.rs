@@ -23,7 +23,7 @@ const COLUMNS: [Counter; 6] = [
 /// How many of a job's events are shown; `efctl events` has all.
 const EVENTS_SHOWN: usize = 20;
 
-/// Builds the text of a description, section by section.
+/// A builder for the output of `efctl describe`, section by section.
 #[derive(Default)]
 pub(super) struct DescriptionBuilder(String);
 

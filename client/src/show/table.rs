@@ -25,7 +25,7 @@ impl Column {
     }
 }
 
-/// A column and one row's value in it.
+/// A cell of a table printed by `efctl`: its column and its value.
 pub type Cell = (Column, String);
 
 pub fn fixed(name: &'static str, value: impl fmt::Display) -> Cell {
@@ -109,7 +109,7 @@ impl fmt::Display for Table {
     }
 }
 
-/// Tracks what has been printed of a table that changes over time.
+/// The rows of a table that `--watch` has already printed, so that only changed rows are printed again.
 #[derive(Debug, Default)]
 pub struct Watched {
     header: Vec<String>,

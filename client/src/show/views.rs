@@ -14,7 +14,7 @@ fn epoch(epoch: u64) -> String {
     if epoch == 0 { or_nothing("") } else { epoch.to_string() }
 }
 
-/// Formats how many of the job's sites are running their part, such as `2/3`.
+/// Formats how many of the job's sites are running their share of its operators, such as `2/3`.
 pub fn sites_running(job: &Job) -> String {
     if job.sites == 0 { or_nothing("") } else { format!("{}/{}", job.sites_running, job.sites) }
 }

@@ -22,7 +22,7 @@ pub fn plan(
     plan_with_notices(sql, vars, options, models).map(|(plan, _)| plan)
 }
 
-/// Like [`plan`], and also returns a notice for each part of the SQL file that is ignored.
+/// Plans a SQL file, and returns the plan with a notice for each piece of the SQL that is ignored.
 pub fn plan_with_notices(
     sql: &str,
     vars: &BTreeMap<String, String>,
@@ -32,7 +32,7 @@ pub fn plan_with_notices(
     plan_part(sql, vars, options, models).map(|planned| (planned.plan, planned.notices))
 }
 
-/// Like [`plan`], for a job that may be divided among tiers ([`PlanOptions::cut`]).
+/// Plans a SQL file for the tier and site in [`PlanOptions::cut`], or as a whole if the job is not divided among tiers.
 pub fn plan_part(
     sql: &str,
     vars: &BTreeMap<String, String>,

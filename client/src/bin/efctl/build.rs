@@ -1,5 +1,5 @@
-//! `efctl build FILE -o PROGRAM`: plans a job, chooses a runtime with the features that the plan needs, and writes both
-//! into one standalone binary.
+//! `efctl build FILE -o PROGRAM`: plans a job, chooses a runtime (a prebuilt executable that runs plans) with the cargo
+//! features that the plan needs, and writes both into one standalone binary.
 
 mod elf;
 mod required_features;

@@ -107,7 +107,8 @@ async fn replace(
             match client.replace_root(ReplaceRootRequest { force: false }).await {
                 Ok(authority) if authority.old_root.is_empty() => Ok(Break(authority)),
                 Ok(authority) => Ok(Continue(authority)),
-                // A member with a certificate from the old root has reconnected since the last poll, so keep waiting.
+                // A cluster member whose certificate is from the old root CA has reconnected since the last poll, so
+                // keep waiting.
                 Err(error) if error.code == ErrorCode::Conflict => Ok(Continue(authority)),
                 Err(error) => Err(error),
             }

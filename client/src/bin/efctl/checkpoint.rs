@@ -49,8 +49,8 @@ async fn highest(client: &Client, job: &str) -> Result<u64, Error> {
     Ok(list.checkpoints.iter().map(|checkpoint| checkpoint.epoch).max().unwrap_or(0))
 }
 
-/// Polls for the requested checkpoint. Any later completed checkpoint counts as success, but only a failure of the
-/// requested one counts as failure. `Break(None)`: the job has ended without the checkpoint.
+/// Polls for the checkpoint that the user has triggered. Succeeds if that checkpoint or a later one has completed, and
+/// fails only if that checkpoint itself has failed. `Break(None)`: the job has ended without the checkpoint.
 async fn look(
     client: &Client,
     job: &str,

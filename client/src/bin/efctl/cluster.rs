@@ -107,7 +107,7 @@ pub async fn run(args: ClusterArgs) -> Result<(), Exit> {
     tell("ending all processes; press Ctrl-C again to kill them");
     tokio::select! {
         () = cluster.stop() => {}
-        // On a second signal, dropping the cluster kills the processes.
+        // A second shutdown signal ends the wait for a graceful stop; dropping the cluster then kills its processes.
         () = asked.until_ended() => {}
     }
     match coordinator_died {

@@ -25,7 +25,7 @@ pub struct ConnectionArgs {
     pub insecure: bool,
 }
 
-/// The environment variables and saved contexts that select a coordinator.
+/// The environment variables and saved logins from which `efctl` chooses the coordinator to connect to.
 #[derive(Default)]
 pub struct CliEnvironment {
     pub coordinator: Option<String>,
@@ -50,7 +50,7 @@ pub struct CoordinatorTarget {
     pub options: Options,
     /// The name of the saved login context that supplied the coordinator's address, if any.
     pub context: Option<String>,
-    /// The contexts file and the name of the saved login context whose token is used.
+    /// The saved login whose token is used: the file that stores the logins, and the login's name.
     pub login: Option<(Store, String)>,
 }
 

@@ -41,7 +41,7 @@ pub fn run(args: DemoArgs) -> Result<(), Exit> {
     let (model, verdicts) = (folder.path().join("pumps.onnx"), folder.path().join("verdicts"));
     std::fs::write(&model, MODEL)
         .map_err(|error| Exit::Failed(format!("cannot write {}: {error}", model.display())))?;
-    // "Unlimited" is expressed as a rate that no machine reaches.
+    // A rate of 0 means unlimited, which is passed on as a rate that no machine reaches.
     let rate = if args.rows_per_second == 0 { 1_000_000_000 } else { args.rows_per_second };
     let vars = BTreeMap::from([
         ("rows".into(), args.rows.to_string()),

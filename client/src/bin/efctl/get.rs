@@ -68,7 +68,7 @@ enum GetCommand {
     Members,
 }
 
-/// The resources returned by the coordinator.
+/// The resources (jobs, workers, sites and so on) that the coordinator has returned for `efctl get`.
 enum ResourceList {
     Jobs(Vec<Job>),
     Workers(Vec<Worker>),
@@ -236,7 +236,7 @@ impl GetCommand {
     }
 }
 
-/// The site of this name.
+/// Fetches the site with this name from the coordinator.
 pub async fn site(client: &Client, name: &str) -> Result<Site, Error> {
     let sites = client.list_sites(ListSitesRequest {}).await?.sites;
     let none = || Error::new(ErrorCode::NotFound, format!("there is no site `{name}`"));

@@ -35,7 +35,7 @@ impl JobArgs {
         Ok(SqlFile { sql, name })
     }
 
-    /// Whether `path` is the job's file.
+    /// Whether `path` is the job's SQL file.
     #[cfg(feature = "small")]
     pub fn is_file(&self, path: &std::path::Path) -> bool {
         path.canonicalize().is_ok_and(|path| self.file.canonicalize().is_ok_and(|file| file == path))

@@ -8,7 +8,8 @@ use ef_client::remote::ENDED;
 use ef_proto::wire::generated::control::{Job, JobRequest, SubmitResponse};
 use std::ops::ControlFlow::{Break, Continue};
 
-/// Looks up the job to replace. Fails on an older coordinator, which would run the SQL as a new job.
+/// Looks up the job to replace. Fails if the coordinator is too old to support `--replace`, because it would run the
+/// SQL as a new job.
 pub async fn find(job: &str, session: &CliSession) -> Result<Job, Exit> {
     let found = session.client.describe_job(JobRequest { job: job.into() }).await?.job.unwrap_or_default();
     match found.revision {
@@ -19,7 +20,8 @@ pub async fn find(job: &str, session: &CliSession) -> Result<Job, Exit> {
     }
 }
 
-/// Waits for the outcome of the replacement. If `wait` is None, only reports that it has started.
+/// Waits for the outcome of replacing a job by its new revision. If `wait` is None, only reports that the replacement
+/// has started.
 pub async fn outcome(response: &SubmitResponse, wait: Option<WaitArgs>, session: &mut CliSession) -> Result<(), Exit> {
     let SubmitResponse { job: id, name, revision, unchanged, .. } = response;
     if !unchanged {

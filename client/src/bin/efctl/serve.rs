@@ -90,7 +90,7 @@ async fn serve(args: ServeArgs, clock: Arc<ForwardOnlyClock>, logs: LogBufferLay
         labels,
         ..LeaderConfig::new(state)
     };
-    // Rows between tiers pass from the worker's bridge connectors to the coordinator in process, without a network port.
+    // Rows sent between tiers pass between the worker and its coordinator inside this process, without a network port.
     let (sources, sources_within) = inside();
     let (relay, relay_within) = inside();
     let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(relay), vec!["http://coordinator".into()])));

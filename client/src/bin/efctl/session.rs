@@ -20,7 +20,7 @@ pub struct CliSession {
     pub client: Client,
     /// The name of the saved login context in use. Commands that change the cluster print it.
     pub context: Option<String>,
-    /// The contexts file and the name of the saved login context whose token is used.
+    /// The saved login whose token is used: the file that stores the logins, and the login's name.
     pub login: Option<(Store, String)>,
     /// Milliseconds since the epoch.
     pub now: fn() -> u64,
@@ -71,7 +71,8 @@ impl CliSession {
         }
     }
 
-    /// During a root certificate replacement, updates the saved token to name the new root before the old one is dropped.
+    /// While the cluster's root certificate is being replaced, updates the saved login token to pin the new root,
+    /// before the old root is dropped.
     pub fn follow_root(&mut self) {
         let Some(root) = self.client.newer_root() else { return };
         let Some((store, name)) = &self.login else {
@@ -139,7 +140,7 @@ impl CliSession {
     }
 }
 
-/// Where a command's Ctrl-C comes from: the real signal, or a test.
+/// The source of a command's Ctrl-C interrupts: the real signal, or a test that simulates it.
 #[derive(Clone)]
 pub enum InterruptSource {
     Keyboard,

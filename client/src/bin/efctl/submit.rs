@@ -94,7 +94,7 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
     if !args.wait.is_wanted() {
         return Ok(());
     }
-    // The job is new, so show its events from the start.
+    // The job was just submitted, so show all of its events, from the first one.
     let events = session.client.watch_events(&response.job, true);
     let job = wait::job_end(session, &response.job, args.wait, events).await?;
     match job.state.as_str() {
@@ -132,7 +132,8 @@ pub fn plan(mut sql: String, file: String, named: Option<String>, job: &JobArgs)
     Ok(PreparedSubmission { sql, name, models, printed_notices: files.notices })
 }
 
-/// Variant for an `efctl` built without the planner: leaves all SQL checks to the coordinator, and cannot submit model files.
+/// Prepares a submission in an `efctl` built without the planner: leaves all SQL checks to the coordinator, and cannot
+/// submit model files.
 #[cfg(not(feature = "small"))]
 fn plan(sql: String, file: String, named: Option<String>, _: &JobArgs) -> Result<PreparedSubmission, Exit> {
     Ok(PreparedSubmission { sql, name: named.unwrap_or(file), models: BTreeMap::new(), printed_notices: Vec::new() })
@@ -146,7 +147,7 @@ pub fn absolute(place: &str) -> String {
     std::path::absolute(place).map_or_else(|_| place.to_string(), |path| path.display().to_string())
 }
 
-/// Like [`absolute`], for an argument that is always a path or URL, never an id.
+/// Makes a directory path absolute for the coordinator, even if it has no slash. A URL is returned unchanged.
 pub fn absolute_directory(place: &str) -> String {
     match place {
         "" => String::new(),

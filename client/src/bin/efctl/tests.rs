@@ -56,7 +56,7 @@ impl Write for CapturedOutput {
     }
 }
 
-/// One invocation of `efctl` in this process.
+/// A test harness that runs one `efctl` command in this process and captures its output.
 struct Efctl {
     out: CapturedOutput,
     err: CapturedOutput,
@@ -90,7 +90,7 @@ impl Efctl {
     }
 }
 
-/// The exit status and output of an invocation.
+/// The exit status and output of an `efctl` command that a test has run.
 #[derive(Debug)]
 struct CommandResult {
     exit: Exit,

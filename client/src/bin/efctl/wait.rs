@@ -56,8 +56,8 @@ pub async fn future_events(session: &CliSession, job: &str) -> Result<Follow<Job
     Ok(events)
 }
 
-/// Prints the job's events to stderr until the job has ended. `events` may have been opened with the job's name; it is
-/// continued with `job`.
+/// Prints the job's events to stderr until the job has ended. The stream `events` is reopened for `job`, because it may
+/// have been opened with the job's name instead of its id.
 pub async fn job_end(
     session: &mut CliSession,
     job: &str,

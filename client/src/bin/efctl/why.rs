@@ -1,4 +1,5 @@
-//! `efctl why [JOB]`: prints the findings that the web UI shows first, each with its fix.
+//! `efctl why [JOB]`: prints the problems diagnosed in the cluster or in one job, each with its fix. The web UI shows
+//! the same problems first.
 
 use super::describe::{DescribeFormat, shown};
 use super::exit::Exit;

@@ -5,7 +5,7 @@ use crate::text::error::SqlSpan;
 use datafusion_expr::LogicalPlan;
 use std::collections::BTreeMap;
 
-/// A SQL file after binding: its declarations, settings and INSERT statements.
+/// A SQL file after binding (name and type resolution): its declarations, settings and INSERT statements.
 #[derive(Debug, Default)]
 pub struct BoundScript {
     pub catalog: SqlCatalog,
@@ -24,7 +24,7 @@ pub struct SessionSetting {
     pub span: SqlSpan,
 }
 
-/// One `INSERT INTO`, or the bare final SELECT.
+/// An `INSERT INTO`, or the file's final bare SELECT, with its logical plan.
 #[derive(Debug)]
 pub struct BoundInsert {
     pub target: InsertTarget,

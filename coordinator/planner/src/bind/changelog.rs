@@ -10,7 +10,7 @@ use datafusion_sql::sqlparser::ast::Ident;
 use ef_proto::schema::{DataType, RowKind};
 use std::sync::Arc;
 
-/// The default name of the column that holds the row kind.
+/// The default name of the column that holds the row kind (insert, update or delete).
 const COLUMN: &str = "op";
 
 /// Builds the plan node of the call on top of its planned input.

@@ -30,7 +30,7 @@ use ef_proto::function::Builtin;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// One statement's view of the catalog.
+/// The tables, views, functions and types that DataFusion's SQL planner can look up while it plans one statement.
 pub struct StatementContext<'a> {
     catalog: &'a SqlCatalog,
     places: &'a NameSpans,
@@ -126,7 +126,7 @@ impl ContextProvider for StatementContext<'_> {
     }
 }
 
-/// A view, which is replaced by its plan.
+/// A SQL view as a DataFusion table source. A scan of the view is replaced by the view's plan.
 struct ViewSource {
     plan: Arc<LogicalPlan>,
 }
@@ -414,7 +414,7 @@ fn exact(expr: Expr, ty: &Arrow) -> Expr {
     cast(expr, &Arrow::Decimal128(digits, 0))
 }
 
-/// A family of types that can be compared with each other.
+/// A family of SQL types whose values can be compared with each other.
 #[derive(PartialEq)]
 enum TypeFamily {
     Number,

@@ -12,7 +12,8 @@ use ef_proto::plan::{OperatorKind, Resample, SILENT_STEPS_MAX, SetEventTime};
 use ef_proto::schema::{DataType, Field};
 use std::sync::Arc;
 
-/// The `RESAMPLE` operator. Its arguments are the time column, the keys, and the linearly interpolated columns.
+/// The `RESAMPLE` table function as an operator. Its arguments are the time column, the keys, and the linearly
+/// interpolated columns.
 #[derive(Debug)]
 struct ResampleTableFunction {
     resample: Resample,

@@ -21,7 +21,7 @@ use ef_connectors::connector::TableUse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The table function calls of one query, collected while it was rewritten.
+/// The table function calls that were extracted from one query's syntax tree, to be planned separately.
 #[derive(Debug)]
 pub struct TableCalls {
     pub calls: Vec<TableCall>,

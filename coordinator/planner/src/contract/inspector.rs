@@ -5,8 +5,8 @@ use ef_proto::plan::ModelSpec;
 use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
 
-/// Checks models with the inference runtime, and reads the files of modules and descriptors, so that a bad file fails at
-/// plan time.
+/// The planner's access to the files that a job's SQL names: models, WebAssembly modules and protobuf descriptors. It
+/// reads and checks them, so that a bad file fails at plan time.
 pub trait ModelInspector: Sync {
     /// Opens the model file at `path`, checks it against the declared columns, and returns its description with the
     /// file's digest and the mapping of columns to model inputs and outputs.

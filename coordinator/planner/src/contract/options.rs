@@ -23,10 +23,11 @@ pub struct PlanOptions {
     pub edition: PlannerEdition,
 }
 
-/// Selects the part of a job that one tier and site runs, when the job is divided among tiers.
+/// Selects which operators to plan when a job is divided among tiers: those that run in one tier, at one site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobPartSpec {
-    /// The job's id at the coordinator that it was submitted to. It identifies the streams between the parts.
+    /// The job's id at the coordinator that it was submitted to. It identifies the streams that carry the job's rows
+    /// between tiers.
     pub job: String,
     /// The tiers that can run parts, lowest first. The last is the tier of the coordinator that the job was submitted to.
     pub tiers: Vec<Tier>,
@@ -39,8 +40,8 @@ pub struct JobPartSpec {
     /// Whether sites send partial results to window aggregates in a parent tier, where these can be merged. If false,
     /// they send all rows.
     pub slices: bool,
-    /// Maps each bridge (a stream between tiers) that continues one of the job's previous revision to the old id, which
-    /// it keeps ([`bridges::continued`]).
+    /// Maps the id of each bridge (a stream between tiers) that replaces a bridge of the job's previous revision to the
+    /// old bridge's id, which it keeps ([`bridges::continued`]).
     pub continued: BTreeMap<OperatorId, OperatorId>,
     /// The column names of operators that inherit state from the job's previous revision. Rows are sent between tiers
     /// under these names.

@@ -7,20 +7,20 @@ use ef_proto::placement::Tier;
 use ef_proto::plan::{Plan, StateInheritance};
 use ef_proto::wire::generated::control;
 
-/// The result of planning: the part of a job that one tier and site runs.
+/// The planner's result: the plan of a job or, if the job is divided among tiers, of the operators that run in one tier and site.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlannedJob {
-    /// The plan of this part. It has no operators if the whole job runs elsewhere.
+    /// The plan of the operators that run in this tier and site. It is empty if the whole job runs elsewhere.
     pub plan: Plan,
     /// A notice for each part of the SQL file that is ignored.
     pub notices: Vec<String>,
     /// The tiers that run parts of the job, lowest first. Empty if the job is not divided.
     pub tiers: Vec<Tier>,
-    /// The bridges (streams between tiers) that connect the parts of the job.
+    /// The bridges (streams between tiers) that connect the job's operators in different tiers.
     pub bridges: PlannedBridges,
     /// Whether an earlier planner edition may produce different operators for the same SQL.
     pub is_corrected: bool,
-    /// A description of each operator's state, for all parts of the job. Used to carry state over to a new revision.
+    /// A description of each operator's state, in all tiers. Used to carry state over to a new revision of the job.
     pub meanings: StateMeanings,
 }
 
@@ -52,7 +52,7 @@ impl PlannedJob {
     }
 }
 
-/// The operators of this job part that inherit state from an operator of the old revision with a different id.
+/// The operators in this tier and site that inherit state from an operator of the old revision with a different id.
 /// Operators with the same id in both revisions are not listed: they keep all their state.
 pub fn heirs(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
     meaning::heirs((&old.plan, &old.meanings), (&new.plan, &new.meanings))

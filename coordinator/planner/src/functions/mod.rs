@@ -25,7 +25,8 @@ use ef_proto::schema::DataType;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
-/// All functions that a rewritten query may name, by lower-case name. Users reach them only through Flink's names.
+/// All SQL functions that DataFusion's planner can resolve, by lower-case internal name. Users write Flink's names,
+/// which are rewritten to these.
 pub struct FunctionLibrary {
     pub scalars: HashMap<String, Arc<ScalarUDF>>,
     pub aggregates: HashMap<String, Arc<AggregateUDF>>,
@@ -120,7 +121,8 @@ impl ScalarUDFImpl for BuiltinUdf {
     }
 }
 
-/// An aggregate with Flink's result type. Arguments keep their types: no cast to DOUBLE before an AVG.
+/// A SQL aggregate function as a DataFusion UDAF with Flink's result type. Arguments keep their types: no cast to
+/// DOUBLE before an AVG.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct FlinkAggregate {
     function: AggregateFunction,

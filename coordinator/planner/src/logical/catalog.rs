@@ -14,7 +14,8 @@ use ef_proto::schema::{Field, Schema};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// All objects declared so far, by name. Models and functions each have their own namespace; tables and views share one.
+/// The tables, views, models and functions that a SQL file has declared so far, by name. Models and functions each have
+/// their own namespace; tables and views share one.
 #[derive(Clone, Debug, Default)]
 pub struct SqlCatalog {
     pub tables: BTreeMap<String, Arc<CatalogTable>>,

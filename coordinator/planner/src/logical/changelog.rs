@@ -10,7 +10,7 @@ use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
 
-/// Whether a call is `TO_CHANGELOG` or `FROM_CHANGELOG`.
+/// The direction of a changelog conversion: `TO_CHANGELOG` or `FROM_CHANGELOG`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ChangelogDirection {
     /// Changelog rows become insert-only rows, with the row kind as the first column. Row kinds without a mapping are dropped.

@@ -24,7 +24,8 @@ pub struct TrainingSpec {
     pub publish: PublishPolicy,
 }
 
-/// `ML_PREDICT` with a model from the registry. Its arguments are the model's inputs, then the split keys, which assign
+/// The `ML_PREDICT` table function for a model from the model registry. Its arguments are the model's inputs, then the
+/// split keys, which assign
 /// rows to model versions during a rollout. Without split keys, the inputs are used for that.
 #[derive(Clone, Debug)]
 pub struct ScoreTableFunction {
@@ -34,18 +35,20 @@ pub struct ScoreTableFunction {
     pub outputs: Vec<Field>,
 }
 
-/// `ML_LEARN`. Its arguments are the model's inputs, the label if the operator has one, then the keys.
+/// The `ML_LEARN` table function, which trains a model on a stream. Its arguments are the model's inputs, the label if
+/// there is one, then the PARTITION BY keys.
 #[derive(Debug)]
 pub struct LearnTableFunction(pub Learn);
 
-/// The first step of `ML_DRIFT`, which assigns each input value to a bin.
+/// The first step of the `ML_DRIFT` table function, which assigns each model input value to a histogram bin.
 #[derive(Debug)]
 pub struct DriftBinsTableFunction {
     pub bins: Bins,
     pub added: Vec<Field>,
 }
 
-/// `ML_CHANGE`. Its arguments are the value, then the keys.
+/// The `ML_CHANGE` table function, which detects a shift in the mean of a column. Its arguments are that column, then
+/// the PARTITION BY keys.
 #[derive(Debug)]
 pub struct ChangeTableFunction {
     pub change: Change,

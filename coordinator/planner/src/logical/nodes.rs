@@ -33,8 +33,8 @@ impl TimeAttribute {
     }
 }
 
-/// `TABLE(TUMBLE|HOP|CUMULATE|SESSION(…))`: the input's columns, then `window_start`, `window_end`, `window_time`.
-/// A name that the input already has gets the suffix 0.
+/// The logical plan node of a window table function: TUMBLE, HOP, CUMULATE or SESSION. It outputs the input's columns,
+/// then `window_start`, `window_end` and `window_time`. A name that the input already has gets the suffix 0.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct WindowTvf {
     pub input: Arc<LogicalPlan>,
@@ -190,13 +190,13 @@ pub trait TableOperator: fmt::Debug + Send + Sync {
     fn make(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind;
 }
 
-/// A call of a [`TableOperator`]: the input's columns, then those that it adds. A name that the input already has gets the
-/// suffix 0.
+/// The logical plan node of a table function that runs as one operator, such as `ML_PREDICT`. It outputs the input's
+/// columns, then those that the function adds. A name that the input already has gets the suffix 0.
 #[derive(Clone, Debug)]
 pub struct OperatorNode {
     pub input: Arc<LogicalPlan>,
     pub operator: Arc<dyn TableOperator>,
-    /// The columns that the call names.
+    /// The input columns that are passed to the table function as arguments.
     pub args: Vec<Column>,
     pub schema: DFSchemaRef,
     /// The position of the call.

@@ -26,7 +26,7 @@ pub struct LogicalPattern {
     pub variables: Vec<LogicalPatternVariable>,
     /// One column per pattern item (a value read from the matched rows, such as `LAST(a.v)`).
     pub items: DFSchemaRef,
-    /// The MEASURES, as expressions over the values read from the matched rows (`items`).
+    /// The MEASURES, as expressions over the values read from the matched rows.
     pub measures: Vec<Expr>,
     pub skip: MatchSkipStrategy,
     pub skip_variable: Option<usize>,
@@ -42,7 +42,7 @@ pub struct LogicalPatternVariable {
     pub condition: Option<Expr>,
 }
 
-/// A value that a pattern reads from the matched rows.
+/// A value that MATCH_RECOGNIZE reads from the matched rows, such as `LAST(a.v)`, with its column resolved.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReadItem {
     pub variable: Option<usize>,

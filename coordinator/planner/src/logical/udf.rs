@@ -126,12 +126,12 @@ fn types(text: &str, named: bool) -> Result<Vec<Field>, String> {
     }
 }
 
-/// The function's name in a rewritten query.
+/// The internal, prefixed name by which a rewritten query calls a user-defined function.
 pub fn called(name: &str) -> String {
     format!("{PREFIX}{}", name.to_lowercase())
 }
 
-/// The function that a rewritten query calls.
+/// Looks up a user-defined function by the internal, prefixed name that a rewritten query uses.
 fn named<'a>(name: &str, functions: &'a UserFunctionMap) -> Option<&'a Arc<CatalogFunction>> {
     functions.get(name.strip_prefix(PREFIX)?)
 }

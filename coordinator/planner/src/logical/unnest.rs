@@ -130,8 +130,8 @@ fn node(join: Join) -> Result<LogicalPlan> {
     }
 }
 
-/// Pairs each row with each item of an array or entry of a map: the input's columns except the array, then the columns
-/// of the item.
+/// The logical plan node of UNNEST, which pairs each row with each item of an array or entry of a map. It outputs the
+/// input's columns except the array, then the columns of the item.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct UnnestNode {
     pub input: Arc<LogicalPlan>,

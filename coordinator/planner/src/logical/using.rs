@@ -32,7 +32,7 @@ pub fn mark(column: ast::Expr) -> ast::Expr {
     build::call(Ident::with_quote('`', NAME), vec![column])
 }
 
-/// Resolves the marker function of [`mark`].
+/// Looks up by name the marker function in which [`mark`] wraps qualified column names.
 pub fn by_name(name: &str) -> Option<Arc<ScalarUDF>> {
     (name == NAME).then(|| OF_TABLE.clone())
 }
@@ -48,8 +48,8 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
     };
     let mut found = false;
     plan.apply_with_subqueries(|node| {
-        // Also look for marker calls: a NATURAL JOIN without a common column merges nothing, but its qualified names
-        // are marked too.
+        // Process a node that merges USING columns or contains marker calls: a NATURAL JOIN without a common column
+        // merges nothing, but its qualified names are still wrapped in marker calls.
         found |= is_merging(node) || node.expressions().iter().any(is_marked);
         Ok(TreeNodeRecursion::Continue)
     })?;

@@ -6,7 +6,7 @@ use datafusion_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
 use datafusion_expr::{PartitionEvaluator, Signature, TypeSignature, Volatility, WindowUDF, WindowUDFImpl};
 use std::sync::Arc;
 
-/// The function of this name.
+/// Looks up a non-aggregate window function, such as ROW_NUMBER or LAG, by name.
 pub fn by_name(name: &str) -> Option<Arc<WindowUDF>> {
     let (name, signature) = match name {
         "row_number" => ("row_number", Signature::nullary(Volatility::Immutable)),

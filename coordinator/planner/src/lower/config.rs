@@ -1,6 +1,6 @@
-//! The SET options and the validation of their values. Runtime options are only validated here; the coordinator and
-//! workers read them from the plan as text. The options in [`job_config`] are parsed by the same code in the planner
-//! and at runtime.
+//! The SET options and the validation of their values. Options for job execution are only validated here; the
+//! coordinator and workers read them from the plan as text. The options in [`job_config`] are parsed by the same code
+//! in the planner and when the job runs.
 
 use crate::bind::bound::SessionSetting;
 use crate::contract::options::PlanOptions;
@@ -57,11 +57,11 @@ fn is_memory(text: &str) -> bool {
     parse_state_memory(text, 0).is_some() || parse_memory_bytes(text).is_some()
 }
 
-/// The settings that the planner uses.
+/// The parsed SET options and other job settings that affect planning.
 #[derive(Debug, PartialEq)]
 pub struct PlannerSettings {
     pub name: String,
-    /// Whether the plan is the part of a divided job that runs at a site.
+    /// Whether the plan is for a child site, which runs some of the operators of a job that is divided among tiers.
     pub at_site: bool,
     pub parallelism: u32,
     pub max_parallelism: u16,
@@ -110,7 +110,7 @@ impl PlannerSettings {
         let duration = |key: &str| get(key).and_then(parse_duration_ms).filter(|ms| *ms > 0);
         let set: Option<u32> = get("parallelism.default").and_then(|n| n.parse().ok());
         let at_site = options.cut.as_ref().is_some_and(|cut| !cut.is_top());
-        // The parallelism that the caller requests applies only to the job's part in the top tier, not to the parts at sites.
+        // The parallelism that the caller requests applies only to the job's operators in the top tier, not to those at sites.
         let asked = options.parallelism.filter(|_| !at_site);
         let settings = PlannerSettings {
             name: get("pipeline.name").unwrap_or(&options.name).to_string(),
@@ -264,7 +264,7 @@ pub fn for_sites(config: &mut BTreeMap<String, String>, operators: &[PlanOperato
     }
 }
 
-/// The known options as the runtime reads them: trimmed, with one name for each value.
+/// The known SET options as the coordinator and workers read them: trimmed, with one canonical spelling for each value.
 pub fn normalised(config: BTreeMap<String, SessionSetting>) -> BTreeMap<String, String> {
     let value = |key: &str, value: String| match (key, value.trim().to_ascii_lowercase().as_str()) {
         ("state.backend", "hashmap") => "memory".to_string(),

@@ -28,14 +28,14 @@ use relation::sink::SinkLowering;
 use relation::source::SourceLowering;
 use std::collections::BTreeMap;
 
-/// The lowered plan of one part of a job.
+/// The executable operator plan that is generated from a job's logical plans, for one tier and site.
 pub struct LoweredPlan {
     pub plan: Plan,
     /// The tiers that run parts of the job.
     pub tiers: Vec<Tier>,
-    /// The bridges (streams between tiers) that connect the parts of the job.
+    /// The bridges (streams between tiers) that connect the job's operators in different tiers.
     pub bridges: PlannedBridges,
-    /// A description of each operator's state, for all parts of the job. Used to carry state over to a new revision.
+    /// A description of each operator's state, in all tiers. Used to carry state over to a new revision of the job.
     pub meanings: StateMeanings,
 }
 
@@ -93,7 +93,8 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     for (node, parallelism) in sources.parallelisms() {
         overrides.entry(ids[node.0]).or_insert(parallelism);
     }
-    // Drop the parallelism overrides of operators in other parts of the job; they are applied when those parts are planned.
+    // Drop the parallelism overrides of operators that run in other tiers or sites; they are applied when the job is
+    // planned there.
     overrides.retain(|id, _| part.ids.contains(id) || !ids.contains(id));
     let (operators, edges) = spread::spread(&part.graph, &part.ids, &part.constraints, &settings, &overrides)?;
     let mut config = config::normalised(bound.config);

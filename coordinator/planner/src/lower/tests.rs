@@ -92,7 +92,7 @@ JOIN (
 ON p.id = a.seller AND p.window_start = a.window_start AND p.window_end = a.window_end;
 ";
 
-/// A model inspector for tests that declare no models.
+/// A test stub for the planner's access to model files, for tests that declare no models.
 struct NoModels;
 
 impl ModelInspector for NoModels {

@@ -178,7 +178,8 @@ fn has_windows(join: &Join) -> bool {
     join.on.len() > 2 && has(&join.left) && has(&join.right)
 }
 
-/// The distinct values of the outer columns that a correlated subquery reads.
+/// The distinct values of the outer query's columns that a correlated subquery reads. The subquery is evaluated once
+/// for each combination.
 struct CorrelationDomain {
     /// The outer query's columns that the subquery reads, each with its unique name in the correlation domain.
     columns: Vec<(Column, String)>,
@@ -363,7 +364,8 @@ impl CorrelationDomain {
             let value = Expr::Column(column.clone());
             match empty.is_null() {
                 true => Ok(value),
-                // An aggregate like COUNT is never NULL itself, so a NULL from the outer join means that its input was empty.
+                // An aggregate like COUNT is never NULL itself, so a NULL from the decorrelating outer join means that
+                // its input was empty.
                 false => {
                     let value = when(value.clone().is_null(), lit(empty)).otherwise(value)?;
                     Ok(value.alias_qualified(column.relation, column.name))

@@ -74,7 +74,7 @@ pub fn condition(expr: Expr, outer: &DFSchema, all: bool) -> Result<Expr> {
                 }
                 other => value(not(other), outer),
             },
-            // DataFusion handles such a subquery if it is a top-level conjunct.
+            // DataFusion handles an EXISTS or IN subquery itself if it is a top-level conjunct.
             own @ (Expr::Exists(_) | Expr::InSubquery(_)) if whole && !has_total(&own) && !excludes(&own) => Ok(own),
             Expr::InSubquery(InSubquery { expr, subquery, negated }) if whole || !negated => {
                 let items = items(&subquery.subquery)?;

@@ -1,4 +1,5 @@
-//! The bridges between the parts of a divided job. All coordinators plan the same bridges.
+//! The bridges of a job that is divided among tiers: the streams that carry its rows from one tier to another. All
+//! coordinators plan the same bridges.
 
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
@@ -17,11 +18,12 @@ pub struct PlannedBridge {
     /// The columns sent over the bridge. NOT NULL means that the job would fail if rows buffered by an earlier revision
     /// had no value for the column.
     pub columns: Schema,
-    /// The origins of the bridge's rows, each with the target tier.
+    /// The origins of the rows in this stream between tiers, each with the target tier.
     pub from: BTreeSet<String>,
-    /// The sink tables that the bridge's rows reach.
+    /// The sink tables that the rows of this stream between tiers reach.
     pub tables: BTreeSet<String>,
-    /// The sites that send rows over the bridge. A new revision may change them without replacing the bridge.
+    /// The sites that send rows over the bridge (stream between tiers). A new revision of the job may change them
+    /// without replacing the bridge.
     pub place: PlacementConstraint,
 }
 

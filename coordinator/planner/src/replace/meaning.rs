@@ -28,7 +28,7 @@ pub struct StateMeaning {
     pub what: String,
     /// The lineage of the operator's inputs, keyed by the origin of their rows.
     pub inputs: BTreeMap<String, InputLineage>,
-    /// The output layout: `keys` key columns, then the aggregates in `parts`, then further columns up to a total of `columns`.
+    /// The number of key columns. The operator's output has these first, then the aggregates, then any further columns.
     pub keys: usize,
     pub parts: Vec<AggregateMeaning>,
     pub columns: usize,
@@ -44,7 +44,8 @@ pub struct StateMeaning {
     pub behind: BTreeSet<OperatorId>,
 }
 
-/// The columns and filters through which the rows of one origin reach a stateful operator.
+/// The lineage of the rows that reach a stateful operator from one table or upstream operator: the columns used, and
+/// the filters passed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InputLineage {
     /// The side of a join: 0 is left, 1 is right.
@@ -53,8 +54,8 @@ pub struct InputLineage {
     pub columns: BTreeSet<String>,
     /// The conditions that rows have passed, for each path from their origin.
     pub filters: BTreeSet<BTreeSet<String>>,
-    /// The subset of `filters` between this operator and the upstream operator that retracts rows. A new revision must
-    /// keep these filters to inherit the state.
+    /// The filters between this operator and the upstream operator that retracts rows. A new revision must keep these
+    /// filters to inherit the state.
     pub since: BTreeSet<BTreeSet<String>>,
 }
 
@@ -68,11 +69,12 @@ pub struct AggregateMeaning {
     pub of: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// How well an old operator's state fits a new operator: same conditions, same target tables, and the number of
-/// aggregates that keep their state.
+/// A score for how well an old operator's state fits an operator of the job's new revision; higher is better. Its
+/// fields are whether the filter conditions are the same, whether the target tables are the same, and how many
+/// aggregates keep their state.
 type MatchRank = (bool, bool, usize);
 
-/// The operators of this job part that inherit state from an operator of the old revision with a different id.
+/// The operators in this tier and site that inherit state from an operator of the old revision with a different id.
 /// Operators with the same id in both revisions are not listed: they keep all their state.
 pub fn heirs(old: (&Plan, &StateMeanings), new: (&Plan, &StateMeanings)) -> Vec<StateInheritance> {
     let here = |heir: &mut StateInheritance| {
@@ -177,7 +179,8 @@ fn fit(
     (new, is): (OperatorId, &StateMeaning),
 ) -> Option<(MatchRank, StateInheritance)> {
     let both = || is.inputs.iter().filter_map(|(from, input)| Some((input, was.inputs.get(from)?)));
-    // Each join side must keep one of its origins, or it would inherit the state of another table.
+    // Each join side must still read one of the tables or operators that it read before, or it would inherit the state
+    // of another table.
     let stays = |input: &InputLineage| both().any(|(now, _)| now.number == input.number);
     let same_place = (&was.what, was.is_updated) == (&is.what, is.is_updated)
         && both().next().is_some()

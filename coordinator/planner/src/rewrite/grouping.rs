@@ -111,11 +111,11 @@ fn of_set(
     SetExpr::Select(Box::new(select))
 }
 
-/// For one grouping set, replaces the expressions that only other sets group by with NULL, except inside aggregates and
-/// this set's own expressions.
+/// A syntax tree visitor that builds the SELECT for one grouping set: it replaces the expressions that only other sets
+/// group by with NULL, except inside aggregates and this set's own expressions.
 struct UngroupedToNull<'a> {
     spelling: &'a ExprNormalizer,
-    /// The normalized expressions of all grouping sets (`all`) and of this grouping set (`grouped`).
+    /// The normalized expressions of all grouping sets. The next field has those of this grouping set.
     all: &'a HashSet<Expr>,
     grouped: HashSet<Expr>,
     /// The other grouping sets' expressions as written. Used inside subqueries, where normalized names could refer to

@@ -87,7 +87,7 @@ fn exists(
     let column = |at: usize| format!("`__value_{at}`");
     let columns: Vec<String> = (0..values.len()).map(column).collect();
     let pairs: Vec<String> = columns.iter().map(|column| format!("TRUE = {column}")).collect();
-    // For NOT IN, a comparison that is UNKNOWN excludes the row too.
+    // NOT IN excludes a row if a comparison is TRUE or UNKNOWN.
     let unless = if negated { " IS NOT FALSE" } else { "" };
     let (columns, pairs) = (columns.join(", "), pairs.join(" AND "));
     let text = format!("SELECT 1 FROM (SELECT 1) AS `__rows` ({columns}) WHERE ({pairs}){unless}");

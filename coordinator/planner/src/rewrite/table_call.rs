@@ -4,8 +4,8 @@ use super::pattern::MatchRecognizeClause;
 use crate::text::error::SqlSpan;
 use datafusion_sql::sqlparser::ast::{Ident, ObjectName, ObjectNamePart, TableAlias, TableFactor};
 
-/// A table function or MATCH_RECOGNIZE in FROM, or a set operation. In the syntax tree it is replaced by a
-/// table with the name [`TableCall::reference`].
+/// A call that is extracted from a query's syntax tree and planned separately: a table function or MATCH_RECOGNIZE in
+/// FROM, or a set operation. A placeholder table with the name [`TableCall::reference`] takes its place in the tree.
 #[derive(Clone, Debug)]
 pub struct TableCall {
     /// The function's name in upper case.

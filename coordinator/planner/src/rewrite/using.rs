@@ -113,7 +113,7 @@ pub fn mark(select: &mut Select) {
     }
 }
 
-/// Like [`mark`], for the qualified column names in the ORDER BY of a query.
+/// Wraps the qualified column names in a query's ORDER BY in marker calls, to distinguish them from merged USING columns.
 pub fn mark_order(query: &mut Query) {
     if let SetExpr::Select(select) = query.body.as_ref()
         && let Some(mut marks) = marks(select)

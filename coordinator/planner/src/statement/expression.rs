@@ -10,6 +10,7 @@ use datafusion_sql::sqlparser::tokenizer::Token;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 
+/// A result whose error is a SQL syntax error from sqlparser.
 pub type Result<T> = std::result::Result<T, ParserError>;
 
 /// Functions with clauses after their last argument.

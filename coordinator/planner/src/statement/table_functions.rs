@@ -32,8 +32,8 @@ pub struct TableFunction {
 /// The kind of result that a table function produces.
 #[derive(Clone, Copy)]
 pub enum TableFunctionOutput {
-    /// The input rows with their windows. The function builds the window from the intervals in parameter order; a
-    /// missing offset is 0.
+    /// The input rows with window columns added. The function pointer builds the window definition from the call's
+    /// intervals, in parameter order; a missing offset is 0.
     Windows(fn([i64; 3]) -> WindowKind),
     Model(MlFunction),
     Changelog,
@@ -41,7 +41,7 @@ pub enum TableFunctionOutput {
     EventTime,
 }
 
-/// The functions whose names begin with `ML_`.
+/// A built-in machine learning table function, such as `ML_PREDICT`.
 #[derive(Clone, Copy)]
 pub enum MlFunction {
     Predict,
@@ -51,7 +51,7 @@ pub enum MlFunction {
     Change,
 }
 
-/// Parses a literal as a number, or returns an error message.
+/// A function pointer that parses a table function's literal argument as a number, or returns an error message.
 type LiteralParser = fn(&Expr) -> Result<i64, String>;
 
 /// The kind of argument that a table function's parameter accepts.

@@ -56,12 +56,12 @@ pub fn tokens(source: &SubstitutedSql) -> Result<(Vec<TokenWithSpan>, SqlHints),
                 )
                 .hint(format!("accepted: `{text}` for an identifier, '{text}' for a string")));
             }
-            // The pattern's parser refuses `|` with a better message.
+            // Keep `|` after MATCH_RECOGNIZE, because the pattern parser rejects it with a better error message.
             Token::Pipe if kept.iter().any(|token| is_word(token, "MATCH_RECOGNIZE")) => kept.push(token),
             ref found if let Some(accepted) = foreign(found) => {
                 return Err(PlannerError::new(format!("unexpected `{found}`"), span(token.span)).hint(accepted));
             }
-            // ROW<a ARRAY<INT>> closes two types; Flink has no shifts.
+            // `>>` closes two types, as in `ROW<a ARRAY<INT>>`; Flink has no shift operators.
             Token::ShiftRight => {
                 let middle = Location { line: token.span.start.line, column: token.span.start.column + 1 };
                 kept.push(TokenWithSpan { token: Token::Gt, span: TokenSpan::new(token.span.start, middle) });
@@ -175,7 +175,7 @@ fn table_arguments(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         let next_is_name = matches!(tokens.get(i + 1).map(|t| &t.token), Some(Token::Word(_)));
         match &token.token {
             Token::LParen => {
-                // Rewrite the arguments of an unknown function in TABLE(…) too, so that the user gets an
+                // Rewrite the arguments of any function in TABLE(…), even an unknown one, so that the user gets an
                 // unknown-function error, not a syntax error.
                 let known = out.last().is_some_and(|last| TABLE_FUNCTIONS.iter().any(|name| is_word(last, name)));
                 let called = matches!(out.as_slice(), [.., table, paren, TokenWithSpan { token: Token::Word(_), .. }]

@@ -7,6 +7,7 @@ use crate::text::types::LengthConstraint;
 use datafusion_sql::sqlparser::ast::{Expr, Query};
 use ef_proto::schema::{Field, Schema};
 
+/// A parsed SQL statement and its position in the file.
 #[derive(Debug)]
 pub struct ParsedStatement {
     pub kind: StatementKind,
@@ -53,7 +54,7 @@ pub enum StatementKind {
     Query(Box<Query>),
 }
 
-/// The objects that SHOW lists.
+/// The kind of object that a SHOW statement lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShowTarget {
     Tables,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// The name of the internal table function that wraps a query input with a STATE_TTL hint.
 pub const STATE_TTL: &str = "STATE_TTL";
 
-/// The STATE_TTL hints of a file, by the line and column of their SELECT. 0 ms: unlimited.
+/// The STATE_TTL hints of a SQL file, by the line and column of their SELECT. A TTL of 0 ms means unlimited.
 pub type StateTtlHints = BTreeMap<(u64, u64), Vec<StateTtlHint>>;
 
 /// The state TTL that a STATE_TTL hint sets for one input of a query.

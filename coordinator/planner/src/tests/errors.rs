@@ -4,7 +4,7 @@ use super::{TABLES, refused, try_plan};
 
 /// Each case is (SQL, expected message fragment, line, column). Lines count from the start of the SQL, after [`TABLES`].
 const BAD: &[(&str, &str, u64, u64)] = &[
-    // Statements.
+    // Syntax errors in statements.
     ("SELEC 1;", "did you mean SELECT?", 1, 1),
     ("FROBNICATE s;", "accepted: CREATE TABLE, CREATE VIEW", 1, 1),
     ("ALTER TABLE s RENAME TO r;", "ALTER is not supported", 1, 1),
@@ -17,7 +17,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ("INSERT OVERWRITE o SELECT k, 1 FROM s;", "INSERT OVERWRITE is not supported", 1, 8),
     ("BEGIN STATEMENT SET;\nINSERT INTO o SELECT k, 1 FROM s;", "the statement set is not closed", 1, 1),
     ("BEGIN STATEMENT SET;\nDROP TABLE s;\nEND;", "only INSERT INTO is allowed in a statement set", 2, 1),
-    // Declarations.
+    // Invalid declarations.
     ("CREATE TABLE s (k INT);", "table `s` already exists", 1, 14),
     ("CREATE VIEW o AS SELECT k FROM s;", "table `o` already exists", 1, 13),
     ("CREATE TABLE t ();", "unexpected `)`", 1, 17),
@@ -38,7 +38,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ("CREATE MODEL m INPUT (x FLOAT) OUTPUT (y FLOAT) WITH ('path' = 'p');", "has no 'provider'", 1, 14),
     ("DROP TABLE t;", "table `t` does not exist", 1, 12),
     ("DROP VIEW s;", "view `s` does not exist", 1, 11),
-    // Names.
+    // Errors in names.
     ("SELECT key FROM s;", "column `key` does not exist", 1, 8),
     ("SELECT x FROM UNNEST(ARRAY[1, 2]) AS u (x);", "UNNEST that joins no table", 1, 28),
     ("SELECT x FROM s CROSS JOIN UNNEST(k) AS u (x);", "UNNEST takes an array or a map, found STRING", 1, 35),
@@ -58,7 +58,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ("SELECT k FROM s WHERE n || v = '';", "`||` between INT and DOUBLE", 1, 23),
     ("INSERT INTO t SELECT k FROM s;", "table `t` does not exist", 1, 13),
     ("INSERT INTO o (k, m) SELECT k, 1 FROM s;", "column `m` does not exist", 1, 19),
-    // Types.
+    // Type errors.
     ("INSERT INTO o SELECT k FROM s;", "table `o` takes 2 columns, the query gives 1", 1, 13),
     ("INSERT INTO o (n) SELECT k, 1 FROM s;", "table `o` takes 1 columns, the query gives 2", 1, 13),
     ("INSERT INTO o (k, k) SELECT k, k FROM s;", "column `k` is listed twice", 1, 19),
@@ -77,7 +77,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ("SELECT MOD(n) FROM s;", "accepted: MOD(number, number)", 1, 8),
     ("SELECT k, n, COUNT(*) FROM s GROUP BY k;", "s.n", 1, 11),
     ("SELECT INTERVAL '1:2' SECOND FROM s;", "malformed", 1, 17),
-    // Table functions.
+    // Invalid calls of table functions.
     ("SELECT * FROM TABLE(TUMBLE(TABLE s, DESCRIPTOR(k), INTERVAL '1' SECOND));", "`k` is not a time attribute", 1, 48),
     ("SELECT * FROM TABLE(TUMBLE(TABLE s, DESCRIPTOR(tz), INTERVAL '1' SECOND));", "column `tz` does not exist", 1, 48),
     ("SELECT * FROM TABLE(TUMBLE(TABLE s, DESCRIPTOR(ts)));", "TUMBLE without its argument SIZE", 1, 21),
@@ -176,7 +176,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
         1,
         56,
     ),
-    // Options.
+    // Invalid options.
     (
         "CREATE TABLE t (a INT) WITH ('connector' = 'datagen',\n  'rows-per-secnd' = '5');\nSELECT * FROM t;",
         "rows-per-secnd",

@@ -11,7 +11,7 @@ use FlinkSupport::{Differs, Missing, Same};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-/// How well a Flink SQL feature is supported.
+/// How well EdgeFlow supports a Flink SQL feature.
 enum FlinkSupport {
     Same,
     /// Supported, with this difference.

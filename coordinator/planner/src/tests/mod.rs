@@ -25,7 +25,7 @@ use ef_proto::plan::{ModelSpec, OperatorKind, Plan};
 use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
 
-/// The tree model of the sensor demo, as an inspector would return it.
+/// A test stub for the planner's access to model files, which describes every model as the sensor demo's tree model.
 pub struct AnyModel;
 
 impl ModelInspector for AnyModel {

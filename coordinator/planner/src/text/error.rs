@@ -32,7 +32,7 @@ impl SqlSpan {
     }
 }
 
-/// Bad SQL. Displayed as `line 3, column 14: message`, the source line, a caret, and what would be accepted.
+/// An error in the user's SQL. Displayed as `line 3, column 14: message`, the source line, a caret, and what would be accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannerError {
     pub message: String,

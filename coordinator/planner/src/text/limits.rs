@@ -30,8 +30,8 @@ pub fn on_deep_stack<T: Send>(plan: impl FnOnce() -> Result<T, PlannerError> + S
     })
 }
 
-/// Operator counts inside one open bracket. `a AND b AND c` and `a + b + c` nest to the left, one level per operator,
-/// and so do joins and unions.
+/// The number of SQL operators inside one open bracket, used to bound the depth of the syntax tree. `a AND b AND c` and
+/// `a + b + c` nest to the left, one level per operator, and so do joins and unions.
 #[derive(Default)]
 struct BracketLevel {
     /// The token that closes the bracket: `)`, `]`, `>`, or EOF for the END of a CASE.

@@ -16,7 +16,8 @@ pub struct SubstitutedSql {
     lines: Vec<usize>,
 }
 
-/// One variable substitution: characters `at..at + len` of the substituted SQL replace `from..from + from_len` of the original.
+/// One variable substitution: the character range of the value in the substituted SQL, and that of the `${name}` in the
+/// original SQL.
 #[derive(Debug)]
 struct Edit {
     at: usize,
@@ -29,7 +30,7 @@ struct Edit {
 const SECRET: [char; 9] = ['$', '{', 's', 'e', 'c', 'r', 'e', 't', ':'];
 const SITE: [char; 7] = ['$', '{', 's', 'i', 't', 'e', ':'];
 
-/// The lexical context at the scanner's position.
+/// The kind of SQL text that the variable scanner is in: code, a quoted string or name, or a comment.
 #[derive(Clone, Copy, PartialEq)]
 enum LexicalContext {
     Code,
@@ -39,7 +40,7 @@ enum LexicalContext {
     BlockComment,
 }
 
-/// Where the SQL uses a variable.
+/// Where a job's SQL uses a `${name}` variable: only in table options, or elsewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum VariableUse {
     /// Only in values of the options of tables.
@@ -127,7 +128,7 @@ fn scan(
         within = match (within, c, next) {
             (LexicalContext::Code, '-', Some('-')) => LexicalContext::LineComment,
             (LexicalContext::Code, '/', Some('*')) => {
-                // Consume the star too, so that `/*/` does not close the comment.
+                // Consume both characters of `/*`, so that `/*/` does not close the comment.
                 text.push('/');
                 written += 1;
                 i += 1;

@@ -1,6 +1,6 @@
 //! Extracts the part of an ELF executable that the kernel loads. Symbols, debug information and an appended job follow that part.
 
-/// Offsets of fields in the ELF header and in a segment header.
+/// The byte offsets of fields in an ELF file's main header and in the headers of its loadable segments.
 struct ElfLayout {
     word: usize,
     segments: usize,
@@ -13,7 +13,7 @@ struct ElfLayout {
 const ELF32: ElfLayout = ElfLayout { word: 4, segments: 28, sections: 32, segment_size: 42, offset: 4, length: 16 };
 const ELF64: ElfLayout = ElfLayout { word: 8, segments: 32, sections: 40, segment_size: 54, offset: 8, length: 32 };
 
-/// Truncates the file after its last segment. Returns None if it is not a complete little-endian ELF file.
+/// Truncates the file after its last ELF segment. Returns None if it is not a complete little-endian ELF file.
 pub fn loaded(mut file: Vec<u8>) -> Option<Vec<u8>> {
     let layout = match file.get(..6)? {
         b"\x7fELF\x01\x01" => ELF32,

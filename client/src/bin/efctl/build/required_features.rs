@@ -1,4 +1,4 @@
-//! The cargo features that a runtime must have to run a plan.
+//! Finds the cargo features that the runtime executable of a standalone binary must have to run a plan.
 
 use ef_proto::connector::{SinkConnector, SourceConnector, TableFormat};
 use ef_proto::features::Feature;
@@ -11,10 +11,10 @@ use ef_worker::model::needs_tract;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Maps each cargo feature that the runtime must have to one part of the job that needs it.
+/// The cargo features that an executable needs to run a job, each mapped to something in the job that needs it.
 pub type RequiredFeatures = BTreeMap<String, String>;
 
-/// The operators that the binary may have to run: all of them, or those that can be placed in `tier`.
+/// The operators that the standalone binary may have to run: all of them, or those that can be placed in `tier`.
 pub fn operators(plan: &Plan, tier: Option<Tier>) -> Result<Vec<&PlanOperator>, String> {
     let Some(tier) = tier else { return Ok(plan.operators.iter().collect()) };
     if !plan.operators.iter().any(|op| op.constraint.tier == Some(tier)) {
@@ -33,7 +33,7 @@ pub fn models<'a>(operators: &[&'a PlanOperator]) -> Vec<&'a ModelSpec> {
         .collect()
 }
 
-/// The features that `operators` need. `models` maps digests to model files.
+/// The cargo features needed to run `operators`. `models` maps digests to model files.
 pub fn of(plan: &Plan, operators: &[&PlanOperator], models: &BTreeMap<String, Vec<u8>>) -> RequiredFeatures {
     let mut needs = RequiredFeatures::new();
     let mut need = |feature: &str, reason: &str| {
@@ -113,7 +113,7 @@ fn of_format(format: &Option<TableFormat>) -> Option<&'static str> {
 }
 
 /// Collects the cargo features needed by function calls and time zone names anywhere in an operator's JSON. A false
-/// match (a string that only looks like a time zone) is harmless: it just selects a larger runtime.
+/// match (a string that only looks like a time zone) is harmless: it just selects a larger runtime executable.
 fn of_expressions(value: &Value, features: &mut Vec<&'static str>) {
     if let Some(function) = value["Call"]["function"].as_str() {
         features.extend(feature_of(function));

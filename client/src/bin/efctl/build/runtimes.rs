@@ -1,11 +1,12 @@
-//! Chooses the runtime for a standalone binary: the smallest one for the CPU architecture that has all features the job needs.
+//! Chooses the runtime executable to which `efctl build` appends a job: the smallest one for the CPU architecture that
+//! has all cargo features the job needs.
 
 use super::elf;
 use super::required_features::RequiredFeatures;
 use ef_client::program::runtime::Runtime;
 use std::path::{Path, PathBuf};
 
-/// Name of the runtime that cargo builds with the workspace, and prefix of the names of the small runtimes.
+/// File name of the runtime executable that cargo builds with the workspace. The names of its smaller variants start with it.
 pub const NAME: &str = "ef-runtime";
 
 struct RuntimeFile {
@@ -31,7 +32,7 @@ impl RuntimeFile {
     }
 }
 
-/// The features that a runtime lacks, each with the reason why the job needs it.
+/// The required cargo features that a runtime executable lacks, each with the reason why the job needs it.
 fn lacking(runtime: &Runtime, needs: &RequiredFeatures) -> Vec<String> {
     let lacking = needs.iter().filter(|(feature, _)| !runtime.features.contains(*feature));
     lacking.map(|(feature, reason)| format!("`{feature}` (for {reason})")).collect()
@@ -68,12 +69,12 @@ pub fn choose(named: Option<&Path>, processor: &str, needs: &RequiredFeatures) -
     }
 }
 
-/// Finds the small runtimes next to `efctl` (after a build) and in `lib/edgeflow` (from a package). If there are none,
+/// Finds the small runtime executables next to `efctl` (after a build) and in `lib/edgeflow` (from a package). If there are none,
 /// falls back to the runtime that cargo builds with the workspace.
 fn installed(efctl: &Path, processor: &str) -> Vec<RuntimeFile> {
     let beside = efctl.parent().unwrap_or(Path::new("."));
     let packaged = beside.parent().unwrap_or(beside).join("lib/edgeflow");
-    // Silently skip unusable files: runtimes of other EdgeFlow versions have the same file names.
+    // Silently skip unusable files: runtime executables of other EdgeFlow versions have the same file names.
     let read = |path| RuntimeFile::read(path).ok().filter(|found| found.runtime.processor == processor);
     let files = [beside, &packaged].into_iter().flat_map(std::fs::read_dir).flatten().flatten();
     let small = files.filter(|file| file.file_name().to_string_lossy().starts_with(&format!("{NAME}-")));

@@ -10,8 +10,8 @@ use ef_coordinator::planner::{self, PlannedJob, VariableUse};
 use ef_proto::plan::{Plan, PlanOperator};
 use std::collections::BTreeSet;
 
-/// The plans that `efctl build` embeds in a standalone binary, one per planner edition, and the files that they refer
-/// to.
+/// The job plans that `efctl build` embeds in a standalone binary, and the files that they refer to. There is one plan
+/// per planner edition (version of the planner's translation rules).
 pub struct BuildPlans {
     pub editions: Vec<PlannedJob>,
     pub files: Files,

@@ -120,7 +120,8 @@ async fn change(
     Ok(changed)
 }
 
-/// With `--wait`, polls the model until `is_done` and returns it. Otherwise returns None.
+/// With `--wait`, polls the model's status in the registry until `is_done` accepts it, and returns that status. Without
+/// `--wait`, returns None.
 async fn until(
     args: &ModelChangeArgs,
     registry: &Models,

@@ -6,10 +6,10 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Limits the file size, because all rows are held in memory.
+/// Maximum size of a CSV file of sample rows, which are all held in memory.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// The rows, with None for an empty field.
+/// The rows of a CSV file's numeric columns. None stands for an empty field.
 pub type NumericCsvRows = Vec<Vec<Option<f64>>>;
 
 pub fn read(path: &Path, names: &[String]) -> Result<NumericCsvRows, Exit> {

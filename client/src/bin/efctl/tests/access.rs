@@ -1,4 +1,5 @@
-//! login, context, token, get members, revoke, ca, audit; and which context a command acts on.
+//! Tests the commands `login`, `context`, `token`, `get members`, `revoke`, `ca` and `audit`, and which saved login a
+//! command uses.
 
 use super::fake::access::{coordinator, now_ms};
 use super::*;

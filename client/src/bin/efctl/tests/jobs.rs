@@ -1,4 +1,4 @@
-//! submit, get jobs, describe job, events, logs, top, rescale, stop, cancel.
+//! Tests the commands `submit`, `get jobs`, `describe job`, `events`, `logs`, `top`, `rescale`, `stop` and `cancel`.
 
 use super::*;
 use ef_proto::wire::generated::control::{Contents, JobEvent, Rescaled, StateMapping};
@@ -210,7 +210,8 @@ async fn replace_waits_until_revision_runs_or_rolls_back() {
         out.ends_with("job pumps-1 (pumps) not replaced (dry run)\n") && out.contains("State of job pumps-1:"),
         "{out}"
     );
-    // The first request only looks up the job.
+    // The job states that the fake coordinator returns in turn. The first is a dummy, because the first request only
+    // looks up the job.
     let states = [("", ""), ("WAITING", ""), ("STARTING", ""), ("RUNNING", "")];
     fake.change(|world| world.replacement_states.extend(states));
     let replacing = "job pumps-1 (pumps) replacing with revision 2\n";

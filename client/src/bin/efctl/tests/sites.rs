@@ -1,9 +1,9 @@
-//! get sites, describe site, and jobs that run at sites.
+//! Tests the commands `get sites` and `describe site`, and the output for jobs that run at sites.
 
 use super::*;
 use ef_proto::wire::generated::control::{Backlog, Site, SiteJob};
 
-/// One site runs its job, one is offline, and one has not received the job.
+/// Sets up three sites: one runs its job, one is offline, and one has not received the job.
 fn fleet(world: &mut World) {
     let job = world.job("pumps-1", "pumps", "RUNNING").job.as_mut().expect("made with one");
     (job.sites, job.sites_running) = (3, 2);

@@ -1,4 +1,4 @@
-//! checkpoint, savepoint, get checkpoints and savepoints, describe checkpoint and savepoint.
+//! Tests the commands that create, list and describe checkpoints and savepoints.
 
 use super::*;
 use ef_proto::wire::generated::control::Checkpoint;

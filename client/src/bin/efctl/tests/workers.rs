@@ -1,4 +1,4 @@
-//! get workers and tiers, describe worker, cordon, uncordon, drain.
+//! Tests the commands `get workers`, `get tiers`, `describe worker`, `cordon`, `uncordon` and `drain`.
 
 use super::*;
 use ef_proto::wire::generated::control::WorkerTask;

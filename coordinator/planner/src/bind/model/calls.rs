@@ -23,7 +23,7 @@ type Result<T> = std::result::Result<T, PlannerError>;
 /// Flink's CONFIG keys for remote models. They are accepted and ignored.
 const FLINKS: [&str; 4] = ["async", "max-concurrent-operations", "output-mode", "timeout"];
 
-/// An input column of an operator, and the type to cast it to, if any.
+/// A column passed to an `ML_` table function, and the type to cast it to, if any.
 type ColumnArgument = (Column, Option<DataType>);
 
 /// A call of an `ML_` table function, with its planned input.

@@ -20,10 +20,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum number of distinct row lineages (paths from a table) that are tracked for one operator.
 const FLOWS_MAX: usize = 256;
 
-/// Lineage names of columns and row origins that are longer than this are hashed.
+/// Maximum length of the name that describes a column's or row's lineage. Longer names are hashed.
 const NAME_BYTES_MAX: usize = 80;
 
-/// The lineage of rows with one origin: their columns and the filters that they have passed.
+/// The lineage of the rows that come from one table or operator: how their columns were computed, and which filters
+/// they have passed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct RowLineage {
     from: String,
@@ -282,7 +283,7 @@ impl MeaningBuilder<'_> {
     }
 }
 
-/// Gives lineage names to the operator's result columns, which follow the columns that `flow` already names.
+/// Appends to `flow` a name for each of the operator's result columns, describing how the column is computed.
 fn add_results(flow: &mut RowLineage, node: &GraphNode, what: &str) {
     let new = flow.columns.len()..node.schema.len();
     flow.columns.extend(new.enumerate().map(|(at, _)| brief(format!("result {at} of {what}"))));

@@ -20,11 +20,11 @@ use ef_proto::plan::{Calc, EdgeOutput, OperatorKind, OutputColumn, error_schema}
 use ef_proto::schema::{DataType, Schema};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// The index of a node in an [`OperatorGraph`].
+/// The index of an operator in a job's operator graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId(pub usize);
 
-/// One output of a node.
+/// One output of an operator in a job's operator graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct OutputPort {
     pub node: NodeId,
@@ -37,7 +37,7 @@ impl OutputPort {
     }
 }
 
-/// An operator in an [`OperatorGraph`], with its inputs and output schema.
+/// An operator in a job's operator graph, with its inputs and output schema.
 #[derive(Clone, Debug)]
 pub struct GraphNode {
     /// The operator. Window aggregates are all `AggregationPhase::Single` until the job is divided among tiers.
@@ -50,7 +50,7 @@ pub struct GraphNode {
 }
 
 impl GraphNode {
-    /// The node's name in `efctl explain` and in messages.
+    /// The operator's name in `efctl explain` and in error messages.
     pub fn label(&self) -> String {
         self.kind.about().label(&self.schema)
     }

@@ -8,7 +8,7 @@ use ef_proto::plan::{EdgeOutput, OperatorKind, Source};
 use ef_proto::schema::{DataType, Field};
 use std::collections::BTreeMap;
 
-/// The parts of a value that are read.
+/// Which fields of a (possibly nested) ROW value a job reads.
 #[derive(Clone, Debug, PartialEq)]
 enum FieldUsage {
     Whole,

@@ -63,7 +63,7 @@ pub fn columns(
     Ok(all)
 }
 
-/// An input column that an operator passes on or aggregates.
+/// An input column that an operator passes on or aggregates, as one step in tracing the column to the sinks.
 struct ForwardedColumn {
     from: usize,
     to: usize,

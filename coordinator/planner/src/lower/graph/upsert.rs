@@ -13,7 +13,7 @@ use ef_proto::plan::{Calc, EdgeOutput, OperatorKind, SortColumn, Source, TimeDom
 use ef_proto::schema::Field;
 use std::collections::BTreeSet;
 
-/// The rows of a node output, traced back to the operator that partitions them by key.
+/// The upstream operator that partitions a stream by key, and how the stream's columns depend on that key.
 #[derive(Clone, Debug)]
 pub struct KeyedOrigin {
     /// The partitioning operator and the operators downstream of it.

@@ -58,7 +58,8 @@ fn passes_rows(node: &GraphNode) -> bool {
     !node.kind.has_state() && !matches!(node.kind, Source(_) | Sink(_) | Unnest(_))
 }
 
-/// Derives stable column names from what each column is computed from.
+/// Names the columns that are sent between tiers. A name derives from how its column is computed, so it stays stable
+/// across revisions of the job.
 pub struct BridgeColumnNamer<'a> {
     graph: &'a OperatorGraph,
     ids: &'a [OperatorId],

@@ -18,7 +18,7 @@ use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::{AggregationPhase, EdgeOutput, OperatorKind, Sink, Source};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The operator graph of the part of a job that one tier and site runs.
+/// The subgraph of a job's operators that runs in one tier and site.
 pub struct JobPartGraph {
     pub graph: OperatorGraph,
     /// The id of each operator, as in the whole job.
@@ -27,13 +27,13 @@ pub struct JobPartGraph {
     pub constraints: Vec<PlacementConstraint>,
     /// The tiers that run parts of the job, from the lowest. Empty: the job is not divided.
     pub tiers: Vec<Tier>,
-    /// All bridges between tiers in the job, including those with neither end in this part.
+    /// All of the job's bridges (streams between tiers), including those that neither start nor end in this tier and site.
     pub bridges: PlannedBridges,
-    /// A description of each operator's state, for all parts of the job. Used to carry state over to a new revision.
+    /// A description of each operator's state, in all tiers. Used to carry state over to a new revision of the job.
     pub meanings: StateMeanings,
 }
 
-/// Extracts the part of the job that `cut` selects, or the whole job if `cut` is None.
+/// Extracts the operators that run in the tier and site that `cut` selects, or the whole job if `cut` is None.
 pub fn part(
     graph: OperatorGraph,
     ids: Vec<OperatorId>,
@@ -121,9 +121,9 @@ struct JobPartBuilder<'a> {
     columns: BridgeColumnNamer<'a>,
     part: OperatorGraph,
     part_ids: Vec<OperatorId>,
-    /// Maps node ids of the whole job to node ids of this part.
+    /// Maps node ids in the whole job's graph to node ids in the subgraph for this tier and site.
     moved: BTreeMap<NodeId, NodeId>,
-    /// Maps operator outputs in other parts of the job to the bridge sources that receive them in this part.
+    /// Maps outputs of operators in other tiers to the source operators that receive their rows in this tier.
     arrived: BTreeMap<OutputPort, OutputPort>,
 }
 
@@ -140,7 +140,7 @@ impl JobPartBuilder<'_> {
         }
     }
 
-    /// Copies an operator of the whole job into this part and connects its inputs.
+    /// Copies an operator of the whole job into the subgraph for this tier and site, and connects its inputs.
     fn copy(&mut self, whole: NodeId, place: &OperatorPlacement) -> NodeId {
         let mut node = self.whole.nodes[whole.0].clone();
         for port in node.inputs.iter_mut().flatten() {
@@ -190,7 +190,7 @@ impl JobPartBuilder<'_> {
             project: columns::identity(&physical),
             physical,
             metadata: vec![],
-            // The watermark arrives over the bridge with the rows.
+            // The source generates no watermark: the sending tier transmits its watermark with the rows.
             watermark: None,
         };
         let schema = self.whole.schema(port);
@@ -200,7 +200,7 @@ impl JobPartBuilder<'_> {
         here
     }
 
-    /// Adds the sink operator that sends rows to tier `to`. `here` is the operator of this job part whose output is sent.
+    /// Adds the sink operator that sends rows to tier `to`. `here` is the local operator whose output is sent.
     fn sink(&mut self, port: OutputPort, to: Tier, id: OperatorId, here: NodeId) {
         let UplinkOptions { log_bytes, drops_oldest, rate_limit, urgent } = self.uplinks[&(port, to)];
         let bridge = BridgeSinkOptions {

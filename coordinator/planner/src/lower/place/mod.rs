@@ -130,7 +130,7 @@ impl PlacementSolver<'_> {
         OperatorPlacement { level: self.tiers.len() - 1, sites: SiteSelector::default() }
     }
 
-    /// The placement that a table or `SET 'tier'` declares. A tier without sites maps to the top tier.
+    /// The placement that a table or `SET 'tier'` declares. If no site of the job is in that tier, the top tier is used.
     fn declared(&self, table: Option<&PlacementConstraint>) -> OperatorPlacement {
         let tier = table.and_then(|table| table.tier).or(self.placement.job);
         match self.tiers.iter().position(|known| Some(*known) == tier).filter(|level| *level + 1 < self.tiers.len()) {

@@ -32,12 +32,12 @@ struct RestrictedValue {
     /// The index of the source node.
     source: usize,
     column: String,
-    /// The column that queries read: `column` itself, or a computed column derived from it.
+    /// The column that queries read: the restricted table column itself, or a computed column derived from it.
     read: String,
     /// The expression that computes the value from the column.
     expression: String,
-    /// If the value is an aggregate: the COUNT call that counts its inputs (`count`), and the output columns that hold
-    /// such a count (`counts`).
+    /// If the value is an aggregate: the COUNT call that counts the aggregated rows. The next field lists the output
+    /// columns that hold this count.
     count: Option<String>,
     counts: BTreeSet<usize>,
 }
@@ -49,7 +49,7 @@ impl RestrictedValue {
     }
 }
 
-/// For each column of an output, the value in it that `'residency.columns'` restricts to a tier, if any.
+/// For each output column of an operator, the value in it that must not leave its tier (`'residency.columns'`), if any.
 type RestrictedColumns = Vec<Option<RestrictedValue>>;
 
 /// Rejects a job in which a restricted value leaves its tier, over a bridge or into a table of a higher tier. `divided`
@@ -123,7 +123,8 @@ impl ResidencyChecker<'_> {
         match port.output {
             EdgeOutput::Main => self.values[port.node.0].clone(),
             EdgeOutput::Late => self.values_of(node.inputs[0][0]),
-            // The error output is restricted too: it has the raw undecodable row, and a message that may quote it.
+            // A source's output of undecodable rows must stay in its tier: it has the raw row, and an error message
+            // that may quote it.
             EdgeOutput::Errors => {
                 let source = port.node.0;
                 let column = self.residency(source).and_then(|residency| residency.columns.first());
@@ -370,7 +371,7 @@ fn bare(expr: &Expr) -> &Expr {
     }
 }
 
-/// Renames the functions in an expression to their SQL names, for messages.
+/// Renames the functions in an expression to their SQL names, for use in error messages.
 fn as_written(expr: &mut Expr) {
     if let ExprKind::Call { function, .. } = &mut expr.kind {
         *function = function.trim_start_matches(Builtin::PREFIX).to_uppercase();

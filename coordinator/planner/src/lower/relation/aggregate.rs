@@ -26,7 +26,7 @@ use ef_proto::plan::{
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 
-/// A call of an aggregate function. Its argument and filter are expressions over the input's [`PendingRelation::base`] columns.
+/// A call of an aggregate function, with its argument and FILTER translated to expressions over the upstream operator's columns.
 pub struct LoweredAggregateCall {
     pub function: AggregateFunction,
     /// The user-defined aggregate that is called, if any; see [`AggregateCall::own`].
@@ -46,8 +46,8 @@ impl RelationLowering<'_> {
             return Err(PlannerError::new("GROUPING SETS, CUBE and ROLLUP are not supported", span_of(set))
                 .hint("accepted: GROUP BY with columns and expressions"));
         }
-        // Do not materialize costly columns if there is a time-series aggregate: that would turn the pending window
-        // assignment into an operator, and these aggregates need it still pending.
+        // Do not materialize costly columns if there is a time-series aggregate: that would create a separate operator
+        // for the window TVF, but these aggregates must assign rows to windows themselves.
         let has_time_series = aggregate.aggr_expr.iter().any(|call| time_series_call(call).is_some());
         match has_time_series {
             true => rel.plain(&mut self.graph)?,
@@ -90,7 +90,7 @@ impl RelationLowering<'_> {
         Ok(())
     }
 
-    /// Adds an aggregate operator. `keys` are expressions over the columns of `rel.base`. The output has the keys, then
+    /// Adds an aggregate operator. `keys` are expressions over the upstream operator's columns. The output has the keys, then
     /// the aggregate results.
     pub fn grouped(
         &mut self,
@@ -149,8 +149,8 @@ impl RelationLowering<'_> {
             }
         } else {
             if rel.assign.is_some() {
-                // Materializing the window assignment renumbers the columns of `rel.base`, so carry the keys, arguments
-                // and filters through it as output columns.
+                // Creating the operator for the window TVF renumbers the input columns, so pass the keys, arguments and
+                // filters through that operator as output columns.
                 calls = rel.rebase(&mut plain.keys, calls, [start, end], &mut self.graph)?;
                 inputs.clone_from(&plain.keys);
             }
@@ -255,8 +255,8 @@ impl RelationLowering<'_> {
 }
 
 impl PendingRelation {
-    /// Materializes the pending window assignment, and rewrites the grouping keys and the aggregate calls' arguments
-    /// and filters for the new `base` columns. The `base` columns in `keep` are preserved too.
+    /// Creates the operator for the pending window TVF, and rewrites the grouping keys and the aggregate calls'
+    /// arguments and filters to read that operator's output. The input columns in `keep` are preserved too.
     fn rebase<const N: usize>(
         &mut self,
         keys: &mut [(Expr, Field)],
@@ -288,7 +288,7 @@ impl PendingRelation {
     }
 }
 
-/// The grouping keys without duplicates, and the position of each original key among them.
+/// The keys of a GROUP BY without duplicates, and the position of each original key among them.
 struct DistinctKeys {
     keys: Vec<(Expr, Field)>,
     position: Vec<usize>,
@@ -323,7 +323,8 @@ fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[LoweredAggregateCall]) {
     }
 }
 
-/// Builds the plan's aggregates. `at` holds the positions of arguments and filters in the order of [`push_calls`].
+/// Builds the plan's aggregate calls. `at` holds the column positions of their arguments and filters, in the order in
+/// which [`push_calls`] added them.
 fn aggregates(calls: &[LoweredAggregateCall], at: &[usize]) -> Vec<AggregateCall> {
     let mut at = at.iter().copied();
     let one = |call: &LoweredAggregateCall| AggregateCall {

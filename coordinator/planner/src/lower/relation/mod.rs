@@ -45,7 +45,7 @@ use source::SourceLowering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The state of translating a job's logical plans to one operator graph.
+/// The translator from a job's logical plans to one operator graph, with its working state.
 pub struct RelationLowering<'a> {
     pub settings: &'a PlannerSettings,
     pub graph: OperatorGraph,

@@ -6,7 +6,7 @@ use crate::text::error::SqlSpan;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::plan::{SortColumn, TimeDomain};
 
-/// A pending ROW_NUMBER() for which no operator has been created yet.
+/// A ROW_NUMBER() call whose operator has not been created yet, because a later condition such as `rn <= 3` may still limit it.
 #[derive(Clone, Debug)]
 pub struct PendingRowNumber {
     pub keys: Vec<usize>,
@@ -14,13 +14,14 @@ pub struct PendingRowNumber {
     pub retracting: bool,
     pub limit: Option<u64>,
     pub ttl_ms: Option<u64>,
-    /// Set if the order is by time, ascending: rows can be numbered without a limit, and the first one is final.
+    /// Set if the order is by time, ascending: rows can be numbered without a limit, and the first row of a key is
+    /// never retracted.
     pub time: Option<TimeDomain>,
     /// Set if the order is by time, descending: among equal rows, the last to arrive is the newest.
     pub newest: Option<TimeDomain>,
     /// Whether there is no order: rows are numbered as they arrive, and none is retracted.
     pub any: bool,
-    /// Set if the keys include a window: the column of its end, and the windowing.
+    /// Set if the PARTITION BY keys include a window: the index of the `window_end` column, and the window definition.
     pub window: Option<(usize, RelationWindowing)>,
     /// The event time column, if rows are ordered by it, descending.
     pub latest: Option<usize>,

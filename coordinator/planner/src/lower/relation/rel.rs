@@ -18,14 +18,14 @@ use std::collections::BTreeSet;
 /// Maximum number of expression nodes that may be duplicated when projections and filters are merged into one Calc operator.
 const REPEATED_MAX: usize = 1000;
 
-/// A window TVF that has no operator yet. If a matching GROUP BY follows, the aggregate assigns the windows itself and
-/// no operator is needed.
+/// A window table function (TUMBLE, HOP, …) whose operator has not been created yet. If a matching GROUP BY follows,
+/// the aggregate assigns rows to windows itself and no operator is needed.
 #[derive(Clone, Debug)]
 pub struct PendingWindowAssign {
     pub window: WindowKind,
     pub time: TimeDomain,
     pub zone: Option<String>,
-    /// The PARTITION BY columns of a session window, as indices into [`PendingRelation::base`].
+    /// The PARTITION BY columns of a session window, as indices of the upstream operator's columns.
     pub partition_by: Vec<usize>,
     /// Pending Calcs that compute costly columns once for session windows. If a GROUP BY takes over the windowing, they
     /// run before it. Otherwise they run after the session operator, which needs the unfiltered rows.
@@ -37,19 +37,19 @@ pub struct PendingWindowAssign {
 pub struct LateRowColumns {
     /// The source table.
     pub table: String,
-    /// The position in [`PendingRelation::base`] of each column of the source table.
+    /// The position of each column of the source table among the upstream operator's columns.
     pub columns: Vec<usize>,
 }
 
-/// The rows of a plan node during lowering: the operator outputs that deliver them, plus a filter, projection or window
-/// assignment that has no operator yet.
+/// An intermediate result while a logical plan is translated to operators: the operator outputs that deliver its rows,
+/// plus a filter, projection or window TVF that has no operator yet.
 #[derive(Clone, Debug)]
 pub struct PendingRelation {
     pub ports: Vec<OutputPort>,
-    /// The input columns that pending expressions refer to: those of `ports`, without the row kind `_op`; then, while
-    /// `assign` is pending, the three window columns.
+    /// The input columns that the pending filter and projection refer to: the upstream operators' columns without the
+    /// row kind `_op`, then the three window columns if a window TVF has no operator yet.
     pub base: Schema,
-    /// The time role (event time, window bound or plain) of each column of `base`, by position.
+    /// The time role (event time, window bound or plain) of each input column, by position.
     pub roles: Vec<ColumnTimeRole>,
     pub windowing: Option<RelationWindowing>,
     pub changelog: bool,
@@ -57,20 +57,20 @@ pub struct PendingRelation {
     /// their ids and state depend on that; other operators use [`PendingRelation::plain`].
     pub inserts: bool,
     pub assign: Option<PendingWindowAssign>,
-    /// A ROW_NUMBER() that has no operator yet. Its result is the last column of `base`.
+    /// A ROW_NUMBER() that has no operator yet. Its result is the last input column.
     pub numbering: Option<PendingRowNumber>,
     pub carry: Option<LateRowColumns>,
     /// The state TTL from a hint; 0 means unlimited.
     pub ttl_ms: Option<u64>,
-    /// The filter that has no operator yet, as an expression over the `base` columns.
+    /// The filter that has no operator yet, as an expression over the input columns.
     pub filter: Option<Expr>,
-    /// The projection that has no operator yet: one expression over the `base` columns for each output column of the
+    /// The projection that has no operator yet: one expression over the input columns for each output column of the
     /// logical plan node.
     pub columns: Vec<Expr>,
     pub names: Vec<Field>,
 }
 
-/// An operator input whose requested columns have been materialized.
+/// An operator's input, once upstream operators compute all the columns that the operator needs.
 pub struct MaterializedInput {
     pub ports: Vec<OutputPort>,
     /// The columns, without the row kind column `_op`.
@@ -131,7 +131,8 @@ impl PendingRelation {
         }
     }
 
-    /// The number of `base` columns that upstream operators really output: all except those of a pending window assignment.
+    /// The number of input columns that upstream operators really output: all except the window columns of a window TVF
+    /// that has no operator yet.
     pub fn delivered(&self) -> usize {
         self.base.len() - if self.assign.is_some() { 3 } else { 0 }
     }
@@ -141,7 +142,7 @@ impl PendingRelation {
         self.role_of(&self.columns[column])
     }
 
-    /// The time role (event time, window bound or plain) of an expression over the `base` columns.
+    /// The time role (event time, window bound or plain) of an expression over the input columns.
     pub fn role_of(&self, expr: &Expr) -> ColumnTimeRole {
         match expr.kind {
             ExprKind::Column(index) => self.roles[index],
@@ -153,7 +154,7 @@ impl PendingRelation {
         self.roles.iter().position(|found| *found == role)
     }
 
-    /// Rewrites an expression over the output columns into one over the `base` columns, by inlining the pending projection.
+    /// Rewrites an expression over the output columns into one over the input columns, by inlining the pending projection.
     pub fn over_base(&self, expr: Expr) -> Expr {
         expr.substitute(&self.columns)
     }
@@ -204,8 +205,8 @@ impl PendingRelation {
         Ok(())
     }
 
-    /// Creates operators for everything that is still pending. The output columns are then the first columns of
-    /// `ports`, in order; source columns carried along for the `'late.table'` output follow.
+    /// Creates operators for the pending filter, projection and everything else that has none yet. Their output starts
+    /// with the relation's columns, in order; source columns carried along for the `'late.table'` output follow.
     pub fn make(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         self.make_assign(graph)?;
         self.make_numbering(graph)?;
@@ -263,8 +264,8 @@ impl PendingRelation {
         }
     }
 
-    /// Moves costly column expressions into a Calc of the pending session window assignment, so that they become `base`
-    /// columns and are computed once.
+    /// Moves costly column expressions into a Calc attached to the pending session window TVF, so that they are
+    /// computed once and then read as input columns.
     fn share(&mut self) {
         let delivered = self.delivered();
         let mut costly: Vec<(Expr, Field)> = Vec::new();
@@ -296,7 +297,7 @@ impl PendingRelation {
         self.filter = self.filter.take().map(moved);
     }
 
-    /// Creates the operators for the pending session windows, then for the Calcs in `assign.shared`.
+    /// Creates the operators for the pending session windows, then for the Calcs that compute their costly columns once.
     fn make_shared(&mut self, mut assign: PendingWindowAssign, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let shared = std::mem::take(&mut assign.shared);
         let bounds = self.base.fields.split_off(self.base.len() - 3);
@@ -316,9 +317,9 @@ impl PendingRelation {
         Ok(())
     }
 
-    /// Materializes the filtered input with a column for each of `exprs`, which refer to `base` columns other than
-    /// pending window columns. Plain column references keep their order in `base`, so that positions do not depend on
-    /// whether a Calc was needed.
+    /// Creates the operators that filter the input and compute a column for each of `exprs`. These expressions read
+    /// input columns, but not those of a pending window TVF. Plain column references keep their input order, so that
+    /// positions do not depend on whether a Calc was needed.
     pub fn make_columns(
         mut self,
         exprs: &[(Expr, Field)],
@@ -343,7 +344,7 @@ impl PendingRelation {
         Ok(MaterializedInput { ports: self.ports, schema: self.base, inserts, at, carry: self.carry })
     }
 
-    /// Materializes the pending window assignment as an operator, over only the columns that are needed.
+    /// Creates the operator for the pending window TVF, over only the columns that are needed.
     fn make_assign(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let Some(mut assign) = self.assign.take() else { return Ok(()) };
         let is_session = matches!(assign.window, WindowKind::Session { .. });
@@ -369,7 +370,7 @@ impl PendingRelation {
         if is_session {
             return self.make_sessions(assign, &kept, graph);
         }
-        // Maps a `base` column to its new position: kept columns close the gaps, and the window columns stay the last three.
+        // Maps an input column to its new position: kept columns close the gaps, and the window columns stay the last three.
         let to = |column: usize| match kept.binary_search(&column) {
             Ok(at) => at,
             Err(_) => column + kept.len() - delivered,
@@ -399,7 +400,7 @@ impl PendingRelation {
         Ok(())
     }
 
-    /// Removes the pending window assignment, because the following aggregate assigns the windows itself.
+    /// Removes the pending window TVF, because the following aggregate assigns rows to windows itself.
     fn drop_assign(&mut self, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let Some(assign) = self.assign.take() else { return Ok(()) };
         let delivered = self.base.len() - 3;

@@ -21,7 +21,7 @@ impl ColumnTimeRole {
     }
 }
 
-/// Describes the windows whose bounds are in a relation's `Start` and `End` columns.
+/// The definition of the windows to which a relation's rows are assigned, as in its `window_start` and `window_end` columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelationWindowing {
     /// The definition of the window TVF.

@@ -16,7 +16,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 const BOUNDS: usize = 3;
 
 impl PendingRelation {
-    /// Creates the operators for the pending session windows `assign`, keeping the `base` columns listed in `kept`.
+    /// Creates the operators for the pending session windows `assign`, keeping the input columns listed in `kept`.
     pub fn make_sessions(
         &mut self,
         assign: PendingWindowAssign,

@@ -12,7 +12,7 @@ use ef_proto::placement::PlacementConstraint;
 use ef_proto::plan::{Calc, Guard, OperatorKind, Score, Sink};
 use ef_proto::schema::{DataType, Schema};
 
-/// The job's sink targets and their inputs, in file order.
+/// Collects the tables that a job writes and the inputs of each, in file order, to create one sink operator per table.
 #[derive(Default)]
 pub struct SinkLowering {
     targets: Vec<PendingSink>,
@@ -33,7 +33,7 @@ struct PendingSinkInput {
     inserts: bool,
 }
 
-/// The sink operator for a target, and how its inputs must be adapted.
+/// The sink operator for a target table, and how its inputs must be adapted.
 struct ResolvedSink {
     sink: Sink,
     schema: Schema,

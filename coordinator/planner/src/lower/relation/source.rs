@@ -32,7 +32,7 @@ use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The tables that the job reads.
+/// Collects the tables that a job reads and the columns used from each, to create one source operator per table.
 pub struct SourceLowering {
     tables: BTreeMap<String, SourceTableUsage>,
     /// The value of the METADATA column `site`. It affects no operator id, because a source is identified by its table.
@@ -56,7 +56,7 @@ struct SourceTableUsage {
     deletes: bool,
 }
 
-/// A source operator and the tables for its side outputs.
+/// A source operator, and the tables that receive its late and undecodable rows.
 pub struct SourceSideTables<'a> {
     pub table: &'a CatalogTable,
     pub port: OutputPort,

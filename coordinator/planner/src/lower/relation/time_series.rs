@@ -19,7 +19,8 @@ use ef_proto::plan::{
 };
 use ef_proto::schema::{DataType, Field, Schema};
 
-/// A time-series aggregate call, with its value and time as expressions over the input's [`PendingRelation::base`] columns.
+/// A call of a time-series aggregate function, with its value and time translated to expressions over the upstream
+/// operator's columns.
 struct LoweredTimeSeriesCall {
     spec: TimeSeriesCall,
     value: Expr,
@@ -28,7 +29,7 @@ struct LoweredTimeSeriesCall {
 }
 
 impl RelationLowering<'_> {
-    /// Lowers a GROUP BY with time-series aggregates. `keys` are expressions over the columns of `rel.base`. The output
+    /// Lowers a GROUP BY with time-series aggregates. `keys` are expressions over the upstream operator's columns. The output
     /// has the keys, then the aggregate results.
     pub fn figures(
         &mut self,

@@ -92,8 +92,7 @@ impl RelationLowering<'_> {
         Ok(rel)
     }
 
-    /// Sets up a pending ROW_NUMBER() over these keys and this order. The row number becomes the last column of the
-    /// relation's `base`.
+    /// Sets up a pending ROW_NUMBER() over these keys and this order. The row number becomes the relation's last input column.
     fn first(
         &mut self,
         mut rel: PendingRelation,

@@ -1,4 +1,4 @@
-//! Lowers window TVFs to a pending window assignment, which a following GROUP BY may absorb.
+//! Lowers window TVFs. No operator is created yet, because a following GROUP BY may assign rows to windows itself.
 
 use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::{ColumnTimeRole, RelationWindowing};
@@ -16,7 +16,7 @@ impl RelationLowering<'_> {
         let mut rel = self.final_rows(&tvf.input, name, tvf.span)?;
         let column = tvf.time_index().map_err(datafusion)?;
         let role = rel.role(column);
-        // Windows over processing-time windows also close by processing time.
+        // A window uses processing time if its time column does, or if its input rows come from processing-time windows.
         let processing = matches!(tvf.time, TimeAttribute::Processing(_))
             || role == ColumnTimeRole::WindowTime
                 && rel.windowing.as_ref().is_some_and(|windowing| windowing.processing);

@@ -230,7 +230,7 @@ fn the_filter_runs_at_the_site_and_only_needed_columns_cross() {
     assert!(below.contains("Sink(g to cloud, bridge 'j1/") && below.contains("columns=[k, v, ts]"), "{below}");
     assert!(below.contains("where=[(v > 1"), "{below}");
     assert!(above.contains("Source(g from gateway, bridge 'j1/") && above.contains("select=[k, v, ts]"), "{above}");
-    // A filter over a view, over its results, and over several places.
+    // Filters run at the site: over a view, over an aggregate's results, and over a UNION of tables at different sites.
     let views = "CREATE VIEW w AS SELECT UPPER(k) AS key, v + 1 AS more, spare FROM g;\n";
     let [below, _] = halves(&format!("{sql}{views} SELECT key, COUNT(*) FROM w WHERE more > 3 GROUP BY key;"));
     assert!(text(&below).contains("where=") && text(&below).contains("columns=[key]"), "{}", text(&below));
@@ -428,7 +428,7 @@ fn site_has_one_subtask_unless_sql_sets_more() {
     assert_eq!((below[0].1.as_str(), below[0].2), ("Source(g)", 2));
 }
 
-/// Each case is (tables and statement, expected message, expected hint, line).
+/// Each case has the SQL (tables and statement), then the expected message, hint and line of the error.
 #[test]
 fn indivisible_jobs_are_refused_with_position() {
     let over = |query: &str, g: &str, o: &str| format!("{}{}INSERT INTO o {query};", table("g", g), written("o", o));

@@ -8,7 +8,7 @@ use ef_proto::connector::{SinkConnector, SourceConnector, crossing, sent_as};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{Plan, PlanOperator};
 
-/// The receiving end of a bridge, the stream of rows from a child site.
+/// The receiving end of a stream of rows from a child site.
 #[derive(Debug)]
 struct Arrival {
     /// The origin of the rows, and the tables that they reach.
@@ -88,7 +88,8 @@ fn rows_that_wait_have_a_reader_after_an_edit_or_it_is_refused() {
         (joined, format!("{joined} WHERE g.v > 3 AND d.v > 0;"), true),
         (scored, format!("{scored} WHERE v > 3;"), true),
         (hopping, format!("{hopping} WHERE v > 3 AND window_start > TIMESTAMP '2020-01-01 00:00:00';"), true),
-        // Buffered rows are kept. The window's own state matches no new operator, whether or not rows are buffered.
+        // Changing the filter before a window keeps the rows buffered at the site. The window's own state then matches
+        // no new operator, whether or not rows are buffered.
         (&above, above.replace("v > 1", "v > 2"), true),
         (&at_site, at_site.replace("v > 1", "v > 2"), false),
         (&at_site, format!("INSERT INTO o SELECT * FROM ({}) AS x (a, b) WHERE b > 7", sums("s")), true),

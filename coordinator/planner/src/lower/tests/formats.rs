@@ -139,7 +139,7 @@ fn positional_columns_are_not_pruned() {
     assert!(error.contains("'raw' in files has one value per line"), "{error}");
 }
 
-/// An inspector that knows one descriptor file.
+/// A test stub for the planner's file access, which knows one protobuf descriptor file.
 struct Files;
 
 impl ModelInspector for Files {

@@ -23,7 +23,8 @@ fn planned_text(sql: &str) -> PlannedJob {
     plan_part(&sql, &BTreeMap::new(), options, &NoModels).unwrap_or_else(|error| panic!("{error}\n{sql}"))
 }
 
-/// Lists the state that the new SQL inherits, starts empty or drops, as `kept | fresh | gone`, with `*` if the WHERE has changed.
+/// Lists the state that the new SQL inherits, starts empty or drops, in the format `kept | fresh | gone`. A `*` marks a
+/// changed WHERE.
 fn change(old: &str, new: &str) -> Vec<String> {
     let (old, mut new) = (planned_text(old), planned_text(new));
     let mut heirs = heirs(&old, &new);
@@ -192,8 +193,9 @@ fn consumer_of_updates_keeps_state_only_with_its_producer() {
     let tables = "
         CREATE TABLE cdc (press STRING, line INT) WITH ('connector' = 'filesystem', 'path' = 'cdc', 'format' = 'debezium-json');
         CREATE TABLE found (press STRING, n INT) WITH ('connector' = 'blackhole');";
-    // Returns the operators that must be reset because an operator that they exchange updates with has lost its state,
-    // and the operators with state whose updates go to one without.
+    // Plans both revisions of a query and returns two lists of operator names. First: operators that must be reset,
+    // because an operator that they exchange updates with has lost its state. Second: operators that keep their state
+    // but send updates to an operator without state.
     let change = |old: &str, new: &str| {
         let plan = |select: &str| planned_text(&format!("{tables} INSERT INTO found {select};")).plan;
         let (old, new) = (plan(old), plan(new));

@@ -55,7 +55,8 @@ fn leaking_queries_are_refused_with_expression_and_position() {
     let scored =
         "INSERT INTO above (d) SELECT CAST(score AS DOUBLE) FROM TABLE(ML_PREDICT(TABLE fast, MODEL m, DESCRIPTOR(s)))";
     let view = "CREATE VIEW fast AS SELECT CAST(speed AS DOUBLE) AS s FROM cars;\n";
-    // Each case is (query, options, column, expression, expected hint, text at the caret).
+    // Each case has a query and table options, then what the error must contain: the restricted column, the expression
+    // that reveals it, the hint, and the SQL under the caret.
     for (query, options, column, expression, accepted, place) in [
         (plain("UPPER(plate), 1.0, 2"), "", "plate", "UPPER(plate)", "a table at tier gateway", "plate)"),
         (

@@ -37,10 +37,10 @@ fn rows_of_a_key_meet_in_one_subtask_of_the_sink() {
     let tumbled = "SELECT device_id, window_start, COUNT(*) FROM TABLE(TUMBLE(TABLE nab, DESCRIPTOR(ts), INTERVAL '1' HOUR)) \
                    GROUP BY device_id, window_start, window_end;";
     for (declared, insert, expected) in [
-        // Already partitioned by the key, or by a part of it.
+        // Queries whose rows are already partitioned by the sink's primary key, or by some of its columns.
         (totals(), "totals SELECT device_id, COUNT(*) FROM nab GROUP BY device_id;", vec![ExchangeStrategy::Forward]),
         (hourly, &format!("hourly {tumbled}"), vec![ExchangeStrategy::Forward]),
-        // Grouped by no key, and by a different key.
+        // Queries without a GROUP BY, or grouped by a key other than the sink's primary key.
         (totals(), "totals SELECT device_id, CAST(`value` AS BIGINT) FROM nab;", vec![ExchangeStrategy::Hash(vec![0])]),
         (
             totals(),

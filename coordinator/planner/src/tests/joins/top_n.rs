@@ -93,7 +93,7 @@ fn the_first_row_is_final_and_the_last_one_is_the_newest() {
     let last = numbered("ts DESC", "r = 1");
     assert!(!last.inserts && event(&last), "{last:?}");
     assert_eq!(numbered("p DESC", "r <= 1").time, Some(TimeDomain::Processing));
-    // Keeping more than one row, or ordering by another column, also produces updates.
+    // Deduplication produces updates if it keeps more than one row per key, or orders by a column other than the time.
     for (order, bound) in
         [("ts", "r <= 2"), ("ts DESC", "r <= 2"), ("n", "r = 1"), ("ts, n", "r = 1"), ("v DESC", "r = 1")]
     {

@@ -9,4 +9,5 @@ pub struct ExprLowering<'a> {
     pub schema: &'a DFSchema,
 }
 
+/// A typed expression translated from a DataFusion expression, or the planning error.
 pub type LoweredExprResult = Result<Expr, PlannerError>;

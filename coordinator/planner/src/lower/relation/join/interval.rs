@@ -7,7 +7,7 @@ use ef_proto::schema::DataType;
 const NANOS: i128 = 1_000_000;
 const DAY_NANOS: i128 = 86_400_000 * NANOS;
 
-/// Bounds of the left time minus the right time, in ns.
+/// The bounds that an interval join's condition puts on the left row's time minus the right row's time, in ns.
 #[derive(Default)]
 struct TimeDifferenceBounds {
     least: Option<i128>,

@@ -23,7 +23,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The right side of a lookup join.
+/// The right side of a lookup join: the lookup table, with the filters and projection applied to it.
 pub struct LookupSide {
     table: Arc<CatalogTable>,
     /// The output columns of the logical plan's node, as expressions over the table's physical columns.
@@ -96,7 +96,7 @@ impl LookupSide {
     }
 }
 
-/// An equality on a column of the lookup table, which can become part of the lookup key.
+/// An equality condition on a column of a lookup join's table, which can become part of the lookup key.
 struct KeyComparison {
     /// The index among the table's physical columns.
     column: usize,

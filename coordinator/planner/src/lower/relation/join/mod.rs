@@ -34,7 +34,7 @@ pub struct JoinInputs<'a> {
     equal: Vec<(Expr, Expr)>,
 }
 
-/// Both join inputs with their columns materialized, and the join keys and condition.
+/// Everything needed to create a join operator: both inputs with their columns computed, the join keys, and the condition.
 pub struct PreparedJoin {
     both: MaterializedJoinInputs,
     keys: Vec<(usize, usize)>,
@@ -93,7 +93,7 @@ fn kind(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
 }
 
 impl JoinInputs<'_> {
-    /// The equi-join keys, as expressions over each input's [`PendingRelation::base`] columns.
+    /// The equi-join keys, as expressions over the columns of each input's upstream operator.
     fn keys(&self) -> Vec<(Expr, Expr)> {
         let over_bases = |(l, r): &(Expr, Expr)| (self.left.over_base(l.clone()), self.right.over_base(r.clone()));
         self.equal.iter().map(over_bases).collect()
@@ -137,7 +137,7 @@ impl JoinInputs<'_> {
         let place = |pair| both.pair(pair);
         let mut filter = condition(join, plans, &both)?;
         // NOT IN: a right row excludes the left row unless the values definitely differ, so a NULL on either side
-        // excludes it too.
+        // excludes the left row.
         if let Some((l, r)) = excluding.map(place) {
             let equal = Expr::binary(BinaryOp::Eq, both.column(l), both.column(both.width() + r), DataType::Boolean);
             let matches = Expr::unary(UnaryOp::IsNotFalse, equal, DataType::Boolean);

@@ -39,7 +39,7 @@ impl JoinInputColumns {
         })
     }
 
-    /// Adds a column of the input's [`PendingRelation::base`]; see [`JoinInputColumns::push`].
+    /// Adds the upstream operator's column `index` unless it is already present, and returns its position.
     pub fn push_column(&mut self, index: usize) -> usize {
         self.push(self.rel.base.column(index))
     }
@@ -51,7 +51,8 @@ impl JoinInputColumns {
     }
 }
 
-/// Both join inputs with their columns materialized. The join's rows have the left input's columns first.
+/// The two inputs of a join, once operators compute all the columns that the join needs. The join's rows have the left
+/// input's columns first.
 pub struct MaterializedJoinInputs {
     pub left: MaterializedInput,
     pub right: MaterializedInput,
@@ -59,9 +60,9 @@ pub struct MaterializedJoinInputs {
     pub schema: Schema,
     /// Positions of the columns that the query can see, those of the left input first.
     pub visible: Vec<usize>,
-    /// How many of the columns in `visible` are from the left input.
+    /// How many of the columns that the query can see are from the left input.
     pub of_left: usize,
-    /// Names of the columns in `visible`.
+    /// Names of the columns that the query can see.
     pub names: Vec<Field>,
     /// The time role (event time, window bound or plain) of each column that the query can see.
     pub roles: Vec<ColumnTimeRole>,

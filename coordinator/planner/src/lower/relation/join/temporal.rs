@@ -119,7 +119,7 @@ impl RelationLowering<'_> {
     }
 }
 
-/// The equi-join keys, as expressions over each side's [`PendingRelation::base`] columns.
+/// The equi-join keys, as expressions over the columns of each side's upstream operator.
 pub fn keys(
     node: &TemporalNode,
     left: &PendingRelation,
