@@ -88,7 +88,7 @@ fn benches(c: &mut Criterion) {
     let source = |query: &str| -> Source {
         OperatorHarness::source(&sql::sensor(&path.to_string_lossy(), query).expect("a query of the workload")).0
     };
-    // One source with all columns, and one with only the three that the window query reads.
+    // Plan the source twice: with all columns, and with only the three that the window query reads.
     let (all, pruned) = (source("filter"), source("tumble"));
     let readings = deliver(&all);
     let (auctions, _) = OperatorHarness::source(&sql::nexmark(ROWS, "q0").expect("a query of the workload"));

@@ -68,7 +68,7 @@ fn benches(c: &mut Criterion) {
 }
 
 /// Compares user-defined functions written in Rust with the equivalent built-in ones. `make -C deploy/functions/rust
-/// functions.wasm` builds the module.
+/// functions.wasm` builds their WebAssembly module.
 fn own_functions(c: &mut Criterion, path: &str) {
     let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/functions/rust/functions.wasm");
     if !module.exists() {

@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// A running eKuiper server, the edge stream processor that the benchmarks compare with.
 pub struct KuiperProcess {
     pub process: TestProcess,
-    /// Size of `kuiperd`.
+    /// Size of eKuiper's server binary, `kuiperd`.
     pub program_bytes: u64,
     port: u16,
 }

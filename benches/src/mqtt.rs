@@ -21,7 +21,7 @@ const TICK: Duration = Duration::from_micros(50);
 /// Callback that appends a PUBLISH packet to a buffer, given the message number and the packet id.
 pub type PublishWriter<'a> = &'a mut dyn FnMut(&mut Vec<u8>, u64, u16);
 
-/// The broker's end of a connection whose client has subscribed.
+/// The broker's end of an MQTT connection whose client has subscribed.
 pub struct SubscriberConnection {
     stream: TcpStream,
     /// The client's Receive Maximum: how many messages may be unacknowledged.
@@ -35,8 +35,8 @@ impl SubscriberConnection {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
         let connect = packet(&mut stream)?;
-        // Skip protocol name, version, flags, keep-alive and properties length. The properties are session expiry, then
-        // Receive Maximum.
+        // In the CONNECT packet, skip protocol name, version, flags, keep-alive and properties length. The properties
+        // are session expiry, then Receive Maximum.
         let at = connect.iter().skip(16).position(|id| *id == 33).context("no receive maximum")? + 16;
         let window = u64::from(u16::from_be_bytes([connect[at + 1], connect[at + 2]]));
         stream.write_all(&[0x20, 3, 0, 0, 0])?;
@@ -158,7 +158,7 @@ fn pkid(number: u64) -> u16 {
     (number % 65_535) as u16 + 1
 }
 
-/// Reads the next packet and returns its body.
+/// Reads the next MQTT packet and returns its body.
 fn packet(stream: &mut TcpStream) -> Result<Vec<u8>> {
     let mut head = [0; 2];
     stream.read_exact(&mut head)?;

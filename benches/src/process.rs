@@ -84,7 +84,7 @@ fn number(status: &str, field: &str) -> Result<u64> {
 
 /// Pins this thread, and the threads that it starts later, to one core.
 pub fn pin(core: usize) {
-    // SAFETY: the mask is a local value, and the call only affects this process.
+    // SAFETY: the CPU mask is a local value, and the call only affects this process.
     unsafe {
         let mut cores: libc::cpu_set_t = std::mem::zeroed();
         libc::CPU_SET(core, &mut cores);

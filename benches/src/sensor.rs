@@ -42,7 +42,7 @@ fn values(rng: &mut SmallRng) -> String {
 /// Generates sensor rows as MQTT messages from 100 devices, in timestamp order. Everything but the timestamp is
 /// formatted in advance, so that the publisher is faster than any engine.
 pub struct SensorMessages {
-    /// The topic, and the parts of the payload before and after the timestamp.
+    /// For each prepared message: its MQTT topic, the payload before the timestamp, and the payload after it.
     parts: Vec<(String, String, String)>,
     per_second: u64,
     payload: Vec<u8>,

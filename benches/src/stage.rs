@@ -41,7 +41,7 @@ impl OutputCollector for CountingEmitter {
     }
 }
 
-/// One operator to benchmark, in a job planned with parallelism 1.
+/// A harness that runs one operator of a job by itself, for a benchmark. The job is planned with parallelism 1.
 pub struct OperatorHarness {
     plan: Plan,
     at: usize,
@@ -64,7 +64,7 @@ impl OperatorHarness {
         OperatorHarness { plan, at, _modules: modules }
     }
 
-    /// The job's source.
+    /// Plans `sql` and returns its source operator with that operator's schema.
     pub fn source(sql: &str) -> (plan::Source, Schema) {
         let stage = OperatorHarness::new(sql, |kind| matches!(kind, OperatorKind::Source(_)));
         let operator = &stage.plan.operators[stage.at];

@@ -26,7 +26,7 @@ pub struct AuditAuthor {
     pub at_ms: u64,
 }
 
-/// The end of the audit log's hash chain.
+/// The end of the audit log's hash chain, in which each line contains the hash of the previous line.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditChainHead {
     /// The index of the replicated log entry that the last audit line was derived from.
@@ -40,9 +40,9 @@ struct Line {
     at_ms: u64,
     who: String,
     call: String,
-    /// The kind of decision.
+    /// The kind of change that the audit line records, such as `cancel`.
     what: String,
-    /// The job, worker, token or savepoint that the decision concerns.
+    /// The job, worker, token or savepoint that the audited change concerns.
     on: String,
     before: String,
 }
@@ -110,7 +110,7 @@ impl AuditLog {
     /// Appends a line. After an error the line stays buffered, and is written with the next one or by [`AuditLog::sync`].
     pub fn write(&mut self, index: u64, line: &str) -> Result<(), Error> {
         if index <= self.index {
-            return Ok(()); // already written; replayed at startup
+            return Ok(()); // the line is already in the file, and is being replayed at startup
         }
         self.index = index;
         self.waiting.push_str(line);
@@ -120,7 +120,7 @@ impl AuditLog {
 
     fn flush(&mut self) -> std::io::Result<()> {
         if let Err(error) = self.file.write_all(self.waiting.as_bytes()) {
-            // Truncate whatever part of the buffer was written.
+            // After the failed write, remove any partly written lines from the file.
             self.file.set_len(self.bytes)?;
             return Err(error);
         }

@@ -20,8 +20,8 @@ use tonic::transport::Server;
 /// File name of the device's decision log in its data directory.
 pub const DECISIONS: &str = "decisions";
 
-/// The minimal coordinator inside a device's standalone binary: a leader and a connection to the parent, without
-/// listeners.
+/// The minimal coordinator inside the standalone binary of an edge device: it manages the local jobs and connects to
+/// the parent coordinator, but listens on no port.
 pub struct DeviceCoordinator {
     pub handle: LeaderHandle,
     leading: JoinHandle<Result<(), Error>>,
@@ -31,7 +31,8 @@ pub struct DeviceCoordinator {
 }
 
 impl DeviceCoordinator {
-    /// Starts the coordinator. `inside` delivers the in-process connections from the worker's bridge sinks.
+    /// Starts the coordinator. `inside` delivers in-process connections from the local worker's sinks that send rows to
+    /// the parent.
     pub fn start(
         data_dir: &Path,
         config: LeaderConfig,

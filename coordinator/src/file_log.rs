@@ -23,7 +23,7 @@ const FRAME: usize = 8;
 
 #[derive(Clone, Debug, PartialEq)]
 enum Record {
-    /// The leader's state as of this index.
+    /// A snapshot of the leader's state as of this log index.
     Snapshot(u64, Bytes),
     /// A new leader term, written at each start of the process.
     Term(u64),
@@ -77,7 +77,7 @@ enum WriterRequest {
     Compact(u64, Bytes),
 }
 
-/// A device's log of leader decisions, stored in a single file without replication.
+/// An edge device's write-ahead log of coordinator decisions, stored in a single file without replication.
 pub struct FileLog(mpsc::Sender<WriterRequest>);
 
 impl FileLog {

@@ -6,7 +6,8 @@
 use bytes::Bytes;
 use ef_proto::error::Error;
 
-/// An output of the decision log. Outputs are delivered in order to a single consumer.
+/// A notification from the leader's replicated log: a committed entry, a restored snapshot, or a change of leadership
+/// or disk state. They are delivered in order to a single consumer.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LogOutput<Entry = Bytes, State = Bytes> {
     /// This process is the leader in this term, and all earlier entries have been delivered.

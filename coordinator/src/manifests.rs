@@ -62,7 +62,7 @@ impl ManifestStore {
         &self.job
     }
 
-    /// The job's root in the store. Paths of state files are relative to it.
+    /// The job's root directory in the store. Paths of state files are relative to it.
     pub fn root(&self) -> &StoreRoot {
         &self.root
     }
@@ -72,17 +72,17 @@ impl ManifestStore {
     pub async fn put(&self, manifest: &Manifest) -> Result<()> {
         self.check_claim().await?;
         self.create(&path::manifest(manifest.epoch), manifest.encode()).await?;
-        // Check again after the write. A new owner lists manifests only after claiming its incarnation, so it finds
-        // every manifest whose rows this process commits. If it missed this one, this check fails and the rows are
-        // never committed.
+        // Check again after the write that no other process has claimed the job. A new owner lists manifests only after
+        // making its claim, so it finds every manifest whose rows this process commits. If it missed this one, this
+        // check fails and the rows are never committed.
         self.check_claim().await
     }
 
     /// Fails if another process has claimed the job since this one did.
     async fn check_claim(&self) -> Result<()> {
         let Some(claim) = &self.claim else { return Ok(()) };
-        // The mutex is held while this process claims a new incarnation, so its own claim is not mistaken for
-        // another's. Incarnations are numbered without gaps, so only the next one needs checking.
+        // Claims on the job are numbered (incarnations) without gaps, so only the next number needs checking. The mutex
+        // is held while this process makes a new claim, so its own claim is not mistaken for another's.
         let next = Incarnation(claim.incarnation.lock().await.0 + 1);
         if !self.root.exists(&incarnation(next)).await? {
             return Ok(());
@@ -110,8 +110,8 @@ impl ManifestStore {
                 None => Ok(None),
             };
         }
-        // Compare incarnations first: a fenced process may have written a manifest with a higher epoch whose rows were
-        // never committed.
+        // Compare incarnations (deployment attempt numbers) before epochs: a fenced process may have written a manifest
+        // with a higher epoch whose rows were never committed.
         let mut newest: Option<Manifest> = None;
         for epoch in epochs {
             let manifest = self.get(epoch).await?;
@@ -166,7 +166,7 @@ impl ManifestStore {
                     // follows its own.
                     if self.claim.as_ref().is_some_and(|claim| claim.lock.is_some()) {
                         for old in taken {
-                            // If the deletion fails, it is retried when the next incarnation is claimed.
+                            // If the deletion fails, it is retried the next time that a process claims the job.
                             let _ = self.root.delete(&old).await;
                         }
                     }

@@ -54,8 +54,8 @@ pub struct CoordinatorOptions {
     pub nonce: u64,
     /// The parent coordinator, if this is a site.
     pub parent: Option<UplinkConfig>,
-    /// If a worker runs in this process: the in-process connection to that worker's bridge sources. `inside` receives
-    /// the connections from its bridge sinks.
+    /// If a worker runs in this process: the in-process connection to its sources that read rows from sites. `inside`
+    /// receives the connections from its sinks that send rows to the parent.
     pub local: Option<ClientTransport>,
     pub inside: Option<InProcessListener>,
 }

@@ -1,4 +1,5 @@
-//! `ef-bench-bridge [--rows N] [--link MBIT]`: sends sensor rows over a bridge. Each end is a process on its own core.
+//! `ef-bench-bridge [--rows N] [--link MBIT]`: sends sensor rows over a bridge (the durable row stream from a site to
+//! its parent). Each end is a process on its own core.
 //! The sender first writes all rows to its log, with an fsync every second and no receiver, like a disconnected site.
 //! Then the receiver starts, drains the log over a link of the given speed, and checks the order of the rows. Prints
 //! one JSON line: rows/s of both ends, and their memory use while the log is drained.
@@ -51,7 +52,7 @@ struct Args {
     above: Option<PathBuf>,
 }
 
-/// Number of rows that are read from a file and then sent repeatedly with later timestamps.
+/// Number of sensor rows that are read from a file and then sent repeatedly with later timestamps.
 const POOL: u64 = 100_000;
 /// Index of the timestamp column.
 const TS: usize = 1;
@@ -67,7 +68,7 @@ fn main() -> Result<()> {
     }
 }
 
-/// Plans the sender's and the receiver's job in this process, so that the planner does not count towards their memory,
+/// Plans the sender's and the receiver's job in this process, so that planning does not add to their measured memory use,
 /// then starts the two processes in turn.
 fn both(args: &Args) -> Result<()> {
     let own = tempfile::tempdir()?;
@@ -113,7 +114,7 @@ fn both(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// The process of one end of the bridge. Killed on drop.
+/// The child process that sends or receives the benchmark's rows. Killed on drop.
 struct BridgeEndProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,

@@ -214,7 +214,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// The subtasks of one deployment that a simulated worker runs.
+/// The subtasks of one job that a simulated worker pretends to run.
 struct SimulatedDeployment {
     subtasks: Vec<SubtaskId>,
     sinks: Vec<SubtaskId>,

@@ -72,8 +72,7 @@ fn main() -> Result<()> {
     }
     send(&args, &*exchange(None)?, None)?;
     if args.tls {
-        // Use new processes, as for the first measurement: a process that has already measured once is slower, with or
-        // without TLS.
+        // Run the TLS measurement in new processes: a process that has already measured once is slower, with or without TLS.
         let mut again = Command::new(std::env::current_exe()?);
         if !again.args(std::env::args().skip(1)).arg("--tls-alone").status()?.success() {
             bail!("the measurement over TLS has failed");

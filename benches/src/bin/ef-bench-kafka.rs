@@ -40,7 +40,7 @@ struct Args {
 
 const PARTITIONS: u32 = 3;
 const DEVICES: u64 = 1000;
-/// Rows per second of event time.
+/// Number of generated rows per second of event time.
 const ROWS_A_SECOND: u64 = 10_000;
 const JITTER_MS: u64 = 1000;
 const BASE_MS: i64 = ef_tests::events::BASE_MS;

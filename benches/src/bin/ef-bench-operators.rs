@@ -30,7 +30,7 @@ struct Args {
     queries: Vec<String>,
 }
 
-/// For each query: its name, its result columns and its SQL.
+/// The benchmark queries, each as (name, result columns, SQL).
 const QUERIES: &[(&str, &str, &str)] = &[
     (
         "q3",
@@ -100,7 +100,7 @@ fn efctl(work: &Path, sql: &str) -> Result<JobResourceUsage> {
     process::wait(command.stdin(Stdio::null()).spawn().with_context(|| efctl.display().to_string())?)
 }
 
-/// Writes the readings to two files that cover the same time range, one per source subtask.
+/// Writes the generated sensor readings to two files that cover the same time range, one per source subtask.
 fn readings(data: &Path, rows: u64) -> Result<()> {
     let all = BufReader::new(File::open(sensor::file(data, rows)?)?);
     std::fs::create_dir(data.join("reading"))?;

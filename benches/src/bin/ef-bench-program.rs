@@ -85,7 +85,7 @@ enum Measure {
     Start,
 }
 
-/// One column of the result table: the label and the value of each row.
+/// One column of the printed benchmark results: a label and a value for each row.
 type ResultColumn = Vec<(String, String)>;
 
 fn main() -> Result<()> {
@@ -118,7 +118,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// One measurement of the job, either as a standalone binary or in `efctl run`.
+/// One benchmark run of a SQL job, either as a standalone binary or in `efctl run`.
 struct Bench<'a> {
     args: &'a Args,
     efctl: &'a Path,
@@ -170,7 +170,7 @@ impl Bench<'_> {
     fn file(&self, what: &str, sink: &str) -> Result<ResultColumn> {
         let data = self.args.data.clone().unwrap_or_else(|| std::env::temp_dir().join("ef-bench"));
         let input = std::path::absolute(sensor::file(&data, FILE_ROWS)?)?;
-        // Read the file once to load it into the page cache.
+        // Read the input file once to load it into the page cache.
         std::io::copy(&mut std::fs::File::open(&input)?, &mut std::io::sink())?;
         let program = self.prepare(&sql::pump(&sql::files(&input.to_string_lossy()), "STDDEV_POP", sink))?;
         let (started, mut memory) = (Instant::now(), MemorySamples::default());
@@ -257,7 +257,7 @@ impl Bench<'_> {
 
     /// Waits for the job to exit successfully and returns its summary.
     fn summary(&self, job: &mut TestProcess) -> Result<Value> {
-        // Poll more often than `wait` does, because the `backlog` measurement times the exit.
+        // Poll frequently, because the `backlog` benchmark measures the time until the job exits.
         let (started, mut status) = (Instant::now(), job.ended());
         while status.is_none() && started.elapsed() < PATIENCE {
             std::thread::sleep(SAMPLE / 10);
@@ -276,7 +276,7 @@ fn kuiper(args: &Args, built: &Path) -> Result<ResultColumn> {
     LiveMeasurement::measure(args, &broker, kuiper.process.pid())?.figures(kuiper.program_bytes, kuiper.rows()?)
 }
 
-/// The resources that an engine uses to process messages from Mosquitto.
+/// The resources that a stream processor used while it processed messages from the Mosquitto MQTT broker.
 struct LiveMeasurement {
     messages: u64,
     idle: MemorySamples,

@@ -89,7 +89,7 @@ fn gateway(args: &Args, scratch: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The messages that the simulated sites have received from the cloud.
+/// The messages that the simulated edge sites have received from the cloud coordinator.
 #[derive(Default)]
 struct ReceivedBySites {
     welcomes: AtomicUsize,
@@ -106,7 +106,7 @@ async fn sites(args: &Args, scratch: &Path) -> Result<()> {
     }
     until(args.sites, &heard.welcomes).await?;
     let client = Client::connect(&url, false)?;
-    // Each site sends the same rows, for longer than the measurement lasts. The query filters out a tenth of the file.
+    // Each site sends the same rows, for longer than the measurement lasts. The query filters out a tenth of the input rows.
     let seconds = args.seconds + 3 * WARM_UP.as_secs();
     let file = sensor::file(scratch, seconds * args.rows_per_second.max(1) * 5 / 4)?;
     let sql = sql::sensor(&file.to_string_lossy(), "tumble").context("a query")?;
@@ -219,7 +219,7 @@ impl ModelInspector for NoModels {
     }
 }
 
-/// Runs the bridge senders of all sites, each with a checkpoint every second.
+/// Runs the senders that stream each simulated site's rows to the cloud, each with a checkpoint every second.
 fn send(sites: usize, rate: u64, heard: &ReceivedBySites, address: &str, directory: &Path) -> Result<()> {
     let request = heard.text.get().context("the sites have not received the SQL")?;
     let part = request.part.clone().context("the request has no site part")?;

@@ -40,7 +40,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const ROWS_PER_SECOND: u64 = 200;
 const PUMPS: u64 = 20;
 
-/// With `late.table` the cloud decides which rows are late, so the site must send all rows.
+/// The benchmark's SQL. Its `late.table` option makes the cloud decide which rows are late, so the site must send all rows.
 const SQL: &str = "
     SET 'execution.checkpointing.interval' = '1 s';
     CREATE TABLE readings (pump BIGINT, ts TIMESTAMP(3), vibration DOUBLE, temperature DOUBLE, pressure DOUBLE, flow DOUBLE,

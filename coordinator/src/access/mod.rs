@@ -10,7 +10,7 @@ use ef_proto::placement::fits;
 use ef_tls::MemberRole;
 use serde::{Deserialize, Serialize};
 
-/// A user's role. Each role includes the permissions of those before it.
+/// The role of an API user, which determines what the user may do. Each role includes the permissions of those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UserRole {
@@ -63,18 +63,18 @@ pub struct ApiCaller {
 /// The error message for a caller without credentials. `efctl` replaces `URL` with the address.
 pub const UNKNOWN: &str = "the caller is not known; log in with `efctl login URL`";
 
-/// The caller name under which a site submits and changes the jobs that its parent coordinator requests.
+/// The caller name that a site uses when it submits or changes a job on behalf of its parent coordinator.
 pub const PARENT: &str = "the parent";
 
-/// The permission that a call requires.
+/// The permission that an API call requires of its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequiredPermission {
     Nothing,
     Level(UserRole),
-    /// The operator role, not restricted to certain job names, because the call affects all jobs.
+    /// Requires the operator role with access to all jobs, because the call affects all of them.
     EveryJob,
     Member(MemberRole),
-    /// The certificate of any worker or site of the cluster.
+    /// Requires the certificate of a worker or site of the cluster.
     Machine,
 }
 
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn permission_table_matches_grpc_methods() {
         for method in ef_proto::wire::METHODS {
-            // The exchange methods are not served by the coordinator: workers call them on each other.
+            // The gRPC methods for exchanging rows are not served by the coordinator: workers call them on each other.
             let served = !method.starts_with("/edgeflow.exchange.");
             assert_eq!(
                 needs(method).is_some(),

@@ -61,7 +61,7 @@ pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
         RequiredPermission::EveryJob,
         &["/edgeflow.control.v1.Control/CordonWorker", "/edgeflow.control.v1.Control/DrainWorker"],
     ),
-    // Any job may use a model, so changing one affects all jobs.
+    // Any job may use an ML model, so changing a model affects all jobs.
     (
         RequiredPermission::EveryJob,
         &["/edgeflow.control.v1.Models/Register", "/edgeflow.control.v1.Models/ChangeModel"],

@@ -123,7 +123,8 @@ impl access_server::Access for AccessService {
             revoked: false,
         });
         let enrol = Ask::Enrol { member, hash, proven };
-        // Record the enrolment before issuing the certificate, so that a token's last use cannot yield two certificates.
+        // Record the enrolment before issuing the certificate, so that a join token with one use left cannot yield two
+        // certificates.
         let member = ask!(handle, enrol, Answer::Enrolled(member) => member)?;
         Ok(Response::new(security.issue(&member, &request.public_key)?))
     }
@@ -267,7 +268,7 @@ impl access_server::Access for AccessService {
                 lines.blocking_send(Ok(AuditLine { text, fault })).is_ok()
             });
             if let Err(error) = read {
-                // The reader may have disconnected.
+                // The client that reads the audit log may have disconnected.
                 let _ = lines.blocking_send(Err(error.into()));
             }
         });

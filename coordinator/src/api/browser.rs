@@ -29,14 +29,14 @@ pub fn check(method: &Method, uri: &Uri, headers: &HeaderMap, hosts: Option<&[St
         }
     }
     if let Some(origin) = text("origin") {
-        // A page without a host, such as a local file, has the origin `null`.
+        // A web page without a host, such as a local file, has the origin `null`.
         let own = origin.split_once("://").is_some_and(|(_, at)| !at.is_empty() && at.eq_ignore_ascii_case(host));
         if !own {
             return denied(format!("a page of `{origin}` may not use this coordinator"));
         }
     }
-    // Allow cross-site navigation, but not subresource loads: these reveal to the page whether a job exists, even if
-    // the browser hides the response.
+    // Allow links from other websites, but not subresource loads (such as images): these reveal to the other website
+    // whether a job exists, even if the browser hides the response.
     if matches!(text("sec-fetch-site"), Some("cross-site" | "same-site")) && text("sec-fetch-dest") != Some("document")
     {
         return denied(
@@ -131,7 +131,7 @@ mod tests {
             ("EDGE-7", "http://edge-7", true),
             ("localhost.:7071", "http://localhost.:7071", true),
             ("[::1]:7071", "http://[::1]:7071", true),
-            // A page served by another application on this machine.
+            // A web page served by another application on this machine.
             ("127.0.0.1:7071", "http://127.0.0.1:8000", false),
             ("127.0.0.1:7071", "http://127.0.0.1", false),
             ("127.0.0.1:7071", "http://localhost:7071", false),
@@ -152,7 +152,7 @@ mod tests {
                 }
             }
         }
-        // A browser sends no Origin header if the page cannot read the response.
+        // A browser sends no Origin header if the requesting web page cannot read the response.
         for (site, destination, may) in [
             ("none", "document", true),
             ("same-origin", "empty", true),

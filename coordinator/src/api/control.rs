@@ -21,7 +21,7 @@ pub struct ControlService {
 }
 
 impl ControlService {
-    /// Streams end when `closing` becomes true.
+    /// Creates the service. Its response streams end when `closing` becomes true.
     pub fn new(handle: LeaderHandle, closing: watch::Receiver<bool>) -> ControlService {
         ControlService { handle, closing }
     }
@@ -31,7 +31,8 @@ impl ControlService {
         (guard::by(&self.handle, request.extensions()), request.into_inner())
     }
 
-    /// Resolves a job to its id before following it, because the name may later refer to another job.
+    /// Resolves a job name to its id before the job's events or logs are streamed, because the name may later refer to
+    /// another job.
     async fn job_id(handle: &LeaderHandle, job: String) -> std::result::Result<String, Error> {
         let request = Ask::DescribeJob(JobRequest { job });
         let id = ask!(handle, request, Answer::Job(description) => description.job.map(|job| job.id))?;

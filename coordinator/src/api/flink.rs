@@ -139,7 +139,7 @@ impl FlinkJobPath {
     }
 }
 
-/// A task, presented as a Flink job vertex.
+/// A task (a chain of operators), presented as a job vertex of Flink's REST API.
 pub(super) struct FlinkVertex<'a> {
     pub id: String,
     pub name: String,
@@ -164,7 +164,7 @@ pub(super) fn vertices(graph: &JobGraph) -> Vec<FlinkVertex<'_>> {
     vertices.collect()
 }
 
-/// The `?get=a,b` query of a Flink metrics route.
+/// The query string `?get=a,b` of a Flink REST route, which selects the metrics to return.
 #[derive(serde::Deserialize)]
 pub struct FlinkMetricsQuery {
     get: Option<String>,

@@ -16,7 +16,7 @@ use tonic::Status;
 use tonic::codegen::http::{self, HeaderMap, header};
 use tower::{Layer, Service};
 
-/// Authenticates and authorizes the calls of one listener.
+/// Authenticates and authorizes the API calls that arrive on one listening socket.
 #[derive(Clone)]
 pub struct AuthGuard {
     pub handle: LeaderHandle,
@@ -121,7 +121,7 @@ impl AuthGuard {
         }
     }
 
-    /// Asks the leader whether the certificate, which TLS has already verified, is still valid for this member.
+    /// Asks the leader whether the certificate, which TLS has already verified, is still valid for this worker or site.
     async fn recognise(&self, member: &MemberIdentity, key: Option<Fingerprint>) -> Result<String, Error> {
         let proof = key.map(|key| key.to_string()).unwrap_or_default();
         let Some(security) = &self.security else { return Ok(proof) };
@@ -167,7 +167,8 @@ where
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        // Use the service that was polled ready and keep the clone, which is not ready yet.
+        // Call the service instance that `poll_ready` was called on, and store a fresh clone in its place, because a
+        // clone may not be ready.
         let next = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, next);
         let gate = self.gate.clone();

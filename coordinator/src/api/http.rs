@@ -44,7 +44,7 @@ pub(super) const OPERATOR: RequiredPermission = RequiredPermission::Level(UserRo
 /// An HTTP route: its path, the required permission and its handler.
 pub(super) type HttpRoute = (&'static str, RequiredPermission, MethodRouter<LeaderHandle>);
 
-/// The state of one route's access check.
+/// The state of the middleware that checks a caller's permission for one HTTP route.
 #[derive(Clone)]
 struct Guard {
     gate: AuthGuard,

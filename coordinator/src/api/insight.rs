@@ -37,7 +37,7 @@ pub(super) async fn graph(handle: &LeaderHandle, job: String) -> Result<JobGraph
     look!(handle, InsightQuery::Graph { job }, InsightResponse::Graph)
 }
 
-/// The data that a request handler can read without asking the leader.
+/// The data that an API request handler can read directly, without a request to the coordinator's state machine.
 pub struct ApiContext {
     pub api_config: ApiConfig,
     pub calls: Arc<CallTracker>,
@@ -65,7 +65,7 @@ impl ApiContext {
                 now_ms,
             ));
         }
-        // The refusal reason may mention any job, so only callers who see all jobs get it.
+        // The reason why an API call was refused may mention any job, so it is shown only to callers who may see all jobs.
         findings.extend(cluster::refused(&self.calls.refused(), now_ms).filter(|_| sees_all));
         Ok((overview, findings))
     }

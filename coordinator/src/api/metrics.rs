@@ -1,7 +1,7 @@
 //! Renders metrics in the Prometheus text format: base units, one family after another, escaped labels. No I/O; `http`
 //! collects the values.
 //!
-//! The counters of rows read and written restart at 0 with each deployment of a job, which Prometheus treats as a
+//! The counters of rows read and written restart at 0 whenever a job's tasks are deployed, which Prometheus treats as a
 //! counter reset. A job that has ended is exported as long as the coordinator lists it.
 
 mod flink;
@@ -28,7 +28,7 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JOB_STATES: [&str; 9] =
     ["PENDING", "DEPLOYING", "RUNNING", "RESTARTING", "STOPPING", "CANCELLING", "FINISHED", "CANCELLED", "FAILED"];
 
-/// All values that one scrape of `/metrics` renders.
+/// All values for one Prometheus scrape of the `/metrics` route.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterMetrics {
     pub cluster: ClusterResponse,
@@ -52,7 +52,7 @@ pub struct CertificateMetrics {
     pub failures: u64,
 }
 
-/// The values that `/metrics` renders for one job.
+/// The Prometheus metric values of one job.
 #[derive(Clone, Debug, Default)]
 pub struct JobMetrics {
     pub job: Job,
@@ -246,7 +246,8 @@ fn operators(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
     });
 }
 
-/// Writes a sample for every stall reason, including zeros, so that an alert resolves when the job resumes.
+/// Writes a Prometheus sample for every reason why a job can stall, including zeros, so that an alert resolves when the
+/// job resumes.
 fn stalls(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
     let name = "edgeflow_job_waiting";
     page.family(name, "gauge", "1 while the job makes no progress for this reason, else 0.");

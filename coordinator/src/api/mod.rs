@@ -67,8 +67,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Grace period for in-flight requests at shutdown.
 const CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Timeouts for detecting broken connections. Sites may have metered links, so pings are rare enough that an idle site
-/// costs little, but frequent enough that routers do not drop the connection.
+/// The keepalive timeouts that detect broken connections. Sites may have metered links, so pings are rare enough that
+/// an idle site costs little, but frequent enough that routers do not drop the connection.
 #[derive(Clone, Copy, Debug)]
 struct Keepalive {
     /// Idle time after which the peer is pinged.
@@ -112,7 +112,7 @@ pub struct ApiConfig {
     pub hosts: Option<Vec<String>>,
     /// Path of the audit log.
     pub audit: Option<PathBuf>,
-    /// The bridge service, which receives rows from sites.
+    /// The gRPC service that receives rows from sites.
     pub bridges: Option<Routes>,
     pub models: Option<ModelCoordinator>,
     /// The coordinator's data directory. Without one, the chart history is lost when the process exits.
@@ -122,7 +122,7 @@ pub struct ApiConfig {
     pub history: Arc<Mutex<MetricHistory>>,
 }
 
-/// Returns the number and total duration of the replicated log's synced writes.
+/// A callback that returns the number and total duration of the Raft log's synced writes.
 pub type LogWriteStatsFn = Arc<dyn Fn() -> (u64, Duration) + Send + Sync>;
 
 /// Wall-clock time in ms since the Unix epoch.

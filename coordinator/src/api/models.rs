@@ -38,12 +38,13 @@ const SILENCE: Duration = Duration::from_secs(60);
 /// Limits concurrent model uploads, because each file is held in memory.
 static UPLOADS: Semaphore = Semaphore::const_new(2);
 
-/// The model files that are being sent, by hash. A new version is sent to all sites at once, and they share one copy in memory.
+/// The ML model files that are being sent to sites, by hash. A new version is sent to all sites at once, and they share
+/// one copy in memory.
 static SENT: Mutex<BTreeMap<String, Weak<Bytes>>> = Mutex::const_new(BTreeMap::new());
 
 static STREAMS: AtomicU64 = AtomicU64::new(0);
 
-/// The gRPC service for the model registry and for distributing model versions to sites.
+/// The gRPC service for the registry of ML models and for distributing model versions to sites.
 #[derive(Clone)]
 pub struct ModelsService {
     pub handle: LeaderHandle,
@@ -87,7 +88,7 @@ where
     }
 }
 
-/// Adds the model's uses by jobs that the caller may see.
+/// Adds to a model's description which jobs use it, limited to the jobs that the caller may see.
 fn with_uses(models: &ModelCoordinator, caller: &ApiCaller, mut model: ModelDescription) -> ModelDescription {
     let view = models.view();
     model.uses = view.uses.iter().filter(|used| used.model == model.name && caller.sees(&used.job)).cloned().collect();
@@ -222,7 +223,8 @@ impl models_server::Models for ModelsService {
     }
 }
 
-/// Receives a site's reports, and sends it each model that it uses whenever the model or the site's references to it change.
+/// Receives a site's reports, and sends the site each model that it uses, again whenever the model or the site's
+/// references to the model change.
 async fn follow(
     models: &ModelCoordinator,
     caller: &ApiCaller,

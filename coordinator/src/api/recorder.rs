@@ -39,7 +39,7 @@ pub async fn record(handle: LeaderHandle, history: Arc<Mutex<MetricHistory>>, da
             points.iter().for_each(|(key, values)| history.add(key, at_ms, *values));
             history.age(at_ms);
         }
-        // Write nothing to disk while there are no jobs and no sites.
+        // Write no chart metrics to disk while there are no jobs and no sites.
         if let Some(mut open) = file.take_if(|_| points.len() > 1) {
             points.iter().for_each(|(key, values)| write_line(&mut lines, key, at_ms, values));
             let history = history.clone();

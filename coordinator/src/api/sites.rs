@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How long the service waits for a site's Hello.
+/// Timeout for a site's first message, the Hello.
 const GREETING: Duration = Duration::from_secs(10);
 
 /// How long a site has to read the error that ends its stream.
@@ -35,8 +35,8 @@ const REPORT_INTERVAL_MS: u64 = 10_000;
 /// Maximum size of a report, which lists the site's jobs and possibly thousands of child sites with their labels.
 const REPORT_BYTES_MAX: usize = 16 << 20;
 
-/// Limits planning on behalf of devices to one request at a time, because a new job revision reaches thousands of
-/// devices at once.
+/// Allows only one request at a time to plan SQL for a device (a site without its own planner), because a new revision
+/// of a job reaches thousands of devices at once.
 static PLANNING: Semaphore = Semaphore::const_new(1);
 
 /// The gRPC service that child sites connect to, to receive their jobs and report their state.
@@ -136,7 +136,7 @@ impl Session {
             end = self.serve(reports, site, &link, wanted_updates) => end.err(),
             end = &mut stop => Some(end),
         };
-        // Notifying the leader fails only if the leader has stopped too.
+        // Ignore the error: notifying the leader fails only if the leader has stopped.
         let _ = self.handle.call(Ask::SiteLost { site: site.clone(), link }).await;
         end.unwrap_or_else(|| Error::new(ErrorCode::Unavailable, "the site ended the stream"))
     }

@@ -27,7 +27,7 @@ pub(super) fn leader(
     let kept = asked.clone();
     tokio::spawn(async move {
         while let Some(message) = mailbox.recv().await {
-            // Ignore the chart recorder, which polls on its own schedule.
+            // Ignore requests from the task that records chart metrics, which polls on its own schedule.
             if let LeaderMessage::Request { request, reply, .. } = message
                 && request != LeaderRequest::Look(InsightQuery::Pulse)
             {
@@ -48,7 +48,7 @@ pub(super) fn last(asked: &RecordedRequests) -> Option<LeaderRequest> {
     asked.lock().expect("no panics").last().cloned()
 }
 
-/// The API servers on free ports.
+/// A test fixture: the gRPC and HTTP servers on free ports.
 struct Rig {
     client: ControlClient<Channel>,
     asked: RecordedRequests,

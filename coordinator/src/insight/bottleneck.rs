@@ -20,7 +20,7 @@ const BUSY_IN_BURSTS: f64 = 0.4;
 const SKEW: f64 = 3.0;
 const SKEW_ROWS_MIN: f64 = 5.0;
 
-/// The load of one task, across all of its subtasks.
+/// How busy one task (a chain of operators) is and how many rows it processes, across all of its subtasks.
 #[derive(Clone, Copy, Debug)]
 pub struct TaskLoad<'a> {
     pub task: &'a PlanTask,
@@ -92,7 +92,7 @@ impl<'a> TaskLoad<'a> {
     }
 }
 
-/// The load of each measured task of a job.
+/// How busy each task of a job is, for finding the job's bottleneck.
 pub struct JobLoad<'a> {
     plan: &'a Plan,
     tasks: &'a TaskGraph,
@@ -206,7 +206,7 @@ impl<'a> JobLoad<'a> {
         })
     }
 
-    /// The head operators of all tasks downstream of this one.
+    /// The first operators of all tasks downstream of this one.
     fn downstream(&self, task: &PlanTask) -> BTreeSet<OperatorId> {
         let mut reached: BTreeSet<OperatorId> = task.operators.iter().copied().collect();
         for op in &self.plan.operators {

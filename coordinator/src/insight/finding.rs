@@ -2,10 +2,11 @@
 
 use ef_proto::wire::generated::control::{Finding, Findings};
 
-/// Maximum number of findings in a list. A single cause, such as a lost state store, produces a finding for every job.
+/// Maximum number of problems in the list that `efctl why` shows. A single cause, such as a lost state store, produces
+/// one for every job.
 const LISTED_MAX: usize = 50;
 
-/// The severity of a finding (a problem that `efctl why` reports), worst first.
+/// The severity of a problem that `efctl why` reports, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FindingSeverity {
     /// A job's results are missing now, or will be soon.
@@ -29,7 +30,7 @@ impl FindingSeverity {
     }
 }
 
-/// The job, worker, site or coordinator that a finding concerns.
+/// The job, worker, site or coordinator that a diagnosed problem concerns.
 #[derive(Clone, Copy, Debug)]
 pub struct FindingSubject<'a> {
     /// The kind of subject: `job`, `worker`, `site` or `coordinator`.
@@ -67,7 +68,7 @@ impl<'a> FindingSubject<'a> {
     }
 }
 
-/// Sorts by severity, worst first. The sort is stable.
+/// Sorts diagnosed problems by severity, worst first. The sort is stable.
 pub fn sort(findings: &mut [Finding]) {
     findings
         .sort_by_key(|finding| FindingSeverity::ALL.iter().position(|severity| severity.name() == finding.severity));

@@ -27,7 +27,7 @@ const NAMES: [(&str, &[&str]); 3] = [
     (SITE, &["backlog_rows", "backlog_bytes", "free_bytes"]),
 ];
 
-/// Builds a point from values in the order of [`NAMES`].
+/// Builds a chart point from metric values, given in the order of [`NAMES`].
 pub fn values(known: &[Option<f64>]) -> ChartValues {
     std::array::from_fn(|at| known.get(at).copied().flatten().map_or(f32::NAN, |value| value as f32))
 }
@@ -35,7 +35,7 @@ pub fn values(known: &[Option<f64>]) -> ChartValues {
 #[derive(Debug, Default)]
 struct Series {
     coarse: VecDeque<(u64, ChartValues)>,
-    /// Number of 5 s (fine) points averaged into the last 30 s (coarse) point.
+    /// Number of 5 s chart points that have been averaged into the last 30 s point.
     merged: f32,
     fine: VecDeque<(u64, ChartValues)>,
 }
@@ -82,7 +82,7 @@ impl MetricHistory {
         series.age(at_ms);
     }
 
-    /// Drops expired points in all series, including those of ended jobs.
+    /// Drops expired chart points in all series, including those of ended jobs.
     pub fn age(&mut self, now_ms: u64) {
         self.0.retain(|_, series| {
             series.age(now_ms);
@@ -111,7 +111,8 @@ impl MetricHistory {
         text
     }
 
-    /// Parses a line and adds its point. A malformed line, such as one truncated by a crash, is ignored.
+    /// Parses a line of the metric history file and adds its chart point. A malformed line, such as one truncated by a
+    /// crash, is ignored.
     pub fn read_line(&mut self, line: &str) {
         let fields: Vec<&str> = line.split('\t').collect();
         let [at_ms, key, numbers @ ..] = &fields[..] else { return };

@@ -24,15 +24,15 @@ pub struct JobDiagnosisInput<'a> {
     pub is_changing: bool,
     /// The load of the tasks. None if the job has not run under this leader.
     pub loads: Option<&'a JobLoad<'a>>,
-    /// The counters of lost rows that have grown recently, each with its total and the first bad row.
+    /// The counters of lost rows that have grown recently, each as (counter, total, first bad row).
     pub losses: Vec<(Counter, u64, Option<&'a str>)>,
     /// The problems diagnosed at the job's sites.
     pub sites: Vec<Finding>,
 }
 
-/// Returns the job's findings, worst first. There is always at least one.
+/// Diagnoses the job and returns the results, worst first. There is always at least one.
 pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
-    // A site's own finding is more specific than the job's stall reason, so report only the former.
+    // A problem diagnosed at a site is more specific than the job's stall reason, so report only the site's problem.
     let is_explained = facts.waits == Some(StallKind::Site) && !facts.sites.is_empty();
     let mut found = std::mem::take(&mut facts.sites);
     found.extend(failed(&facts));
@@ -81,7 +81,7 @@ const STORE_REMEDY: &str = "Make the state store reachable and writable again; t
  directory was deleted, restore it from a backup. Without one, create it again and submit the job from \
  scratch: its old state is gone.";
 
-/// An unreachable store has lost no data, so this advice does not suggest starting from scratch.
+/// The advice for an unreachable checkpoint store. No data is lost, so it does not suggest starting from scratch.
 const STORE_UNREACHABLE_REMEDY: &str =
     "Start the state store, or fix the connection to it. The job keeps its state and resumes automatically.";
 

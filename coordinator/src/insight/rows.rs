@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 pub const ROWS_MAX: usize = 300;
 
-/// Memory limits for the samples of all tables together, and of one table.
+/// Memory limits for sampled rows: of all tables together, and of one table.
 const BYTES_MAX: usize = 32 << 20;
 const TABLE_BYTES_MAX: usize = 256 << 10;
 

@@ -1,4 +1,4 @@
-//! Builds the rows of the site list, and the findings about sites: offline, cloned, or running out of disk space.
+//! Builds the rows of the site list, and the diagnosed problems of sites: offline, cloned, or running out of disk space.
 
 use super::finding::{FindingSeverity, FindingSubject};
 use super::formatting::{percent, quoted, size, span};
@@ -53,7 +53,7 @@ pub fn rows(sites: &[Site], now_ms: u64) -> Vec<SiteRow> {
     sites.iter().flat_map(with_those_below).collect()
 }
 
-/// Returns the most severe finding about a site, considering only the given jobs.
+/// Returns the most severe problem of a site, considering only the given jobs.
 pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     let (name, subject, is_offline) = (&site.name, FindingSubject::named("site", &site.name), site.state == "AWAY");
     let describe = || format!("efctl describe site {}", quoted(name));

@@ -17,7 +17,7 @@ const MEASURED_MS: f64 = 500.0;
 pub struct SubtaskRates {
     pub rows_in: f64,
     pub rows_out: f64,
-    /// `busy` and `blocked` are only set for the head operator of a task.
+    /// The share of time spent busy. This and `blocked` are only set for the first operator of a task.
     pub busy: f64,
     pub blocked: f64,
     /// For chained operators: the share of time spent in this operator and those that it calls.
@@ -32,7 +32,7 @@ impl SubtaskRates {
     }
 }
 
-/// Rows in, rows out, and the busy, blocked and work time in milliseconds.
+/// A subtask's counters: rows in, rows out, and the milliseconds spent busy, backpressured, and inside the operator.
 type Amounts = [f64; 5];
 
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl RateTracker {
     }
 }
 
-/// A view of a [`RateTracker`] that includes only the subtasks that have reported recently.
+/// The row rates and busy times of the subtasks that have sent a heartbeat recently.
 #[derive(Clone, Copy, Debug)]
 pub struct RecentRates<'a> {
     paces: &'a RateTracker,

@@ -1,4 +1,4 @@
-//! Tests of findings from synthetic loads, failures parsed from events, and the metric history over a simulated hour.
+//! Tests of diagnoses from synthetic loads, failures parsed from events, and the metric history over a simulated hour.
 
 use super::bottleneck::JobLoad;
 use super::failures::failures;
@@ -59,11 +59,12 @@ fn plan() -> Plan {
     }
 }
 
-/// One second of a subtask: its rows, and its milliseconds busy, blocked, and in the operator including those that it calls.
+/// A subtask's counters for one simulated second: rows, milliseconds busy, milliseconds backpressured, and milliseconds
+/// inside the operator and those that it calls.
 type Second = [u64; 4];
 
-/// Simulates `seconds` seconds and returns the finding after each. `does` is called with the second, the operator and
-/// the subtask.
+/// Simulates `seconds` seconds and returns the diagnosed bottleneck after each. `does(second, operator, subtask)`
+/// supplies the counters.
 fn watch(seconds: u64, does: impl Fn(u64, u64, u32) -> Second) -> Vec<Option<Finding>> {
     let (plan, mut paces) = (plan(), RateTracker::default());
     let deployment = DeploymentId { job: JobId("j".into()), region: 0, incarnation: Incarnation(1) };

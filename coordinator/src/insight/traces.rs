@@ -53,7 +53,7 @@ impl TraceStep {
     }
 }
 
-/// The timed steps of one checkpoint or job change.
+/// A trace of one checkpoint or job change (such as a rescale): its steps with their start and end times.
 #[derive(Debug, Default)]
 pub struct RecordedTrace {
     kind: &'static str,
@@ -64,7 +64,7 @@ pub struct RecordedTrace {
     end_ms: u64,
     error: String,
     ended: Vec<(TraceStep, u64)>,
-    /// The slowest subtask of each task, with the duration in ms of each of its [`PARTS`].
+    /// The slowest subtask of each task, with the duration in ms of each checkpoint phase ([`PARTS`]).
     tasks: Vec<(SubtaskId, [u32; 4])>,
 }
 
@@ -127,7 +127,7 @@ impl RecordedTrace {
     }
 }
 
-/// The traces of one job's recent checkpoints and changes.
+/// The timing traces of one job's recent checkpoints and changes, such as rescales.
 #[derive(Debug, Default)]
 pub struct JobTraces {
     checkpoints: VecDeque<RecordedTrace>,
@@ -170,7 +170,7 @@ impl JobTraces {
         }
     }
 
-    /// Adds the trace of a change that the log has just recorded.
+    /// Adds the trace of a job change that the decision log has just recorded.
     pub fn change(&mut self, mut steps: RecordedTrace, now_ms: u64) {
         self.change_ended("", now_ms);
         steps.pass(TraceStep::Decide, now_ms);

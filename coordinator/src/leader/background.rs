@@ -306,7 +306,7 @@ pub async fn replan(
 ) -> Result<LeaderEvent> {
     let mut overrides = job.overrides.clone();
     if request.parallelism.is_some() {
-        overrides.clear(); // the new parallelism applies to all operators except those named
+        overrides.clear(); // the new parallelism applies to every operator that the request does not name
     }
     for (operator, parallelism) in &request.operators {
         let operator = u64::from_str_radix(operator, 16)

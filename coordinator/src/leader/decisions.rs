@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::task::{Context, Poll};
 use tokio::sync::mpsc;
 
-/// A log entry: a command, and the ids that match it to its waiting proposer.
+/// An entry of the leader's decision log: a command, and the ids that match it to the request that waits for it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DecisionEntry {
     pub id: u64,
@@ -20,10 +20,10 @@ pub(super) struct DecisionEntry {
     pub command: MetaCommand,
 }
 
-/// An output of the decision log, with its entry or snapshot decoded.
+/// A notification from the leader's replicated log, such as a committed entry or a restored snapshot, decoded from bytes.
 pub(super) type DecisionLogOutput = LogOutput<Box<DecisionEntry>, Box<ClusterMetadata>>;
 
-/// Like [`DecisionLog`], but with typed entries instead of bytes.
+/// A log that commits the leader's decisions in order, and takes and returns them as typed values instead of bytes.
 pub(super) trait TypedDecisionLog: Send + Sync {
     /// Proposes an entry. Returns it as the error if the queue is full.
     fn propose(&self, entry: Box<DecisionEntry>) -> Result<(), Box<DecisionEntry>>;

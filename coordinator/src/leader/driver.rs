@@ -56,13 +56,13 @@ const LAST_SWEEP: Duration = Duration::from_secs(5);
 /// Polling interval while waiting for an earlier garbage collection of checkpoint files to finish.
 const SWEEP_PAUSE: Duration = Duration::from_millis(20);
 
-/// A call that has not been answered.
+/// An API request that the leader has not answered yet.
 struct PendingCall {
     caller: Arc<ApiCaller>,
     reply: oneshot::Sender<Result<LeaderResponse, Error>>,
 }
 
-/// The event loop that feeds events to [`LeaderCore`] and executes the effects that it returns.
+/// The coordinator's event loop: it feeds events to the state machine ([`LeaderCore`]) and performs the I/O that this requests.
 pub struct LeaderLoop {
     core: LeaderCore,
     log: Box<dyn TypedDecisionLog>,

@@ -78,12 +78,12 @@ pub enum LeaderRequest {
     },
     /// Asks for each job's backlog of rows for the parent.
     Backlogs,
-    /// Pauses this site's part of a parent's job, keeping its state, or resumes it.
+    /// Pauses a job that this site runs for its parent, keeping its state, or resumes it.
     Hold {
         job: JobId,
         hold: bool,
     },
-    /// A site's coordinator has connected. Its job list is sent through the link.
+    /// A site's coordinator has connected. The request carries the channel for sending the site its job list.
     SiteHello {
         hello: SiteHello,
         link: SiteChannel,
@@ -117,7 +117,7 @@ pub enum LeaderRequest {
         hash: String,
         at_ms: u64,
     },
-    /// Asks whether a certificate is still valid for this member.
+    /// Asks whether a certificate is still valid for this worker or site.
     Recognise {
         /// The member's role and name, such as `worker/w1`.
         id: String,
@@ -143,7 +143,7 @@ pub enum LeaderRequest {
     Enrol {
         member: Box<MemberRecord>,
         hash: String,
-        /// The caller has presented the member's current certificate, so it may switch to another key.
+        /// The worker or site has presented its current certificate, so it may switch to another key.
         proven: bool,
     },
     ListMembers {
@@ -152,7 +152,7 @@ pub enum LeaderRequest {
     RevokeMember {
         role: MemberRole,
         name: String,
-        /// Also revoke a member that never enrolled, because its certificate was issued externally.
+        /// Revoke the worker or site even if it never enrolled, as is the case with an externally issued certificate.
         unknown: bool,
         at_ms: u64,
     },
@@ -189,7 +189,7 @@ pub enum InsightQuery {
         job: String,
         operator: String,
     },
-    /// The sampled rows of a source or sink. Also makes the workers sample it for a while.
+    /// The sampled rows of a source or sink. The query makes the workers keep sampling that operator for a while.
     Rows {
         job: String,
         operator: String,
@@ -210,10 +210,11 @@ pub enum InsightQuery {
     Pulse,
 }
 
-/// The response to the [`InsightQuery`] variant of the same name.
+/// The result of a read-only query from the web UI or `efctl why`. Each variant answers the [`InsightQuery`] variant of
+/// the same name.
 #[derive(Clone, Debug, PartialEq)]
 pub enum InsightResponse {
-    /// The cluster overview, with all findings, unsorted.
+    /// The cluster overview, with all diagnosed problems, unsorted.
     Overview(Overview),
     Graph(JobGraph),
     Subtasks(Subtasks),
@@ -225,10 +226,11 @@ pub enum InsightResponse {
     Pulse(Vec<(String, crate::insight::history::ChartValues)>),
 }
 
-/// The desired versions of each model reference, or the reason why there are none. A missing reference has not been resolved yet.
+/// The ML model versions that a job should use: for each model named in its SQL, the versions or the reason why there
+/// are none. A model without an entry has not been resolved yet.
 pub type DesiredModelVersions = BTreeMap<String, Result<ServedModel, String>>;
 
-/// A job that uses models from the registry.
+/// A job that uses ML models from the model registry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ModelJob {
     pub id: JobId,
@@ -243,7 +245,7 @@ pub struct ModelJob {
     pub tallies: Vec<Tally>,
 }
 
-/// Desired model versions that a worker could not load.
+/// ML model versions that a job should use, but that a worker could not load.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RejectedModelVersions {
     pub served: ServedModel,
@@ -261,11 +263,11 @@ pub enum StreamSourceLocation {
     Here,
     /// On the worker with this data address.
     Worker(String),
-    /// The source runs not in this cluster, but in that of an ancestor coordinator.
+    /// The source runs in the cluster of an ancestor coordinator.
     Above,
 }
 
-/// The leader's reply to a [`LeaderRequest`].
+/// The leader's reply to a request from a user or a tool ([`LeaderRequest`]).
 #[derive(Clone, Debug, PartialEq)]
 pub enum LeaderResponse {
     Submit(SubmitResponse),

@@ -13,8 +13,8 @@ mod in_process;
 #[cfg(feature = "sql")]
 pub use in_process::plan_here;
 
-/// Asks the parent to plan SQL, waiting while the parent is unreachable. An error must come from the planner, because
-/// the leader treats it as a fault of the SQL.
+/// A callback that asks the parent coordinator to plan SQL, and waits while the parent is unreachable. It must only
+/// return the planner's errors, because the leader treats any error as a fault of the SQL.
 pub type RemotePlanFn =
     Arc<dyn Fn(PlanRequest) -> Pin<Box<dyn Future<Output = Result<PlannedJob, Error>> + Send>> + Send + Sync>;
 

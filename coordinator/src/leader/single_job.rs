@@ -113,7 +113,7 @@ impl TypedDecisionLog for SingleJobLog {
     }
 }
 
-/// The task that records decisions in order.
+/// The background task of `efctl run` that commits the leader's decisions in order, writing to the state directory where needed.
 struct DecisionRecorder {
     manifests: Arc<ManifestStore>,
     nonce: u64,

@@ -39,7 +39,7 @@ impl CheckpointLocation {
         }
     }
 
-    /// Whether this location is a directory that contains exactly this checkpoint.
+    /// Whether this location is a directory that contains the job's checkpoint `epoch`.
     fn has(&self, job: &JobId, epoch: Epoch) -> bool {
         match &self.location {
             StoreLocation::Directory(state) => state.join("jobs").join(&job.0).join(path::manifest(epoch)).is_file(),
@@ -47,9 +47,9 @@ impl CheckpointLocation {
         }
     }
 
-    /// Whether a job whose latest checkpoint was in `self` continues in `now`, its coordinator's current directory. A
-    /// copy of a data directory also contains that checkpoint, so it uses its own copy and leaves the original's
-    /// untouched.
+    /// Whether a job's checkpoint location should change from `self` to `now`, the coordinator's current directory. A
+    /// copy of a data directory contains the job's latest checkpoint as well, so its coordinator uses that copy and
+    /// leaves the original untouched.
     pub fn moves_to(&self, now: &CheckpointLocation, job: &JobId, newest: Epoch) -> bool {
         now.has(job, newest) || !self.may_hold(job) && now.may_hold(job)
     }

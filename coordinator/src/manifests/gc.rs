@@ -23,7 +23,8 @@ use std::collections::{BTreeSet, HashSet};
 #[cfg(test)]
 mod tests;
 
-/// The objects that may be deleted. Manifests are deleted first, so that none ever names a missing file.
+/// The checkpoint manifests and state files that are no longer needed. Manifests are deleted first, so that none ever
+/// names a missing file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckpointGarbage {
     pub manifests: Vec<Epoch>,

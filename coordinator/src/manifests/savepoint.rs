@@ -135,7 +135,7 @@ impl ManifestStore {
     pub async fn import(&self, root: &StoreRoot, manifest: &Manifest) -> Result<()> {
         let canonical = |root: &StoreRoot| root.local.as_deref().and_then(|local| std::fs::canonicalize(local).ok());
         let same = canonical(root).is_some_and(|place| canonical(&self.root) == Some(place));
-        // In an object store, the copy recognizes existing files by their content.
+        // In an object store, copying skips files that already exist with the same content.
         if same { Ok(()) } else { ef_store::copy(root, &self.root, manifest.files()).await }
     }
 }

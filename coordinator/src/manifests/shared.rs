@@ -27,7 +27,7 @@ impl ManifestStore {
     /// Deletes the garbage that [`gc::sweep`] finds, manifests first, and returns it. The next sweep completes an
     /// interrupted one.
     pub async fn sweep(&self, retained: &[Manifest], last_completed: Option<Epoch>) -> Result<CheckpointGarbage> {
-        // If another process has taken over the job, it may have restored from objects that this sweep would delete.
+        // If another process has taken over the job, it may have restored from objects that this garbage collection would delete.
         self.check_claim().await?;
         let on_disk = self.list().await?;
         let objects = self.state_files().await?;
@@ -66,8 +66,8 @@ mod tests {
             new.put(&manifest(1, 1, [])).await.expect("the same again");
             let error = new.put(&manifest(1, 2, [])).await.expect_err("another content");
             assert_eq!(error.code, ErrorCode::Conflict);
-            // A newly claimed incarnation would fence off a store that was opened exclusively, but has no effect on one
-            // opened as shared.
+            // A new claim on the job would fence off a manifest store that was opened exclusively, but has no effect on
+            // one opened as shared.
             old.next_incarnation(1).await.expect("claims");
             new.next_incarnation(2).await.expect("claims");
             old.put(&manifest(2, 1, [])).await.expect("the log decides");

@@ -80,7 +80,7 @@ pub fn places(manifest: &Manifest, plan: &Plan) -> BTreeMap<OperatorId, Operator
     places
 }
 
-/// Like [`places`], but matches by operator id only.
+/// Maps each operator of the manifest to the operator of the plan that restores its state, matching by operator id only.
 fn found(manifest: &Manifest, plan: &Plan) -> BTreeMap<OperatorId, OperatorId> {
     let held: BTreeSet<OperatorId> = manifest.operators.iter().map(|old| old.id).collect();
     let of = |id: OperatorId| {

@@ -21,7 +21,7 @@ const KEPT_MAX: usize = 20_000;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AccessState {
     pub tokens: BTreeMap<String, TokenRecord>,
-    /// Members, keyed by role and name, such as `worker/w1`.
+    /// The enrolled workers and sites, keyed by role and name, such as `worker/w1`.
     pub members: BTreeMap<String, MemberRecord>,
 }
 
@@ -60,7 +60,7 @@ pub enum TokenGrant {
     },
 }
 
-/// A machine that has a certificate of the cluster.
+/// The replicated record of a worker or site that has a certificate of the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MemberRecord {
     pub role: MemberRole,
@@ -69,7 +69,8 @@ pub struct MemberRecord {
     pub site: String,
     /// SHA-256 of the member's public key.
     pub key: String,
-    /// Hash of the key with which the member requested this certificate. It keeps using that key if the response is lost.
+    /// Hash of the key with which the machine requested this certificate. The machine keeps using that key if the
+    /// response is lost.
     #[serde(default)]
     pub previous_key: String,
     /// The root certificate that signed the member's certificate.

@@ -47,8 +47,8 @@ impl ClusterMetadata {
             }
             MetaCommand::SavepointDisposed { id, at_ms } => {
                 if let Some(savepoint) = self.savepoints.remove(&id) {
-                    // Only disposing of a completed savepoint releases the job's parts at sites. If the savepoint did
-                    // not complete, another job may still resume them from the last checkpoint.
+                    // The job's state at sites is released only when a completed savepoint is disposed of. If the
+                    // savepoint did not complete, another job may still resume that state from the last checkpoint.
                     let is_last = savepoint.state == SavepointState::Completed;
                     let held = self.jobs.get(&savepoint.job).filter(|job| is_last && job.is_held_for(&id));
                     if let Some(line) = held.and_then(|job| job.part.as_ref()).map(|part| part.job.clone()) {
@@ -205,8 +205,8 @@ impl ClusterMetadata {
             // A job from the parent may restart under the same id. Its old objects are still in the store, so its
             // checkpoint epochs and incarnation numbers continue instead of resetting.
             (Some(job), _) => (job.incarnation, job.reserved, job.next_revision()),
-            // Continue the revision numbers of the job whose parts at sites are taken over, because sites identify SQL
-            // by revision number.
+            // Continue the revision numbers of the earlier job whose operators at sites this job takes over, because
+            // sites identify SQL by revision number.
             (None, Some(part)) => match self.held(&part.job) {
                 Some(before) => (before.incarnation, Epoch(0), before.next_revision()),
                 None => return,
@@ -216,9 +216,8 @@ impl ClusterMetadata {
         let parts = if inherited.is_some() { SitePartsMode::Claimed } else { SitePartsMode::Follow };
         let (restored_from, checkpoints) = match (restore, self.jobs.get(&id)) {
             (Some((from, record)), _) => (from, vec![record]),
-            // This site's part of a parent's job that has read all its inputs keeps its checkpoints, so that a new
-            // revision does not read
-            // them again.
+            // A job from the parent that has finished reading its inputs keeps its checkpoints, so that a new revision
+            // does not read the inputs again.
             (None, Some(job)) if job.state == JobState::Finished => (String::new(), job.checkpoints.clone()),
             (None, _) => (String::new(), Vec::new()),
         };
@@ -260,7 +259,8 @@ impl ClusterMetadata {
         };
         let from = if job.restored_from.is_empty() { String::new() } else { format!(" from {}", job.restored_from) };
         job.event(at_ms, "STATE", format!("submitted{from}"));
-        // A job without operators here completes no checkpoint, so it takes over the earlier job's parts at sites immediately.
+        // A job without operators here completes no checkpoint, so it takes over the earlier job's operators at sites
+        // immediately.
         let takes_over =
             job.parts == SitePartsMode::Claimed && Plan::decode(&job.plan).is_ok_and(|p| p.operators.is_empty());
         let line = job.part.as_ref().filter(|_| takes_over).map(|part| part.job.clone());
@@ -309,7 +309,8 @@ impl ClusterMetadata {
             job.end_changes(at_ms, &format!("the job is {}", state.name()));
             job.abandoned = state == JobState::Cancelled && !is_saved;
             let is_continued = state == JobState::Finished && job.stopping.is_some() && !job.awaits_sites();
-            // Another job may also take over a failed job's parts at sites, by starting from its last checkpoint.
+            // A failed job's state at sites is retained, so that another job can take it over by starting from the last
+            // checkpoint.
             let has_failed = state == JobState::Failed && job.parts == SitePartsMode::Follow && job.newest().is_some();
             let holds = (is_continued || has_failed) && job.part.is_some() && job.above().is_none();
             job.parts = if holds { SitePartsMode::Held } else { SitePartsMode::Follow };

@@ -55,7 +55,8 @@ pub enum MetaCommand {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         detail: Option<FailureDetail>,
         delay_ms: u64,
-        /// Also roll back to the previous revision, because the current one has not completed a checkpoint yet.
+        /// Whether the restart rolls the job back to its previous revision, because the current one has not completed a
+        /// checkpoint yet.
         #[serde(default)]
         back: bool,
     },
@@ -113,13 +114,13 @@ pub enum MetaCommand {
         regions: Vec<u32>,
         reason: String,
     },
-    /// Pauses this site's part of a parent's job: these regions stop at the next checkpoint and keep their state.
+    /// Pauses a job that this site runs for its parent: these failover regions stop at the next checkpoint and keep their state.
     Hold {
         job: JobId,
         at_ms: u64,
         regions: Vec<u32>,
     },
-    /// Resumes a part that was paused by `Hold`.
+    /// Resumes a job that was paused by `Hold`.
     Resume {
         job: JobId,
         at_ms: u64,

@@ -83,7 +83,7 @@ pub struct JobRecord {
     pub sequence: u64,
 }
 
-/// The placement of a deployed region on workers.
+/// The placement of a deployed failover region: which worker runs each of its subtasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeployedRegion {
     pub incarnation: Incarnation,
@@ -105,7 +105,7 @@ pub struct CheckpointRecord {
     /// The total size of the files that the checkpoint refers to. `new_bytes` is the newly uploaded part.
     pub bytes: u64,
     pub new_bytes: u64,
-    /// The generation number of the model versions that the checkpoint's barrier carried.
+    /// The sequence number (generation) of the set of model versions that the checkpoint's barrier carried.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u32,
 }
@@ -124,7 +124,7 @@ pub struct StopParameters {
     pub alone: bool,
 }
 
-/// A job change that takes effect after the next checkpoint.
+/// A change to a running job, such as a rescale or new SQL, that takes effect after the next checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingJobChange {
     /// The regions to redeploy.

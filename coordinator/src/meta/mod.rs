@@ -91,6 +91,7 @@ pub struct SavepointRecord {
     pub reason: String,
 }
 
+/// Whether a savepoint is being written, is complete, has failed or has been deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum SavepointState {

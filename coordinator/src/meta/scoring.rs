@@ -5,7 +5,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::model::ModelAssignment;
 use serde::{Deserialize, Serialize};
 
-/// The model versions that a job currently uses, and those that it is switching to.
+/// The ML model versions that a job currently uses, and those that it is switching to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobModelVersions {
     /// The model versions used for the rows after the latest checkpoint.
@@ -14,11 +14,11 @@ pub struct JobModelVersions {
     pub since: Epoch,
     /// The versions that workers are loading and that a barrier may carry. They become `current` with that barrier's checkpoint.
     pub next: Option<ModelAssignment>,
-    /// The last generation number that was assigned. Each new set of model versions for the job gets the next one.
+    /// A counter that numbers the job's successive sets of model versions: the last number that was assigned.
     pub generation: u32,
 }
 
-/// A replicated change to the model versions assigned to a job.
+/// A replicated log command that changes which ML model versions a job uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ModelAssignmentChange {
@@ -55,7 +55,7 @@ impl JobRecord {
         message.into_iter().for_each(|message| self.event(at_ms, "MODEL", message));
     }
 
-    /// Makes the `next` model versions current when a checkpoint completes whose barrier carried their generation number.
+    /// Makes the pending (`next`) model versions current when the checkpoint whose barrier carried them completes.
     pub(super) fn switch(&mut self, at_ms: u64, epoch: Epoch, generation: u32) {
         let Some(next) = self.scoring.next.take_if(|next| next.generation == generation) else { return };
         self.event(at_ms, "MODEL", format!("generation {generation} after checkpoint {epoch}: {next}"));

@@ -40,18 +40,18 @@ pub struct SiteRecord {
     pub sites: BTreeMap<String, DescendantSite>,
 }
 
-/// A site that is connected through another site.
+/// A site (edge coordinator) that is connected to this coordinator indirectly, through another site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescendantSite {
     pub tier: Tier,
     pub labels: BTreeMap<String, String>,
 }
 
-/// How a job is split across tiers.
+/// How a job's operators are split across tiers, such as device, gateway and cloud.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TierSplit {
     /// The job's id at the coordinator that it was submitted to. Jobs that start from its savepoint and take over its
-    /// parts at sites keep this id, so their rows continue in the same streams.
+    /// operators at sites keep this id, so their rows continue in the same streams.
     pub job: JobId,
     /// The tiers that run parts of the job, lowest first. The last is the tier of the coordinator that it was submitted to.
     pub tiers: Vec<Tier>,
@@ -60,18 +60,21 @@ pub struct TierSplit {
     /// Whether sites send partial window aggregates instead of rows, as in `JobPartSpec::slices`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub slices: bool,
-    /// The fingerprint of the streams between the parts, or 0 if unknown. `version` is the EdgeFlow version that planned them.
+    /// The fingerprint of the row streams between tiers, or 0 if unknown. `version` is the EdgeFlow version that planned them.
     #[serde(default)]
     pub bridges: u64,
     #[serde(default)]
     pub version: String,
-    /// Bridges that continue those of an earlier revision and keep their ids, as in `JobPartSpec::continued`.
+    /// The bridges (row streams between tiers) that continue those of an earlier revision and keep their ids, as in
+    /// `JobPartSpec::continued`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub continued: BTreeMap<OperatorId, OperatorId>,
-    /// The column names under which rows cross continued bridges, as in `JobPartSpec::columns`.
+    /// The column names used by the row streams between tiers that continue from an earlier revision, as in
+    /// `JobPartSpec::columns`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub columns: BTreeMap<OperatorId, Vec<String>>,
-    /// Which sites send the rows of each bridge. Empty if unknown, as for jobs stored by an older version.
+    /// Which sites send the rows of each bridge (row stream between tiers). Empty if unknown, as for jobs stored by an
+    /// older version.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub origins: BTreeMap<OperatorId, PlacementConstraint>,
     /// The site labels that table options refer to, and the placement of those tables.
@@ -79,17 +82,19 @@ pub struct TierSplit {
     pub labels: BTreeMap<String, BTreeSet<PlacementConstraint>>,
 }
 
-/// Whether a job's parts at sites end with the job, or are retained for a job that resumes from it.
+/// Whether the operators that a job runs at sites end with the job, or are retained with their state for a job that
+/// resumes from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SitePartsMode {
-    /// The parts run and end with the job.
+    /// The operators at sites run and end with the job.
     #[default]
     Follow,
-    /// The parts keep their state and rows for a successor job, which starts from this job's stop savepoint or, if it
-    /// failed, from its last checkpoint. At a site: the part is stopped, or stops at the next checkpoint.
+    /// The operators at sites keep their state and rows for a successor job, which starts from this job's stop
+    /// savepoint or, if it failed, from its last checkpoint. In a site's own record: the job is stopped, or stops at
+    /// the next checkpoint.
     Held,
-    /// The parts at sites still belong to the earlier job whose savepoint this job started from, until this job
+    /// The operators at sites still belong to the earlier job whose savepoint this job started from, until this job
     /// completes a checkpoint.
     Claimed,
 }
@@ -106,7 +111,7 @@ impl TierSplit {
         id.0.strip_prefix(&self.job.0).is_some_and(|rest| rest.starts_with('.'))
     }
 
-    /// Whether the job `id` has taken over an earlier job's parts at sites.
+    /// Whether the job `id` has taken over an earlier job's operators at sites.
     pub fn is_inherited(&self, id: &JobId) -> bool {
         self.job != *id && !self.is_from_above(id)
     }
@@ -122,7 +127,7 @@ impl TierSplit {
         self.labels.iter().any(|(label, places)| !labels.contains_key(label) && places.iter().any(is_there))
     }
 
-    /// The placement constraints of the sites that may send a bridge's rows.
+    /// The placement constraints of the sites that may send rows over `bridge`, a row stream to this coordinator.
     fn origins(&self, bridge: OperatorId) -> &[PlacementConstraint] {
         self.origins.get(&bridge).map_or(self.places.as_slice(), std::slice::from_ref)
     }
@@ -144,7 +149,8 @@ impl JobRecord {
         Some((revision, part.as_ref()?))
     }
 
-    /// Like `divided`, but None if sites currently have no part in the job.
+    /// The revision number that sites should run, and its split across tiers. None if sites currently have nothing to
+    /// run or retain for this job.
     pub fn offered(&self) -> Option<(u32, &TierSplit)> {
         let is_offered = match self.parts {
             SitePartsMode::Follow => !self.state.has_ended(),
@@ -173,13 +179,13 @@ impl JobRecord {
         self.part.as_ref().filter(|part| part.is_from_above(&self.id)).map(|part| &part.job)
     }
 
-    /// Whether the job's parts at sites are retained for a job that starts from this savepoint.
+    /// Whether the job's state at sites is retained for a job that starts from this savepoint.
     pub fn is_held_for(&self, savepoint: &str) -> bool {
         let of_stop = self.stopping.as_ref().and_then(|stopping| stopping.savepoint.as_deref());
         self.parts == SitePartsMode::Held && self.state.has_ended() && of_stop == Some(savepoint)
     }
 
-    /// Whether this is a part of a parent's job that is paused until that job resumes.
+    /// Whether this site runs the job for its parent, and has paused it until the parent's job resumes.
     pub fn is_held(&self) -> bool {
         let is_held = self.parts == SitePartsMode::Held && !self.state.has_ended();
         is_held && self.regions.is_empty() && self.pending.is_none()
@@ -223,24 +229,24 @@ impl ClusterMetadata {
         }
     }
 
-    /// The ended job whose parts at sites are retained for a job that starts from its savepoint. None if another job
-    /// has taken them over or is about to.
+    /// The ended job whose state at sites is retained for a job that starts from its savepoint. None if another job has
+    /// taken that state over or is about to.
     pub fn held(&self, line: &JobId) -> Option<&JobRecord> {
         let mut jobs = self.jobs.values().filter(|job| job.part.as_ref().is_some_and(|part| part.job == *line));
         let is_claimed = jobs.clone().any(|job| !job.state.has_ended());
         jobs.find(|job| job.parts == SitePartsMode::Held && !is_claimed)
     }
 
-    /// Stops retaining an ended job's parts at sites, because another job has taken them over or none will.
+    /// Stops retaining an ended job's state at sites, because another job has taken it over or none will.
     pub(super) fn release(&mut self, line: &JobId) {
         for job in self.jobs.values_mut().filter(|job| job.part.as_ref().is_some_and(|part| part.job == *line)) {
             job.parts = SitePartsMode::Follow;
         }
     }
 
-    /// The sites that windows over a bridge's rows wait for from the job's start, even while they are offline. If it is
-    /// unknown which of several placements sends these rows, only sites that match all of them are awaited. A site that
-    /// lacks a required label joins once it has it.
+    /// The sites whose rows on `bridge` (a row stream from sites) windows must wait for from the job's start, even
+    /// while those sites are offline. If it is unknown which of several placements sends these rows, only sites that
+    /// match all of them are awaited. A site that lacks a required label is added once it has the label.
     pub fn awaited(&self, job: &JobRecord, bridge: OperatorId) -> Vec<String> {
         let Some(part) = &job.part else { return Vec::new() };
         let places = part.origins(bridge);
@@ -252,7 +258,8 @@ impl ClusterMetadata {
         everywhere(&self.sites).filter(fits).map(|(name, ..)| name.clone()).collect()
     }
 
-    /// The sites that do not send rows over a bridge in the job's current revision, but may have in an earlier one.
+    /// The sites that do not send rows over `bridge` (a row stream from sites) in the job's current revision, but may
+    /// have in an earlier one.
     pub fn excluded(&self, job: &JobRecord, bridge: OperatorId) -> Vec<String> {
         let Some(part) = job.part.as_ref().filter(|_| job.revision > 1) else { return Vec::new() };
         let places = part.origins(bridge);

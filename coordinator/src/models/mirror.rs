@@ -30,7 +30,7 @@ const KEPT: usize = 3;
 
 struct Mirror {
     models: ModelCoordinator,
-    /// The SHA-256 and the bytes received so far of an interrupted download.
+    /// An interrupted download of a model file: the file's SHA-256, and the bytes received so far.
     begun: (String, Vec<u8>),
     /// For each model, the versions that the latest entry of its registry log refers to.
     needed: BTreeMap<String, BTreeSet<u32>>,

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-/// Which registry a model is in: this coordinator's own, or the mirror of the parent's.
+/// Which registry an ML model is in: this coordinator's own, or the local mirror of the parent coordinator's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum RegistryKind {
     Own,
@@ -39,7 +39,7 @@ pub struct ModelServiceSettings {
     pub parent: Option<(ServingSite, watch::Receiver<Option<ParentConnection>>)>,
 }
 
-/// The use of models by jobs and sites, as of the model service's last reconciliation.
+/// A snapshot of how jobs and sites use ML models, as last computed by the model service.
 #[derive(Clone, Debug, Default)]
 pub struct ModelUsageSnapshot {
     pub uses: Vec<ModelUse>,
@@ -49,7 +49,7 @@ pub struct ModelUsageSnapshot {
     pub waits: BTreeMap<String, String>,
 }
 
-/// The last model report of a child site.
+/// A child site's last report on the ML models that it uses.
 struct ChildSiteReport {
     report: ModelReport,
     /// The number of the stream that delivered the report, to distinguish a site's successive connections.
@@ -58,7 +58,7 @@ struct ChildSiteReport {
     away_since_ms: Option<u64>,
 }
 
-/// A site's model report for its parent, with the state needed to send and serve it.
+/// A site's report to its parent on the ML models that it uses, with the state needed to send it.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct ParentReport {
     report: ModelReport,

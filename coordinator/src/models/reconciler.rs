@@ -32,10 +32,10 @@ const GUARDS: &str = "the guards";
 
 type Key = (RegistryKind, String);
 
-/// The cached state of one model in one registry.
+/// The cached registry data of one ML model: its latest change and the versions fetched since.
 #[derive(Default)]
 struct CachedModel {
-    /// The last entry of the model's log.
+    /// The latest entry of the model's change log in the registry.
     change: ModelChange,
     /// The model versions that have been fetched since the last entry of the model's log.
     versions: BTreeMap<u32, ModelVersion>,
@@ -43,7 +43,7 @@ struct CachedModel {
     read_error: Option<String>,
 }
 
-/// The jobs and sites that use one model.
+/// The jobs and sites that use one ML model.
 #[derive(Default)]
 struct ModelConsumers {
     uses: Vec<ModelUse>,
@@ -280,8 +280,8 @@ impl ModelReconciler {
         Ok(None)
     }
 
-    /// The model data to send to sites with these references. None if no site has asked, or this site does not have the
-    /// model yet.
+    /// The model data to send to child sites that refer to the model through `references`. None if no site has asked,
+    /// or this site does not have the model yet.
     async fn offer(&mut self, key: &Key, references: &BTreeSet<ModelReference>) -> Option<MirroredModel> {
         let CachedModel { change, read_error, .. } = self.known.get(key).filter(|_| !references.is_empty())?;
         if change.number == 0 && (key.0 == RegistryKind::Mirror || read_error.is_some()) {
@@ -315,7 +315,7 @@ impl ModelReconciler {
     }
 }
 
-/// Rolls back a model rollout at this site, based on the site's own guard counts.
+/// Rolls back a model rollout at this site, based on the row counts of the site's own quality checks (guards).
 fn withdrawal(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Option<RolloutStep> {
     let active_rollout = next.state.rollout.clone().filter(|rollout| rollout.id != next.state.withdrawn)?;
     let why = rollout::harm(&active_rollout, champion(&next.state)?, evidence)?;

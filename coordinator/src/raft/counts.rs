@@ -15,7 +15,7 @@ pub struct RaftWriteStats {
     pub commit_writes: u64,
 }
 
-/// Write counters that the node's thread updates and other threads read.
+/// The Raft log's write counters, which the Raft thread updates and other threads read.
 #[derive(Debug, Default)]
 pub struct RaftWriteCounters {
     readies: AtomicU64,

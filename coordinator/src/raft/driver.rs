@@ -53,11 +53,11 @@ pub struct RaftDriver {
     counters: Arc<RaftWriteCounters>,
     /// Returns the free bytes on the log's disk.
     free: Box<dyn Fn() -> u64 + Send>,
-    /// The term for which we have announced our leadership.
+    /// The Raft term in which this node has announced its leadership.
     leads: Option<u64>,
 }
 
-/// Why the loop has ended.
+/// Why the Raft node's event loop has ended.
 enum LoopExit {
     /// A stop was requested, or the consumer was dropped.
     Stopped,
@@ -82,7 +82,7 @@ impl RaftDriver {
             id,
             heartbeat_tick: 2,
             election_tick: 10,
-            // The consumer keeps only the snapshot across a restart, so all later entries are delivered again.
+            // The state machine that consumes the log restarts from the snapshot, so all later entries are delivered again.
             applied: log.snapshot_index(),
             max_size_per_msg: READ_BYTES,
             max_inflight_msgs: 64,
@@ -154,7 +154,7 @@ impl RaftDriver {
     }
 
     async fn take_work(&mut self) -> Result<(), LoopExit> {
-        // raft drops proposals beyond this limit, so never take more than fits.
+        // raft-rs drops proposals beyond its limit on uncommitted bytes, so take no more from the inbox than fits.
         let allowance = UNCOMMITTED_BYTES.saturating_sub(self.raft.raft.uncommitted_size());
         let work = self.inbox.take(allowance.min(BATCH_BYTES));
         if work.stop {
@@ -209,7 +209,7 @@ impl RaftDriver {
 
     async fn apply(&mut self, entries: Vec<Entry>) -> Result<(), LoopExit> {
         for Entry { entry_type, index, term, data, .. } in entries {
-            // Other entry types are never proposed, and the log rejects them when it is opened.
+            // Only normal entries are ever proposed, and opening the log rejects any other type.
             assert_eq!(entry_type, EntryType::EntryNormal as i32, "entry {index} changes the membership");
             if !data.is_empty() {
                 self.put_out(LogOutput::Applied { index, term, data: data.into() }).await?;

@@ -33,7 +33,7 @@ struct State {
     compaction: Option<(u64, Bytes)>,
 }
 
-/// The work taken from the Raft node's inbox in one call.
+/// The work that the Raft thread takes from its queue in one call: proposals, and possibly a compaction request.
 #[derive(Debug, Default)]
 pub struct InboxBatch {
     pub proposals: Vec<Bytes>,

@@ -37,7 +37,7 @@ impl Default for RaftNodeConfig {
     }
 }
 
-/// One node of the replicated log. Dropping it stops it.
+/// A handle to one Raft node of the replicated log. Dropping the handle stops the node.
 #[derive(Debug)]
 pub struct RaftNode {
     inbox: Arc<RaftInbox>,

@@ -193,7 +193,7 @@ async fn copy_of_a_running_node_has_all_delivered_entries() {
         if round == 1 {
             node.compact(index(&applied[29]), Bytes::from("thirty"));
         }
-        // The copy is what a power loss would leave: nothing was closed or flushed.
+        // A copy of the running node's directory is what a power loss would leave: nothing was closed or flushed.
         let copied = scratch.path().join(format!("copy {round}"));
         copy(&original, &copied);
         let (_copy, mut outputs) = start(&copied).expect("the copy starts");
@@ -410,7 +410,8 @@ async fn what_was_put_out_survives_kill_9() {
         let kept: Vec<String> =
             before.iter().zip(texts(&before)).map(|(output, text)| format!("{} {text}", index(output))).collect();
         assert!(kept.starts_with(&printed), "round {round}: {} were told, {} kept", printed.len(), kept.len());
-        // Entries that were on disk but not yet reported are delivered too, and count as reported from here on.
+        // Entries that were on disk but not yet printed when the child was killed are delivered after the restart, and
+        // count as printed from here on.
         printed = kept;
     }
 }

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-/// The bipartite matching that assigns a region's task slots to workers.
+/// The bipartite matching that assigns a failover region's task slots to workers.
 pub struct SlotMatching {
     groups: Vec<Group>,
     workers: Vec<Worker>,

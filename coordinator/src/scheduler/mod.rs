@@ -16,7 +16,7 @@ use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::PlanTask;
 use std::collections::BTreeMap;
 
-/// A worker as the scheduler sees it.
+/// The scheduler's input about one worker, such as its total and used task slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerView {
     pub id: WorkerId,
@@ -24,7 +24,7 @@ pub struct WorkerView {
     pub site: String,
     pub labels: BTreeMap<String, String>,
     pub slots: u32,
-    /// Slots used by other deployments.
+    /// The task slots that other jobs or failover regions use.
     pub taken: u32,
     /// A cordoned worker gets no subtasks, not even those that it runs now. This is how it is drained.
     pub cordoned: bool,
@@ -41,7 +41,7 @@ impl WorkerView {
     }
 }
 
-/// The placement of a region's tasks on workers.
+/// The placement of a failover region's tasks on workers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SchedulerPlacement {
     /// The worker of each subtask, keyed by the subtask of the task's head operator.

@@ -296,7 +296,7 @@ proptest! {
     fn nothing_moves_without_a_cause(tasks in any_tasks(), workers in any_workers(), order in any::<prop::sample::Index>()) {
         let Ok(first) = placed(&tasks, &workers, &SchedulerPlacement::default()) else { return Ok(()) };
         prop_assert_eq!(placed(&tasks, &workers, &first), Ok(first.clone()));
-        // The placement does not depend on the order of the tasks and workers either.
+        // The placement must not depend on the order of the tasks and workers.
         let (mut tasks, mut workers) = (tasks, workers);
         let by = order.index(tasks.len());
         tasks.rotate_left(by);

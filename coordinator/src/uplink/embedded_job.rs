@@ -15,7 +15,7 @@ use std::path::Path;
 
 const SEEN: &str = "program.json";
 
-/// The job compiled into a device's standalone binary, with the variable values of this start.
+/// The SQL job compiled into an edge device's standalone binary, with the variable values that the binary was started with.
 #[derive(Clone, Debug, Default)]
 pub struct DeviceEmbeddedJob {
     /// The job's name, SQL, models and fixed variables, and whether it may drop state.
@@ -26,7 +26,7 @@ pub struct DeviceEmbeddedJob {
     pub values: BTreeMap<String, String>,
 }
 
-/// Hashes of the embedded job and of the variable values at the last start.
+/// Hashes of a standalone binary's embedded job and of its variable values, as of the previous start, for detecting changes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct LastStartHashes {
     job: u64,

@@ -15,7 +15,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The parent-related flags, as given on the command line.
+/// The command-line flags that configure a site's connection to its parent coordinator.
 #[derive(Clone, Debug, Default)]
 pub struct ParentFlags {
     /// The parent's URLs. If empty, the parent of the last start is used, if any.
@@ -30,7 +30,7 @@ pub struct ParentFlags {
     pub insecure: bool,
 }
 
-/// The settings and credentials for connecting to the parent.
+/// A site's settings and credentials for connecting to its parent coordinator.
 pub struct UplinkConfig {
     pub site: String,
     pub tier: Tier,
@@ -46,7 +46,7 @@ pub struct UplinkConfig {
     access: SiteCredentials,
 }
 
-/// How the site authenticates to the parent.
+/// How a site authenticates to its parent coordinator.
 enum SiteCredentials {
     /// No TLS: the parent trusts the name that the site reports.
     Plain,

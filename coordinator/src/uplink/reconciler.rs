@@ -27,7 +27,7 @@ const PAUSE_MS_MAX: u64 = 60_000;
 
 const OWN_TEXT: &str = "runs the SQL of its binary, which is not the one submitted here";
 
-/// The jobs that the parent wants this site to run, as stored on disk.
+/// The jobs that the parent coordinator wants this site to run, as stored on disk.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DesiredJobs {
@@ -49,11 +49,11 @@ pub struct DesiredRevision {
     pub here: String,
     /// The revision number that the site's own leader gave this SQL, which may differ from the parent's.
     pub number: u32,
-    /// The revision that keeps running until the leader has accepted this one.
+    /// The number of the previous revision, which keeps running until the leader has accepted this one.
     pub before: u32,
     /// The job should emit its last results and finish.
     pub drain: bool,
-    /// Like `drain`, but without emitting the results of open windows.
+    /// The job should send the rows that it has read and finish, without emitting the results of open windows.
     pub stop: bool,
     /// The job should pause and keep its state.
     pub hold: bool,
@@ -62,7 +62,8 @@ pub struct DesiredRevision {
     pub replaced: Option<u64>,
 }
 
-/// An input to the [`SiteReconciler`]: a message from the parent, a timer tick, or the result of its last action.
+/// An input to the state machine that makes a site run its parent's jobs: a message from the parent, a timer tick, or
+/// the result of the last action.
 #[derive(Clone, Debug)]
 pub enum SiteReconcilerEvent {
     /// The parent has sent its Welcome, and wants updated counters at this interval.
@@ -78,7 +79,7 @@ pub enum SiteReconcilerEvent {
     Done(Result<SiteActionResult, Error>),
 }
 
-/// The result of a successful [`SiteReconcilerAction`].
+/// The result of a successful step that a site took to run its parent's jobs, such as the id of a submitted job.
 #[derive(Clone, Debug)]
 pub enum SiteActionResult {
     Kept,
@@ -89,7 +90,7 @@ pub enum SiteActionResult {
     Taken,
 }
 
-/// The contents of a site's report other than the states of its jobs.
+/// The contents of a site's status report to its parent, other than the states of its jobs.
 #[derive(Clone, Debug, Default)]
 pub struct SiteReportDetails {
     /// Each job's backlog of rows for the parent.
@@ -102,8 +103,8 @@ pub struct SiteReportDetails {
     pub below: Vec<SiteBelow>,
 }
 
-/// An action that the [`SiteReconciler`] asks its driver to do: store the desired jobs, call the local leader, or report to the
-/// parent.
+/// An I/O action that a site must perform to run its parent's jobs: store the desired jobs, call the local leader, or
+/// report to the parent.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SiteReconcilerAction {
     Keep(DesiredJobs),
@@ -124,7 +125,7 @@ pub enum SiteReconcilerAction {
     Report(SiteState),
 }
 
-/// The action whose result is still pending, from the leader or the disk.
+/// The request to the local leader, or the disk write, whose result the site's job reconciler is waiting for.
 enum PendingAction {
     Keep(DesiredJobs),
     ListJobs,
@@ -132,7 +133,7 @@ enum PendingAction {
     Change,
 }
 
-/// Why a revision is not running, and when to retry it.
+/// Why a site could not start a revision of its parent's job, and when to retry.
 struct SubmitFailure {
     revision: u32,
     reason: String,
@@ -351,7 +352,7 @@ impl SiteReconciler {
             Some(text) => !text.here.is_empty() && text.here != job.id,
             None => ended.contains(above(job)),
         };
-        // Cancel stopping jobs too: they may be waiting for a parent that no longer accepts their rows.
+        // Cancel a job even if it is already stopping: it may be waiting for a parent that no longer accepts its rows.
         let runs = |job: &Job| !has_ended(job) && job.state != "CANCELLING";
         if let Some(job) = jobs.iter_mut().find(|job| runs(job) && unwanted(job)) {
             job.state = "CANCELLING".into();
@@ -383,7 +384,7 @@ impl SiteReconciler {
                 "RUNNING" if text.ends() => ("STOPPING", SiteReconcilerAction::Stop { job, drain: text.drain }),
                 _ => continue,
             };
-            // Assume this state until the next job list arrives.
+            // Assume that the job is in the requested state until the leader's next job list arrives.
             here.state = next.into();
             return Some((action, PendingAction::Change));
         }

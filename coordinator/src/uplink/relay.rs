@@ -32,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_secs(5);
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 
-/// The current connection to the parent.
+/// A site's current gRPC connection to its parent coordinator.
 #[derive(Clone)]
 pub struct ParentConnection {
     pub way: ClientTransport,
@@ -42,7 +42,7 @@ pub struct ParentConnection {
     pub stream_permits: Arc<Semaphore>,
 }
 
-/// The next hop towards the worker that reads a stream.
+/// The connection over which a site's row stream is forwarded: to the worker that reads it, or to the parent coordinator.
 struct NextHop {
     channel: Channel,
     /// Held for as long as the stream uses a shared connection.
@@ -65,7 +65,7 @@ impl NextHop {
 
 type Answers = mpsc::Sender<Result<Down, Status>>;
 
-/// Relays bridge streams from sites to a worker or to the parent. There is one per coordinator.
+/// Relays the row streams from sites to a worker or to the parent coordinator. There is one per coordinator.
 #[derive(Clone)]
 pub struct BridgeRelay {
     handle: LeaderHandle,

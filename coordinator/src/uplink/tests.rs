@@ -205,7 +205,7 @@ async fn invalid_flags_are_refused_with_the_accepted_values() {
     settled(ParentFlags::default(), directory.path()).await;
 }
 
-/// A fake source that answers each message with its size. The chunk `end` ends the stream.
+/// A fake receiver of a site's row stream that answers each message with its size. The chunk `end` ends the stream.
 struct Source;
 
 #[tonic::async_trait]
@@ -387,7 +387,7 @@ async fn streams_share_the_connection_to_the_parent_and_end_with_it() {
 
 #[tokio::test]
 async fn message_waits_until_the_source_accepts_it() {
-    /// A source that never reads.
+    /// A fake receiver of a site's row stream that never reads.
     struct Still;
     #[tonic::async_trait]
     impl bridge_server::Bridge for Still {
@@ -416,7 +416,7 @@ async fn message_waits_until_the_source_accepts_it() {
             counted.fetch_add(1, Ordering::Relaxed);
         }
     });
-    // Everything runs on this thread, so if nothing has been sent after this many yields to the runtime, the sender is
+    // Everything runs on this thread, so if nothing has been sent after this many yields to Tokio, the sender is
     // blocked for good.
     let (mut last, mut turns) = (0, 0);
     while turns < 1_000 {

@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 /// Maximum size of one report. An ack carries non-keyed state inline, and the offsets of a source with very many files,
-/// or a sink's file list, take tens of MiB; so can the deployments in a Hello. Commands to workers, with a whole
+/// or a sink's file list, take tens of MiB; so can the list of running tasks in a Hello. Commands to workers, with a whole
 /// manifest in a Deploy, are as large, and workers accept the same size.
 pub const REPORT_BYTES_MAX: usize = 64 << 20;
 
@@ -98,7 +98,7 @@ pub async fn attach(
     while let (Ok(()), Some(report)) = (&taken, reports.recv().await) {
         taken = handle.send(LeaderMessage::Report { worker: worker.clone(), session, report }).await;
     }
-    // An error means that the leader has stopped too.
+    // Ignore the error: it means that the leader has stopped.
     let _ = handle.send(LeaderMessage::Disconnected { worker, session }).await;
 }
 

@@ -30,7 +30,7 @@ const GREETING: Duration = Duration::from_secs(5);
 /// How long a worker has to read a command once its session is ending.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Capacity of a worker's command queue: several commands for each deployment that it may hold. A worker with more
+/// Capacity of a worker's command queue: several commands for each failover region that it may run. A worker with more
 /// pending is not reading.
 pub(super) const ORDERS: usize = 1024;
 
@@ -51,7 +51,7 @@ pub(super) struct WorkerStreamSession {
     pub out: mpsc::Sender<Result<wire::Order, Status>>,
 }
 
-/// Why a worker's session ended.
+/// Why a worker's control stream to the coordinator ended.
 enum SessionEnd {
     /// The worker ended the stream, or the connection broke.
     Gone(String),
@@ -100,7 +100,7 @@ impl WorkerStreamSession {
                 SessionEnd::Gone(format!("the worker has sent nothing for {} s", self.silence.as_secs()))
             }
         };
-        // This is the only sender of `Disconnected`. If sending fails, the leader has stopped too.
+        // This is the only sender of `Disconnected`. If sending fails, the leader has stopped.
         let _ = self.handle.send(LeaderMessage::Disconnected { worker: worker.clone(), session: self.id }).await;
         self.farewell(end, &worker.0, term.into_inner()).await;
     }

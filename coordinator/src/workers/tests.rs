@@ -32,7 +32,7 @@ pub(crate) fn hello(worker: &str) -> WorkerHello {
     }
 }
 
-/// The worker service on a free port, and the mailbox that it sends to.
+/// A test fixture: the gRPC service for workers on a free port, and the leader's mailbox that it sends to.
 struct Rig {
     mailbox: mpsc::Receiver<LeaderMessage>,
     close: watch::Sender<bool>,

@@ -12,7 +12,7 @@ use ef_proto::error::Error;
 use ef_proto::wire::generated::control::{Worker, WorkerRequest};
 use serde_json::{Value, json};
 
-/// The Flink version that these routes emulate. Tools use it to choose their requests.
+/// The Flink version that the Flink-compatible REST API reports. Tools use it to choose their requests.
 const FLINK: &str = "2.3.0";
 const REVISION: &str = concat!("EdgeFlow ", env!("CARGO_PKG_VERSION"));
 

@@ -214,7 +214,7 @@ pub async fn metrics(job: FlinkJobPath, Query(wanted): Query<FlinkMetricsQuery>)
     Ok(wanted.of(FLINK_JOBS.iter().filter_map(|(name, value)| Some(metric(*name, value(&metric_values, now_ms())?)))))
 }
 
-/// The `?mode=` query of Flink's route that cancels a job.
+/// The query string `?mode=` of the Flink REST route that cancels a job.
 #[derive(serde::Deserialize)]
 pub struct FlinkCancelQuery {
     mode: Option<String>,

@@ -88,7 +88,7 @@ async fn attempt(at: SocketAddr, way: &ClientTransport, token: Option<&str>, met
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_caller_reaches_only_the_methods_of_its_role() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    // Backdate the authority, so that it is older than the expired certificate.
+    // Backdate the certificate authority, so that it is older than the expired certificate.
     let earlier = Arc::new(|| now_ms() - 4 * WEEK_MS);
     drop(
         CoordinatorCertificates::own(directory.path(), Vec::new(), CertificateLifetimes::default(), earlier)
@@ -131,7 +131,7 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
     ];
     for method in METHODS {
         let name = method.rsplit('/').next().expect("a name");
-        // One character per caller, in the order of the callers.
+        // The expected outcome for each kind of caller, one character each: `x` allowed, `.` denied, `-` connection failed.
         let expected = match name {
             "Enrol" => "xxxx.xx---",
             "WhoAmI" => ".xxx.xx---",

@@ -13,7 +13,7 @@ use ef_proto::wire::generated::control::*;
 use serde::Deserialize;
 use std::sync::Arc;
 
-/// Maximum number of entries returned from a model's history.
+/// Maximum number of entries returned from an ML model's change history.
 const MODEL_CHANGES: u32 = 100;
 
 pub async fn who_am_i(
@@ -121,7 +121,7 @@ pub async fn checkpoint(
     answer(async { ask!(handle, request, LeaderResponse::TriggerCheckpoint(triggered) => triggered) }).await
 }
 
-/// The `?job=` query, which restricts a list to one job.
+/// The query string `?job=` of an HTTP route, which restricts a list to one job.
 #[derive(Debug, Deserialize)]
 pub struct JobFilterQuery {
     #[serde(default)]

@@ -25,7 +25,7 @@ const JITTER: Duration = Duration::from_millis(400);
 
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// Cache key: the subscribed API route (topic), and the role and job patterns of its viewers.
+/// The key of a cached API response: the route, the viewers' role, and the name patterns of the jobs that they may see.
 type Key = (String, Option<&'static str>, Vec<String>);
 
 /// The cached responses of the API routes that web UI tabs subscribe to, by route and viewer permissions.
@@ -60,7 +60,7 @@ pub struct TopicFeed {
     due: Option<Instant>,
 }
 
-/// The caller's token is not valid any more.
+/// The error that a web UI viewer's access token is no longer valid.
 pub struct TokenExpired;
 
 impl TopicFeed {

@@ -44,7 +44,7 @@ impl axum::serve::Listener for HttpListener {
     }
 }
 
-/// The remote peer of a request's connection.
+/// The remote peer of an HTTP request's connection.
 #[derive(Clone)]
 pub struct HttpPeer(pub(super) PeerInfo);
 

@@ -18,7 +18,7 @@ use ef_proto::wire::generated::control::{Job, JobDescription, JobRequest};
 use serde::Deserialize;
 use std::sync::Arc;
 
-/// The `?names=` query of `/metrics`, which selects EdgeFlow's or Flink's metric names.
+/// The query string `?names=` of the `/metrics` route, which selects EdgeFlow's or Flink's metric names.
 #[derive(Debug, Deserialize)]
 pub struct MetricNamesQuery {
     /// The naming scheme: `edgeflow`, `flink`, or both separated by a comma.

@@ -37,7 +37,7 @@ const SLOW: Duration = Duration::from_secs(30);
 /// subscribe to the same routes.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// Becomes true when the coordinator shuts down.
+/// A watch channel that becomes true when the coordinator shuts down.
 #[derive(Clone)]
 pub struct ApiShutdownSignal(pub watch::Receiver<bool>);
 
@@ -137,7 +137,7 @@ pub async fn open(
         drop(out);
         sleep(LINGER).await;
     });
-    // The last header stops nginx from buffering the events.
+    // The `x-accel-buffering` header stops nginx from buffering the events.
     let headers = [("content-type", "text/event-stream"), ("cache-control", "no-store"), ("x-accel-buffering", "no")];
     Ok((headers, Body::from_stream(ReceiverStream::new(events))).into_response())
 }

@@ -16,8 +16,8 @@ pub struct FlinkTaskMetrics {
 
 const HELP: &str = "As in Flink.";
 
-/// A Flink metric name and the function that reads its value, or None if it is not measured. Flink's REST routes use
-/// the same tables.
+/// A job metric as Flink names it: the name, and a function that returns the value (None if it is not measured). Used
+/// for both Prometheus and Flink's REST routes.
 type FlinkJobMetric = (&'static str, fn(&JobMetrics, u64) -> Option<u64>);
 type FlinkSubtaskMetric = (&'static str, fn(&SubtaskRow, &SubtaskRow) -> Option<f64>);
 type FlinkWorkerMetric = (&'static str, fn(&Worker) -> f64);

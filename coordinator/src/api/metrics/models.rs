@@ -7,9 +7,8 @@ use ef_proto::plan::Guard;
 use ef_proto::wire::generated::control::{ModelUse, Tally};
 use std::collections::BTreeMap;
 
-/// Names that other metric families already use. A model rollout guard with such a name gets no family of its own, only
-/// its sample in
-/// `bad_rows_total`.
+/// Names that other Prometheus metrics already use. A rollout guard (a quality check on a new model version) with such
+/// a name gets no metric of its own, only a sample in `bad_rows_total`.
 const TAKEN: [&str; 2] = ["judged_rows", "bad_rows"];
 
 pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies, .. }: &ModelUsageSnapshot) {
@@ -59,7 +58,7 @@ pub(super) fn write(page: &mut MetricsWriter, ModelUsageSnapshot { uses, tallies
     );
     let mut by_guard: BTreeMap<String, Vec<&Tally>> = BTreeMap::new();
     for tally in tallies {
-        // Sanitize the rollout guard's name for use in a metric name: a site may report any string.
+        // Sanitize the name of the model's quality check (guard) for use in a metric name: a site may report any string.
         let name = tally.guard.replace(|c: char| !c.is_ascii_alphanumeric(), "_").to_lowercase();
         by_guard.entry(name).or_default().push(tally);
     }

@@ -4,7 +4,7 @@ use super::*;
 use ef_proto::wire::generated::control::{Losses, SiteJob};
 use std::collections::BTreeSet;
 
-/// A sample: metric name, labels in order, and value.
+/// A parsed Prometheus sample: metric name, labels in order, and value.
 type Sample = (String, Vec<(String, String)>, f64);
 
 /// Parses all samples, or returns the first format error.
@@ -108,7 +108,7 @@ fn metric_values() -> ClusterMetrics {
         losses: Some(Losses { late_rows: 81, bad_rows: 3, ..Losses::default() }),
         ..SiteJob::default()
     };
-    // This site's job is restarting and has not read its log of rows for the parent yet.
+    // This site's job is restarting and has not yet read its on-disk log of unsent rows.
     let restarts = SiteJob { losses: Some(Losses { dropped_rows: 7, ..Losses::default() }), ..SiteJob::default() };
     let site = |name: &str, state: &str, backlogs: &[(u64, u64)]| Site {
         name: name.into(),
@@ -261,14 +261,14 @@ fn manual_lists_every_metric_and_alerts_use_only_those() {
             family.strip_prefix(begin).is_some_and(|rest| metric_values.contains(&format!("`{rest}`")))
         })
     };
-    // The manual's counter table has the full names; the per-site metrics have no suffix.
+    // The table of counters in the docs lists full metric names; the per-site metrics have no suffix.
     let is_counter = |family: &str| {
         let at_site = family.strip_prefix("edgeflow_site_").map(|name| format!("\n| `{name}` | "));
         manual.contains(&format!("`{family}`")) || at_site.is_some_and(|row| manual.contains(&row))
     };
     let missing: Vec<&str> = families.iter().copied().filter(|family| !listed(family) && !is_counter(family)).collect();
     assert!(missing.is_empty(), "docs/metrics.md lacks {missing:?}");
-    // The first column of the reference table holds prefixes, not metric names.
+    // In the docs, the first column of the metrics reference table holds prefixes, not metric names.
     let lines = manual.lines().map(|line| {
         line.strip_prefix("| `edgeflow").and_then(|row| row.split_once("_` | ")).map_or(line, |(_, rest)| rest)
     });

@@ -48,7 +48,7 @@ fn both<T>((a, b): (std::io::Result<T>, std::io::Result<T>)) -> (T, T) {
 /// The keepalive ping interval in these tests.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// The API servers, reached through a test proxy.
+/// A test fixture: the coordinator's API servers behind a TCP proxy.
 struct ProxiedApi {
     endpoint: Endpoint,
     frozen: Arc<AtomicBool>,
@@ -126,7 +126,7 @@ async fn idle_site_costs_at_most_20_mb_a_month() {
     let (behind, _asked, _reports, _orders) = idle_site().await;
     let passed = || (behind.passed.bytes.load(Ordering::SeqCst), behind.passed.pieces.load(Ordering::SeqCst));
     let (before, began) = (passed(), tokio::time::Instant::now());
-    // Ten pings and their replies.
+    // Wait until ten pings and their replies have passed the proxy.
     while passed().1 < before.1 + 20 {
         tokio::time::sleep(INTERVAL / 10).await;
     }

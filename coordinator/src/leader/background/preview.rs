@@ -25,7 +25,7 @@ pub fn harmless(PlannedJob { plan, bridges, .. }: &mut PlannedJob) -> Result<()>
     plan.config.retain(|key, _| !key.starts_with("restart-strategy") && !key.starts_with("execution.checkpointing."));
     plan.config.insert("restart-strategy.type".into(), "none".into());
     for op in &mut plan.operators {
-        // A worker parses these options again when it has filled in secrets and labels.
+        // A worker parses the table's options again after it has filled in secrets and site labels.
         let given = plan.given.iter_mut().find(|given| given.operator == op.id).map(|given| &mut given.options);
         match &mut op.kind {
             OperatorKind::Sink(sink) => {

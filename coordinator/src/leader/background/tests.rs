@@ -213,7 +213,7 @@ async fn plan_of_each_location_is_shown_lowest_tier_first() {
     let json: serde_json::Value = serde_json::from_str(&explained(DIVIDED, "json").await).expect("JSON");
     assert_eq!((json[0]["place"].as_str(), json.as_array().map(Vec::len)), (Some("gateway: a/1, a/2"), Some(3)));
     assert_eq!(explained(DIVIDED, "dot").await.matches("digraph").count(), 3);
-    // A job with no parts at sites is explained as a single plan.
+    // A job that runs nothing at sites is explained as a single plan.
     let Ok(LeaderResponse::Explain(alone)) =
         explain(ExplainRequest { sql: SQL.into(), ..Default::default() }, None).await
     else {
@@ -234,7 +234,7 @@ async fn tier_split_is_stored_with_the_revision() {
     assert!(response.notices.iter().any(|notice| notice == waits), "{:?}", response.notices);
     let (change, _) = replaced_with(request(SQL), division(&["a"])).await.expect("it fits");
     assert_eq!(change.text.and_then(|text| text.part), None, "all of it runs here");
-    // A site does not split the job again: it keeps the part that its parent gave it.
+    // A site does not split the job across tiers again: it keeps the split that its parent gave it.
     let mut given = division(&[]).expect("one");
     (given.cut.here, given.cut.site) = (Tier::Gateway, "a/1".into());
     let (change, _) = replaced_with(request(SQL), Some(given)).await.expect("it fits");
@@ -288,7 +288,8 @@ async fn added_table_gets_buffered_site_rows_and_no_table_loses_them() {
         (&[("o", 2), ("p", 2), ("q", 3)], Some("`o`, `p`, `q`")),
         (&[("o", 2), ("p", 2)], Some("`Sink(q)`")),
         (&[("o", 2), ("p", 3), ("q", 3)], Some("`o`, `p`, `q`")),
-        // One bridge now carries the rows of tables `o`, `p` and `q`, under the id of the earlier bridge that carried only `o`.
+        // One stream to the parent now carries the rows of tables `o`, `p` and `q`, under the id of the earlier stream
+        // that carried only `o`.
         (&[("o", 7), ("o", 2), ("p", 2), ("q", 2)], Some("`o`, `p`, `q`")),
         (&[("q", 4), ("p", 4), ("o", 4)], None),
     ];
@@ -413,7 +414,7 @@ async fn sites_without_a_label_that_a_table_needs_are_named() {
     let sites = &mut division.as_mut().expect("one").sites;
     sites.values_mut().next().expect("the first").labels.insert("rate".into(), "1".into());
     let mut lacking: Vec<String> = sites.keys().skip(1).cloned().collect();
-    // A site nested under another site lacks the required label too.
+    // A site nested under another site is checked for the required label as well.
     let below = DescendantSite { tier: Tier::Gateway, labels: [("plant".to_string(), "b".to_string())].into() };
     let north = SiteRecord { tier: Tier::Regional, sites: [("north/1".into(), below)].into(), ..sites["b/2"].clone() };
     sites.insert("north".into(), north);
@@ -487,7 +488,7 @@ async fn compatible_state_carries_over_to_a_new_revision() {
     let heirs = |change: &PlanChange| Plan::decode(&change.plan).expect("it was encoded").heirs;
     let [heir] = &heirs(&change)[..] else { panic!("one operator counts") };
     assert_eq!((heir.kept.len(), heir.fresh.len(), heir.refiltered), (1, 1, true));
-    // The next revision arrives before this one has completed a checkpoint, so the state is still that of the first.
+    // A third revision arrives before the second has completed a checkpoint, so the state is still that of the first.
     let old = job().await;
     let on_trial = JobRecord { sql: first.sql, plan: change.plan, overrides: BTreeMap::new(), ..old.clone() };
     let place = CheckpointLocation::of(&old.state_root, &old.plan).expect("a directory");
@@ -574,7 +575,7 @@ async fn slices_buffered_at_sites_reach_the_windows_of_later_revisions() {
         let mut division = division(&["a"]).expect("one");
         let part = job.part.clone().expect("it is divided");
         (division.cut.continued, division.cut.columns) = (part.continued, part.columns);
-        // In these checkpoints each Calc has state too.
+        // In these test checkpoints even the Calc (filter and projection) operators have state.
         let request = SubmitRequest { allow_non_restored_state: true, ..text(sql(select)) };
         let (change, _) = replaced_in(job.clone(), request, Some(division)).await.expect(select);
         (job.sql, job.plan, job.part) = (sql(select), change.plan, change.text.and_then(|text| text.part));

@@ -23,7 +23,7 @@ const NAMED_MAX: usize = 3;
 pub struct TierSplitContext {
     pub cut: JobPartSpec,
     pub sites: BTreeMap<String, SiteRecord>,
-    /// The earlier job whose parts at sites the new job takes over.
+    /// The earlier job whose operators and state at sites the new job takes over.
     pub before: Option<JobRecord>,
     pub planner: PlannerBackend,
 }
@@ -77,7 +77,7 @@ pub async fn part(
     Ok(Some(part))
 }
 
-/// A site label that a table option refers to.
+/// A label that a site must have because a table option refers to it.
 struct RequiredLabel {
     place: PlacementConstraint,
     table: String,
@@ -119,7 +119,7 @@ async fn places(
     if tiers.first().is_none_or(|lowest| *lowest >= cut.here) {
         return Ok((places, Vec::new()));
     }
-    // The unsplit plan names all locations, and possibly some that run nothing once the job is split.
+    // Plan the whole job without splitting it, to find all locations. Some of them may run nothing once the job is split.
     let whole = text.plan(PlanOptions::default()).await?.plan;
     let mut wants = Vec::new();
     for (op, given) in whole.given.iter().filter_map(|given| Some((whole.operator(given.operator)?, given))) {
@@ -156,8 +156,8 @@ async fn planned_at(text: &PlanInput, place: &PlacementConstraint, cut: &JobPart
     text.plan(PlanOptions { cut, ..PlanOptions::default() }).await
 }
 
-/// For each placement constraint, the previous revision's site operators that change, each with the operator that takes
-/// over its state, if any. Unchanged operators are omitted.
+/// The operators at sites that a new revision of a job's SQL changes, grouped by placement constraint. Each is paired
+/// with the operator that takes over its state, if any.
 pub type ChangedSiteOperators = Vec<(PlacementConstraint, Vec<(PlanOperator, Option<StateInheritance>)>)>;
 
 /// Finds the site operators that a new revision changes. Compares plans instead of asking the sites, which may be offline.
@@ -186,14 +186,14 @@ pub async fn left(
     Ok(left)
 }
 
-/// Whether the operator is a bridge sink, whose rows may be buffered at the site.
+/// Whether the operator is a sink that sends rows to the parent. Its rows may be buffered at the site.
 fn sends_up(op: &PlanOperator) -> bool {
     matches!(&op.kind, OperatorKind::Sink(sink) if matches!(sink.connector, SinkConnector::Bridge(_)))
 }
 
 /// Rejects a revision that would drop operator state at sites.
 pub fn check_state(left: &ChangedSiteOperators) -> Result<()> {
-    // Buffered rows are checked separately, by `check_tables`.
+    // Skip the sinks that send rows to the parent: `check_tables` checks their buffered rows.
     let lost = left.iter().flat_map(|(_, left)| left).filter(|(op, heir)| heir.is_none() && !sends_up(op));
     let lost: BTreeSet<String> = lost.map(|(op, _)| format!("`{}` ({})", op.name, op.id)).collect();
     if lost.is_empty() {
@@ -248,8 +248,8 @@ fn held(site_report: &SiteJob, op: &PlanOperator) -> Option<StateSummary> {
     holding.holds.map(StateSummary::from)
 }
 
-/// Maps a new revision's bridges to those of the old one, so that rows buffered at sites still arrive. Returns the old
-/// revision's bridges.
+/// Maps a new revision's bridges (row streams from sites) to those of the old one, so that rows buffered at sites still
+/// arrive. Returns the old revision's bridges.
 pub async fn inherit_state(old: &PlanInput, new: &PlanInput, cut: &mut JobPartSpec) -> Result<PlannedBridges> {
     let options = PlanOptions { cut: Some(cut.clone()), ..PlanOptions::default() };
     // This EdgeFlow version may no longer accept the old SQL, which must not prevent replacing it.
@@ -262,9 +262,9 @@ pub async fn inherit_state(old: &PlanInput, new: &PlanInput, cut: &mut JobPartSp
     Ok(old)
 }
 
-/// Like [`inherit_state`], but on a device, whose standalone binary may contain SQL that its ancestor coordinators do
+/// Keeps a device's row streams compatible when its standalone binary contains SQL that its ancestor coordinators do
 /// not have. They read the device's rows as rows of an older revision, so the new SQL must send the same streams, with
-/// a value for each column. `runs` is the old revision's split across tiers. `wanted` is the part that the parent
+/// a value for each column. `runs` is the old revision's split across tiers. `wanted` is the split that the parent
 /// requests; its stream fingerprint is cleared for such SQL.
 pub async fn keep_streams(
     old: &PlanInput,
@@ -349,8 +349,8 @@ pub async fn show(
         }
     }
     let mut plans = Vec::new();
-    // Indirect child sites, and sites that have not connected yet, are in no group of sites that share a plan, so show
-    // a plan for each placement constraint not covered yet.
+    // Add a plan for each placement constraint that the plans above do not cover. Such constraints match only indirect
+    // child sites, or sites that have not connected yet.
     for place in part.places.iter().filter(|place| !groups.keys().any(|(_, known)| known.contains(place))) {
         plans.push((place.to_string(), plan_at(text, place, cut).await?));
     }

@@ -40,7 +40,7 @@ impl LeaderCore {
         }
     }
 
-    /// Checks the member that a certificate names: it must not be revoked, and the key must be the member's.
+    /// Checks the worker or site that a certificate names: it must not be revoked, and the key must be the one on record.
     pub(super) fn recognise(&self, id: &str, key: Option<&str>) -> Result<(), Error> {
         let denied = |what: &str| Err(Error::new(ErrorCode::Denied, format!("`{id}` {what}")));
         match (self.meta.access.members.get(id), key) {
@@ -211,7 +211,7 @@ impl LeaderCore {
     }
 
     /// Checks that an enrolled worker has the tier and site that its token granted, and is not revoked. A worker
-    /// without a member record is local or has an externally issued certificate.
+    /// that never enrolled is local or has an externally issued certificate.
     pub(super) fn check_member(&self, hello: &WorkerHello) -> Result<(), Error> {
         let id = access::member_id(MemberRole::Worker, &hello.worker.0);
         match self.meta.access.members.get(&id) {

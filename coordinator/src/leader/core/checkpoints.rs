@@ -18,7 +18,7 @@ use std::sync::Arc;
 const EPOCHS: u64 = 32;
 
 impl LeaderCore {
-    /// Steps the job's checkpoint machine and executes its actions.
+    /// Feeds an event to the job's checkpoint state machine and executes the resulting actions.
     pub(super) fn step_machine(&mut self, job: &JobId, event: Step, now: u64) {
         let Some(run) = self.runs.get_mut(job) else { return };
         if run.is_over() {
@@ -44,7 +44,7 @@ impl LeaderCore {
     /// Replaces operator ids in a message with operator names, which include table names.
     fn by_name(&self, job: &JobId, reason: String) -> String {
         let operators = self.runs.get(job).into_iter().flat_map(|run| &run.plan.operators);
-        // An id after a slash is part of a path and stays unchanged.
+        // An operator id after a slash is part of a path and stays unchanged.
         operators.fold(reason, |text, op| {
             let (id, in_path) = (op.id.to_string(), format!("/{}", op.id));
             text.split(&in_path).map(|part| part.replace(&id, &op.name)).collect::<Vec<_>>().join(&in_path)
@@ -96,7 +96,7 @@ impl LeaderCore {
     pub(super) fn release_trigger(&mut self, job: &JobId) {
         let Some(reserved) = self.meta.jobs.get(job).map(|job| job.reserved) else { return };
         let is_due = |it: &PendingCheckpoint| matches!(it.phase, CheckpointPhase::AwaitsEpoch) && it.epoch <= reserved;
-        // Do not trigger a checkpoint after a failed switch of model versions: the regions are about to restart.
+        // Do not trigger a checkpoint after a failed switch of model versions: the job's failover regions are about to restart.
         if !self.runs.get(job).is_some_and(|run| !run.switch.is_torn && run.in_flight.as_ref().is_some_and(is_due)) {
             return;
         }
@@ -166,8 +166,8 @@ impl LeaderCore {
             generation: manifest.models.generation,
         };
         run.trace(|traces| traces.checkpoint_passed(epoch, Traced::Manifest, now));
-        // Record the state that a new revision drops before proposing `Complete`, which ends the period in which that
-        // revision can be rolled back.
+        // Record which state the job's new SQL has dropped before the checkpoint is completed, because after that the
+        // job cannot roll back to its old SQL.
         self.note_dropped_state(job, now);
         self.propose(MetaCommand::Complete { job: job.clone(), at_ms: now, checkpoint });
     }
@@ -195,7 +195,7 @@ impl LeaderCore {
         }
         let starts_change = self.starts_change(job, epoch, now);
         if starts_change {
-            // Block further checkpoints until the regions are redeployed.
+            // Block further checkpoints until the failover regions are redeployed.
             let reason = "a part of the job is about to be redeployed".to_string();
             self.step_machine(job, Step::Restarting { subtasks: Vec::new(), reason }, now);
         }
@@ -223,7 +223,8 @@ impl LeaderCore {
             run.change = ChangePhase::None;
         }
         if !run.all_running() {
-            // Regions are restarting: savepoints and changes that waited for this checkpoint wait for the next one.
+            // Failover regions are restarting, so savepoints and job changes that waited for this checkpoint must wait
+            // for the next one.
             let wanted = gives_up || !in_flight.savepoints.is_empty();
             run.savepoints.extend(in_flight.savepoints);
             if wanted {

@@ -49,7 +49,7 @@ impl LeaderCore {
         if let Some(run) = self.runs.get_mut(job) {
             let is_elsewhere = run.regions.iter().any(|region| region.deployment.is_none());
             run.end = JobEndPhase::Decided;
-            // Delay the cleanup of the store: late uploads may still arrive.
+            // Delay the cleanup of the checkpoint store: late uploads may still arrive.
             (run.sweep.wanted, run.sweep.last_ms) = (true, now);
             for region in &mut run.regions {
                 region.phase = RegionPhase::Waiting { from_ms: u64::MAX };

@@ -99,7 +99,7 @@ impl LeaderCore {
         Ok(graph)
     }
 
-    /// Returns a job's sites with its backlog at each, and their most severe findings.
+    /// Returns a job's sites, each with its backlog of unsent rows, and the most severe problems diagnosed at those sites.
     fn job_sites(&self, job: &JobRecord, now: u64) -> (Vec<SiteRow>, Vec<Finding>) {
         let (mut rows, mut findings) = (Vec::new(), Vec::new());
         let Some(part) = job.part.as_ref().filter(|_| !job.state.has_ended()) else { return (rows, findings) };

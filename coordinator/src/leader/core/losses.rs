@@ -1,6 +1,6 @@
 //! Counts the rows that a job, and its parts at sites, drop without a result.
 //!
-//! A subtask's counters reset with each deployment. The leader retains their earlier values for as long as it leads. A
+//! A subtask's counters reset whenever it is deployed. The leader retains their earlier values for as long as it leads. A
 //! site's counters reset with the site's leader, so the parent accumulates them and stores the totals with the site in
 //! the decision log. The totals therefore survive restarts of the site and of this coordinator, and leader changes.
 //!
@@ -86,8 +86,8 @@ impl LeaderCore {
         }
     }
 
-    /// Records a site's new messages about lost rows as events of the job here. `said` pairs each message with the
-    /// job's id at the coordinator that it was submitted to.
+    /// Records a site's new messages about lost rows as job events at this coordinator. `said` pairs each message with
+    /// the job's id at the coordinator that the job was submitted to.
     pub(super) fn note_losses_at(&mut self, site: &str, said: Vec<(String, String)>, now: u64) {
         for (line, text) in said {
             let has_part =
@@ -154,8 +154,8 @@ impl LeaderCore {
 pub(super) fn add_up(before: &[SiteJob], now: &mut [SiteJob]) {
     // If a counter has reset, its whole value is new.
     let counted_since = |before: u64, now: u64| if now < before { now } else { now - before };
-    // The `kept` counts survive restarts. They only drop when a log of unsent rows or a child site was removed, and
-    // those lost rows are already in the total.
+    // These counts of lost rows survive restarts. They only decrease when a log of unsent rows or a child site was
+    // removed, and those lost rows are already in the total.
     let kept_since = |before: u64, now: u64| now.saturating_sub(before);
     for job in now {
         let old = before.iter().find(|old| old.job == job.job).cloned().unwrap_or_default();

@@ -77,7 +77,7 @@ impl RequestId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ProposalId(pub u64);
 
-/// The settings of the leader's state machine: timeouts, the checkpoint location, and this coordinator's tier and site.
+/// The settings of the coordinator's state machine: timeouts, the checkpoint location, and this coordinator's tier and site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderConfig {
     pub heartbeat_interval_ms: u64,
@@ -94,8 +94,8 @@ pub struct LeaderConfig {
     /// Set for `efctl run`, where this process runs a single job. Failure messages then name no worker, and after the
     /// job ends, connectors keep their state in external systems for the next start.
     pub alone: bool,
-    /// Injected bug for the simulator to find: a region's old deployment is not cancelled, and receives all commands
-    /// for the new one.
+    /// Injected bug for the simulator to find: when a failover region is redeployed, its old tasks are not cancelled,
+    /// and receive all commands meant for the new ones.
     pub skip_fence: bool,
     /// Injected bug for the simulator to find: a new leader reuses epochs.
     pub reuse_epoch: bool,
@@ -119,7 +119,7 @@ impl LeaderConfig {
     }
 }
 
-/// An input to the leader's state machine.
+/// An input to the coordinator's state machine, such as a timer tick, a worker's report, an API request or a committed log entry.
 #[derive(Clone, Debug)]
 pub enum LeaderEvent {
     /// A timer tick. Triggers and timeouts are late by at most the tick interval.
@@ -166,7 +166,8 @@ pub enum LeaderEvent {
         submitted: Box<SubmittedJob>,
         response: LeaderResponse,
     },
-    /// The result of [`LeaderEffect::Replan`], or of [`LeaderEffect::Replace`] if `response` is set.
+    /// A job has been planned again: for a rescale ([`LeaderEffect::Replan`]), or with new SQL
+    /// ([`LeaderEffect::Replace`]) if `response` is set.
     Replanned {
         id: RequestId,
         job: JobId,
@@ -174,7 +175,7 @@ pub enum LeaderEvent {
         change: Box<PlanChange>,
         response: Option<Box<SubmitResponse>>,
     },
-    /// The result of [`LeaderEffect::Put`].
+    /// The result of writing a checkpoint manifest to the store ([`LeaderEffect::Put`]).
     Stored {
         job: JobId,
         epoch: Epoch,
@@ -201,7 +202,7 @@ pub enum LeaderEvent {
     },
 }
 
-/// An I/O action that the leader's state machine asks its event loop to execute.
+/// An I/O action that the coordinator's state machine asks its event loop to execute.
 #[derive(Clone, Debug)]
 pub enum LeaderEffect {
     Propose {
@@ -228,7 +229,7 @@ pub enum LeaderEffect {
         id: RequestId,
         result: Result<LeaderResponse, Error>,
     },
-    /// Creates the manifest in the store, and never overwrites one; answered by `Stored`.
+    /// Creates a checkpoint's manifest in the store, and never overwrites one; answered by `Stored`.
     Put {
         job: JobId,
         manifest: Arc<Manifest>,
@@ -260,7 +261,7 @@ pub enum LeaderEffect {
     },
     /// Plans and checks a submission, and copies the checkpoint that it starts from; answered by `Planned`, or an error
     /// for the caller. `from` is the path of the savepoint that it names. `cut`, here and in the following variants,
-    /// selects the part that runs here if the job is split across tiers.
+    /// selects the operators that run in this cluster if the job is split across tiers.
     Plan {
         id: RequestId,
         request: SubmitRequest,

@@ -1,7 +1,7 @@
 //! Switches a job's model versions at a checkpoint barrier.
 //!
 //! The model service reports the desired versions. The decision log gives this set of versions a generation number; all
-//! workers load that generation alongside the current one; the next barrier carries it; and that barrier's checkpoint
+//! workers load the new set alongside the current one; the next barrier carries it; and that barrier's checkpoint
 //! makes it current. If the checkpoint fails, some subtasks have switched without a checkpoint, so the regions that use
 //! models restart from the last one.
 
@@ -28,14 +28,14 @@ const AGAIN_MS: u64 = 10_000;
 /// Delay before regions restart after a failed switch to new model versions.
 const TORN_MS: u64 = 200;
 
-/// The progress of one job's switch to new model versions.
+/// The progress of one job's switch to new ML model versions.
 #[derive(Default)]
 pub struct ModelSwitch {
     pub references: Vec<ModelReference>,
     desired: DesiredModelVersions,
     /// An `Assign` command with new model versions has been proposed to the decision log.
     is_proposed: bool,
-    /// The deployments that were asked to load the next model versions, and whether each has loaded them.
+    /// For each group of tasks on a worker that was asked to load the next model versions: whether it has loaded them.
     asked: BTreeMap<(DeploymentId, WorkerId), bool>,
     /// A checkpoint has been requested for the switch to the next model versions.
     is_requested: bool,
@@ -45,7 +45,7 @@ pub struct ModelSwitch {
     pub is_torn: bool,
 }
 
-/// The model service's long-poll request, which waits until a job that uses models changes.
+/// A pending long-poll request that is answered when a job that uses ML models changes.
 #[derive(Default)]
 pub struct ModelJobsWatcher {
     waiting: Option<RequestId>,
@@ -67,7 +67,7 @@ impl ModelSwitch {
 }
 
 impl JobExecution {
-    /// Each pair of deployment and worker, and whether the deployment is running there.
+    /// Lists the job's deployed failover regions on each worker, with whether their tasks are running there.
     fn deployments(&self) -> impl Iterator<Item = ((DeploymentId, WorkerId), bool)> {
         self.regions.iter().flat_map(|region| {
             let workers = region.workers.iter();
@@ -155,7 +155,7 @@ impl LeaderCore {
         self.propose(MetaCommand::Assign { job: job.clone(), at_ms: now, assigned });
     }
 
-    /// Handles a new assignment of model versions (`Assign`) that the decision log has committed.
+    /// Handles a change of the job's model versions (`Assign`) that the decision log has committed.
     pub(super) fn assigned(&mut self, id: &JobId, assigned: &ModelAssignmentChange, now: u64) {
         let (Some(job), Some(run)) = (self.meta.jobs.get(id), self.runs.get_mut(id)) else { return };
         (run.switch.is_proposed, run.switch.is_requested) = (false, false);
@@ -303,7 +303,7 @@ impl LeaderCore {
         );
     }
 
-    /// Replies with the jobs that use the registry: immediately if they have changed or `at_once` is set, otherwise on
+    /// Replies with the jobs that use the model registry: immediately if they have changed or `at_once` is set, otherwise on
     /// the next change.
     pub(super) fn watch_models(&mut self, id: RequestId, at_once: bool) {
         if let Some(earlier) = self.watcher.waiting.replace(id) {
@@ -317,7 +317,7 @@ impl LeaderCore {
         }
     }
 
-    /// Notifies the model service of a change to this job, if the job uses or has used the registry.
+    /// Notifies the model service of a change to this job, if the job uses or has used the model registry.
     pub(super) fn publish_model_uses_of(&mut self, job: &JobId) {
         let has_used = self.meta.jobs.get(job).is_some_and(|job| !job.scoring.is_unused());
         if has_used || self.runs.get(job).is_some_and(|run| !run.switch.references.is_empty()) {
@@ -344,13 +344,14 @@ fn model_job(job: &JobRecord, run: &JobExecution) -> ModelJob {
     let states = run.manifest.iter().flat_map(|manifest| &manifest.operators).flat_map(|operator| &operator.subtasks);
     let counted = states.filter_map(|state| Tallies::decode(state.blob.strip_prefix(TALLIES)?).ok());
     let mut tallies: Vec<Tally> = counted.flat_map(|counted| counted.tallies).collect();
-    // List every rollout guard, even with zero counts, so that a model rollout waits for guards that have not checked a row yet.
+    // List every guard (a quality check on a new model version), even with zero counts, so that a rollout waits for
+    // guards that have not checked a row yet.
     for guard in kinds().filter_map(|kind| if let OperatorKind::Guard(guard) = kind { Some(guard) } else { None }) {
         let empty =
             |name: &String| Tally { model: guard.reference.model.clone(), guard: name.clone(), ..Tally::default() };
         tallies.extend(guard.guards.iter().map(empty));
     }
-    // The rows of preview jobs do not count towards a model rollout.
+    // Rows of preview jobs (trial runs) are not counted when deciding whether to roll out a model version.
     let counts = !job.id.is_preview();
     tallies.retain(|_| counts);
     ModelJob {

@@ -27,7 +27,7 @@ pub struct JobDiagnostics {
     pub lost_at_ms: BTreeMap<Counter, u64>,
 }
 
-/// Traces of job changes that the decision log has not recorded yet.
+/// The timing traces of job changes (such as rescales) that are not committed to the replicated log yet.
 #[derive(Default)]
 pub struct PendingChangeTraces {
     /// Requests that are being planned, each with its arrival time.
@@ -35,7 +35,7 @@ pub struct PendingChangeTraces {
     planned: VecDeque<(JobId, RecordedTrace)>,
 }
 
-/// How a decision updates the trace of a job change.
+/// How a committed log entry updates the timing trace of a job change, such as a rescale.
 pub enum TraceUpdate {
     Recorded,
     Passed(TraceStep),

@@ -90,7 +90,7 @@ impl LeaderCore {
         (row, found)
     }
 
-    /// Whether a job's finding should appear in the cluster-wide list.
+    /// Whether a problem diagnosed in a job should appear in the cluster-wide list.
     fn is_news(&self, job: &JobRecord, finding: &Finding, now: u64) -> bool {
         let is_replaced =
             || self.meta.jobs.values().any(|other| other.name == job.name && other.submitted_at_ms > job.since_ms);

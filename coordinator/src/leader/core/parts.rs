@@ -73,8 +73,8 @@ impl LeaderCore {
                 columns,
             }));
         }
-        // In a tier that has a site, only sites run operators. Operators that already run in that tier on this
-        // cluster's workers stay there.
+        // If a tier (such as gateway) has a site, its operators run only at sites. The exception is operators that
+        // already run in that tier on this cluster's workers: they stay there.
         let kept = from.map(tiers_here).unwrap_or_default();
         let sites = self.meta.sites.values().flat_map(|site| site.below.iter().chain([&site.tier]));
         let mut tiers: BTreeSet<Tier> = sites.copied().filter(|tier| *tier < here && !kept.contains(tier)).collect();
@@ -131,14 +131,14 @@ impl LeaderCore {
         if let Ok(savepoint) = self.savepoint(named) {
             return self.meta.jobs.get(&savepoint.job);
         }
-        // The directory identifies the job, even for a checkpoint that is no longer retained.
+        // The checkpoint's directory identifies its job, even if the checkpoint is no longer retained.
         let is_of =
             |job: &&JobRecord| from.starts_with(&format!("{}/jobs/{}/", job.state_root.trim_end_matches('/'), job.id));
         self.meta.jobs.values().find(is_of)
     }
 
     /// The earlier job that this savepoint or last checkpoint belongs to, if a job that starts from it takes over the
-    /// earlier job's parts at sites. `from` is the savepoint's or checkpoint's path.
+    /// earlier job's operators at sites. `from` is the savepoint's or checkpoint's path.
     pub(super) fn job_before(&self, named: &str, from: &str) -> Option<&JobRecord> {
         let savepoint = self.savepoint(named).ok();
         let is_before = |job: &&JobRecord| {
@@ -148,11 +148,11 @@ impl LeaderCore {
             })
         };
         let before = self.meta.jobs.values().find(is_before)?;
-        // Another job may have taken over the parts at sites in the meantime.
+        // Another job may have taken over the earlier job's operators at sites in the meantime.
         self.meta.held(&before.part.as_ref()?.job).filter(|held| held.id == before.id)
     }
 
-    /// Pauses (holds) this site's part of a parent's job at its next checkpoint, or resumes it.
+    /// Pauses (holds) the operators that this site runs for a job of its parent, at the next checkpoint, or resumes them.
     pub(super) fn hold(&mut self, id: RequestId, job: &JobId, hold: bool, now: u64) -> Result<()> {
         let Some(run) = self.runs.get(job).filter(|run| !run.is_over()) else {
             return Err(Error::new(ErrorCode::NotFound, format!("job `{job}` is not running")));
@@ -160,7 +160,7 @@ impl LeaderCore {
         let regions = (0..run.tasks.regions).collect();
         let (job, at_ms) = (job.clone(), now);
         match hold {
-            // Another change is pending and goes first. The site's reconciler will repeat this request.
+            // Another change to the job is pending and goes first. The site's reconciler will repeat this request.
             true if self.meta.jobs[&job].pending.is_some() => self.reply(id, Ok(LeaderResponse::Done)),
             true => self.propose_and_reply(MetaCommand::Hold { job, at_ms, regions }, id, LeaderResponse::Done),
             false => self.propose_and_reply(MetaCommand::Resume { job, at_ms }, id, LeaderResponse::Done),
@@ -265,8 +265,8 @@ fn add(a: SinkBacklog, b: SinkBacklog) -> SinkBacklog {
     }
 }
 
-/// The job id of a site's part of a job. Connectors use it in names in external systems, so it is unique per site and
-/// never changes.
+/// The local job id under which a site runs its share of a parent's job. Connectors use the id in names in external
+/// systems, so it is unique per site and never changes.
 fn part_id(job: &str, site: &str) -> JobId {
     let slug = site.chars().take(SLUG_CHARS_MAX).map(|c| if c.is_ascii_alphanumeric() { c } else { '-' });
     JobId(format!("{job}.{}-{:08x}", slug.collect::<String>(), hash_bytes(site.as_bytes()) as u32))

@@ -68,7 +68,7 @@ impl LeaderCore {
             (0..).zip(&regions).filter(|(number, _)| !deployed.contains(number)).map(|(n, _)| n).collect();
         run.regions = regions;
         let gone: Vec<SubtaskId> = restarting.iter().flat_map(|region| run.subtasks(Some(*region))).collect();
-        // Keep the counters of a paused (held) part of a parent's job: they show how many rows wait at this site.
+        // Keep the counters of a job that the parent has paused (held): they show how many rows wait at this site.
         for subtask in gone.iter().filter(|_| !job.is_held()) {
             run.let_go(subtask);
         }

@@ -1,4 +1,4 @@
-//! A job's regions: taking them over from an earlier leader, reconciling them with the deployments that workers report,
+//! A job's failover regions: taking them over from an earlier leader, reconciling them with the deployments that workers report,
 //! and restarting them when a task or a worker is lost.
 
 use super::models::ModelSwitch;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 /// The checkpoint interval if `execution.checkpointing.interval` is not set.
 const CHECKPOINT_INTERVAL_DEFAULT_MS: u64 = 10_000;
 
-/// The reason why regions are restarted.
+/// The reason why failover regions of a job are restarted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RestartReason {
     /// A failure, which counts towards the job's restart strategy. `blamed` means that the job's SQL may be the cause.
@@ -40,8 +40,8 @@ impl LeaderCore {
         let parsed = Plan::decode(&job.plan).map_err(|error| error.message).and_then(|plan| {
             let config = JobConfig::parse(&plan.config).map_err(|error| error.to_string())?;
             let mut checkpoints = config.checkpoints.config(Some(CHECKPOINT_INTERVAL_DEFAULT_MS));
-            // A job with bridges needs checkpoints even if the interval is 0: without them sites never delete rows, and
-            // their logs fill up.
+            // A job that streams rows between sites and their parent needs checkpoints even if the interval is 0:
+            // without them sites never delete sent rows, and their logs fill up.
             if plan.operators.iter().any(|op| op.kind.is_bridge()) {
                 checkpoints.interval_ms.get_or_insert(CHECKPOINT_INTERVAL_DEFAULT_MS);
             }
@@ -49,7 +49,7 @@ impl LeaderCore {
         });
         let (plan, config, restarts) = match parsed {
             Ok(parsed) => parsed,
-            // The plan was valid at submission, so a newer version of EdgeFlow must have written it.
+            // The stored plan cannot be read. It was valid at submission, so a newer version of EdgeFlow must have written it.
             Err(error) => {
                 let reason = format!("the job's plan cannot be read: {error}");
                 self.propose(MetaCommand::failure(
@@ -144,8 +144,8 @@ impl LeaderCore {
         self.publish_model_uses_of(id);
     }
 
-    /// Compares a worker's deployments with those that it should have. A missing deployment is resent if its Deploy was
-    /// lost; otherwise its region has failed.
+    /// Compares the deployments (running failover regions) that a worker reports with those that it should have. A
+    /// missing one is resent if its Deploy command was lost; otherwise its region has failed.
     pub(super) fn reconcile(&mut self, job: &JobId, worker: &WorkerId, boot: u64, held: &[HeldDeployment], now: u64) {
         let Some(run) = self.runs.get(job) else { return };
         let restarted = format!("worker `{worker}` no longer runs its tasks: it was restarted");
@@ -159,7 +159,7 @@ impl LeaderCore {
             };
             match held.iter().find(|held| held.deployment == *deployment).map(|held| held.phase) {
                 Some(DeploymentPhase::Starting | DeploymentPhase::Running) => there.push((number, deployment.clone())),
-                // An earlier leader cancelled the deployment, or it failed while there was no leader.
+                // An earlier leader cancelled these tasks, or they failed while there was no leader.
                 Some(DeploymentPhase::Leaving) => lost.push((number, &leaving)),
                 None if assignment.boot == Some(boot) && !assignment.running => again.push(number),
                 None => lost.push((number, &restarted)),
@@ -219,9 +219,8 @@ impl LeaderCore {
             let (state, reason) = (JobState::Running, String::new());
             self.propose(MetaCommand::State { job: job.clone(), at_ms: now, state, reason, detail: None });
         }
-        // No checkpoint may be in flight when the plan changes. For a new revision that can still be rolled back (on
-        // trial), `end_trial` requests the first
-        // checkpoint.
+        // No checkpoint may be in flight when the plan changes. If the job runs new SQL that can still be rolled back
+        // (on trial), its first checkpoint is requested later, by `end_trial`.
         if !on_trial && self.runs.get(job).is_some_and(|run| !run.change.is_decided()) {
             self.step_machine(job, Step::Running, now);
         }

@@ -172,7 +172,7 @@ impl LeaderCore {
         let (Some(run), Some(job)) = (self.runs.get_mut(id), self.meta.jobs.get(id)) else { return };
         let is_due = now >= job.since_ms.max(run.trial_requested_ms) + TRIAL_MS;
         let runs = matches!(job.state, JobState::Running | JobState::Stopping);
-        // A job that takes over an earlier job's parts at sites gets them with its first checkpoint.
+        // A job that takes over an earlier job's operators at sites becomes their owner with its first checkpoint.
         let waits = job.before.is_some() || job.parts == SitePartsMode::Claimed;
         if waits && runs && is_due && run.machine.in_flight().is_none() {
             run.trial_requested_ms = now;

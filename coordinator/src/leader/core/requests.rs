@@ -77,8 +77,8 @@ impl LeaderCore {
             LeaderRequest::StopJob(request) => return self.stop_job(id, request, now),
             LeaderRequest::CancelJob(request) => {
                 let job = match self.job(&request.job)? {
-                    // The ended job's parts at sites are retained for a job that resumes from it. Cancelling the ended
-                    // job deletes them.
+                    // An ended job's state at sites is retained for a job that resumes from it. Cancelling the ended
+                    // job deletes that state.
                     job if job.state.has_ended() && job.parts == SitePartsMode::Held => job,
                     _ => self.live(&request.job)?,
                 };
@@ -297,7 +297,7 @@ impl LeaderCore {
         if request.savepoint.is_some() {
             self.check_runs_here(&job, "take a savepoint of")?;
         }
-        // A second --force does not wait for connected sites either.
+        // A second stop request with --force waits for no site, not even for connected ones.
         let alone = request.force && job.stopping.as_ref().is_some_and(|stopping| !stopping.waits);
         let mut lost = String::new();
         // A stop with a savepoint does not need the sites to be online, because they retain their unsent rows.
@@ -423,7 +423,8 @@ impl LeaderCore {
         };
         let mut regions: Vec<u32> =
             new.operators.iter().filter(changed).filter_map(|op| Some(tasks.of(op.id)?.region)).collect();
-        // Also restart the regions of removed operators: at another parallelism, the plan may lack the local pre-aggregation.
+        // Include the failover regions of operators that the new plan lacks: at another parallelism, the local
+        // pre-aggregation may be omitted.
         let before = old.tasks();
         let gone = old.operators.iter().filter(|op| new.operator(op.id).is_none());
         regions.extend(gone.filter_map(|op| Some(before.of(op.id)?.region)));

@@ -46,7 +46,7 @@ pub struct JobExecution {
     /// The worker slots taken by a `Deploy` that is proposed but not committed yet. The next placement must not assign
     /// them again.
     pub deploying: Option<BTreeMap<WorkerId, u32>>,
-    /// A `Rescale` has been proposed, possibly while an earlier change waits for its checkpoint.
+    /// A rescale has been proposed to the decision log, possibly while an earlier change waits for its checkpoint.
     pub rescaling: bool,
     /// Why the job waits to be deployed, as last written to its events.
     pub reported_reason: String,
@@ -55,7 +55,7 @@ pub struct JobExecution {
     pub reserving: Epoch,
     /// Savepoints that wait for a checkpoint to be triggered.
     pub savepoints: Vec<String>,
-    /// When a checkpoint was last requested to confirm a new revision, or to take over an earlier job's parts at sites.
+    /// When a checkpoint was last requested to confirm a new revision, or to take over an earlier job's operators at sites.
     pub trial_requested_ms: u64,
     pub history: VecDeque<CheckpointView>,
     pub failed: u64,
@@ -79,7 +79,7 @@ pub struct JobExecution {
     /// When a task last reported being blocked by a server, a disk or a log.
     pub last_blocked_ms: u64,
     pub sweep: GcSchedule,
-    /// The row rates, and the counts and time that the next ones are computed from.
+    /// The job's rows per second, with the data needed to compute the next values.
     pub rates: JobRowRates,
     pub observed: JobDiagnostics,
 }
@@ -94,9 +94,8 @@ pub enum ChangePhase {
     AwaitsCheckpoint(Epoch),
     /// The checkpoint is complete. Sinks that the change removes must commit its rows by `until_ms`.
     Publishes { epoch: Epoch, until_ms: u64 },
-    /// A region failed before the sinks that the change removes had committed. They commit after the restart, and the
-    /// change waits for
-    /// the next checkpoint.
+    /// A failover region failed before the sinks that the job change removes had committed. They commit after the
+    /// restart, and the change waits for the next checkpoint.
     PublishesAfterRestart,
     /// The redeployment (`Proceed`), or a rollback to the previous revision, has been proposed to the decision log.
     Proceeds,
@@ -109,7 +108,7 @@ impl ChangePhase {
     }
 }
 
-/// The progress of a job's end.
+/// How far a job has progressed towards ending.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum JobEndPhase {
     #[default]
@@ -202,7 +201,7 @@ pub struct CheckpointView {
     pub result: Option<Result<(), String>>,
 }
 
-/// The leader's in-memory state of one failover region: its deployment and the workers that run it.
+/// The coordinator's in-memory state of one failover region: whether it is scheduled or running, and on which workers.
 pub struct RegionExecution {
     pub phase: RegionPhase,
     pub deployment: Option<DeploymentId>,
@@ -226,7 +225,7 @@ pub enum RegionPhase {
     Running,
 }
 
-/// The progress of a region's deployment on one worker.
+/// How far one worker has got in starting its tasks of a failover region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WorkerDeployState {
     /// The boot id of the worker process that received the Deploy. None if an earlier leader sent it.
@@ -282,7 +281,7 @@ impl JobExecution {
         })
     }
 
-    /// Whether the counters belong to the current deployment or, once the job has ended, to its last one.
+    /// Whether a subtask's counters belong to its current execution attempt or, once the job has ended, to its last one.
     pub fn counts(&self, load: &SubtaskLoad) -> bool {
         let region = self.regions.get(load.deployment.region as usize);
         let known = self.loads.get(&load.subtask).map(|known| known.deployment.incarnation);

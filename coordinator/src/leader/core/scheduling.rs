@@ -1,4 +1,4 @@
-//! Assigns waiting regions to workers and deploys them.
+//! Assigns waiting failover regions to workers and deploys them.
 
 use super::run::{ChangePhase, RegionExecution, RegionPhase, WorkerDeployState};
 use super::{LeaderCore, replace};
@@ -115,7 +115,7 @@ impl LeaderCore {
             return; // the placement was proposed before the job ended
         }
         if run.change == ChangePhase::PublishesAfterRestart {
-            run.change = ChangePhase::None; // a sink commits its checkpoint's pending rows when it starts
+            run.change = ChangePhase::None; // stop waiting: a restarted sink commits its pending rows
         }
         run.reported_reason.clear();
         // Set a deadline: a worker may have been lost while the decision log was committing the decision.
@@ -132,7 +132,7 @@ impl LeaderCore {
         }
     }
 
-    /// Sends a worker its part of a region. A disconnected worker gets it when it reconnects.
+    /// Sends a worker its tasks of a failover region. A disconnected worker gets them when it reconnects.
     pub(super) fn send_deploy(&mut self, job: &JobId, number: u32, worker: &WorkerId) {
         let Some(meta) = self.meta.jobs.get(job) else { return };
         let Some(deployed) = meta.regions.get(&number) else { return };
@@ -180,8 +180,8 @@ impl LeaderCore {
         );
     }
 
-    /// Checks whether the regions would fit on the workers once their current deployments are removed. The error gives
-    /// the reason.
+    /// Checks whether the failover regions would fit on the workers once their current tasks are removed. The error
+    /// gives the reason.
     pub(super) fn could_place(&self, job: &JobId, tasks: &TaskGraph, regions: &[u32]) -> Result<(), String> {
         let mut views = self.worker_views(Some((job, regions)));
         for region in regions {

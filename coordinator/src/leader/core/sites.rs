@@ -24,6 +24,8 @@ const CLONE_MS: u64 = 60_000;
 /// Sites are expected to connect within this time after the coordinator starts.
 const DIAL_MS: u64 = 60_000;
 
+/// The leader's in-memory state of its child sites: their connections and reports, and what was last sent to sites and
+/// workers.
 #[derive(Default)]
 pub struct SiteConnections {
     known: BTreeMap<String, KnownSite>,
@@ -37,7 +39,7 @@ pub struct SiteConnections {
     all_offline: bool,
 }
 
-/// A site that has connected to this leader.
+/// The in-memory state of a site (a child coordinator) that has connected to this leader.
 struct KnownSite {
     /// The site's record, as committed or proposed to the decision log.
     site: meta::SiteRecord,
@@ -45,7 +47,7 @@ struct KnownSite {
     /// When the site last connected.
     linked_ms: u64,
     seen_ms: u64,
-    /// The job list that was last sent on this link.
+    /// The job list that was last sent to the site on its current connection.
     sent: Option<SiteWanted>,
     /// The site's last report.
     state: Option<SiteState>,
@@ -94,7 +96,7 @@ impl LeaderCore {
 
     pub(super) fn list_sites(&self, now: u64) -> ListSitesResponse {
         let jobs = self.meta.jobs.values();
-        // Several jobs may have owned the same parts at sites in turn, each resuming from the previous one. Use the
+        // Several jobs may have owned the same operators at sites in turn, each resuming from the previous one. Use the
         // name of the current owner.
         let jobs = jobs.clone().chain(jobs.filter(|job| job.offered().is_some()));
         let names = jobs.filter_map(|job| Some((&job.part.as_ref()?.job.0, &job.name)));
@@ -190,8 +192,8 @@ impl LeaderCore {
         self.sites.known.get(name).map_or(remembered, |known| known.seen_ms)
     }
 
-    /// The sites that run a part of this multi-tier job, directly or through their child sites, each with its last
-    /// report on the part.
+    /// The sites that run operators of this multi-tier job, directly or through their child sites, each with its last
+    /// report on the job.
     fn sites_with<'a>(&'a self, part: &meta::TierSplit) -> impl Iterator<Item = (&'a str, Option<&'a SiteJob>)> {
         let concerned = self.meta.sites.iter().filter(|(name, site)| part.concerns(name, site));
         concerned.map(|(name, site)| {
@@ -200,7 +202,7 @@ impl LeaderCore {
         })
     }
 
-    /// The sites that should run parts of a job, each with its last report on the part.
+    /// The sites that should run operators of a job, each with its last report on that job.
     pub(super) fn parts_at_sites(&self, job: &JobRecord) -> Vec<(&str, Option<&SiteJob>)> {
         let offered = job.offered().filter(|_| !job.state.has_ended());
         offered.map_or(Vec::new(), |(_, part)| self.sites_with(part).collect())

@@ -78,7 +78,7 @@ impl LeaderCore {
         Some(StallReason::new(StallKind::Disk, "log", text))
     }
 
-    /// The stall reason of the job's part at each connected site.
+    /// The reason why the job is stalled at each connected site.
     fn reasons_at_sites(&self, job: &JobRecord) -> BTreeMap<String, String> {
         let site_report = self.parts_at_sites(job).into_iter().filter(|(name, _)| !self.is_offline(name));
         site_report.filter_map(|(name, site_report)| Some((name.to_string(), why(site_report?)?))).collect()
@@ -119,7 +119,7 @@ pub(super) fn resumed(job: &JobRecord, now: u64) -> JobStallTracker {
     JobStallTracker::resumed(last.map(|event| (event.message.as_str(), event.at_ms)), now)
 }
 
-/// The stall reason of a job's part at a site.
+/// The reason why a job is stalled at a site, according to the site's report.
 fn why(site_report: &SiteJob) -> Option<String> {
     match site_report.state.as_str() {
         "FAILED" => Some(format!("its part of the job has failed: {}", site_report.reason)),

@@ -68,8 +68,8 @@ impl LeaderCore {
             }
             None if ended && again => {
                 self.unswept.insert(job);
-                // Retry the garbage collection after `SWEEP_MS`. The shorter `SWEEP_ENDED_MS` is for jobs that have not
-                // been tried yet.
+                // Retry the garbage collection after `SWEEP_MS`, not after the shorter interval that applies to a job's
+                // first attempt.
                 self.swept_ms = now + SWEEP_MS;
             }
             None => {}

@@ -8,7 +8,7 @@ use ef_proto::rpc::SubtaskLoad;
 use ef_proto::wire::generated::control::{SlowestTask, TaskTime};
 
 impl JobExecution {
-    /// Updates the task-level metrics from a heartbeat. They are reported by the task's head operator.
+    /// Updates the task-level metrics from a heartbeat. They are reported by the task's first operator.
     pub(super) fn hear_task(&mut self, load: &SubtaskLoad) {
         let before = self.loads.get(&load.subtask).map(|known| known.counts).unwrap_or_default();
         if let Some(time) = time(&before, &load.counts) {

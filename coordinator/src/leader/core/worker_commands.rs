@@ -11,7 +11,7 @@ impl LeaderCore {
         self.out.push(LeaderEffect::Send { worker: worker.clone(), session, order: CoordinatorMessage { term, body } });
     }
 
-    /// Sends a command to all workers of a job, once for each deployment.
+    /// Sends a command to all workers of a job, once for each failover region that a worker runs.
     pub(super) fn broadcast(&mut self, job: &JobId, command: &rpc::AgentCommand) {
         let Some(run) = self.runs.get(job) else { return };
         let to: Vec<(WorkerId, DeploymentId)> = run
@@ -28,7 +28,7 @@ impl LeaderCore {
         }
     }
 
-    /// The job's superseded deployments that workers still reported when they connected.
+    /// The job's superseded execution attempts (deployments) that workers still reported when they connected.
     pub(super) fn replaced(&self, job: &JobId) -> Vec<(WorkerId, DeploymentId)> {
         let of = |deployment: &DeploymentId| {
             let current = self.runs.get(job).and_then(|run| run.regions.get(deployment.region as usize));

@@ -36,7 +36,7 @@ pub struct WorkerRegistry {
     pub log_number: u64,
 }
 
-/// The leader's record of one worker: its Hello, its connection and its load.
+/// The leader's record of one worker: how it described itself when it connected, its connection and its load.
 pub struct RegisteredWorker {
     pub hello: WorkerHello,
     /// The worker's control stream. None if it is not connected.
@@ -193,10 +193,10 @@ impl LeaderCore {
         workers.iter().for_each(|worker| self.welcome(worker));
     }
 
-    /// Cancels a worker's tasks of ended jobs and of superseded deployments.
+    /// Cancels a worker's tasks of ended jobs and of superseded execution attempts.
     fn cancel_unwanted(&mut self, worker: &WorkerId, held: &[HeldDeployment]) {
         for HeldDeployment { deployment, .. } in held {
-            // This includes deployments that are shutting down: a worker keeps a failed deployment until it is cancelled.
+            // Tasks that are already shutting down are cancelled as well: a worker keeps failed tasks until they are cancelled.
             if !self.is_wanted(deployment, worker) {
                 let job = self.meta.jobs.get(&deployment.job).filter(|job| deployment.incarnation <= job.incarnation);
                 let is_over = job.is_some_and(|job| job.abandoned) && !self.config.alone;
@@ -305,7 +305,7 @@ impl LeaderCore {
         let current = region.is_some_and(|region| {
             region.deployment.as_ref() == Some(deployment) && region.workers.contains_key(worker)
         });
-        // Cancel the tasks of an old deployment, unless they have ended already.
+        // Cancel the tasks of an superseded execution attempt, unless they have ended already.
         let leaving = matches!(event, DeploymentReport::Stopped | DeploymentReport::Failed { .. });
         if !current && (leaving || !self.config.skip_fence) {
             if !leaving {
@@ -319,7 +319,7 @@ impl LeaderCore {
         self.current_event(worker, deployment, event, now);
     }
 
-    /// Handles an event of a region's current deployment.
+    /// Handles a worker's report about the current execution attempt of a failover region.
     pub(super) fn current_event(
         &mut self,
         worker: &WorkerId,

@@ -16,7 +16,8 @@ pub async fn plan_here(PlanRequest { sql, vars, models, options }: PlanRequest) 
     tokio::task::spawn_blocking(work).await.map_err(|e| Error::new(ErrorCode::Internal, format!("planning: {e}")))?
 }
 
-/// The model metadata and descriptor contents that the submitter sent along, since this process has no access to the files.
+/// The model metadata and Protobuf descriptors that were sent with a job's SQL, since the coordinator cannot read the
+/// submitter's files.
 struct SubmittedFiles(BTreeMap<String, Vec<u8>>);
 
 impl ModelInspector for SubmittedFiles {

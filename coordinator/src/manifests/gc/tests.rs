@@ -33,7 +33,7 @@ enum Step {
     Unpin,
     /// A leader reads the retained checkpoints from the decision log, for a garbage collection that it runs later.
     Look,
-    /// The leader's sweep deletes this many of the objects that it finds, and is then interrupted.
+    /// The leader's garbage collection deletes this many of the objects that it finds, and is then interrupted.
     Sweep {
         deletions: usize,
     },
@@ -176,7 +176,7 @@ impl Model {
     }
 }
 
-/// Runs a sequence of steps, followed by one undisturbed checkpoint and sweep.
+/// Runs a sequence of steps, followed by one undisturbed checkpoint and garbage collection.
 fn play(steps: &[Step], keep: usize, sweep: Sweep) -> Result<(), String> {
     let mut model = Model { keep, incarnation: 1, ..Model::default() };
     for (i, step) in steps.iter().enumerate() {

@@ -26,7 +26,7 @@ pub struct RaftStorage {
     counters: Arc<RaftWriteCounters>,
 }
 
-/// The data of a `Ready` that must be written to disk.
+/// The data that one raft-rs `Ready` round must write to disk.
 #[derive(Default)]
 pub struct RaftWrite<'a> {
     /// A snapshot that replaces the whole log.

@@ -1,7 +1,8 @@
 //! The term of each entry since the last snapshot, run-length encoded. Terms change once per election, so this is only
 //! a few numbers however long the log is, and the frequent term lookups of raft-rs never read the disk.
 
-/// The run-length encoded terms of the entries, from the snapshot's entry, whose term is still needed, to the last entry.
+/// The Raft term of each log entry, run-length encoded. Covers the snapshot's entry, whose term is still needed, up to
+/// the last entry.
 #[derive(Clone, Debug)]
 pub struct TermRuns {
     last: u64,

@@ -75,7 +75,7 @@ async fn site_joins_by_a_token_that_is_for_its_name() {
     let renamed = ParentFlags { site: Some("plant-a/line 4".into()), ..ParentFlags::default() };
     let refused = renamed.settle(&one, 1).await.err().expect("another name");
     assert!(refused.message.contains("names it `plant-a/line 3`"), "{refused}");
-    // A first start does not wait for the parent either.
+    // Even at its first start, a site does not wait for the parent.
     settled(given("plant-a/line 5"), &other).await;
 }
 

@@ -13,22 +13,22 @@
 
 use std::cell::UnsafeCell;
 
-/// Days since 1970-01-01.
+/// A SQL DATE, as days since 1970-01-01.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Date(pub i32);
 
-/// Milliseconds since 1970-01-01 00:00.
+/// A SQL TIMESTAMP(3), as milliseconds since 1970-01-01 00:00.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timestamp(pub i64);
 
-/// A list of columns with the same number of rows.
+/// A batch of columns with the same number of rows, as exchanged between EdgeFlow and the WebAssembly module.
 #[repr(C)]
 pub struct List {
     pub rows: u32,
     columns: u32,
 }
 
-/// One column in the module's memory: the addresses of its values, its string offsets and its validity bytes.
+/// One column in the WebAssembly module's memory: the addresses of its values, its string offsets and its validity bytes.
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub struct Column {
@@ -73,7 +73,7 @@ impl Column {
     }
 }
 
-/// A type that a function can take as an argument.
+/// A type that a user-defined SQL function can take as an argument.
 pub trait Argument: Sized {
     const SQL: &'static str;
     const TAKES_NULL: bool = false;
@@ -83,7 +83,7 @@ pub trait Argument: Sized {
     }
 }
 
-/// A type that a function can return.
+/// A type that a user-defined SQL function can return.
 pub trait Outcome: Sized {
     const SQL: &'static str;
     /// Size of a value in bytes; 0 for variable-length types such as strings.
@@ -91,7 +91,7 @@ pub trait Outcome: Sized {
     fn write(self, row: usize, out: &mut Results);
 }
 
-/// A result column that is being built.
+/// A builder for one result column of a user-defined SQL function.
 #[derive(Default)]
 pub struct Results {
     values: Vec<u8>,
@@ -247,7 +247,8 @@ impl<T: Outcome> Outcome for Option<T> {
     }
 }
 
-/// Serializes an aggregate's state. EdgeFlow stores the bytes between calls and in its checkpoints.
+/// The accumulator of a user-defined aggregate function, serializable to bytes. EdgeFlow stores the bytes between calls
+/// and in its checkpoints.
 pub trait State: Sized {
     fn put(&self, out: &mut Vec<u8>);
     fn get(bytes: &mut &[u8]) -> Self;
@@ -384,7 +385,7 @@ pub const fn joined<const N: usize>(parts: &[&str]) -> [u8; N] {
     out
 }
 
-/// The arguments of a call: a tuple of [`Argument`]s.
+/// The arguments of a user-defined SQL function, as a tuple with one [`Argument`] per parameter.
 pub trait Arguments: Sized {
     type Columns: Copy;
     /// `first` is the column index of the first argument.
@@ -394,17 +395,17 @@ pub trait Arguments: Sized {
     fn read(columns: Self::Columns, row: usize) -> Self;
 }
 
-/// A function that takes the arguments `A` and returns `R`.
+/// A Rust function that implements a user-defined SQL function: it takes the argument tuple `A` and returns `R`.
 pub trait Function<A, R> {
     fn call(&self, arguments: A) -> R;
 }
 
-/// A method of `S` that takes these arguments.
+/// A method that updates the accumulator `S` of a user-defined aggregate function with the argument tuple `A`.
 pub trait Method<S, A> {
     fn call(&self, state: &mut S, arguments: A);
 }
 
-/// A row of a table function: a tuple of [`Outcome`]s.
+/// One result row of a user-defined table function, as a tuple with one [`Outcome`] per column.
 pub trait Row: Sized {
     fn results(rows: usize) -> Vec<Results>;
     fn write(self, row: usize, out: &mut [Results]);

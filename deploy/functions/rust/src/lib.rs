@@ -22,7 +22,7 @@ pub fn words(text: &str) -> Vec<(String, i32)> {
 }
 table!(words(&str) -> (word: String, length: i32));
 
-/// The n-th root of the product of n values.
+/// The accumulator of an example aggregate function, the geometric mean: the n-th root of the product of n values.
 #[derive(Default)]
 pub struct GeometricMean {
     logarithms: f64,

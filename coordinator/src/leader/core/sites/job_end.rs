@@ -1,4 +1,4 @@
-//! Ending a job that has parts at sites: which sites to wait for, and which rows are lost without them.
+//! Ending a job that runs partly at sites: which sites to wait for, and which rows are lost without them.
 
 use super::super::LeaderCore;
 use super::super::run::JobEndPhase;
@@ -60,9 +60,9 @@ impl LeaderCore {
         }
     }
 
-    /// The sites that are still sending rows of a stopping job, and whether each is offline. A connected site whose
-    /// part keeps running, or that has no part, is only awaited for [`HEED_MS`], because older versions do not support
-    /// sending their remaining rows and then stopping.
+    /// The sites that are still sending rows of a stopping job, and whether each is offline. A connected site that
+    /// keeps running the job, or does not have it, is only awaited for [`HEED_MS`], because older versions cannot send
+    /// their remaining rows and then stop.
     pub(in super::super) fn sending(&self, job: &JobRecord, now: u64) -> Vec<(&str, bool)> {
         let (Some((_, part)), Some(stopping)) = (job.offered(), &job.stopping) else { return Vec::new() };
         if stopping.alone {

@@ -36,7 +36,7 @@ impl LeaderCore {
             let is_same = told.revision == reported.revision && !has_ended(&reported.state);
             is_same.then_some(SiteRevision { drain: !told.stop && !told.hold, ..told })
         };
-        // A site whose new labels no longer match its part of a job first sends the rows that it has already read.
+        // A site whose new labels no longer match a job's placement first sends the rows that it has already read for that job.
         let (mut left, mut ended) = (BTreeMap::new(), BTreeSet::new());
         for reported in unwanted {
             match leaves(reported) {

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const HOUR_MS: u64 = 3_600_000;
 
 impl KnownSite {
-    /// Copies the parts of the last report that must survive a restart into `site`.
+    /// Copies the fields of the site's last report that must survive a restart into `site`.
     fn remember(&self, site: &mut meta::SiteRecord, seen_ms: u64) {
         site.seen_ms = site.seen_ms.max(seen_ms);
         if let Some(state) = &self.state {
@@ -47,7 +47,7 @@ impl LeaderCore {
             free_bytes: remembered.map(|site| site.free_bytes).unwrap_or_default(),
             sites: remembered.map(|site| site.sites.clone()).unwrap_or_default(),
         };
-        // True if the site is the process that is already known, or its next start on the same machine; false for a clone.
+        // True if the connecting site is the known process, or a restart of it on the same machine; false for a clone.
         let follows = remembered.is_none_or(|site| site.boot == boot || site.boot == before);
         let known = self.sites.known.entry(name.clone()).or_insert_with(|| KnownSite {
             site: site.clone(),

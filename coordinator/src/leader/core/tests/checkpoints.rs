@@ -158,7 +158,7 @@ fn savepoint_outlives_a_restart_of_its_job_and_of_the_leader() {
     cluster.worker("w2").acks = true;
     cluster.pass(2_000);
     assert_eq!(cluster.copies, [(id.clone(), Epoch(2))], "{:#?}", cluster.transcript);
-    // Take another savepoint, but this time the leader fails before the checkpoint completes.
+    // Take a second savepoint, during which the leader fails before the checkpoint completes.
     cluster.worker("w2").acks = false;
     let id = savepoint(&mut cluster);
     cluster.restart_leader();
@@ -356,7 +356,7 @@ fn ended_job_is_swept_until_empty_even_after_a_store_outage() {
     cluster.pass(60_000);
     let swept = cluster.lines("sweep all but");
     assert_eq!(swept.len(), 3, "once in vain, once with late uploads, once without: {swept:?}");
-    // The next leader, which has not seen the job end, also garbage collects its checkpoint files.
+    // A new leader, which has not seen the job end, garbage collects the job's checkpoint files again.
     cluster.forget();
     cluster.sweeps = [None, Some(3), Some(0)].into();
     cluster.restart_leader();

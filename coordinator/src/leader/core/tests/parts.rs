@@ -1,4 +1,4 @@
-//! Tests of what happens to a job's parts at sites when it is stopped, cancelled, or resumed from its savepoint.
+//! Tests of what happens to a job's operators at sites when the job is stopped, cancelled, or resumed from its savepoint.
 
 use super::super::view::checkpoint_path;
 use super::script::{COPIES, SQL, ScriptedCluster, plan};
@@ -11,7 +11,7 @@ use ef_proto::placement::Tier;
 use ef_proto::wire::generated::control::*;
 use std::sync::Arc;
 
-/// The job of [`divided`], stopped with a savepoint while its site is offline.
+/// A job that is split between cloud and gateway, and was stopped with a savepoint while its site was offline.
 fn saved() -> (ScriptedCluster, ScriptedSite, String, String) {
     let (mut cluster, mut gateway, job) = divided();
     cluster.pass(1_000);
@@ -30,7 +30,7 @@ fn saved() -> (ScriptedCluster, ScriptedSite, String, String) {
     (cluster, gateway, job, stopped.savepoint)
 }
 
-/// The site's job list: job, revision, and whether the part is held (paused).
+/// The site's job list, each entry as (job, revision, whether the job is paused).
 fn held(gateway: &ScriptedSite) -> Vec<(String, u32, bool)> {
     let list = gateway.told.borrow().clone().expect("the stream goes on");
     list.jobs.into_iter().map(|told| (told.job, told.revision, told.hold)).collect()
@@ -100,7 +100,7 @@ fn site_parts_resume_in_the_first_job_started_from_the_savepoint() {
     answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: first, dry_run: false })).expect("cancelled");
     assert_eq!(held(&gateway), [(job.clone(), 1, true)]);
 
-    // A job can take over the parts at sites from the last checkpoint just as from the savepoint.
+    // A job can take over an earlier job's operators at sites from the last checkpoint just as from the savepoint.
     let newest = checkpoint_path(cluster.job(&job), cluster.job(&job).newest().expect("its last").epoch);
     let directory = newest.trim_end_matches("/manifest").to_string();
     for from_savepoint in [newest, directory] {
@@ -184,7 +184,7 @@ fn held_part_keeps_its_state_and_resumes_with_a_new_revision() {
     cluster.pass(3_000);
     assert_eq!((state(&mut cluster).as_str(), cluster.job(&job).sql.as_str()), ("RUNNING", OTHER));
     assert!(!cluster.lines(&format!("deploy from {newest}")).is_empty(), "{:#?}", cluster.transcript);
-    // Workers that run none of the job's tasks are notified of its end too.
+    // Even workers that run none of the job's tasks are notified of its end.
     answer(&mut cluster, hold(true)).expect("it is to stop");
     cluster.pass(20);
     cluster.core.caller = Arc::new(ApiCaller::local(PARENT));
@@ -246,7 +246,7 @@ fn parts_of_a_failed_job_wait_for_a_successor_from_its_last_checkpoint() {
     let from_savepoint = checkpoint_path(cluster.job(&job), cluster.job(&job).newest().expect("its last").epoch);
     submit(&mut cluster, SubmitRequest { from_savepoint, dry_run: true, ..text(OTHER) }).expect("it could start");
     assert_eq!(cluster.cut.take().expect("divided").job, job);
-    // Cancelling the failed job deletes the parts that the site holds.
+    // Cancelling the failed job deletes the state that the site retains for it.
     answer(&mut cluster, LeaderRequest::CancelJob(CancelJobRequest { job: job.clone(), dry_run: false }))
         .expect("ended");
     assert_eq!((cluster.job(&job).state, held(&gateway)), (JobState::Failed, vec![]));

@@ -223,7 +223,7 @@ fn late_events_of_an_old_deployment_change_nothing() {
     cluster.ends(COPIES);
     let before = cluster.core.meta().clone();
     cluster.forget();
-    // If these events were accepted, all subtasks would count as ended and the job would take its final checkpoint.
+    // If the following events were accepted, all subtasks would count as ended and the job would take its final checkpoint.
     for subtask in &subtasks {
         cluster.reports_event_of("w2", old.clone(), DeploymentReport::Ended { subtask: *subtask });
         cluster.reports_event_of("w2", old.clone(), DeploymentReport::Committed { epoch: Epoch(9), subtask: *subtask });
@@ -339,7 +339,7 @@ fn duplicate_worker_id_is_refused_while_the_first_is_connected() {
 #[test]
 fn coordinator_that_is_restored_from_a_backup_leads_workers_that_remember_higher_terms() {
     let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 2)]);
-    // Create history that the backup lacks: later leaders, and newer deployments of the job.
+    // Create history that the backup lacks: later leaders, and newer execution attempts of the job.
     let worker = cluster.worker("w1");
     worker.term = 9;
     let newer = |mut id: DeploymentId| {
@@ -357,7 +357,7 @@ fn coordinator_that_is_restored_from_a_backup_leads_workers_that_remember_higher
     cluster.pass(5_000);
     assert_eq!(cluster.job("j").state, JobState::Running);
     assert!(cluster.incarnation(COUNTS).min(cluster.incarnation(COPIES)) > held, "workers ignore older deployments");
-    // The next leader's term is higher than the workers' term too.
+    // After another leader restart, the term is still higher than the one that the worker remembers.
     cluster.worker("w1").term = 11;
     cluster.restart_leader();
     cluster.dial("w1");

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 const EVERY_SECOND: &str = "SET 'execution.checkpointing.interval' = '1 s';";
 
-/// SQL with a different filter, and with the regions in reverse order.
+/// A variant of the test job's SQL with a different filter, and with its failover regions in reverse order.
 const OTHER: &str = "
 CREATE TABLE a (k BIGINT, v BIGINT) WITH ('connector' = 'datagen');
 CREATE TABLE counts (k BIGINT, n BIGINT) WITH ('connector' = 'blackhole');
@@ -23,7 +23,7 @@ INSERT INTO copies SELECT k, v FROM b WHERE v > 3;
 INSERT INTO counts SELECT k, COUNT(*) FROM a GROUP BY k;
 ";
 
-/// SQL without the counting query.
+/// A variant of the test job's SQL without its counting query.
 const LESS: &str = "
 CREATE TABLE b (k BIGINT, v BIGINT) WITH ('connector' = 'datagen');
 CREATE TABLE copies (k BIGINT, v BIGINT) WITH ('connector' = 'blackhole');
@@ -115,7 +115,7 @@ fn new_revision_starts_from_a_checkpoint_and_is_final_after_its_first() {
 
 #[test]
 fn revision_that_fails_before_its_first_checkpoint_is_rolled_back() {
-    // A failing new revision is also rolled back in a job whose restart strategy forbids restarts.
+    // A failing new revision is rolled back even if the job's restart strategy forbids restarts.
     for settings in ["", "SET 'restart-strategy.type' = 'none';"] {
         let mut cluster = running(&[("w1", 2), ("w2", 2)]);
         let text = format!("{settings}{OTHER}");

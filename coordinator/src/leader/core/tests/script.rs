@@ -401,7 +401,7 @@ impl ScriptedCluster {
         }
     }
 
-    /// Connects a worker, which reports its running deployments again.
+    /// Connects a worker, which reports its running tasks again.
     pub fn dial(&mut self, id: &'static str) {
         self.sessions += 1;
         let session = SessionId(self.sessions);
@@ -426,7 +426,7 @@ impl ScriptedCluster {
         }
     }
 
-    /// Kills a worker: its deployments are lost and its stream breaks.
+    /// Kills a worker: its tasks are lost and its stream breaks.
     pub fn kill(&mut self, id: &'static str) {
         self.hang_up(id);
         let worker = self.worker(id);
@@ -438,7 +438,7 @@ impl ScriptedCluster {
         self.workers.get_mut(id).expect("a worker of the test")
     }
 
-    /// Reports an event of the worker's deployment of a region.
+    /// Makes the worker report an event about its tasks of a failover region.
     pub fn reports_event(&mut self, id: &'static str, region: u32, event: rpc::DeploymentReport) {
         let held = self.workers[id].held.keys().rfind(|held| held.region == region);
         let deployment = held.expect("it holds one").clone();
@@ -456,7 +456,7 @@ impl ScriptedCluster {
         self.reports_event(id, region, rpc::DeploymentReport::Failed { operator: OperatorId(0), error });
     }
 
-    /// Like `fails`, but attributes the failure to an operator.
+    /// Reports that a worker's tasks of a failover region have failed, and names an operator as the cause.
     pub fn blames(&mut self, id: &'static str, region: u32, message: &str) {
         let error = Error::new(ErrorCode::Invalid, message);
         self.reports_event(id, region, rpc::DeploymentReport::Failed { operator: OperatorId(7), error });
@@ -606,7 +606,7 @@ fn part(cut: &JobPartSpec) -> TierSplit {
     }
 }
 
-/// The events that a deployment's sinks report after committing.
+/// The events that the sinks deployed by `deploy` report after committing.
 pub fn commits(deploy: &DeployRequest, region: u32, epoch: Epoch) -> Vec<rpc::DeploymentReport> {
     let plan = Plan::decode(&deploy.plan).expect("the leader's");
     let is_sink = |op: OperatorId| matches!(plan.operator(op).map(|op| &op.kind), Some(OperatorKind::Sink(_)));
@@ -614,7 +614,7 @@ pub fn commits(deploy: &DeployRequest, region: u32, epoch: Epoch) -> Vec<rpc::De
     sinks.map(|subtask| rpc::DeploymentReport::Committed { epoch, subtask }).collect()
 }
 
-/// The subtasks of all operators of a region that are placed on the deployment's worker.
+/// The subtasks of a failover region that `deploy` places on the worker that receives it.
 fn here(deploy: &DeployRequest, region: u32) -> Vec<SubtaskId> {
     let plan = Plan::decode(&deploy.plan).expect("the leader's");
     let tasks = plan.tasks();

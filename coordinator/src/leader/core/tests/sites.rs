@@ -16,7 +16,7 @@ use tokio::sync::watch;
 pub(super) const EVERY_SECOND: &str = "SET 'execution.checkpointing.interval' = '1 s';";
 pub(super) const OTHER: &str = "another text";
 
-/// One machine of a site, with its control stream.
+/// A fake site (child coordinator) that the test controls, with its control stream.
 pub(super) struct ScriptedSite {
     hello: SiteHello,
     link: SiteChannel,

@@ -57,7 +57,7 @@ fn job_on_a_gateway_worker_stays_there_with_a_new_revision() {
     submit(&mut cluster, replace(OTHER)).expect("it fits");
     cluster.pass(3_000);
     assert_eq!((cluster.job(&job).revision, cluster.cut.take(), gateway.wanted()), (2, None, vec![]));
-    // It also stays there after its worker or the coordinator has died.
+    // The job stays on this cluster's gateway worker, even after that worker or the coordinator has died.
     cluster.kill("w2");
     cluster.pass(11_000);
     cluster.restart_leader();

@@ -123,7 +123,7 @@ fn offline_site_can_be_deleted_and_reconnects_as_new() {
     gateway.dial(&mut cluster).expect("it is new");
     assert!(cluster.core.meta().all_deleted_sites().is_empty() && gateway.wanted() == [(job.clone(), 1)]);
 
-    // Child sites that a site has deleted count as deleted here too.
+    // When a site deletes one of its own child sites, this coordinator treats that child as deleted.
     let deleted = vec!["plant-a/line-1".to_string(), "plant-b".into()];
     gateway.reports_event(&mut cluster, SiteState { deleted, ..SiteState::default() }).expect("heard");
     assert_eq!(cluster.core.meta().all_deleted_sites().into_iter().collect::<Vec<_>>(), ["plant-a/line-1"]);
