@@ -6,6 +6,7 @@ use crate::connector::sync::lock;
 use std::sync::Mutex;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+/// A clock that follows the wall clock but never goes backwards.
 pub struct ForwardOnlyClock {
     started: Instant,
     started_ns: i64,

@@ -116,7 +116,7 @@ pub fn main() -> ExitCode {
         Ok(0) => ExitCode::SUCCESS,
         Ok(left) => {
             tracing::warn!("the tasks of {left} deployments have not stopped; they end with the process");
-            // Avoid `exit`, whose handlers would free resources that those tasks' threads still use.
+            // Avoid `exit`, whose handlers would free resources that the threads of hanging tasks still use.
             // SAFETY: ends the process; standard output is flushed line by line.
             unsafe { libc::_exit(0) }
         }

@@ -18,13 +18,13 @@ pub const MEMORY_BYTES_MAX_DEFAULT: u64 = if usize::BITS == 32 { 1 << 30 } else 
 /// Bytes that may be queued on one channel between two tasks before the sender blocks.
 pub const CHANNEL_CREDIT_BYTES: usize = 4 << 20;
 
-/// A worker's resources, directories and site, as its deployments need them.
+/// A worker's settings for running jobs: its memory, task slots, directories and site.
 #[derive(Clone, Debug)]
 pub struct WorkerConfig {
     /// Memory budget for state: the operators' in-memory tables, and RocksDB's caches and memtables. Excludes code,
     /// Arrow batches in flight and libraries.
     pub memory_bytes: u64,
-    /// The number of task slots. Memory is divided equally among them, and a deployment gets the share of its slots.
+    /// The number of task slots. Memory is divided equally among them, and a job gets the share of its slots.
     pub slots: u32,
     /// Scratch directory private to this process: live RocksDB directories and staged snapshots. Wiped at startup.
     pub work_dir: PathBuf,
@@ -32,7 +32,7 @@ pub struct WorkerConfig {
     pub site: String,
     pub labels: BTreeMap<String, String>,
     pub secrets: SecretResolver,
-    /// Directory for connector data that survives deployments and process restarts. None: nothing is persisted.
+    /// Directory for connector data that survives restarts of a job and of the process. None: nothing is persisted.
     pub durable_dir: Option<PathBuf>,
     /// The free-space budget of the disk that holds the worker's directories.
     pub room: DiskBudget,

@@ -13,6 +13,7 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+/// Replaces the references to site labels and secrets in connector options with their values.
 pub(super) struct ConnectorOptionResolver<'a> {
     site: &'a str,
     labels: &'a BTreeMap<String, String>,

@@ -1,4 +1,5 @@
-//! A worker's data directory, locked by one process. It stores the worker's id and the highest term the worker has
+//! A worker's data directory, locked by one process. It stores the worker's id and the highest leader election term the
+//! worker has
 //! seen, and has a work directory for live databases that is wiped at every start.
 
 use crate::disk_budget::DiskBudget;
@@ -10,15 +11,17 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+/// A worker's data directory, which holds its id, the highest leader election term it has seen, and its jobs' local
+/// files.
 #[derive(Debug)]
 pub struct WorkerDataDir {
     /// The data directory's path. None if the worker's id and the coordinator's term are not persisted.
     directory: Option<PathBuf>,
-    /// The parent of the deployments' work directories.
+    /// The directory that contains a work directory for each job that runs on this worker.
     pub work: PathBuf,
-    /// Directory for the connector data that outlives deployments and this process. Created on first use.
+    /// Directory for connector data that must survive restarts of a job and of this process. Created on first use.
     pub durable: Option<PathBuf>,
-    /// The free-space budget of the disk that holds both `work` and `durable`.
+    /// The free-space budget of the disk that holds this worker's work directories and durable connector data.
     pub room: DiskBudget,
     /// The directory lock, held for the lifetime of the process.
     _lock: Option<FileLock>,
@@ -61,7 +64,7 @@ impl WorkerDataDir {
         self.id_or(None)
     }
 
-    /// Like `id`, but uses `proposed` if no id is stored yet.
+    /// Returns the worker's stored id. If there is none yet, stores and returns `proposed`, or else a generated id.
     pub fn id_or(&self, proposed: Option<String>) -> Result<WorkerId> {
         if let Some(id) = self.read("id")? {
             check_id(&id)

@@ -37,7 +37,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// The configuration and shared resources that a deployment needs.
+/// The configuration and shared resources needed to start a job's tasks on this worker.
 pub(super) struct DeploymentContext {
     pub id: DeploymentId,
     pub config: WorkerConfig,
@@ -48,11 +48,11 @@ pub(super) struct DeploymentContext {
     pub exchange: Option<Arc<NetworkExchange>>,
     pub bridges: BridgeRegistry,
     pub events: TaskEventSender,
-    /// Set if the job will not resume after this deployment, so that this is its last one; see `SubtaskContext::last`.
+    /// Set if this is the job's last run, so that it will not resume afterwards; see `SubtaskContext::last`.
     pub last: Arc<AtomicBool>,
 }
 
-/// Resources that a deployment's tasks share. Each task drops its reference before it drops its event sender, so all
+/// Resources that a job's tasks on this worker share. Each task drops its reference before it drops its event sender, so all
 /// resources are released by the time the event channel closes.
 struct DeploymentResources {
     scratch: tempdir::OwnedTempDir,
@@ -71,9 +71,10 @@ pub(super) struct StartedTask {
     pub metrics: Arc<OperatorMetrics>,
 }
 
+/// An error, with the id of the operator that caused it.
 pub(super) type OperatorFailure = (OperatorId, Error);
 
-/// Starts all tasks of the deployment that are placed on this worker. If one cannot start, none runs.
+/// Starts all tasks of the job that are placed on this worker. If one cannot start, none runs.
 pub(super) async fn deploy(
     with: DeploymentContext,
     mut command: DeployRequest,
@@ -264,7 +265,7 @@ impl<'a> Builder<'a> {
                 }))
                 .unwrap_or_else(|payload| TaskExit::Failed(root.operator, panicked(payload.as_ref())));
                 drop(held);
-                // Send errors are ignored: the agent has already stopped.
+                // A send error is ignored: it means that the receiver of task events has already stopped.
                 if let TaskExit::Failed(operator, mut error) = exit {
                     error.message = hidden.hide(&error.message);
                     let _ = events.blocking_send(TaskToAgentEvent::Failed { operator, error });
@@ -344,13 +345,13 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Creates the empty set in which a subtask records why it is stalled.
+    /// Creates an empty list of stall reasons, in which a subtask later records why it makes no progress.
     fn no_stall_reasons(&self) -> StallReasons {
         StallReasons::new(self.with.clock.clone(), self.values.hidden())
     }
 
     fn meter(&mut self, op: &PlanOperator, subtask: SubtaskId) -> Arc<OperatorMetrics> {
-        // A subtask without a connector also needs stall reasons, because the upload of its state can stall.
+        // Every subtask can report why it is stalled, even one without a connector, because the upload of its state can stall.
         let stall_reasons = self.stall_reasons.remove(&subtask).unwrap_or_else(|| self.no_stall_reasons());
         let metrics = OperatorMetrics::with(stall_reasons);
         let role = match &op.kind {
@@ -541,7 +542,7 @@ fn keyed_here(plan: &Plan, is_here: impl Fn(SubtaskId) -> bool) -> usize {
     subtasks.filter(|subtask| is_here(*subtask)).count()
 }
 
-/// The share of `memory_bytes` for a deployment that uses `slots` task slots, on a worker with `of` slots in total.
+/// The share of `memory_bytes` for a job that uses `slots` task slots, on a worker that has `of` slots in total.
 fn share(memory_bytes: u64, slots: u32, of: u32) -> u64 {
     let of = of.max(1);
     (u128::from(memory_bytes) * u128::from(slots.clamp(1, of)) / u128::from(of)) as u64

@@ -1,9 +1,9 @@
-//! The worker's main loop (the host). It passes commands from the coordinator connection (`link`) to the session state
-//! machine, the session's actions to the deployments' agents, and the agents' events back. The session holds the
-//! protocol rules; this module does their I/O: stream, disk and clock.
+//! The worker's main loop (the host). It passes the coordinator's commands to a state machine (`session`), which holds
+//! the protocol rules, and does that state machine's I/O: stream, disk and clock. The resulting actions go to the
+//! agents, each of which runs one job's tasks on this worker, and their events go back to the state machine.
 //!
-//! No queue blocks on another: an agent whose mailbox is full is dropped, and reports are taken from the session only
-//! when the stream has capacity for them.
+//! No queue blocks on another: an agent whose mailbox is full is dropped, and reports are taken from the state machine
+//! only when the stream has capacity for them.
 
 #[cfg(test)]
 mod tests;
@@ -35,7 +35,8 @@ use std::time::Duration;
 use tokio::sync::mpsc::{self, OwnedPermit};
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// Capacity of the event queue shared by all agents. Each agent also has its own mailbox.
+/// Capacity of the queue that carries events from all running jobs to the worker's main loop. Commands to each job have
+/// their own queue.
 const EVENTS: usize = 1024;
 
 /// How long tasks get to stop on shutdown, and how long sending the final reports may take.
@@ -57,11 +58,11 @@ const LOGGED_ERRORS_MAX: usize = 64;
 /// A worker's identity and resources, from which its main loop is started.
 pub struct WorkerHost {
     pub home: WorkerDataDir,
-    /// The worker's `WorkerHello` message; term and deployments are filled in later.
+    /// The greeting with which the worker registers at the coordinator. The leader term and the running jobs are filled in later.
     pub identity: WorkerHello,
     pub coordinator: CoordinatorEndpoint,
     pub clock: Arc<ForwardOnlyClock>,
-    /// The same clock as `clock`, in the form in which tasks read processing time.
+    /// The worker's clock, wrapped as the function from which tasks read processing time.
     pub task_clock: task::ProcessingTimeClock,
     pub logs: LogBufferLayer,
     /// The network exchange, which listens at this worker's data address. None if there are no other workers.
@@ -79,8 +80,8 @@ pub struct WorkerHost {
 pub type SharedTaskMetrics = Arc<Mutex<BTreeMap<(JobId, u32), Arc<Mutex<Vec<LabelledMetrics>>>>>>;
 
 impl WorkerHost {
-    /// Runs until `shutdown`, calling `ready` after the first `Welcome`. Returns the number of deployments whose tasks
-    /// did not stop in time.
+    /// Runs the worker until `shutdown`, calling `ready` when the coordinator first accepts it. Returns the number of
+    /// deployed job regions whose tasks did not stop in time.
     pub async fn run(
         mut self,
         ready: &mut (dyn FnMut() + Send),
@@ -149,27 +150,28 @@ async fn reserve_report(reports: Option<Reports>) -> Option<ReportPermit> {
     }
 }
 
-/// The host's handle to a running agent.
+/// The main loop's handle to an agent, the async task that controls one job's tasks on this worker.
 struct RunningAgent {
-    /// A sequence number that distinguishes this agent from an earlier agent of the same deployment.
+    /// A sequence number that distinguishes this agent (the controller of a job's tasks) from earlier ones with the
+    /// same deployment id.
     number: u64,
     commands: mpsc::Sender<AgentCommand>,
     metered: Arc<Mutex<Vec<LabelledMetrics>>>,
 }
 
-/// An event from a deployment's agent: the agent's sequence number, its deployment and its report. No report means that
-/// the agent has ended.
+/// An event that the controller (agent) of a job's tasks sends to the worker's main loop. The first two fields identify
+/// the sender. The third is its report, or None if it has ended.
 type AgentEvent = (u64, DeploymentId, Option<rpc::DeploymentReport>);
 
 struct HostLoop<'a> {
     home: Arc<WorkerDataDir>,
-    /// The resources that each agent gets.
+    /// The configuration and shared resources for running a job's tasks on this worker.
     agent_context: AgentContext,
     clock: Arc<ForwardOnlyClock>,
     logs: LogBufferLayer,
     session: CoordinatorSession,
     agents: BTreeMap<DeploymentId, RunningAgent>,
-    /// The number of agents started so far.
+    /// The number of agents (controllers of one job's tasks) started so far.
     started: u64,
     events: mpsc::Sender<AgentEvent>,
     line: Option<ReportStream>,
@@ -382,8 +384,8 @@ impl<'a> HostLoop<'a> {
         self.step(session::Event::Tick).await;
     }
 
-    /// Sends a heartbeat, unless the stream is full: the next one has newer metrics anyway. None is sent before the
-    /// `Welcome`, because the first message on a stream must be the `WorkerHello`.
+    /// Sends a heartbeat, unless the stream is full: the next heartbeat has newer metrics anyway. No heartbeat is sent
+    /// before the coordinator's `Welcome`, because the first message on a stream must be the `WorkerHello`.
     fn heartbeat(&mut self) {
         if self.heartbeat_at.is_none() {
             return;
@@ -446,14 +448,14 @@ impl<'a> HostLoop<'a> {
         if agent.commands.try_send(command).is_ok() {
             return None;
         }
-        // The mailbox is far larger than the number of commands ever in flight, so the agent must be stuck or gone.
+        // The command queue is far larger than ever needed, so its reader, which controls the job's tasks, must be stuck or gone.
         tracing::error!(job = %id.job, "the agent of {id} does not accept commands");
         self.drop_agent(&id);
         Some(session::Event::AgentLost(id))
     }
 
     fn drop_agent(&mut self, id: &DeploymentId) {
-        // The deployment has no entry in `agents` if its agent ended unexpectedly and was dropped then.
+        // There is no entry in `agents` if the controller (agent) of these tasks ended unexpectedly and was removed then.
         if self.agents.contains_key(id) {
             // Send the final metrics now: the job may end before the next heartbeat.
             self.heartbeat();
@@ -464,7 +466,7 @@ impl<'a> HostLoop<'a> {
 
     async fn agent(&mut self, (number, deployment, event): AgentEvent) {
         if self.agents.get(&deployment).is_none_or(|agent| agent.number != number) {
-            return; // Ignore a late event from an agent that was already dropped.
+            return; // Ignore a late event from a task controller (agent) that has already been removed.
         }
         // Log the failure, unless this process displays the tasks' metrics itself: such a process also reports failures
         // to the user.

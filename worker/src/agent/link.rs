@@ -46,7 +46,7 @@ const REPORTS: usize = 32;
 const ORDERS: usize = 32;
 
 /// Capacity of the command queue from a coordinator in the same process. The coordinator never waits for free space in
-/// it, so it is larger than one worker's deployments ever need.
+/// it, so it is larger than one worker's jobs ever need.
 const ORDERS_HERE: usize = 1024;
 
 /// Size limit of a command. A deploy command contains a plan and the manifest to restore from.
@@ -107,7 +107,7 @@ pub(super) fn dial(coordinator: CoordinatorEndpoint, seed: u64) -> mpsc::Receive
     receiver
 }
 
-/// Runs sessions with the in-process coordinator until the host or the coordinator stops.
+/// Runs sessions with the in-process coordinator until the worker or the coordinator stops.
 async fn here(connections: mpsc::Sender<InProcessSession>, events: mpsc::Sender<CoordinatorLinkEvent>) {
     loop {
         let (reports, reports_rx) = mpsc::channel(REPORTS);
@@ -229,7 +229,8 @@ async fn session(
                 Err(status) => {
                     let error = Error::from_status(&status);
                     if error.code == ErrorCode::Denied {
-                        // Pass this error on in the same form as a refusal that the leader sends.
+                        // Convert this connection error to a refusal message, so that the worker handles it like a
+                        // refusal from the leader.
                         let refused = CoordinatorMessage { term: 0, body: CoordinatorMessageBody::Refused(error.clone()) };
                         events.send(CoordinatorLinkEvent::Order(refused)).await.map_err(|_| StreamEndReason::HostGone)?;
                     }

@@ -19,7 +19,7 @@ use tracing_subscriber::registry::LookupSpan;
 /// The maximum number of buffered log lines: enough for a few minutes of a failing worker, and far below the message size limit.
 const LINES_MAX: usize = 1_000;
 const BYTES_MAX: usize = 256 << 10;
-/// Longer log messages are truncated.
+/// The size limit of one buffered log message; longer ones are truncated.
 const LINE_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Default)]
@@ -65,7 +65,7 @@ impl LogBufferLayer {
     }
 }
 
-/// The job that a span belongs to.
+/// The id of the job that a tracing span belongs to.
 struct JobOf(String);
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for LogBufferLayer {

@@ -1,4 +1,5 @@
-//! Connects the coordinator to this worker's tasks. An agent (`run`) deploys and cancels tasks, forwards checkpoint
+//! Connects the coordinator to this worker's tasks. An agent (`run`) controls one job's tasks on this worker: it
+//! deploys and cancels them, forwards checkpoint
 //! messages in both directions and uploads snapshots. It holds no rules: tasks align barriers and the coordinator
 //! decides. In a cluster, one host (`host`) manages a worker's agents as its session with the coordinator (`session`)
 //! directs.

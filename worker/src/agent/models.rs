@@ -1,5 +1,5 @@
-//! A deployment's use of the model registry. It loads the initial generation (the set of model versions assigned to the
-//! job) and later ones that the leader announces, and builds the operators that use them.
+//! A running job's use of the model registry. This module loads the model versions that the job starts with and those
+//! that the leader announces later, and builds the operators that use them.
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::metrics::StallReporter;
@@ -18,7 +18,7 @@ use ef_store::StoreOptions;
 use std::pin::Pin;
 use std::sync::Arc;
 
-/// A deployment's access to the model registry, and the model versions loaded for its operators.
+/// A running job's access to the model registry, and the model versions loaded for its operators.
 #[derive(Clone)]
 pub(super) struct DeploymentModels {
     registry: ModelRegistry,

@@ -1,4 +1,5 @@
-//! The agent's loop, one per deployment. It receives commands and task events, and produces control messages, uploads
+//! The loop of an agent, which controls one deployment: one run of a job's tasks on this worker. It receives commands
+//! and task events, and produces control messages, uploads
 //! and events for the coordinator.
 //!
 //! A deployment can be cancelled at any time, even while its state is being restored. `Stopped` is reported once
@@ -37,7 +38,7 @@ use tracing::Instrument;
 /// Capacity of the command and event queues. The messages are small; rows do not pass through here.
 const MAILBOX: usize = 1024;
 
-/// The coordinator-facing channels of an agent.
+/// The channels for sending commands to one job's tasks on this worker and for receiving their reports.
 pub struct AgentHandle {
     pub commands: mpsc::Sender<AgentCommand>,
     pub events: mpsc::Receiver<DeploymentReport>,
@@ -45,30 +46,30 @@ pub struct AgentHandle {
     pub metered: Arc<Mutex<Vec<LabelledMetrics>>>,
 }
 
-/// The configuration and shared resources that an agent needs.
+/// The configuration and shared resources needed to run a job's tasks on this worker.
 #[derive(Clone)]
 pub struct AgentContext {
     pub config: WorkerConfig,
     pub clock: ProcessingTimeClock,
-    /// The network exchange with other workers, shared by all deployments. None if there are no other workers.
+    /// The network exchange with other workers, shared by all jobs. None if there are no other workers.
     pub exchange: Option<Arc<NetworkExchange>>,
     pub bridges: BridgeRegistry,
 }
 
-/// Runs one deployment on this worker: starts and cancels its tasks, relays checkpoint messages and uploads snapshots.
+/// Controls one run of a job's tasks on this worker: starts and cancels them, relays checkpoint messages and uploads snapshots.
 pub struct DeploymentAgent {
     id: DeploymentId,
     agent_context: AgentContext,
     events: mpsc::Sender<DeploymentReport>,
-    /// The sender for task events. It is moved to the deployment's tasks, so the channel closes when the last task has exited.
+    /// The sender for task events. It is moved to the job's tasks, so the channel closes when the last task has exited.
     tasks: Option<mpsc::Sender<TaskToAgentEvent>>,
     metered: Arc<Mutex<Vec<LabelledMetrics>>>,
-    /// Set if the job will not resume after this deployment, so that this is its last one; see `SubtaskContext::last`.
+    /// Set if this is the job's last run, so that it will not resume afterwards; see `SubtaskContext::last`.
     last: Arc<AtomicBool>,
     stage: AgentStage,
-    /// The next generation of model versions, while it is being loaded in the background.
+    /// The job's next set of model versions, while it is being loaded in the background.
     preparing: Option<Preparing>,
-    /// A failure has been reported or the deployment was cancelled, so later errors are only consequences.
+    /// Whether a failure has been reported or the tasks were cancelled, so that later errors are only consequences.
     leaving: bool,
 }
 
@@ -83,7 +84,7 @@ enum AgentStage {
         /// In-flight uploads; at most one per subtask and checkpoint.
         uploads: Vec<(Epoch, AbortHandle)>,
     },
-    /// The deployment has ended or never started.
+    /// The job's tasks have ended, or were never started.
     Gone,
 }
 
@@ -95,7 +96,7 @@ struct DeployedTasks {
 }
 
 impl DeploymentAgent {
-    /// Starts the agent of one deployment on the current tokio runtime.
+    /// Spawns, on the current tokio runtime, the controller (agent) for one run of a job's tasks on this worker.
     pub fn start(id: DeploymentId, agent_context: AgentContext) -> AgentHandle {
         let (commands, commands_rx) = mpsc::channel(MAILBOX);
         let (events, events_rx) = mpsc::channel(MAILBOX);
@@ -151,8 +152,7 @@ impl DeploymentAgent {
         self.cancel();
     }
 
-    /// Whether the agent handles task events now. It does so once all tasks run or the deployment has ended, but not
-    /// while tasks are starting.
+    /// Whether task events are handled now. They are handled once all tasks run or have ended, but not while tasks are starting.
     fn hears_tasks(&self) -> bool {
         matches!(self.stage, AgentStage::Deployed { .. } | AgentStage::Gone)
     }
@@ -194,7 +194,7 @@ impl DeploymentAgent {
         Vec::new()
     }
 
-    /// Starts loading the model versions of a new assignment, replacing any other load in progress.
+    /// Starts loading the model versions that the leader has newly assigned to the job, replacing any other load in progress.
     fn prepare(&mut self, assignment: ModelAssignment) {
         let AgentStage::Deployed { job: DeployedTasks { models: Some(models), .. }, .. } = &self.stage else { return };
         let is_repeated = self.preparing.as_ref().is_some_and(|(generation, _)| *generation == assignment.generation);
@@ -214,7 +214,7 @@ impl DeploymentAgent {
     /// Cancels all tasks and uploads.
     fn cancel(&mut self) {
         (self.leaving, self.preparing) = (true, None);
-        // If the `DeployRequest` has not arrived yet, this prevents the deployment from starting.
+        // Drop the event sender that new tasks would need, so that a `DeployRequest` that arrives later starts nothing.
         self.tasks = None;
         match std::mem::replace(&mut self.stage, AgentStage::Gone) {
             // Aborting stops a state download. If the tasks are already being built on a blocking thread, that
@@ -360,7 +360,7 @@ async fn starting(stage: &mut AgentStage) -> std::result::Result<DeployedTasks, 
     }
 }
 
-/// Waits until the next generation of model versions is loaded. Never resolves if none is being loaded.
+/// Waits until the job's next set of model versions is loaded. Never resolves if none is being loaded.
 async fn preparing(preparing: &mut Option<Preparing>) -> (u32, Result<ModelGeneration>) {
     match preparing {
         Some((generation, loading)) => (*generation, loading.await),
@@ -368,7 +368,7 @@ async fn preparing(preparing: &mut Option<Preparing>) -> (u32, Result<ModelGener
     }
 }
 
-/// Cancels the task, which must not keep running once its agent has dropped the handle.
+/// Cancels the task when its handle is dropped, so that no task keeps running unsupervised.
 impl Drop for StartedTask {
     fn drop(&mut self) {
         self.control.cancel();

@@ -1,4 +1,4 @@
-//! A work directory for each deployment, so that a deployment that is slow to stop does not conflict with the next.
+//! A separate work directory for each run of a job, so that a run that is slow to stop does not conflict with the next.
 
 use crate::state::tempdir;
 use ef_proto::ids::DeploymentId;
@@ -7,7 +7,7 @@ use std::path::Path;
 /// The maximum number of characters of a job's name that are used in the directory name.
 const NAME_CHARS_MAX: usize = 80;
 
-/// Returns a deployment's work directory, `<work_dir>/<job>-<region>-<incarnation>`. It is created on first write and
+/// Returns the work directory of one run of a job, `<work_dir>/<job>-<region>-<incarnation>`. It is created on first write and
 /// removed when the value is dropped.
 pub(super) fn scratch(work_dir: &Path, id: &DeploymentId) -> tempdir::OwnedTempDir {
     tempdir::OwnedTempDir::new(work_dir.join(name(id)))

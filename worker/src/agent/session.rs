@@ -1,4 +1,5 @@
-//! A worker's session with the coordinator, as a pure state machine that `host` steps: no clock, no I/O.
+//! A worker's session with the coordinator, as a pure state machine that the main loop (`host`) steps: no clock, no
+//! I/O. A deployment is one run (incarnation) of a job region's tasks, and its agent controls them.
 //!
 //! Guarantees:
 //! - A command with an older term than the highest seen, or for an older incarnation of a region than the current one,
@@ -28,20 +29,21 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// How long tasks may take to exit after they are cancelled.
 pub const LEAVE_MS: u64 = 1_000;
 
-/// An input to the worker's session state machine, from the coordinator connection, an agent or the clock.
+/// An input to the state machine of the worker's coordinator protocol: a connection event, a command, a report from a
+/// job's tasks, or a timer.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
     /// A stream was opened. The next report pulled is the `WorkerHello`.
     Connected,
     Disconnected,
     Order(CoordinatorMessage),
-    /// The term passed to `KeepTerm` has been persisted.
+    /// The coordinator's election term has been persisted, as the action `KeepTerm` requested.
     TermKept,
     Agent {
         deployment: DeploymentId,
         event: rpc::DeploymentReport,
     },
-    /// The agent ended without reporting `Stopped`, which is a bug.
+    /// The controller (agent) of a job's tasks ended without reporting `Stopped`, which is a bug.
     AgentLost(DeploymentId),
     /// The process is shutting down: all tasks are cancelled and further commands are ignored.
     Shutdown,
@@ -49,7 +51,7 @@ pub enum Event {
     Tick,
 }
 
-/// An effect that the session state machine asks the worker's main loop to carry out.
+/// An I/O action that the state machine of the worker's coordinator protocol asks the main loop to carry out.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Persist the coordinator's term, then pass `TermKept` to the session, or `Disconnected` if persisting fails.
@@ -75,7 +77,7 @@ pub enum Action {
         deployment: DeploymentId,
         command: AgentCommand,
     },
-    /// Drop the deployment's agent, whose tasks have exited.
+    /// Drop the controller (agent) of a job's tasks, which have all exited.
     DropAgent(DeploymentId),
     /// Log a warning.
     Warn {
@@ -112,7 +114,8 @@ enum HandshakeState {
 /// The worker's side of its protocol with the coordinator, as a state machine without I/O.
 #[derive(Clone, Debug)]
 pub struct CoordinatorSession {
-    /// The worker's `WorkerHello` message; term and deployments are filled in when it is sent.
+    /// The greeting with which the worker registers at the coordinator. The leader term and the running jobs are filled
+    /// in when it is sent.
     identity: WorkerHello,
     /// The highest coordinator term that this worker has seen and persisted.
     term: u64,
@@ -123,7 +126,7 @@ pub struct CoordinatorSession {
     outbox: VecDeque<QueuedReport>,
     queued: BTreeSet<QueuedReport>,
     shutdown: bool,
-    /// The deleted sites, and whether any site is connected.
+    /// The names of the deleted edge sites, and whether any edge site is connected.
     sites: (Vec<String>, bool),
 }
 
@@ -173,7 +176,7 @@ impl CoordinatorSession {
         self.deployments.values().filter_map(TrackedDeployment::late_at).min()
     }
 
-    /// The number of deployments whose tasks have not exited yet.
+    /// The number of deployed job regions whose tasks have not exited yet.
     pub fn agents(&self) -> usize {
         self.deployments.values().filter(|held| held.has_agent()).count()
     }
@@ -242,7 +245,7 @@ impl CoordinatorSession {
                 let event = held(&id)?.prepared.clone()?;
                 (id, event)
             }
-            // `Stopped` is also sent for deployments that the session does not track, as the response to a `Cancel`.
+            // `Stopped` is the response to every `Cancel`, even if this worker does not know the tasks to cancel.
             QueuedReport::Stopped(id) => (id, rpc::DeploymentReport::Stopped),
             // This request is not resent after a reconnect, because the coordinator then triggers its checkpoints on schedule.
             QueuedReport::CheckpointWanted(id) => {
@@ -349,7 +352,7 @@ impl CoordinatorSession {
 
     fn deploy(&mut self, id: DeploymentId, deploy: Box<DeployRequest>, now_ms: u64, out: &mut Vec<Action>) {
         if self.deployments.contains_key(&id) {
-            return; // a duplicate command
+            return; // ignore a duplicate command
         }
         let older = self.region(&id);
         if let Some(newest) = older.last().filter(|newest| newest.incarnation > id.incarnation) {
@@ -363,14 +366,14 @@ impl CoordinatorSession {
         self.start_if_free(&id.job, now_ms, out);
     }
 
-    /// The tracked deployments of the same job region as `id`, the newest last.
+    /// The known runs (deployments) of the same job region as `id`, the newest last.
     fn region(&self, id: &DeploymentId) -> Vec<DeploymentId> {
         let at = |incarnation| DeploymentId { incarnation: Incarnation(incarnation), ..id.clone() };
         self.deployments.range(at(0)..=at(u64::MAX)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Starts a job's queued deployments, unless a cancelled deployment of the job is still within its time to stop.
-    /// This check covers all regions of the job, because a new revision may move an operator to another region.
+    /// Starts a job's queued tasks, unless cancelled tasks of the same job are still within their time to stop. This
+    /// check covers all regions of the job, because a new revision may move an operator to another region.
     fn start_if_free(&mut self, job: &JobId, now_ms: u64, out: &mut Vec<Action>) {
         let of_job = |(id, _): &(&DeploymentId, &mut TrackedDeployment)| id.job == *job;
         if self.deployments.iter_mut().filter(of_job).any(|(_, held)| held.late_at().is_some_and(|at| at > now_ms)) {

@@ -1,4 +1,4 @@
-//! Helpers shared by the agent and host tests.
+//! Test helpers for running jobs' tasks on a worker.
 
 use ef_proto::connector::SourceConnector;
 use ef_proto::connector::{DatagenField, DatagenOptions, JsonOptions, SinkConnector, TableFormat};

@@ -20,10 +20,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-/// A task's input gate, and for each of its channels the index of the input that it feeds at the task's first operator.
+/// A task's input gate, and a list that maps each of the gate's channels to an input number of the task's first operator.
 type TaskGate = (InputGate<TaskControlMessage>, Vec<usize>);
 
-/// The input gates and channels that connect a deployment's tasks on this worker to each other and to other workers.
+/// The input gates and channels that connect a job's tasks on this worker to each other and to other workers.
 pub(super) struct TaskWiring {
     pub tasks: TaskGraph,
     placement: RegionPlacement,
@@ -33,7 +33,7 @@ pub(super) struct TaskWiring {
     senders: HashMap<SubtaskId, GateSender<TaskControlMessage>>,
 }
 
-/// Controls a task: holds the sender for its control messages and the remote channels on which it may block.
+/// A handle for sending control messages to a task and cancelling it, even while it is blocked on a channel to another worker.
 #[derive(Clone)]
 pub(super) struct TaskControlHandle {
     gate: GateSender<TaskControlMessage>,
@@ -105,8 +105,8 @@ impl TaskWiring {
         TaskControlHandle { gate, outlets }
     }
 
-    /// For each channel of the input gate of the task that starts at `root`: the operator input that it feeds and, if
-    /// the channel is remote, its schema and sender.
+    /// Describes the input channels of the task that starts at `root`. Returns the operator input that each channel
+    /// feeds, and the schema and sender of each remote channel.
     fn channels(&self, plan: &Plan, root: SubtaskId) -> Result<(Vec<usize>, Vec<Option<RemoteInputChannel>>)> {
         let (mut inputs, mut channels) = (Vec::new(), Vec::new());
         for edge in plan.inputs_of(root.operator) {
@@ -143,7 +143,8 @@ impl TaskWiring {
             .ok_or_else(|| Error::invalid(format!("task {task} is not placed on any worker")))
     }
 
-    /// The sending ends of the edge at `position` for the sending subtask `index`, one for each of `targets`.
+    /// Returns the channels on which subtask `index` sends along the plan's edge number `position`, one for each
+    /// receiving subtask in `targets`.
     pub fn senders(
         &self,
         with: &DeploymentContext,
@@ -217,8 +218,8 @@ fn senders_of(edge: &PlanEdge, from: &PlanOperator, index: u32) -> Range<u32> {
     }
 }
 
-/// Returns the index of the channel from subtask `index` in the gate of subtask `target`, for the edge at `position`.
-/// Channels of earlier edges come first.
+/// Returns the channel number that sending subtask `index` has in the input gate of subtask `target`, on the plan's
+/// edge number `position`. Channels of earlier edges come first.
 fn channel(plan: &Plan, position: usize, index: u32, target: u32) -> Result<usize> {
     let edge = &plan.edges[position];
     let mut first = 0;

@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::frame::StreamElement;
 use ef_proto::features::CLUSTER;
 
-/// Why a frame could not be sent.
+/// Why a frame (a batch of rows, a watermark or a barrier) could not be sent to another task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SendError {
     /// The receiving task has ended, or this task was cancelled. Neither is a failure of this task.

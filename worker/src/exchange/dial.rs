@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use tokio_stream::Stream;
 use tonic::Status;
 
-/// The request stream of one call: an `Open` frame, then the task's frames.
+/// The gRPC request stream of one channel to another worker: an `Open` frame, then the sending task's frames.
 struct OutgoingFrames {
     open: Option<Open>,
     outlet: Arc<RemoteSendQueue>,
@@ -31,7 +31,7 @@ impl Stream for OutgoingFrames {
     }
 }
 
-/// Runs one channel until both sides are done with it. `what` names the channel in messages.
+/// Runs one channel until both sides are done with it. `what` names the channel in error messages.
 pub(super) async fn run(outlet: Arc<RemoteSendQueue>, peer: Arc<WorkerConnection>, open: Open, what: String) {
     let mut guard = OutletGuard { outlet: outlet.clone(), peer: peer.clone(), what: Some(what) };
     let connection = tokio::select! {

@@ -16,7 +16,7 @@ pub enum GatePushError {
     Overrun,
 }
 
-/// The next feedback message to a sender on another worker.
+/// A flow-control message from a receiving task to its sender on another worker: bytes consumed, or the end of the channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CreditFeedback {
     /// The total bytes that the receiving task has consumed from the channel.
@@ -28,7 +28,7 @@ pub enum CreditFeedback {
     Broken(String),
 }
 
-/// An input gate as the network code sees it, with the control message type erased.
+/// The interface through which the network code delivers frames from other workers to a task's input gate.
 pub trait GateInlet: Send + Sync {
     /// Opens a channel: from now on `poll_feedback` reports how much the task consumes from it.
     fn open(&self, channel: usize);

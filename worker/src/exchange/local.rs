@@ -16,11 +16,11 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::Duration;
 
-/// The receiving task has ended.
+/// The error for sending to a task that has already ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GateClosed;
 
-/// The input that [`InputGate::receive`] returns to the task.
+/// The next input that a task reads from its input gate: a frame from another task, a control message, an error or a timeout.
 #[derive(Debug)]
 pub enum GateInput<C> {
     Frame(usize, StreamElement),
@@ -134,7 +134,7 @@ pub struct InputGate<C> {
     pub(super) shared: Arc<SharedGate<C>>,
 }
 
-/// The sending side of one channel. A clone can also send control messages to the task.
+/// The sending end of a channel to a task in the same process. A clone can also send control messages to that task.
 pub struct GateSender<C> {
     shared: Arc<SharedGate<C>>,
     channel: usize,

@@ -44,7 +44,7 @@ pub struct RemoteSendQueue {
     on_break: OnceLock<OnBreak>,
 }
 
-/// A callback that reports a broken channel to a task that has already sent its last frame.
+/// A callback that reports a broken channel to a task that has already sent its last frame on it.
 pub type OnBreak = Box<dyn Fn(Error) + Send + Sync>;
 
 #[derive(Default)]

@@ -7,7 +7,7 @@ use arrow_buffer::ScalarBuffer;
 use arrow_select::take::take_record_batch;
 use ef_proto::keys::{key_group, owner_of};
 
-/// Splits the batches of one sending subtask on one edge.
+/// Splits a subtask's output batches by key group, into one batch for each receiving subtask.
 pub struct KeyGroupPartitioner {
     keys: Vec<usize>,
     parallelism: u32,

@@ -1,7 +1,7 @@
-//! A registry of the input gates of all deployments on this worker, where calls from other workers look them up.
+//! A registry of all input gates on this worker, in which incoming gRPC calls from other workers look them up.
 //!
 //! A call may arrive before its gate exists, because workers deploy concurrently; it then waits. A call from an older
-//! incarnation (run) of a deployment is refused: its data belongs to a run that the job has rolled back.
+//! incarnation (run) of the job is refused: its data belongs to a run that the job has rolled back.
 
 use super::inlet::GateInlet;
 use crate::connector::sync::lock;
@@ -39,7 +39,7 @@ pub(super) struct ClaimedChannel {
     pub incoming: RemoteInputChannel,
 }
 
-/// The input gates of all deployments on this worker, where channels from other workers look them up.
+/// The input gates of all tasks on this worker, where channels from other workers look them up.
 #[derive(Default)]
 pub(super) struct GateRegistry {
     deployments: Mutex<HashMap<DeploymentId, HashMap<SubtaskId, RegisteredGate>>>,
@@ -51,7 +51,8 @@ struct RegisteredGate {
     claimed: Vec<bool>,
 }
 
-/// Keeps a deployment's gates registered until dropped. Dropping the gates closes the channels.
+/// A guard that keeps a job's input gates reachable for other workers until it is dropped. Dropping the gates closes
+/// the channels.
 pub struct GateRegistration {
     registry: Arc<GateRegistry>,
     id: DeploymentId,
@@ -162,7 +163,7 @@ impl GateRegistry {
     }
 }
 
-/// The highest incarnation (restart count) among the deployments of the same job region as `id`.
+/// The highest incarnation (restart count) among the registered runs of the same job region as `id`.
 fn newest<V>(deployments: &HashMap<DeploymentId, V>, id: &DeploymentId) -> Option<Incarnation> {
     let same = deployments.keys().filter(|other| other.job == id.job && other.region == id.region);
     same.map(|other| other.incarnation).max()

@@ -1,6 +1,6 @@
 //! A worker's network exchange: accepts channels from other workers and opens channels to them.
 //!
-//! There is one per process, shared by all deployments. A worker with credentials uses TLS and talks only to workers of
+//! There is one per process, shared by all jobs. A worker with credentials uses TLS and talks only to workers of
 //! its cluster; otherwise it uses plain HTTP/2, for trusted networks. The coordinator forwards rows from sites to the
 //! same port, where the worker's [`BridgeRegistry`] receives them.
 
@@ -66,7 +66,7 @@ impl NetworkExchange {
         NetworkExchange::start_with(listen, ExchangeTimeouts::default(), None)
     }
 
-    /// Like `start`, with custom timeouts and optional TLS credentials.
+    /// Binds to `listen` and serves channels from other workers, with custom timeouts and optional TLS credentials.
     pub fn start_with(
         listen: SocketAddr,
         timing: ExchangeTimeouts,
@@ -118,7 +118,8 @@ impl NetworkExchange {
         self.address
     }
 
-    /// The registry of this worker's bridge sources, which receive the rows that the coordinator forwards from edge sites.
+    /// The registry of this worker's sources that receive rows from edge sites (bridge sources). The coordinator
+    /// forwards those rows.
     pub fn bridges(&self) -> BridgeRegistry {
         self.bridges.clone()
     }

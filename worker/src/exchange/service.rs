@@ -32,7 +32,7 @@ pub struct ExchangeTimeouts {
     pub keepalive_timeout: Duration,
     /// Timeout for connecting to a worker, which may still be starting.
     pub connect: Duration,
-    /// How long an incoming channel waits for its deployment to start on this worker.
+    /// How long an incoming channel waits for its job to be deployed on this worker.
     pub deploy: Duration,
 }
 
@@ -96,7 +96,7 @@ impl exchange_server::Exchange for ExchangeService {
     }
 }
 
-/// The response stream to a remote sender: credit, and how the channel ended.
+/// The gRPC response stream to a sender on another worker, which grants flow-control credit and reports how the channel ended.
 pub(super) struct CreditStream {
     inlet: Arc<dyn GateInlet>,
     channel: usize,

@@ -17,7 +17,8 @@ mod tests;
 use crate::model::{OnnxGraphWriter, TensorValues};
 use ef_proto::plan::{LearnerConfig, LearningAlgorithm};
 
-/// An online learning algorithm for a fixed number of inputs. It holds no model state, so one instance serves all keys.
+/// An algorithm that trains a model one row at a time, for a fixed number of inputs. It holds no model state, so one
+/// instance serves all keys.
 pub struct OnlineLearner {
     learner: LearnerConfig,
     inputs: usize,
@@ -98,7 +99,8 @@ impl OnlineLearner {
         self.head() + own
     }
 
-    /// The number of parameters before the algorithm's own: the row count and the scaler.
+    /// The number of leading values in the parameter vector that all algorithms have: the row count and the input
+    /// scaler's statistics.
     fn head(&self) -> usize {
         1 + if self.learner.scales { 2 * self.inputs } else { 0 }
     }

@@ -9,7 +9,7 @@ use ef_proto::plan::PublishPolicy;
 use ef_proto::wire::generated::control::FeatureProfile;
 use ef_registry::profile;
 
-/// The number of rows, sampled since the last model version, from which its inputs' distribution (feature profile) is built.
+/// The number of training rows that are sampled to describe a new model version's input distribution (its feature profile).
 const SAMPLE_ROWS: u64 = 2048;
 
 /// Drift is measured over this many rows; with fewer, sampling noise would inflate the PSI.
@@ -21,7 +21,8 @@ const BINS_MAX: usize = 10;
 /// The state that decides when a learner publishes its next model version: elapsed time, loss and input drift.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PublishTrigger {
-    /// The rows learned in total (`rows`), and those since the last model version or a change detected after it (`fresh`).
+    /// `rows` counts all rows learned. `fresh` counts those learned since the last model version, or since a change in
+    /// the data if one was detected later.
     #[prost(uint64, tag = "1")]
     pub rows: u64,
     #[prost(uint64, tag = "2")]

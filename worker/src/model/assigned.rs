@@ -1,6 +1,6 @@
-//! The model versions with which a deployment's operators score rows. A generation is one numbered assignment of
-//! versions to the job's operators. The agent loads it in the background and offers it here; each operator switches to
-//! it when a checkpoint barrier carries its number.
+//! The model versions with which a job's operators score rows. A generation is a numbered set of versions, which specifies
+//! which version each operator uses. The worker loads it in the background and offers it here; each operator switches
+//! to it when a checkpoint barrier carries its number.
 //!
 //! Only the offered generation is kept here. Each operator holds its own versions, so old ones are freed when the last
 //! operator switches. One low-priority thread loads and frees models, so that neither blocks a task.
@@ -39,10 +39,10 @@ static LOADER: LazyLock<SyncSender<LoaderJob>> = LazyLock::new(|| {
     sender
 });
 
-/// Limits the process to one model file in memory at a time, across all deployments.
+/// Limits the process to one model file in memory at a time, across all jobs.
 static FETCHING: Semaphore = Semaphore::const_new(1);
 
-/// The model versions that were loaded for one operator, from one assignment of versions to the job.
+/// The loaded model versions for one operator: the version in production and, during a rollout, the candidate.
 #[derive(Default)]
 pub struct LoadedVersions {
     pub served: ServedModel,
@@ -64,14 +64,14 @@ impl Drop for LoadedVersions {
     }
 }
 
-/// One numbered assignment of model versions to a deployment's operators, loaded and ready for use.
+/// A numbered set of loaded model versions for a job's operators, which they all switch to at the same checkpoint barrier.
 #[derive(Default)]
 pub struct ModelGeneration {
     number: u32,
     operators: BTreeMap<OperatorId, Arc<LoadedVersions>>,
 }
 
-/// The set of model versions (generation) that a deployment loaded most recently, to which its operators switch at a barrier.
+/// A shared handle to the model versions that a job loaded most recently, to which its operators switch at a checkpoint barrier.
 #[derive(Clone, Default)]
 pub struct OfferedGeneration(Arc<Mutex<ModelGeneration>>);
 
@@ -146,7 +146,7 @@ async fn runner(
         let (answer, answered) = oneshot::channel();
         let work = move || {
             let load = || trial::check(Some(&model), &file).and_then(|_| ModelRunner::of_version(&model, &file));
-            // The deployment may have been cancelled meanwhile.
+            // A send error is ignored: the job that asked for the model may have been cancelled meanwhile.
             let _ = answer.send(shared::find_or(&model, load));
             drop((file, turn));
         };
@@ -180,7 +180,7 @@ impl ActiveModelVersions {
         &self.loaded
     }
 
-    /// Switches to the generation of model versions whose number a checkpoint barrier carries.
+    /// Switches to the set of model versions with the number `generation`, which a checkpoint barrier carries.
     pub fn switch(&mut self, generation: u32) -> Result<()> {
         if generation != self.generation {
             let offered = lock(&self.offered.0);

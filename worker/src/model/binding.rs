@@ -13,7 +13,7 @@ use ef_proto::plan::ModelSpec;
 use ef_proto::schema::{DataType, Schema};
 use std::sync::Arc;
 
-/// How the declared input columns map to the model graph's inputs.
+/// How a model's SQL input columns map to the input tensors of its ONNX graph.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ModelInputLayout {
     /// n numeric columns form the single input `[N, n]`.
@@ -97,7 +97,7 @@ pub fn complete(args: &[ArrayRef]) -> Option<NullBuffer> {
     args.iter().fold(None, |nulls, arg| {
         let nulls = NullBuffer::union(nulls.as_ref(), arg.logical_nulls().as_ref());
         match arg.as_list_opt::<i32>() {
-            // A NULL in the array is a NULL input too.
+            // An array that contains a NULL element counts as a NULL input.
             Some(list) if list.values().null_count() > 0 => {
                 let whole = |i: usize| list.is_valid(i) && list.value(i).null_count() == 0;
                 NullBuffer::union(nulls.as_ref(), Some(&(0..list.len()).map(whole).collect::<Vec<_>>().into()))
@@ -185,7 +185,7 @@ pub fn tensors(
     }
 }
 
-/// The source of a declared output column: a whole graph output, or one of its columns.
+/// Where one SQL output column of a model comes from: a whole output tensor of the ONNX graph, or one column of such a tensor.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ModelOutputBinding {
     pub output: usize,
@@ -335,7 +335,7 @@ impl ModelOutputBinding {
     }
 }
 
-/// Collects the values of one declared output column across the batches of a model call.
+/// Collects the values of one SQL output column of a model, while inference runs on several batches of rows.
 pub struct OutputColumnBuilder(TensorValues);
 
 impl OutputColumnBuilder {

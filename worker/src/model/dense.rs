@@ -45,7 +45,7 @@ pub struct DenseNetwork {
     widest: usize,
 }
 
-/// The parts of an ONNX file that the `onnx` module skips: the weights.
+/// An ONNX model file, decoded only for its weights.
 #[derive(Message)]
 struct OnnxWeightsFile {
     #[prost(message, optional, tag = "7")]

@@ -35,7 +35,7 @@ enum InferenceEngine {
     Tract(Box<super::tract::TractEngine>),
 }
 
-/// A model graph compiled for specific input shapes.
+/// An ONNX model compiled for specific input shapes, ready to run.
 pub enum InferencePlan {
     /// Runs on the built-in engine, for any number of rows.
     Rows(Arc<RowOpChain>),

@@ -1,4 +1,5 @@
-//! The ONNX operators that EdgeFlow's learners export in addition to those in `rows`. They let a learned model run in
+//! The ONNX operators that EdgeFlow's learners export in addition to the row-wise operators in the module `rows`. They
+//! let a learned model run in
 //! builds without the tract inference library.
 
 use super::onnx;

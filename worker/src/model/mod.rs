@@ -42,7 +42,8 @@ pub use write::{OnnxGraphWriter, TreeNode};
 /// The default of `'onnx.batch-rows'`: rows per inference call.
 pub const BATCH_ROWS_DEFAULT: u32 = 1024;
 
-/// The model check that the planner calls, for binaries that link both planner and worker.
+/// Checks an ONNX file against the columns that a `CREATE MODEL` declares. The planner calls it in binaries that link
+/// both planner and worker.
 pub struct OnnxModelInspector;
 
 impl OnnxModelInspector {

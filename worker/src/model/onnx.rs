@@ -26,6 +26,7 @@ pub struct OnnxOpset {
     pub version: i64,
 }
 
+/// The computation graph of an ONNX model: its nodes, constants, inputs and outputs.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct OnnxGraph {
     #[prost(message, repeated, tag = "1")]
@@ -40,6 +41,7 @@ pub struct OnnxGraph {
     pub output: Vec<OnnxValueInfo>,
 }
 
+/// One operation in an ONNX graph, with the names of its input and output tensors.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct OnnxNode {
     #[prost(string, repeated, tag = "1")]
@@ -56,6 +58,7 @@ pub struct OnnxNode {
     pub domain: String,
 }
 
+/// A named, constant parameter of a node in an ONNX graph.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct OnnxAttribute {
     #[prost(string, tag = "1")]
@@ -115,6 +118,7 @@ pub struct TensorType {
     pub shape: Option<OnnxShape>,
 }
 
+/// The dimensions of an ONNX tensor.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct OnnxShape {
     #[prost(message, repeated, tag = "1")]

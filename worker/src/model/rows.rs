@@ -18,7 +18,7 @@ pub trait RowOp: Debug + Send + Sync + 'static {
     fn eval(&self, input: &Tensor) -> Result<Vec<Tensor>, String>;
 }
 
-/// The shape of an operator's output, without the row axis.
+/// The shape of an ONNX operator's output tensor for a single row.
 #[derive(Debug, Clone, Copy)]
 pub enum RowOpOutputShape {
     None,
@@ -30,7 +30,7 @@ pub enum RowOpOutputShape {
 pub const NAMES: [&str; 6] =
     ["TreeEnsembleClassifier", "TreeEnsembleRegressor", "Scaler", "Imputer", "LabelEncoder", "ZipMap"];
 
-/// The row-wise operator parsed from an ONNX node, or the reason why the node is not supported.
+/// The result of parsing an ONNX node: an operator that EdgeFlow can run itself, or the reason why the node is not supported.
 pub type ParsedRowOp = Result<Arc<dyn RowOp>, String>;
 
 /// Parses a node. None if its operator is not implemented in this module.
@@ -49,7 +49,7 @@ pub fn operator(node: &onnx::OnnxNode) -> Option<ParsedRowOp> {
     })
 }
 
-/// A model graph that consists only of row-wise operators, run by the built-in engine.
+/// An ONNX model whose operators all process each row independently, so that EdgeFlow's built-in engine can run it.
 #[derive(Debug)]
 pub struct RowOpChain {
     steps: Vec<Step>,
@@ -142,7 +142,7 @@ impl RowOp for ZipMapPassthrough {
     }
 }
 
-/// An element-wise operator with one parameter for all columns, or one per column.
+/// An element-wise ONNX operator with one parameter for all columns, or one per column.
 #[derive(Debug)]
 enum ByColumn {
     Scale { offset: Vec<f32>, scale: Vec<f32> },
@@ -199,7 +199,8 @@ fn imputer(node: &onnx::OnnxNode) -> Result<ByColumn, String> {
     Ok(ByColumn::Impute { replaced: node.attribute("replaced_value_float").map_or(f32::NAN, |a| a.f), with })
 }
 
-/// A lookup table. Keys are compared as strings, which is also exact for integers and floats.
+/// ONNX's `LabelEncoder` operator, which maps values through a lookup table. Keys are compared as strings, which is
+/// also exact for integers and floats.
 #[derive(Debug)]
 struct LabelEncoder {
     positions: HashMap<String, usize>,

@@ -48,7 +48,7 @@ pub fn inspect(
     })
 }
 
-/// A model graph that was validated against the declared columns.
+/// An ONNX graph that was validated against the input and output columns declared in SQL.
 struct ValidatedGraph {
     graph: ModelGraph,
     feed: ModelInputLayout,
@@ -187,7 +187,8 @@ impl ModelRunner {
         })
     }
 
-    /// Loads a file without declared columns, for [`ModelRunner::run`] and [`ModelRunner::outputs_of`].
+    /// Loads an ONNX file that has `inputs` float inputs and no columns declared in SQL, for [`ModelRunner::run`] and
+    /// [`ModelRunner::outputs_of`].
     pub fn of_learner(file: &[u8], inputs: usize) -> Result<ModelRunner> {
         let inputs = Schema::new(vec![Field::new("", DataType::Float32, false); inputs]);
         let (name, provider, path, digest, outputs, bindings) = Default::default();

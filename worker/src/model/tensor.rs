@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
+/// The data type of a tensor's elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TensorElementType {
     Float32,
@@ -66,6 +67,7 @@ impl fmt::Display for TensorElementType {
     }
 }
 
+/// The elements of a tensor, as a flat vector of their data type.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TensorValues {
     Float32(Vec<f32>),

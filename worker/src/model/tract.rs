@@ -1,4 +1,5 @@
-//! Runs graphs with tract: networks, linear models, and graphs that mix them with the operators of `rows`, which
+//! Runs ONNX graphs with the tract inference library: networks, linear models, and graphs that mix them with the
+//! operators of `rows`, which
 //! replace tract's own implementations.
 
 use super::onnx;

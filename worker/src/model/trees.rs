@@ -19,7 +19,8 @@ enum SplitMode {
     Gt,
     Eq,
     Neq,
-    /// A leaf. Its node's `yes..no` is then the range of its entries in `weights`, instead of two children.
+    /// A leaf. In a leaf node, the child fields `yes` and `no` instead hold the start and end of its entries in the
+    /// list of leaf weights.
     Leaf,
 }
 
@@ -54,7 +55,7 @@ enum Transform {
 pub struct TreeEnsemble {
     nodes: Vec<Node>,
     roots: Vec<u32>,
-    /// (class or target, weight) of the leaves.
+    /// The outputs of all leaves, each as the index of a class or regression target and the weight to add to its score.
     weights: Vec<(u32, f32)>,
     /// The minimum number of features in a row.
     features: usize,

@@ -34,7 +34,7 @@ const PAIRS: usize = 8192;
 /// because a job's checkpoints may be far apart.
 const WAIT_MS: i64 = 60_000;
 
-/// The broadcast table, decoded and indexed for joining.
+/// The small table of a broadcast join, decoded and indexed by join key.
 struct BroadcastTable {
     columns: Vec<ArrayRef>,
     /// The row indexes for each value of the equi-join key.

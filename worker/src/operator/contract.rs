@@ -18,7 +18,7 @@ use std::sync::atomic::AtomicBool;
 /// The checkpoint blob (non-keyed state) of an operator that has only keyed state: just a format version.
 const VERSION_BLOB: [u8; 1] = [1];
 
-/// Receives an operator's output rows: the next operator in the task, or an exchange.
+/// Receives an operator's output rows: the next operator in the task, or a channel to other tasks.
 pub trait OutputCollector {
     fn emit_to(&mut self, output: EdgeOutput, batch: RecordBatch) -> Result<()>;
 
@@ -77,7 +77,7 @@ pub trait CheckpointPublisher {
     fn published(&mut self) -> Result<PublishProgress>;
 }
 
-/// One operator's subtask.
+/// One parallel instance (subtask) of a stream operator, which its task calls with batches, watermarks and checkpoints.
 ///
 /// State rule: an operator whose store is [`crate::state::StateStoreKind::Memory`] keeps all its state in its own tables and
 /// puts all of it in every [`StreamOperator::snapshot`]; over a [`crate::state::StateStoreKind::Disk`] store its tables are a
@@ -91,7 +91,7 @@ pub trait StreamOperator: Send {
         None
     }
 
-    /// The same state as [`StreamOperator::keyed`].
+    /// Mutable access to the operator's keyed state; see [`StreamOperator::keyed`].
     fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         None
     }
@@ -103,8 +103,7 @@ pub trait StreamOperator: Send {
     }
 
     /// The next watermark at which the operator generates rows for keys that had no input rows. The task splits a jump
-    /// in event time
-    /// into such steps, so that downstream operators need not buffer the rows of the whole jump.
+    /// in event time into such steps, so that downstream operators need not buffer the rows of the whole jump.
     fn next_stop(&self) -> Option<i64> {
         None
     }
@@ -155,8 +154,8 @@ pub trait StreamOperator: Send {
         Ok(VERSION_BLOB.to_vec())
     }
 
-    /// Called after the snapshot at each barrier, with the number of the set of model versions (generation) that
-    /// subsequent rows must use.
+    /// Called after the snapshot at each barrier. The argument identifies the set of model versions that subsequent
+    /// rows must use.
     fn on_generation(&mut self, _generation: u32) -> Result<()> {
         Ok(())
     }

@@ -23,7 +23,7 @@ use ef_columns::select::concat;
 use ef_proto::plan::{self, AggregateCall};
 use ef_proto::schema::{RowKind, Schema};
 
-/// The accumulators and row counts of all keys.
+/// The in-memory state of a GROUP BY without a window: the accumulators and row count of each key.
 struct GroupAggregateValues {
     aggregates: Vec<AggregateCall>,
     retracting: bool,
@@ -185,7 +185,8 @@ impl StreamOperator for GroupAggregateOperator {
         values.arrived += rows as u64;
         let new = values.accumulators.finish(&touched)?;
 
-        // Each output row is an index into `old` followed by `new`, an index into `touched`, and a row kind.
+        // An output row is described by three things: its position in the old results followed by the new results, its
+        // key's position among the updated keys, and its row kind.
         let mut changed = vec![false; known.len()];
         let mut positions = Vec::with_capacity(known.len());
         positions.extend((0..touched.len()).filter(|i| self.state.is_live(touched[*i])));

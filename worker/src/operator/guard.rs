@@ -13,7 +13,8 @@ use arrow_array::{Array, RecordBatch};
 use ef_proto::plan;
 use std::collections::BTreeMap;
 
-/// Sums the rows of a `'model-guard'` table into counts per model version, by which the leader judges a rollout.
+/// The operator that sums the rows of a `'model-guard'` table into counts per model version. The leader uses the counts
+/// to decide whether a new version may be rolled out.
 pub struct ModelGuardOperator {
     plan: plan::Guard,
     versions: ActiveModelVersions,

@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 /// Counts are retained for this many of the most recently counted model versions.
 const VERSIONS_MAX: usize = 16;
 
-/// An operator's counts per model version, which the guards of a model rollout check.
+/// An operator's counts per model version, such as scoring errors, by which the leader decides whether a new version
+/// may be rolled out.
 pub struct ModelGuardCounts {
     model: String,
     /// Whether this is subtask 0, which takes over the counts of all old subtasks on restore.

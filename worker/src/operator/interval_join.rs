@@ -32,7 +32,7 @@ struct BufferedJoinRow {
     row: Box<[u8]>,
 }
 
-/// The buffered left and right rows of a key, in time order; rows with equal times are in arrival order.
+/// The buffered left and right rows of one key in an interval join, in time order; rows with equal times are in arrival order.
 #[derive(Default)]
 struct IntervalJoinRows {
     sides: [VecDeque<BufferedJoinRow>; 2],
@@ -97,7 +97,7 @@ impl KeyedStateEntry for IntervalJoinRows {
     }
 }
 
-/// A candidate match: a row of the batch, and a buffered row given by its key and index.
+/// A pair of rows that an interval join tests for a match: a row of the input batch, and a buffered row of the other input.
 #[derive(Clone, Copy)]
 struct CandidateMatch {
     row: u32,

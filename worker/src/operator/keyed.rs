@@ -39,11 +39,11 @@ struct EntrySlot<E> {
     due_ms: Option<i64>,
 }
 
-/// The in-memory state entries of an operator's keys, indexed by key slot and by due time.
+/// The in-memory state of each of an operator's keys, with an index of their event-time timers.
 #[derive(Default)]
 pub struct KeyedEntries<E> {
     slots: Vec<EntrySlot<E>>,
-    /// The slots of the state entries in memory, by the event time at which their timers are due.
+    /// The indexes of the keys in memory that have a timer, by the event time at which it is due.
     due: BTreeMap<i64, BTreeSet<u32>>,
     /// The keys of state entries that were spilled to disk, by the event time at which their timers are due. An entry
     /// may have been reloaded since.
@@ -179,9 +179,9 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
         self.values.due.keys().next().into_iter().chain(self.values.cold_due.keys().next()).copied().min()
     }
 
-    /// Returns the next chunk of the entries whose timers are due by `until_ms`. When there are no more, calls `settle`
-    /// and returns None. Before calling again, the operator must postpone each entry's due time and call `settle`. This
-    /// way state larger than memory is processed in chunks.
+    /// Returns the next chunk of keys whose timers are due by `until_ms`, so that state larger than memory is processed
+    /// in chunks. Before calling again, the operator must postpone each of these timers and call `settle`, which
+    /// removes empty keys. When no more are due, this calls `settle` itself and returns None.
     pub fn due(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<Option<Vec<u32>>> {
         loop {
             let slots = self.values.due.range(..=until_ms).flat_map(|(_, slots)| slots);

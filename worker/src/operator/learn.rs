@@ -31,7 +31,7 @@ use prost::Message;
 use rows::{LearnerBatch, TrainingLabel};
 use trees::BoostedTreeTrainer;
 
-/// The model of one key.
+/// The model that `ML_LEARN` trains for one key, as kept in keyed state.
 #[derive(Clone, PartialEq, Message)]
 struct LearnedModelState {
     /// The parameters of an online algorithm.

@@ -47,7 +47,7 @@ pub struct MatchRecognizeOperator {
     /// Encodes the sort key that orders rows with equal times.
     ties: Option<RowFormat>,
     matches: Vec<CompletedMatches>,
-    /// The total number of matches in `matches`.
+    /// The number of completed matches, over all keys, that wait to be emitted.
     waiting: usize,
 }
 

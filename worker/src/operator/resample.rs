@@ -31,7 +31,7 @@ struct ResampleInputRow {
     row: Box<[u8]>,
 }
 
-/// One key's retained rows in time order. A key without rows is removed.
+/// The input rows that `RESAMPLE` retains for one key, in time order. A key without rows is removed.
 #[derive(Default)]
 struct ResampleKeyState {
     rows: VecDeque<ResampleInputRow>,

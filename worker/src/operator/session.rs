@@ -88,8 +88,8 @@ impl SessionWindowOperator {
     }
 
     fn fire_ended(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        // Timers are rounded up to a multiple of `grain`, so the timer of a session that ends at `time + 1` may be up
-        // to one `grain` later.
+        // Timers are rounded up to a multiple of the timer granularity (`grain`), so the timer of a session that ends
+        // at `time + 1` may be up to that much later.
         let reach = time.saturating_add(1).saturating_add(self.state.values.grain - 1);
         loop {
             let keys = self.state.values.cold.take_due(reach, BATCH_ROWS, scope.store)?;

@@ -65,13 +65,12 @@ impl SliceBoundaries {
     }
 }
 
-/// An operator's progress in event time.
+/// How far an operator has emitted rows in event time, and the time of its newest input row.
 pub struct EventTimeProgress {
     /// The operator has emitted all rows up to this time.
     pub sent_ms: i64,
     /// The time of the input's newest row. When the input ends, keys without further input get generated rows up to
-    /// this time. Sources send it
-    /// as their last watermark, because the row itself may go to another subtask.
+    /// this time. Sources send this time as their last watermark, because the row itself may go to another subtask.
     pub newest_ms: i64,
     pub watermark: i64,
     pub pause: IdleEventTime,

@@ -12,7 +12,7 @@ pub struct StateMigration {
     rewrite: AccumulatorMigration,
 }
 
-/// The layout of a stored value's header, which precedes the accumulator state.
+/// The layout of an aggregate operator's value in the state store: the kind of header that precedes the accumulator state.
 enum StoredValueLayout {
     /// A header of this many bytes, then one group's state.
     Head(usize),

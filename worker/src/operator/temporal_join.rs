@@ -1,8 +1,7 @@
 //! The event-time temporal join (`FOR SYSTEM_TIME AS OF`): joins each left row with the version of the right table's
-//! row for its key that was
-//! valid at the row's time. A row is buffered until event time has passed it or has settled at its time (the sources
-//! have nothing more to read for now). A version is
-//! retained until a newer one replaces it for all future rows.
+//! row for its key that was valid at the row's time. A row is buffered until event time has passed it or has settled at
+//! its time (the sources have nothing more to read for now). A version is retained until a newer one replaces it for
+//! all future rows.
 
 use super::batches::{pick, spread};
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
@@ -98,7 +97,7 @@ impl TemporalJoinKeyState {
     }
 }
 
-/// A left row to emit, with its time and its matching version of the right row.
+/// An output row of a temporal join: the left row's time, the left row, and the version of the right row at that time, if any.
 type RowWithVersion = (i64, Box<[u8]>, Option<Box<[u8]>>);
 
 /// Joins each left row with the version of the right table's row that was valid at its event time.

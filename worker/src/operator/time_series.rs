@@ -104,7 +104,8 @@ impl TimeSeriesOperator {
         Ok(())
     }
 
-    /// Emits one row of partial results for each key in `slots`. `tallies` holds each key's running state, one per aggregate.
+    /// Emits one row of partial results for each key whose index is in `slots`. `tallies` holds each key's running
+    /// state, one per aggregate.
     fn send(
         &self,
         slots: &[u32],

@@ -43,7 +43,7 @@ impl RankedRow {
     }
 }
 
-/// Each key's rows in sort order; rows that compare equal are in arrival order.
+/// The in-memory state of a Top-N operator: each key's rows in sort order. Rows that compare equal are in arrival order.
 #[derive(Default)]
 struct TopNValues {
     rows: Vec<Vec<Arc<RankedRow>>>,

@@ -91,7 +91,7 @@ impl UnnestElements {
     }
 }
 
-/// The pending output rows, as indexes of input rows and elements.
+/// The rows that UNNEST is about to emit, as indexes of input rows and of their elements.
 #[derive(Default)]
 struct UnnestOutputRows {
     of: Vec<u32>,

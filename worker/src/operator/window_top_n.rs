@@ -188,7 +188,7 @@ mod tests {
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
-    /// Key, end of the window, value.
+    /// A test row: its key, the end of its window and its value.
     type Row = (i64, i64, i64);
 
     fn input() -> Schema {

@@ -32,10 +32,10 @@ pub enum StateStoreKind {
     Disk,
 }
 
-/// A callback for each store entry; it returns false to stop the scan.
+/// A callback that gets the key and value of each entry in a state store scan; it returns false to stop the scan.
 pub type StoreVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool>;
 
-/// A sorted map from bytes to bytes, private to one operator's subtask.
+/// The store for one subtask's keyed state: a sorted map from bytes to bytes.
 pub trait KeyedStateStore: Send {
     fn kind(&self) -> StateStoreKind;
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// The bytes of compressed entries to buffer before writing them to a file.
 const BUFFERED_BYTES: usize = 16 << 20;
 
-/// A callback that gets a key and its old value, and appends the new value to its last argument.
+/// A callback that migrates one state entry: it gets the key and the old value, and appends the new value to its last argument.
 type ValueRewriter<'a> = &'a mut dyn FnMut(&[u8], &[u8], &mut Vec<u8>) -> Result<()>;
 
 /// Rewrites the entries of `old` that belong to `key_groups` with `change`, into files in `directory`.

@@ -100,9 +100,8 @@ impl RocksStore {
     }
 
     /// Creates a store with the state of `parents` (the checkpointed subtasks) that belongs to `key_groups`. If there
-    /// is one parent with the same
-    /// key groups, its files are opened as they are and reused by the next checkpoint. Otherwise the entries are
-    /// rewritten.
+    /// is one parent with the same key groups, its files are opened as they are and reused by the next checkpoint.
+    /// Otherwise the entries are rewritten.
     pub fn restore(
         directory: PathBuf,
         db_uid: String,
@@ -337,7 +336,7 @@ fn options(shared: &RocksSharedMemory) -> Options {
     tables.set_format_version(6);
     tables.set_bloom_filter(10.0, false);
     tables.set_optimize_filters_for_memory(true);
-    // Charge indexes and filters to the cache too, and pin those of the newest files.
+    // Count indexes and filters against the block cache's capacity, and pin those of the newest files.
     tables.set_cache_index_and_filter_blocks(true);
     tables.set_cache_index_and_filter_blocks_with_high_priority(true);
     tables.set_pin_l0_filter_and_index_blocks_in_cache(true);

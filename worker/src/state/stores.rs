@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 #[cfg(feature = "rocksdb")]
 use std::sync::Arc;
 
-/// Opens the state stores of a deployment's subtasks, with the job's state backend.
+/// Opens the state stores of a job's subtasks on this worker, with the job's state backend.
 pub struct StateStoreFactory {
     backend: StateBackendKind,
     #[cfg_attr(not(feature = "rocksdb"), expect(dead_code, reason = "only databases need a place"))]
     work_dir: PathBuf,
-    /// The id of this deployment's stores. It is unique because each incarnation is used only once.
+    /// The id of the stores of this run of the job. It is unique because each run has a new incarnation number.
     db_uid: String,
     #[cfg(feature = "rocksdb")]
     shared: Option<Arc<RocksSharedMemory>>,

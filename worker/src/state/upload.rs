@@ -20,7 +20,7 @@ mod tests;
 /// The number of a subtask's files in flight at once: enough to keep a link busy with small files.
 const PARALLEL: usize = 4;
 
-/// The subtask and checkpoint that an upload belongs to; part of the objects' paths.
+/// The subtask and checkpoint that uploaded state files belong to, which become part of their paths in the object store.
 #[derive(Clone, Copy, Debug)]
 pub struct UploadOrigin {
     pub operator: OperatorId,

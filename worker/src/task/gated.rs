@@ -41,7 +41,7 @@ impl InputGateTask {
         }
     }
 
-    /// Reads until the last input has ended, then flushes the operators and notifies the agent.
+    /// Reads until the last input has ended, then flushes the operators and reports the end of input to the worker.
     fn read(&mut self) -> TaskResult<TaskCheckpointProgress> {
         let gate = &self.gate;
         self.root.visit(&mut |node| {
@@ -241,7 +241,8 @@ impl FirstFrameTracker {
     }
 }
 
-/// The local time at which each input channel became idle. None if it never was idle or the time does not matter.
+/// The processing time at which each of a task's input channels became idle. None if it never was idle or the time does
+/// not matter.
 struct ChannelIdleTimes(Vec<Option<i64>>);
 
 impl ChannelIdleTimes {

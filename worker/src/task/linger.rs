@@ -14,8 +14,7 @@ pub(super) struct TaskCheckpointProgress {
     pub triggered: Epoch,
     pub snapshotted: Epoch,
     pub completed: Epoch,
-    /// The epoch of the newest barrier that has arrived, and the number of the set of model versions (generation) that
-    /// it carries.
+    /// The epoch of the newest barrier that has arrived, and the number that identifies the model versions to use after it.
     pub arrived: (Epoch, u32),
 }
 
@@ -25,7 +24,8 @@ impl TaskCheckpointProgress {
     }
 }
 
-/// Sends an event to the agent. Fails only if the agent has ended, which means that the process is exiting.
+/// Sends an event to the controller (agent) of the job's tasks. Fails only if that has ended, which means that the
+/// process is exiting.
 pub(super) fn send(events: &TaskEventSender, event: TaskToAgentEvent) -> TaskResult {
     events.blocking_send(event).map_err(|_| TaskExit::Cancelled)
 }
@@ -50,7 +50,7 @@ pub(super) fn control(node: &mut TaskNode, message: &TaskControlMessage, events:
     Ok(())
 }
 
-/// Reports to the agent what a sink has published, and whether it needs a checkpoint.
+/// Reports to the worker what a sink has published, and whether it needs a checkpoint.
 pub(super) fn report_published(node: &mut TaskNode, events: &TaskEventSender) -> TaskResult {
     if node.wants_checkpoint() {
         send(events, TaskToAgentEvent::CheckpointWanted)?;
@@ -66,7 +66,7 @@ pub(super) fn snapshot_into(node: &mut TaskNode, epoch: Epoch, nodes: &mut Vec<S
     Ok(())
 }
 
-/// Reports to the agent that all inputs of these operators have ended. `visit` calls its argument for each operator.
+/// Reports to the worker that all inputs of these operators have ended. `visit` calls its argument for each operator.
 pub(super) fn report_ended(
     events: &TaskEventSender,
     mut subtasks: Vec<SubtaskId>,

@@ -27,7 +27,7 @@ use std::sync::Arc;
 /// A task's processing-time clock, in milliseconds since the Unix epoch.
 pub type ProcessingTimeClock = Arc<dyn Fn() -> i64 + Send + Sync>;
 
-/// A message from the agent to a task.
+/// A command from the worker to one of its tasks, such as to start a checkpoint or to stop.
 #[derive(Clone, Debug)]
 pub enum TaskControlMessage {
     /// Starts a checkpoint: sources emit its barrier, and tasks whose inputs have ended snapshot at once. The number
@@ -50,7 +50,8 @@ pub enum TaskControlMessage {
     Cancel,
 }
 
-/// A report from a task to the agent.
+/// A report from a task to the agent, the part of the worker that controls the job's tasks and relays their reports to
+/// the coordinator.
 #[derive(Debug)]
 pub enum TaskToAgentEvent {
     Snapshot {
@@ -82,8 +83,8 @@ pub struct SubtaskSnapshot {
     pub contents: Option<StateSummary>,
 }
 
-/// The sender of a task's events to its agent. The channel is bounded, so a task blocks if the agent falls behind, and
-/// it closes when the last task has ended.
+/// The sending end of the channel on which a job's tasks report events to the worker. The channel is bounded, so a task
+/// blocks if the receiver falls behind, and it closes when the last task has ended.
 pub type TaskEventSender = tokio::sync::mpsc::Sender<TaskToAgentEvent>;
 
 /// Why a task ended early: it was cancelled, or has failed.

@@ -28,7 +28,7 @@ pub enum OperatorOrSink {
 /// An operator or sink in a task's tree, with its state store and its outputs.
 pub struct TaskNode {
     pub subtask: SubtaskId,
-    /// The operator's name for messages: `WindowAggregate(TUMBLE 5 s by device_id)`.
+    /// The operator's name as shown in error messages, such as `WindowAggregate(TUMBLE 5 s by device_id)`.
     pub name: String,
     pub body: OperatorOrSink,
     pub store: Box<dyn KeyedStateStore>,
@@ -213,7 +213,7 @@ impl TaskNode {
         match &mut self.body {
             OperatorOrSink::Sink(sink) => {
                 let clocked = sink.on_clock(now_ms);
-                // Update the metrics here too, because sinks also write between batches.
+                // Update the sink's metrics on each clock tick, because a sink can write between batches.
                 count_written(sink.as_ref(), &self.outputs.metrics);
                 clocked.map_err(|e| self.sink_failed(e))
             }
@@ -455,7 +455,8 @@ pub(super) fn failed(subtask: SubtaskId, name: &str, error: Error) -> TaskExit {
     TaskExit::Failed(subtask.operator, error.with_message(format!("in {name}: {}", error.message)))
 }
 
-/// Like [`failed`], for an error while emitting rows. A downstream operator's error already has that operator's name.
+/// Adds the operator's name to an error that occurred while it emitted rows, unless the error comes from a downstream
+/// operator and already has that operator's name.
 pub(super) fn named(subtask: SubtaskId, name: &str, exit: TaskExit) -> TaskExit {
     match exit {
         TaskExit::Failed(operator, error) if operator == subtask.operator => failed(subtask, name, error),

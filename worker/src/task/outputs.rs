@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 
 type Channel = AnyChannel<super::TaskControlMessage>;
 
-/// The sending side of one edge between tasks, with its partitioning.
+/// The channels from a subtask to the subtasks of one downstream task, and how rows are partitioned among them.
 pub enum ExchangeOutput {
     /// A single channel: from subtask i to subtask i, or from every subtask to the same one.
     One(Channel),

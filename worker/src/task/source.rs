@@ -247,7 +247,7 @@ impl SourceTask {
         metrics.set_waits_for(self.source.waits_for());
     }
 
-    /// Ends the outputs, and reports that to the agent. With `drain` all windows fire first.
+    /// Ends the outputs, and reports that to the worker. With `drain` all windows fire first.
     fn end(&mut self, drain: bool) -> TaskResult {
         if drain {
             self.outputs.follow(self.event_time.end())?;

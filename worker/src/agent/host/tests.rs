@@ -1,4 +1,4 @@
-//! Tests the host against a scripted coordinator: sessions, reconnects, checkpoints and hanging tasks.
+//! Tests the worker's main loop against a scripted coordinator: sessions, reconnects, checkpoints and hanging tasks.
 
 use super::*;
 use crate::agent::identity::MemberHandle;
@@ -29,7 +29,7 @@ async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     timeout(PATIENCE, future).await.unwrap_or_else(|_| panic!("{what}: nothing for {PATIENCE:?}"))
 }
 
-/// One stream as the coordinator sees it. Dropping it cuts the stream.
+/// A worker's message stream, as the fake coordinator sees it. Dropping it cuts the stream.
 struct Stream {
     peer: PeerInfo,
     reports: Streaming<wire::Report>,
@@ -136,7 +136,7 @@ fn deploy(plan: &Plan, state: &str) -> AgentCommand {
     }))
 }
 
-/// A worker in this process.
+/// A worker under test, running in the test's own process.
 struct Worker {
     scratch: tempfile::TempDir,
     shutdown: oneshot::Sender<()>,
@@ -360,7 +360,7 @@ async fn older_term_is_refused_also_after_a_restart() {
     stream.welcome(9).await;
     let plan = plan(SinkConnector::Blackhole);
     stream.order(8, 1, deploy(&plan, &worker.state())).await;
-    // This command must have no effect, which the events checked below confirm.
+    // This `Cancel` must be ignored; the assertions that follow check that.
     stream.order(9, 2, AgentCommand::Cancel).await;
     assert_eq!(stream.event().await, (2, DeploymentReport::Stopped));
     drop(stream);
@@ -394,7 +394,7 @@ async fn state_that_cannot_be_opened_fails_the_deployment() {
     assert_eq!(worker.stop().await, 0);
 }
 
-/// A clock that hangs the threads of a sink, as a system call on a dead disk would.
+/// A test clock that blocks the threads that read it, to simulate a sink that hangs in a system call on a dead disk.
 #[derive(Default)]
 struct Hanging {
     state: Mutex<Hung>,

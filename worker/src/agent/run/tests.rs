@@ -1,4 +1,4 @@
-//! Tests how an agent handles cancellation at awkward moments.
+//! Tests cancelling a job's tasks at awkward moments, such as during a restore.
 
 use super::*;
 use crate::agent::testing::plan;
@@ -90,7 +90,7 @@ fn deployment_waiting_for_its_state_is_cancelled_at_once() {
         let event = timeout(Duration::from_secs(4), agent.events.recv()).await.expect("nobody writes to it");
         assert_eq!(event, Some(DeploymentReport::Stopped));
     });
-    // Unblock the reading thread: it belongs to the runtime, which waits for it on shutdown.
+    // Unblock the thread that reads the FIFO, because the tokio runtime waits for that thread on shutdown.
     let open = File::options().read(true).write(true).open(&pipe).expect("opens");
     drop(runtime);
     drop(open);
@@ -98,8 +98,8 @@ fn deployment_waiting_for_its_state_is_cancelled_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopped_is_the_last_event_whenever_cancel_arrives() {
-    // The number of moments at which cancellation is tried. The first deployment is cancelled once its tasks run, each
-    // further one earlier, and the last before it starts.
+    // The number of times that the test deploys and cancels a job. The first run is cancelled once its tasks run, each
+    // further run earlier, and the last before it starts.
     const MOMENTS: usize = 20;
     let mut looks_until_running = usize::MAX / MOMENTS;
     for moment in (0..=MOMENTS).rev() {
@@ -155,7 +155,7 @@ async fn unresponsive_store_is_reported_until_upload_completes() {
     assert_eq!(stall_reasons.worst(), None);
 }
 
-/// An operator without a connector can stall too, if the store for its state is unreachable.
+/// Even an operator without a connector can stall, if the checkpoint store is unreachable.
 #[tokio::test(flavor = "multi_thread")]
 async fn stall_reason_of_any_operator_keeps_its_start_time() {
     let scratch = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,5 @@
-//! The session's record of one deployment: its lifecycle stage, and the reports to resend until the coordinator no
+//! The worker's record of one deployment (one run of a job's tasks): its lifecycle stage, and the reports to resend
+//! until the coordinator no
 //! longer needs them.
 
 use super::{LEAVE_MS, QueuedReport};
@@ -7,10 +8,10 @@ use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
 use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentPhase, DeploymentReport};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The lifecycle stage of a deployment on this worker.
+/// The lifecycle stage of one run of a job's tasks on this worker.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum DeploymentStage {
-    /// Waiting for the previous deployment to stop.
+    /// Waiting for the job's previous tasks on this worker to stop.
     Queued(Box<DeployRequest>),
     Starting,
     Running,
@@ -18,15 +19,16 @@ pub(super) enum DeploymentStage {
     Leaving {
         until_ms: u64,
     },
-    /// The tasks have exited, and the coordinator has not cancelled the deployment yet.
+    /// The tasks have exited, but the coordinator has not sent its `Cancel` for them yet.
     Gone,
 }
 
-/// The coordinator session's record of one deployment: its stage, its checkpoint progress and the reports to resend.
+/// The worker's record of one run of a job's tasks: its lifecycle stage, its checkpoint progress and the reports to
+/// resend to the coordinator.
 #[derive(Clone, Debug)]
 pub(super) struct TrackedDeployment {
     pub stage: DeploymentStage,
-    /// Whether the deployment was cancelled, by a command or by a newer deployment of its region. If so, all its events
+    /// Whether the tasks were cancelled, by a command or by a newer run of the same job region. If so, all their events
     /// except `Stopped` are ignored.
     pub cancelled: bool,
     /// Whether the warning that the tasks did not stop in time was logged.
@@ -39,7 +41,7 @@ pub(super) struct TrackedDeployment {
     over: Epoch,
 }
 
-/// A deployment's reports that are resent whenever the worker reconnects to the coordinator.
+/// The reports about a job's tasks that are resent whenever the worker reconnects to the coordinator.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RetainedReports {
     pub running: bool,
@@ -53,7 +55,7 @@ pub(super) struct RetainedReports {
     pub prepared: Option<DeploymentReport>,
 }
 
-/// Commands that arrived before the tasks were running.
+/// Coordinator commands that arrived before a job's tasks were running, and are executed once they are.
 #[derive(Clone, Debug, Default)]
 struct DeferredCommands {
     complete: Option<Epoch>,
@@ -89,7 +91,7 @@ impl TrackedDeployment {
         }
     }
 
-    /// The time at which to warn that the tasks have not stopped. Successor deployments wait until then.
+    /// The time at which to warn that the cancelled tasks have not stopped. The job's next tasks wait at most until then.
     pub fn late_at(&self) -> Option<u64> {
         match self.stage {
             DeploymentStage::Leaving { until_ms } if !self.warned_late => Some(until_ms),
@@ -97,7 +99,7 @@ impl TrackedDeployment {
         }
     }
 
-    /// Marks a queued deployment as starting and returns its `DeployRequest` command. None in any other stage.
+    /// Marks the queued tasks as starting and returns their `DeployRequest`. None if they are not queued.
     pub fn start(&mut self) -> Option<Box<DeployRequest>> {
         match std::mem::replace(&mut self.stage, DeploymentStage::Starting) {
             DeploymentStage::Queued(deploy) => Some(deploy),
@@ -108,7 +110,7 @@ impl TrackedDeployment {
         }
     }
 
-    /// Cancels the deployment. From now on only `Stopped` is reported for it.
+    /// Cancels the tasks. From now on only `Stopped` is reported for them.
     pub fn cancel(&mut self, now_ms: u64) {
         self.cancelled = true;
         self.said = RetainedReports::default();
@@ -120,13 +122,13 @@ impl TrackedDeployment {
             DeploymentStage::Starting | DeploymentStage::Running => {
                 self.stage = DeploymentStage::Leaving { until_ms: now_ms + LEAVE_MS }
             }
-            // A failed deployment is already stopping; a queued one has no tasks to stop.
+            // Nothing to do: these tasks are already stopping or have exited.
             DeploymentStage::Leaving { .. } | DeploymentStage::Gone => {}
             DeploymentStage::Queued(_) => self.stage = DeploymentStage::Gone,
         }
     }
 
-    /// Returns the command to forward to the tasks. None if it is a duplicate, is deferred, or the deployment has ended.
+    /// Returns the command to forward to the tasks. None if it is a duplicate, is deferred, or the tasks have ended.
     pub fn command(&mut self, command: AgentCommand) -> Option<AgentCommand> {
         match &command {
             // A duplicate trigger, on the same stream or after a reconnect: the barrier is already in flight.
@@ -158,7 +160,7 @@ impl TrackedDeployment {
             AgentCommand::Stop { drain } => self.later.stop = Some(drain),
             // Drop the command: the tasks are not running yet, so they have nothing to abort for this checkpoint.
             AgentCommand::Abort { .. } => {}
-            // No need to defer this command: the leader sends `Prepare` only to deployments that have reported `Running`.
+            // No need to defer this command: the leader sends `Prepare` only to tasks that have reported `Running`.
             AgentCommand::Prepare(_) => {}
             // No need to defer this command: the leader resends it periodically.
             AgentCommand::Sample { .. } => {}
@@ -178,7 +180,7 @@ impl TrackedDeployment {
         [complete, trigger, stop].into_iter().flatten().collect()
     }
 
-    /// Records an agent's event for the coordinator and returns the report to queue.
+    /// Records an event from a job's tasks and returns the report to queue for the coordinator.
     pub fn event(&mut self, id: &DeploymentId, event: DeploymentReport, now_ms: u64) -> Option<QueuedReport> {
         if self.cancelled {
             return None;

@@ -51,7 +51,7 @@ fn acked(epoch: u64, index: u32) -> rpc::DeploymentReport {
     rpc::DeploymentReport::Acked { epoch: Epoch(epoch), subtask: subtask(index), state }
 }
 
-/// A session with helper methods for the tests.
+/// The worker's protocol state machine under test, with helper methods.
 struct SessionFixture {
     session: CoordinatorSession,
     now: u64,

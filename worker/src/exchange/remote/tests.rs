@@ -40,7 +40,7 @@ fn watchful() -> ExchangeTimeouts {
     ExchangeTimeouts { keepalive_interval: Duration::from_millis(200), keepalive_timeout: SHORT, ..timing() }
 }
 
-/// A receiving and a sending worker.
+/// A test fixture with two workers' network endpoints, one that sends and one that receives.
 struct WorkerPair {
     receiver: Arc<NetworkExchange>,
     sender: Arc<NetworkExchange>,
@@ -404,7 +404,7 @@ fn call_waits_for_its_gate_until_timeout() {
     let two = two();
     let early = two.remote();
     early.send(StreamElement::Data(numbers(3))).expect("within the credit");
-    // Register an unrelated deployment first: the waiting call wakes up, does not find its gate and keeps waiting.
+    // Register the gates of an unrelated job region first: the waiting call wakes up, does not find its gate and keeps waiting.
     let other = DeploymentId { region: 1, ..deployment(1) };
     let _other = two.receiver.register(&other, HashMap::new()).expect("the first");
     let (gate, _registration) = two.gate();

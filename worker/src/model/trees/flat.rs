@@ -6,7 +6,7 @@ use super::{Node, SplitMode};
 /// The number of rows that are traversed in lockstep.
 const LOCKSTEP_ROWS: usize = 8;
 
-/// The number of steps between checks whether all rows have reached a leaf.
+/// The number of tree levels that rows descend between checks whether they have all reached a leaf.
 const STEPS: u32 = 4;
 
 #[derive(Debug, Clone, Copy)]

@@ -40,7 +40,8 @@ pub use rewrite::AccumulatorMigration;
 use sums::{RetractableVarianceAccumulator, SumAvgAccumulator, VarianceAccumulator};
 use user_defined::UserDefinedAccumulator;
 
-/// The rows of one accumulator update: row `i` of the arguments belongs to group `groups[i]`.
+/// The rows of a batch that an aggregate function is updated with: each row's group, which rows to skip and which are
+/// retractions.
 pub struct AccumulatorRows<'a> {
     groups: &'a [u32],
     /// The rows to aggregate: those whose argument is not NULL and whose FILTER is TRUE. None means all rows.
@@ -94,7 +95,8 @@ impl AccumulatorRows<'_> {
     }
 }
 
-/// The state of one aggregate for all groups. It is called once per batch, not per row, so dynamic dispatch is cheap.
+/// The state of one aggregate function for all groups. Its methods are called once per batch, not per row, so dynamic
+/// dispatch is cheap.
 trait Accumulator: Any + Send {
     fn resize(&mut self, groups: usize);
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()>;
@@ -261,7 +263,7 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
     })
 }
 
-/// The accumulators of an operator's aggregates, over one set of groups.
+/// The running states of all aggregate functions of an operator, for each group of rows.
 pub struct GroupAccumulators {
     list: Vec<(AggregateCall, Box<dyn Accumulator>)>,
 }

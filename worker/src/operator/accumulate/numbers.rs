@@ -4,7 +4,7 @@
 use super::value_types::{AccumulatorValue, take};
 use crate::error::{Error, Result};
 
-/// One group's state in a fixed-width accumulator. `T` is the argument's value type.
+/// One group's running state of an aggregate function, if that state has a fixed size. `T` is the argument's value type.
 pub trait FixedWidthCell<T>: Copy + Default + Send {
     fn add(&mut self, value: T) -> Result<()>;
     fn retract(&mut self, value: T) -> Result<()>;

@@ -13,7 +13,7 @@ pub struct AccumulatorMigration {
     parts: Vec<MigratedStateSource>,
 }
 
-/// The source of a new aggregate's state.
+/// Where an aggregate gets its state when a job's SQL is changed: from an aggregate of the previous revision, or from scratch.
 enum MigratedStateSource {
     Written(usize),
     /// The encoded state of an empty group.

@@ -29,7 +29,7 @@ const fn flip(bits: i64) -> i64 {
     bits ^ (((bits >> 63) as u64) >> 1) as i64
 }
 
-/// A type in which accumulators store SQL values.
+/// A Rust type in which aggregate functions store SQL values in their state.
 pub trait AccumulatorValue: Ord + Clone + Default + Send + 'static {
     type View<'a>: Copy + Ord;
 

@@ -11,7 +11,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
 
-/// Key, time, number of the row.
+/// A test row: its key, its event time and a unique row number.
 type Row = (i64, Option<i64>, i64);
 
 fn input() -> Schema {
@@ -144,7 +144,7 @@ fn rows_emitted_by_a_top_n_are_not_emitted_again() {
         first.on_batch(0, batch(&[(8999, Some(2), 1), (9000, Some(3), 2)]), &mut world.scope()).expect("taken");
         first.on_watermark(i64::MAX - 1, &mut world.scope()).expect("left");
         assert_eq!(left(&world), [2], "{store:?}, {time:?}");
-        // The result checked above must still hold after another checkpoint and restore.
+        // The output must still be correct after another checkpoint and restore.
         let mut fresh = make(time, None);
         restart(&mut first, &mut fresh, &mut world);
         fresh.on_batch(0, batch(&[(0, Some(i64::MAX - 1), 3)]), &mut world.scope()).expect("taken");

@@ -136,7 +136,7 @@ fn rows_before_the_first_tick_of_the_clock_do_not_expire_at_it() {
         operator.on_batch(0, batch_of(&[row_of(1)]), &mut out.at(10_000)).unwrap();
         operator.on_clock(&mut out.at(10_010)).unwrap();
         operator.on_batch(0, batch_of(&[row_of(1)]), &mut out.at(10_020)).unwrap();
-        // The TTL also applies after a restore: a group updated before the first clock tick expires relative to that update.
+        // After a restore, a group that is updated before the first clock tick must expire one TTL after that update.
         let mut fresh = make();
         restart(&mut operator, &mut fresh, &mut out);
         fresh.on_batch(0, batch_of(&[row_of(1)]), &mut out.at(10_900)).unwrap();

@@ -56,7 +56,7 @@ pub struct RegularJoinOperator {
 /// from the savepoint.
 const SETTLED_MS: i64 = 60_000;
 
-/// A join's input batch, with each row's slot in the key table and its retraction flag.
+/// An input batch of a join, with the index of each row's join key in the key table, and whether the row is a retraction.
 struct JoinInputBatch {
     input: usize,
     /// The rows, without the `_op` column.
@@ -66,7 +66,8 @@ struct JoinInputBatch {
     retracts: Vec<bool>,
 }
 
-/// Candidate matches between batch rows and stored rows of the other input, ordered by batch row.
+/// The pairs of rows that a join tests for a match. Each has a row's index in the input batch and the position of a
+/// stored row of the other input. They are ordered by batch row.
 type JoinCandidates = Vec<(u32, JoinRowPosition)>;
 
 impl RegularJoinOperator {

@@ -19,7 +19,7 @@ use hashbrown::{HashSet, HashTable};
 use std::hash::BuildHasher;
 use std::ops::Range;
 
-/// The number of a key's rows per segment, which is one entry in the state store.
+/// The maximum number of one key's rows that are stored together in one state store entry (a segment).
 pub const SEGMENT: usize = 64;
 
 /// The estimated memory per row in addition to its data.
@@ -35,7 +35,7 @@ pub struct StoredJoinRow {
     pub since_s: u32,
 }
 
-/// The position of a stored join row: its key's slot in the key table and its index among the key's rows.
+/// The position of a row in a join's state: the index of its join key in the key table, and its index among that key's rows.
 pub type JoinRowPosition = (u32, u32);
 
 /// The stored rows of one input of a regular join, by key.
@@ -44,11 +44,12 @@ pub struct JoinSideState {
     pub schema: SchemaRef,
     converter: RowFormat,
     groups: Vec<Vec<StoredJoinRow>>,
-    /// An index from key slot and row contents to position, for retractions. None if the input is append-only.
+    /// A hash index that finds a stored row by its key and contents, for retractions. None if the input is append-only.
     index: Option<HashTable<JoinRowPosition>>,
     hasher: RandomState,
-    /// The store entries changed since the last write, as (key slot, number of the segment of that key's rows). None
-    /// for the memory store, which gets all state at every snapshot.
+    /// The state store entries that changed since the last write. Each is identified by its key's index in the key
+    /// table and its number among that key's entries. None for the memory store, which gets all state at every
+    /// snapshot.
     dirty: Option<HashSet<(u32, u32), RandomState>>,
     bytes: usize,
 }
@@ -171,7 +172,7 @@ impl JoinSideState {
         }
     }
 
-    /// Removes rows that arrived before this second, and returns the key slots that became empty.
+    /// Removes the rows that arrived before second `before_s`, and returns the indexes of the keys that have no rows left.
     pub fn expire(&mut self, before_s: u32) -> Vec<u32> {
         let mut emptied = Vec::new();
         for group in 0..self.groups.len() as u32 {
@@ -203,7 +204,8 @@ impl JoinSideState {
         self.bytes + self.groups.capacity() * size_of::<Vec<StoredJoinRow>>() + dirty + index
     }
 
-    /// Appends the suffix of a store key: the number of the join input, and of the segment of the key's rows.
+    /// Appends the suffix of a state store key: the number of the join input, then `segment`, which numbers the chunks
+    /// in which a key's rows are stored.
     pub fn suffix(&self, segment: u32, out: &mut Vec<u8>) {
         out.push(self.number);
         out.extend_from_slice(&segment.to_be_bytes());
@@ -251,8 +253,7 @@ impl JoinSideState {
 
     /// Returns the numbers of the store entries (segments) that may still exist for a key that has no rows left.
     pub fn forget(&mut self, group: u32) -> Range<u32> {
-        // The key's store entries (segments) are all in `dirty`, from number 0 up, because its rows were removed one by
-        // one from the end.
+        // The key's rows were removed one by one from the end, so all its store entries, from number 0 up, are marked as dirty.
         let touched = |dirty: &mut HashSet<_, _>| (0..).take_while(|segment| dirty.remove(&(group, *segment))).count();
         0..self.dirty.as_mut().map_or(0, touched) as u32
     }

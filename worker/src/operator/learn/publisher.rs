@@ -35,7 +35,7 @@ struct StagedModelVersion {
     file: bytes::Bytes,
 }
 
-/// The publisher's checkpoint state, stored after the blob's version byte.
+/// The checkpointed list of trained model versions that have not been published yet, stored after a format version byte.
 #[derive(Clone, PartialEq, Message)]
 struct PublisherState {
     /// The staged model versions, oldest first.

@@ -18,7 +18,7 @@ pub enum TrainingLabel {
     Unusable,
 }
 
-/// A batch converted to a learner's row-wise numeric inputs, with space for its predictions.
+/// A batch converted to rows of numbers for training a model, with space for the model's predictions.
 pub struct LearnerBatch {
     pub inputs: usize,
     /// The input values in row-major order.

@@ -48,7 +48,7 @@ impl BoostedTreeTrainer {
     }
 
     /// Starts fitting trees in the background if that is due, and returns the result of a finished fit. With `is_last`,
-    /// it fits all rows of the training window and waits for the result.
+    /// which marks the end of the input, it fits trees to all retained training rows and waits for the result.
     pub fn fit(&mut self, model: &LearnedModelState, is_due: bool, is_last: bool) -> Result<Option<FittedTrees>> {
         if is_due && (self.fitting.is_none() || is_last) {
             // Wait for the previous fit, so that only one uses memory at a time. Its result is not needed.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use super::NO_KEY;
 
-/// The source of a lookup table's column in the output.
+/// Where a lookup join gets an output column of the external table: from the lookup key or from the response.
 #[derive(Clone, Copy)]
 enum LookupColumnSource {
     /// The n-th key column, which the response need not repeat.
@@ -37,7 +37,7 @@ pub struct LookupOutputBuilder {
     pair: SchemaRef,
 }
 
-/// The columns from which the joined rows are built.
+/// The input and lookup result columns from which a lookup join builds its output rows.
 struct LookupJoinColumns<'a> {
     batch: &'a RecordBatch,
     keys: &'a [ArrayRef],
@@ -45,7 +45,7 @@ struct LookupJoinColumns<'a> {
     values: &'a [ArrayRef],
 }
 
-/// The indexes of a batch row and a matching table row; None means NULL padding.
+/// An output row of a lookup join: the index of an input row, and that of its matching table row or None for NULL padding.
 type Pair = (u32, Option<u32>);
 
 impl LookupOutputBuilder {

@@ -16,10 +16,10 @@ use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-/// Rows (name, n) by key.
+/// The contents of the tests' lookup table: the rows for each key.
 type Table = BTreeMap<String, Vec<Vec<TestValue>>>;
 
-/// Counts the operator's requests so far.
+/// Counters of the requests that the lookup join has made to the fake table.
 #[derive(Default)]
 struct Seen {
     keys: usize,

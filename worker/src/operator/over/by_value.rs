@@ -35,7 +35,7 @@ impl SortedOverRow {
     }
 }
 
-/// A key's rows in sort order; rows that compare equal are in arrival order.
+/// One key's rows in an OVER window, in sort order; rows that compare equal are in arrival order.
 #[derive(Default)]
 struct SortedOverRows {
     rows: Vec<SortedOverRow>,
@@ -101,7 +101,7 @@ impl SortedOverRows {
     }
 }
 
-/// An output change: a row with its OVER result.
+/// A changelog row that an OVER window is about to emit: an input row with its aggregate results.
 struct OverOutputChange {
     kind: RowKind,
     row: Box<[u8]>,

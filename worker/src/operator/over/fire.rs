@@ -108,8 +108,8 @@ impl OverWindowValues {
     }
 
     /// Computes the aggregates of one OVER frame. A step moves a key's frame to its next row; the n-th steps of all
-    /// keys are applied together because they are independent. `columns` are the rows to emit in time order; `order`
-    /// holds their indexes in the list that is grouped by key.
+    /// keys are applied together because they are independent. `columns` hold the rows to emit in time order, and
+    /// `order` gives each row's index when the same rows are grouped by key.
     fn aggregate(
         &self,
         frame: &mut FrameState,

@@ -28,14 +28,14 @@ pub struct FrameState {
     arrived: u64,
 }
 
-/// The change of an OVER frame from one row to the next, or to the next group of rows with equal times.
+/// The rows that enter and exit an OVER frame when it moves to the next row, or to the next group of rows with equal times.
 pub struct OverFrameStep {
     pub group: u32,
     /// The position of this frame change among those of its key, which must be applied in order.
     pub number: u32,
     pub adds: Range<usize>,
     gone: Range<usize>,
-    /// `left` is the index of the key's first row that is being emitted; `before` is the number of other keys' rows
+    /// `left` is the index of the key's first row that is being emitted; the field `before` is the number of other keys' rows
     /// that precede it in the output list.
     pub left: usize,
     before: usize,

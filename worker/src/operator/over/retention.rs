@@ -66,7 +66,7 @@ impl OverWindowOperator {
             let (goes_ms, slots) = first.remove_entry();
             for slot in slots {
                 let group = &mut groups.list[slot as usize];
-                // Skip an outdated removal: the key's slot may have been reused by another key since it was scheduled.
+                // Skip an outdated removal: since it was scheduled, another key may have taken this key's index in the key table.
                 if group.goes_ms.take_if(|at| *at == goes_ms).is_none() || !group.rests() {
                     continue;
                 }

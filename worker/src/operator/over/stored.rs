@@ -63,7 +63,7 @@ impl OverKeyState {
     }
 }
 
-/// The position of a row in OVER state: its key's slot in the key table and its index among the key's rows.
+/// The position of a row in an OVER window's state: the index of its key in the key table, and its index among that key's rows.
 pub type OverRowPosition = (u32, usize);
 
 /// An OVER window's in-memory state for all keys: their rows and their frames' accumulators.
@@ -76,7 +76,7 @@ pub struct OverWindowValues {
     /// The keys with buffered rows, by the time of their first buffered row.
     pub due: BTreeMap<i64, BTreeSet<u32>>,
     pub forget: OverKeyRetention,
-    /// The keys scheduled for removal, by the event time of that removal (`goes_ms`).
+    /// The keys scheduled for removal, by the event time of that removal.
     pub going: BTreeMap<i64, Vec<u32>>,
     /// The current time: all future rows are after it, unless they are late.
     pub reached_ms: i64,
@@ -243,7 +243,7 @@ impl KeyedValues for OverWindowValues {
     }
 }
 
-/// The parsed header of a stored value after its last-change time, and the remaining bytes.
+/// The parsed header of one key's OVER window state as read from the state store, and the bytes that follow it.
 struct OverValueHeader<'a> {
     left: usize,
     sums: bool,

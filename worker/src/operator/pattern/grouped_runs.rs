@@ -8,7 +8,7 @@
 use super::rules::{MatchStage, PatternAutomaton, PatternPosition};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The end of a pattern match: its last row, and the event that completed it.
+/// The end of a `MATCH_RECOGNIZE` match: its last row, and what completed the match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MatchEnd {
     /// The sequence number of the match's last row.
@@ -16,7 +16,7 @@ pub struct MatchEnd {
     pub by: MatchEndCause,
 }
 
-/// The event that completed a pattern match.
+/// The cause that completed a pattern match: its own last row, the next row, or the passing of time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MatchEndCause {
     /// The last row itself completed the match.
@@ -27,13 +27,14 @@ pub enum MatchEndCause {
     Time,
 }
 
-/// Partial matches, grouped and sorted by their positions in the pattern.
+/// One key's partial `MATCH_RECOGNIZE` matches, grouped and sorted by their positions in the pattern.
 #[derive(Default)]
 pub struct GroupedPartialMatches {
     groups: Vec<(Vec<PatternPosition>, RunStartRows)>,
 }
 
-/// The first rows of the partial matches (runs) that are at the same positions in the pattern. Usually there is only one.
+/// The numbers of the rows at which a group of partial matches started. They are all at the same positions in the
+/// pattern, and usually there is only one.
 struct RunStartRows {
     /// The lowest of the row numbers.
     first: u64,

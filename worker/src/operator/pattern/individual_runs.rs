@@ -15,10 +15,11 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 /// The minimum number of partial matches for which merging equivalent ones pays off. Lower in tests.
 const FEW: usize = if cfg!(test) { 2 } else { 64 };
 
-/// The encoded states of the aggregates that conditions read, over one partial match's rows.
+/// The encoded accumulators of one partial match, for the aggregates that the pattern's DEFINE conditions read.
 pub type RunAggregateStates = Vec<Box<[u8]>>;
 
-/// A partial match (run) of a pattern: its rows' variables, and the aggregate states that conditions read.
+/// A partial `MATCH_RECOGNIZE` match: which pattern variable each of its rows matched, and the accumulators that DEFINE
+/// conditions read.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PartialMatch {
     pub path: MatchPath,
@@ -44,8 +45,7 @@ pub trait ConditionEvaluator {
         runs: &[&PartialMatch],
     ) -> Result<Vec<RunAggregateStates>>;
     /// For each partial match, an encoding of everything that conditions can ever read from its rows. Partial matches
-    /// with equal encodings
-    /// behave identically.
+    /// with equal encodings behave identically.
     fn readable(&mut self, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<Vec<u8>>>;
 }
 

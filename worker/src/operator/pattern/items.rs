@@ -29,13 +29,13 @@ pub struct PatternExpressions {
     /// A one-element NULL array for each item (a column value or aggregate that a condition or measure reads).
     nulls: Vec<ArrayRef>,
     converter: RowFormat,
-    /// The aggregates that conditions and measures read, in the order of `items`.
+    /// The aggregates that the pattern's conditions and measures read, in the plan's order.
     aggregates: Vec<PatternAggregate>,
     conditions: Vec<Condition>,
     /// The input columns that conditions read from earlier rows.
     looked_at: BTreeSet<usize>,
     measures: Vec<CompiledExpr>,
-    /// The indexes in `items` of the values that the MEASURES clause reads.
+    /// Which of the pattern's inputs (column values and aggregates) the MEASURES clause reads, by index.
     measured: BTreeSet<usize>,
 }
 
@@ -51,7 +51,8 @@ enum Condition {
     Always,
     /// A condition that reads only the current row.
     Row(CompiledExpr),
-    /// A condition that depends on earlier rows of the partial match, with the indexes of the items that it reads.
+    /// A condition that depends on earlier rows of the partial match, with the indexes of the column values and
+    /// aggregates that it reads.
     Run(CompiledExpr, BTreeSet<usize>),
 }
 
@@ -61,7 +62,8 @@ const MANY: usize = if cfg!(test) { 4 } else { 64 };
 /// Newly decoded rows are collected separately, and appended to the older decoded columns once there are this many.
 const RECENT: u64 = if cfg!(test) { 8 } else { 1024 };
 
-/// The pattern variable assumed for the current row, which extends the partial matches; None if there is no such row.
+/// The index of the pattern variable that the current row is tentatively assigned to while a condition is evaluated.
+/// None if there is no current row.
 type NextRowVariable = Option<usize>;
 
 impl PatternExpressions {

@@ -8,7 +8,7 @@ use super::rows::{MatchPath, PatternRowBuffer};
 use super::rules::{MatchStage, PatternAutomaton, PatternPosition};
 use std::collections::BTreeMap;
 
-/// How a path continues from a pattern position to the end of the match.
+/// How the remaining rows of a `MATCH_RECOGNIZE` match are assigned to pattern variables, from a given position in the pattern.
 #[derive(Clone, Copy)]
 enum PathContinuation {
     /// No path from here reaches the end of the match.
@@ -28,7 +28,8 @@ pub struct MatchPathFinder<'a> {
     known: BTreeMap<(u64, PatternPosition), PathContinuation>,
 }
 
-/// A stack frame of the search: a position and its untried successors, the preferred one last.
+/// A stack frame of the depth-first search that assigns a match's rows to pattern variables. It holds a position in the
+/// pattern and its untried successors, the preferred one last.
 struct PathSearchFrame {
     row: u64,
     place: PatternPosition,

@@ -28,14 +28,15 @@ pub struct PatternRowBuffer {
     pub columns: Option<DecodedPatternColumns>,
 }
 
-/// Decoded columns of the buffered rows `from..end`, cached for when many partial matches read them on every new row.
+/// A range of the rows buffered by `MATCH_RECOGNIZE`, decoded into columns. They are cached because many partial
+/// matches may read them on every new row.
 pub struct DecodedPatternColumns {
     pub from: u64,
-    /// The number of the first row in `new`.
+    /// The number of the first row in the recently decoded columns (`new`); earlier rows are in `old`.
     pub middle: u64,
     pub end: u64,
     pub old: Vec<ArrayRef>,
-    /// The most recent rows. New rows are appended here, so that `old` is rarely copied.
+    /// The most recent rows. New rows are appended here, so that the columns of older rows are rarely copied.
     pub new: Vec<ArrayRef>,
 }
 
@@ -109,7 +110,8 @@ impl PatternRowBuffer {
     }
 }
 
-/// Assigns consecutive rows to pattern variables. Variables occur in pattern order, so each needs only a row count.
+/// The assignment of a match's consecutive rows to pattern variables. Variables occur in pattern order, so each needs
+/// only a row count.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MatchPath {
     /// The sequence number of the match's first row.

@@ -11,7 +11,7 @@ use ef_proto::plan::{Match, MatchSkipStrategy};
 pub struct PatternPosition {
     /// The variable of the last row.
     pub variable: u8,
-    /// The number of rows matched to `variable`, capped by [`PatternAutomaton::counted`].
+    /// The number of rows matched to the current pattern variable, capped by [`PatternAutomaton::counted`].
     pub count: u32,
     pub stage: MatchStage,
 }
@@ -111,8 +111,7 @@ impl PatternAutomaton {
     }
 
     /// Appends a partial match's transitions on a row, in order of preference. `from` is None for a new match; `fits`
-    /// has a bit for
-    /// each variable whose condition the row satisfies.
+    /// has a bit for each variable whose condition the row satisfies.
     pub fn next(&self, from: Option<PatternPosition>, fits: u64, into: &mut Vec<PatternPosition>) {
         let fits = |variable: usize| fits >> variable & 1 == 1;
         let (mut at, mut count) = from.map_or((0, 0), |place| (usize::from(place.variable), place.count));

@@ -36,8 +36,8 @@ pub enum PartialMatchStorage {
     New,
     /// All conditions read only the current row, so partial matches at the same pattern positions are grouped.
     Together(GroupedPartialMatches, BTreeMap<u64, MatchEnd>),
-    /// The stored form of `GroupedPartialMatches`: the partial matches are rebuilt from the rows, which start at the
-    /// oldest one's first row.
+    /// Restored state that holds only rows, starting with the first row of the oldest partial match. The partial
+    /// matches must be rebuilt from them.
     Rows,
     Apart(IndividualPartialMatches, BTreeMap<u64, MatchPath>),
     /// Restored from the version 1 format: individual partial matches for any kind of condition, with the states of all

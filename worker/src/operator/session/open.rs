@@ -26,13 +26,13 @@ pub struct OpenSessionWindow {
 /// The open session windows of all keys in memory, with their accumulators and timers.
 pub struct SessionWindowValues {
     pub gap: i64,
-    /// For each key slot, the head of that key's linked list of session windows.
+    /// For each key in memory, the head of its linked list of session windows.
     pub heads: Vec<u32>,
     pub list: Vec<OpenSessionWindow>,
     free: Vec<u32>,
     aggregates: Vec<AggregateCall>,
     pub accumulators: GroupAccumulators,
-    /// The session windows by the time at which they are due, rounded up to a multiple of `grain`.
+    /// The session windows by the time at which they are due, rounded up to the timer granularity.
     timers: BTreeMap<i64, Vec<u32>>,
     pub grain: i64,
     /// The number of rows received so far.
@@ -74,7 +74,7 @@ impl SessionWindowValues {
         self.list[session as usize].last.saturating_add(self.gap)
     }
 
-    /// The time of the timer for a session window whose last row has time `last`: its end, rounded up to a multiple of `grain`.
+    /// The time of the timer for a session window whose last row has time `last`: its end, rounded up to the timer granularity.
     pub fn due(&self, last: i64) -> i64 {
         let end = last.saturating_add(self.gap);
         end.saturating_add(end.wrapping_neg().rem_euclid(self.grain))
@@ -224,7 +224,7 @@ impl SessionWindowValues {
         due
     }
 
-    /// Closes a session whose timer was already removed, and returns its key's slot.
+    /// Closes a session whose timer was already removed, and returns its key's index in the key table.
     pub fn close(&mut self, number: u32) -> u32 {
         self.unlink(number);
         self.accumulators.reset(number);

@@ -48,17 +48,18 @@ impl KeySlots {
         self.table.intern(keys, &self.hashes, rows, slots)
     }
 
-    /// Like [`KeySlots::find`], for keys encoded by [`KeySlots::encode`].
+    /// Returns each key's index in the key table (its slot), adding keys that are new. The keys are encoded by
+    /// [`KeySlots::encode`].
     pub fn find_encoded(&mut self, keys: &[&[u8]]) -> Result<Vec<u32>> {
         self.table.intern_encoded(keys, &mut self.hashes)
     }
 
-    /// The key slots that the last call of `find` or `find_encoded` allocated for keys that were not in memory.
+    /// The key table indexes (slots) of the keys that the last call of `find` or `find_encoded` added.
     pub fn fresh(&self) -> impl ExactSizeIterator<Item = u32> {
         self.table.fresh().iter().map(|(slot, _)| *slot)
     }
 
-    /// An exclusive upper bound on the slot numbers of the keys in memory.
+    /// An exclusive upper bound on the indexes (slots) of the keys in the key table.
     pub fn slots(&self) -> usize {
         self.table.bound()
     }
@@ -67,7 +68,7 @@ impl KeySlots {
         self.table.len()
     }
 
-    /// Returns the keys of these slots as columns.
+    /// Returns the keys at these key table indexes (slots) as columns.
     pub fn export(&self, slots: &[u32]) -> Result<Vec<ArrayRef>> {
         self.table.export(slots)
     }
@@ -98,7 +99,7 @@ impl KeySlots {
         Ok(true)
     }
 
-    /// Removes a key from the key table. Its slot may be reused for another key.
+    /// Removes a key from the key table. Its index (`slot`) may be reused for another key.
     pub fn remove(&mut self, slot: u32) {
         self.table.remove(slot);
     }
@@ -164,7 +165,7 @@ pub struct ChunkedStoreScan {
     to: Vec<u8>,
 }
 
-/// A chunk of store keys with their values.
+/// A chunk of key-value entries read from a state store.
 type StoreChunk = Vec<(Vec<u8>, Vec<u8>)>;
 
 impl ChunkedStoreScan {

@@ -23,7 +23,7 @@ use arrow_array::ArrayRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::schema::DataType;
 
-/// An operator's per-key state values, indexed by key slot.
+/// An operator's in-memory state values, one per key. A key is identified by its slot, a small integer index.
 pub trait KeyedValues {
     /// The operator's name for error messages, such as `a Top-N`.
     const OWNER: &'static str;
@@ -37,13 +37,13 @@ pub trait KeyedValues {
     /// Whether a disk store must be scanned on restore; see [`KeyedValues::is_needed`].
     const NEEDED: bool = false;
 
-    /// Grows the storage to hold the values of this many key slots.
+    /// Grows the storage to hold the values of `slots` keys.
     fn resize(&mut self, slots: usize);
 
-    /// Appends a key slot's encoded value to `out`. `changed_ms` is the time of its last change.
+    /// Appends the encoded value of the key with index `slot` to `out`. `changed_ms` is the time of its last change.
     fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>);
 
-    /// Loads a stored value into an empty key slot.
+    /// Loads a stored value for the key with index `slot`, which has no value in memory yet.
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()>;
 
     /// Reads the time of the last change from a stored value.
@@ -77,15 +77,16 @@ pub trait KeyedValues {
         false
     }
 
-    /// Whether the key slot's value is empty, so that its key can be removed.
+    /// Whether the value of the key with this index is empty, so that the key can be removed.
     fn is_empty(&self, _slot: u32) -> bool {
         false
     }
 
-    /// Clears a key slot's value, so that another key can reuse the slot.
+    /// Clears the value of the key with index `slot`, so that another key can reuse the index.
     fn reset(&mut self, slot: u32);
 
-    /// Drops all values and frees their memory after they were written to the store. `keys` maps the slots to their keys.
+    /// Drops all values and frees their memory after they were written to the store. `keys` maps the values' indexes to
+    /// their keys.
     fn clear(&mut self, keys: &KeySlots) -> Result<()>;
 
     /// The number of rows in memory, for state statistics.
@@ -96,7 +97,7 @@ pub trait KeyedValues {
     fn memory_bytes(&self) -> usize;
 }
 
-/// A type-erased [`KeyedState`], with the operations needed for expiry, checkpoints and spilling.
+/// The operations on an operator's keyed state that do not depend on its value type: expiry, checkpoints and spilling to disk.
 pub trait AnyKeyedState {
     /// Forgets the keys that have expired.
     fn on_clock(&mut self, now_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()>;
@@ -139,24 +140,24 @@ impl StateTtl {
     }
 }
 
-/// Key slot flag: the slot is assigned to a key.
+/// Flag of a key table entry: the entry is assigned to a key.
 const USED: u8 = 1;
-/// Key slot flag: the key has a value.
+/// Flag of a key in memory: the key has a value.
 const LIVE: u8 = 2;
-/// Key slot flag: the value has changed since it was last written to the store.
+/// Flag of a key in memory: its value has changed since it was last written to the state store.
 const DIRTY: u8 = 4;
-/// Key slot flag: the store has an entry for the key.
+/// Flag of a key in memory: the state store has an entry for the key.
 const STORED: u8 = 8;
 
 /// An operator's keyed state: one value per key, held in memory and backed by a state store.
 pub struct KeyedState<V> {
     pub values: V,
     keys: KeySlots,
-    /// The flags (`USED`, `LIVE`, `DIRTY`, `STORED`) of each key slot.
+    /// The flags (`USED`, `LIVE`, `DIRTY`, `STORED`) of each entry in the key table.
     flags: Vec<u8>,
-    /// The time at which each key slot's value last changed. Empty if the times are not needed.
+    /// The time at which each key's value last changed. Empty if the times are not needed.
     changed_ms: Vec<i64>,
-    /// The key slots that `settle` must check for removal: their keys are new, or their values may have become empty.
+    /// The indexes of the keys to check for removal after the batch: they are new, or their values may have become empty.
     touched: Vec<u32>,
     lifetime: StateTtl,
     next_expiry_ms: i64,
@@ -194,7 +195,8 @@ impl<V: KeyedValues> KeyedState<V> {
         Ok(slots)
     }
 
-    /// Like [`KeyedState::find`], but writes the slots into a buffer.
+    /// Writes each row's index in the key table into a reusable buffer. Keys that are not in memory are added and
+    /// loaded from the store.
     pub fn find_into(
         &mut self,
         keys: &[ArrayRef],
@@ -206,7 +208,8 @@ impl<V: KeyedValues> KeyedState<V> {
         self.look_up(store)
     }
 
-    /// Like [`KeyedState::find`], for keys encoded by [`KeySlots::encode`].
+    /// Returns each key's index in the key table, loading keys that are not in memory from the store. The keys are
+    /// encoded by [`KeySlots::encode`].
     pub fn find_stored(&mut self, keys: &[&[u8]], store: &mut dyn KeyedStateStore) -> Result<Vec<u32>> {
         let slots = self.keys.find_encoded(keys)?;
         self.look_up(store)?;
@@ -258,7 +261,7 @@ impl<V: KeyedValues> KeyedState<V> {
         self.values.load(slot, value)
     }
 
-    /// Marks a key slot's value as new or changed.
+    /// Marks the value of the key with index `slot` as new or changed.
     #[inline]
     pub fn changed(&mut self, slot: u32) {
         self.flags[slot as usize] |= LIVE | DIRTY;
@@ -267,7 +270,7 @@ impl<V: KeyedValues> KeyedState<V> {
         }
     }
 
-    /// Marks a key slot whose value may have become empty, so that `settle` checks it.
+    /// Notes that the value of the key with index `slot` may have become empty, in which case `settle` removes the key.
     pub fn touch(&mut self, slot: u32) {
         self.touched.push(slot);
     }
@@ -325,7 +328,7 @@ impl<V: KeyedValues> KeyedState<V> {
         Ok(())
     }
 
-    /// Spills all values to the store, but also keeps those of `slots` in memory.
+    /// Spills all values to the store, but keeps the keys with the indexes `slots` in memory as well.
     pub fn spill_but(&mut self, slots: impl IntoIterator<Item = u32>, store: &mut dyn KeyedStateStore) -> Result<()> {
         let entry = |slot| {
             let (mut key, mut value) = (Vec::new(), Vec::new());

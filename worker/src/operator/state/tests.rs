@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A number for each key.
+/// Keyed state for the tests, with one number per key.
 #[derive(Default)]
 struct Numbers(Vec<i64>);
 

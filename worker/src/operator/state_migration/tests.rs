@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 
 const KEYS: [usize; 2] = [0, 1];
 
-/// The aggregates, each with whether it sees all rows (it is in both revisions) or only those after the change of revision.
+/// The aggregate calls of a job's new revision. The flag is true if the old revision had the same call, so that it
+/// covers all rows and not only those after the change.
 type Calls = Vec<(AggregateCall, bool)>;
 
 fn windows(window: WindowKind, phase: AggregationPhase, aggregates: &[AggregateCall]) -> OperatorKind {

@@ -62,7 +62,7 @@ impl Default for TimeSeriesState {
     }
 }
 
-/// The time-series settings shared by all keys.
+/// The settings of a time-series aggregate operator, shared by all its keys.
 pub struct TimeSeriesSettings {
     pub figures: Vec<TimeSeriesCall>,
     pub periods: TimeSeriesPeriods,

@@ -126,7 +126,7 @@ fn changelog_materializes_to_the_top_n_of_each_key() {
     }
 }
 
-/// Key, time, number of the row.
+/// Builds a batch from rows that each have a key, an event time and a row number.
 fn timed(rows: &[(i64, i64, i64)], retracts: Option<bool>) -> RecordBatch {
     let column =
         |of: fn(&(i64, i64, i64)) -> i64| Arc::new(Int64Array::from_iter_values(rows.iter().map(of))) as ArrayRef;

@@ -59,7 +59,7 @@ pub const ROWS: AggregateCall = AggregateCall {
 pub struct WindowAggregateOperator {
     plan: plan::WindowAggregate,
     key_types: Vec<DataType>,
-    /// Maps times to window slices. None for attached windows, whose bounds are input columns.
+    /// Maps times to window slices. None if an upstream operator has already attached the window bounds as columns.
     slicer: Option<WindowSlicer>,
     /// Converts instants to the local time in which slices and `progress` are measured.
     wall: WindowTimeZone,

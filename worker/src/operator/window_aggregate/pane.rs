@@ -18,8 +18,8 @@ use ef_proto::keys::key_group;
 use ef_proto::plan::AggregateCall;
 use ef_proto::schema::DataType;
 
-/// Identifies a slice by (end, start), so that slices sort by end. The start matters only for attached windows, which
-/// may share an end.
+/// The end and the start of a window slice, in that order so that slices sort by end. The start matters only for
+/// windows whose bounds are input columns, which may share an end.
 pub type SliceSpan = (i64, i64);
 
 /// Group flag: changed since it was last written to the store.
@@ -35,7 +35,7 @@ const RANGE_KEYS: usize = 1024;
 /// The length of a store key's prefix, before the grouping key.
 pub const PREFIX: usize = 18;
 
-/// The keys and accumulators of one window slice.
+/// The grouping keys and their accumulators in one window slice, the unit of time of which windows are composed.
 pub struct WindowPane {
     pub keys: KeyTable,
     pub accumulators: GroupAccumulators,

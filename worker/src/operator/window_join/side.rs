@@ -16,7 +16,7 @@ use arrow_select::concat::concat_batches;
 use bytes::Buf;
 use ef_proto::keys::key_group;
 
-/// A window by (end, start): the order in which windows fire.
+/// Identifies a window by its end and start, in that order so that windows sort in the order in which they fire.
 pub type WindowId = (i64, i64);
 
 pub const KEY_BYTES: usize = 27;
@@ -73,7 +73,7 @@ impl WindowJoinSide {
     }
 }
 
-/// Writes the rows of one input to the store and reads them back.
+/// Encodes the rows of one window join input for the state store, and decodes them again.
 pub struct WindowJoinCodec {
     side: u8,
     /// The columns whose hash determines a row's key group; never empty.

@@ -46,13 +46,13 @@ impl DownstreamWindowEnds {
                         ends.add(&assign.window, assign.time, assign.zone.is_some());
                         next.push(edge.to);
                     }
-                    // A row in an interval join can expire at any time, like a session.
+                    // A row buffered by an interval join can expire at any time, so the exact watermark always matters.
                     Some(OperatorKind::Join(join)) if join.interval.is_some() => {
                         ends.anywhere = true;
                         next.push(edge.to);
                     }
-                    // Deduplication also needs the exact watermark at all times, like a session: an earlier row of a
-                    // key may appear anywhere in a file.
+                    // Deduplication needs the exact watermark at all times, because an earlier row of a key may appear
+                    // anywhere in a file.
                     Some(OperatorKind::TopN(top))
                         if top.inserts && matches!(top.time, Some(TimeDomain::Event { .. })) =>
                     {
@@ -157,7 +157,7 @@ fn gcd(a: i64, b: i64) -> i64 {
     if b == 0 { a } else { gcd(b, a % b) }
 }
 
-/// Finds window ends, caching the last result because most rows are in order.
+/// Finds the next time at which a downstream window can end, caching the last result because most rows are in order.
 struct WindowEndSearch<'a> {
     ends: &'a DownstreamWindowEnds,
     /// The last search: its start time and the window end that it found.
@@ -179,7 +179,8 @@ impl WindowEndSearch<'_> {
     }
 }
 
-/// A batch's event times in their native unit (ticks), with the parameters for computing the watermark.
+/// The event times of a batch's rows, in the timestamp column's own unit (ticks), with the parameters for computing the
+/// watermark.
 pub struct BatchTimes<'a> {
     pub ticks: &'a [i64],
     /// None: every row has a time.

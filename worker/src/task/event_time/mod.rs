@@ -84,8 +84,7 @@ pub struct SourceEventTime {
 
 impl SourceEventTime {
     /// Creates the event time state for source operator `id`, whose `reader` is open. `parked` are the held-back late
-    /// rows restored
-    /// from its checkpoint.
+    /// rows restored from its checkpoint.
     pub fn new(
         (plan, id): (&Plan, OperatorId),
         source: &plan::Source,

@@ -16,12 +16,12 @@ pub struct PartitionWatermarks {
     watermarks: Vec<i64>,
     /// Total time in which the source had nothing to read.
     dry_ms: u64,
-    /// The source's total time with nothing to read (`dry_ms`) at the moment when any partition last had rows.
+    /// The total time that the source had spent with nothing to read when any partition last had rows.
     read_at: u64,
-    /// For each partition, the source's total time with nothing to read (`dry_ms`) when that partition last had rows;
-    /// None if it is closed or idle.
+    /// For each partition, the total time that the source had spent with nothing to read when that partition last had
+    /// rows. None if the partition is closed or idle.
     active_at: Vec<Option<u64>>,
-    /// The source's total time with nothing to read (`dry_ms`) at the moment when the last partition became idle or was closed.
+    /// The total time that the source had spent with nothing to read when the last partition became idle or was closed.
     quiet_since: Option<u64>,
 }
 

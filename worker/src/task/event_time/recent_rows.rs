@@ -20,7 +20,7 @@ pub const SEEN_ROWS: u64 = 1 << 15;
 
 const AGE_MS: i64 = 1_000;
 
-/// The position, read time and minimum event time of one recent batch.
+/// A batch that a source read recently: its position in the input, when it was read, and its minimum event time.
 #[derive(Clone, Copy, Debug)]
 struct RecentBatch {
     /// Number of rows read up to the end of the batch.

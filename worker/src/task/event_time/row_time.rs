@@ -13,7 +13,7 @@ use ef_proto::expr::{BinaryOp, ExprKind, LiteralValue};
 use ef_proto::plan::WatermarkSpec;
 use ef_proto::schema::{DataType, Schema, TimestampUnit};
 
-/// Evaluates `WATERMARK FOR … AS …`.
+/// Computes the event times of a source's rows from the table's `WATERMARK FOR … AS …` expression.
 pub struct RowTimeEvaluator {
     program: CompiledExpr,
     unit: TimestampUnit,
@@ -121,7 +121,7 @@ impl RowTimeEvaluator {
     }
 }
 
-/// Computes event times for a source that pre-scans its input.
+/// Computes the event times of rows for a source that scans its input in advance, to find rows that are far out of order.
 pub struct PrescanTimeEvaluator<'a> {
     pub time: &'a mut RowTimeEvaluator,
     pub now_ms: i64,

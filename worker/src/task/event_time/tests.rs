@@ -114,7 +114,7 @@ fn partition_without_rows_becomes_idle_after_the_timeout() {
     assert_eq!(rows(time.wait(0)), [Seen::Other(SourceEmission::Idle(Some(1_000)))]);
 }
 
-/// A source whose partition 0 had watermark 70 at the checkpoint, and whose remaining rows start at time 40.
+/// A test source whose partition 0 had watermark 70 at the checkpoint, and whose remaining rows start at time 40.
 struct FixedPartitionTimes;
 
 impl PartitionTimes for FixedPartitionTimes {

@@ -1,4 +1,4 @@
-//! Tests the session under random interleavings of commands, reconnects and agent events.
+//! Tests the worker's protocol state machine under random interleavings of commands, reconnects and events from tasks.
 
 use super::*;
 use proptest::prelude::*;
@@ -19,7 +19,7 @@ enum Op {
         command: AgentCommand,
         kept: bool,
     },
-    /// An event from one of the existing agents.
+    /// An event from the tasks of one of the deployed jobs.
     Agent {
         which: usize,
         event: rpc::DeploymentReport,
@@ -67,17 +67,17 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// A naive model of the session's environment: its agents, and the reports that the coordinator must receive.
+/// The test's reference model of a worker: which jobs' tasks are running, and which reports the coordinator must receive.
 #[derive(Default)]
 struct World {
     now: u64,
     up: bool,
     welcomed: bool,
     term: u64,
-    /// The agents, each with the time at which it began to stop.
+    /// The deployed job regions, each with the time at which its tasks began to stop, if they have.
     agents: BTreeMap<DeploymentId, Option<u64>>,
     cancelled: BTreeSet<DeploymentId>,
-    /// Acks from the agents for epochs in progress, of deployments that are not cancelled.
+    /// The acks that the coordinator must receive: those of checkpoints in progress, from tasks that are not cancelled.
     wanted: BTreeSet<(DeploymentId, Epoch, SubtaskId)>,
     over: BTreeMap<DeploymentId, Epoch>,
     /// The checkpoint acks that the coordinator has received since the last reconnect.
@@ -230,7 +230,7 @@ proptest! {
                     let actions = session.step(Event::Agent { deployment: id.clone(), event }, world.now);
                     world.execute(&actions);
                     if !session.deployments.contains_key(&id) {
-                        // The session has forgotten the deployment: if it is deployed again, it counts as a new one.
+                        // The worker has forgotten these tasks: if the same id is deployed again, it counts as new.
                         world.cancelled.remove(&id);
                         world.over.remove(&id);
                     }
@@ -246,7 +246,8 @@ proptest! {
                     }
                 }
             }
-            // Every region's newest deployment has an agent, or waits for a deployment of the job that still has time to stop.
+            // The newest run of each job region has been started, or waits for cancelled tasks of the job that still
+            // have time to stop.
             for held in session.hello().deployments.iter().filter(|held| held.phase == DeploymentPhase::Starting) {
                 let id = &held.deployment;
                 let waits = world.agents.values().flatten().any(|since| since + LEAVE_MS > world.now);

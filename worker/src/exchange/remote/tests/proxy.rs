@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
 
+/// A TCP proxy with which tests cut or freeze the connections between two workers.
 pub struct BreakableProxy {
     address: SocketAddr,
     shared: Arc<Shared>,

@@ -11,7 +11,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 
-/// Key, value and a unique row number.
+/// A test row: its key, its value and a unique row number.
 type Row = (i64, Option<i64>, i64);
 
 fn input() -> Schema {

@@ -2,6 +2,7 @@
 
 use ef_proto::plan::{MatchSkipStrategy, PatternVariable};
 
+/// An input row of the tests' reference implementation of `MATCH_RECOGNIZE`.
 #[derive(Clone, Copy, Debug)]
 pub struct NaivePatternRow {
     pub key: i64,
@@ -9,7 +10,7 @@ pub struct NaivePatternRow {
     pub value: i64,
 }
 
-/// The value that a condition reads from a partial match's rows.
+/// Which value a test condition reads from the rows of a partial match.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum NaiveRunValue {
     First(u64),
@@ -18,8 +19,8 @@ pub enum NaiveRunValue {
     Count,
 }
 
-/// The condition `least <= v AND v <= most`, optionally with a comparison between `v` and a value of the partial match (of one
-/// variable or all).
+/// A pattern variable's condition in the tests. The row's value must lie between `least` and `most`, and can also be
+/// compared with a value from the partial match's rows (of one variable or of all).
 #[derive(Clone, Debug)]
 pub struct NaiveCondition {
     pub least: i64,
@@ -27,6 +28,7 @@ pub struct NaiveCondition {
     pub run: Option<(Option<usize>, NaiveRunValue, bool)>,
 }
 
+/// A `MATCH_RECOGNIZE` pattern with its conditions, for the tests' reference implementation.
 #[derive(Debug)]
 pub struct NaivePattern {
     pub variables: Vec<PatternVariable>,

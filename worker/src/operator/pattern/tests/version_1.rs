@@ -63,7 +63,7 @@ fn resume(
         value.extend(state(plan, rows, runs));
         let mut operator = make(plan);
         operator.restore(&mut world.store, &[vec![1]]).expect("opened");
-        // The state must also survive another restart.
+        // The state must survive a second restart.
         let mut fresh = make(plan);
         restart(&mut operator, &mut fresh, &mut world);
         fresh.on_batch(0, batch(next), &mut world.scope()).expect("taken");

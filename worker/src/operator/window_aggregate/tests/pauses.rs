@@ -46,7 +46,7 @@ fn window_that_ends_during_a_pause_is_emitted_once() {
             operator.on_clock(&mut out.at(now)).unwrap();
         }
         assert_eq!(shown(&mut out), [(2, 10)]);
-        // The behaviour checked above must still hold after a restart.
+        // The early-firing behaviour must be the same after a restart.
         let mut fresh = made(&TUMBLE, false);
         restart(&mut operator, &mut fresh, &mut out);
         fresh.on_pause(Some(90_000));

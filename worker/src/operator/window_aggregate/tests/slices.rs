@@ -54,7 +54,7 @@ fn slice_is_emitted_once_at_its_end_and_never_at_a_barrier() {
         assert_eq!(left(&mut out), [(1, 10, 3)]);
         below.on_watermark(10, &mut out.scope()).unwrap();
         assert_eq!(left(&mut out), []);
-        // Also after a restart: this row is too late for its slice, but in time for the window [0, 20).
+        // After a restart, a row that is too late for its slice must still count for the open window [0, 20).
         let mut fresh = made(&HOP, AggregationPhase::Slices, 0..16);
         restart(&mut below, &mut fresh, &mut out);
         fresh.on_batch(0, rows(1, &[4, -1]), &mut out.scope()).unwrap();
