@@ -15,7 +15,8 @@ use std::path::Path;
 
 const ROWS: usize = 20_000;
 
-/// A bad line: its 1-based number, its content without the newline, and a fragment of the expected reason.
+/// An input line that cannot be decoded: its 1-based number, its content without the newline, and a fragment of the
+/// expected error.
 type BadLine = (usize, String, &'static str);
 
 fn stream(seed: u64) -> (String, Vec<StringRow>, Vec<BadLine>) {
@@ -100,7 +101,7 @@ fn the_error_table_gets_each_bad_row_with_file_line_and_reason() {
 fn ignored_parse_errors_are_null_fields_or_skipped_rows_and_counted() {
     let seed = seed();
     let (text, mut good, bad) = stream(seed);
-    // A bad value in the nullable column `v` becomes NULL; one in the NOT NULL column `id` does not.
+    // Separate the bad values that become NULL (in a nullable column) from those that make their row bad (in a NOT NULL column).
     let (nulled, bad): (Vec<_>, Vec<_>) = bad.into_iter().partition(|(.., reason)| *reason == "v");
     good.extend(nulled.iter().map(|(line, ..)| vec![line.to_string(), String::new()]));
     let work = tempfile::tempdir().expect("a temporary directory");

@@ -1,5 +1,5 @@
-//! The `bridge` connector between real processes: a sending and a receiving job produce the same result as one process,
-//! whichever is killed, and a disconnected site keeps running.
+//! Tests the `bridge` connector, which sends rows from one job to another, with real processes: a sending and a
+//! receiving job produce the same result as one process, whichever is killed, and a disconnected site keeps running.
 
 use ef_tests::disk::TmpfsDisk;
 use ef_tests::missing::missing;

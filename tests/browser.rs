@@ -1,7 +1,6 @@
 //! A coordinator on loopback requires no login, so it must be safe from the web pages that its user visits. A page of
-//! another origin cannot control it,
-//! read from it or probe its contents, either by its address or by a host name that resolves to it; a same-origin page
-//! can.
+//! another origin cannot control it, read from it or probe its contents, either by its address or by a host name that
+//! resolves to it; a same-origin page can.
 
 use ef_tests::chromium::HeadlessChromium;
 use ef_tests::cluster::{TestCluster, TestClusterOptions};
@@ -18,7 +17,8 @@ CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second'
 CREATE TABLE result (n BIGINT) WITH ('connector' = 'blackhole');
 INSERT INTO result SELECT n FROM numbers;";
 
-/// One request of the test page: what it requested, the outcome, and the body that it could read.
+/// The outcome of one HTTP request made by a test web page: what was requested, the result, and the body that the page
+/// could read.
 #[derive(Debug)]
 struct PageRequestOutcome {
     what: String,
@@ -26,7 +26,7 @@ struct PageRequestOutcome {
     text: String,
 }
 
-/// Returns the outcomes that the page has posted to its web server.
+/// Returns the request outcomes that the test web page has posted to its web server.
 fn findings(site: &MockHttpServer) -> Option<Vec<PageRequestOutcome>> {
     let requests = site.requests();
     let told = requests.iter().find(|request| request.target == "/findings")?;
@@ -39,7 +39,7 @@ fn findings(site: &MockHttpServer) -> Option<Vec<PageRequestOutcome>> {
 fn site() -> MockHttpServer {
     MockHttpServer::start(|_, request| {
         Some(match request.target.split('?').next() {
-            // Close the connection, so that the page's later requests to the same host name open a new one.
+            // Close the connection, so that the test web page's later requests to the same host name open a new one.
             Some("/") => {
                 MockHttpResponse::new(200, PAGE).header("content-type", "text/html").header("connection", "close")
             }
@@ -92,7 +92,7 @@ fn local_coordinator_accepts_only_same_origin_pages() {
     }
     assert_unharmed(&cluster, &jobs);
 
-    // DNS rebinding: the page uses its own host name, which resolves to the coordinator once the page has loaded.
+    // DNS rebinding: a foreign web page uses its own host name, which resolves to the coordinator once the page has loaded.
     let other = site();
     let port = rebinding::start(other.address(), cluster.http());
     for PageRequestOutcome { what, came, text } in visit(&format!("http://evil.example:{port}"), &other, "") {
@@ -111,7 +111,7 @@ fn local_coordinator_accepts_only_same_origin_pages() {
     }
     assert_unharmed(&cluster, &jobs);
 
-    // Control experiment: the same page and network path, with a host name that the coordinator accepts.
+    // Control experiment: repeat the DNS rebinding requests with a host name that the coordinator accepts.
     let own = site();
     let port = rebinding::start(own.address(), cluster.http());
     for PageRequestOutcome { what, came, text } in visit(&format!("http://127.0.0.1:{port}"), &own, "") {

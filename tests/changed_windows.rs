@@ -1,5 +1,5 @@
 //! A job keeps its aggregation state when its SQL changes, even if processes are killed between two revisions or a site
-//! is offline. Only the parts that a revision adds start counting at the change.
+//! is offline. Only the aggregates and tables that a revision adds start counting at the change.
 
 use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions};
 use ef_tests::events::{BASE_MS, timestamp};
@@ -48,7 +48,7 @@ fn text(backend: &str, tables: &[&str], filter: &str, more: &str) -> String {
     )
 }
 
-/// Writes an input file with `v` from 1 to 9 for each of three keys.
+/// Writes an input file with the values 1 to 9 for each of three keys.
 fn write(directory: &Path, table: &str, file: &str) {
     let rows = (0..27).map(|i| {
         let at = timestamp(BASE_MS + i * 1000);
@@ -83,14 +83,14 @@ fn survives_three_revisions(backend: &str) {
         let file = cluster.write_sql(NAME, &sql);
         cluster.efctl(&["submit", &file, "--replace", &job]).success();
     };
-    // The second revision changes an aggregate.
+    // The second SQL revision changes an aggregate.
     replace(&cluster, text(backend, &["a", "b"], "v > 0", "MAX(v) + COUNT(v)"));
     write("a", "2");
     seen(27);
     restart(&mut cluster);
     write("b", "2");
     seen(27);
-    // The third revision adds a table, which is read from the start, and changes the filter.
+    // The third SQL revision adds a table, which is read from the start, and changes the filter.
     replace(&cluster, text(backend, &["c", "a", "b"], "v > 6", "MAX(v) + COUNT(v)"));
     seen(9);
     restart(&mut cluster);
@@ -98,7 +98,8 @@ fn survives_three_revisions(backend: &str) {
     seen(2 * 9);
     cluster.drain(&job);
 
-    // Per key: four files with the first filter, then three files in which only 7, 8 and 9 pass.
+    // Expected count and sum per key: all values (1 to 9) of four input files, and only 7, 8 and 9 of the three files
+    // read after the filter changed.
     let (n, total) = (4 * 9 + 3 * 3, 4 * 45 + 3 * 24);
     // The aggregate that the second SQL revision added has seen only two of the first four input files.
     let more = 9 + 2 * 9 + 3 * 3;

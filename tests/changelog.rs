@@ -42,7 +42,8 @@ fn input(work: &Path, readings: &[SensorReading]) {
     std::fs::write(work.join("sensor.ndjson"), readings_ndjson(readings)).expect("writable");
 }
 
-/// Runs a query over `SENSOR` with all `SETTINGS` and compares its materialized changelog with `expected`.
+/// Runs a query over sensor readings at each parallelism and state backend, and compares its materialized changelog
+/// with `expected`.
 fn check(query: &str, seed: u64, readings: &[SensorReading], columns: &[&str], expected: &[StringRow]) {
     let work = tempfile::tempdir().expect("a temporary directory");
     input(work.path(), readings);

@@ -117,7 +117,7 @@ fn assert_exact(what: &str, plan: &FaultPlan, ended: Result<FaultRunReport, Faul
 /// Maximum number of fault-injection runs (series) within which a deliberate bug must be detected.
 const SERIES: u64 = 12;
 
-/// The symptoms that count as detecting a deliberate bug.
+/// The ways in which a deliberately enabled bug may show in a fault-injection test to count as detected.
 #[derive(PartialEq)]
 enum BugSymptom {
     InTheOutput,
@@ -130,7 +130,8 @@ fn caught(shows: BugSymptom, kinds: &[FaultKind], change: impl Fn(&mut FaultPlan
     caught_by(shows, kinds, change, |directory, plan| Some(run(directory, plan)))
 }
 
-/// Like `caught`, with a new Kafka broker for each fault-injection run. Does nothing if Kafka is not available.
+/// Repeats fault-injection runs, each with a new Kafka broker, until one detects a deliberate bug. Does nothing if
+/// Kafka is not available.
 fn caught_over_kafka(shows: BugSymptom, kinds: &[FaultKind], change: impl Fn(&mut FaultPlan)) -> Result<(), String> {
     caught_by(shows, kinds, change, |directory, plan| {
         let kafka = KafkaServer::start("bugs in a Kafka sink are seen", kafka::KafkaServerOptions::default())?;

@@ -93,7 +93,7 @@ fn nothing_is_written_twice_and_fresh_starts_empty() {
     let kept = work.join("kept");
     let newest = manifests(&work.join("state")).pop().expect("a checkpoint");
     let first = lines(&work.join("result"));
-    // Nothing is left to do after the last checkpoint: a run that is interrupted one checkpoint later writes no row again.
+    // All input was already checkpointed, so another run, interrupted after its first checkpoint, must write no row again.
     let done = follow(work, &[], || manifests(&work.join("state")).pop().as_ref() > Some(&newest));
     assert_eq!(done.code, Some(130), "{}", done.stderr);
     assert_eq!(lines(&work.join("result")), first);

@@ -149,7 +149,7 @@ fn table_options_select_tier_and_site_of_tasks() {
         tasks.as_array().is_some_and(|tasks| tasks.iter().all(|task| task["job"] == *here) && !tasks.is_empty()),
         "{tasks:#}"
     );
-    // No worker is at that site yet; the job runs once one joins.
+    // The job requires a site that has no worker yet, so it runs only once a worker joins there.
     let elsewhere = cluster.submit("elsewhere", &sql("plant=b"), &[]);
     wait_pending(&cluster, &elsewhere, "plant=b");
     let mut late = WorkerOptions::new("w3");

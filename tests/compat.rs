@@ -18,7 +18,7 @@ fn samples(release: &str) -> PathBuf {
 }
 
 const FIRST: &str = "1-fb8fb5d";
-/// The release whose stored-data samples have state of joins, OVER, Top-N, patterns, sessions and sites.
+/// The name of the earlier release whose stored-data samples have state of joins, OVER, Top-N, patterns, sessions and sites.
 const SECOND: &str = "2-87444d9";
 /// The release whose samples have state of time-series aggregates, online learners, a model registry and a device.
 const THIRD: &str = "3-1729d1c9";
@@ -264,8 +264,8 @@ fn rows_of_all(directory: &Path) -> Vec<String> {
     rows_of(directory, &names.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
-/// Unpacks stored data of the release `THIRD`, and checks that its job was stopped midway. Returns the rows expected of
-/// the complete job.
+/// Unpacks an archive of state stored by an earlier release, and checks that its job was stopped midway. Returns the
+/// rows expected of the complete job.
 fn unpack_third(archive: &str, expected: &str, outputs: &[&str], work: &Path) -> Vec<String> {
     let expected = lines(&shared::text(&samples(THIRD).join(expected)));
     unpack(&samples(THIRD).join(archive), work);

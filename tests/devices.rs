@@ -15,8 +15,8 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// SQL that sends all rows to the cloud with `value`, which the device computes. The local table `seen` shows which
-/// rows were read.
+/// SQL in which a device computes the expression `value` for each row and sends the rows to the cloud. A table on the
+/// device records which rows were read.
 fn text(value: &str, more: &str) -> String {
     input(FOLLOW).replace("gateway", "device")
         + &format!(
@@ -28,7 +28,7 @@ fn text(value: &str, more: &str) -> String {
         )
 }
 
-/// The value of the SQL variable `seen`, which each device gets with `-D`.
+/// The value of a SQL variable that each device gets with `-D`.
 const SEEN: &str = "it's seen";
 
 struct Device {

@@ -1,5 +1,5 @@
-//! Event time in real-world conditions: a clock in 2036, readings that stop, days of 23 and 25 hours, unknown options;
-//! and a coordinator whose jobs have their checkpoints in another location.
+//! Tests event time in real-world conditions: a clock in 2036, readings that stop, days of 23 and 25 hours, and unknown
+//! options. Also tests a coordinator whose jobs have their checkpoints in another location.
 
 use ef_tests::cluster::{ClusterProcessId, StateLocation, TestCluster, TestClusterOptions};
 use ef_tests::events::{BASE_MS, timestamp};
@@ -19,7 +19,7 @@ const START: i64 = BASE_MS;
 /// The time that a 32-bit clock shows after wrapping around, and the start of that hour.
 const WRONG: [&str; 2] = ["2036-02-07 06:28:16.000", "2036-02-07 06:00:00.000"];
 
-/// (start, count) of the windows that a run has printed.
+/// The count of each window that a run has printed, by window start.
 fn windows(text: &str) -> BTreeMap<String, u64> {
     let rows = objects(text);
     let rows = rows.iter().map(|row| (row["start"].as_str().expect("a time"), row["n"].as_u64().expect("a count")));
@@ -165,7 +165,7 @@ fn newest_row_of_a_live_source_does_not_wait_for_the_next_one() {
             EfctlRun::sql(work, &sql.replace("IDLE", idle)).args(&["-p", parallelism]).start().expect("efctl starts");
         let sums = || numbers(work, "sums", &["v", "total"]);
         running.until(|| sums().len() >= 2).expect("it runs");
-        // Add a row with the same timestamp, and a row with another key.
+        // Add two rows with the same timestamp as an existing row, one of them with another key.
         write_reports(work, &[(1, 4, 5), (2, 8, 5)]);
         running.until(|| sums().len() >= 4).expect("it runs");
         assert_eq!(sums(), [[1, 1], [2, 3], [4, 7], [8, 8]], "-p {parallelism}");
@@ -321,7 +321,7 @@ fn coordinator_with_new_state_location_finds_existing_checkpoints() {
     restart(&mut cluster, at("other"));
     await_progress(&cluster);
     assert!(!cluster.job_files(&job).exists());
-    // Now move the old state directory.
+    // Kill all processes, so that the old state directory can be moved.
     all.iter().for_each(|who| cluster.kill(*who));
     std::fs::rename(work.path().join("state"), work.path().join("moved")).expect("it may be moved");
     restart(&mut cluster, at("moved"));

@@ -32,7 +32,8 @@ fn rows(name: &str) -> Vec<JsonRow> {
     objects(&printed(&format!("{name}/run.sh"), &[]))
 }
 
-/// Runs the script that writes to a database while its job is killed fifty times. Returns the name of the table that it filled.
+/// Runs the example script that writes to a database while its job is killed fifty times. Returns the name of the table
+/// that it filled.
 pub fn fifty_kills(database: &str, args: &[&str]) -> String {
     let printed = printed(&format!("databases/{database}.sh"), args);
     let table = printed.strip_suffix(": each of 60000 rows is there once after 50 kills\n");

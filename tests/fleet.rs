@@ -112,7 +112,7 @@ fn site_runs_and_restarts_without_cloud_and_alerts_once() {
     let alerts_seen = || directory(&local).lines().count();
 
     fleet.sites[0].link.cut();
-    // Keeps the file system to which the site's data is moved alive while the site's process uses it.
+    // The site's data may be moved to a temporary file system, which this variable keeps alive while the site's process uses it.
     let mut mount = None;
     for restart in 0..=5 {
         if restart == 5 {

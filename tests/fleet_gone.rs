@@ -44,7 +44,7 @@ fn tables(sites: &[&str], options: &str) -> String {
              FROM t0 LEFT JOIN t1 ON t0.k = t1.k AND t1.ts BETWEEN t0.ts - INTERVAL '1' SECOND AND t0.ts;"
 }
 
-/// Whether the windows over all tables and both joins have emitted results for `from_ms` after the first rows.
+/// Whether the job's windows and both of its joins have emitted results for the event time `from_ms` after the first rows.
 fn have_come(fleet: &TestFleet, from_ms: i64) -> bool {
     let from = timestamp(BASE_MS + from_ms);
     let has = |table: &str| {

@@ -9,8 +9,8 @@ use ef_tests::table::objects;
 use ef_tests::wait::{self, PATIENCE};
 use std::collections::BTreeSet;
 
-/// SQL that sends all rows with a NOT NULL column that is computed at the site. The local table `seen` shows which rows
-/// were read.
+/// SQL that sends all rows to the cloud, with a NOT NULL column that is computed at the site. A table at the site
+/// records which rows were read.
 fn text(value: &str, column: &str, also: &str) -> String {
     input(FOLLOW)
         + &format!(

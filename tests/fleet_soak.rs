@@ -20,8 +20,8 @@ const DISK_MEGABYTES: u32 = 64;
 const FAULT_EVERY_S: u64 = 60;
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 
-/// A fault of the soak test, with the index of the factory. The first factory is never killed, nor is the cloud after a
-/// third of the run: restarts would hide leaks.
+/// A fault that the soak test injects, with the index of the affected factory (edge site). The first factory is never
+/// killed, nor is the cloud after a third of the run: restarts would hide leaks.
 #[derive(Clone, Copy, Debug)]
 enum SoakFault {
     KillSite(usize),

@@ -81,7 +81,7 @@ fn savepoint_of_job_that_kept_running_starts_job_with_new_streams() {
     let job = fleet.cloud.ctl.submit("again", &rows_up(), &["--from-savepoint", &savepoint]);
     await_sites(&fleet, &job, 2);
     fleet.feed(1);
-    // The sites' part of the job starts from scratch, and reads its input again.
+    // At the sites the job starts from scratch, and reads its input again.
     let all = fed(&fleet);
     let came = wait::until(PATIENCE, || kept(&fleet).len() >= before.len() + all.len());
     fleet.cloud.ctl.drain(&job);

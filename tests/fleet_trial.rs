@@ -17,7 +17,8 @@ const DISK_MEGABYTES: u32 = 32;
 const PICTURE_BYTES: usize = 30_000;
 const PICTURES_S: u64 = 140;
 
-/// Sites retain their rows for this many checkpoints of the cloud: long enough that restoring its last backup loses none.
+/// A setting that makes sites retain their rows for 60 checkpoints of the cloud, so that restoring the cloud's last
+/// backup loses none.
 const KEPT: &str = "SET 'execution.checkpointing.num-retained' = '60';";
 const MEAN: (&str, &str) = (", mean DOUBLE", ", AVG(CAST(temperature AS DOUBLE))");
 
@@ -102,7 +103,7 @@ fn three_factories_are_left_alone_over_a_weekend() {
     fleet.await_totals("a full disk");
     fleet.await_pictures("a full disk");
 
-    // That site is lost permanently, together with its open windows.
+    // The site with the small disk is lost permanently, together with its open windows.
     fleet.all[trondheim].await_alarms("before its end");
     fleet.all[trondheim].site.kill();
     (fleet.all[trondheim].is_silent, fleet.all[trondheim].is_gone) = (true, true);

@@ -75,7 +75,7 @@ fn victoriametrics_has_each_point_once_and_as_it_was_written() {
     example::fifty_kills("influxdb", &["victoriametrics", &format!("http://{}", db.address())]);
 }
 
-/// Rows with random strings of the protocol's special characters: `n`, the tags `a` and `b`, and the field `s`.
+/// Test rows whose two tags and string field are random strings of the special characters of InfluxDB's line protocol.
 struct SpecialCharacterRows {
     seed: u64,
     rows: Vec<[Value; 4]>,
@@ -112,7 +112,8 @@ impl SpecialCharacterRows {
         SpecialCharacterRows { seed, rows, refused }
     }
 
-    /// Asserts that each row is stored as written, or counted as dropped. `stored`: the first columns of the server's rows.
+    /// Asserts that each row is stored as written, or counted as dropped. `stored`: the rows read back from the server,
+    /// which may lack their last columns.
     fn assert_stored(&self, stored: &[Vec<Value>]) {
         let SpecialCharacterRows { seed, rows, refused } = self;
         let mut missing: Vec<Option<&[Value; 4]>> = rows.iter().map(Some).collect();

@@ -508,7 +508,7 @@ fn missing_write_or_transactional_id_permission_is_reported() {
     assert_exact(client, &topics.output, 0..10);
 }
 
-/// Like [`numbers`], with a kilobyte of incompressible text per row.
+/// Generates numbered rows, each with a kilobyte of incompressible text.
 fn random_rows(numbers: std::ops::Range<i64>) -> Vec<TestProducerRecord> {
     let mut chance = SmallRng::seed_from_u64(3);
     let mut text = || (0..1000).map(|_| chance.random_range(b'a'..=b'z') as char).collect::<String>();
@@ -520,7 +520,7 @@ fn random_rows(numbers: std::ops::Range<i64>) -> Vec<TestProducerRecord> {
     numbers.map(row).collect()
 }
 
-/// Like [`copy`], for rows with a text column that all fall into one checkpoint.
+/// SQL that copies rows with a text column from one topic to another, all within one checkpoint.
 fn copy_texts(client: &TestKafkaClient, topics: &SinkTestTopics, with: &str) -> String {
     copy(client, topics, BOUNDED, &format!("'properties.compression.type' = 'none', {with}"))
         .replace("(n BIGINT, k STRING)", "(n BIGINT, k STRING, text STRING)")

@@ -193,7 +193,7 @@ fn a_redis_that_fails_fails_the_job_with_the_key_and_without_the_password() {
     fails(run(work.path(), &sql), &[key, "after 2 attempts"]);
 }
 
-/// The successive responses for each path and query string. The last response is repeated forever.
+/// The responses of a mock HTTP service, in order, for each path and query string. The last response is repeated forever.
 type ResponsesByPath = BTreeMap<&'static str, Vec<(u16, String)>>;
 
 /// Starts a service with these responses. Other paths are not found, and redirects lead to `/rooms/2`.

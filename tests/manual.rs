@@ -126,14 +126,14 @@ fn is_query(statement: &str) -> bool {
     ["INSERT", "SELECT"].iter().any(|word| statement.trim_start().starts_with(word))
 }
 
-/// Prepends the tables that the page has declared so far to the example.
+/// Prepends to a SQL example of the manual the tables that its page has declared so far.
 fn with_tables(declared: &BTreeMap<String, String>, text: &str) -> String {
     let own: Vec<&str> = statements(text).into_iter().filter_map(table).collect();
     let before = declared.iter().filter(|(name, _)| !own.contains(&name.as_str())).map(|(_, text)| text.as_str());
     before.chain([text]).collect()
 }
 
-/// Runs a query, and returns a failure if its rows differ from those that the page shows, ignoring order.
+/// Runs a query, and returns a failure if its rows differ from those that the manual shows, ignoring order.
 fn other_rows(query: &str, shown: &str, work: &Path) -> Option<String> {
     let printed = ef_tests::EfctlRun::sql(work, query).done();
     let sorted = |text: &str| {
@@ -144,7 +144,7 @@ fn other_rows(query: &str, shown: &str, work: &Path) -> Option<String> {
     (sorted(&printed.stdout) != sorted(shown)).then(|| format!("the query prints {}{}", printed.stdout, printed.stderr))
 }
 
-/// Plans the example. If it has no query, one is added that reads or writes its tables.
+/// Plans a SQL example of the manual. If the example has no query, one is added that reads or writes its tables.
 fn planned(declared: &BTreeMap<String, String>, text: &str, work: &Path) -> Option<String> {
     let whole = with_tables(declared, text);
     if statements(text).into_iter().any(is_query) {
@@ -163,13 +163,13 @@ fn planned(declared: &BTreeMap<String, String>, text: &str, work: &Path) -> Opti
     })
 }
 
-/// Whether the example reads only local files and terminates.
+/// Whether a SQL example of the manual reads only local files and terminates.
 fn runs_here(text: &str) -> bool {
     let mut connectors = text.split("'connector' = '").skip(1).filter_map(|rest| rest.split('\'').next());
     statements(text).into_iter().any(is_query) && connectors.all(|connector| connector == "filesystem")
 }
 
-/// The file with the output of the last commands. Example rows in the page are compared with it.
+/// The file with the output of the last commands, which is compared with the rows that the manual shows.
 const PRINTED: &str = "printed";
 
 /// Runs the commands of an example in order until one fails. Servers that it starts are stopped at its end.
@@ -183,7 +183,7 @@ fn shell(text: &str, work: &Path) -> Option<String> {
         String::from("set -e\ntrap 'status=$?; set +e; kill $(jobs -p) 2>/dev/null; wait; exit $status' EXIT\n");
     for line in text.lines() {
         if serves && !line.ends_with('&') && script.ends_with("&\n") {
-            // Wait for the server, as a user would wait for its `ready` line.
+            // Wait for the server that the example starts, as a user would wait for its `ready` line.
             script += "until efctl get workers >/dev/null 2>&1; do sleep 0.1; done\n";
         }
         writeln!(script, "{line}").expect("a string");
@@ -215,7 +215,7 @@ pub fn printed(page: &str, address: &str, server: &str) -> String {
     std::fs::read_to_string(work.path().join(PRINTED)).expect("it has run")
 }
 
-/// Whether the example is skipped. Examples that begin with a prompt only show a command's output.
+/// Whether an example of the manual is skipped. Examples that begin with a prompt only show a command's output.
 fn needs(page: &ManualPage, text: &str) -> bool {
     let listed = |(name, start, _): &&(&str, &str, &str)| *name == page.name && text.starts_with(start);
     text.starts_with("$ ") || NEEDS.iter().any(|need| listed(&need))
@@ -236,7 +236,8 @@ fn examples_of_the_manual_run_as_they_stand() {
         std::fs::write(path, text).expect("writable");
     }
     for page in pages().iter().filter(|page| !LEFT_OUT.contains(&page.name.as_str())) {
-        // `query` is the previous example's query, with the tables that the page has declared for it.
+        // Track the tables that this manual page has declared, and its latest query, against which rows shown later in
+        // the page are checked.
         let (mut declared, mut query) = (BTreeMap::<String, String>::new(), None::<String>);
         for example in page.examples().iter().filter(|example| !needs(page, &example.text)) {
             let text = &example.text;

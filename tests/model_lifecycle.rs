@@ -182,8 +182,7 @@ impl LifecycleFixture {
     }
 }
 
-/// The sites whose jobs score with these model versions as champion (the current version) and candidate (the one being
-/// rolled out).
+/// The sites that score with `version` as their current model version and `candidate` as the one being rolled out.
 fn sites_with(model: &Value, version: u64, candidate: u64) -> Vec<&str> {
     let is_it = |used: &&Value| used["scores"] == true && used["version"] == version && used["candidate"] == candidate;
     model["uses"].as_array().into_iter().flatten().filter(is_it).filter_map(|used| used["site"].as_str()).collect()

@@ -1,6 +1,5 @@
 //! Model versions switch only at barriers, even when processes are killed: the rows between two checkpoints use one
-//! assignment of model versions,
-//! each row has the score of the version that it names, and no row is published twice.
+//! set of model versions, each row has the score of the version that it names, and no row is published twice.
 //!
 //! `EDGEFLOW_KILLS` sets the number of kills.
 

@@ -1,5 +1,5 @@
 //! The Nexmark queries return the expected rows at parallelism 1 and 4, in memory and on RocksDB: on recorded data if
-//! available, and always on generated data, compared with a naive recomputation.
+//! that is available, and always on generated data, compared with a naive recomputation.
 
 use ef_tests::events::{AuctionEvent, auction, auction_ndjson, timestamp};
 use ef_tests::rows::{StringRow, assert_same, csv, directory, ndjson};
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-/// (parallelism, state backend).
+/// The combinations of parallelism and state backend with which each query runs.
 const SETTINGS: [(&str, &str); 4] = [("1", "memory"), ("4", "memory"), ("1", "rocksdb"), ("4", "rocksdb")];
 
 const RECORDED: [&str; 8] = ["q0", "q1", "q2", "q3", "q5", "q7", "q7w", "q8"];

@@ -49,7 +49,7 @@ CREATE TABLE result (name STRING, n BIGINT) WITH ('connector' = 'filesystem', 'p
 INSERT INTO result SELECT name, COUNT(*)
 FROM TABLE(TUMBLE(TABLE names, DESCRIPTOR(ts), INTERVAL '1' DAY)) GROUP BY name, window_start, window_end;";
 
-/// Reads one row.
+/// SQL of a job that reads one row.
 const ONE_ROW: &str =
     "CREATE TABLE one (a INT) WITH ('connector' = 'datagen', 'number-of-rows' = '1'); SELECT a FROM one;";
 

@@ -19,7 +19,7 @@ const REVISIONS: RangeInclusive<usize> = 1..=20;
 /// The name of the job and of its SQL file.
 const NAME: &str = "load";
 
-/// The expected outcome of submitting a new revision.
+/// The expected outcome of replacing a running job's SQL with a new revision.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum ExpectedReplaceOutcome {
     Replaces,
@@ -148,7 +148,7 @@ fn job_over_mqtt_is_replaced_twenty_times_and_no_message_is_lost_or_doubled() {
     assert!(service.requests().is_empty(), "a job without its secret asks nobody");
 }
 
-/// Writes numbers to a topic until it is stopped.
+/// A load generator that writes numbers to a topic until it is stopped.
 struct Load {
     written: Arc<AtomicUsize>,
     stopped: Arc<AtomicBool>,

@@ -65,7 +65,7 @@ fn write(kafka: &KafkaServer, topic: &str, registry: &Registry) -> String {
     )
 }
 
-/// SQL of a reader that lacks one of the writer's columns, and has one that the writer lacks.
+/// SQL that reads the Avro topic with a table that lacks one of the written columns, and has one column that was not written.
 fn read(kafka: &KafkaServer, topic: &str, registry: &Registry, more: &str) -> String {
     let bounds = "'scan.startup.mode' = 'earliest-offset', 'scan.bounded.mode' = 'latest-offset'";
     let with = table(kafka, topic, registry, &format!(", {bounds}{more}"));

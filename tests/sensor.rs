@@ -38,7 +38,7 @@ CREATE TABLE sensor (
 ) WITH ('connector' = 'filesystem', 'path' = 'sensor.ndjson', 'format' = 'json', 'source.split-size' = '32kb');
 ";
 
-/// (device, window start, window end) → the values of the window.
+/// The sensor values in each window, keyed by device, window start and window end.
 type Windows = BTreeMap<(u32, i64, i64), Vec<f64>>;
 
 fn check(name: &str, query_window: &str, windows: &Windows, readings: &[SensorReading]) {

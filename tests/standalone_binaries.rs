@@ -77,7 +77,8 @@ fn standalone_binary_embeds_its_model_also_with_efctl_as_runtime() {
 fn efctl_build_names_missing_feature_and_runtime_that_has_it() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let work = work.path();
-    // A stub runtime binary is enough: `efctl build` reads only its line with the version and features.
+    // `efctl build` copies a prebuilt runtime binary. A stub is enough here, because only its line with the version and
+    // features is read.
     let line = format!("\\0EdgeFlow runtime: {} {} mqtt ", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
     fs::write(work.join("lean.c"), format!("const char line[] = \"{line}\"; int main() {{}}")).expect("writable");
     assert!(Command::new("cc").args(["-o", "lean", "lean.c"]).current_dir(work).status().expect("cc runs").success());

@@ -70,7 +70,8 @@ fn splits_of_a_file_use_its_header() {
 #[test]
 fn tables_of_one_file_are_read_by_their_own_headers_and_none_is_late() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    // Each table in the CSV file covers the same hour again; a later table has the column `_start` where the first has `_time`.
+    // Each table in the CSV file covers the same hour again, and a later table has another column at the position of
+    // the first table's time column.
     let headers =
         ["result,_time,_start,_value,host", "result,_start,_time,_value,host", "hall,_value,_start,host,_time"];
     let mut text = String::new();

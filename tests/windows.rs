@@ -215,7 +215,7 @@ fn window_joins_pair_the_rows_of_equal_windows() {
     let a = events(seed, 3000, 40);
     let b: Vec<Event> = events(seed ^ 1, 2000, 40).into_iter().map(|e| Event { ts: e.ts + 1000, ..e }).collect();
     let window = |e: &Event| start(e.ts, 1000);
-    // A NULL join key matches nothing; here `value` is such a key.
+    // Join on a nullable column: a NULL join key matches nothing.
     let equal =
         |l: &Event, r: &Event| window(l) == window(r) && l.key == r.key && l.value.is_some() && l.value == r.value;
     let kept = |l: &Event, r: &Event| equal(l, r) && l.word < r.word;

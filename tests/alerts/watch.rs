@@ -1,5 +1,5 @@
 //! Runs Prometheus with the shipped alert rules, with minutes shortened to seconds, and checks its alerts and the
-//! findings of `efctl why`.
+//! problems reported by `efctl why`.
 
 use ef_tests::ctl::EfctlClient;
 use ef_tests::servers::prometheus::PrometheusServer;
@@ -17,7 +17,7 @@ pub fn deploy(folder: &str) -> PathBuf {
 /// A Prometheus server that evaluates the shipped alert rules, with helpers that wait for its alerts.
 pub struct AlertWatcher(pub PrometheusServer);
 
-/// Like [`wait::found`], but polls less often: each poll starts a process or runs a query.
+/// Polls `look` until it returns a value, with long pauses because each poll starts a process or runs a query.
 fn slowly<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     wait::found(PATIENCE, || {
         let found = look();
@@ -68,7 +68,7 @@ impl AlertWatcher {
     }
 }
 
-/// Returns the finding of `efctl why` for `name` that contains `words`. The web UI shows the same list.
+/// Returns the problem that `efctl why` reports for `name` and that contains `words`. The web UI shows the same problems.
 fn finding(ctl: &EfctlClient, name: &str, words: &[&str]) -> Option<Option<Value>> {
     let found = ctl.try_json(&["why"])?;
     let says =
@@ -76,7 +76,7 @@ fn finding(ctl: &EfctlClient, name: &str, words: &[&str]) -> Option<Option<Value
     Some(found["findings"].as_array()?.iter().find(says).cloned())
 }
 
-/// Waits until `efctl why` reports a finding for `name` that contains `words`, and returns the commands that it suggests.
+/// Waits until `efctl why` reports a problem for `name` that contains `words`, and returns the commands that it suggests.
 #[track_caller]
 pub fn says(ctl: &EfctlClient, name: &str, words: &[&str]) -> Vec<String> {
     let found = slowly(|| finding(ctl, name, words).flatten());
@@ -87,7 +87,7 @@ pub fn says(ctl: &EfctlClient, name: &str, words: &[&str]) -> Vec<String> {
     serde_json::from_value(found["commands"].clone()).expect("texts")
 }
 
-/// Runs the suggested command that contains `word`.
+/// Runs the command that contains `word`, out of the `commands` that `efctl why` has suggested as fixes.
 #[track_caller]
 pub fn apply_fix(ctl: &EfctlClient, commands: &[String], word: &str, file: &str) {
     let command =
@@ -95,7 +95,7 @@ pub fn apply_fix(ctl: &EfctlClient, commands: &[String], word: &str, file: &str)
     ctl.efctl(&command.replace("FILE", file).split(' ').skip(1).collect::<Vec<_>>()).success();
 }
 
-/// Waits until `efctl why` reports no finding for `name` that contains `words`.
+/// Waits until `efctl why` reports no problem for `name` that contains `words`.
 #[track_caller]
 pub fn await_fixed(ctl: &EfctlClient, name: &str, words: &[&str]) {
     let gone = slowly(|| finding(ctl, name, words)?.is_none().then_some(()));

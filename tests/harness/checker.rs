@@ -21,7 +21,7 @@ use crate::workload::{WorkloadConnector, WorkloadJob, WorkloadRow, key_text};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 
-/// The three output tables of [`WorkloadJob`]: `echo`, `sums` and `windows`.
+/// The three output tables of the exactly-once test job: a copy of the input (`echo`), sums by key, and window totals.
 pub struct WorkloadOutputs {
     pub echo: SinkOutput,
     pub sums: SinkOutput,
@@ -86,7 +86,7 @@ fn id(source: &str, partition: u64, seq: u64) -> String {
     format!("{source}/{partition}/{seq}")
 }
 
-/// Checks the `echo` output: every input row appears once, unchanged, in the order of its partition (checks (a) and (b)).
+/// Checks the output table that copies the input: every input row appears once, unchanged, in the order of its partition.
 pub fn check_echo(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut CheckFindings) -> usize {
     struct Expected<'a> {
         row: &'a WorkloadRow,
@@ -100,7 +100,7 @@ pub fn check_echo(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut Ch
             (id, Expected { row, found: 0 })
         })
         .collect();
-    // Per partition: the last `seq`, and the output part that contained it.
+    // For each input partition: the last sequence number seen, and the output file that contained it.
     let mut reached: HashMap<(String, u64), (u64, &OutputPart)> = HashMap::new();
     for (part, line, row) in &all {
         let text = |key: &str| row[key].as_str().unwrap_or_default();
@@ -138,8 +138,7 @@ pub fn check_echo(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut Ch
     all.len()
 }
 
-/// Checks the `sums` output: the changes of each key form a consistent changelog that ends at its count and sum (first
-/// half of check (c)).
+/// Checks the output table of sums: the changes of each key form a consistent changelog that ends at the key's count and sum.
 pub fn check_sums(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut CheckFindings) -> usize {
     let mut expected: BTreeMap<String, (i64, i64)> = BTreeMap::new();
     for row in input {
@@ -182,7 +181,7 @@ pub fn check_sums(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut Ch
 /// Count, sum, minimum and maximum amount of one window of one key.
 type WindowTotals = (i64, i64, i64, i64);
 
-/// Checks the `windows` output: every window appears once, with the values of a naive recomputation (checks (c) and (d)).
+/// Checks the output table of windows: every window appears once, with the values of a naive recomputation.
 pub fn check_windows(input: &[WorkloadRow], parts: &[OutputPart], findings: &mut CheckFindings) -> usize {
     let mut expected: BTreeMap<(String, String), WindowTotals> = BTreeMap::new();
     for row in input {
@@ -231,7 +230,7 @@ fn compare<K: Ord + std::fmt::Debug, V: PartialEq + std::fmt::Debug>(
     }
 }
 
-/// Parses every line of all output part files as JSON, and returns it with its part and 1-based line number.
+/// Parses every line of all output part files as JSON, and returns it with its file and 1-based line number.
 fn objects<'a>(parts: &'a [OutputPart], findings: &mut CheckFindings) -> Vec<(&'a OutputPart, usize, Value)> {
     let mut all = Vec::new();
     for part in parts {

@@ -24,6 +24,7 @@ const FLAGS: [&str; 12] = [
     "--host-resolver-rules=MAP evil.example 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
 ];
 
+/// The installed Chromium browser, which tests run without a window.
 pub struct HeadlessChromium {
     program: PathBuf,
 }
@@ -41,7 +42,7 @@ impl HeadlessChromium {
         std::iter::once(self.program.display().to_string()).chain(FLAGS.map(String::from)).collect()
     }
 
-    /// Opens the page, and closes it once `look` returns a value. `home`: a directory for the browser's profile.
+    /// Opens the web page at `url`, and closes it once `look` returns a value. `home`: a directory for the browser's profile.
     #[track_caller]
     pub fn visit<T>(&self, home: &Path, url: &str, mut look: impl FnMut() -> Option<T>) -> T {
         let profile = tempfile::tempdir_in(home).expect("the test's own directory is writable");

@@ -24,7 +24,7 @@ const COORDINATOR_DATA: &str = "data-coordinator";
 /// Number of log lines per process that a failed test prints.
 const TAIL_LINES: usize = 40;
 
-/// Where the cluster stores checkpoints.
+/// Where a test cluster stores its checkpoints: in a local directory or in S3.
 #[derive(Clone, Debug)]
 pub enum StateLocation {
     /// The subdirectory `state` of the test's directory.
@@ -88,6 +88,7 @@ impl WorkerOptions {
     }
 }
 
+/// How a test cluster of real processes is started: its workers, checkpoint location, timeouts and security.
 #[derive(Clone, Debug)]
 pub struct TestClusterOptions {
     pub workers: Vec<WorkerOptions>,
@@ -131,13 +132,14 @@ impl TestClusterOptions {
         TestClusterOptions { serve: Some(WorkerOptions::new("own")), ..TestClusterOptions::workers(0) }
     }
 
-    /// Like `workers`, with a long heartbeat timeout, so that a worker that is starved of CPU is not declared lost.
+    /// Options for a cluster of `count` workers with a long heartbeat timeout, so that a worker that is starved of CPU
+    /// is not declared lost.
     pub fn patient(count: usize) -> TestClusterOptions {
         TestClusterOptions { heartbeat_timeout: "20s".into(), ..TestClusterOptions::workers(count) }
     }
 }
 
-/// Identifies one process of the cluster. Workers are numbered in the order they were added.
+/// Identifies one process of a test cluster: the coordinator or a worker. Workers are numbered in the order they were added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ClusterProcessId {
     Coordinator,

@@ -7,7 +7,7 @@ const CLUSTERS_MAX: usize = 2;
 static TAKEN: Mutex<usize> = Mutex::new(0);
 static FREED: Condvar = Condvar::new();
 
-/// The right to run one cluster, for as long as the value lives.
+/// A permit to run one test cluster, which limits how many run concurrently. It is released on drop.
 pub struct ClusterPermit(());
 
 impl ClusterPermit {

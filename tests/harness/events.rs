@@ -23,7 +23,7 @@ pub fn timestamp(ms: i64) -> String {
     )
 }
 
-/// One reading of one device.
+/// One generated sensor reading of a simulated device.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SensorReading {
     pub device: u32,

@@ -23,7 +23,7 @@ use tempfile::TempDir;
 /// Number of log lines per process that a failed test prints.
 const TAIL_LINES: usize = 40;
 
-/// One `efctl serve` process of a fleet. It keeps its address across restarts.
+/// One `efctl serve` process in a test: the cloud or an edge site. It keeps its address across restarts.
 pub struct ServeProcess {
     pub ctl: EfctlClient,
     pub address: SocketAddr,

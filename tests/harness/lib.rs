@@ -84,17 +84,17 @@ impl EfctlRun {
         EfctlRun::on(&TestHost::loopback(), directory, args)
     }
 
-    /// Like `new`, on another host.
+    /// Prepares `efctl ARGS…` to run on `host`, with `directory` as its working directory.
     pub fn on(host: &TestHost, directory: &Path, args: &[&str]) -> EfctlRun {
         EfctlRun::program("efctl", host, directory, args)
     }
 
-    /// Like `on`, for another binary that is beside the tests.
+    /// Prepares the binary `name`, which was built beside the tests, to run on `host`.
     pub fn program(name: &str, host: &TestHost, directory: &Path, args: &[&str]) -> EfctlRun {
         EfctlRun::file(&process::binary(name), host, directory, args)
     }
 
-    /// Like `on`, for a binary at any path.
+    /// Prepares the binary at the path `program` to run on `host`.
     pub fn file(program: &Path, host: &TestHost, directory: &Path, args: &[&str]) -> EfctlRun {
         let mut command = host.command(program);
         command.args(args).current_dir(directory).stdin(Stdio::null()).env_remove("RUST_LOG");

@@ -80,7 +80,7 @@ pub struct TestProcess {
     child: Child,
     out: PathBuf,
     err: PathBuf,
-    /// Length of the output file `out` when this process started; the bytes before that were written by earlier starts.
+    /// Length of the standard output file when this process started; the bytes before that were written by earlier starts.
     out_from: u64,
 }
 

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep_until};
 const HELD_BYTES: usize = 256 << 10;
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// One direction of the traffic through a [`LinkProxy`].
+/// One direction of the traffic through a test's TCP proxy: to the server or to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyDirection {
     /// From the client that connected to the proxy.
@@ -29,7 +29,7 @@ pub enum ProxyDirection {
     ToClient,
 }
 
-/// Delay, bandwidth and faults of one direction of a link.
+/// The simulated delay, bandwidth and faults of one direction of a network link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkConditions {
     pub delay: Duration,
@@ -79,7 +79,7 @@ pub struct LinkProxy {
     address: SocketAddr,
     state: watch::Sender<State>,
     counts: Arc<Counts>,
-    /// Dropping the runtime closes all connections.
+    /// The proxy's Tokio runtime. Dropping it closes all connections.
     _runtime: Runtime,
 }
 
@@ -219,7 +219,7 @@ async fn connection(
     }
 }
 
-/// The bytes that one direction has read and not yet forwarded.
+/// The bytes that a TCP proxy has read in one direction and not yet forwarded.
 struct DelayBuffer {
     pieces: VecDeque<(Instant, Vec<u8>)>,
     bytes: usize,

@@ -28,7 +28,7 @@ pub struct RandomQueryGenerator {
     rng: SmallRng,
 }
 
-/// A row of a table: id, k, x, s, and a unique time in seconds.
+/// A row of a table that random queries read: an id, two nullable integers, a nullable string, and a unique time in seconds.
 pub type RandomTableRow = (i32, Option<i32>, Option<i32>, Option<&'static str>, i32);
 
 impl RandomQueryGenerator {

@@ -4,7 +4,7 @@ use crate::table::{JsonRow, add_up, objects};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
-/// A query that `flink/random/compare.py` recorded.
+/// A random SQL query with the result that Flink gave for it, as recorded by `flink/random/compare.py`.
 pub struct RecordedQuery {
     /// The query's file and its position in that file.
     pub name: String,

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use std::path::Path;
 
-/// One row, in the order of the expected columns. NULL is the empty string.
+/// One result row with its values as strings, in the order of the expected columns. NULL is the empty string.
 pub type StringRow = Vec<String>;
 
 /// Parses CSV that has a header line and no embedded newlines.

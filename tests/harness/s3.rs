@@ -18,6 +18,7 @@ pub const BUCKET: &str = "states";
 pub const ACCESS_KEY: &str = "ef-test-access";
 pub const SECRET_KEY: &str = "ef-test-secret-6f1d0c";
 
+/// A local S3 server for tests that stores its objects in a temporary directory.
 pub struct TestS3Server {
     directory: tempfile::TempDir,
     service: S3Service,
@@ -88,7 +89,7 @@ impl TestS3Server {
         self.options_by(self.address)
     }
 
-    /// Like `options`, but connecting through a proxy.
+    /// SET statements that point a job to this S3 server through the proxy at `proxy`.
     pub fn options_by(&self, proxy: SocketAddr) -> String {
         format!(
             "SET 'state.store.endpoint' = 'http://{}';

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-/// Runs scenes: the test scripts that operate the web UI in headless Chromium.
+/// Runs the test scripts (scenes) that operate the web UI in headless Chromium.
 pub struct UiSceneRunner {
     node: PathBuf,
     chromium: HeadlessChromium,
@@ -46,8 +46,7 @@ impl UiSceneRunner {
     }
 
     /// Runs a UI test script (scene) to its end and returns the notes that it recorded. `given` must contain `url`.
-    /// `act` performs the actions that the
-    /// scene requests.
+    /// `act` performs the actions that the scene requests.
     #[track_caller]
     pub fn play(&self, scene: &str, given: Value, mut act: impl FnMut(&str)) -> Vec<String> {
         let home = tempfile::tempdir().expect("a temporary directory");

@@ -4,6 +4,7 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::path::Path;
 
+/// One output row as a JSON object, keyed by column name.
 pub type JsonRow = Map<String, Value>;
 
 /// Parses NDJSON into objects.

@@ -6,6 +6,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+/// The status and body of an HTTP response that a test has received.
 #[derive(Debug)]
 pub struct TestHttpResponse {
     pub status: u16,
@@ -29,7 +30,7 @@ pub fn page(address: &str, path: &str) -> Result<TestHttpResponse> {
     page_of(address, address, path)
 }
 
-/// Like `page`, with `host` as the Host header.
+/// Sends a GET request to `address`, with `host` as the Host header.
 pub fn page_of(host: &str, address: &str, path: &str) -> Result<TestHttpResponse> {
     let mut socket = TcpStream::connect(address).with_context(|| format!("nobody listens at {address}"))?;
     socket.set_read_timeout(Some(Duration::from_secs(60)))?;

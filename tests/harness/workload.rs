@@ -96,7 +96,7 @@ pub fn ndjson(rows: &[WorkloadRow]) -> String {
     text
 }
 
-/// Where the job reads from and writes to.
+/// The connector through which the exactly-once test job reads and writes: files or Kafka.
 #[derive(Clone, Debug)]
 pub enum WorkloadConnector {
     /// Subdirectories of the job's directory.
@@ -104,7 +104,7 @@ pub enum WorkloadConnector {
     Kafka(WorkloadTopics),
 }
 
-/// Feeds input partitions to a running job, one after the other.
+/// Feeds generated input to the running exactly-once test job, one partition (file) after the other.
 pub struct WorkloadFeeder {
     workload: WorkloadGenerator,
     to: FeedTarget,
@@ -268,7 +268,7 @@ FROM TABLE(TUMBLE(TABLE input, DESCRIPTOR(ts), INTERVAL '2' SECOND)) GROUP BY k,
             + &self.more
     }
 
-    /// The next version of the same job: `echo` has an extra column, and there is another output with its own operator.
+    /// The SQL of the job's second version, which adds a column to one output, and a new output with its own operator.
     /// The operators of the first version keep their state.
     pub fn sql_version_2(&self) -> String {
         let columns = "source STRING, `partition` INT, seq INT, k STRING, amount BIGINT, twice BIGINT";

@@ -27,7 +27,7 @@ impl WorkloadFixture {
         WorkloadFixture::start_with(seed, options, parallelism, |_| {})
     }
 
-    /// Like `start`, but `change` modifies the job first.
+    /// Starts the cluster and submits the job with some input, after `change` has modified the job.
     #[track_caller]
     pub fn start_with(
         seed: u64,
@@ -81,7 +81,7 @@ impl WorkloadFixture {
         self.end()
     }
 
-    /// Like `finish`, but keeps the fixture, so that the test can inspect the output.
+    /// Drains the job and checks its output and stored files. Keeps the fixture, so that the test can inspect the output.
     #[track_caller]
     pub fn end(&mut self) -> CheckedCounts {
         self.feed(2);

@@ -24,7 +24,7 @@ pub fn pages() -> Vec<ManualPage> {
     names.iter().map(|name| ManualPage { name: name.clone(), text: read(name) }).collect()
 }
 
-/// A code block of a page.
+/// A code block in a Markdown page of the manual.
 #[derive(Debug)]
 pub struct ManualCodeBlock {
     pub line: usize,

@@ -12,7 +12,7 @@ await() { for _ in $(seq 1200); do eval "$1" && return; sleep 0.1; done; echo "n
 subscriptions() { cat broker-*.log | grep -c 'Sending SUBACK'; }
 "#;
 
-/// The conditions to wait for after a block that contains this text.
+/// Pauses in the tutorial: a text that identifies a code block, and the conditions to wait for after running that block.
 const PAUSES: &[(&str, &str)] = &[
     ("cloud=$!", "efctl get workers 2>/dev/null | grep -q READY"),
     ("mosquitto_sub", "[ $(subscriptions) -ge 2 ]"),

@@ -4,7 +4,7 @@
 use ef_tests::EfctlRun;
 use serde_json::Value;
 
-/// How a query uses the table.
+/// How a test query uses the table whose options are under test.
 #[derive(Clone, Copy)]
 enum TableRoleInQuery {
     Read,
@@ -12,7 +12,7 @@ enum TableRoleInQuery {
     LookedUp,
 }
 
-/// A group of table definitions that differ in only one option.
+/// A group of `CREATE TABLE` definitions that differ in only one option, to test that the option changes the plan.
 struct OptionVariants {
     columns: &'static str,
     with: &'static str,

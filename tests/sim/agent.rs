@@ -1,6 +1,5 @@
-//! Simulates the agent that runs one job deployment on one worker, without threads: fetches state, builds tasks,
-//! forwards commands
-//! to them and their events to the session, and uploads snapshots.
+//! Simulates, without threads, the worker component (agent) that runs the tasks of one job: it fetches their state,
+//! builds them, forwards commands to them and their events to the coordinator session, and uploads snapshots.
 
 use super::jobs::{SimPlan, decode};
 use super::models::{SimLoadedAssignment, refusal};
@@ -24,7 +23,7 @@ use std::sync::Arc;
 /// Number of retries when the store is unavailable.
 const PATIENCE: u32 = 4;
 
-/// An event for the simulated agent that runs one job deployment on a worker.
+/// In the cluster simulation, an event for the worker component (agent) that runs the tasks of one job.
 pub enum SimAgentEvent {
     /// The object store has responded to a request.
     Answer {
@@ -33,7 +32,7 @@ pub enum SimAgentEvent {
     },
     /// All state has been fetched: build the tasks.
     Build,
-    /// The most recently requested generation (numbered assignment) of model versions may have finished loading.
+    /// The requested set of model versions with this sequence number may have finished loading.
     Loaded(u32),
     /// A task has work to do.
     Task(usize),
@@ -51,7 +50,7 @@ pub enum SimAgentEvent {
     },
     /// A task has exited.
     Left(usize),
-    /// The deployment's agent has exited, because it was cancelled before any task was built.
+    /// The job's task runner (agent) on this worker has exited, because it was cancelled before any task was built.
     Gone,
 }
 
@@ -78,7 +77,7 @@ struct Upload {
     tries: u32,
 }
 
-/// The simulated agent that runs the tasks of one job deployment on one worker.
+/// In the cluster simulation, the worker component that runs one job's tasks on that worker.
 pub struct SimAgent {
     pub id: DeploymentId,
     pub planned: Arc<SimPlan>,

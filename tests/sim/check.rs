@@ -79,7 +79,7 @@ impl SimCluster {
         }
     }
 
-    /// Whether this deployment is the current one according to the coordinator's durable metadata log.
+    /// Whether `id` is its job's current execution attempt, according to the coordinator's durable metadata log.
     pub fn is_current(&self, id: &DeploymentId) -> bool {
         let job = self.coordinator.truth().jobs.get(&id.job).filter(|job| !job.state.has_ended());
         let deployed = job.and_then(|job| job.regions.get(&id.region));
@@ -125,7 +125,7 @@ impl SimCluster {
             let differs = |upto: &[u32]| difference(&expected(shape, filters, upto), &found, whole);
             let mut differs_from = differs(upto.as_ref().unwrap_or(&all));
             if !whole && upto.is_some() {
-                // The job may have been cancelled before or after the drain was recorded.
+                // A job that was cancelled while draining may or may not have published its last rows, so accept both outputs.
                 differs_from = differs_from.and(differs(&all));
             }
             if let Some(difference) = differs_from {

@@ -64,7 +64,7 @@ pub struct SimCoordinator {
     applied_ms: u64,
     pub works: BTreeMap<u64, super::work::SimBackgroundWork>,
     pub sweeping: BTreeSet<JobId>,
-    /// For each job: the highest triggered epoch, and the coordinator incarnation (`life`) that triggered it.
+    /// For each job: the highest checkpoint epoch triggered so far, and which start of the coordinator process triggered it.
     triggered: BTreeMap<JobId, (Epoch, u64)>,
 }
 
@@ -73,7 +73,7 @@ impl SimCoordinator {
         &self.truth
     }
 
-    /// The running coordinator's own metadata; equal to `truth` once it has applied all durable entries.
+    /// The running coordinator's in-memory metadata, which may lag behind the durable log.
     pub fn knows(&self) -> Option<&ClusterMetadata> {
         self.core.as_ref().map(LeaderCore::meta)
     }
@@ -279,7 +279,7 @@ impl SimCluster {
             | LeaderEffect::Plan { .. }
             | LeaderEffect::Replan { .. }
             | LeaderEffect::Replace { .. } => self.begin_work(effect),
-            // The simulated users never send the requests that cause these leader effects.
+            // These actions of the coordinator cannot occur: the simulated users never send the requests that cause them.
             LeaderEffect::Dispose { .. }
             | LeaderEffect::Explain { .. }
             | LeaderEffect::Describe { .. }

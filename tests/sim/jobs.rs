@@ -47,7 +47,7 @@ pub fn group_of(key: u32, max_parallelism: u16) -> u16 {
     key_group(hash_u64(u64::from(key)), max_parallelism)
 }
 
-/// The kind of computation that one pipeline (failover region) of a simulated job performs.
+/// The kind of computation that one pipeline (source to sink) of a simulated job performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SimPipelineKind {
     /// Forwards rows unchanged.
@@ -58,7 +58,7 @@ pub enum SimPipelineKind {
     Windows,
 }
 
-/// A plan with its tasks and its encoded form.
+/// The execution plan of a simulated job, with its task graph and its serialized form.
 #[derive(Debug)]
 pub struct SimPlan {
     pub plan: Plan,

@@ -201,9 +201,9 @@ fn event_time_that_passes_a_stopped_source_is_found() {
     );
 }
 
-/// Even if the coordinator does not fence old deployments, a worker cancels an older deployment of a failover region by
-/// itself when it receives a newer one, so only a task whose
-/// placement has changed survives: it publishes alongside the new task, or its end finishes the job prematurely.
+/// Even if the coordinator does not fence a job's old execution attempts, a worker cancels an old attempt when it
+/// receives a newer one. So only a task that has moved to another worker survives: it publishes alongside the new task,
+/// or its end finishes the job prematurely.
 #[test]
 fn missing_fence_is_found() {
     let bugs = SimInjectedBugs { skip_fence: true, ..SimInjectedBugs::default() };

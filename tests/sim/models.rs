@@ -1,6 +1,6 @@
 //! Model versions that change during the simulation. Instead of running the model reconciler, the simulation sends its
-//! output (the desired versions) to the leader. Each row
-//! carries the version that scored it, which must be the one that the preceding checkpoint assigns to its key.
+//! output (the desired versions) to the leader. Each row carries the version that scored it, which must be the one that
+//! the preceding checkpoint assigns to its key.
 
 use super::coordinator::SimCoordinatorEvent;
 use super::jobs::SimRow;
@@ -17,16 +17,16 @@ use std::rc::Rc;
 
 const REFERENCE: &str = "m@champion";
 
-/// The simulation's model versions: the desired state, and which versions each job was assigned over time.
+/// The simulated model registry: the desired model versions, and which versions each job has used over time.
 #[derive(Default)]
 pub struct SimModelRegistry {
     desired: Option<ServedModel>,
     versions: u32,
-    /// For each job number: its assignments of model versions, each with the checkpoint after which it applies.
+    /// For each job number: the model versions that it has used, each with the checkpoint after which they apply.
     history: BTreeMap<u64, Vec<(Epoch, ModelAssignment)>>,
 }
 
-/// The assignment of model versions that a deployment's agent has loaded most recently.
+/// A shared handle to the model versions that a simulated worker has most recently loaded for a job.
 pub type SimLoadedAssignment = Rc<RefCell<ModelAssignment>>;
 
 /// A simulated scoring operator, which stamps each row with the model version assigned to its key.
@@ -35,7 +35,7 @@ pub struct SimScoreOperator {
     own: ModelAssignment,
 }
 
-/// Returns a load error if the assignment contains a damaged model version. Every seventh version counts as damaged.
+/// Returns a load error if any of these model versions is damaged. Every seventh version counts as damaged.
 pub fn refusal(assignment: &ModelAssignment) -> Option<String> {
     let mut all = assignment.models.iter().flat_map(|served| served.champion.iter().chain(&served.candidate));
     all.find(|pinned| pinned.number % 7 == 0).map(|pinned| format!("version {} of `m` is damaged", pinned.number))
@@ -101,7 +101,7 @@ impl SimCluster {
         self.models.desired = Some(served);
     }
 
-    /// Records the assignment of model versions that a metadata log entry makes current for its job.
+    /// Records which model versions a job must use after this metadata log entry.
     pub fn note_models(&mut self, command: &MetaCommand) {
         let (MetaCommand::Complete { job, .. }
         | MetaCommand::Assign { job, assigned: ModelAssignmentChange::Start(_), .. }) = command

@@ -19,7 +19,7 @@ pub const COORDINATOR: usize = usize::MAX;
 /// How long a sender waits for the receiving worker's tasks to start.
 const CONNECT_MS: u64 = 6_000;
 
-/// One control stream, from the worker's connect until it is closed.
+/// A simulated control connection between a worker and the coordinator.
 pub struct SimControlStream {
     pub worker: usize,
     /// The coordinator has received the stream's first message (`Hello`), and has not yet noticed its end.
@@ -33,7 +33,7 @@ pub struct SimControlStream {
     to_worker_ms: u64,
 }
 
-/// One channel from a task to a task on another worker.
+/// A simulated network channel from a task to a task on another worker.
 pub struct SimDataChannel {
     pub from: (usize, u64, u64),
     pub to: usize,
@@ -192,7 +192,7 @@ impl SimCluster {
         }
         wire.arrives_ms = wire.arrives_ms.max(at);
         let (worker, boot, after) = (wire.to, wire.to_boot, wire.arrives_ms - self.now);
-        // Address the frame to the worker process; the deployment that receives it is looked up on arrival.
+        // Address the frame to the worker process; the job that receives it is looked up on arrival.
         let event = super::world::SimEvent::Worker { worker, boot, what: SimWorkerEvent::Frame { wire: id, frame } };
         self.later(after, event);
     }
@@ -210,7 +210,7 @@ impl SimCluster {
         self.later(second, super::world::SimEvent::Worker { worker: to, boot: to_boot, what });
     }
 
-    /// Removes the channels of a deployment whose agent has exited cleanly, without failing any task.
+    /// Removes the channels of a job's tasks on this worker after they have exited cleanly, without failing any task.
     pub fn drop_wires(&mut self, worker: usize, agent: u64, deployment: &DeploymentId) {
         for wire in self.wires.values_mut() {
             let from_it = (wire.from.0, wire.from.2) == (worker, agent);

@@ -53,7 +53,7 @@ pub struct SimExchangeRouter {
     next: usize,
 }
 
-/// A downstream subtask of an exchange: behind a network channel, or on the same worker.
+/// A downstream subtask to which a simulated operator sends rows: behind a network channel, or on the same worker.
 #[derive(Clone, Copy)]
 pub enum SimExchangeTarget {
     Wire(u64),
@@ -136,7 +136,7 @@ pub fn positions(blob: &[u8]) -> Vec<(u32, u32)> {
 }
 
 impl SimOperator {
-    /// Processes one frame and returns the output frames; for a barrier, also the node's snapshot.
+    /// Processes one frame and returns the output frames; for a barrier, also the operator's snapshot.
     pub fn process(
         &mut self,
         frame: SimFrame,
@@ -269,7 +269,7 @@ impl SimOperator {
         Ok(SimOperatorSnapshot { subtask: self.subtask, blob, staged })
     }
 
-    /// Notifies the node's keyed state, if any, that the checkpoint `epoch` has completed.
+    /// Notifies the operator's keyed state, if any, that the checkpoint `epoch` has completed.
     fn confirm(&mut self, epoch: Epoch) {
         if let SimOperatorKind::Count(keyed) | SimOperatorKind::Window(_, keyed) = &mut self.body {
             keyed.complete(epoch);

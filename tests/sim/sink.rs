@@ -8,18 +8,19 @@ use super::world::SimCluster;
 use ef_proto::ids::{DeploymentId, Epoch, JobId, OperatorId, SubtaskId};
 use std::collections::BTreeMap;
 
-/// Identifies a batch: (job, operator, writing incarnation, writing subtask, sequence number).
+/// Identifies a batch of rows that a simulated sink has staged, by job, operator, execution attempt, subtask and sequence number.
 pub type SimBatchId = (u64, OperatorId, u64, u32, u64);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum SimBatchStatus {
     Hidden,
     Published,
-    /// The batch was deleted by the job's next incarnation, because its checkpoint never completed.
+    /// The batch was deleted by the job's next execution attempt, because its checkpoint never completed.
     Deleted,
 }
 
-/// Identifies an output table by (lineage, table name). A lineage is a job and the jobs that resume from its savepoints.
+/// Identifies a simulated output table by job lineage and table name. A lineage is a job and the jobs that resume from
+/// its savepoints.
 pub type SimTableId = (usize, String);
 
 /// The simulated world outside the cluster: the batches that sinks have staged, and the tables that they have
@@ -29,7 +30,7 @@ pub struct SimExternalSystem {
     batches: BTreeMap<SimBatchId, (SimBatchStatus, Vec<SimRow>, SimTableId)>,
     pub tables: BTreeMap<SimTableId, Vec<SimRow>>,
     pub jobs: BTreeMap<JobId, u64>,
-    /// For each sink subtask, the latest job incarnation that took over its output.
+    /// For each sink subtask, the latest execution attempt of the job that took over its output.
     taken_over: BTreeMap<(u64, OperatorId, u32), u64>,
     /// The furthest position ever read in each split. Used only by the deliberate bug of sources that do not rewind.
     pub furthest: BTreeMap<(usize, OperatorId, u32), u32>,
@@ -68,7 +69,7 @@ impl SimCluster {
         let mine = |writer: u32| writer % parallelism == subtask.index;
         let restored_batches: Vec<(Epoch, SimBatchId)> = blobs.iter().flat_map(|blob| decode(blob)).collect();
         let incarnation = deployment.incarnation.0;
-        // Delete the unpublished batches of earlier job incarnations that are in no checkpoint.
+        // Delete the unpublished batches of the job's earlier execution attempts that are in no checkpoint.
         let of_sink = (job, subtask.operator, 0, 0, 0)..(job, subtask.operator, incarnation, 0, 0);
         for (batch, (standing, ..)) in self.outside.batches.range_mut(of_sink) {
             let kept = restored_batches.iter().any(|(_, kept)| kept == batch);

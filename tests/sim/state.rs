@@ -12,7 +12,8 @@ use std::sync::Arc;
 /// Maximum number of state files; any more are compacted into one.
 const FILES_MAX: usize = 4;
 
-/// A snapshot that awaits upload. Each file is a name with either an already uploaded file or the entries to upload.
+/// A snapshot of simulated keyed state that awaits upload. Each of its files is either already uploaded or a list of
+/// entries to upload.
 pub struct SimStagedSnapshot {
     pub sequence: u64,
     pub db_uid: String,

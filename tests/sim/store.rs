@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// The key of a simulated state entry: (key group, key, window). For a counter the window is 0.
 pub type SimStateKey = (u16, u32, i64);
-/// The contents of a state file: each key with its new value, or None if it was deleted.
+/// The contents of a simulated state file: each key with its new value, or None if it was deleted.
 pub type SimStateFileEntries = Vec<(SimStateKey, Option<SimRow>)>;
 
 /// An object in the simulated object store: a checkpoint manifest or a state file.
@@ -49,9 +49,10 @@ pub enum SimStoreError {
     Conflict(String),
 }
 
+/// The outcome of a request to the simulated object store: a response or an error.
 pub type SimStoreResult = Result<SimStoreResponse, SimStoreError>;
 
-/// The process and work item that sent a store request.
+/// Identifies the simulated process, and its work item, that sent a request to the object store.
 #[derive(Clone, Copy, Debug)]
 pub enum SimStoreRequester {
     Coordinator { life: u64, work: u64 },

@@ -20,13 +20,13 @@ use std::sync::Arc;
 pub enum SimFrame {
     Rows(Vec<SimRow>),
     Mark(i64),
-    /// A barrier: its epoch, the last checkpoint that the source knew to be complete, and the number of the model
-    /// version assignment that applies after it.
+    /// A checkpoint barrier: its epoch, the last checkpoint that the source knew to be complete, and the sequence
+    /// number of the model versions that apply after it.
     Barrier(Epoch, Epoch, u32),
     End,
 }
 
-/// A control command from a deployment's agent to a simulated task.
+/// A control command that a simulated worker sends to one of its tasks.
 #[derive(Clone, Debug)]
 pub enum SimTaskCommand {
     Trigger(Epoch, u32),
@@ -43,7 +43,7 @@ pub struct SimOperatorSnapshot {
     pub staged: Option<SimStagedSnapshot>,
 }
 
-/// An event that a simulated task reports to its deployment's agent.
+/// An event that a simulated task reports to its worker.
 pub enum SimTaskEvent {
     Snapshot { epoch: Epoch, nodes: Vec<SimOperatorSnapshot> },
     Committed { epoch: Epoch, subtask: SubtaskId },
@@ -71,7 +71,7 @@ pub struct SimTask {
     noticed: bool,
 }
 
-/// The context in which a simulated task is stepped.
+/// The context of one step of a simulated task: the cluster, the task's worker, and a list for the events that it reports.
 pub struct SimTaskContext<'a> {
     pub world: &'a mut SimCluster,
     pub worker: usize,
@@ -79,6 +79,7 @@ pub struct SimTaskContext<'a> {
     pub said: Vec<SimTaskEvent>,
 }
 
+/// The result of one step of a simulated task; the error is the reason why the task failed.
 type SimStepResult = Result<(), String>;
 
 /// The input channels of a task: (position of the edge in the plan, index of the sender).
@@ -292,7 +293,7 @@ impl SimTask {
         Ok(())
     }
 
-    /// Passes a frame through a node, and the node's output to its downstream nodes.
+    /// Passes a frame through an operator, and that operator's output to its downstream operators.
     fn flow(
         &mut self,
         at: usize,

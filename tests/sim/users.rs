@@ -33,7 +33,7 @@ pub struct SimUsers {
     requests: u64,
 }
 
-/// A job and the jobs that resume from its savepoints.
+/// A simulated job together with the later jobs that resume from its savepoints.
 pub struct SimJobLineage {
     sql: String,
     /// Pipelines that earlier SQL revisions removed. They are not added again, because they would start from scratch.
@@ -41,7 +41,7 @@ pub struct SimJobLineage {
     pub parallelism_max: u32,
     generation: u32,
     from: String,
-    /// The submission in flight: the coordinator incarnation that it was sent to, and its request id.
+    /// The job submission in flight: which start of the coordinator process it was sent to, and its request id.
     asked: Option<(u64, RequestId)>,
     to_cancel: bool,
     pub end: Option<SimJobOutcome>,
@@ -58,7 +58,7 @@ pub enum SimJobOutcome {
     Cancelled(Option<JobId>),
 }
 
-/// Parses the index of the job's [`SimJobLineage`] from the start of the job's name.
+/// Parses from the start of a job's name the index of its lineage (a job and those that resume from its savepoints).
 pub fn lineage_of(job: &str) -> usize {
     job.split('-').next().and_then(|number| number.parse().ok()).expect("a job of ours")
 }
@@ -127,7 +127,7 @@ impl SimCluster {
         format!("{lineage}-{}", self.users.lineages[lineage].generation)
     }
 
-    /// The current job of the [`SimJobLineage`] with this index.
+    /// The newest job of the lineage (a job and those that resume from its savepoints) with this index.
     fn job_of(&self, lineage: usize) -> Option<&JobRecord> {
         let name = self.name(lineage);
         self.coordinator.truth().jobs.values().find(|job| job.name == name)

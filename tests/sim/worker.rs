@@ -1,5 +1,5 @@
-//! Simulates a worker's process: the real state machine of its session with the coordinator, and a simulated agent for
-//! each deployment. The last seen leader term is persisted on its disk.
+//! Simulates a worker's process: the real state machine of its session with the coordinator, and a simulated task
+//! runner (agent) for each job that it runs. The last seen leader term is persisted on its disk.
 
 use super::agent::{SimAgent, SimAgentEvent};
 use super::net;
@@ -35,14 +35,14 @@ pub enum SimWorkerEvent {
         wire: u64,
         frame: SimFrame,
     },
-    /// A channel to a deployment on this worker has broken.
+    /// A data channel to a job's tasks on this worker has broken.
     Broken {
         deployment: DeploymentId,
         peer: usize,
     },
 }
 
-/// A simulated worker process: the real session state machine with simulated deployments.
+/// A simulated worker process: the real state machine of its coordinator session, with simulated tasks.
 pub struct SimWorker {
     pub id: WorkerId,
     pub slots: u32,
@@ -84,13 +84,13 @@ impl SimWorker {
         }
     }
 
-    /// The id of the agent that runs a deployment, if its tasks can already receive input.
+    /// The id of this worker's task runner (agent) for an execution attempt of a job, if its tasks can already receive input.
     pub fn agent_of(&self, deployment: &DeploymentId) -> Option<u64> {
         let number = self.numbers.get(deployment)?;
         self.agents.get(number).filter(|agent| !agent.is_leaving()).map(|_| *number)
     }
 
-    /// The deployments that the worker would report to the coordinator if it connected now.
+    /// The job execution attempts that the worker would report to the coordinator if it connected now.
     pub fn held(&self) -> Vec<DeploymentId> {
         let mut session = self.session.clone();
         session.step(Step::Connected, 0);

@@ -29,7 +29,7 @@ const TRACE_LINES: usize = 120;
 /// Deliberate bugs that can be enabled. The simulator must detect each of them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimInjectedBugs {
-    /// A bug in the coordinator: it accepts events of replaced deployments, and does not cancel them.
+    /// A bug in the coordinator: it accepts events from a job's superseded execution attempts, and does not cancel them.
     pub skip_fence: bool,
     /// A bug in the coordinator: a new leader assigns epochs a second time.
     pub reuse_epoch: bool,
@@ -78,8 +78,9 @@ pub struct SimStats {
     pub deployments: u64,
     pub rescales: u64,
     pub moves: u64,
-    /// Number of SQL revisions that replaced another; `backs` counts those that were rolled back.
+    /// Number of times that a job's SQL was replaced.
     pub replaced: u64,
+    /// Number of SQL replacements that were rolled back.
     pub backs: u64,
     pub savepoints: u64,
     pub resumed: u64,
@@ -107,7 +108,7 @@ impl SimStats {
 }
 
 thread_local! {
-    /// The most recent trace lines. They are stored outside the `SimCluster`, which a panic would drop.
+    /// The most recent trace lines. They are stored outside the simulated cluster, which a panic would drop.
     static TRACE: RefCell<VecDeque<String>> = const { RefCell::new(VecDeque::new()) };
 }
 

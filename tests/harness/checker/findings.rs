@@ -34,7 +34,7 @@ impl CheckFindings {
         self.kinds.iter().map(|(name, kind)| (name.as_str(), kind.count)).collect()
     }
 
-    /// Returns an error that lists all findings and the seed that reproduces them, if there are any.
+    /// Returns an error if any violation was found. The error lists all violations and the seed that reproduces them.
     pub fn verdict(&self, seed: u64) -> Result<(), String> {
         if self.is_empty() {
             return Ok(());

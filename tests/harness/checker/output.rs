@@ -5,10 +5,10 @@ use super::topic::TopicOutput;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// One visible file `part-<writer>-<incarnation>-<subtask>-<counter>.json`.
+/// One published output file of a sink, named `part-<writer>-<incarnation>-<subtask>-<counter>.json`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutputPart {
-    /// Index of the job that wrote this part, in a chain of jobs that each resumed from the previous job's savepoint.
+    /// Index of the job that wrote this output file, in a chain of jobs that each resumed from the previous job's savepoint.
     pub generation: u32,
     pub incarnation: u64,
     pub subtask: u64,
@@ -41,8 +41,7 @@ impl SinkOutput {
         }
     }
 
-    /// Reads all output parts in write order. A visible file that is not a complete part file is recorded as a finding
-    /// (check (h): no uncommitted output is visible).
+    /// Reads all published output in write order. A visible file that is not a complete part file is recorded as a violation.
     pub fn read(&mut self, findings: &mut CheckFindings) -> Vec<OutputPart> {
         match self {
             SinkOutput::Files(files) => files.read(findings),
@@ -58,7 +57,7 @@ impl SinkOutput {
         }
     }
 
-    /// The job incarnations (deployment attempts) whose rows were published. Only for file output.
+    /// The job incarnations (execution attempts) whose rows were published. Only for file output.
     pub fn incarnations(&self) -> BTreeSet<u64> {
         match self {
             SinkOutput::Files(files) => files.incarnations(),
@@ -67,11 +66,11 @@ impl SinkOutput {
     }
 }
 
-/// The directory of one sink.
+/// The output directory of one file sink, as the exactly-once checker reads it.
 pub struct FileOutput {
     directory: PathBuf,
-    /// For each writer id in the part file names (a digest of job and operator): the index, in the chain of resumed
-    /// jobs, of the job in which it first appeared.
+    /// Maps each writer id in the file names (a digest of job and operator) to the index of the job that first used it,
+    /// in a chain of jobs that resume from each other's savepoints.
     pub(super) writers: BTreeMap<String, u32>,
     pub(super) generation: u32,
     /// Files that were already counted. A visible file never changes.

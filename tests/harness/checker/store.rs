@@ -1,4 +1,4 @@
-//! Check (g): compares a job's files in the object store with those that its retained checkpoints need.
+//! Compares a job's files in the object store with those that its retained checkpoints need.
 //!
 //! A file that no retained manifest references has leaked; a referenced file that is missing or incomplete cannot be
 //! restored. Only manifests and state files are checked: the small metadata files beside them are retained on purpose.

@@ -18,8 +18,8 @@ struct SimulatedOutput {
     input: Vec<WorkloadRow>,
 }
 
-/// For each simulated deployment: the writer id and incarnation in its part file names, and the number of input
-/// partitions that it read.
+/// For each simulated execution attempt of the job: the writer id and attempt number in its output file names, and the
+/// number of input partitions that it read.
 const DEPLOYMENTS: [(&str, u64, u32); 3] = [("aaaa", 1, 4), ("aaaa", 3, 4), ("bbbb", 1, 4)];
 
 impl SimulatedOutput {
@@ -174,7 +174,7 @@ fn unexpected_and_altered_rows_are_caught() {
 #[test]
 fn rows_out_of_order_are_caught() {
     SimulatedOutput::caught("echo/part-bbbb-1-0-0.json", "row out of order", |lines| lines.swap(5, 6));
-    // Across deployments: the second deployment's rows come before those of the first.
+    // Break the order across a restart: the rows of the job's second execution attempt come before those of the first.
     let model = SimulatedOutput::new();
     let echo = model.job.echo();
     let (early, late) = (echo.join("part-aaaa-1-0-2.json"), echo.join("part-aaaa-3-0-2.json"));

@@ -6,7 +6,7 @@ use crate::servers::kafka::{ConsumerIsolation, TopicRecordCounter};
 use crate::workload::WorkloadTopics;
 use std::collections::BTreeMap;
 
-/// The topic of one sink.
+/// The output topic of one Kafka sink, as the exactly-once checker reads it.
 pub struct TopicOutput {
     topics: WorkloadTopics,
     name: String,
@@ -27,7 +27,7 @@ impl TopicOutput {
     }
 
     /// Returns the topic's committed records, one `OutputPart` per partition. Call this after the job has ended: an
-    /// open transaction is recorded as a finding.
+    /// open transaction is recorded as a violation.
     pub fn read(&mut self, findings: &mut CheckFindings) -> Vec<OutputPart> {
         let client = self.topics.client();
         if let Err(e) = client.wait_closed(&self.name) {
@@ -55,9 +55,9 @@ impl TopicOutput {
     }
 }
 
-/// Checks the Kafka sink writers' epoch markers (which record the last committed epoch) after a job was drained: none
-/// is beyond `last_epoch`, and the windows fired
-/// by the drain have advanced their markers past `before`, the last checkpoint before the drain.
+/// Checks the Kafka sink's epoch markers, which record the last committed checkpoint, after a job was drained. No
+/// marker may be beyond `last_epoch`, and the sinks that wrote the final windows must be past `before`, the last
+/// checkpoint before the drain.
 pub fn check_markers(topics: &WorkloadTopics, before: u64, last_epoch: u64, findings: &mut CheckFindings) {
     let client = topics.client();
     let groups = client.groups().unwrap_or_else(|e| {

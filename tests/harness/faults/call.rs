@@ -20,7 +20,7 @@ pub struct RetriedCommand {
     last: String,
 }
 
-/// The status of a retried command.
+/// The status of an `efctl` command that is retried until it succeeds.
 pub enum RetriedCommandStatus {
     /// The command is running, or will be retried.
     Waiting,

@@ -57,7 +57,7 @@ struct FaultDriver<'a> {
     plan: &'a FaultPlan,
     began: Instant,
     log: String,
-    // Declared before the disks, so that the processes are dropped first.
+    // Declared before the workers' temporary disks, so that the processes are dropped before their disks.
     cluster: TestCluster,
     disks: Vec<TmpfsDisk>,
     store: UnreliableStateStore,

@@ -54,7 +54,7 @@ pub fn run(directory: &Path, plan: &FaultPlan) -> Result<FaultRunReport, FaultRu
     run_on(directory, plan, None)
 }
 
-/// Like `run`, with Kafka as the job's source and sinks. Faults may also hit this broker.
+/// Runs the fault plan with Kafka as the job's source and sinks. Faults may also hit this broker.
 pub fn run_over(kafka: KafkaServer, directory: &Path, plan: &FaultPlan) -> Result<FaultRunReport, FaultRunFailure> {
     run_on(directory, plan, Some(kafka))
 }

@@ -8,7 +8,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// The kinds of fault that a schedule can contain.
+/// The kinds of fault that a test can inject into a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
     KillWorker,
@@ -22,7 +22,7 @@ pub enum FaultKind {
     Rescale,
     Upgrade,
     Drain,
-    /// Kills the Kafka broker. Like `FreezeBroker`, only for jobs that use Kafka.
+    /// Kills the Kafka broker. Only for jobs that use Kafka.
     KillBroker,
     FreezeBroker,
     /// Rotates the root certificate. Only for clusters with TLS.
@@ -48,7 +48,7 @@ impl FaultKind {
     ];
 }
 
-/// How a link is cut.
+/// The way in which a test breaks a network link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkCut {
     /// Existing and new connections are reset.
@@ -87,7 +87,7 @@ pub enum ClusterFault {
     ReplaceRoot,
 }
 
-/// A component that only one fault may affect at a time.
+/// A part of a test cluster, such as a worker or the job, that only one injected fault may affect at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultTarget {
     Coordinator,
@@ -141,8 +141,8 @@ impl fmt::Display for ClusterFault {
     }
 }
 
-/// One entry of a schedule: `fault` begins `pause` after the previous fault began, or once its targets are free, and
-/// ends after `lasts`.
+/// A fault to inject, with its timing. It begins `pause` after the previous fault began, or once no other fault affects
+/// its targets, and ends after `lasts`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScheduledFault {
     pub pause: Duration,

@@ -12,8 +12,7 @@ const PREFIX: &str = "chaos";
 /// A checkpoint store (a directory or S3) that a test can make unreachable for a while.
 pub enum UnreliableStateStore {
     /// The subdirectory `state` of the test's directory. During an outage a file replaces it: a directory that is
-    /// merely missing would
-    /// be recreated by any process that needs it.
+    /// merely missing would be recreated by any process that needs it.
     Directory {
         state: PathBuf,
         other: PathBuf,

@@ -1,7 +1,6 @@
 //! Factories connected to a cloud with TLS and a login, set up as a new user would. Each has its own MQTT broker, to
 //! which its simulated machines (presses) publish. Each site has joined with a token and configures the broker's
-//! address itself, so all run
-//! the same SQL.
+//! address itself, so all run the same SQL.
 
 use super::ServeProcess;
 use crate::ctl::EfctlClient;
@@ -128,7 +127,7 @@ impl SimulatedFactory {
         let readings: Vec<PressReading> =
             numbers.map(|seq| PressReading::new(&self.name, seq, self.picture_bytes > 0)).collect();
         let mut session = self.broker.session(&TestMqttLogin::new("presses")).expect("the broker answers");
-        // Publish in chunks: the pictures take up memory here, too.
+        // Publish in chunks, so that the readings' pictures do not use too much of the test's memory.
         for readings in readings.chunks(100) {
             let payloads: Vec<Vec<u8>> = readings.iter().map(|reading| reading.json(self.picture_bytes)).collect();
             session.publish("press/all/reading", &payloads).expect("the broker takes them");
@@ -308,8 +307,7 @@ impl FactoryFleet {
     }
 
     /// Number of readings that are in none of the cloud's window totals, for each factory that has any. Asserts that no
-    /// total counts rows that
-    /// were not sent.
+    /// total counts rows that were not sent.
     #[track_caller]
     pub fn missing(&self, what: &str) -> BTreeMap<String, u64> {
         let (mut found, mut missing) = (self.found(what), BTreeMap::new());

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 const DISK_MEGABYTES: u32 = 128;
 const YEAR_S: u64 = 365 * 86_400;
 
-/// A fault to inject into a fleet. Sites are identified by index.
+/// A fault to inject into a fleet (a cloud and its edge sites). Sites are identified by index.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum FleetFault {
     KillSite(usize),
@@ -60,14 +60,14 @@ fn draw(kind: usize, sites: usize, rng: &mut SmallRng) -> FleetFault {
 }
 const KINDS: usize = 9;
 
-/// The faults that a run over a fleet injected, and their effects.
+/// The faults that a test run injected into a cloud and its edge sites, and their effects.
 #[derive(Default)]
 pub struct FleetFaultReport {
     pub log: String,
     /// Rows that were lost with a disk, whether or not the cloud had received them.
     pub lost: Vec<WorkloadRow>,
-    /// Rows in window slices that were still open in a restored disk image. If the site had sent those slices after the
-    /// image was taken, it sends them again.
+    /// Rows that may be counted twice: their window slices were still open in a restored disk image, so the site may
+    /// send those slices a second time.
     pub repeated: Vec<WorkloadRow>,
     /// Number of injected faults by kind.
     pub faults: BTreeMap<String, usize>,

@@ -94,7 +94,7 @@ pub fn await_site(cloud: &ServeProcess, site: &str, what: &str, is_it: impl Fn(&
     assert!(came, "{site}: {what} did not come, it was last {last:#?}");
 }
 
-/// Waits until `sites` sites run their part of the job.
+/// Waits until the job is running at `sites` edge sites.
 #[track_caller]
 pub fn await_sites(fleet: &TestFleet, job: &str, sites: u64) {
     fleet.cloud.ctl.wait_job(job, &format!("{sites} sites"), PATIENCE, |row| {

@@ -11,7 +11,7 @@ const SOON: Duration = Duration::from_secs(10);
 /// Long enough to conclude that nothing arrives.
 const A_WHILE: Duration = Duration::from_millis(200);
 
-/// A proxy with one connection through it. When destructuring, bind every field: dropping one closes the link.
+/// A TCP proxy with one client connection through it. When destructuring, bind every field: dropping one closes the link.
 struct ProxiedConnection {
     proxy: LinkProxy,
     client: StdStream,

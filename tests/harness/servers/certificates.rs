@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-/// Temporary PEM files, deleted on drop. Keys are PKCS #8.
+/// TLS certificates and keys for one test, in temporary PEM files that are deleted on drop. Keys are PKCS #8.
 pub struct TestCertificates {
     folder: TempDir,
 }

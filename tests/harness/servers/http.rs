@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// A received request, and the status of its response.
+/// An HTTP request that a mock server has received, and the status of its response.
 #[derive(Debug)]
 pub struct RecordedHttpRequest {
     /// The path and query string, as received.
@@ -27,6 +27,7 @@ impl RecordedHttpRequest {
     }
 }
 
+/// A response that a mock HTTP server sends: status, headers and body.
 #[derive(Debug)]
 pub struct MockHttpResponse {
     status: u16,
@@ -51,7 +52,8 @@ impl MockHttpResponse {
     }
 }
 
-/// The request handler that is passed to [`MockHttpServer::start`].
+/// The request handler of a mock HTTP server. It gets the earlier requests and the current one, and returns the
+/// response, or None to close the connection.
 type MockHandler = dyn Fn(&[RecordedHttpRequest], &RecordedHttpRequest) -> Option<MockHttpResponse> + Send + Sync;
 
 /// A mock HTTP server that runs until the tests end.

@@ -10,6 +10,7 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// A real InfluxDB 1 server started for a test.
 pub struct InfluxDbServer {
     server: ExternalServer<Daemon>,
 }

@@ -61,7 +61,8 @@ impl KafkaServer {
         shared.as_ref().map_err(|lack| missing(what, lack)).ok()
     }
 
-    /// Starts a private broker, which the caller may disturb. Returns None as [`KafkaServer::shared`] does.
+    /// Starts a private broker, which the caller may disturb. If Kafka is not available, reports the test `what` as
+    /// skipped and returns None.
     #[track_caller]
     pub fn start(what: &str, options: KafkaServerOptions) -> Option<KafkaServer> {
         if std::env::var_os("EDGEFLOW_TEST_KAFKA").is_some() {

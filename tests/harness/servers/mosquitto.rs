@@ -19,7 +19,8 @@ use std::process::{Command, Stdio};
 
 const STORE: &str = "mosquitto.db";
 
-/// Options of a test broker. The default allows anonymous clients, has no TLS, and persists undelivered messages without limit.
+/// Options of a Mosquitto (MQTT) broker for tests. The default allows anonymous clients, has no TLS, and persists
+/// undelivered messages without limit.
 #[derive(Default)]
 pub struct MosquittoOptions {
     /// User names and passwords. If there are any, only these users may connect.
@@ -45,6 +46,7 @@ pub enum MosquittoTls {
     OfBoth,
 }
 
+/// A real Mosquitto (MQTT) broker started for a test.
 pub struct MosquittoServer {
     server: ExternalServer<Broker>,
 }

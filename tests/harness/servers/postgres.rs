@@ -21,6 +21,7 @@ pub const GUARDED: &str = "guarded";
 
 static SHARED: OnceLock<Result<PostgresServer, String>> = OnceLock::new();
 
+/// A real PostgreSQL server started for tests.
 pub struct PostgresServer {
     server: ExternalServer<PostgresBinary>,
 }
@@ -97,8 +98,7 @@ impl PostgresServer {
     }
 
     /// Terminates all database connections of EdgeFlow jobs `times` times, as an administrator might, each time after a
-    /// random delay of
-    /// up to `within_ms`.
+    /// random delay of up to `within_ms`.
     pub fn hang_up(&self, times: u32, within_ms: u32) -> Result<()> {
         let sql = format!(
             "DO $$ BEGIN FOR i IN 1..{times} LOOP

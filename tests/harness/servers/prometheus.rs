@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// A real Prometheus server started for a test.
 pub struct PrometheusServer {
     server: ExternalServer<Daemon>,
 }

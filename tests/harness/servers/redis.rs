@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Options of a test server. The default has no password, no TLS and no persistence.
+/// Options of a Redis server for tests. The default has no password, no TLS and no persistence.
 #[derive(Default)]
 pub struct TestRedisOptions {
     pub password: Option<&'static str>,
@@ -23,6 +23,7 @@ pub struct TestRedisOptions {
     pub lines: Vec<String>,
 }
 
+/// A real Redis server started for a test.
 pub struct TestRedisServer {
     server: ExternalServer<RedisBinary>,
 }
@@ -123,6 +124,7 @@ impl RespReply {
     }
 }
 
+/// A blocking connection on which a test sends commands to a Redis server.
 pub struct TestRedisConnection(BufReader<TcpStream>);
 
 impl TestRedisConnection {

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// How to prepare, start and probe one kind of server.
+/// How to prepare, start and probe one kind of third-party server that tests use, such as Redis.
 pub trait ServerBinary: Send + Sync + 'static {
     const NAME: &'static str;
     /// Number of ports that the server listens on.

@@ -12,7 +12,7 @@ type Job = Box<dyn FnOnce() + Send>;
 
 static SPAWNER: OnceLock<SyncSender<Job>> = OnceLock::new();
 
-/// [`TestProcess::start`], with a child that ends with this process and not with the calling thread.
+/// Starts a child process that lives until the test process exits, even if the calling thread ends earlier.
 pub fn start(name: &'static str, command: Command, logs: PathBuf) -> Result<TestProcess> {
     // Spawning takes milliseconds, so concurrent callers simply wait their turn.
     let keeper = SPAWNER.get_or_init(|| {

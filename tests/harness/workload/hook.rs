@@ -25,8 +25,7 @@ impl Default for FailingWebhook {
 }
 
 impl FailingWebhook {
-    /// Statements for [`super::WorkloadJob::more`]: the last row of each input partition is sent to the mock HTTP
-    /// service, without retries.
+    /// Extra SQL for the test job that sends the last row of each input partition to the mock HTTP service, without retries.
     pub fn sql(&self) -> String {
         format!(
             "CREATE TABLE hook (`partition` INT) WITH ('connector' = 'http', 'url' = '{}/rows', 'format' = 'json',

@@ -9,7 +9,7 @@ pub const PARTITIONS: u32 = 3;
 
 pub const OUTPUTS: [&str; 3] = ["echo", "sums", "windows"];
 
-/// The topics of one run, on a broker that other tests may share.
+/// The Kafka topics of one exactly-once test run, on a broker that other tests may share.
 #[derive(Clone, Debug)]
 pub struct WorkloadTopics {
     bootstrap: String,

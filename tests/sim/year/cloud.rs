@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// The state store URL of the simulated cloud. No files are written: checkpoint manifests are stored in memory.
 pub const STATE: &str = "memory://";
 
-/// The coordinator's part of a backup of the cloud's data directory.
+/// A backup of the simulated cloud's coordinator: its metadata, checkpoint manifests and leader term.
 #[derive(Clone)]
 pub struct SimCoordinatorBackup {
     meta: Vec<u8>,

@@ -1,6 +1,6 @@
 //! The cloud's worker: a source for the rows of each geographic region's sites, and a window over all of them. The
-//! worker's real state machines
-//! decide which sites the watermark waits for, whose rows are read next, and what sites may delete.
+//! worker's real state machines decide which sites the watermark waits for, whose rows are read next, and what sites
+//! may delete.
 
 use super::totals::SimWindowTotals;
 use super::world::YearInjectedBug;
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The watermark of a source that has nothing more to read.
 const END_OF_TIME: i64 = i64::MAX;
 
-/// The checkpointed state of one bridge source in the simulated cloud.
+/// The checkpointed state of a simulated cloud source that receives rows from edge sites.
 #[derive(Clone)]
 struct CloudSourceState {
     cursors: BTreeMap<String, SiteCursor>,
@@ -28,24 +28,25 @@ struct CloudSourceState {
     settles_ms: Option<i64>,
 }
 
-/// The contents of a checkpoint of the simulated cloud. Each operator's state blob only points into it, so the state is
-/// still found if the operator's id changes.
+/// The state of the simulated cloud's job at one checkpoint. Each operator's state blob only points into this snapshot,
+/// so the state is still found if the operator's id changes.
 #[derive(Clone)]
 pub struct CloudSnapshot {
     sources: BTreeMap<OperatorId, CloudSourceState>,
     pub totals: usize,
 }
 
+/// The state of the simulated cloud's job at each checkpoint, by checkpoint number.
 pub type CloudSnapshotsByEpoch = BTreeMap<Epoch, CloudSnapshot>;
 
-/// A source in the simulated cloud that receives the rows of several sites over the bridge connector.
+/// A source operator in the simulated cloud that receives the rows of several edge sites.
 pub struct SimBridgeSource {
     pub operator: OperatorId,
     pub receiver: BridgeReceiver,
     pub lanes: SiteWatermarks,
     /// Sites that do not, or no longer, send to this source.
     excluded: BTreeSet<String>,
-    /// The watermark of each source partition (one per site); `merge` combines them.
+    /// The watermark of each source partition (one per site).
     marks: Vec<i64>,
     merge: WatermarkMerger,
     pub watermark: i64,
@@ -54,7 +55,8 @@ pub struct SimBridgeSource {
     rows: u64,
 }
 
-/// The cloud's running part of the simulated fleet job: its bridge sources and the window over them.
+/// The operators of the simulated job that run in the cloud: the sources that receive rows from edge sites, and a
+/// window over them.
 pub struct SimCloudDeployment {
     pub deployment: DeploymentId,
     pub plan: Plan,
@@ -68,7 +70,7 @@ pub struct SimCloudDeployment {
     bug: YearInjectedBug,
 }
 
-/// The state from which a deployment has started.
+/// Describes what the simulated cloud's job restored when it started: from which checkpoint, and whether with its open windows.
 pub struct CloudRestoreInfo {
     /// Whether the windows' state was restored.
     pub has_windows: bool,

@@ -11,7 +11,7 @@ use ef_proto::wire::generated::control::DeleteSiteRequest;
 /// Size of a replacement disk.
 const DISK_BYTES: u64 = 32 << 20;
 
-/// A backup of the cloud, as an operator would take it.
+/// A backup of the simulated cloud's data, as an operator would take it.
 pub struct SimCloudBackup {
     at_ms: u64,
     cloud: SimCoordinatorBackup,

@@ -44,7 +44,7 @@ pub struct YearFault {
     pub lasts_ms: u64,
 }
 
-/// The fault scenario of a fleet simulation, which lasts a year or part of one.
+/// The schedule of faults for one simulation of a cloud and its edge sites, which covers up to a year.
 #[derive(Clone, Debug)]
 pub struct YearScenario {
     pub seed: u64,

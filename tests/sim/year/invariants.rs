@@ -1,6 +1,5 @@
 //! Invariants checked after each simulated day (scene): nothing waits for a site that is gone, and a stalled job names
-//! the site that it
-//! waits for.
+//! the site that it waits for.
 
 use super::world::{SimFleet, SimSite, YearCheckResult};
 use ef_coordinator::leader::{LeaderRequest, LeaderResponse};

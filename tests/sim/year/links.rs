@@ -1,5 +1,5 @@
-//! Sites connect to the cloud, receive their desired jobs, and send their rows. Both ends of each bridge are the
-//! worker's real state machines; messages between them are delivered immediately.
+//! Sites connect to the cloud, receive their desired jobs, and send their rows. Both ends of each site-to-cloud row
+//! stream (bridge) are the worker's real state machines; messages between them are delivered immediately.
 
 use super::revisions;
 use super::world::{SITES, SimFleet, YearCheckResult};
@@ -15,11 +15,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use tokio::sync::watch;
 
-/// A site's connection with the cloud.
+/// A simulated edge site's connection to the cloud.
 pub struct SimSiteConnection {
     link: SiteChannel,
     told: watch::Receiver<SiteJobListUpdate>,
-    /// The open bridge connection: the index of the cloud's source, and the bridge session's number.
+    /// The site's open stream of rows to the cloud: the index of the receiving source, and the session number.
     call: Option<(usize, u64)>,
 }
 
@@ -30,7 +30,7 @@ impl SimSiteConnection {
     }
 }
 
-/// A message between the two ends of a bridge.
+/// A simulated message on the connection (bridge) over which an edge site sends its rows to the cloud.
 pub enum SimBridgeMessage {
     Up { source: usize, event: above::Event },
     Down { call: u64, answer: Answer },
@@ -161,7 +161,7 @@ impl SimFleet {
         self.mail.clear();
     }
 
-    /// Steps the site's end of the bridge with an event, and executes the resulting actions.
+    /// Passes an event to the state machine that sends the site's rows to the cloud, and executes the resulting actions.
     pub fn tell(&mut self, site: usize, event: below::Event) -> YearCheckResult {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {

@@ -1,4 +1,4 @@
-//! A site's machine: its disk, the log of rows that wait for the cloud, and the sending end of the bridge. The disk
+//! A site's machine: its disk, the log of rows that wait for the cloud, and the sender of those rows. The disk
 //! budget is shared as in the real worker: between source input, rows for the cloud, and checkpoints.
 
 use super::world::YearInjectedBug;
@@ -16,26 +16,27 @@ const MB: u64 = 1 << 20;
 const CHECKPOINT_BYTES: u64 = MB / 2;
 /// Maximum size of a site's log of rows for the cloud: the default of `'offline.max-size'`.
 const LOG_BYTES: u64 = 1 << 30;
-/// The fixed amount of disk space that a site's row logs leave free under `YearInjectedBug::LogsFillTheDisk`.
+/// The fixed amount of disk space that a site's row logs leave free when the deliberate bug of filling the disk is enabled.
 const LEFT_BEFORE: u64 = 32 * MB;
 
-/// One unit of input at a site: the rows of a few minutes.
+/// One unit of input at a simulated edge site: the rows of a few minutes.
 #[derive(Clone, Copy, Debug)]
 pub struct SimSiteInput {
-    /// The index of this input's `SimSiteRecord`, unique across all sites.
+    /// The index of this input in the simulation's list of all sites' records.
     pub record: usize,
     pub bytes: u64,
 }
 
-/// One machine of a simulated site: its disk, its log of rows for the cloud, and the sending end of the bridge.
+/// One machine of a simulated site: its disk, its log of rows for the cloud, and the sender of those rows.
 pub struct SimSiteMachine {
-    /// Id of the current start of the site's coordinator; `before` is that of the previous start.
+    /// Id of the current start of the site's coordinator.
     pub boot: u64,
+    /// Id of the previous start of the site's coordinator.
     pub before: u64,
     pub generation: u64,
     pub starts: Vec<Start>,
     pub sender: BridgeSender,
-    /// The site's log of rows for the cloud: the index of the `SimSiteRecord` at each sequence number.
+    /// The site's log of rows for the cloud. Each entry is an index into the simulation's list of all records.
     pub log: Vec<usize>,
     sizes: Vec<u64>,
     index: SegmentIndex,

@@ -28,7 +28,7 @@ use world::{SimFleet, YearInjectedBug, YearStats, YearTraceLine};
 /// Default number of simulated years: one in which the watermark waits for every site, and one in which it does not.
 const YEARS: u64 = 2;
 
-/// Maximum number of reruns to reduce a failed simulated year to fewer faults. `LINES` is the number of trace lines printed.
+/// Maximum number of reruns to reduce a failed simulated year to fewer faults.
 const REPEATS: usize = 40;
 const LINES: usize = 40;
 

@@ -41,7 +41,7 @@ pub const CHANGES: u64 = 3;
 /// The result of a step of the year-long fleet simulation; the error describes a violated invariant.
 pub type YearCheckResult = Result<(), String>;
 
-/// A deliberate bug that the year simulation must detect.
+/// A deliberate bug that the year-long fleet simulation must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum YearInjectedBug {
     None,
@@ -56,7 +56,7 @@ pub enum YearInjectedBug {
     ForgetsCopies,
 }
 
-/// A record in a site's log: a row, or only a watermark.
+/// A record that a simulated edge site logs and sends to the cloud: a row, or only a watermark.
 #[derive(Clone, Copy, Debug)]
 pub struct SimSiteRecord {
     pub is_row: bool,
@@ -99,7 +99,7 @@ impl SimSite {
     }
 }
 
-/// One line of the human-readable trace. `site` is None if it concerns all sites.
+/// One line of the human-readable trace of the fleet simulation. `site` is None if the line concerns all sites.
 pub struct YearTraceLine {
     pub at_ms: u64,
     pub site: Option<usize>,

@@ -39,7 +39,7 @@ pub struct EncodedBatch {
     pub body: Bytes,
 }
 
-/// Encodes the batches of one sending subtask on one edge, and reuses its buffers.
+/// Encodes the record batches that one subtask sends over the network as Arrow IPC messages, and reuses its buffers.
 pub struct IpcBatchEncoder {
     schema: SchemaRef,
     /// The schema of the last batch that passed the type check, so that batches with the same schema need no check.
@@ -123,7 +123,7 @@ fn alike(a: &DataType, b: &DataType) -> bool {
     }
 }
 
-/// The buffers of a column after its validity bitmap.
+/// The Arrow buffers that a column of some type has after its validity bitmap.
 enum Buffers<'a> {
     None,
     Values,
@@ -195,7 +195,7 @@ pub fn decode(schema: &SchemaRef, payload: EncodedBatch) -> std::result::Result<
         .map_err(|e| format!("the batch does not match the expected schema: {e}"))
 }
 
-/// Validates the nodes and buffers of a message, visiting them in schema order as Arrow does.
+/// Validates the field nodes and buffers of an Arrow IPC message, visiting them in schema order as Arrow does.
 struct IpcMessageValidator<'a> {
     nodes: std::vec::IntoIter<(i64, i64)>,
     /// Offset and length of each buffer in the body.

@@ -46,11 +46,13 @@ pub fn source(
     Ok(Box::new(GeneratorSource::new(rows, spec.number_of_rows, spec.rows_per_second, place, blobs, clock)?))
 }
 
+/// Generates the rows of a `datagen` table, column by column.
 struct DatagenTable {
     columns: Vec<DatagenColumn>,
     arrow: SchemaRef,
 }
 
+/// One column of a `datagen` table, with the seed and rule from which its values are generated.
 struct DatagenColumn {
     name: String,
     ty: DataType,
@@ -290,7 +292,7 @@ fn any(
     now_ms: i64,
     nulls: Option<NullBuffer>,
 ) -> Result<ArrayRef> {
-    // The elements of the array or map with number `n` get the numbers from `n * length` on.
+    // Give each element of an array or map its own number, derived from its parent's number, from which its value is generated.
     let elements = || -> Vec<u64> {
         let length = length as u64;
         numbers.iter().flat_map(|n| (0..length).map(move |i| n.wrapping_mul(length).wrapping_add(i))).collect()

@@ -92,6 +92,7 @@ fn kind_of(event: u64) -> NexmarkTable {
     }
 }
 
+/// Generates batches of Nexmark events (persons, auctions, bids) for one source subtask.
 struct Events {
     table: Option<NexmarkTable>,
     fields: Vec<Field>,
@@ -146,7 +147,7 @@ fn unknown(field: &Field) -> Error {
     Error::new(ErrorCode::Internal, format!("the nexmark model has no column `{}` of type {}", field.name, field.ty))
 }
 
-/// Computes the model's values from event numbers. Each random choice has its own seed.
+/// Computes the values of Nexmark events (persons, auctions, bids) from their event numbers. Each random choice has its own seed.
 struct NexmarkModel {
     seed: u64,
     rate: u64,
@@ -159,7 +160,8 @@ struct NexmarkModel {
     urls: Vec<String>,
 }
 
-/// For a nested column (`person`, `auction` or `bid`): the kind of event for which it is not NULL, and its validity bitmap.
+/// The rows in which a nested Nexmark column (`person`, `auction` or `bid`) is not NULL: their kind of event, and a
+/// validity bitmap.
 type NestedValidity<'a> = Option<(NexmarkTable, &'a NullBuffer)>;
 
 impl NexmarkModel {

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 /// Rows that are still missing after this time and `CHECKPOINTS_WITHOUT_ROWS` more checkpoints count as lost.
 const LOST_AFTER: Duration = Duration::from_secs(5);
-/// Replaces `LOST_AFTER` for Kafka jobs. It is longer, because after a broker outage the source reads nothing until it
-/// reconnects, while checkpoints continue.
+/// For Kafka jobs: the time after which missing rows count as lost. It is long, because after a broker outage the
+/// source reads nothing until it reconnects, while checkpoints continue.
 const LOST_AFTER_OVER_KAFKA: Duration = Duration::from_secs(20);
 const CHECKPOINTS_WITHOUT_ROWS: u64 = 10;
 

@@ -32,7 +32,7 @@ pub enum FaultPhase {
     /// The worker is being drained, and then stays cordoned for the given duration.
     Draining(RetriedCommand, Duration),
     Returning(RetriedCommand),
-    /// The first command begins the root certificate's rotation; the next one completes it.
+    /// The root certificate is being rotated: one `efctl` command begins the rotation, and a second one completes it.
     Replacing(RetriedCommand),
     Replaced(RetriedCommand),
 }

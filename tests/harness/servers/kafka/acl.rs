@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail};
 use rdkafka::bindings as c;
 use std::ffi::{CStr, CString};
 
-/// The resource of an ACL: a name, or a prefix if it ends with `*`.
+/// The Kafka resource to which an ACL applies, given by its name, or by a prefix that ends with `*`.
 #[derive(Clone, Copy, Debug)]
 pub enum AclResource<'a> {
     Topic(&'a str),
@@ -13,6 +13,7 @@ pub enum AclResource<'a> {
     TransactionalId(&'a str),
 }
 
+/// The operation that a Kafka ACL allows.
 #[derive(Clone, Copy, Debug)]
 pub enum AclPermission {
     All,

@@ -17,7 +17,7 @@ pub const CALL_MAX: Duration = Duration::from_secs(60);
 /// Maximum time for a broker to write a transaction's commit markers to its topics, even under load.
 const SETTLES: Duration = Duration::from_secs(30);
 
-/// A record to produce to a topic.
+/// A record that a test produces to a Kafka topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TestProducerRecord {
     pub key: Option<Vec<u8>>,
@@ -67,7 +67,7 @@ impl TestProducerRecord {
     }
 }
 
-/// A record read from a topic.
+/// A record that a test has read from a Kafka topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TestConsumerRecord {
     pub partition: i32,
@@ -85,7 +85,7 @@ impl TestConsumerRecord {
     }
 }
 
-/// A consumer's `isolation.level`.
+/// A Kafka consumer's `isolation.level`: whether it sees the records of uncommitted transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConsumerIsolation {
     /// `read_committed`: records up to the first open transaction, without aborted ones.
@@ -94,14 +94,14 @@ pub enum ConsumerIsolation {
     Raw,
 }
 
-/// The offset and metadata that a group has committed for a partition.
+/// The offset and metadata that a Kafka consumer group has committed for a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupOffset {
     pub offset: i64,
     pub metadata: String,
 }
 
-/// A client of one broker, authenticated as one user.
+/// A test's client of one Kafka broker, authenticated as one user.
 #[derive(Clone)]
 pub struct TestKafkaClient {
     config: ClientConfig,
@@ -153,7 +153,7 @@ impl TestKafkaClient {
         producer.context().failure().map_or(Ok(()), Err).with_context(|| format!("`{topic}` refused a row"))
     }
 
-    /// Like `produce`, in a transaction that is then committed.
+    /// Produces the rows in one transaction with the transactional id `id`, and commits it.
     pub fn produce_committed(&self, id: &str, topic: &str, rows: &[TestProducerRecord]) -> Result<()> {
         let transactions = self.transactions(id, id)?;
         transactions.begin()?;
@@ -283,7 +283,7 @@ impl TestKafkaClient {
     }
 }
 
-/// Counts a topic's records. It prefetches in the background and survives broker restarts.
+/// A consumer that counts the records of a Kafka topic. It prefetches in the background and survives broker restarts.
 pub struct TopicRecordCounter {
     reader: BaseConsumer,
     records: usize,
@@ -365,7 +365,7 @@ pub(super) fn send(
     }
 }
 
-/// A producer context that stores the first delivery error.
+/// A librdkafka producer context that stores the first delivery error.
 #[derive(Default)]
 pub struct DeliveryErrorRecorder {
     failed: Mutex<Option<KafkaError>>,

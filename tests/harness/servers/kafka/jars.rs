@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 const POM: &str = include_str!("pom.xml");
 
-/// The Java executable and class path that run a broker.
+/// The Java executable and class path that run a Kafka broker.
 #[derive(Clone)]
 pub struct KafkaInstallation {
     pub java: PathBuf,

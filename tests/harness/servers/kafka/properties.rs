@@ -9,7 +9,7 @@ use std::path::Path;
 pub const ADMIN: &str = "admin";
 pub const ADMIN_PASSWORD: &str = "admin-pw-5f2c";
 
-/// Options of a test broker. The default has no users, no TLS, and Kafka's default limits.
+/// Options of a Kafka broker for tests. The default has no users, no TLS, and Kafka's default limits.
 #[derive(Default)]
 pub struct KafkaServerOptions {
     /// User names and passwords for SASL PLAIN and SCRAM-SHA-256. If there are any, authentication is required, and

@@ -12,8 +12,8 @@ use rdkafka::{Offset, TopicPartitionList};
 /// A transactional Kafka producer that a test drives step by step.
 pub struct TestTransactionalProducer {
     producer: BaseProducer<DeliveryErrorRecorder>,
-    /// Consumer group metadata with generation -1 and no member id, as for a consumer that never subscribes. It is
-    /// created without contacting the broker.
+    /// Consumer group metadata with Kafka's group generation id -1 and no member id, as for a consumer that never
+    /// subscribes. It is created without contacting the broker.
     group: ConsumerGroupMetadata,
 }
 

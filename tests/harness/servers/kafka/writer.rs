@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Maximum number of rows queued for the broker.
 const QUEUE: &str = "1000000";
 
-/// An idempotent producer that retries unacknowledged rows indefinitely; the broker discards duplicates.
+/// An idempotent Kafka producer that retries unacknowledged rows indefinitely; the broker discards duplicates.
 pub struct IdempotentTopicWriter {
     producer: ThreadedProducer<DeliveryErrorRecorder>,
     topic: String,

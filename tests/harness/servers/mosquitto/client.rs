@@ -12,7 +12,7 @@ const QUEUED_MAX: usize = 1000;
 
 const PACKET_BYTES_MAX: usize = 1 << 20;
 
-/// A client's id and credentials.
+/// The client id and credentials with which a test connects to an MQTT broker.
 #[derive(Clone)]
 pub struct TestMqttLogin {
     pub id: String,
@@ -45,7 +45,7 @@ impl MosquittoServer {
 }
 
 impl TestMqttSession {
-    /// Like [`MosquittoServer::session`], for use on another thread while the test stops and starts the broker.
+    /// Opens a persistent MQTT session at `port`. Usable on another thread while the test stops and starts the broker.
     pub fn open(port: u16, login: &TestMqttLogin) -> Result<TestMqttSession> {
         let mut options = MqttOptions::new(&login.id, "127.0.0.1", port);
         options.set_clean_session(false).set_keep_alive(Duration::from_secs(30)).set_inflight(1000);

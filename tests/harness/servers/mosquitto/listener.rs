@@ -13,6 +13,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// The keep-alive interval. The client sends nothing between calls, and the broker disconnects after 1.5 times this interval.
 const KEEP_ALIVE: Duration = Duration::from_secs(600);
 
+/// An MQTT 5 message that a test has received, with its topic and user properties.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReceivedMqttMessage {
     pub topic: String,

@@ -8,8 +8,8 @@ use crate::error::{Error, Result};
 use crate::format::decode::LINE_BYTES;
 
 impl FilesystemSource {
-    /// Decompresses and skips the part that was already read before the file was reopened. Returns false if there is
-    /// nothing more to do for now.
+    /// Decompresses and skips the start of a compressed file, which was already read before the file was reopened.
+    /// Returns false if there is nothing more to do for now.
     pub(super) fn catch_up(&mut self, index: usize, skipped_bytes: &mut u64) -> Result<bool> {
         let following = self.monitor.is_some();
         let input = &mut self.inputs[index];
@@ -22,8 +22,8 @@ impl FilesystemSource {
         *skipped_bytes += reader.offset - from;
         match filled {
             BufferFillResult::Cut(error) => self.cut(index, error).map(|()| false),
-            // The compressed copy ends before the read position: it may have been created before the monitored original
-            // was complete.
+            // This compressed copy of a monitored file ends before the read position: it may have been created before
+            // the monitored original was complete.
             BufferFillResult::End if following => {
                 input.chunks[0].end = read_to;
                 (input.seen, input.cut) = (reader.raw_bytes(), None);

@@ -47,6 +47,7 @@ impl Read for CountingFileReader {
 /// Decodes the members (concatenated streams) of a gzip file. Zeros between and after them are padding, as in GNU gzip.
 pub(super) struct GzipMembersReader(Option<Member>);
 
+/// The state of a gzip reader: inside one of the file's concatenated streams (members), or between two.
 enum Member {
     Inside(Box<GzDecoder<BufReader<CountingFileReader>>>),
     Between(BufReader<CountingFileReader>),

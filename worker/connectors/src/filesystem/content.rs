@@ -52,7 +52,7 @@ impl RangeChecksum {
     }
 }
 
-/// Describes the skipped lines and the header that precede the first row of a file.
+/// Describes what may precede the first row of a CSV file: lines to skip, and a header.
 pub(super) struct FilePreamble {
     pub lines: usize,
     /// The table's column names. The first line after the skipped lines is a header if it contains one of these names.

@@ -21,13 +21,14 @@ pub(super) struct PartFileWriter {
     body: Body,
 }
 
+/// The writer of an output file's content: plain, or through a gzip or zstd compressor.
 enum Body {
     Plain(Counted),
     Gzip(flate2::write::GzEncoder<Counted>),
     Zstd(zstd::stream::write::Encoder<'static, Counted>),
 }
 
-/// A file that counts its bytes.
+/// An output file that counts the bytes written to it.
 struct Counted {
     file: File,
     bytes: u64,

@@ -35,7 +35,7 @@ pub(super) struct PathMonitor {
     pub interval_ms: i64,
     pub next_scan: i64,
     pub survey: FileScanCache,
-    /// Whether `inputs` still has all files of a restored checkpoint. The first scan keeps only those of this subtask.
+    /// Whether the source still has all files of a restored checkpoint. The first scan keeps only those of this subtask.
     pub restored: bool,
     /// Bytes of files that were deleted before they were read.
     pub lost_bytes: u64,
@@ -64,7 +64,7 @@ impl FilesystemSource {
         if self.look_beside(&mut monitor.survey, &mut found, &decisions.fates, now) {
             decisions = self.decide(&found, monitor.restored);
         }
-        // Invalidate the cached metadata columns: the following code changes file sizes and the indices of `inputs`.
+        // Invalidate the cached metadata columns: the following code changes file sizes and the indices of the input files.
         self.constants = None;
         for (index, fate) in decisions.fates.iter().enumerate() {
             match *fate {

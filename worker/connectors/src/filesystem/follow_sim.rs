@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 const INTERVAL: i64 = 1000;
 
-/// The naming scheme of a log's rotated files.
+/// The naming scheme of rotated log files.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Rotation {
     /// Rotated files are numbered: `x.log.1`, `x.log.2` …
@@ -25,6 +25,7 @@ enum Rotation {
     Dates,
 }
 
+/// One simulation run: a directory of changing log files, and the source subtasks that read them.
 struct World {
     rng: SmallRng,
     directory: TempDir,

@@ -26,14 +26,14 @@ use std::collections::{HashMap, HashSet};
 /// Two different files are assumed never to begin with this many equal bytes by coincidence.
 pub(super) const DISTINCTIVE_BYTES: u64 = 64;
 
-/// A file that the source is already tracking, as the input for deciding which file is which after a scan.
+/// A file that the file source is already tracking, to be matched with the files that a new directory scan finds.
 #[derive(Clone, Debug)]
 pub(super) struct KnownFile<'a> {
     pub path: &'a str,
     pub id: InodeId,
-    /// Checksum of its first row (see `content`); None in checkpoints of older builds.
+    /// Checksum of the file's first row; None in checkpoints of older builds.
     pub row: Option<u32>,
-    /// Bytes of its content that were read.
+    /// Number of bytes of the file's content that were read.
     pub read: u64,
     /// Whether the file still has a name in some directory (is not deleted), according to its open handle.
     pub has_name: bool,
@@ -43,13 +43,13 @@ pub(super) struct KnownFile<'a> {
     pub resumed: bool,
 }
 
-/// A file found by a scan of the monitored path.
+/// A file that the file source found in a periodic scan of its monitored path.
 #[derive(Clone, Debug)]
 pub(super) struct ScannedFile {
     pub file: ListedFile,
     /// Whether the file is inside the monitored path. A file outside can only continue a file that is already tracked.
     pub followed: bool,
-    /// Checksum of its first row (see `content`); None while the row is incomplete.
+    /// Checksum of the file's first row; None while the row is incomplete.
     pub row: Option<u32>,
     /// Whether the file is unchanged since the last scan.
     pub paused: bool,
@@ -64,7 +64,7 @@ impl ScannedFile {
     }
 }
 
-/// How the content of a scanned file relates to the bytes already read from a tracked file.
+/// How the content of a newly scanned file compares with the bytes that the file source has already read from a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ContentMatch {
     /// The file begins with everything that was read.
@@ -77,7 +77,7 @@ pub(super) enum ContentMatch {
     Other,
 }
 
-/// The decision, after a scan, about a file that the source is tracking.
+/// The file source's decision, after a directory scan, on where a file that it has been reading continues, if anywhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KnownFileOutcome {
     /// Reading continues in the scanned file with this index: the tracked file grew, or was renamed or copied.
@@ -92,7 +92,7 @@ pub(super) enum KnownFileOutcome {
     Gone,
 }
 
-/// The classification of a file that a scan has found.
+/// How a file that a directory scan has found relates to the files that the source already tracks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ScannedFileKind {
     /// The scanned file continues a file that the source is already tracking.
@@ -106,8 +106,8 @@ pub(super) enum ScannedFileKind {
     Later,
 }
 
-/// The result of matching a scan against the tracked files: an outcome for each tracked file, and a kind for each
-/// scanned file.
+/// The result of matching a directory scan against the files that the source tracks: what happened to each tracked
+/// file, and what each scanned file is.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ScanDecisions {
     pub fates: Vec<KnownFileOutcome>,

@@ -31,7 +31,7 @@ pub(super) struct InputFile {
     pub seen: u64,
     /// For a monitored file: the number of consecutive scans that did not find it.
     pub missing: u32,
-    /// For a monitored file: the checksum of its first row, which is the same for all copies (see `content`).
+    /// For a monitored file: the checksum of its first row, which is the same for all copies.
     pub row: Option<u32>,
     /// For a monitored file: the checksum of the last bytes that were read.
     pub tail: Option<RangeChecksum>,
@@ -45,7 +45,6 @@ pub(super) struct InputFile {
     /// The encoding and layout of the file, once they were detected from its first bytes.
     pub form: Option<Arc<DetectedFileFormat>>,
     /// The offset up to which the file was searched for further CSV headers, and the layout of the last header found.
-    /// `seeks` is set while the open chunk still needs its layout.
     pub headers: (u64, Option<Box<CsvLayout>>),
     pub seeks: bool,
     /// For an out-of-order file that is read sequentially: pairs of an offset and the minimum event time of the rows
@@ -295,7 +294,7 @@ impl InputFile {
     }
 }
 
-/// Counts the line ends of a file, for line numbers in messages.
+/// Counts the line ends of a file, for line numbers in error messages.
 #[derive(Default)]
 pub(super) struct LineCounter {
     upto: u64,

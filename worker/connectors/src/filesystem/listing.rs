@@ -13,10 +13,10 @@ use std::time::UNIX_EPOCH;
 /// Number of bytes at the beginning of a file that identify it.
 pub(super) const HEAD_BYTES: u64 = 1024;
 
-/// Device and inode.
+/// The identity of a file in the file system: its device and inode numbers.
 pub(super) type InodeId = (u64, u64);
 
-/// The compression of a file.
+/// The compression format of an input file: none, gzip or zstd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum FileCodec {
     Plain,
@@ -95,14 +95,14 @@ pub(super) fn head(file: &fs::File, length: u64) -> io::Result<(u64, u32)> {
     Ok((length, crc32fast::hash(&read_at(file, 0, length as usize)?)))
 }
 
-/// How a listing treats missing files.
+/// Whether a missing file is an error when the file source lists its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MissingFilePolicy {
     /// For a bounded source: a missing file is an error, and so is an empty listing.
     Refused,
     /// For a monitoring source: files may be missing, but the monitored directory must exist.
     Below,
-    /// As `Below`, and the monitored path itself may be missing for a moment, as a single file is while it is rotated.
+    /// Files may be missing, and so may the monitored path itself, as a single file is for a moment while it is rotated.
     Anywhere,
 }
 

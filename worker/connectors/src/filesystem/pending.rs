@@ -25,7 +25,7 @@ pub(super) struct PendingFile {
     pub crc32: u32,
 }
 
-/// A sink subtask's part of a checkpoint.
+/// The checkpointed state of one subtask of the file sink.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FileSinkState {
     /// The sink's path as written in the SQL. None in checkpoints of older builds.
@@ -34,7 +34,7 @@ pub(super) struct FileSinkState {
     pub pending: Vec<PendingFile>,
 }
 
-/// Facts from the subtask's marker file and from the checkpoint that explain why a pending sink file may be missing.
+/// The facts about a restored file sink's earlier commits that show whether a missing pending file was published or lost.
 pub(super) struct PublishHistory<'a> {
     /// The newest epoch that the file's subtask has published.
     pub published: Option<u64>,

@@ -27,9 +27,10 @@ pub(super) struct FilePosition {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached: Option<i64>,
     pub chunks: Vec<FileChunk>,
-    /// Checksums of a monitored file's first row and of the last bytes read. None in checkpoints of older builds.
+    /// The checksum of a monitored file's first row. None in checkpoints of older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub row: Option<u32>,
+    /// The checksum of the last bytes read from a monitored file. None in checkpoints of older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tail: Option<RangeChecksum>,
     /// The compression of a monitored file, which its present name may not show.
@@ -70,8 +71,7 @@ pub(super) fn write(monitoring: bool, files: Vec<FilePosition>) -> Result<Vec<u8
 }
 
 /// Merges the checkpointed file positions of all subtasks, by path and with the chunks in order. A monitored path may
-/// have several
-/// files: the present one and its predecessors.
+/// have several files: the present one and its predecessors.
 pub(super) fn union(blobs: &[Vec<u8>], monitoring: bool) -> Result<Vec<FilePosition>> {
     let mut files: BTreeMap<String, FilePosition> = BTreeMap::new();
     let mut followed = Vec::new();

@@ -16,7 +16,7 @@ use arrow_array::RecordBatch;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Divisor of the pre-scan's sampling step and part size, so that tests can use smaller files.
+/// Divides the byte sizes that the event-time pre-scan of files uses, so that tests can use smaller files.
 const SCALE: u64 = if cfg!(test) { 1 << 6 } else { 1 };
 
 /// Number of bytes of each sample, and distance between two samples.
@@ -28,7 +28,8 @@ const SMALL_BYTES: u64 = 64 << 10;
 
 const SCAN_BUFFER_BYTES: usize = 64 << 10;
 
-/// Smallest size of the parts into which the pre-scan divides an unordered file. Parts are larger if there would be too many.
+/// Smallest size of the byte ranges into which the pre-scan divides an unordered file. They are larger if there would
+/// be too many.
 const PART_BYTES: u64 = (1 << 20) / SCALE;
 const PARTS_MAX: usize = 512;
 
@@ -37,7 +38,7 @@ const PARTS_MAX: usize = 512;
 pub(super) enum PrescanResult {
     /// The rows are ordered by event time.
     Ordered,
-    /// The rows are out of order: these parts of the file are to be read in this order, which is that of their oldest rows.
+    /// The rows are out of order: these byte ranges of the file are to be read in this order, which is that of their oldest rows.
     Parts(Vec<FileChunk>),
     /// The rows are out of order and must be read sequentially: pairs of an offset and the minimum event time of the
     /// rows from there on.
@@ -195,15 +196,15 @@ fn in_order(rows: &[i64], near: usize, delay_ms: i64) -> bool {
     })
 }
 
-/// The state of a complete pre-scan of one file.
+/// The state of a scan through one whole file that finds the minimum event time of each byte range, before the file is read.
 struct FullPrescan {
     /// The file's chunks that the pre-scan has not started yet.
     chunks: VecDeque<FileChunk>,
     parts: Vec<FileChunk>,
     part_bytes: u64,
-    /// Whether the last part is still being scanned.
+    /// Whether the last byte range of the file is still being scanned.
     inside: bool,
-    /// Whether all parts begin after a newline, so that the file can be cut into them.
+    /// Whether all scanned byte ranges begin after a newline, so that the file can be cut into them.
     cuttable: bool,
 }
 
@@ -259,7 +260,7 @@ impl FullPrescan {
         Ok(None)
     }
 
-    /// Halves the number of the file's parts by merging neighbours in pairs.
+    /// Halves the number of the file's scanned byte ranges by merging neighbours in pairs.
     fn join(&mut self) {
         self.part_bytes *= 2;
         let mut joined: Vec<FileChunk> = Vec::with_capacity(self.parts.len());

@@ -1,6 +1,5 @@
 //! Reads one chunk (byte range) of a file with large sequential reads through one buffer: seeks or decompresses up to a
-//! position, finds the
-//! chunk's first line, and exposes the lines that belong to it.
+//! position, finds the chunk's first line, and exposes the lines that belong to it.
 
 use super::bytes::{DecompressingReader, window_log_max};
 use super::content::RangeChecksum;
@@ -16,7 +15,7 @@ use std::sync::Arc;
 /// Number of consumed bytes that are kept to identify the read position.
 const LAST_BYTES: usize = 256;
 
-/// The result of filling the read buffer.
+/// The result of reading more bytes of a file into the read buffer.
 pub(super) enum BufferFillResult {
     More,
     /// The end of the file was reached, although the file may still grow.
@@ -45,7 +44,7 @@ pub(super) struct FileChunkReader {
     pub offset: u64,
     end: u64,
     pub ended: bool,
-    /// Compressed bytes that `take_bytes` has already returned.
+    /// Number of compressed bytes that were already reported to the caller as read.
     reported: u64,
     /// The beginning of a row that is too long and is being skipped.
     discarded: Option<Vec<u8>>,
@@ -324,7 +323,7 @@ pub(super) fn head(file: &ListedFile, handle: Arc<fs::File>, length: usize) -> (
     (bytes, whole)
 }
 
-/// Counts the newlines of a plain file in `from..to`, for line numbers in messages.
+/// Counts the newlines of a plain file in `from..to`, for line numbers in error messages.
 pub(super) fn count_lines(path: &str, from: u64, to: u64) -> Result<u64> {
     let shown = || format!("file \"{path}\"");
     let mut file = fs::File::open(path).invalid(shown)?;

@@ -51,6 +51,7 @@ pub struct FileSink {
     bytes_written: u64,
 }
 
+/// The output file that a file sink subtask is writing, with its hidden name and its final name.
 struct InProgressFile {
     file: PartFileWriter,
     hidden: String,
@@ -58,7 +59,7 @@ struct InProgressFile {
     opened_ms: i64,
 }
 
-/// Generates the names of a subtask's files.
+/// Generates the names of the output files of one file sink subtask.
 struct PartFileNames {
     job: String,
     incarnation: u64,
@@ -74,8 +75,8 @@ impl PartFileNames {
         (format!(".{stem}.inprogress"), format!("{stem}.{}", self.extension))
     }
 
-    /// Parses the job incarnation and the subtask from the name of a hidden (in-progress) file of this sink; None for
-    /// other names.
+    /// Parses the job's execution attempt (incarnation) and the subtask from the name of a hidden (in-progress) file of
+    /// this sink; None for other names.
     fn writer_of(&self, hidden: &str) -> Option<(u64, u32)> {
         let rest = hidden.strip_prefix(".part-")?.strip_prefix(&self.job)?.strip_prefix('-')?;
         let mut parts = rest.strip_suffix(".inprogress")?.split('-');
@@ -179,7 +180,8 @@ impl FileSink {
     fn create(&mut self) -> Result<InProgressFile> {
         loop {
             let (hidden, name) = self.names.next();
-            // If a job incarnation number was used twice, the files written under its first use must not be overwritten.
+            // If the number of an execution attempt was used twice, the files written under its first use must not be
+            // overwritten.
             if self.directory.join(&name).exists() {
                 continue;
             }
@@ -311,8 +313,8 @@ fn to_grow(directory: &Path) -> Vec<PathBuf> {
     missing.map(|path| parent(path).unwrap_or_else(|| PathBuf::from("."))).collect()
 }
 
-/// Deletes the unfinished files of this sink from earlier job incarnations. Files of the current incarnation are kept,
-/// because other subtasks may still be writing them. Each file is deleted by one subtask.
+/// Deletes this sink's unfinished files from the job's earlier execution attempts. Files of the current attempt are
+/// kept, because other subtasks may still be writing them. Each file is deleted by one subtask.
 fn clean(directory: &Path, names: &PartFileNames, restored: &[PendingFile], mine: impl Fn(u32) -> bool) -> Result<()> {
     let kept: HashSet<&str> = restored.iter().map(|file| file.hidden.as_str()).collect();
     for entry in fs::read_dir(directory).map_err(|e| cannot("list", directory, &e))? {

@@ -39,7 +39,7 @@ const WAIT_MS: i64 = 10;
 /// other partitions have rows.
 const REST_POLLS: u64 = 16;
 
-/// Returns the elapsed milliseconds since an arbitrary origin.
+/// The file source's clock: a function that returns the elapsed milliseconds since an arbitrary origin.
 pub type FileSourceClock = Box<dyn FnMut() -> i64 + Send>;
 
 /// One subtask of the file source, which reads its share of the files into batches.
@@ -50,11 +50,11 @@ pub struct FilesystemSource {
     schema: SchemaRef,
     /// The format of the files, and the columns that are decoded.
     format: (TableFormat, Schema),
-    /// METADATA columns: position in the schema, field, key.
+    /// The table's METADATA columns, each with its position in the schema, its field definition and its metadata key.
     metadata: Vec<(usize, Field, String)>,
     pub(super) decoder: Box<dyn RowDecoder>,
     pub(super) inputs: Vec<InputFile>,
-    /// Number of partition ids allocated so far. `closed_partitions` has the ids that are free for reuse.
+    /// Number of partition ids allocated so far, including those of closed partitions, which are reused.
     partition_count: usize,
     closed_partitions: BTreeSet<usize>,
     pub(super) polls: u64,
@@ -62,7 +62,7 @@ pub struct FilesystemSource {
     errors: ErrorRows,
     /// Number of fields in the batch being built that could not be read and were set to NULL.
     field_errors: u64,
-    /// The first field error; `field_error_reported` is set once one has been returned.
+    /// The error of the first field that could not be read and was set to NULL.
     field_error: Option<String>,
     field_error_reported: bool,
     notes: Vec<SourceNotice>,

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use tempfile::TempDir;
 
+/// The path and options from which a test creates file source subtasks.
 #[derive(Clone)]
 pub(super) struct FileSourceFixture {
     pub path: String,
@@ -390,7 +391,7 @@ fn a_file_that_is_cut_at_a_line_end_while_it_is_read_is_an_error() {
     }
 }
 
-/// The errors of a whole run, as (line, length of raw, reason), and its rows.
+/// Reads all input. Returns the errors of the skipped rows, each with its line number, raw length and reason, and the good rows.
 pub(super) fn skipped(setup: &FileSourceFixture) -> (Vec<(i64, usize, String)>, Vec<i64>) {
     let mut source = FileSourceFixture { on_error: OnError::Skip, ..setup.clone() }.open(0, 1, &[]).unwrap();
     let (mut errors, mut rows) = (Vec::new(), Vec::new());

@@ -21,6 +21,7 @@ pub(super) struct FileScanCache {
     scans: u64,
 }
 
+/// The results of earlier directory scans for one monitored file, such as the checksum of its first row.
 struct CachedFileInfo {
     state: (InodeId, u64, i64),
     codec: FileCodec,

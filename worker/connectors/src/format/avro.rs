@@ -30,7 +30,7 @@ pub(super) const MAGIC: u8 = 0;
 /// Largest number of cached schemas. A topic has a few, but corrupt messages have random ids.
 const SCHEMAS_MAX: usize = 1024;
 
-/// A source of schemas by id. It retries requests itself, and remembers unknown ids for a while.
+/// A registry that stores Avro schemas by id. It retries requests itself, and remembers unknown ids for a while.
 pub trait SchemaRegistry: Send {
     /// The schema with this id, as JSON.
     fn schema(&mut self, id: u32) -> std::result::Result<String, RegistryError>;
@@ -263,7 +263,7 @@ fn unscaled(bytes: &[u8]) -> Option<i128> {
     ((value < 0) == negative).then_some(value)
 }
 
-/// Decodes datums without a schema id.
+/// Decodes `avro` messages, which have no schema id: their schema follows from the table's columns.
 pub(crate) struct PlainAvroParser(AvroDatumReader);
 
 pub(crate) fn decoder(columns: &Columns, options: &Options) -> Result<RecordDecoder<PlainAvroParser>> {
@@ -287,7 +287,7 @@ impl RecordParser for PlainAvroParser {
     }
 }
 
-/// Decodes datums that follow the id of their schema.
+/// Decodes `avro-confluent` messages, which begin with the registry id of their Avro schema.
 pub(crate) struct ConfluentAvroParser {
     registry: Box<dyn SchemaRegistry>,
     url: String,

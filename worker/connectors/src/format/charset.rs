@@ -31,7 +31,7 @@ const NONE: u8 = 0xff;
 /// Number of bytes that are checked to detect UTF-16 without a byte order mark.
 const SAMPLE_BYTES: usize = 4096;
 
-/// The encoding of a text, and the length of its byte order mark.
+/// The detected character encoding of a file or message, and the length of its byte order mark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DetectedEncoding {
     pub coding: TextEncoding,
@@ -156,7 +156,7 @@ fn sign(text: &[u8], at: usize) -> Option<char> {
 }
 
 impl TextEncoding {
-    /// The encoding's name, for messages.
+    /// The encoding's name, as shown in error and log messages.
     pub fn name(self) -> &'static str {
         match self {
             TextEncoding::Utf8 => "UTF-8",

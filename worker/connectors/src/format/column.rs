@@ -56,7 +56,7 @@ impl BitmapBuilder {
     }
 }
 
-/// Variable-length values, stored as offsets into one byte buffer.
+/// A builder for a column of strings or bytes, stored as offsets into one byte buffer.
 #[derive(Debug)]
 pub(crate) struct VarLengthBuilder {
     pub offsets: Vec<i32>,
@@ -106,7 +106,7 @@ fn next_capacity<T>(full: &Vec<T>) -> usize {
     full.capacity().min(2 * full.len())
 }
 
-/// The values of a column, by physical type.
+/// The buffers that hold the values of a column while it is being decoded, with one variant per physical type.
 #[derive(Debug)]
 pub(crate) enum ValueBuffers {
     Null,
@@ -311,7 +311,8 @@ impl DecoderColumn {
             ValueBuffers::Decimal { values: v, .. } => v.truncate(len),
             ValueBuffers::String(v) | ValueBuffers::Bytes(v) => v.truncate(len),
             ValueBuffers::Row { fields, owed, .. } => {
-                // The ROW's field columns lack its `owed` trailing NULL rows, and may hold part of an unfinished row.
+                // The field columns of a ROW lack its trailing NULL rows, which are appended lazily, and may hold part
+                // of an unfinished row.
                 let paid = (self.len - *owed).min(len);
                 fields.iter_mut().for_each(|field| field.truncate(paid));
                 *owed = len - paid;

@@ -38,6 +38,7 @@ use lines::{CsvRecordContext, CsvRecordKind, SkippedLineKind};
 use record::{CsvRecord, CsvSplitResult, CsvSyntax};
 use std::sync::Arc;
 
+/// Decodes CSV files and messages into batches of rows.
 pub struct CsvDecoder {
     options: CsvOptions,
     fields: Vec<Field>,
@@ -48,16 +49,17 @@ pub struct CsvDecoder {
     marks: CsvSyntax,
     /// The layout of the current file, or the one given by the options.
     layout: CsvLayout,
-    /// Whether the layout comes from a later header rather than from the start of the file. `is_new`: whether it has
-    /// changed since `changed_layout` was last called.
+    /// Whether the CSV layout comes from a header in the middle of the file rather than from its start.
     is_later: bool,
+    /// Whether the CSV layout has changed since the caller last fetched it.
     is_new: bool,
-    /// Whether all records since the last call of `agrees` had the layout's number of fields.
+    /// Whether all records since the caller last checked had the number of fields that the CSV layout expects.
     agrees: bool,
     /// Whether all columns are strings, so that a header could be mistaken for a row.
     reads_headers: bool,
-    /// Number of non-string columns. `is_blank`: whether the last record has no value for any of them.
+    /// Number of non-string columns.
     typed: usize,
+    /// Whether the last record has no value in any non-string column.
     is_blank: bool,
     /// The bytes with which a column name in a CSV header can begin, as a lookup table.
     initials: Box<[bool; 256]>,
@@ -71,7 +73,7 @@ pub struct CsvDecoder {
     /// Whether the input is a message, whose rows must all be in one batch.
     is_whole: bool,
     record: CsvRecord,
-    /// Messages about skipped lines, one for each kind.
+    /// Log messages about skipped lines, one for each kind of line.
     notes: Vec<String>,
     noted: Vec<SkippedLineKind>,
 }
@@ -250,7 +252,7 @@ impl CsvDecoder {
     }
 }
 
-/// A field error: the column's name, if any, and the reason.
+/// Why a CSV field could not be read: the column's name, if any, and the reason.
 type CsvFieldError = (Option<String>, String);
 
 /// Returns an error if the record has the wrong number of fields. Extra empty fields at its end are allowed.

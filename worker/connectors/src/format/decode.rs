@@ -7,9 +7,8 @@
 //! fields become NULL.
 //!
 //! A file's format is detected once from its head: [`RowDecoder::examine`] returns a [`DetectedFileFormat`], which the
-//! connector stores
-//! with the file and passes to [`RowDecoder::begin`] whenever it resumes reading there. So every part of a file is read
-//! the same way, even after a restore and by other subtasks. Messages have no such detected format.
+//! connector stores with the file and passes to [`RowDecoder::begin`] whenever it resumes reading there. So every part
+//! of a file is read the same way, even after a restore and by other subtasks. Messages have no such detected format.
 
 use super::charset::TextEncoding;
 use super::csv::{CsvDecoder, CsvLayout};
@@ -39,7 +38,7 @@ pub const HEAD_BYTES: usize = 64 << 10;
 /// The internal error for creating an `avro-confluent` decoder or encoder without its registry, which `format_factory` provides.
 pub(super) const NO_REGISTRY: &str = "format 'avro-confluent' cannot be opened without its schema registry";
 
-/// The result of [`RowDecoder::decode`].
+/// The result of decoding a buffer of input: how much was consumed, and why decoding stopped.
 #[derive(Debug)]
 pub struct DecodeProgress {
     /// Bytes of `input` that are processed: whole rows, including bad ones.
@@ -50,7 +49,7 @@ pub struct DecodeProgress {
     pub nulled: NulledFieldErrors,
 }
 
-/// Fields that are NULL because they could not be read, with [`OnError::Null`].
+/// The errors of fields that could not be read and were set to NULL, as `ignore-parse-errors` allows.
 #[derive(Debug, Default)]
 pub struct NulledFieldErrors {
     pub fields: u64,
@@ -67,7 +66,7 @@ impl NulledFieldErrors {
     }
 }
 
-/// Why a call of [`RowDecoder::decode`] returned.
+/// Why a decoder stopped reading rows from its input buffer.
 #[derive(Debug)]
 pub enum DecodeStopReason {
     /// All complete rows are decoded. The next input must begin with the rest of this one.
@@ -78,7 +77,7 @@ pub enum DecodeStopReason {
     Bad(DecodeError),
 }
 
-/// Why a row could not be decoded, and its position in the input of the call.
+/// Why a row could not be decoded, and its position in the decoder's input buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DecodeError {
     /// Offset of the row's start.
@@ -116,7 +115,7 @@ impl fmt::Display for DecodeError {
     }
 }
 
-/// The beginning of a file, after decompression.
+/// The first bytes of a file after decompression, from which its format is detected.
 #[derive(Clone, Copy, Debug)]
 pub struct FileHead<'a> {
     /// The first bytes of the file, at most [`HEAD_BYTES`].
@@ -160,7 +159,7 @@ impl DetectedFileFormat {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DecodeStartPosition<'a> {
     pub offset: u64,
-    /// The last result of [`RowDecoder::changed_layout`] before this position.
+    /// The CSV layout at this position, if a header in the middle of the file has changed it.
     pub layout: Option<&'a CsvLayout>,
     /// Whether rows may be appended to the file at any time. The decoder must then not hold back existing rows to wait
     /// for more input.
@@ -264,7 +263,7 @@ pub fn registered(
     Ok(Box::new(avro::registered(schema, options, registry)?))
 }
 
-/// The bad rows that a source has skipped since its last batch, as rows of `plan::error_schema`.
+/// The undecodable rows that a source has skipped since its last batch, collected for the error table.
 #[derive(Debug, Default)]
 pub struct ErrorRows {
     table: StringBuilder,

@@ -66,8 +66,8 @@ pub(crate) enum ConnectLogicalType {
     VariableDecimal,
 }
 
-/// How the times and decimals of a column are written. The default, for METADATA and fields in Redis, reads numbers as
-/// milliseconds and has no options that an error could name.
+/// The notation in which a column's times and decimals are written in the input. The default, used for METADATA and
+/// Redis fields, reads numbers as milliseconds and has no options that an error could name.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ValueNotation {
     /// The name of the format, which error messages use as the prefix of option names.
@@ -78,8 +78,9 @@ pub(crate) struct ValueNotation {
     /// database's types, so the unit of an unusually large or small number cannot be inferred.
     debezium: bool,
     pub logical: ConnectLogicalType,
-    /// The start of the range of numbers that are certainly epoch milliseconds; `millis_count` is its length.
+    /// The start of the range of numbers that are certainly epoch milliseconds.
     millis_from: i64,
+    /// The length of the range of numbers that are certainly epoch milliseconds.
     millis_count: u64,
 }
 
@@ -146,8 +147,8 @@ impl ValueNotation {
         }
     }
 
-    /// The milliseconds of an integer in a column of timestamps, if its unit is certain. Nearly all numbers are
-    /// milliseconds, and need only one comparison.
+    /// Converts an integer timestamp to epoch milliseconds; None if its unit is uncertain. The common case, a number
+    /// that is already in milliseconds, is checked first.
     #[inline(always)]
     pub fn millis(&self, number: i64) -> Option<i64> {
         if (number.wrapping_sub(self.millis_from) as u64) < self.millis_count {
@@ -158,7 +159,7 @@ impl ValueNotation {
         (seconds && self.unit.is_none() && !self.debezium).then(|| number * 1_000)
     }
 
-    /// The time since 1970 in `unit`, for a number, or for a text that `civil::parse_timestamp` does not accept.
+    /// Parses a number, or a timestamp in a notation that the standard parser rejects, into the time since 1970 in `unit`.
     #[cold]
     #[inline(never)]
     pub fn timestamp(&self, text: &[u8], unit: TimestampUnit) -> Result<i64, TimeRejection> {
@@ -338,7 +339,7 @@ fn unit_of(scaled: i128, text: &[u8]) -> Option<EpochUnit> {
         _ if number.abs() < YEAR_2100 => return None,
         _ if (YEAR_1 * 1_000..YEAR_2100 * 1_000).contains(&number) => EpochUnit::Millis,
         _ if (YEAR_9999 * 1_000..YEAR_10000 * 1_000).contains(&number) => EpochUnit::Millis,
-        // Numbers between the accepted milliseconds and `MICROS` could be microseconds of the 1970s, and stay ambiguous.
+        // Accept microseconds only in this range: smaller numbers, which would be microseconds of the 1970s, stay ambiguous.
         _ if MICROS.contains(&number) => EpochUnit::Micros,
         _ if NANOS.contains(&number) => EpochUnit::Nanos,
         _ => return None,

@@ -20,6 +20,7 @@ use wire::ProtobufWireReader;
 mod tests;
 pub(super) mod wire;
 
+/// Parses each protobuf message into one row.
 pub(crate) struct ProtobufParser {
     layout: ProtobufMessage,
     scratch: Scratch,
@@ -39,7 +40,7 @@ pub(super) fn compile(schema: &Schema, options: &Options) -> Result<ProtobufMess
         .map_err(|what| Error::invalid(format!("protobuf message '{}': {what}", options.message)))
 }
 
-/// The last value of a field in a message.
+/// The value of a field's last occurrence in the protobuf message being decoded.
 #[derive(Clone, Copy, Debug, Default)]
 enum LastFieldValue {
     #[default]
@@ -47,13 +48,14 @@ enum LastFieldValue {
     Number(u64),
     /// A length-delimited value: its start and end in the message's bytes.
     Span(usize, usize),
-    /// Index in `Scratch::merged`: a nested message that came in several parts.
+    /// A nested message that occurred several times and was concatenated: its index in the list of merged messages.
     Merged(usize),
 }
 
-/// An entry of a MAP: the field's number, and the range of its bytes.
+/// An entry of a protobuf map: the number of its map field, and the start and end of the entry's bytes.
 type Entry = (usize, usize, usize);
 
+/// The settings and reusable buffers for decoding protobuf messages.
 #[derive(Default)]
 struct Scratch {
     /// Whether a field that is not set is read as its default instead of NULL.

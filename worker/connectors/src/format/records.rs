@@ -25,6 +25,7 @@ pub(crate) struct FieldParseError {
     pub fatal: bool,
 }
 
+/// The result of parsing a value of a record; the error names the field and the reason.
 pub(crate) type FieldParseResult<T> = std::result::Result<T, Box<FieldParseError>>;
 
 #[cold]
@@ -53,7 +54,7 @@ impl FieldParseError {
     }
 }
 
-/// Number of fields that are NULL because they could not be read, and the first of them.
+/// Counts the fields that were set to NULL because they could not be read, and keeps the first error.
 #[derive(Default)]
 pub(crate) struct NulledFields {
     pub fields: u64,
@@ -89,7 +90,7 @@ pub(crate) trait RecordParser: Send {
     ) -> FieldParseResult<usize>;
 }
 
-/// A decoder that parses each payload with a [`RecordParser`].
+/// A decoder for message formats. It passes each payload to the format's parser `R`, and removes partial rows after an error.
 pub(crate) struct RecordDecoder<R> {
     record: R,
     schema: SchemaRef,

@@ -1,6 +1,6 @@
 //! Converts text to typed values: CSV fields, and JSON strings in columns of another type.
 //!
-//! Conversions are exact: a number that the column cannot hold is an error. Times are read by the column's `spelling`.
+//! Conversions are exact: a number that the column cannot hold is an error. Times are read in the column's notation.
 
 use super::column::{DecoderColumn, ValueBuffers};
 use crate::time::civil;
@@ -91,7 +91,7 @@ fn boolean(text: &[u8]) -> Option<bool> {
     }
 }
 
-/// The sign, the digits and the power of ten of a decimal number, with at most 38 significant digits.
+/// A parsed decimal number: its sign, at most 38 significant digits, and its power of ten.
 struct Parts {
     negative: bool,
     /// The digits without leading zeros.

@@ -29,6 +29,7 @@ pub(super) struct TranscodingDecoder<D> {
     text: Vec<u8>,
 }
 
+/// The result of decoding text; the error describes the row that could not be decoded.
 type Parse<T> = std::result::Result<T, Box<DecodeError>>;
 
 impl<D: RowDecoder + 'static> TranscodingDecoder<D> {

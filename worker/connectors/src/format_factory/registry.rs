@@ -49,7 +49,7 @@ pub struct HttpSchemaRegistry {
     pause: fn(Duration),
 }
 
-/// The registry's response, or why there was none.
+/// The status and body of a schema registry's HTTP response, or why there was none.
 type RegistryHttpResult = Result<(StatusCode, Vec<u8>)>;
 
 impl HttpSchemaRegistry {

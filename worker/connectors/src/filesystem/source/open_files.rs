@@ -19,8 +19,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 impl FilesystemSource {
     /// Opens a source partition for a file, with the lowest free number, so that arrays indexed by partition stay as
-    /// short as the number
-    /// of open partitions.
+    /// short as the number of open partitions.
     pub(in crate::filesystem) fn open_partition(&mut self, index: usize) {
         let number = self.closed_partitions.pop_first().unwrap_or_else(|| {
             self.partition_count += 1;

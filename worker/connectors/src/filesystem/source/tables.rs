@@ -59,6 +59,7 @@ impl FilesystemSource {
     }
 }
 
+/// The state of a search for further CSV headers in a file.
 struct Search<'a> {
     decoder: &'a mut dyn RowDecoder,
     form: &'a Arc<DetectedFileFormat>,

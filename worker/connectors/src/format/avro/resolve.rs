@@ -7,7 +7,7 @@
 use super::schema::{AvroLogicalType, AvroNamedType, AvroType, ParsedAvroSchema};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 
-/// How a value is read into its column.
+/// How an Avro value is converted to the type of its table column.
 pub enum AvroValueReader {
     Null,
     Boolean,

@@ -8,13 +8,14 @@ use std::collections::HashMap;
 const DEPTH_MAX: usize = 64;
 const NAMED_MAX: usize = 4096;
 
-/// A schema with its named types, which may be recursive.
+/// A parsed Avro schema with its named types, which may be recursive.
 #[derive(Debug)]
 pub struct ParsedAvroSchema {
     pub root: AvroType,
     pub named: Vec<AvroNamedType>,
 }
 
+/// A type in an Avro schema, such as `long`, an array or a union.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AvroType {
     Null,
@@ -28,7 +29,7 @@ pub enum AvroType {
     Array(Box<AvroType>),
     Map(Box<AvroType>),
     Union(Vec<AvroType>),
-    /// Index in `ParsedAvroSchema::named`.
+    /// A reference to a named type, by its index in the schema's list of named types.
     Named(usize),
 }
 
@@ -40,7 +41,7 @@ pub enum AvroNamedType {
     Fixed(usize, AvroLogicalType),
 }
 
-/// The logical type of a number or of bytes.
+/// The `logicalType` annotation of an Avro number or byte string, such as a timestamp or decimal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AvroLogicalType {
     None,
@@ -65,7 +66,7 @@ impl ParsedAvroSchema {
         Ok(ParsedAvroSchema { root, named: parser.named })
     }
 
-    /// The name of a type, for messages.
+    /// The name of an Avro type, as shown in error messages.
     pub fn name_of(&self, ty: &AvroType) -> &'static str {
         match ty {
             AvroType::Null => "null",
@@ -94,6 +95,7 @@ impl ParsedAvroSchema {
     }
 }
 
+/// Parses the JSON of an Avro schema, and collects its named types.
 struct Parser {
     named: Vec<AvroNamedType>,
     names: HashMap<String, usize>,

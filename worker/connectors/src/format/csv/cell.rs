@@ -15,7 +15,7 @@ pub(super) enum CsvCellResult {
     Bad(Option<String>),
 }
 
-/// Words that often mean a missing value. They are only mentioned in messages: the user decides which one is NULL.
+/// Words that often mean a missing value. They are only mentioned in error messages: the user decides which one is NULL.
 const NULL_WORDS: [&str; 9] = ["null", "na", "n/a", "#n/a", "none", "nil", "-", "--", "?"];
 
 pub(super) fn is_null_word(text: &str) -> bool {

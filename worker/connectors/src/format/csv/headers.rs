@@ -44,9 +44,8 @@ impl CsvDecoder {
         })
     }
 
-    /// The layout of the following rows, if the record is a CSV header that lacks some of the table's columns. `next`:
-    /// number of fields of the following record, if
-    /// there are blank lines or comments before the header.
+    /// The layout of the following rows, if the current record is a CSV header that lacks some of the table's columns.
+    /// `next` is the field count of the following record, given only if blank lines or comments precede the header.
     pub(super) fn other_layout(&self, text: &[u8], next: Option<usize>) -> Option<CsvLayout> {
         let has_letter = |text: &[u8]| text.is_empty() || text.iter().any(|b| b.is_ascii_alphabetic() || *b >= 0x80);
         if self.record.fields.len() < 2 || !self.record.texts().all(has_letter) {

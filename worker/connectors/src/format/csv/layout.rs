@@ -21,12 +21,13 @@ use serde::{Deserialize, Serialize};
 /// The field index of a column that is missing from the header.
 pub(super) const ABSENT: usize = usize::MAX;
 
-/// The dialect and column mapping of a CSV file. Checkpoints store the layout of later tables in a file.
+/// The dialect and column mapping of a CSV file. It is checkpointed if it comes from a header in the middle of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CsvLayout {
     pub delimiter: u8,
-    /// Number of fields in a row. `least` is that number without the unnamed fields at the end of the header.
+    /// Number of fields in a row.
     pub fields: usize,
+    /// Number of fields in a row, without the unnamed fields at the end of the header.
     pub least: usize,
     /// The field index of each column. None: the fields are the columns, in order.
     pub places: Option<Vec<usize>>,
@@ -73,7 +74,7 @@ impl CsvLayout {
     }
 }
 
-/// The detected layout, and the length of everything before the first row.
+/// The dialect and column mapping detected at the start of a CSV file, and the length of everything before the first row.
 #[derive(Debug)]
 pub struct DetectedCsvLayout {
     pub layout: CsvLayout,
@@ -117,7 +118,7 @@ struct SampledCsvLine {
     padded: bool,
 }
 
-/// The apparent type of a field's value.
+/// The apparent type of a CSV field's value, judged by its characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CsvValueShape {
     Empty,

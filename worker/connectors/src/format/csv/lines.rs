@@ -5,7 +5,7 @@ use super::layout::{CsvLayout, HEADING, UNITS_NOTE, is_text, name};
 use super::record::without_line_end;
 use super::units::is_units_line;
 
-/// Kinds of skipped lines, for which one message each is logged.
+/// The kinds of CSV line that are skipped because they are not rows. One message is logged for each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SkippedLineKind {
     Empty,
@@ -16,7 +16,7 @@ pub(super) enum SkippedLineKind {
     Footer,
 }
 
-/// Whether a record is a row, is skipped, or cannot be classified yet.
+/// Whether a CSV record is a row, is skipped, or cannot be classified yet.
 pub(super) enum CsvRecordKind {
     Row,
     /// The record is not a row (a title, header or footer), and is skipped.
@@ -25,7 +25,7 @@ pub(super) enum CsvRecordKind {
     Open,
 }
 
-/// The context of a record in its file: the input after it, and what precedes it.
+/// The surroundings of a CSV record in its file, which are needed to distinguish a row from a title or header.
 #[derive(Clone, Copy)]
 pub(super) struct CsvRecordContext<'a> {
     pub input: &'a [u8],

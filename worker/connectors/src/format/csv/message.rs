@@ -6,6 +6,7 @@ use super::{CsvDecoder, CsvFieldError};
 use crate::format::decode::{DecodeError, DecodeStopReason, FileHead, NulledFieldErrors, RowDecoder};
 use ef_proto::connector::{CsvOptions, CsvReadOptions};
 
+/// The result of reading one CSV row. On success: the number of unreadable fields set to NULL and the first error, if any.
 type CsvRowResult = std::result::Result<Option<(u64, CsvFieldError)>, CsvFieldError>;
 
 impl CsvDecoder {

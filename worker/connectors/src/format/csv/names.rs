@@ -5,7 +5,7 @@
 
 use super::units::is_unit;
 
-/// The positions of a table's columns in a line.
+/// The result of matching a table's columns to the names in a CSV header line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct HeaderMatch {
     /// The field index of each column.
@@ -25,8 +25,10 @@ impl HeaderMatch {
     }
 }
 
-/// Ways to compare the names of columns and fields, the strictest first. Only in a field's name a unit may be ignored:
-/// `temp_c` is not `temp`. The unit may be part of the name: `Flow l/h (mean)` matches `Flow l/h` and `Flow`.
+/// A pair of functions that normalize a column name and a CSV header name, so that the two can be compared.
+///
+/// Only a header name may have a unit that is ignored: the column `temp_c` does not match the header `temp`. The unit
+/// may be part of the column name: the header `Flow l/h (mean)` matches the columns `Flow l/h` and `Flow`.
 type NameNormalizers = (fn(&str) -> String, fn(&str) -> [String; 2]);
 const WAYS: [NameNormalizers; 4] = [
     (trimmed, |name| [trimmed(name), String::new()]),

@@ -16,7 +16,7 @@ pub(super) enum NormalizedNumber {
     No,
 }
 
-/// The parts of a number: sign, digits with separators, and exponent.
+/// A locale-formatted number split into its sign, digits with separators, and exponent.
 struct Parts {
     negative: bool,
     /// The digits with their separators: `.`, `,`, and `_` in place of any other thousands separator.

@@ -6,7 +6,7 @@
 
 use ef_proto::connector::CsvOptions;
 
-/// The delimiter, quote, escape and NULL literal with which records are split.
+/// The delimiter, quote, escape and NULL literal with which CSV records are split.
 #[derive(Clone, Debug)]
 pub(super) struct CsvSyntax {
     pub delimiter: u8,
@@ -26,7 +26,7 @@ impl CsvSyntax {
     }
 }
 
-/// A split record: the contents of its fields in one buffer.
+/// A CSV record that was split into fields, whose contents share one buffer.
 #[derive(Default)]
 pub(super) struct CsvRecord {
     content: Vec<u8>,
@@ -42,7 +42,7 @@ pub(super) struct CsvField {
     pub null: bool,
 }
 
-/// The result of splitting the beginning of the input.
+/// The result of splitting the next CSV record of the input into fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CsvSplitResult {
     /// A record of this many bytes, including its line end.

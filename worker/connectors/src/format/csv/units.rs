@@ -75,10 +75,10 @@ pub(super) fn is_unit(text: &str) -> bool {
     UNITS.contains(&text) || WORDS.contains(&text.to_lowercase().as_str()) || bracketed('[', ']') || bracketed('(', ')')
 }
 
-/// Whether a line below a header has the units of the columns. `below`: another such line comes before it.
+/// Whether a line below a CSV header gives the units of the columns. `below`: another line of units comes before it.
 ///
-/// It has no value for any of the table's columns. The first such line must have a word that is certainly a unit, and
-/// only such words in columns of text: `Inlet` could be a value there.
+/// A line of units has no value for any of the table's columns. The first one must have a word that is certainly a
+/// unit, and only such words in string columns, where `Inlet` could be a value.
 pub(super) fn is_units_line(fields: &[Field], place: impl Fn(usize) -> usize, texts: &[String], below: bool) -> bool {
     let is_known = |text: &str| text != "-" && is_unit(text);
     let at = |column: usize| texts.get(place(column)).map_or("", |text| text.trim());

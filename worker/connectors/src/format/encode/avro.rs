@@ -9,6 +9,7 @@ use arrow_array::RecordBatch;
 use ef_proto::error::ErrorCode;
 use ef_proto::schema::{DataType, Field, Schema};
 
+/// Encodes rows as binary Avro, for the formats `avro` and `avro-confluent`.
 pub(super) struct AvroEncoder {
     /// The bytes before each datum: the magic byte and schema id for `avro-confluent`, nothing for `avro`.
     prefix: Vec<u8>,

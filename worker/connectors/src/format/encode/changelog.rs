@@ -16,7 +16,7 @@ pub(super) struct ChangelogJsonEncoder {
     envelope: Envelope,
 }
 
-/// The text before and after the data of a row.
+/// A function that returns the JSON text to write before and after a row's data, for each kind of change.
 type Envelope = fn(RowKind) -> (&'static str, &'static str);
 
 pub(super) fn changelog_json(kind: RowKind) -> (&'static str, &'static str) {

@@ -10,6 +10,7 @@ use ef_proto::connector::CsvOptions;
 use ef_proto::error::ErrorCode;
 use ef_proto::schema::Schema;
 
+/// Encodes rows as CSV lines.
 pub(super) struct CsvEncoder {
     options: CsvOptions,
     schema: Schema,

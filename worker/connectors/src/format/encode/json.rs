@@ -13,6 +13,7 @@ use ef_proto::connector::{JsonOptions, TimestampFormat};
 use ef_proto::error::ErrorCode;
 use ef_proto::schema::{DataType, Field, RowKind, Schema};
 
+/// Encodes each row as one JSON object.
 pub(super) struct JsonEncoder {
     object: JsonObjectWriter,
     /// Whether each row begins with its kind, such as `{"_op":"+I",`.
@@ -59,13 +60,14 @@ pub(crate) fn kind(op: i8) -> Result<RowKind> {
     RowKind::from_i8(op).ok_or_else(|| Error::new(ErrorCode::Internal, format!("{op} is not a row kind")))
 }
 
-/// Writes rows as objects. Keys are escaped once.
+/// Writes rows as JSON objects. The keys are escaped once, in advance.
 pub(super) struct JsonObjectWriter {
     types: Vec<DataType>,
     shape: Shape,
     timestamps: TimestampFormat,
 }
 
+/// How a column's values are written as JSON: as a scalar, a ROW, an array or a map.
 enum Shape {
     Scalar,
     /// For each field of a ROW: the JSON text before its value (`{"first":`, `,"second":` …), and how the value is written.

@@ -11,6 +11,7 @@ use ef_proto::connector::ProtobufOptions;
 use ef_proto::connector::protobuf::{MessageField, ProtobufFieldShape, ProtobufMessage, ProtobufType};
 use ef_proto::schema::{Schema, TimestampUnit};
 
+/// Encodes each row as one protobuf message.
 pub(super) struct ProtobufEncoder {
     message: ProtobufMessage,
     schema: Schema,
@@ -42,8 +43,10 @@ impl super::RowEncoder for ProtobufEncoder {
     }
 }
 
+/// The result of writing a protobuf value; the error names the field and the reason.
 type Written = std::result::Result<(), Box<FieldParseError>>;
 
+/// Writes column values in protobuf's wire format.
 struct Writer<'a> {
     null_string: &'a str,
 }

@@ -11,7 +11,7 @@ use base64::prelude::BASE64_STANDARD;
 use ef_proto::error::ErrorCode;
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 
-/// A column's NULLs and values.
+/// A view of an Arrow column: its NULLs, and its values downcast to their concrete type.
 pub(crate) struct TypedColumnView<'a> {
     pub nulls: Option<&'a NullBuffer>,
     pub values: TypedValuesView<'a>,

@@ -8,7 +8,7 @@ use std::fmt::Write;
 /// Largest depth of arrays and objects.
 pub(super) const DEPTH_MAX: u32 = 64;
 
-/// A number of at most 18 digits: `mantissa` / 10^`decimals`.
+/// A parsed JSON number of at most 18 digits. Its value is `mantissa` / 10^`decimals`.
 pub(crate) struct ShortJsonNumber {
     pub negative: bool,
     pub mantissa: u64,
@@ -40,7 +40,7 @@ pub(crate) struct JsonCursor<'a> {
     pub whole: &'static str,
     /// How `NaN` and `Infinity` are read, which are not valid JSON.
     pub non_finite: Option<NonFinitePolicy>,
-    /// Number of values that became NULL because they could not be read; `first_nulled` has the first error.
+    /// Number of values that became NULL because they could not be read.
     pub nulled: u64,
     pub first_nulled: Option<Box<FieldParseError>>,
 }

@@ -10,7 +10,7 @@ use super::cursor::JsonCursor;
 use super::rows::JsonRowsLocation;
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 
-/// How the rows of a file are arranged.
+/// How the rows of a JSON file are arranged, such as one per line or as the items of an array.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum JsonFileLayout {
     #[default]

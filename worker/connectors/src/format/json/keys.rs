@@ -9,7 +9,7 @@ use std::collections::HashMap;
 const LEARNED_MAX: usize = 1024;
 const LEARNED_KEY_BYTES: usize = 256;
 
-/// A key as it appears in the input (`"name":`), with its first 16 bytes as masked words for fast comparison.
+/// A JSON object key as it appears in the input (`"name":`), with its first 16 bytes as masked words for fast comparison.
 #[derive(Debug)]
 struct Key {
     text: Box<[u8]>,
@@ -43,13 +43,14 @@ impl Key {
     }
 }
 
-/// Maps the keys of an object to columns. The columns' keys come first, then remembered unknown keys.
+/// Maps the keys of a JSON object to table columns. It lists the columns' keys first, then keys without a column that
+/// were seen before.
 #[derive(Debug, Default)]
 pub(crate) struct JsonKeyIndex {
     columns: usize,
     keys: Vec<Key>,
     lookup: HashMap<Box<[u8]>, usize, foldhash::fast::FixedState>,
-    /// The index in `keys` for each key of the last object.
+    /// For each key of the last JSON object, in order: its index in the list of known keys.
     order: Vec<usize>,
     scratch: Vec<u8>,
 }
@@ -58,8 +59,7 @@ impl JsonKeyIndex {
     pub fn new<'a>(names: impl Iterator<Item = &'a str>) -> JsonKeyIndex {
         let mut this = JsonKeyIndex::default();
         for name in names {
-            // A name that needs escapes in JSON never matches the fast comparison with its `Key`, and is always found
-            // through the hash map.
+            // A name that needs escapes in JSON never matches the fast byte comparison, and is always found through the hash map.
             this.lookup.entry(name.as_bytes().into()).or_insert(this.columns);
             this.order.push(this.columns);
             this.keys.push(Key::new(name.as_bytes()));

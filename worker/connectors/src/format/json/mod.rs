@@ -4,7 +4,7 @@
 //! a time, and leaves rare cases (escapes, exponents, numbers in strings, unknown keys) to cold functions. Like Flink
 //! it accepts numbers and booleans as strings, any value as the text of a STRING column, the last of several equal
 //! keys, and missing fields as NULL. With [`OnError::Null`], a value that its column cannot hold makes the innermost
-//! nullable field NULL. Integers may be written `1.0` or `1e3`. `spelling` handles times.
+//! nullable field NULL. Integers may be written `1.0` or `1e3`. The module `notation` handles times.
 //!
 //! An array at the root of a line or message gives one row per item; a line may hold several objects, and a message
 //! several lines. `document` reads files that are not line-delimited; `rows` finds nested rows, and `records` detects
@@ -40,6 +40,7 @@ use records::DetectedRowsPath;
 use rows::{JsonRowBuilder, JsonRowsLocation};
 use std::sync::Arc;
 
+/// Decodes JSON files and messages into batches of rows.
 pub struct JsonDecoder {
     schema: SchemaRef,
     table: JsonRowBuilder,
@@ -50,7 +51,7 @@ pub struct JsonDecoder {
     non_finite: Option<NonFinitePolicy>,
     /// How the rows of the current file are arranged.
     form: JsonFileLayout,
-    /// Whether the location of the rows (`rows`) was detected from the start of the file rather than set by the options.
+    /// Whether the location of the rows was detected from the start of the file rather than set by the options.
     is_found: bool,
 }
 

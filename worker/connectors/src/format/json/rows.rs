@@ -8,7 +8,7 @@ use super::{JsonKeyIndex, value};
 use crate::format::records::{FieldParseResult, problem};
 use ef_proto::connector::JsonOptions;
 
-/// The columns of a JSON decoder, with the state needed to fill them.
+/// The column builders of a JSON decoder, with the state needed to fill them.
 pub(super) struct JsonRowBuilder {
     pub columns: Vec<DecoderColumn>,
     pub keys: JsonKeyIndex,
@@ -43,7 +43,8 @@ pub(super) enum JsonRowsLocation {
     Senml,
 }
 
-/// Members of the enclosing objects that have a column: the column's index, and the position of the value.
+/// Values of the JSON objects that enclose nested rows, which fill columns that the rows lack. Each is a column's index
+/// and the value's position in the input.
 type EnclosingMembers = Vec<(usize, usize)>;
 
 impl JsonRowsLocation {

@@ -21,7 +21,7 @@ const UNITS: i128 = 10i128.pow(DECIMALS as u32);
 const BASES: [(&[u8], &[u8]); 5] = [(b"bn", b"n"), (b"bt", b"t"), (b"bu", b"u"), (b"bv", b"v"), (b"bs", b"s")];
 const VALUES: [&[u8]; 5] = [b"v", b"vs", b"vb", b"vd", b"s"];
 
-/// The current base fields of a SenML pack, as raw JSON.
+/// The state of decoding a SenML pack (an array of sensor records, RFC 8428): its current base fields, as raw JSON.
 #[derive(Default)]
 pub(super) struct SenmlPack {
     bases: [Option<Vec<u8>>; 5],

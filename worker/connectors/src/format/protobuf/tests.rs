@@ -524,7 +524,8 @@ proptest! {
         if found.is_ok() {
             let oracle = DynamicMessage::decode(descriptor, bytes.as_slice());
             let found = decoder.take().unwrap();
-            // The oracle rejects more: it also validates the contents of values that a later one replaces.
+            // The reference decoder (the oracle) rejects more messages than ours: it also validates values that a later
+            // one replaces.
             if let Ok(oracle) = oracle {
                 prop_assert_eq!(&shown(&found, &schema)[0], &row_of(&oracle, &schema.fields));
             }

@@ -26,7 +26,7 @@ pub const fn type_of(kind: &ProtobufType) -> u8 {
 /// Largest depth of groups that are skipped.
 const GROUPS_MAX: usize = 100;
 
-/// A cursor over a part of a message. Positions refer to the whole message.
+/// A bounds-checked cursor over a byte range of a protobuf message. Positions refer to the whole message.
 pub struct ProtobufWireReader<'a> {
     pub input: &'a [u8],
     at: usize,
