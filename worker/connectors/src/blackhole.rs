@@ -5,6 +5,7 @@ use crate::error::Result;
 use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
 
+/// A sink that discards every row.
 pub struct BlackholeSink;
 
 impl Sink for BlackholeSink {

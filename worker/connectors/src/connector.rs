@@ -1,4 +1,4 @@
-//! The trait by which a connector describes itself: the planner asks it about a table's options, `efctl connectors` and
+//! The trait that every pluggable connector implements: the planner asks it about a table's options, `efctl connectors` and
 //! the manual show its help, and workers open its sources, sinks and lookups. [`CONNECTORS`](crate::CONNECTORS) lists
 //! the connectors that implement it.
 
@@ -40,7 +40,7 @@ pub struct TableDeclaration<'a> {
     pub columns: &'a Schema,
     /// Names of the columns of its PRIMARY KEY.
     pub primary_key: &'a [String],
-    /// The query that writes the table produces a changelog: rows carry `_op`.
+    /// Whether the query that writes the table produces a changelog, so that rows have the row-kind column `_op`.
     pub changelog: bool,
 }
 
@@ -77,7 +77,8 @@ pub struct LookupProperties {
     pub format: Option<TableFormat>,
 }
 
-/// The arguments for opening a connector in a subtask: the table, and its already validated options, which are parsed again.
+/// The arguments for opening a source, sink or lookup table in a subtask: the table's declaration, its validated
+/// options, and the subtask's context.
 pub struct OpenContext<'a> {
     pub table: TableDeclaration<'a>,
     pub options: TableOptions,
@@ -121,7 +122,7 @@ pub trait Connector: Sync {
         Err(self.refused(table, options))
     }
 
-    /// Opens the source. `restored`: the positions of all old subtasks; empty at a fresh start.
+    /// Opens the source. `restored`: the checkpointed positions of all subtasks of the previous run; empty at a fresh start.
     fn open_source(
         &self,
         opening: OpenContext<'_>,
@@ -132,7 +133,7 @@ pub trait Connector: Sync {
         Err(self.not_built(&opening))
     }
 
-    /// Opens the sink. `schema` excludes `_op`.
+    /// Opens the sink. `schema` excludes the row-kind column `_op`.
     fn open_sink(
         &self,
         opening: OpenContext<'_>,
@@ -143,7 +144,7 @@ pub trait Connector: Sync {
         Err(self.not_built(&opening))
     }
 
-    /// Opens the lookup table, and returns the body of the thread that queries the server.
+    /// Opens the lookup table, and returns the closure to run on the thread that queries the server.
     fn open_lookup(
         &self,
         opening: OpenContext<'_>,

@@ -10,14 +10,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The logs of rows for the parent site leave 1/`KEPT_PART` of the disk free, clamped to the bounds below.
+/// The logs of rows for the parent site leave 1/`KEPT_PART` of the disk free, within a fixed minimum and maximum.
 const KEPT_PART: u64 = 16;
 const KEPT_MIN: u64 = 4 << 20;
 const KEPT_MAX: u64 = 64 << 20;
 /// At most 1/`KEPT_PART_MAX` of the disk is reserved for checkpoints, however large they are.
 const KEPT_PART_MAX: u64 = 4;
 
-/// A log file's size is the log's limit or the disk size divided by this, so that a full log can be truncated in small steps.
+/// A log's size limit, or the disk size, is divided by this number to give the size of one log file, so that a full log
+/// can be truncated in small steps.
 const FILE_PART: u64 = 64;
 const FILE_MIN: u64 = 256 << 10;
 const FILE_MAX: u64 = 16 << 20;
@@ -29,11 +30,11 @@ pub enum DiskUse {
     Uplink,
     /// Input that a source has acknowledged, and rows that a sink holds until their checkpoint has completed.
     Input,
-    /// Further input of a source whose job has a large unread backlog.
+    /// More input for a source whose log already has many records that the job has not read.
     Unread,
 }
 
-/// The size of the disk and of its checkpoints, from which the reserves are computed.
+/// The size of the disk and of the checkpoints on it, which determine how much space logs must leave free.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskReserves {
     pub total: u64,
@@ -69,8 +70,9 @@ impl DiskReserves {
 #[derive(Clone, Default)]
 pub struct DiskBudget(Option<Arc<Shared>>);
 
+/// The size limit and usage of the data directory, shared by all clones of a disk budget.
 struct Shared {
-    /// A directory on the disk, for messages.
+    /// A directory on the disk, named in error messages.
     directory: Option<PathBuf>,
     disk: Box<dyn Fn() -> Option<DiskSpace> + Send + Sync>,
     /// Largest size of the data directory.
@@ -106,7 +108,7 @@ impl DiskBudget {
         DiskBudget::of(Some(shown), Box::new(move || ef_store::space(&directory)), limit)
     }
 
-    /// Describes which space is exhausted, for messages.
+    /// Describes which disk space is exhausted, for use in error and log messages.
     pub fn shortage(&self) -> String {
         let Some(shared) = &self.0 else { return "the disk is full".into() };
         let place =

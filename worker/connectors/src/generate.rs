@@ -1,4 +1,5 @@
-//! Shared code of the generating sources: which subtask generates which rows, at which rate, and its position.
+//! Shared code of the sources that generate test data (`datagen`, `nexmark`): which subtask generates which rows, at
+//! which rate, and its position.
 //!
 //! Rows are numbered from 0 and assigned to subtasks in blocks of [`BLOCK`], so that row i is the same at any
 //! parallelism. A position holds the assigned rows that a subtask has not generated yet. On restore, each new subtask
@@ -18,7 +19,7 @@ const BLOCK: u64 = 1024;
 /// hundred rows.
 const SLICE_MILLIS: u64 = 10;
 
-/// The processing-time clock, in ms since the Unix epoch.
+/// A function that returns the current processing time, in milliseconds since the Unix epoch.
 pub type ProcessingClock = Box<dyn Fn() -> i64 + Send>;
 
 /// Generates rows from their row numbers.
@@ -27,7 +28,8 @@ pub(super) trait RowGenerator: Send {
     fn make(&mut self, rows: Range<u64>, started_ms: i64, now_ms: i64) -> Result<RecordBatch>;
 }
 
-/// The row numbers that one subtask has yet to generate: `left`, then every block from `origin` on that is assigned to it.
+/// The row numbers that one subtask of a data generator has yet to generate: the ranges in `left`, then its round-robin
+/// share of the blocks from `origin` on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct AssignedRows {
     index: u32,
@@ -66,14 +68,14 @@ impl AssignedRows {
         if start >= total {
             return None;
         }
-        // With parallelism 1 the next block belongs to this subtask too, so a range may span blocks.
+        // With parallelism 1 all blocks of row numbers belong to this subtask, so a range may span blocks.
         let block_end = if self.parallelism == 1 { u64::MAX } else { (start / BLOCK + 1) * BLOCK };
         let end = block_end.min(total).min(start.saturating_add(limit));
         self.next = if end == block_end { end + (self.parallelism as u64 - 1) * BLOCK } else { end };
         Some(start..end)
     }
 
-    /// A new subtask's share of the rows that the old ones had left.
+    /// Computes this subtask's share of the rows that the checkpointed subtasks had not generated yet.
     fn restored(place: &SubtaskContext, blobs: &[Vec<u8>]) -> Result<AssignedRows> {
         let decode = |blob: &Vec<u8>| -> Result<AssignedRows> {
             serde_json::from_slice(blob)
@@ -116,7 +118,7 @@ impl AssignedRows {
     }
 }
 
-/// A source with one partition that emits the output of a [`RowGenerator`].
+/// A source of generated test data, with one partition. A [`RowGenerator`] produces the rows.
 pub(super) struct GeneratorSource<R> {
     rows: R,
     share: AssignedRows,
@@ -130,6 +132,7 @@ pub(super) struct GeneratorSource<R> {
     phase: Phase,
 }
 
+/// The lifecycle state of a data generator's only partition.
 enum Phase {
     Unopened,
     Running,

@@ -11,7 +11,7 @@ use ef_store::{FileLock, sync_directory};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// The result of looking for a savepoint's log.
+/// The result of a new job's attempt to take over the on-disk log of records that its savepoint refers to.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LogTakeover {
     /// The log is already in this job's directory.

@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 /// a batch behind.
 #[derive(Debug, Default)]
 pub struct OperatorMetrics {
-    /// Indexed by [`Counter`]. The counters for the task's time are in `time`.
+    /// The counter values, indexed by [`Counter`]. The task's busy, idle and blocked times are stored separately.
     counts: AtomicCounts,
     pub first_late: OnceLock<LateRow>,
     /// The location of the first row that a source could not read, and its error.
@@ -50,6 +50,7 @@ pub struct OperatorMetrics {
     pub tap: SampleTap,
 }
 
+/// One atomic value for each counter of an operator.
 #[derive(Debug)]
 struct AtomicCounts([AtomicU64; Counter::ALL.len()]);
 
@@ -59,7 +60,7 @@ impl Default for AtomicCounts {
     }
 }
 
-/// A non-fatal observation of a source about its input, such as an encoding or a header, that the user should know.
+/// A warning for the user about a source's input, such as an unexpected encoding or header. It does not fail the job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceNotice {
     /// Where in the input it was first seen.
@@ -92,7 +93,7 @@ impl OperatorMetrics {
         OperatorMetrics::with(StallReasons::default())
     }
 
-    /// `stall_reasons`: the stall reasons that the subtask's connector reports to.
+    /// Creates the metrics, sharing `stall_reasons` with the subtask's connector, which reports to them.
     pub fn with(stall_reasons: StallReasons) -> Arc<OperatorMetrics> {
         let metrics = OperatorMetrics { stall_reasons, ..OperatorMetrics::default() };
         metrics.watermark_ms.store(i64::MIN, Ordering::Relaxed);

@@ -46,7 +46,7 @@ impl SinkRequirements {
     }
 }
 
-/// Opens one subtask of a sink. `schema` excludes `_op`. `bugs`: planted bugs for the exactly-once tests.
+/// Opens one subtask of a sink. `schema` excludes the row-kind column `_op`. `bugs`: planted bugs for the exactly-once tests.
 pub fn sink(
     spec: &plan::Sink,
     schema: &Schema,
@@ -67,7 +67,7 @@ pub fn sink(
         SinkConnector::Print { prefix } => {
             Box::new(StdoutSink::new(Box::new(PrintEncoder::new(prefix.as_deref(), schema, spec.changelog, place))))
         }
-        // No NOT NULL check: the columns of a bare query belong to no declared table.
+        // No NOT NULL check: the result of a SELECT without INSERT belongs to no declared table.
         SinkConnector::Stdout => return Ok(Box::new(StdoutSink::of_select(schema, spec.changelog))),
         SinkConnector::Blackhole => Box::new(BlackholeSink),
         #[cfg(feature = "kafka")]

@@ -10,6 +10,7 @@ use crate::time::civil::{FractionDigits, write_date, write_time, write_timestamp
 use arrow_array::RecordBatch;
 use ef_proto::schema::{DataType, RowKind, Schema};
 
+/// Formats rows as Flink's `print` connector does: `+I[a, b]`.
 pub struct PrintEncoder {
     prefix: Vec<u8>,
     types: Vec<DataType>,

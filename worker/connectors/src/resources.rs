@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-/// CPU seconds (user and system) and the peak resident set size.
+/// The resource usage of this process: CPU seconds (user and system) and the peak resident set size.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Usage {
     pub cpu_seconds: f64,
@@ -84,7 +84,7 @@ fn group_memory_bytes(mounted: &Path, membership: &str) -> Option<u64> {
         // In a container the path may be that of the host, which does not exist here: then the root is the group.
         let group = root.join(path.trim_start_matches('/'));
         for directory in group.ancestors().take_while(|directory| directory.starts_with(&root)) {
-            // `max` and the huge number of version 1 mean no limit.
+            // `max` (cgroup v2) and a huge number (cgroup v1) mean that there is no limit.
             let limit = std::fs::read_to_string(directory.join(file)).ok().and_then(|text| text.trim().parse().ok());
             lowest = limit.into_iter().chain(lowest).min();
         }

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 /// Largest size of a secret. A larger file is a mistake.
 const BYTES_MAX: u64 = 64 << 10;
 
+/// Looks up secrets, such as passwords, by name: in the files of a directory, then in environment variables.
 #[derive(Clone, Debug, Default)]
 pub struct SecretResolver {
     directory: Option<PathBuf>,
@@ -100,7 +101,7 @@ fn variable(name: &str) -> String {
     format!("EDGEFLOW_SECRET_{}", name.chars().map(plain).collect::<String>())
 }
 
-/// Why a template could not be filled in.
+/// The error for an option value whose secret placeholders could not be resolved.
 struct Failed(Error);
 
 impl From<ef_proto::secret::TemplateError> for Failed {

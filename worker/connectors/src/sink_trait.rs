@@ -17,8 +17,8 @@ pub struct CommitPermit {
 }
 
 impl CommitPermit {
-    /// Creates the permit for a checkpoint whose manifest is recorded: when the leader sends `Complete`, or on restore
-    /// from that manifest.
+    /// Creates the permit for a checkpoint whose manifest is recorded: when the task is notified that the checkpoint is
+    /// complete, or on restore from that manifest.
     pub fn for_recorded(epoch: Epoch) -> CommitPermit {
         CommitPermit { epoch }
     }
@@ -36,13 +36,14 @@ pub enum PublishProgress {
     UpTo(Epoch),
 }
 
-/// The state from which a sink starts.
+/// The checkpointed state from which a sink's subtask is restored; empty at a fresh start.
 #[derive(Debug, Default)]
 pub struct SinkRestore<'a> {
-    /// The state blobs of all old subtasks, from the checkpoint of `permit`. Both are empty at a fresh start.
+    /// The checkpointed state of all subtasks of the previous run. Empty at a fresh start, which has no commit permit either.
     pub blobs: &'a [Vec<u8>],
     pub permit: Option<CommitPermit>,
-    /// Staged files of the old subtasks whose index modulo the parallelism is this subtask's.
+    /// The checkpointed files that this subtask takes over: those of the previous subtasks whose index, modulo the new
+    /// parallelism, equals its own.
     pub files: Vec<DownloadedState>,
 }
 
@@ -67,7 +68,8 @@ pub trait Sink: Send {
     /// restore.
     fn prepare(&mut self, epoch: Epoch) -> Result<Vec<u8>>;
 
-    /// Like `prepare`, for a sink that stores unpublished rows in files. They are uploaded with the checkpoint's state.
+    /// Called at a barrier instead of `prepare` by a sink that stores unpublished rows in files: returns its state and
+    /// the files, which are uploaded with the checkpoint.
     fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
         Ok((self.prepare(epoch)?, None))
     }
@@ -91,7 +93,7 @@ pub trait Sink: Send {
         Ok(())
     }
 
-    /// The job was stopped before the input ended: no row follows in this deployment.
+    /// The job was stopped before the input ended: no row follows in this run of the job.
     fn stopped(&mut self) {}
 
     /// How far the sink has published what `commit` was called for. The task polls it until all is published. Err:

@@ -7,7 +7,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::rpc::{LaggingSite, SiteAbsence};
 use std::sync::Arc;
 
-/// An event that a source returns when its task polls it.
+/// What a source returns when its task polls it: rows, a watermark, a change of its partitions, or the end of the input.
 #[derive(Debug)]
 pub enum PollResult {
     /// A partition opens: a part of the input with its own watermark. It holds back the task's watermark until its rows
@@ -37,7 +37,7 @@ pub enum PollResult {
 #[derive(Debug)]
 pub struct SourceBatch {
     pub lane: usize,
-    /// The rows, with the columns of `Source::physical`. Empty when no row could be decoded.
+    /// The rows, with the table's physical (not computed) columns. Empty when no row could be decoded.
     pub batch: RecordBatch,
     /// Undecodable rows, with `plan::error_schema`, when the format's policy is to skip them.
     pub errors: Option<RecordBatch>,
@@ -58,7 +58,8 @@ pub trait EventTimeExtractor {
     fn delay_ms(&self) -> i64;
 }
 
-/// Event-time information that a source has about its partitions beyond the rows it returns: look-ahead and stored watermarks.
+/// Optional event-time support of a source: scanning ahead for out-of-order rows, and storing the watermarks of its
+/// partitions in checkpoints.
 pub trait PartitionTimes {
     /// Scans a bounded input for rows that are far out of order, a little at each call. True: the scan is done. Called
     /// before the first `poll`, unless the job counts late rows of bounded inputs.

@@ -8,15 +8,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The downloaded state of one old subtask. Its keyed files are in `directory`, which is deleted with this value; a
-/// store moves the files that it needs.
+/// The state of one subtask, downloaded from a checkpoint for a restore. Its files are in `directory`, which is deleted
+/// with this value; a state store moves the files that it needs.
 #[derive(Debug)]
 pub struct DownloadedState {
     pub state: ef_proto::checkpoint::SubtaskState,
     pub directory: tempdir::OwnedTempDir,
 }
 
-/// A snapshot on local disk or in memory, ready for upload. Dropping it removes the local files.
+/// A snapshot of an operator's state on local disk or in memory, ready for upload to the checkpoint store. Dropping it
+/// removes the local files.
 #[derive(Debug)]
 pub struct StagedSnapshot {
     /// Sequence number of this snapshot within its store.
@@ -31,7 +32,7 @@ pub struct StagedSnapshot {
     pub synced: DiskSyncStatus,
 }
 
-/// Whether all files that a store wrote were synced to disk. After a failed sync the store must not be used: the
+/// Whether all files that a state store wrote were synced to disk. After a failed sync the store must not be used: the
 /// kernel marks the pages as clean and reports no error again, so the next checkpoint would seem complete.
 #[derive(Clone, Debug, Default)]
 pub struct DiskSyncStatus {
@@ -76,6 +77,7 @@ pub enum StagedContent {
 pub mod tempdir {
     use std::path::{Path, PathBuf};
 
+    /// A temporary directory that is deleted, with its content, when this value is dropped.
     #[derive(Debug)]
     pub struct OwnedTempDir(PathBuf);
 

@@ -1,4 +1,5 @@
-//! Standard output as a sink. The bare final SELECT is NDJSON on a pipe, and a growing table on a terminal (header once,
+//! Standard output as a sink. The result of a final SELECT without INSERT is printed as NDJSON on a pipe, and as a
+//! growing table on a terminal (header once,
 //! columns padded by type); `print` has its own line format.
 
 use super::Sink;
@@ -39,7 +40,7 @@ impl StdoutSink {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        // `StdoutSink::write_all` holds its lock for the whole buffer.
+        // One call writes the whole buffer under the lock of standard output, so the lines of concurrent subtasks do not mix.
         let written = self.out.write_all(&self.buffer).and_then(|()| self.out.flush());
         self.flushed += self.buffer.len() as u64;
         self.buffer.clear();
@@ -77,6 +78,7 @@ impl Sink for StdoutSink {
     }
 }
 
+/// Formats rows as a table with padded columns, for a terminal.
 struct Table {
     schema: Schema,
     changelog: bool,

@@ -19,22 +19,22 @@ pub struct SubtaskContext {
     pub job: String,
     /// Distinguishes the files of one operator from those of another that writes to the same table.
     pub operator: OperatorId,
-    /// The number of the job's deployment. It grows with every start, so that no name from an earlier deployment is reused.
+    /// The number of the job's current run. It grows with every start, so that no name from an earlier run is reused.
     pub incarnation: u64,
     /// When the task started, in Unix milliseconds.
     pub now_ms: i64,
     /// The secrets available on this worker.
     pub secrets: SecretResolver,
     /// A private directory for this subtask on this worker. The code that needs it creates it, and it does not outlive
-    /// the deployment.
+    /// the job's current run.
     pub scratch: PathBuf,
-    /// The budget of the disk that holds `scratch` and `durable`.
+    /// The space budget of the disk that holds this subtask's temporary and durable directories.
     pub room: DiskBudget,
-    /// A directory for this operator of this job on this worker that outlives deployments and worker restarts. It holds
+    /// A directory for this operator of this job on this worker that outlives restarts of the job and of the worker. It holds
     /// data that was acknowledged to a device and is not in a checkpoint yet. None: this process has no durable
     /// storage.
     pub durable: Option<PathBuf>,
-    /// True when the job cannot be resumed after this deployment, so that state which other servers keep for it is
+    /// True when the job cannot be resumed after its current run, so that state which other servers keep for it is
     /// useless. Set from the start if checkpoints end with the process, otherwise when the job ends.
     pub last: Arc<AtomicBool>,
     /// The job writes rows that a source cannot decode to an error table.

@@ -1,7 +1,7 @@
-//! Tracks how long the other sites have waited for each offline site. No I/O and no clock.
+//! Tracks how long event time has been held back by each offline child site. No I/O and no clock.
 //!
-//! That time counts only while some site is connected, for this input or another. So when the parent site's network
-//! fails and all sites are offline, none of them times out.
+//! That time counts only while at least one child site, of any input of the job, is connected. So when the parent
+//! site's own network fails and all sites are offline, none of them times out.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -16,13 +16,13 @@ const STEP_MS_MAX: i64 = 10_000;
 /// Since when a site is offline, and how long the other sites have waited for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfflineTime {
-    /// When the site disconnected, for messages.
+    /// When the site disconnected; shown in messages to the user.
     pub since_ms: i64,
     /// How long the other sites have waited for the offline site.
     pub waited_ms: u64,
 }
 
-/// Tracks how long event time has waited for each offline site of one input, and which sites have timed out.
+/// Tracks how long each offline child site has held back the event time of one source, and which sites have timed out.
 #[derive(Debug)]
 pub struct OfflineSites {
     /// Maximum time to wait for an offline site. None: no limit.
@@ -32,7 +32,7 @@ pub struct OfflineSites {
 }
 
 impl OfflineSites {
-    /// `away`: the waiting times restored from the checkpoint, which continue to grow.
+    /// `away`: each offline site's waiting time as restored from the checkpoint; counting continues from there.
     pub fn new(max_hold_ms: Option<u64>, away: BTreeMap<String, OfflineTime>, now_ms: i64) -> OfflineSites {
         OfflineSites { max_hold_ms, looked_ms: now_ms, away }
     }
@@ -41,8 +41,8 @@ impl OfflineSites {
         !(0..LOOK_MS).contains(&(now_ms - self.looked_ms))
     }
 
-    /// `sites`: the sites of this input that can hold back event time, and whether each is connected.
-    /// `others_connected`: a site of any input is connected.
+    /// Updates the waiting time of each offline site. `sites`: the sites of this input that can hold back event time,
+    /// and whether each is connected. `others_connected`: a site of any input is connected.
     pub fn step<'a>(
         &mut self,
         now_ms: i64,

@@ -1,5 +1,6 @@
-//! Connects this process's bridges with their other ends: one service receives the rows for all its sources, and its
-//! sinks send through the worker's own coordinator to the parent site.
+//! Connects this process's bridges (links that forward rows from a child site to its parent) with their other ends. One
+//! gRPC service receives the rows for all bridge sources; bridge sinks send through the worker's own coordinator to the
+//! parent site.
 
 use super::bucket::FairRateLimiter;
 use super::listener::{BridgeAnswerStream, ReceiverHub, SharedReceiverHub, attend};
@@ -16,19 +17,20 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Timeout from the start of a gRPC call to its Hello message.
+/// How long a site may take, after opening a gRPC call, to send its first message (Hello).
 const HELLO: Duration = Duration::from_secs(20);
 
-/// The bridge sources and sinks of this process. Clones share the same state.
+/// The registry of this process's sources that receive rows from child sites, and sinks that send rows to the parent
+/// site. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct BridgeRegistry {
-    /// The route to the parent site. None: a sink without an address is rejected.
+    /// The route to the parent site. None: there is no route, so a sink must set its own address.
     up: Option<ParentEndpoint>,
     sources: BridgeSourceService,
     sending: Arc<SharedRateLimit>,
 }
 
-/// Limits what the sinks of this process send to the parent site.
+/// The limit on the bytes per second that all sinks of this process together send to the parent site.
 #[derive(Debug)]
 struct SharedRateLimit {
     began: Instant,
@@ -41,7 +43,8 @@ impl Default for SharedRateLimit {
     }
 }
 
-/// A sink's handle on the process-wide rate limit. Dropping it removes the sink's own limit.
+/// One sink's handle on the process-wide bandwidth limit for sending to the parent site. Dropping it removes the limit
+/// that this sink has set.
 #[derive(Debug)]
 pub struct RateLimitShare {
     sending: Arc<SharedRateLimit>,
@@ -70,7 +73,7 @@ impl Drop for RateLimitShare {
     }
 }
 
-/// The endpoint to which a bridge sink sends its rows.
+/// The URLs and connection settings with which a sink sends its rows to the parent site.
 #[derive(Clone, Debug)]
 pub struct ParentEndpoint {
     by: EndpointSecurity,
@@ -80,6 +83,7 @@ pub struct ParentEndpoint {
     pub keepalive: Duration,
 }
 
+/// The transport settings or credentials for connections to the parent site.
 #[derive(Clone, Debug)]
 enum EndpointSecurity {
     Way(ClientTransport),
@@ -106,7 +110,7 @@ impl ParentEndpoint {
 }
 
 impl BridgeRegistry {
-    /// `up`: how to reach the worker's coordinator, and its URLs.
+    /// `up`: the transport settings and URLs for connecting to this worker's coordinator.
     pub fn new(up: Option<(ClientTransport, Vec<String>)>) -> BridgeRegistry {
         BridgeRegistry {
             up: up.map(|(way, urls)| ParentEndpoint { by: EndpointSecurity::Way(way), urls, keepalive: KEEPALIVE }),
@@ -114,7 +118,8 @@ impl BridgeRegistry {
         }
     }
 
-    /// Sends through the worker's coordinator. `member`: the worker's credentials; None: connections are plain.
+    /// Routes rows for the parent site through the worker's coordinator. `member`: the worker's TLS credentials; None:
+    /// connections are not encrypted.
     pub fn through(self, member: Option<ReloadableCredentials>, urls: Vec<String>) -> BridgeRegistry {
         let by = member.map_or(EndpointSecurity::Way(ClientTransport::Plain), EndpointSecurity::Member);
         BridgeRegistry { up: Some(ParentEndpoint { by, urls, keepalive: KEEPALIVE }), ..self }
@@ -124,7 +129,7 @@ impl BridgeRegistry {
         self.up.as_ref()
     }
 
-    /// `limit`: bytes per second for all sinks of the process together. Urgent sinks send first.
+    /// Adds a sink to the process-wide rate limit. `limit`: bytes per second for all sinks together. Urgent sinks send first.
     pub(super) fn share(&self, limit: Option<u64>, urgent: bool) -> RateLimitShare {
         let sending = self.sending.clone();
         let id = lock(&sending.bucket).join(limit, urgent);
@@ -136,8 +141,8 @@ impl BridgeRegistry {
         BridgeServer::new(self.sources.clone()).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX)
     }
 
-    /// `deleted`: sites that will not return, so no source waits for them. `connected`: some site is connected, so
-    /// offline sites may time out.
+    /// Updates what the sources know about child sites. `deleted`: sites that will not return, so no source waits for
+    /// them. `connected`: some site is connected, so offline sites may time out.
     pub fn hear_of_sites(&self, deleted: Vec<String>, connected: bool) {
         let mut sources = lock(&self.sources.0);
         (sources.deleted, sources.connected) = (Arc::new(deleted.into_iter().collect()), connected);
@@ -157,10 +162,11 @@ impl BridgeRegistry {
     }
 }
 
-/// The bridge sources that have no port of their own and share one gRPC service.
+/// The gRPC service that receives rows from child sites, and routes them to the sources that have no port of their own.
 #[derive(Clone, Debug, Default)]
 pub struct BridgeSourceService(Arc<Mutex<RegisteredSources>>);
 
+/// The sources of this process that receive rows from child sites, and what is known about those sites.
 #[derive(Debug, Default)]
 struct RegisteredSources {
     /// The state that each bridge source shares with its gRPC calls, by stream name.
@@ -196,7 +202,8 @@ impl bridge_server::Bridge for BridgeSourceService {
     }
 }
 
-/// Keeps a bridge source registered with the shared gRPC service. Dropping it ends the sites' calls to that source.
+/// A guard that keeps a source registered with the gRPC service for rows from child sites. Dropping it ends the sites'
+/// calls to that source.
 #[derive(Debug)]
 pub struct SourceRegistration {
     stream: String,

@@ -1,4 +1,5 @@
-//! Decides which bridge of this process sends next, and when, if the process has a limit in bytes per second. No I/O.
+//! Decides which bridge (a sink that sends rows to the parent site) sends next, and when, if the process has a limit in
+//! bytes per second. No I/O.
 //!
 //! A chunk is sent whole, and the next chunk follows after the time that the first takes at this rate. Among waiting
 //! bridges, the one that has sent the fewest bytes is next; an idle bridge earns no credit. So a small job waits for
@@ -9,12 +10,13 @@ use std::collections::BTreeMap;
 
 /// Maximum timer delay that the rate limit compensates for.
 const SLACK_US: u64 = 100_000;
-/// Maximum time until a bridge polls again, because the limit may have changed.
+/// Maximum time until a waiting sink asks the rate limiter again, because the limit may have changed.
 const WAIT_US: u64 = 1_000_000;
-/// Time until a bridge polls again when another bridge is next.
+/// Time until a waiting sink asks the rate limiter again when it is another sink's turn.
 const TURN_US: u64 = 5_000;
 
-/// Shares one limit in bytes per second fairly among the bridge sinks of a process. Urgent sinks send first.
+/// A rate limiter that shares one limit in bytes per second fairly among the sinks that send to the parent site. Urgent
+/// sinks send first.
 #[derive(Debug, Default)]
 pub struct FairRateLimiter {
     bridges: BTreeMap<u64, Bridge>,
@@ -23,6 +25,7 @@ pub struct FairRateLimiter {
     urgent: PriorityClass,
 }
 
+/// The rate limiter's state for one sink that sends rows to the parent site.
 #[derive(Debug, Default)]
 struct Bridge {
     limit: Option<u64>,
@@ -31,17 +34,18 @@ struct Bridge {
     sent_bytes: u64,
 }
 
+/// The rate limiter's state for one priority: urgent or normal.
 #[derive(Debug, Default)]
 struct PriorityClass {
     /// The earliest time at which the rate allows the next chunk.
     free_us: u64,
-    /// Total bytes that the most recent sender had sent before its latest chunk: the baseline that keeps idle bridges
-    /// from earning credit.
+    /// Total bytes that the most recent sender had sent before its latest chunk. A sink that was idle resumes from this
+    /// count, so that it cannot save up bandwidth.
     sent_bytes: u64,
 }
 
 impl FairRateLimiter {
-    /// Adds a bridge. `limit`: bytes per second. The lowest limit of all bridges applies to the process.
+    /// Adds a sink to the rate limiter. `limit`: bytes per second. The lowest limit of all sinks applies to the whole process.
     pub fn join(&mut self, limit: Option<u64>, urgent: bool) -> u64 {
         self.last += 1;
         self.bridges.insert(self.last, Bridge { limit, urgent, ..Bridge::default() });
@@ -52,7 +56,7 @@ impl FairRateLimiter {
         self.bridges.remove(&bridge);
     }
 
-    /// Marks the bridge as having nothing to send.
+    /// Records that this sink has nothing to send.
     pub fn rest(&mut self, bridge: u64) {
         self.bridges.entry(bridge).and_modify(|bridge| bridge.waits = false);
     }
@@ -105,7 +109,7 @@ mod tests {
         None,
         /// Urgent rows get no priority.
         ForgetsPriority,
-        /// Bridges take turns round-robin, regardless of how many bytes they send.
+        /// Planted bug: senders take turns round-robin, regardless of how many bytes they send.
         ForgetsBytes,
         /// Chunks do not count against the limit.
         ForgetsLimit,
@@ -121,8 +125,8 @@ mod tests {
         longest_us: u64,
     }
 
-    /// Simulates three bridges with an endless backlog, a small bridge and an urgent one. `flood`: the urgent bridge
-    /// has a backlog as well.
+    /// Simulates five rate-limited senders: three with an endless backlog, one with little data, and an urgent one.
+    /// `flood`: the urgent sender has a backlog as well.
     fn run(seed: u64, flood: bool, bug: Bug) -> Result<(), String> {
         let (mut rng, mut bucket) = (SmallRng::seed_from_u64(seed), FairRateLimiter::default());
         let mut senders = Vec::new();

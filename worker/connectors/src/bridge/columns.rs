@@ -31,7 +31,7 @@ pub const ROWS_MAX: usize = 1 << 20;
 /// Largest size of a decoded message.
 const DECODED_BYTES_MAX: u64 = 1 << 30;
 
-/// Half of pco's default level: twice as fast, and hardly larger.
+/// The compression level for numbers. Half of the `pco` crate's default: twice as fast, and the output is hardly larger.
 const PCO_LEVEL: usize = 4;
 const ZSTD_LEVEL: i32 = 3;
 
@@ -278,6 +278,7 @@ fn write_bytes(bytes: &[u8], into: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
+/// A reader over an encoded message, with a limit on the memory that decoding may allocate.
 struct Input<'a> {
     bytes: &'a [u8],
     /// Number of bytes that the decoder may still allocate for this message.

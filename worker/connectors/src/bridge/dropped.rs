@@ -1,6 +1,6 @@
-//! Counts the rows that a full log has deleted to free space (`'offline.on-full' = 'drop-oldest'`). The count is stored
-//! beside the log. So that both ends count the same rows, it includes the numbers of the records that were not rows,
-//! such as a lone watermark.
+//! Counts the unsent rows that a site has deleted from its full log to free space (`'offline.on-full' =
+//! 'drop-oldest'`). The count is stored beside the log, together with the numbers of the deleted records that were not
+//! rows, such as a lone watermark. With those, the parent site arrives at the same count.
 
 use super::identity::{read_stored, write_durably};
 use super::rows;
@@ -15,7 +15,8 @@ const FILE: &str = "dropped.json";
 /// Maximum number of remembered ranges of deleted non-row records (such as watermarks). Older ranges beyond it count as rows.
 const SPANS: usize = 4096;
 
-/// Counts the rows that a bridge sink has deleted unsent from its full log. Stored beside the log.
+/// The count of rows that a site has deleted from its full on-disk log before it could send them to the parent site.
+/// Stored beside the log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DroppedRecords {
     /// Deleted rows since the log was created.

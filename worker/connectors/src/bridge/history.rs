@@ -1,13 +1,14 @@
-//! Compares two histories of a log.
+//! Detects whether a site's log of outgoing rows was rewritten, by comparing histories: the lists of job starts that
+//! wrote the log.
 //!
-//! A job that starts from a checkpoint rewrites its log from the checkpoint's position, so that the same record
-//! numbers may have other rows. So each start adds a [`Start`] to the log's history, and both ends of a bridge compare
-//! histories, never numbers alone.
+//! A job that starts from a checkpoint rewrites its log from the checkpoint's position, so that the same record numbers
+//! may have other rows. So each start adds a [`Start`] to the log's history, and the sending and the receiving site
+//! compare histories, never numbers alone.
 
 use ef_proto::wire::generated::bridge::Start;
 use serde::{Deserialize, Serialize};
 
-/// The read position in a log, with the log's history.
+/// A read position in a site's log of outgoing rows, with the list of job starts that identifies the version of the log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LogReadPosition {
     /// The log's history: one entry per start of the sending job, including entries that the site no longer stores.
@@ -34,7 +35,7 @@ pub fn agreed(own: &[Start], known: &[Start], next: u64) -> u64 {
     own.iter().chain(known).map(|start| start.from).fold(next, u64::min)
 }
 
-/// Mask for the upper half of a job start's id, which is shared with earlier starts at the same log record.
+/// Mask for the upper 32 bits of the id of a job start. Consecutive starts at the same log record have these bits in common.
 const FAMILY: u64 = !0 << 32;
 
 /// Adds a start of the job, which rewrites the log from record `from` on. If several starts in a row begin at the same
@@ -79,7 +80,7 @@ pub fn follows(own: &[Start], known: &[Start]) -> bool {
 mod tests {
     use super::*;
 
-    /// Builds a log history from (id, first record) pairs. No two ids share their upper half (`FAMILY`).
+    /// Builds a log history from (job start id, first record) pairs. The ids all differ in their upper 32 bits.
     fn history(starts: &[(u64, u64)]) -> Vec<Start> {
         starts.iter().map(|(id, from)| Start { id: *id << 32, from: *from }).collect()
     }

@@ -13,7 +13,8 @@ use std::path::Path;
 
 const FILE: &str = "site.json";
 
-/// Identifies a bridge sink's log to the parent site: its stream, site, fencing generation and history of job starts.
+/// The identity of a site's log of outgoing rows, by which the parent site recognises it: stream name, site name,
+/// fencing token and the job starts that wrote it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StreamIdentity {
     pub stream: String,

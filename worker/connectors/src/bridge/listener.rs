@@ -1,5 +1,5 @@
-//! Drives the receiver state machine: passes the messages of sites to the source's task, and listens for sites if the
-//! table has a port.
+//! The network side of a source that receives rows from child sites: passes their gRPC messages to the receiver state
+//! machine and the source's task, and listens on a port if the table sets one.
 
 use super::receiver::{Action, BridgeReceiver, Event, ReceivedChunk};
 use super::{KEEPALIVE_RECEIVER, KEEPALIVE_TIMEOUT, WINDOW_BYTES};
@@ -24,11 +24,11 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Timeout for binding the port, which the job's last deployment may still hold.
+/// Timeout for binding the port, which the previous run of the job may still hold.
 const BIND: Duration = Duration::from_secs(10);
 const BIND_AGAIN: Duration = Duration::from_millis(100);
 
-/// State shared by the source's task and the gRPC calls of sites.
+/// The state of a source that receives rows from child sites, shared by its task and the sites' gRPC calls.
 #[derive(Debug)]
 pub struct ReceiverHub {
     pub receiver: BridgeReceiver,
@@ -36,7 +36,7 @@ pub struct ReceiverHub {
     pub failed: Option<Error>,
     /// Deleted sites. Their descendant sites count as deleted as well.
     pub deleted: Arc<BTreeSet<String>>,
-    /// A child site of this coordinator is connected, for any input.
+    /// Whether any child site is connected to this site's coordinator, even one that feeds another source.
     pub others_connected: bool,
     /// Sites that do not, or no longer, belong to the job.
     excluded: BTreeSet<String>,
@@ -51,7 +51,7 @@ pub struct ReceiverHub {
 /// One connection of a site, with the messages that wait to be sent on it.
 #[derive(Debug, Default)]
 struct Session {
-    /// At most one message of each kind: a new one replaces the old one.
+    /// Messages that wait to be sent to the site; at most one of each kind, because a new one replaces the old one.
     answers: VecDeque<Answer>,
     closed: Option<Status>,
     waker: Option<Waker>,
@@ -151,9 +151,11 @@ impl ReceiverHub {
     }
 }
 
+/// A shared, lockable handle on the state of a source that receives rows from child sites over gRPC.
 pub type SharedReceiverHub = Arc<Mutex<ReceiverHub>>;
 
-/// A listening thread. Dropping it closes all connections and the port.
+/// The thread that accepts gRPC connections from child sites on a source's own port. Dropping it closes all connections
+/// and the port.
 pub struct BridgeListener {
     stop: Arc<Notify>,
     thread: Option<JoinHandle<()>>,
@@ -173,7 +175,7 @@ impl BridgeListener {
                     () = stopped.notified() => {}
                 }
             });
-            // Dropping the runtime also closes the connections of all sites.
+            // Dropping the Tokio runtime closes the connections of all sites.
             drop(runtime);
         };
         let thread = std::thread::Builder::new().name("bridge-down".into()).spawn(run);
@@ -204,7 +206,7 @@ async fn serve(at: SocketAddr, hub: SharedReceiverHub) -> Result<()> {
     };
     let service = BridgeServer::new(Service { hub }).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
     let server = Server::builder()
-        // The receiver limits the unread data, so HTTP/2 flow control need not.
+        // Use a large HTTP/2 window: the receiver's own flow control already limits the unread data.
         .initial_stream_window_size(2 * WINDOW_BYTES as u32)
         .initial_connection_window_size(2 * WINDOW_BYTES as u32)
         .http2_keepalive_interval(Some(KEEPALIVE_RECEIVER))
@@ -214,6 +216,7 @@ async fn serve(at: SocketAddr, hub: SharedReceiverHub) -> Result<()> {
     server.await.map_err(|error| Error::new(ErrorCode::Unavailable, format!("listening on {at}: {}", causes(&error))))
 }
 
+/// The gRPC service on a source's own port, which receives rows from child sites.
 struct Service {
     hub: SharedReceiverHub,
 }
@@ -257,7 +260,7 @@ pub fn attend(hub: SharedReceiverHub, first: Option<Up>, mut messages: Streaming
     answers
 }
 
-/// The stream of messages to a site.
+/// The gRPC response stream on which the parent site sends acknowledgements and other replies to a child site.
 pub struct BridgeAnswerStream {
     hub: SharedReceiverHub,
     session: u64,

@@ -1,4 +1,4 @@
-//! Store and forward between two jobs: a transactional sink at a site, and a replayable source at its parent.
+//! A bridge stores and forwards rows between two jobs: a transactional sink at a site, and a replayable source at its parent.
 //!
 //! The sink writes rows to a log on the site's disk, and sends those that a completed checkpoint of the site covers.
 //! The source's cursors are part of the parent's checkpoints, and the site deletes only rows that all retained
@@ -37,7 +37,7 @@ mod tests;
 mod uplink;
 mod waiting;
 
-/// The bridge's sender and receiver state machines, exported for the fleet simulation, which drives them itself.
+/// The state machines that send and receive rows between sites, exported for the fleet simulation, which drives them itself.
 pub mod rules {
     pub mod above {
         pub use super::super::read_order::next;

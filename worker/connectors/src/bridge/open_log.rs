@@ -1,4 +1,4 @@
-//! Opens the log of a bridge sink: at the position of a checkpoint, or as a new log.
+//! Opens the on-disk log in which rows wait for the parent site: at the position of a checkpoint, or as a new log.
 
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::journal::{DurableLog, JournalDirectory, JournalLimits};
@@ -26,7 +26,7 @@ pub fn go_back(
     let is_there = known.is_none_or(|known| known == journal.id());
     if is_there && (journal.first()..=journal.next()).contains(&end) {
         match journal.rewind(end) {
-            // Since this checkpoint, the log was rewritten from another one, and has different rows at this position.
+            // The job has meanwhile rewritten the log from a different checkpoint, so the log has other rows at this position.
             Err(error) if error.code == ErrorCode::Corrupt => tracing::warn!("{name}: {error}"),
             rewound => return rewound.map_err(failed).map(|()| journal),
         }

@@ -1,4 +1,4 @@
-//! Estimates the rate at which rows arrive at a bridge sink, to predict the backlog while the site is offline. No I/O.
+//! Estimates the rate at which rows for the parent site are written, to predict the backlog while this site is offline. No I/O.
 
 use std::collections::VecDeque;
 
@@ -8,12 +8,12 @@ const HOUR_MS: u64 = 60 * MINUTE_MS;
 /// Minimum observation time for estimating an hourly rate.
 const LEAST_MS: u64 = 10_000;
 
-/// Rows and bytes of the last hour in which the sink ran, by minute.
+/// The rows and bytes that a sink has written in each minute of the last hour, used to estimate its hourly rate.
 #[derive(Debug, Default)]
 pub struct HourlyWriteRate {
     /// When the sink began to count written rows.
     began_ms: u64,
-    /// Number of the minute since 1970, with its rows and bytes. Minutes without rows are missing.
+    /// One entry per minute that had rows: (minutes since 1970, rows, bytes).
     minutes: VecDeque<(u64, u64, u64)>,
 }
 
@@ -71,7 +71,7 @@ mod tests {
         writes(&mut rate, start + 20, start + 10_000);
         assert_eq!(rate.per_hour((start + 10_000) * 1000), (3_600, 360_000));
         assert!(rate.minutes.len() <= 61, "{}", rate.minutes.len());
-        // Half an hour without rows, then more than an hour.
+        // The rate after half an hour without rows; the next check is after more than an hour without rows.
         let (rows, _) = rate.per_hour((start + 11_800) * 1000);
         assert!((1_750..1_850).contains(&rows), "{rows}");
         assert_eq!(rate.per_hour((start + 20_000) * 1000), (0, 0));

@@ -1,9 +1,10 @@
-//! Chooses the site whose rows a bridge source reads next. No I/O.
+//! Chooses the child site whose received rows the source reads next. No I/O.
 
 use super::receiver::BridgeReceiver;
 use super::site_watermarks::SiteWatermarks;
 
-/// Chooses the site with rows that is furthest behind, so that a backlog does not make the rows of other sites late.
+/// Among the sites with unread rows, chooses the one furthest behind in event time, so that a backlog does not make the
+/// rows of other sites late.
 /// If all rows of a backlog are late anyway, its site takes turns with the others. `last`: the site that was read
 /// last.
 pub fn next<'a>(

@@ -1,5 +1,5 @@
-//! The receiving end of a bridge, without I/O: decides which log may send for a site, where it is read from, and what
-//! it may delete.
+//! The state machine with which a parent site receives the logs of rows that its child sites send. No I/O. It decides
+//! which copy of a site's log is accepted, from which record it is read, and what the site may delete.
 //!
 //! For each site a [`SiteCursor`] records what the job has read. It is part of every checkpoint, so a restored job requests
 //! the rows again. Rows are acknowledged to a site when all retained checkpoints cover them, never merely because they
@@ -23,7 +23,7 @@ const RETAINED: usize = 2;
 /// Maximum number of read positions in superseded versions of a site's log that are remembered.
 const GIVEN_UP: usize = 16;
 
-/// The job's read position in a site's log.
+/// The position up to which the parent site's job has read the rows of one child site.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SiteCursor {
     pub generation: u64,
@@ -48,8 +48,8 @@ impl SiteCursor {
     /// Moves the cursor to the version of the site's log whose history is `own`. Its records from `end` on are new.
     fn turn_to(&mut self, own: Vec<Start>, end: u64) {
         let next = self.next_of(&own).min(end);
-        // The log that was read before may return, even if this one continues at the same number: two copies of a disk
-        // can take turns.
+        // Remember the position in the previous version of the log, even if the new version continues at the same
+        // record: two copies of a site's disk can take turns connecting.
         if agreed(&own, &self.read.starts, self.read.next).min(end) < self.read.next {
             self.given_up.push(self.read.clone());
         }
@@ -61,7 +61,7 @@ impl SiteCursor {
     }
 }
 
-/// A chunk of a site's log, records `first..end`, that has arrived and waits to be read.
+/// A chunk of rows, records `first..end` of a child site's log, that has arrived at the parent site and waits to be read.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReceivedChunk {
     pub first: u64,
@@ -69,7 +69,8 @@ pub struct ReceivedChunk {
     pub bytes: Bytes,
 }
 
-/// Input of the receiver. `session`: a number that identifies the connection and is never reused.
+/// An input of the state machine that receives rows from child sites. `session`: a number that identifies the
+/// connection and is never reused.
 #[derive(Clone, Debug)]
 pub enum Event {
     Hello {
@@ -88,7 +89,7 @@ pub enum Event {
     Completed(Epoch),
 }
 
-/// An action that the receiver state machine asks its driver to execute.
+/// An I/O action requested by the state machine that receives rows from child sites.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     Say {
@@ -110,6 +111,7 @@ pub enum Action {
     },
 }
 
+/// What the parent site knows about one child site: its read position and its connection.
 #[derive(Debug)]
 struct Site {
     cursor: SiteCursor,
@@ -122,7 +124,7 @@ struct Site {
     kept: VecDeque<AckPosition>,
 }
 
-/// A checkpointed read position, in the form in which it is acknowledged to the site.
+/// A checkpointed position in a child site's log, to be sent to that site as an acknowledgement.
 #[derive(Clone, Copy, Debug)]
 struct AckPosition {
     generation: u64,
@@ -130,6 +132,7 @@ struct AckPosition {
     next: u64,
 }
 
+/// One connection of a child site, with the chunks of rows that have arrived on it.
 #[derive(Debug)]
 struct Session {
     id: u64,
@@ -145,7 +148,7 @@ struct Session {
     acked: Option<Acked>,
 }
 
-/// The state machine of a bridge's receiving end: tracks each site's connection, read position and acknowledgements.
+/// The state machine that receives rows from child sites: tracks each site's connection, read position and acknowledgements.
 #[derive(Debug)]
 pub struct BridgeReceiver {
     sites: BTreeMap<String, Site>,
@@ -157,9 +160,8 @@ pub struct BridgeReceiver {
 }
 
 impl BridgeReceiver {
-    /// `incarnation` grows with each start of the job. So no log generation (fencing token) is assigned twice, even if
-    /// the job returns to
-    /// a checkpoint from before the assignment.
+    /// `incarnation` grows with each start of the job, and the fencing tokens for the sites' logs are derived from it.
+    /// So no token is assigned twice, even if the job restores a checkpoint from before it assigned one.
     pub fn new(cursors: BTreeMap<String, SiteCursor>, on_gap: BridgeGapPolicy, incarnation: u64) -> BridgeReceiver {
         let sites = cursors.into_iter().map(|(name, cursor)| (name, Site::new(cursor))).collect();
         BridgeReceiver { sites, on_gap, generations: incarnation << 16, retained: RETAINED }
@@ -217,8 +219,8 @@ impl BridgeReceiver {
     /// Puts back a chunk that could not be read, so that it is requested again. Returns the connection to close.
     pub fn give_back(&mut self, site: &str) -> Option<u64> {
         let Site { cursor, before, session, .. } = self.sites.get_mut(site)?;
-        // Roll the cursor back to before the chunk was taken. That also undoes the effect of any Hello since, which the
-        // next Hello repeats.
+        // Roll the read position back to before the chunk was taken. If the site has reconnected since, this undoes the
+        // effect of its Hello message, which it sends again on the next connection.
         if let Some(before) = before.take() {
             *cursor = SiteCursor { generation: cursor.generation, ..before };
         }
@@ -265,7 +267,8 @@ impl BridgeReceiver {
         let say = |answer| Action::Say { session, answer };
         let known = &mut site.cursor;
         let (generation, is_ours) = (hello.generation, follows(&hello.starts, &known.read.starts));
-        // A lower generation means an old copy of the log, or a log that was replaced. Of two copies only one may send.
+        // A lower generation (fencing token) means an old copy of the site's log, or a log that was replaced. Of two
+        // copies only one may send.
         let is_old = generation > 0 && generation < known.generation && !is_ours;
         let other = site.session.as_ref().is_some_and(|other| other.id != session);
         if is_old && (other || !is_related(&hello.starts, &known.read.starts)) {
@@ -278,7 +281,7 @@ impl BridgeReceiver {
         // Detects a site whose disk has silently lost rows that were already read here, or an outdated copy of the log.
         let is_behind = generation == known.generation && (!is_ours || hello.end < next);
         let renews = match generation {
-            // The log has no generation yet, possibly because the message that assigned one was lost.
+            // The site's log has no generation (fencing token) yet, possibly because the message that assigned one was lost.
             0 => known.generation == 0 || !is_ours,
             _ => is_behind || is_old,
         };

@@ -18,7 +18,7 @@ use ef_proto::wire::generated::plan as wire;
 use prost::Message;
 use std::sync::Arc;
 
-/// A site's event time after the rows of a chunk.
+/// The watermark and idleness that a child site reports with a chunk of rows, valid after those rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SiteEventTime {
     pub watermark: Option<i64>,
@@ -48,7 +48,7 @@ impl SiteEventTime {
 /// Maximum size of a chunk's encoded schema (column names and types).
 const SCHEMA_BYTES_MAX: usize = 1 << 20;
 
-/// The encoding of the rows in a log chunk. `ChunkDecoder` reads both variants.
+/// The format in which a chunk of rows is stored and sent to the parent site. `ChunkDecoder` reads both formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChunkEncoding {
     /// An Arrow IPC message with zstd, which all versions can read.
@@ -58,11 +58,11 @@ pub enum ChunkEncoding {
     Columns,
 }
 
-/// Encodes rows and the site's event time as the body of a chunk of the bridge's log.
+/// Encodes rows and the site's watermark as one chunk, to be stored on disk and sent to the parent site.
 pub struct ChunkEncoder {
     schema: Vec<u8>,
     rows: SchemaRef,
-    /// None: the encoding is [`ChunkEncoding::Columns`].
+    /// The Arrow IPC encoder. None: rows are encoded column by column ([`ChunkEncoding::Columns`]) instead.
     encoder: Option<IpcBatchEncoder>,
 }
 
@@ -121,7 +121,7 @@ pub fn is_silent(count: u32, body: &[u8]) -> bool {
     count == 1 && (body.is_empty() || rows() == Some(0))
 }
 
-/// Where the values of a column come from.
+/// How a column of the source table is filled from the columns that a child site has sent.
 enum ChunkColumnOrigin {
     Column(usize),
     /// A column that was sent with another type, and is cast.
@@ -136,7 +136,8 @@ enum ChunkColumnOrigin {
 pub struct ChunkDecoder {
     schema: SchemaRef,
     source: plan::Source,
-    /// Both ends of the bridge belong to one job that is split across sites. The sending site may run an older revision of it.
+    /// Whether sender and receiver belong to one job that is split across sites. If so, the sending site may run an
+    /// older revision of that job.
     is_part: bool,
     /// Cached from the last chunk: its encoded schema, that schema in Arrow form, and where each of this table's
     /// columns comes from.
@@ -147,7 +148,8 @@ impl ChunkDecoder {
     pub fn new(source: &plan::Source) -> ChunkDecoder {
         let is_part = matches!(&source.connector, SourceConnector::Bridge(bridge) if bridge.listen.is_empty());
         let mut columns = source.physical.clone();
-        // Columns are nullable, because expressions may have produced NULLs; the sink tables reject those.
+        // In a job that is split across sites, treat all columns as nullable: expressions may have produced NULLs, and
+        // NOT NULL is checked at the sinks.
         columns.fields.iter_mut().for_each(|field| field.nullable |= is_part);
         ChunkDecoder { schema: columns.to_arrow(), source: source.clone(), is_part, known: None }
     }

@@ -1,4 +1,5 @@
-//! The sending end of a bridge, without I/O: decides what a site sends, and which part of its log may be deleted.
+//! The state machine that sends a site's log of rows to the parent site. No I/O. It decides what the site sends, and
+//! which part of its log may be deleted.
 //!
 //! Only committed records are sent: [`Event::Committed`] arrives when a checkpoint of the site is complete. Records are
 //! released only by [`Answer::Acked`], which means that no retained checkpoint of the parent needs them. Mere receipt
@@ -9,7 +10,8 @@ use super::history::agreed;
 use ef_proto::wire::generated::bridge::down::Answer;
 use ef_proto::wire::generated::bridge::{Acked, Hello, Start};
 
-/// An input of the sender state machine: a change of the connection or the log, or an answer of the parent site.
+/// An input of the state machine that sends rows to the parent site: a change of the connection or the log, or a reply
+/// of the parent.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// The site is connected. `first`: the oldest record of the log.
@@ -29,11 +31,12 @@ pub enum Event {
     },
 }
 
-/// An action that the sender state machine asks its driver to execute.
+/// An I/O action requested by the state machine that sends rows to the parent site.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     Say(Hello),
-    /// Persist the log's generation and history. They must be durable before the following actions run.
+    /// Persist the log's generation (fencing token) and its history of job starts. They must be durable before the
+    /// following actions run.
     Keep {
         generation: u64,
         starts: Vec<Start>,
@@ -48,6 +51,7 @@ pub enum Action {
     Fenced(u64),
 }
 
+/// The state of the connection on which rows are sent to the parent site.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Phase {
     Offline,
@@ -56,7 +60,8 @@ enum Phase {
     Fenced,
 }
 
-/// The state machine of a bridge's sending end: decides which records are sent, and which may be deleted.
+/// The state machine that sends a site's log of rows to the parent site: decides which records are sent, and which may
+/// be deleted.
 #[derive(Debug)]
 pub struct BridgeSender {
     stream: String,
@@ -122,8 +127,8 @@ impl BridgeSender {
                 *phase = Phase::Sending { next, sent_bytes: 0, taken_bytes: 0, busy: false };
             }
             (Answer::Renew(generation), Phase::Greeting) if generation > self.generation => {
-                // The Hello has reported the end of the log to the parent site. If the disk had lost later records,
-                // their numbers would be reused for other rows.
+                // The Hello message has reported where the log ends. If the disk had lost later records, their numbers
+                // would be reused for other rows.
                 let last = self.starts.last().map_or(0, |start| start.id);
                 self.starts.push(Start { id: last.wrapping_add(1), from: self.said });
                 self.generation = generation;

@@ -1,8 +1,8 @@
-//! Decides what a bridge sink does when there is no space for the next chunk of its log. No I/O.
+//! Decides what a sink that stores rows for the parent site does when there is no space for the next chunk of its log. No I/O.
 //!
 //! Rows for the parent site leave a part of the disk in reserve, and use that reserve only if nothing else would free any space.
 
-/// Which limit leaves a bridge sink without space for its next chunk.
+/// The space limit that prevents a sink from storing more rows for the parent site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExhaustedSpace {
     /// The part of the disk that rows for the parent site may use.
@@ -13,7 +13,7 @@ pub enum ExhaustedSpace {
     Log,
 }
 
-/// A bridge sink's reaction when there is no space for the next chunk of its log.
+/// What a sink does when there is no space to store more rows for the parent site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShortageRemedy {
     DropOldest,
@@ -25,7 +25,7 @@ pub enum ShortageRemedy {
     Fail,
 }
 
-/// The state of a bridge sink's log when space runs out.
+/// The facts that decide what a sink does when its on-disk log of rows for the parent site runs out of space.
 #[derive(Clone, Copy, Debug)]
 pub struct LogShortage {
     /// Rows may be deleted before they are sent.

@@ -1,4 +1,5 @@
-//! Simulates both ends of a bridge from one seed: a network that loses, repeats and delays messages and cuts
+//! Simulates, from one random seed, a site that sends rows to its parent site, with these faults: a network that loses,
+//! repeats and delays messages and cuts
 //! connections, disks that lose unsynced data, crashes of either end, jobs that restore older checkpoints, a table that
 //! rejects rows, a site that is restored from an old copy of its disk, and a site that gets a new disk while its old
 //! one still runs somewhere. For half of the seeds a site also deletes its oldest rows to free space. `invariants`
@@ -28,7 +29,7 @@ enum Bug {
     AcknowledgesReceipt,
     /// The sender sees rows before their checkpoint is complete.
     SendsUncommitted,
-    /// A log with a lower generation may send for the site.
+    /// Planted bug: a log with an outdated fencing token may still send for the site.
     DoesNotFence,
     /// Rows that a table rejects count as read.
     ForgetsRefused,
@@ -44,10 +45,10 @@ enum Bug {
     ForgetsGivenUp,
 }
 
-/// How many steps [`Bug::DedupsByTime`] remembers.
+/// For how many simulation steps the planted bug [`Bug::DedupsByTime`] remembers a row.
 const REMEMBERED: u64 = 200;
 
-/// The rows that the parent's job has read, and its cursors.
+/// The state of the simulated job at the parent site: the rows that it has read, and its read positions.
 #[derive(Clone, Default)]
 struct State {
     rows: Vec<u64>,
@@ -155,7 +156,7 @@ impl World {
         self.check()
     }
 
-    // Steps of the sending site.
+    // The following methods simulate the sending site.
 
     fn write(&mut self, at: usize) -> Checked {
         let (rows, silent) = match self.rng.random_range(0..6) {
@@ -239,8 +240,8 @@ impl World {
         if self.bug == Bug::ForgetsGivenUp { self.crash_parent() } else { Ok(()) }
     }
 
-    /// The site starts from scratch on a new disk while its job on the old disk keeps running. Only the logs'
-    /// generations distinguish the two.
+    /// The site starts from scratch on a new disk while its job on the old disk keeps running. Only the logs' fencing
+    /// tokens distinguish the two.
     fn new_disk(&mut self) {
         if self.sites.last().is_none_or(|site| site.generation == 0) {
             return;
@@ -322,7 +323,7 @@ impl World {
         Ok(())
     }
 
-    // Steps of the network.
+    // The following methods simulate the network.
 
     /// Delivers one message in either direction.
     fn carry(&mut self, at: usize) -> Checked {
@@ -394,7 +395,7 @@ impl World {
         Ok(())
     }
 
-    // Steps of the parent site.
+    // The following methods simulate the parent site.
 
     fn read(&mut self) -> Checked {
         let Some((chunk, from, action)) = self.receiver.take("a") else { return Ok(()) };
@@ -467,7 +468,7 @@ impl World {
         let knows = !self.drops || self.kept.front().is_some_and(|kept| kept.cursors.contains_key("a"));
         if self.rng.random_ratio(1, 3) && self.kept.len() > 1 && knows {
             self.kept.pop_back();
-            // Restoring an older checkpoint manually also reverts to the disk that was accepted then.
+            // A manual restore of an older checkpoint also reverts which of the site's disk images is accepted as the sender.
             self.accepted = 0;
         }
         self.state = self.kept.back().cloned().unwrap_or_default();

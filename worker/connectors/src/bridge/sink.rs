@@ -1,5 +1,5 @@
-//! The sending end of a bridge as a transactional sink: rows are written to the log at once, a checkpoint syncs them,
-//! and they may be sent when that checkpoint is complete.
+//! The transactional sink that forwards rows to the parent site: rows are written to an on-disk log at once, a
+//! checkpoint syncs them, and they may be sent when that checkpoint is complete.
 
 use super::bridges::ParentEndpoint;
 use super::columns::ROWS_MAX;
@@ -43,8 +43,8 @@ const LOOK_MS: u64 = 1000;
 /// After this time without a shortage of space, the next shortage is logged again.
 const QUIET_MS: u64 = 60_000;
 
-/// The bridge sink's checkpointed state. It includes the log's identity, which is needed if the job resumes on a
-/// machine without the log.
+/// The checkpointed state of a sink that forwards rows to the parent site. It includes the identity of the sink's log,
+/// which is needed if the job resumes on a machine without the log.
 #[derive(Debug, Serialize, Deserialize)]
 struct Position {
     version: u32,
@@ -58,7 +58,7 @@ struct Position {
     since_ms: u64,
 }
 
-/// How the input has ended.
+/// How the input of a sink that forwards rows to the parent site has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BridgeInputEnd {
     No,
@@ -66,19 +66,19 @@ enum BridgeInputEnd {
     ForGood,
     /// The job was stopped, and another one may continue the log.
     Stopped,
-    /// The site's part of a job that is split across sites was stopped. It ends when the parent site has all its rows.
+    /// The job is split across sites, and was stopped at this site. It ends here once the parent site has all its rows.
     Delivers,
 }
 
-/// The sending end of a bridge: a transactional sink that stores rows in a local log until the parent site has them.
+/// A transactional sink that forwards rows to the parent site, and stores them in an on-disk log until the parent has them.
 pub struct BridgeSink {
-    /// The table's name, for messages.
+    /// The table's name, used in error and log messages.
     name: String,
     /// The directory of the log and the identity file.
     directory: PathBuf,
-    /// The sink belongs to the site's part of a job that is split across sites, not to a bridge that the user declared.
+    /// Whether the planner added this sink when it split a job across sites. False: the user declared the sink's table.
     is_part: bool,
-    /// Set when the job cannot be resumed after this deployment; see [`SubtaskContext::last`].
+    /// Set when the job cannot be resumed after its current run; see [`SubtaskContext::last`].
     last: Arc<AtomicBool>,
     journal: DurableLog<JournalDirectory>,
     packer: ChunkEncoder,
@@ -100,7 +100,7 @@ pub struct BridgeSink {
     room: DiskBudget,
     /// Size of the log, as last reported to the disk budget.
     held_bytes: u64,
-    /// Free space for waiting rows at the last measurement.
+    /// Free disk space for rows that wait for the parent site, as last measured.
     free_bytes: u64,
     /// Bytes written since the last barrier, and the threshold at which an early checkpoint is requested.
     fresh_bytes: u64,
@@ -164,8 +164,8 @@ impl BridgeSink {
         let (known, end) = position.as_ref().map_or((None, 0), |position| (Some(position.log), position.end));
         let (released, since_ms) = position.as_ref().map_or((0, 0), |position| (position.released, position.since_ms));
         let released = released.min(end);
-        // Detects that the job ran on another machine since it last ran here, and continued its log there. Even a start
-        // at the same record counts as a different start.
+        // Detects that the job has run on another machine in the meantime, and continued its log there, even if that
+        // run started at the same record.
         let continued_elsewhere = |own: &StreamIdentity, position: &Position| {
             let there = &position.identity;
             there.check(options).is_ok() && there.starts.last().is_some_and(|last| !own.starts.contains(last))
@@ -186,8 +186,8 @@ impl BridgeSink {
             BridgeSender::new(&options.stream, &options.site, identity.generation, identity.starts.clone(), end);
         let dropped = DroppedRecords::read(directory, end)?;
         let progress = Arc::new(SharedProgress::new(end, released, journal.first(), dropped.silent(), identity));
-        // The parts of one job run compatible versions, so they use the newer column-wise encoding. The other end of a
-        // user-declared bridge may be older.
+        // Within one job that is split across sites, both sites run compatible versions, so use the newer column-wise
+        // encoding. A receiver at an address that the user has set may be older.
         let form = if options.address.is_empty() { ChunkEncoding::Columns } else { ChunkEncoding::Message };
         let now_ms = place.now_ms.max(0) as u64;
         let (first, mut unacknowledged) = (released.max(journal.first()), BacklogTracker::default());
@@ -274,7 +274,7 @@ impl BridgeSink {
 
     /// Deletes the oldest file of the log, although the parent site does not have its rows.
     fn drop_oldest(&mut self) -> Result<()> {
-        // The last durable file is retained, because it has the current record number.
+        // The log never deletes its last durable file, which records the current record number; so sync the newest file first.
         self.journal.sync().unavailable(|| format!("{}: its log", self.name))?;
         let (first, released) = (self.journal.first(), self.progress.released());
         let end = self.journal.old(self.progress.committed());
@@ -494,7 +494,7 @@ impl Sink for BridgeSink {
         if self.now_ms.abs_diff(self.looked_ms) >= LOOK_MS {
             self.looked_ms = self.now_ms;
             self.free_bytes = self.room.left(DiskUse::Uplink, self.held_bytes);
-            // Also free space while no row arrives, because other users of the disk need it.
+            // Delete old rows to free space even while no new row arrives, because other users of the disk need the space.
             while self.free_bytes == 0
                 && self.remedy(ExhaustedSpace::Share, 0, self.progress.released()) == ShortageRemedy::DropOldest
             {

@@ -1,4 +1,5 @@
-//! Decides which sites event time waits for, and which watermark events the task receives. No I/O and no clock.
+//! Decides which child sites hold back a source's watermark, and which watermark events the source's task receives. No
+//! I/O and no clock.
 //!
 //! Each site is one partition. It holds back the watermark unless the site reports that its input is idle, was
 //! disconnected for longer than `'offline.max-hold'`, or lags far behind after such a timeout or after joining a
@@ -44,16 +45,17 @@ pub struct SiteTimeSnapshot {
     /// Event time does not wait for the site until it has caught up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     behind: bool,
-    /// The site has joined, and event time waits for its first rows. Versions that do not know this field read
-    /// `behind`, which is set as well.
+    /// The site has newly joined, and event time waits for its first rows. The field `behind` is set as well, for older
+    /// versions that do not know this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     joins: bool,
-    /// The site counts only for the watermark of its own input, which is detached: the job's other inputs do not wait for it.
+    /// The site holds back only the watermark of its own input, which is catching up on old rows: the job's other
+    /// inputs do not wait for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     apart: bool,
 }
 
-/// The state of a site's connection.
+/// The state of a child site's connection to the parent site.
 #[derive(Clone, Copy, Debug)]
 pub struct SiteLinkStatus {
     pub is_connected: bool,
@@ -63,13 +65,14 @@ pub struct SiteLinkStatus {
     pub is_gone: bool,
 }
 
+/// The event-time state of one child site, which the source treats as a partition.
 #[derive(Clone, Copy, Debug, Default)]
 struct SitePartition {
     /// The number of the site's partition in the source. None: the partition is closed.
     number: Option<usize>,
     kept: SiteTimeSnapshot,
-    /// Everything that the site has sent was read. A site whose last report was idle counts as idle only then: if it
-    /// is disconnected, it may have new rows.
+    /// Whether everything that the site has sent was read. Only then is its report of being idle trusted: a
+    /// disconnected site may have new rows.
     is_read: bool,
     /// When the site joined a running job. None: it has reported its event time since.
     joined_ms: Option<i64>,
@@ -136,7 +139,8 @@ impl SitePartition {
     }
 }
 
-/// Tracks the event time of each site of a bridge source, and produces the partition and watermark events for its task.
+/// Tracks the watermark of each child site that a source reads, and produces the partition and watermark events for the
+/// source's task.
 pub struct SiteWatermarks {
     partitions: BTreeMap<String, SitePartition>,
     /// The watermarks that the sites send are used, because the table declares no WATERMARK.
@@ -150,13 +154,13 @@ pub struct SiteWatermarks {
     settled_ms: i64,
     /// No partition is open, and this input was reported to the task as idle.
     rests: bool,
-    /// This input is detached: the job's other inputs do not wait for it.
+    /// This input is catching up on old rows, so the job's other inputs do not wait for it.
     apart: bool,
 }
 
 impl SiteWatermarks {
-    /// `kept`: the state in the restored checkpoint. None: the job starts without a checkpoint, and waits for the sites
-    /// in `awaited`.
+    /// `kept`: the event-time state of each site in the restored checkpoint. None: the job starts without a checkpoint,
+    /// and waits for the sites that are expected to connect.
     pub fn new(
         hears: bool,
         max_hold_ms: Option<u64>,
@@ -312,7 +316,8 @@ impl SiteWatermarks {
         self.report(site);
     }
 
-    /// Reattaches a detached input, so that the job's other inputs wait for it again. That happens when one of its
+    /// Makes the job's other inputs wait for this input again, after it has been catching up on old rows. That happens
+    /// when one of its
     /// sites is near their event time, or when no old rows are left. Sites that still lag far behind then have to catch
     /// up on their own.
     fn catch_up(&mut self, is_near: bool, others_ms: Option<i64>) {

@@ -1,4 +1,4 @@
-//! The receiving end of a bridge as a replayable source: one partition for each site, whose rows arrive in log order.
+//! The replayable source that receives rows from child sites: one partition for each site, whose rows arrive in log order.
 //! Its position holds the cursor and the watermark of each site. If the table declares no WATERMARK, the sites'
 //! watermarks are used.
 
@@ -28,6 +28,7 @@ const VERSION: u32 = 1;
 /// How long `poll` waits when there are no rows.
 const WAIT_MS: u64 = 10;
 
+/// The checkpointed state of a source that receives rows from child sites.
 #[derive(Debug, Serialize, Deserialize)]
 struct Position {
     version: u32,
@@ -41,6 +42,7 @@ struct Position {
     settled_ms: Option<i64>,
 }
 
+/// The checkpointed read position and event-time state of one child site.
 #[derive(Debug, Serialize, Deserialize)]
 struct SitePosition {
     #[serde(flatten)]
@@ -49,7 +51,7 @@ struct SitePosition {
     lane: SiteTimeSnapshot,
 }
 
-/// The receiving end of a bridge: a replayable source with one partition for each sending site.
+/// A replayable source that receives rows from child sites, with one partition for each site.
 pub struct BridgeSource {
     table: String,
     stream: String,
@@ -82,7 +84,8 @@ impl BridgeSource {
                 serde_json::from_slice(blob).corrupt(|| "cannot encode or decode the position of a bridge".into())?;
             check_version("a bridge", position.version, VERSION)?;
             if position.stream != options.stream && options.listen.is_empty() {
-                // The savepoint belongs to another job, whose parts at the sites have ended, so its read positions do not apply.
+                // The savepoint belongs to another job, which no longer runs at the sending sites, so its read
+                // positions do not apply.
                 tracing::info!(
                     "stream '{}' starts from scratch: the checkpoint belongs to stream '{}'",
                     options.stream,

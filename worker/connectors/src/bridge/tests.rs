@@ -1,4 +1,4 @@
-//! Tests with both ends of a bridge in one process, joined by a real connection.
+//! Tests that run the sending sink and the receiving source in one process, joined by a real connection.
 
 mod pitfalls;
 mod small_disk;
@@ -40,7 +40,7 @@ fn rows(numbers: impl IntoIterator<Item = i64>) -> RecordBatch {
 /// The value of `'offline.max-hold'`: how long event time waits for an offline site.
 const HOLD_MS: i64 = 60_000;
 
-/// How the two ends of the bridge find each other.
+/// How the sink under test reaches the source: through a port, or through an in-process gRPC service.
 struct Rendezvous {
     address: String,
     bridges: BridgeRegistry,
@@ -55,7 +55,7 @@ impl Rendezvous {
         Rendezvous { address: port.address.to_string(), bridges: BridgeRegistry::default(), _kept: (Some(port), None) }
     }
 
-    /// Both ends are in one process, whose bridge gRPC service stands in for a coordinator.
+    /// Sink and source are in one process, and are connected by a gRPC service that stands in for a coordinator.
     fn service() -> Rendezvous {
         let (client, server) = ef_tls::inside();
         let bridges = BridgeRegistry::new(Some((ClientTransport::Inside(client), vec!["http://coordinator".into()])));
@@ -399,7 +399,7 @@ fn ends_without_an_address_meet_through_the_process_and_event_time_crosses() {
     above.read(|_| waits(&mut sink).rows == 0).expect("both checkpoints have them");
     let position = above.checkpoint();
 
-    // The job starts again while its previous deployment still exists.
+    // The job starts again while the source of its previous run still exists.
     let mut next = Above::open(&at, BridgeGapPolicy::Fail, &[position]);
     sink.on_idle();
     write(&mut sink, 4, 5..7);
@@ -538,7 +538,7 @@ fn site_that_was_cut_off_for_too_long_counts_when_its_backlog_is_read() {
     let mut position: serde_json::Value = serde_json::from_slice(&above.checkpoint()).expect("it reads");
     drop(above);
     position["sites"]["a"]["behind"] = true.into();
-    // The position as an older version wrote it.
+    // Simulate a checkpoint of an older version, which lacks this field.
     position.as_object_mut().expect("an object").remove("unmet");
     position["sites"]["a"].as_object_mut().expect("an object").remove("lost");
     // The site's job has kept running the whole time.
@@ -607,7 +607,7 @@ fn deleted_site_is_not_awaited_and_resumes_if_it_returns() {
     assert!(!above.closed, "it is connected");
     drop(a);
     above.read(|above| tick(above) > 0 && above.closed).expect("it is over");
-    // The same holds after restoring an earlier checkpoint.
+    // Repeat the check after restoring an earlier checkpoint.
     drop(above);
     let mut above = Above::open(&at, BridgeGapPolicy::Continue, &[before]);
     above.read(|above| tick(above) > 0 && above.closed).expect("it is over");

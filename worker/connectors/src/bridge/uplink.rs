@@ -34,7 +34,7 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Maximum number of distinct connection errors that are remembered so that each is logged only once.
 const REASONS: usize = 16;
 
-/// State shared by the sink's task and the sender's thread.
+/// The progress of sending a site's log to the parent site, shared by the sink's task and the sending thread.
 pub struct SharedProgress {
     state: Mutex<State>,
     /// Notifies the sink, which may wait for space.
@@ -44,6 +44,7 @@ pub struct SharedProgress {
     stopped: Notify,
 }
 
+/// Which records of a site's log may be sent to the parent site, and which may be deleted.
 struct State {
     committed: u64,
     released: u64,
@@ -146,9 +147,9 @@ impl SharedProgress {
     }
 }
 
-/// The thread of a bridge sink that connects to the parent site and sends the committed chunks of the log.
+/// The thread that connects to the parent site, and sends it the checkpointed rows from a sink's on-disk log.
 pub struct BridgeUplink {
-    /// The table's name, for messages.
+    /// The table's name, used in error and log messages.
     pub name: String,
     pub above: ParentEndpoint,
     pub share: RateLimitShare,
@@ -161,7 +162,7 @@ pub struct BridgeUplink {
     pub directory: PathBuf,
 }
 
-/// Why a connection has ended.
+/// Why a connection to the parent site has ended.
 enum DisconnectReason {
     /// The next attempt may succeed.
     ForNow(String),
@@ -258,7 +259,7 @@ impl BridgeUplink {
         // The Hello reports the backlog, including rows committed since the last connection.
         let mut actions = VecDeque::from(self.sender.step(Event::Committed(committed)));
         actions.extend(self.sender.step(Event::Connected { first }));
-        // Queue the Hello first: it selects the source that answers the call.
+        // Queue the Hello message first: the parent site uses it to route the gRPC call to the right source.
         if let Some(Action::Say(hello)) = actions.pop_front_if(|action| matches!(action, Action::Say(_))) {
             up.try_send(self.hello(hello)).internal(|| "a new call".into())?;
         }

@@ -7,10 +7,11 @@ use std::collections::VecDeque;
 
 const MOMENTS: usize = 1024;
 
+/// The position of a site's log of outgoing rows at one point in time.
 #[derive(Clone, Copy, Debug)]
 struct BacklogSample {
     at_ms: u64,
-    /// The first record that was written at this time, and the rows and bytes before it.
+    /// The number of the first record written at the time of this sample, and the rows and bytes written before that record.
     first: u64,
     rows: u64,
     bytes: u64,

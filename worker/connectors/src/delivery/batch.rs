@@ -8,7 +8,7 @@ use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
 use std::time::Duration;
 
-/// Buffers rows and builds payloads from them.
+/// Buffers a sink's rows, and builds the payloads (units of delivery to the server) from them.
 pub(crate) trait PayloadBuilder: Send {
     type Parcel: DeliveryPayload;
 

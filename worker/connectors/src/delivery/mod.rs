@@ -58,7 +58,7 @@ pub(super) trait DeliveryClient: Send + 'static {
     fn carry(&mut self, parcel: &mut Self::Parcel) -> DeliveryOutcome;
 }
 
-/// The result of a delivery attempt. Its messages contain no secrets.
+/// The result of one attempt to deliver rows to a sink's server. Its messages contain no secrets.
 #[cfg(any(feature = "redis", feature = "http"))]
 #[derive(Debug)]
 pub(super) enum DeliveryOutcome {

@@ -1,4 +1,5 @@
-//! Names that depend on the row: `plant-{site}`, `readings-{ts|yyyy-MM}`.
+//! Templates for names, such as those of an index or a measurement, that are filled in from each row: `plant-{site}`,
+//! `readings-{ts|yyyy-MM}`.
 
 use crate::connector::TableDeclaration;
 use crate::expr::pattern::DateTimePattern;
@@ -8,10 +9,11 @@ use crate::time::civil::ticks_per_second;
 use ef_proto::connector::{OptionError, OptionSpec, TableOptions};
 use ef_proto::schema::DataType;
 
-/// A name with placeholders for column values.
+/// A template for a name, such as that of an index, with placeholders for a row's column values: `plant-{site}`.
 #[derive(Clone, Debug)]
 pub struct NameTemplate(Vec<Piece>);
 
+/// One piece of a name template: literal text, or a placeholder for a column.
 #[derive(Clone, Debug)]
 enum Piece {
     Text(String),

@@ -16,7 +16,8 @@ pub const URL: OptionSpec = OptionSpec::new(
 pub const USERNAME: OptionSpec = OptionSpec::new("username", OptionSpec::TEXT, "User of Basic authentication.");
 pub const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "Password for Basic authentication.");
 
-/// A connector's names for the options in [`WebSinkOptions`].
+/// The names under which one connector accepts the table options that all HTTP-based sinks share, such as batch size
+/// and timeouts.
 pub struct WebOptionNames {
     pub rows: OptionSpec,
     pub bytes: OptionSpec,

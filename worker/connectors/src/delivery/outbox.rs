@@ -17,6 +17,7 @@ use std::time::Duration;
 /// working while one is in flight; more would only lengthen the wait at a checkpoint.
 const WAITING_BYTES_MAX: usize = 4 << 20;
 
+/// The payloads that wait to be sent to a sink's server, and the status of their delivery.
 #[derive(Default)]
 struct State<P> {
     waiting: VecDeque<P>,
@@ -33,6 +34,7 @@ struct State<P> {
     retries: u64,
 }
 
+/// The queue and condition variables that a sink's task shares with its delivery thread.
 struct Shared<P> {
     state: Mutex<State<P>>,
     /// Wakes the task, which waits for queue capacity or for everything to be delivered.
@@ -49,7 +51,8 @@ impl<P> Shared<P> {
     }
 }
 
-/// The task's end of the delivery queue. Dropping it stops the thread after the payload in flight.
+/// The bounded queue through which a sink's task passes rows to the thread that sends them to the server. Dropping it
+/// stops the thread after the payload in flight.
 pub(crate) struct DeliveryQueue<P> {
     shared: Arc<Shared<P>>,
 }
@@ -163,7 +166,7 @@ impl<P> Drop for DeliveryQueue<P> {
     }
 }
 
-/// The delivery thread's end of the queue.
+/// The background thread that takes a sink's payloads from the queue and sends them, with retries.
 struct DeliveryThread<C: DeliveryClient> {
     shared: Arc<Shared<C::Parcel>>,
     carrier: C,

@@ -81,11 +81,11 @@ pub(crate) trait RequestRowEncoder: Send {
     }
 }
 
-/// Buffers encoded rows for the next request.
+/// Buffers a sink's encoded rows for its next request to a web service.
 pub(crate) struct EncodedRowBuffer<E> {
     encoder: E,
     common: WebSinkOptions,
-    /// The table's name, for messages.
+    /// The table's name, used in error and log messages.
     table: String,
     rows: EncodedRows,
     /// The newest row of each key in `rows`, and the rows that it has replaced.
@@ -117,7 +117,7 @@ impl<E: RequestRowEncoder> EncodedRowBuffer<E> {
                 return Err(Error::invalid(why));
             }
             self.rows_dropped += 1;
-            // Every batch may have such a row, so log at exponentially growing intervals.
+            // Every batch may have a rejected row, so log at exponentially growing intervals.
             if self.rows_dropped.is_power_of_two() {
                 tracing::warn!("{why}; {} such rows are dropped so far", self.rows_dropped);
             }

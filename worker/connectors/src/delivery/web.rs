@@ -46,7 +46,8 @@ pub trait WebService: Send + 'static {
     /// The body of a request. `headers` already holds the table's headers.
     fn body(&self, parcel: &Self::Parcel, headers: &mut HeaderMap) -> Bytes;
 
-    /// Interprets the response, with the same contract as [`DeliveryClient::carry`].
+    /// Turns the response into a delivery outcome. Rows that were accepted or rejected may be removed from the payload,
+    /// as in [`DeliveryClient::carry`].
     fn judge(&mut self, parcel: &mut Self::Parcel, answer: &WebResponse) -> DeliveryOutcome;
 }
 
@@ -57,13 +58,13 @@ pub struct WebClient<S> {
     secrets: SecretResolver,
     guard: AddressGuard,
     client: Client,
-    /// Runs the requests on the delivery thread.
+    /// The Tokio runtime that runs the HTTP requests on the delivery thread.
     runtime: Runtime,
     /// Failed attempts for the payload in flight.
     failures: u32,
 }
 
-/// An HTTP response of the service.
+/// The HTTP response of a web service to a sink's request.
 pub struct WebResponse {
     pub status: StatusCode,
     pub body: Vec<u8>,
@@ -71,7 +72,7 @@ pub struct WebResponse {
     pub after_ms: Option<u64>,
     /// Earlier failed attempts for the same payload.
     pub failures: u32,
-    /// The request, for messages: `POST 'https://host/path'`.
+    /// The request as error messages show it: `POST 'https://host/path'`.
     at: String,
     masks: SecretMasks,
 }

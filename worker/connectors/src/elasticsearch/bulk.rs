@@ -34,6 +34,7 @@ pub fn open(
     web::open(actions, service, &parsed.common, PATH, "application/x-ndjson", key, place)
 }
 
+/// Builds Elasticsearch bulk requests, and interprets their responses.
 struct Bulk {
     on_refusal: OnClientError,
 }

@@ -12,6 +12,7 @@ mod options;
 use crate::connector::{Connector, ConnectorInfo, SinkProperties, TableDeclaration};
 use ef_proto::connector::{OptionError, SinkChangelogMode, SinkGuarantee, TableOptions};
 
+/// The sink connector that writes rows as documents to Elasticsearch or OpenSearch.
 pub struct ElasticsearchConnector;
 
 impl Connector for ElasticsearchConnector {

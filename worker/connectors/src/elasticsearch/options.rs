@@ -68,6 +68,7 @@ pub static ABOUT: ConnectorInfo = ConnectorInfo {
     metadata: &[],
 };
 
+/// The parsed options of an Elasticsearch table.
 #[cfg_attr(
     not(feature = "http"),
     allow(dead_code, reason = "without this feature, options are only validated by the planner")

@@ -7,7 +7,7 @@
 //! change the keys. Rows then arrive again under a new key: at least once, never lost.
 //!
 //! A job never reuses a barrier number, so two rows with the same key are the same row. A job that starts without a
-//! checkpoint has no barrier at first, and uses the number of its deployment instead: the rows of a job that was
+//! checkpoint has no barrier at first, and uses the number of its run instead: the rows of a job that was
 //! started from scratch are meant to be stored again.
 
 use crate::SubtaskContext;
@@ -68,7 +68,7 @@ impl HttpBodyBuilder {
         let before = if self.rows > 0 && self.bytes() + row.len() + 1 > self.bytes_max { self.take() } else { None };
         match self.kind {
             HttpBody::Array => self.body.push(if self.rows == 0 { b'[' } else { b',' }),
-            // No separator: a `Row` body holds a single row, and `Lines` appends a newline below.
+            // No separator is needed: a `Row` body holds a single row, and in a `Lines` body each row is followed by a newline.
             HttpBody::Lines | HttpBody::Row => {}
         }
         self.body.extend_from_slice(row);
@@ -111,9 +111,11 @@ impl HttpBodyBuilder {
     }
 }
 
+/// The values from which the idempotency key of each HTTP request is derived.
 struct IdempotencyKeys {
     job: u64,
-    /// Used in idempotency keys instead of `job` until the first barrier, if the job started without a checkpoint.
+    /// The number of the job's run. If the job started without a checkpoint, idempotency keys use it instead of the
+    /// job's id until the first barrier.
     start: Option<u64>,
     subtask: u32,
     /// The epoch of the last barrier.

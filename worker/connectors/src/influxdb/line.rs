@@ -13,6 +13,7 @@ use crate::format::encode::view::{self, TypedColumnView, TypedValuesView};
 use arrow_array::RecordBatch;
 use ef_proto::schema::Schema;
 
+/// Encodes a row as one point in InfluxDB's line protocol.
 pub struct LineProtocolEncoder {
     measurement: NameTemplate,
     /// Column indices, each with its encoded prefix: `,name=` for tags and `name=` for fields.
@@ -158,7 +159,7 @@ fn write_plain(
                 return Err("has a backslash before a space, which InfluxDB cannot read");
             }
             (b'\\', Some(LineProtocolDialect::InfluxDb)) => {}
-            // Without quotes a carriage return ends the line, too.
+            // Outside quotes, a carriage return ends the line just as a line feed does.
             (b'\\', Some(_)) | (b'\n' | b'\r', Some(LineProtocolDialect::QuestDb)) => out.push(b'\\'),
             (b'\n' | b'\r', None) => return Err(LINE_END),
             (b'\n' | b'\r', Some(_)) => return Err(NEVER),

@@ -14,6 +14,7 @@ mod write;
 use crate::connector::{Connector, ConnectorInfo, SinkProperties, TableDeclaration};
 use ef_proto::connector::{OptionError, SinkChangelogMode, SinkGuarantee, TableOptions};
 
+/// The sink connector that writes rows as points to InfluxDB and compatible time-series databases.
 pub struct InfluxDbConnector;
 
 impl Connector for InfluxDbConnector {

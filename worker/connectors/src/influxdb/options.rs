@@ -177,7 +177,7 @@ fn path(
     Ok((path, given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()))
 }
 
-/// The server whose interpretation of the line protocol applies.
+/// The database product whose variant of InfluxDB's line protocol is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LineProtocolDialect {
     InfluxDb,

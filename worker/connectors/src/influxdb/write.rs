@@ -30,6 +30,7 @@ pub fn open(parsed: &InfluxDbOptions, schema: &Schema, place: &SubtaskContext) -
     web::open(LineProtocolEncoder::new(parsed, schema), service, &parsed.common, path, content, token, place)
 }
 
+/// Builds InfluxDB write requests, and interprets their responses.
 struct Points {
     gzip: bool,
     on_refusal: OnClientError,
@@ -48,8 +49,8 @@ impl WebService for Points {
         written.expect("writing to memory cannot fail").into()
     }
 
-    /// A server that rejects a line may not have written the others. They are sent again, which yields the same points.
-    /// After a partial write the server already has them.
+    /// Handles the response to a write. A server that rejects one line may not have written the others, so they are
+    /// sent again, which yields the same points. That is not needed if the server reports a partial write.
     fn judge(&mut self, rows: &mut EncodedRows, answer: &WebResponse) -> DeliveryOutcome {
         if StatusClass::of(answer.status) != StatusClass::Refused {
             return answer.judge(rows, self.on_refusal);
@@ -70,7 +71,7 @@ impl WebService for Points {
     }
 }
 
-/// The rows that an error response refers to.
+/// The rows that a time-series database has rejected, as far as its error response identifies them.
 #[derive(Debug, PartialEq, Eq)]
 enum RejectedRows {
     Row(usize),

@@ -8,7 +8,7 @@ pub(super) const MAGIC: &[u8; 4] = b"EFMc";
 /// of everything else.
 pub const CHUNK_HEAD: usize = 24;
 
-/// The parsed header of a chunk.
+/// The parsed header of a chunk: a group of log records with one checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkHeader {
     /// Length of the whole chunk.
@@ -42,7 +42,7 @@ pub fn seal(first: u64, count: u32, body: &[u8]) -> Vec<u8> {
     seal_filled(first, count, bytes)
 }
 
-/// Like [`seal`], without a copy: `bytes` are [`CHUNK_HEAD`] placeholder bytes, then the body.
+/// Builds a chunk in place, without the copy that [`seal`] makes: `bytes` are [`CHUNK_HEAD`] placeholder bytes, then the body.
 pub fn seal_filled(first: u64, count: u32, mut bytes: Vec<u8>) -> Vec<u8> {
     let body = u32::try_from(bytes.len() - CHUNK_HEAD).expect("the owner ends a chunk long before 4 GiB");
     bytes[..4].copy_from_slice(MAGIC);

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// The file operations that a `DurableLog` needs, so that tests can substitute a simulated disk.
+/// The file operations that an append-only log needs, as a trait so that tests can substitute a simulated disk.
 pub trait JournalStorage {
     /// Names of all files.
     fn list(&self) -> io::Result<Vec<String>>;

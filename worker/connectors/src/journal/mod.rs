@@ -21,7 +21,7 @@ use segment::{SegmentHead, name_of, numbers};
 use segment_index::{Action, Event, SegmentIndex};
 use std::io;
 
-/// The log's segment index state machine, exported for the fleet simulation, which has its own disks.
+/// The state machine that tracks a log's files, exported for the fleet simulation, which has its own disks.
 pub mod rules {
     pub use super::segment_index::{Action, Event, JournalSegment, SegmentIndex};
 }
@@ -48,7 +48,7 @@ pub enum JournalWriteResult {
     Ok,
     /// The log is full until [`DurableLog::floor`] allows old records to be deleted. Earlier chunks are not affected.
     Full,
-    /// The log ends at [`DurableLog::durable`] again: all chunks since the last sync are lost.
+    /// The write has failed, and all chunks since the last sync are lost: the log ends at [`DurableLog::durable`] again.
     Failed(io::Error),
 }
 
@@ -58,8 +58,8 @@ impl<D: JournalStorage> DurableLog<D> {
         Self::open_with(disk, id, size.into(), JournalSyncMode::Many, &mut |_| {})
     }
 
-    /// Like `open`, and calls `found` with the last file's header and chunks, from which the connector that owns the
-    /// log restores its state.
+    /// Opens or creates the log, and calls `found` with the last file's header and chunks, from which the connector
+    /// that owns the log restores its state.
     pub fn open_with(
         mut disk: D,
         id: u64,
@@ -106,9 +106,9 @@ impl<D: JournalStorage> DurableLog<D> {
         self.write_with(chunk, &Vec::new)
     }
 
-    /// Like `write`. `owner`: the state of the connector that owns the log, stored in the file header if a new file
-    /// begins with this chunk,
-    /// because older files may be deleted. It must have an even number of bytes.
+    /// Writes a sealed `chunk`. If a new file begins with it, the file header stores `owner`: the state of the
+    /// connector that owns the log, which must survive the deletion of older files. That state must have an even number
+    /// of bytes.
     pub fn write_with(&mut self, chunk: &[u8], owner: &dyn Fn() -> Vec<u8>) -> JournalWriteResult {
         let head = ChunkHeader::read(chunk).filter(|head| head.bytes == chunk.len() && head.count > 0);
         let head = head.expect("the owner seals its chunks, and each has a record");
@@ -239,7 +239,7 @@ impl<D: JournalStorage> DurableLog<D> {
         Ok(at)
     }
 
-    /// Raises the floor: durable records before this number can be deleted. A failed deletion is retried on the next call.
+    /// Allows the durable records before number `floor` to be deleted. A failed deletion is retried on the next call.
     pub fn floor(&mut self, floor: u64) -> io::Result<()> {
         while let [Action::Delete { segment }] = self.index.step(Event::Floor(floor))[..] {
             self.disk.delete(&name_of(segment))?;

@@ -9,7 +9,8 @@ use super::segment::{self, SegmentHead, name_of, numbers};
 use super::segment_index::JournalSegment;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 
-/// How many chunks one sync covers. This determines which chunk proves that earlier ones were durable.
+/// Whether a log is synced to disk after each chunk of records, or after several. This determines how recovery tells
+/// that a chunk was durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JournalSyncMode {
     /// One chunk per sync: every chunk proves that the earlier ones were durable.
@@ -18,7 +19,7 @@ pub enum JournalSyncMode {
     Many,
 }
 
-/// An item read from the newest file when the log is opened.
+/// A file header or chunk of records that is read from a log's newest file when the log is opened.
 pub enum RecoveredItem<'a> {
     /// The state that the connector which owns the log has stored in the file header.
     Head(&'a [u8]),
@@ -69,7 +70,8 @@ pub fn open<D: JournalStorage>(
         let length = last.bytes;
         scan(disk, last, *start, syncs, found)?;
         cut += length - last.bytes;
-        // Also syncs the file if nothing is removed: records that a killed process has written become durable.
+        // Truncating also syncs the file, even if no byte is removed, so records that a killed process has written
+        // become durable.
         disk.cut(&name_of(last.first), last.bytes).unavailable(failed)?;
     }
     let id = heads.first().map(|(head, _)| head.log);

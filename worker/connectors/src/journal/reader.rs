@@ -8,7 +8,7 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-/// Reads the chunks of a `DurableLog` from its files, possibly on another thread than the writer.
+/// Reads chunks of records from the files of an append-only log, possibly on another thread than the writer.
 #[derive(Debug)]
 pub struct JournalReader {
     directory: PathBuf,

@@ -33,7 +33,7 @@ impl From<u64> for JournalLimits {
     }
 }
 
-/// An input of the segment index: a request of the log's owner, or the result of a file operation.
+/// An input of the state machine that tracks a log's files: a request of the log's owner, or the result of a file operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A sealed chunk is to be written.
@@ -56,7 +56,7 @@ pub enum Event {
     Skip(u64),
 }
 
-/// A file operation or verdict that the segment index returns to the log.
+/// An output of the state machine that tracks a log's files: a file operation to execute, or the refusal of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Sync the open file, then pass the same event to the index again.
@@ -193,7 +193,7 @@ impl SegmentIndex {
 
     fn failed(&mut self) -> Vec<Action> {
         self.next = self.durable;
-        // A log that refuses chunks has no file with records that could be lost.
+        // Take the file that was being written. If there is none, as after an interrupted rewind, no records can be lost.
         let last = self.segments.back_mut().filter(|_| std::mem::take(&mut self.open));
         let Some(last) = last else { return vec![] };
         if self.durable_bytes > 0 {
@@ -276,7 +276,7 @@ mod tests {
         let mut index = index(&[JournalSegment { first: 0, end: 5, bytes: 100 }], LIMIT);
         assert_eq!(write(&mut index), [Action::Begin { first: 5 }, Action::Write]);
         assert_eq!((index.next(), index.durable()), (15, 5));
-        // 512 KiB are a segment's size at this limit, and only the newest file may be unsynced.
+        // At this size limit a log file holds 512 KiB. It must be synced before the next file begins.
         assert_eq!(ask(&mut index), [Action::Sync]);
         index.step(Event::Synced);
         assert_eq!((index.next(), index.durable()), (15, 15));

@@ -21,7 +21,7 @@ struct SimFile {
 struct SimDiskState {
     files: BTreeMap<String, SimFile>,
     open: Option<String>,
-    /// The open file, before it has its final name.
+    /// The newly created file that is being written, until its first sync gives it its final name.
     begun: Option<SimFile>,
     /// The next append or sync fails.
     fail_next: bool,

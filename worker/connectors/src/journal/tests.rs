@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const LIMIT: u64 = 512 << 10;
 
-/// Err describes how the log has violated the model.
+/// The result of a check. Err describes how the log differs from the model.
 type Checked = std::result::Result<(), String>;
 
 /// Builds a chunk whose body starts with a test id.

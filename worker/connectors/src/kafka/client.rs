@@ -135,7 +135,7 @@ pub struct KafkaErrorReport {
     pub reason: String,
 }
 
-/// librdkafka's callbacks. They run on the thread that polls the client.
+/// The log and error callbacks of a librdkafka client. They run on the thread that polls the client.
 #[derive(Default)]
 pub struct KafkaClientContext {
     /// The prefix of each log line, like `table "t"`.

@@ -8,6 +8,7 @@ use ef_proto::connector::kafka_source::{METADATA, ROW_KIND};
 use ef_proto::connector::metadata_refused;
 use ef_proto::schema::{Field, RowKind};
 
+/// The property of a Kafka record that a METADATA column holds.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Topic,
@@ -21,6 +22,7 @@ enum Kind {
     Change,
 }
 
+/// Builds one METADATA column, such as the offset or the headers, from Kafka records.
 pub struct KafkaMetadataColumn {
     kind: Kind,
     column: DecoderColumn,

@@ -39,7 +39,7 @@ pub struct KafkaMetadataClient<'a> {
 }
 
 impl<'a> KafkaMetadataClient<'a> {
-    /// `name`: the prefix of messages, like `table "t"`. `server` reports whether the brokers respond.
+    /// `name`: the prefix of error messages, like `table "t"`. `server` reports whether the brokers respond.
     pub fn new(
         options: &'a KafkaSourceOptions,
         secrets: &SecretResolver,

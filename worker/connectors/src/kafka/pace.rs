@@ -3,17 +3,18 @@
 //! A partition that is ahead waits a limited time for one whose records are still being fetched, and a small number of
 //! records waits briefly for more. Partitions with the same watermark take turns. Here a partition is only an index.
 
-/// Longest wait that `poll` returns.
+/// The longest time that the source asks its task to wait before polling again.
 pub const WAIT_MS: i64 = 10;
 
-/// Fewer records than [`RUSH`] wait this long for more: a batch of a few rows costs as much as a large one.
+/// If a partition has fewer than [`RUSH`] records ready, the source waits this long for more: a batch of a few rows
+/// costs as much as a large one.
 const PAUSE_MS: i64 = 5;
 const RUSH: usize = 1024;
 
 /// Partitions that are ahead wait this long for a partition whose records are being fetched.
 const PATIENCE_MS: i64 = 100;
 
-/// The read history of one partition, used to schedule its next read.
+/// When one Kafka partition was last read and whether it ran out of records, used to choose the partition to read next.
 #[derive(Debug, Default)]
 pub struct PartitionPace {
     /// The last read found no more records.
@@ -32,7 +33,7 @@ impl PartitionPace {
     }
 }
 
-/// The current state of an open partition, as a candidate for the next read.
+/// The available records and watermark of a Kafka partition, as a candidate for the next read.
 pub struct PartitionCandidate<'a> {
     pub split: usize,
     pub pace: &'a mut PartitionPace,
@@ -106,7 +107,7 @@ mod tests {
         assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1000 + PATIENCE_MS - 1), PartitionChoice::Wait(1));
         assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1000 + PATIENCE_MS), PartitionChoice::Read(0));
         assert_eq!(choice(&mut two, &[(5000, 7), (1, 3)], 1200), PartitionChoice::Read(1));
-        // A partition that runs dry again is awaited again, unless it has reported its end.
+        // When a partition runs out of records again, the others wait for it again, unless the broker has reported its end.
         assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1201), PartitionChoice::Wait(1));
         two[1].at_end = true;
         assert_eq!(choice(&mut two, &[(5000, 7), (0, 3)], 1202), PartitionChoice::Read(0));

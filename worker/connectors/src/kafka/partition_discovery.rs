@@ -35,7 +35,7 @@ const TRY_AGAIN: Duration = Duration::from_millis(500);
 /// Pause before brokers that did not respond are asked again.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A result of partition discovery, sent to the source.
+/// The result of one Kafka partition discovery, sent from the discovery thread to the source.
 pub enum DiscoveryResult {
     /// New partitions of this subtask. The first such result, which may be empty, completes the source's startup.
     Found(BTreeMap<KafkaTopicPartition, PartitionOffsets>),
@@ -49,7 +49,7 @@ pub enum DiscoveryResult {
 pub struct PartitionDiscovery {
     pub options: KafkaSourceOptions,
     pub secrets: SecretResolver,
-    /// The prefix of messages, like `table "t"`.
+    /// The prefix of error and log messages, like `table "t"`.
     pub name: String,
     pub index: u32,
     pub parallelism: u32,

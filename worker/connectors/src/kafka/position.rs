@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const VERSION: u32 = 1;
 
-/// A partition of a topic.
+/// One partition of a Kafka topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KafkaTopicPartition {
     pub topic: String,
@@ -28,7 +28,7 @@ impl KafkaTopicPartition {
     }
 }
 
-/// The read position in a partition, and its end offset if the source is bounded.
+/// The read position in a Kafka partition, and its end offset if the source is bounded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionOffsets {
     /// The offset of the next record.
@@ -50,25 +50,28 @@ impl PartitionOffsets {
     }
 }
 
+/// The checkpointed state of one subtask of a Kafka source, as it is serialized.
 #[derive(Debug, Serialize, Deserialize)]
 struct Blob {
     version: u32,
     /// Index of the subtask, and the parallelism.
     index: u32,
     parallelism: u32,
-    /// This subtask, or one of an earlier deployment, has finished its first partition discovery.
+    /// Whether this subtask, or any subtask of an earlier run of the job, has finished its first partition discovery.
     started: bool,
     partitions: Vec<Entry>,
-    /// The subtasks of earlier deployments that had not finished their first partition discovery
+    /// The subtasks of earlier runs of the job that had not finished their first partition discovery
     /// ([`RestoredKafkaState::waiting`]).
     #[serde(default, skip_serializing_if = "UndiscoveredOwners::is_empty")]
     waiting: UndiscoveredOwners,
 }
 
-/// A set of subtasks, each as its index and the parallelism of its deployment.
+/// A set of subtasks, each given as its index and the job's parallelism at the time.
 type Owners = BTreeSet<(u32, u32)>;
+/// The subtasks that had not finished their first Kafka partition discovery, over one or more runs of the job.
 type UndiscoveredOwners = BTreeSet<Owners>;
 
+/// The checkpointed offsets of one Kafka partition.
 #[derive(Debug, Serialize, Deserialize)]
 struct Entry {
     #[serde(flatten)]
@@ -93,17 +96,18 @@ pub fn write<'a>(
     serde_json::to_vec(&blob).internal(|| "source position".into())
 }
 
-/// The merged state of all old subtasks.
+/// The checkpointed state of a Kafka source, merged from all its subtasks on restore.
 #[derive(Debug, Default)]
 pub struct RestoredKafkaState {
     pub partitions: BTreeMap<KafkaTopicPartition, PartitionOffsets>,
     pub origin: DiscoveryProgress,
 }
 
-/// Which subtasks had finished their first partition discovery at the checkpoint.
+/// Which subtasks of a Kafka source had finished their first partition discovery at the checkpoint.
 #[derive(Clone, Debug, Default)]
 pub struct DiscoveryProgress {
-    /// Subtasks that had not finished their first partition discovery. After several such deployments, a partition is
+    /// Subtasks that had not finished their first partition discovery. If that happened in several runs of the job, a
+    /// partition is
     /// undiscovered if the subtask that owned it in each of them had not finished.
     waiting: UndiscoveredOwners,
     /// At least one subtask had finished its first discovery.
@@ -193,7 +197,7 @@ mod tests {
         }
         let later = (6..12).map(|number| KafkaTopicPartition::new("t", number)).collect::<Vec<_>>();
         assert_eq!(later.iter().filter(|of| restored.is_new(of)).count(), 3, "those of the subtask that had looked");
-        // The next deployment has three subtasks, and the last one does not finish its discovery either.
+        // The job's next run has three subtasks, and the last one does not finish its discovery either.
         let known: BTreeSet<&KafkaTopicPartition> = all.iter().filter(looked).collect();
         let of_three = |index: u32| {
             let mine = |of: &&KafkaTopicPartition| assign::owner(&of.topic, of.number, 3) == index;

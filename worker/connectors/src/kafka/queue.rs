@@ -14,6 +14,7 @@ use std::marker::PhantomData;
 use std::ptr::{NonNull, null, null_mut};
 use std::sync::Arc;
 
+/// The librdkafka consumer that a Kafka source reads with.
 pub type KafkaConsumerClient = BaseConsumer<KafkaClientContext>;
 
 /// Number of records that are taken out of librdkafka at once.

@@ -64,15 +64,16 @@ pub struct KafkaRecordDecoder {
 /// A batch is also closed after this many records without rows, so that the task can handle control messages.
 const PASSED_MAX: usize = 4 * BATCH_ROWS;
 
-/// Builds rows for tombstones: they have the columns of the deleted key, and NULL in the others.
+/// Builds rows for Kafka tombstones: they have the columns of the deleted key, and NULL in the others.
 struct TombstoneRows {
     decoder: Box<dyn RowDecoder>,
     /// The key's columns in the batch, in the order of the key.
     columns: Vec<usize>,
-    /// For each tombstone row: the number of normal rows before it, and its row in the key's batch.
+    /// One entry per tombstone: (number of normal rows before it, index of its decoded key).
     rows: Vec<(usize, usize)>,
 }
 
+/// Decodes the keys of Kafka records into the table's key columns.
 struct KafkaKeyDecoder {
     decoder: Box<dyn RowDecoder>,
     /// A NOT NULL column of the key, for the error message if a record has no key.

@@ -55,6 +55,7 @@ fn within(name: &str, error: Error) -> Error {
     error.with_message(format!("{name}: {}", error.message))
 }
 
+/// A Kafka partition that this subtask reads, with its offsets and its queue of fetched records.
 struct AssignedPartition {
     of: KafkaTopicPartition,
     progress: PartitionOffsets,
@@ -62,11 +63,12 @@ struct AssignedPartition {
     /// The partition's queue. None: the partition was read to its end.
     queue: Option<PartitionQueue>,
     pace: PartitionPace,
-    /// The broker has accepted a fetch at `progress.next`, or there is nothing to fetch. An offset that is out of
+    /// The broker has accepted a fetch at the partition's current offset, or there is nothing to fetch. An offset that is out of
     /// range must not be committed to the group, because the next job would start there.
     is_confirmed: bool,
 }
 
+/// One subtask of the Kafka source.
 struct KafkaSourceReader {
     name: String,
     options: KafkaSourceOptions,
@@ -75,7 +77,8 @@ struct KafkaSourceReader {
     /// A batch may mix rows of several partitions, because the table has no watermark.
     mixes: bool,
     assigned: Vec<AssignedPartition>,
-    /// Created when the partitions are known. Dropped after `assigned`, whose queues belong to this client.
+    /// The Kafka consumer, created when the partitions are known. Declared after the partitions' queues, which belong
+    /// to it and must be dropped first.
     client: Option<Arc<KafkaConsumerClient>>,
     /// Partitions of the checkpoint, until the first discovery has succeeded.
     waiting: BTreeMap<KafkaTopicPartition, PartitionOffsets>,

@@ -23,6 +23,7 @@ pub(super) struct LookupDecoder {
     how: LookupDecoding,
 }
 
+/// How the server's response for a looked-up key is decoded into columns.
 enum LookupDecoding {
     /// No column is requested: only whether a row exists matters.
     There,
@@ -34,7 +35,7 @@ enum LookupDecoding {
     Texts,
 }
 
-/// An error, with the index of the key that caused it.
+/// A decoding error, with the index of the looked-up key that caused it.
 type Failed = (usize, Error);
 
 impl LookupDecoder {
@@ -115,7 +116,7 @@ impl LookupDecoder {
     }
 }
 
-/// Collects the decoded documents of one response.
+/// Collects the rows decoded from the JSON documents of one lookup response.
 struct Documents<'a> {
     decoder: &'a mut dyn RowDecoder,
     /// The batches that are already full.

@@ -28,6 +28,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
+/// The client that looks up the rows of a lookup join in a web service.
 struct Http {
     client: Client,
     headers: HeaderMap,
@@ -41,7 +42,7 @@ struct Http {
     shared: Arc<SharedLookupState>,
 }
 
-/// Validates the options, and returns the body of the lookup thread.
+/// Validates the options, and returns the closure to run on the lookup thread.
 pub(super) fn driver(
     options: &HttpLookupOptions,
     spec: &LookupJoin,
@@ -69,7 +70,7 @@ pub(super) fn driver(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.unavailable(|| format!("cannot start lookups of table `{}`", place.table))?;
     Ok(Box::new(move || {
-        // Requests still in flight when the task ends are dropped with the runtime.
+        // Requests still in flight when the task ends are dropped with the Tokio runtime.
         runtime.block_on(async move {
             while let Some(asked) = driver.requests.recv().await {
                 let (http, answers) = (http.clone(), driver.answers.clone());
@@ -91,6 +92,7 @@ struct Address {
     guard: AddressGuard,
 }
 
+/// One piece of a lookup URL template: literal text, or a placeholder for a key column.
 enum Piece {
     Text(SecretString),
     /// The n-th key column, in the path or after it.
@@ -157,7 +159,7 @@ impl Address {
     }
 }
 
-/// Why an attempt has failed.
+/// Why one HTTP request of a lookup has failed.
 struct Failure {
     error: Error,
     /// A retry may succeed.

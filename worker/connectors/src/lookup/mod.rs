@@ -89,17 +89,17 @@ pub struct RawLookupResponse {
     raw: Result<Vec<RawLookupValue>>,
 }
 
-/// The lookup thread's end of the request and response queues.
+/// The channels on which a lookup join's I/O thread receives keys and returns the server's responses.
 pub struct LookupChannels {
     requests: mpsc::Receiver<LookupKeys>,
     answers: SyncSender<RawLookupResponse>,
     shared: Arc<SharedLookupState>,
 }
 
-/// State shared by the task and its lookup thread.
+/// The state shared by a lookup join's task and the thread that queries the external table.
 pub struct SharedLookupState {
     table: String,
-    /// Names of the key columns, for messages.
+    /// Names of the key columns, used in error messages.
     names: Vec<String>,
     /// The task has ended.
     left: AtomicBool,
@@ -165,7 +165,7 @@ pub fn lookup(spec: &LookupJoin, place: &SubtaskContext, clock: ProcessingClock)
     }))
 }
 
-/// The task's end of the queues.
+/// A lookup table that passes keys to an I/O thread, and decodes the responses that the thread returns.
 struct AsyncLookup {
     /// Formats the key columns as strings.
     texts: PlainTextFormatter,

@@ -19,6 +19,7 @@ use redis::{Connection, ErrorKind, RedisResult};
 /// Maximum number of missing keys whose Redis type is checked at once.
 const TYPES_MAX: usize = 100;
 
+/// The client that looks up the rows of a lookup join in Redis.
 struct Redis {
     dialler: RedisDialler,
     connection: Option<Connection>,
@@ -29,7 +30,7 @@ struct Redis {
     incomplete: u32,
 }
 
-/// Validates the options, and returns the body of the lookup thread.
+/// Validates the options, and returns the closure to run on the lookup thread.
 pub(super) fn driver(
     options: &RedisLookupOptions,
     spec: &LookupJoin,

@@ -26,6 +26,7 @@ pub(crate) trait BatchLookupServer: Send + 'static {
     fn ask(&mut self, keys: &[&[String]]) -> std::result::Result<Vec<RawLookupValue>, AttemptError>;
 }
 
+/// Looks up all waiting keys of a lookup join together, one request at a time, with retries.
 struct Rounds<S> {
     server: S,
     capacity: usize,
@@ -35,7 +36,7 @@ struct Rounds<S> {
     shared: Arc<SharedLookupState>,
 }
 
-/// Returns the body of the thread that queries the server.
+/// Returns the closure to run on the thread that queries the server.
 pub(crate) fn run(
     server: impl BatchLookupServer,
     spec: &LookupJoin,

@@ -19,11 +19,11 @@ pub trait LookupTable: Send {
     fn poll(&mut self, wait: Duration) -> Result<Option<LookupResponse>>;
 }
 
-/// The rows found for the lookup request with this id.
+/// The rows that an external table has returned for one request of a lookup join.
 #[derive(Debug)]
 pub struct LookupResponse {
     pub id: u64,
-    /// The concatenated rows of all keys, with the columns of `LookupJoin::values`.
+    /// The concatenated rows of all keys, with the table columns that the lookup join needs.
     pub rows: RecordBatch,
     /// The number of rows for each key of the request, in order.
     pub counts: Vec<u32>,

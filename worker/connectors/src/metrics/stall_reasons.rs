@@ -15,20 +15,23 @@ const GONE_MS: u64 = 1_000;
 /// Maximum number of characters in a reported message.
 const TEXT_MAX: usize = 300;
 
+/// A function that returns the current time in milliseconds.
 type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
 
-/// The current stall reasons of one subtask. Clones share them.
+/// The reasons why one subtask is currently blocked, such as an unreachable server or a full disk. Clones share them.
 #[derive(Clone, Default)]
 pub struct StallReasons(Arc<Shared>);
 
+/// The state that all reporters of one subtask's stalls share.
 #[derive(Default)]
 struct Shared {
-    /// None: all times are 0, as in tests of connectors.
+    /// The clock for the start and end times of stalls. None: all times are 0, as in tests of connectors.
     clock: Option<Clock>,
     hidden: HiddenSecrets,
     known: Mutex<ReportedStalls>,
 }
 
+/// The reasons that have been reported for a subtask being blocked, by reporter.
 #[derive(Default)]
 struct ReportedStalls {
     next: u64,
@@ -36,6 +39,7 @@ struct ReportedStalls {
     met: BTreeMap<u64, ReportedStall>,
 }
 
+/// One reported reason why a subtask is blocked, and when it ended.
 struct ReportedStall {
     obstacle: SubtaskStall,
     /// When the stall ended. None: it still lasts.
@@ -138,7 +142,7 @@ const NOISE: [&str; 3] = ["error sending request: ", "client error (Connect): ",
 /// Parentheses to remove: the system's error numbers, and durations from Kafka's client.
 const ASIDES: [&str; 2] = [" (os error ", " (after "];
 
-/// The first line of the message, without `NOISE` and `ASIDES`, and truncated.
+/// The first line of the message, truncated, and without the prefixes and error numbers that libraries add.
 fn tidy(what: &str) -> String {
     let mut text = what.lines().next().unwrap_or_default().to_string();
     for noise in NOISE {

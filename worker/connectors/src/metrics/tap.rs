@@ -21,9 +21,10 @@ pub struct SampleTap {
     table: Mutex<Option<Box<Table>>>,
 }
 
+/// The state of sampling the rows of one source or sink table.
 #[derive(Debug)]
 struct Table {
-    /// The table's columns, without `_op`.
+    /// The table's columns, without the row-kind column `_op`.
     schema: Schema,
     changelog: bool,
     /// Maximum number of sampled rows between two heartbeats.

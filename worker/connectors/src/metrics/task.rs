@@ -45,10 +45,12 @@ pub fn checkpoint_passed(epoch: u64, part: Counter) {
     TASK.with_borrow(|task| task.iter().for_each(|task| task.time.checkpoint_passed(epoch, part)));
 }
 
-/// Time accounting for a task. It is filled in only for the task's first operator, and stays empty for the others.
+/// Measures how long a task is busy, idle or blocked, and how long its checkpoints take. Only the task's first operator
+/// has these times.
 #[derive(Debug, Default)]
 pub struct TaskClock(Mutex<Times>);
 
+/// The time that a task has spent on each activity, and on the phases of its checkpoints.
 #[derive(Debug, Default)]
 struct Times {
     /// The thread's current activity, and since when. None: it does not run yet.
@@ -60,6 +62,7 @@ struct Times {
     parts: CounterValues,
 }
 
+/// The durations of the phases of one checkpoint in a task.
 #[derive(Debug)]
 struct Checkpoint {
     epoch: u64,

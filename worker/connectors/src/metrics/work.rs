@@ -8,8 +8,11 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
-/// Holds twice the nanoseconds of all calls. During a call the lowest bit is set and the start time is subtracted, so
-/// that one atomic load gives the heartbeat the time even of a call that takes seconds. Only the task's thread writes.
+/// Measures the total time spent in calls of one operator.
+///
+/// It holds twice the nanoseconds of all calls. During a call the lowest bit is set and the start time is subtracted,
+/// so that one atomic load gives the heartbeat the time even of a call that takes seconds. Only the task's thread
+/// writes.
 #[derive(Debug, Default)]
 pub struct WorkClock(AtomicI64);
 

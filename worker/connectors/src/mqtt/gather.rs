@@ -29,7 +29,7 @@ const ENOUGH_BYTES: usize = 48 << 10;
 /// the wire. Reads from it are paused only after it has shown a wide window.
 const NEAR: Duration = Duration::from_millis(2);
 
-/// Statistics of one read round: the messages that share one sync.
+/// Statistics of one round of reads from an MQTT connection: the messages that are then synced to disk together.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRound {
     /// Time since the connection was made.
@@ -41,7 +41,8 @@ pub struct ReadRound {
     pub bytes: usize,
 }
 
-/// Adapts the pause between the reads of one MQTT connection.
+/// Adapts the pause between the reads of one MQTT connection, so that more messages are handled at once without
+/// throttling the broker.
 #[derive(Debug, Default)]
 pub struct AdaptiveReadPause {
     is_far: bool,

@@ -10,6 +10,7 @@
 /// that the broker accepted that id each time.
 const FAILURES_MAX: u8 = 3;
 
+/// Which client id an MQTT sink uses for its next connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// Connect with the table's id, without discarding an existing session.

@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 /// More outstanding acknowledgements than this indicate a broker error: there are only 65535 packet ids.
 const OWED_MAX: usize = 200_000;
 
-/// An input of the acknowledgement tracker: a change of the connection or the log, or a PUBREL.
+/// An input of the state machine that tracks MQTT acknowledgements: a change of the connection or the on-disk log, or a PUBREL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Released {
@@ -42,7 +42,7 @@ pub enum Event {
     },
 }
 
-/// An action that the acknowledgement tracker asks the connection to execute.
+/// An action requested by the state machine that tracks MQTT acknowledgements.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Append the message to the log under the next number.
@@ -63,7 +63,7 @@ pub struct AckTracker {
     outstanding: UnreleasedPacketIds,
     /// Pending acknowledgements, each with the record that must be durable first.
     owed: VecDeque<(u64, AckPacketType, u16)>,
-    /// The record number after the log's session-lost record, until that record is durable.
+    /// The number after the log record that marks the broker session as lost. None: no such record waits to become durable.
     unsettled: Option<u64>,
     /// The log record that marks the broker session as lost could not be written, and must be written again.
     stale: bool,

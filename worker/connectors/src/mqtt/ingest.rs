@@ -1,4 +1,4 @@
-//! Receives the messages of one session slot: a client id with its session at the broker, a connection thread and a log thread.
+//! Receives the messages of one MQTT session, with one thread for the connection and one that writes them to the on-disk log.
 //!
 //! The connection thread parses packets in place, appends them to the open chunk, hands the chunk over as soon as the
 //! writer is idle (so messages that arrive during one fsync share the next), and sends the acknowledgements that a sync
@@ -55,13 +55,13 @@ const FILTER_ID: u16 = 3;
 const LEAVE: Duration = Duration::from_millis(500);
 const GOODBYE: Duration = Duration::from_millis(500);
 
-/// The processing-time clock, shared by the threads of an MQTT source.
+/// A function that returns the current processing time, shared by the threads of an MQTT source.
 pub type SharedClock = Arc<Mutex<ProcessingClock>>;
 
 /// The topic filters and QoS that a connection subscribes to.
 #[derive(Clone, Debug)]
 pub struct MqttSubscription {
-    /// With the prefix `$share/…` if the subtasks share the messages.
+    /// The topic filters, with the prefix `$share/…` if the subtasks share the messages.
     pub filters: Vec<String>,
     /// Filters of an earlier revision of the job that the session still has. They stay until a checkpoint has
     /// completed, because the job may be restored to that revision.
@@ -73,10 +73,10 @@ pub struct MqttSubscription {
     pub overlapping: Option<Arc<MqttSourceOptions>>,
 }
 
-/// When a message is acknowledged.
+/// When an MQTT source acknowledges a message to the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IngestAckMode {
-    /// When the message is in the ingest log.
+    /// When the message is durable in the log on this worker's disk.
     Log,
     /// When a checkpoint with the message is complete.
     Checkpoint,
@@ -84,7 +84,7 @@ pub enum IngestAckMode {
     Receipt,
 }
 
-/// Receives the messages of one broker session. Dropping it ends its threads, and waits for them.
+/// The threads that receive and store the messages of one MQTT session. Dropping it ends the threads, and waits for them.
 pub struct MqttIngest {
     pub shared: Arc<SharedSlotState>,
     work: Option<SyncSender<LogWriterRequest>>,
@@ -174,6 +174,7 @@ impl Drop for MqttIngest {
     }
 }
 
+/// The state of the thread that connects to an MQTT broker and receives a source's messages.
 struct Connection {
     name: String,
     dialler: MqttDialler,
@@ -298,7 +299,7 @@ impl Connection {
             } else if self.inbox.next() > before {
                 rest.after_read();
             }
-            // Also needed without a new record, to resend an acknowledgement that was lost.
+            // Acknowledge even if no new record was stored: an acknowledgement that was lost may have to be resent.
             self.acknowledge(self.safe(), &mut link.out);
             if !self.inbox.hold() {
                 link.out.extend(subscribe.take().into_iter().flatten());

@@ -7,6 +7,7 @@ use crate::format::metadata::{DecoderColumn, map, number, text};
 use arrow_array::ArrayRef;
 use ef_proto::schema::{DataType, Field};
 
+/// The property of an MQTT message that a METADATA column holds.
 #[derive(Clone, Copy)]
 enum Kind {
     Topic,
@@ -21,6 +22,7 @@ enum Kind {
     User,
 }
 
+/// Builds a table's METADATA columns, such as the topic or the QoS, from MQTT messages.
 pub struct MqttMetadataColumns {
     /// For each column: its index in the schema, its kind, and its values.
     columns: Vec<(usize, Kind, DecoderColumn)>,
@@ -29,7 +31,7 @@ pub struct MqttMetadataColumns {
 }
 
 impl MqttMetadataColumns {
-    /// `columns`: position in the schema, field, key; in order of positions.
+    /// `columns`: one (index in the schema, field, metadata key) per METADATA column, sorted by index.
     pub fn new(columns: &[(usize, Field, String)]) -> Result<MqttMetadataColumns> {
         let mut made = Vec::with_capacity(columns.len());
         for (at, field, key) in columns {

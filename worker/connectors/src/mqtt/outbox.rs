@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// An encoded PUBLISH packet, with space for its packet id.
+/// An encoded MQTT PUBLISH packet, with space for its packet id.
 pub type PublishPacket = Arc<Vec<u8>>;
 
-/// An input of the publish queue: a change of the connection, or a response of the broker.
+/// An input of an MQTT sink's queue of outgoing messages: a change of the connection, or a response of the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The client has connected. `max`: how many unacknowledged messages the broker allows.
@@ -41,7 +41,7 @@ pub enum Event {
     },
 }
 
-/// A packet that the publish queue asks the connection to send: a PUBLISH or a PUBREL.
+/// A packet that an MQTT sink must send next: a PUBLISH or a PUBREL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     Send { message: PublishPacket, pkid: u16, dup: bool },
@@ -57,7 +57,7 @@ pub struct PublishQueue {
     declined: BTreeMap<u64, PublishPacket>,
     /// Messages that were sent and not accepted, in order of first sending.
     sent: BTreeMap<u64, Sent>,
-    /// The key in `sent` for each packet id.
+    /// For each packet id in use, the sequence number under which its message is stored among the sent ones.
     by_id: BTreeMap<u16, u64>,
     /// Messages of a lost connection that are to be sent again.
     again: VecDeque<u64>,
@@ -69,6 +69,7 @@ pub struct PublishQueue {
     bytes: usize,
 }
 
+/// An MQTT message that was sent, and that the broker has not accepted yet.
 #[derive(Debug)]
 struct Sent {
     pkid: u16,

@@ -16,9 +16,11 @@ pub const PACKET_BYTES: usize = 16 << 20;
 /// The topic and properties of a PUBLISH that is too long must be within this number of bytes.
 pub const FRONT_BYTES: usize = 256 << 10;
 
+/// The error for an MQTT packet that cannot be parsed, with the reason.
 #[derive(Debug, PartialEq, Eq)]
 pub struct MalformedPacket(pub &'static str);
 
+/// The result of parsing bytes of an MQTT packet.
 type ParseResult<T> = Result<T, MalformedPacket>;
 
 /// The fixed header of an MQTT packet: its first byte, and the lengths of header and body.
@@ -59,6 +61,7 @@ fn variable(bytes: &[u8]) -> ParseResult<Option<(usize, usize)>> {
     }
 }
 
+/// An MQTT PUBLISH packet, which carries one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MqttPublish<'a> {
     pub dup: bool,
@@ -71,6 +74,7 @@ pub struct MqttPublish<'a> {
     pub payload: &'a [u8],
 }
 
+/// A parsed MQTT packet that the broker has sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MqttPacket<'a> {
     ConnAck(ConnAck),
@@ -85,6 +89,7 @@ pub enum MqttPacket<'a> {
     Disconnect { reason: u8, text: Option<String> },
 }
 
+/// An MQTT CONNACK packet: whether the broker accepts the connection, and its limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnAck {
     pub session_present: bool,
@@ -102,6 +107,7 @@ pub struct ConnAck {
 
 const CUT: MalformedPacket = MalformedPacket("a packet that ends too soon");
 
+/// A reader over the remaining bytes of an MQTT packet.
 struct Bytes<'a>(&'a [u8]);
 
 impl<'a> Bytes<'a> {
@@ -152,6 +158,7 @@ impl<'a> Bytes<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct MqttProperties<'a>(pub &'a [u8]);
 
+/// The value of one MQTT 5 property.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MqttPropertyValue<'a> {
     Number(u32),
@@ -295,6 +302,7 @@ pub fn ack(kind: AckPacketType, pkid: u16, out: &mut impl Extend<u8>) {
     out.extend([kind as u8, 2, high, low]);
 }
 
+/// The type of an MQTT acknowledgement packet. Each value is the packet's first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum AckPacketType {
@@ -315,6 +323,7 @@ pub fn disconnect(version: MqttVersion, forget: bool) -> Vec<u8> {
     vec![0xe0, 7, 0, 5, property::SESSION_EXPIRY, 0, 0, 0, 0]
 }
 
+/// An MQTT CONNECT packet, with which a client opens a connection.
 pub struct MqttConnect<'a> {
     pub version: MqttVersion,
     pub client_id: &'a str,

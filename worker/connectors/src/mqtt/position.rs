@@ -1,7 +1,7 @@
-//! The checkpointed state of an MQTT source: for each slot its session at the broker, the id of its log, and the read
+//! The checkpointed state of an MQTT source: for each session at the broker, the id of its on-disk log and the read
 //! position. A job that starts from a savepoint takes over the sessions and logs.
 //!
-//! A slot is a client id with its session at the broker and its log. There are as many slots as the highest
+//! A slot, in this module, is a client id with its session at the broker and its log. There are as many slots as the highest
 //! parallelism that the job ever had: with a lower parallelism a subtask has several, so that the messages of every
 //! session and log are read.
 
@@ -26,7 +26,8 @@ pub struct SlotPosition {
     pub keep: u64,
     /// QoS 2 packet ids that were received and not released, if there is no log with them.
     pub outstanding: Vec<u16>,
-    /// The fingerprints of the messages in `outstanding`, in the same order. Absent: they are not known.
+    /// The content hashes of the messages with unreleased QoS 2 packet ids, in the order of those ids. Absent: they are
+    /// not known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fingerprints: Vec<u32>,
     /// The client id of the session. Absent: the table sets it, or it is derived from the job's id.
@@ -45,6 +46,7 @@ impl SlotPosition {
     }
 }
 
+/// The checkpointed state of one subtask of an MQTT source, as it is serialized.
 #[derive(Debug, Serialize, Deserialize)]
 struct Position {
     version: u32,
@@ -56,7 +58,7 @@ struct Position {
     job: Option<String>,
 }
 
-/// The merged state of all old subtasks.
+/// The checkpointed state of an MQTT source, merged from all its subtasks on restore.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RestoredMqttState {
     pub slots: BTreeMap<u32, SlotPosition>,
@@ -92,7 +94,7 @@ pub fn read(blobs: &[Vec<u8>], ack: MqttAckMode) -> Result<RestoredMqttState> {
     Ok(restored)
 }
 
-/// The session slots (broker sessions with their logs) that are assigned to one subtask.
+/// The broker sessions, with their logs, that are assigned to one subtask.
 pub fn deal(restored: &RestoredMqttState, shared: bool, index: u32, parallelism: u32) -> Vec<u32> {
     let known = restored.slots.keys().next_back().map_or(0, |last| last + 1);
     // Without a shared subscription every session would get all messages, so only one is used.

@@ -10,8 +10,8 @@
 /// in-flight limit.
 const LEAST: u64 = 16;
 
-/// Time without new messages after which the broker is assumed to be at its in-flight limit: if the unacknowledged
-/// count equals that at the last checkpoint, and (next constant) if it differs.
+/// Time without new messages after which the broker is assumed to be at its in-flight limit. This constant applies if
+/// as many messages are unacknowledged as at the last checkpoint; the next one applies otherwise.
 const STALL_AGAIN_MS: i64 = 50;
 const STALL_MS: i64 = 500;
 

@@ -36,6 +36,7 @@ const TAKEN_OVER: u8 = 0x8e;
 /// Approximate largest size of a write to the socket.
 const OUT_BYTES: usize = 1 << 20;
 
+/// The queued messages of an MQTT sink, and the status of its connection.
 #[derive(Default)]
 struct State {
     queue: VecDeque<PublishPacket>,
@@ -58,7 +59,7 @@ impl State {
     }
 }
 
-/// The queue of outgoing messages, shared by the sink's task and the connection's thread.
+/// The queue of outgoing MQTT messages, shared by the sink's task and the connection's thread.
 #[derive(Default)]
 pub struct SharedPublishState {
     state: Mutex<State>,
@@ -191,6 +192,7 @@ pub fn start(
     Ok((outgoing, thread.internal(|| "thread mqtt-sink".into())?))
 }
 
+/// The state of the thread that connects to an MQTT broker and sends a sink's messages.
 struct Publisher {
     name: String,
     dialler: MqttDialler,
@@ -225,7 +227,7 @@ impl Publisher {
                     if self.identity.client_id() == self.dialler.client_id {
                         link_error
                     } else {
-                        // The other client id is tried before the error counts as permanent.
+                        // Treat the error as temporary, so that the sink's alternative client id is tried first.
                         MqttConnectionError::Passing(link_error.words().to_owned())
                     }
                 }

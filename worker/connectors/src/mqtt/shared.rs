@@ -19,7 +19,7 @@ const RING_BYTES: usize = 1 << 20;
 /// Memory for the newest chunks of a log: two full ones. A task that is further behind reads from the page cache.
 const COPIES_BYTES: usize = 320 << 10;
 
-/// A chunk of the ingest log, records `first..end`, held in memory for the source's task.
+/// A chunk of received MQTT messages, records `first..end` of the log, held in memory for the source's task.
 #[derive(Debug)]
 pub struct BufferedChunk {
     pub first: u64,
@@ -27,6 +27,7 @@ pub struct BufferedChunk {
     pub bytes: Arc<Vec<u8>>,
 }
 
+/// How far an MQTT source's log is durable, and the log's newest chunks in memory.
 #[derive(Debug, Default)]
 struct State {
     durable: u64,
@@ -35,7 +36,7 @@ struct State {
     failed: Option<Error>,
 }
 
-/// State that the task, the connection thread and the log writer of one broker session share.
+/// The state of one MQTT session that the source's task, the connection thread and the log writer thread share.
 #[derive(Debug, Default)]
 pub struct SharedSlotState {
     state: Mutex<State>,
@@ -51,7 +52,7 @@ pub struct SharedSlotState {
     floor: AtomicU64,
     /// Records below this number are in a completed checkpoint.
     covered: AtomicU64,
-    /// A checkpoint of this deployment has completed.
+    /// A checkpoint has completed in the job's current run.
     pub completed: AtomicFlag,
     /// The session no longer has filters of earlier revisions of the job.
     pub unsubscribed: AtomicFlag,
@@ -84,7 +85,7 @@ impl AtomicFlag {
     }
 }
 
-/// Where the source's task finds the chunk with its next record: in memory, on disk, or nowhere yet.
+/// Where an MQTT source finds the chunk of messages that it reads next: in memory, on disk, or nowhere yet.
 pub enum NextChunk {
     Chunk(Arc<Vec<u8>>),
     /// The chunk is on disk, and no longer in memory.

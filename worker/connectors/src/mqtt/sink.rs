@@ -20,12 +20,14 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+/// One piece of an MQTT topic template: literal text, or a placeholder for a column.
 enum Piece {
     Text(String),
     /// Index and name of a column.
     Column(usize, String),
 }
 
+/// One subtask of the MQTT sink: publishes one message per row, at least once.
 pub struct MqttSinkWriter {
     name: String,
     options: Options,

@@ -1,4 +1,4 @@
-//! One slot (broker session) of the source: its log, its connection, its read position, and its known deduplication keys.
+//! One broker session of the MQTT source: its on-disk log, its connection, its read position, and its known deduplication keys.
 
 use super::covered;
 use super::dedup::MqttDeduplicator;
@@ -30,7 +30,8 @@ const ORPHAN_MS: u64 = 10 * 60_000;
 /// does not free them.
 const KEYS_PART_OF_DISK: u64 = 8;
 
-/// A session at the broker with its log, read by one subtask: see [`position`](super::position).
+/// One session of an MQTT source at the broker, with its on-disk log of messages and its read position; see
+/// [`position`](super::position).
 pub struct MqttSessionSlot {
     pub(super) number: u32,
     pub(super) name: String,
@@ -52,7 +53,7 @@ pub struct MqttSessionSlot {
     /// First record and size of each chunk that is retained for its deduplication keys, and their total size.
     pub(super) spans: VecDeque<(u64, u64)>,
     pub(super) spans_bytes: u64,
-    /// Upper bound of `spans_bytes`.
+    /// Maximum total size of the log chunks that are retained only for their deduplication keys.
     pub(super) spans_most: u64,
     pub(super) on_gap: MqttGapPolicy,
     /// QoS 2 packet ids, if there is no log.

@@ -35,7 +35,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// Longest wait that `poll` returns.
+/// The longest time that the source asks its task to wait before polling again.
 const WAIT_MS: u64 = 5;
 
 /// Maximum rows per batch, so that a task that has briefly fallen behind needs no more memory than one that keeps up.
@@ -55,10 +55,11 @@ enum DedupKeySource {
     Property(String),
 }
 
+/// One subtask of the MQTT source: decodes received messages into rows, and drops duplicates.
 pub struct MqttSourceReader {
     table: String,
     job: String,
-    /// Set when the job cannot be resumed after this deployment: the broker then deletes the sessions.
+    /// Set when the job cannot be resumed after its current run: the broker then deletes the sessions.
     last: Arc<AtomicBool>,
     ack: MqttAckMode,
     filters: Vec<String>,
@@ -121,7 +122,7 @@ impl MqttSourceReader {
             }
         };
         let decoder = crate::format_factory::decoder(format, &decoded, place)?;
-        // A process without durable state has no log that outlives a deployment.
+        // A process without durable storage cannot keep a log of messages across runs of the job.
         let options = &Options {
             ack: if place.durable.is_some() { options.ack } else { MqttAckMode::Checkpoint },
             ..options.clone()
@@ -428,7 +429,7 @@ impl Source for MqttSourceReader {
         if self.odd.refused.is_some() {
             return !std::mem::replace(&mut self.asked, true);
         }
-        // `shortened`: another checkpoint could not shorten the log any further.
+        // A full log needs a checkpoint, unless another checkpoint could not shorten it any further.
         let is_short = |slot: &MqttSessionSlot| {
             let shortened = slot.floors.len() == self.retained && slot.floors.front() == Some(&slot.floor());
             slot.ingest.shared.short.get() && !shortened

@@ -310,7 +310,7 @@ fn savepoint_resumes_the_session_on_the_same_or_another_worker() {
         assert_eq!(client.id, "edgeflow-old-0000000000000001-0", "same worker: {same}");
         client.publish((1, 3, false), "a", &[], "{\"id\":3}");
         assert_eq!(read(&mut new, |_, came| !came.ids.is_empty()).ids, [3]);
-        // The new job's own checkpoints know the session too.
+        // The new job's own checkpoints also store the session that it has taken over.
         let position = checkpoint(&mut new, 2);
         drop((new, client));
         let _again = source(&broker, &[], &at("new", Some(directory)), &[position]).unwrap();
@@ -432,7 +432,7 @@ fn message_that_several_filters_match_is_read_once() {
         ClientPacket::Subscribe(filters, id) if filters == [filter] && !id.is_empty() => id,
         other => panic!("{other:?}"),
     };
-    // The third filter matches nothing that the first does not.
+    // Only two of the three filters are subscribed to: the third matches nothing that the first does not.
     let asked = [asked("a/+/c"), asked("a/b/+")];
     let mut copy = |pkid, of: &[usize], topic: &str, id: u32| {
         let properties: Vec<u8> = of.iter().flat_map(|at| asked[*at].clone()).collect();

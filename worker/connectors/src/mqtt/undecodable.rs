@@ -36,7 +36,7 @@ pub struct FatalMessage {
     pub error: Error,
 }
 
-/// The table, broker session and sequence number of a message.
+/// Where an MQTT message comes from: its table, broker session and sequence number.
 pub struct MessageOrigin<'a> {
     pub table: &'a str,
     /// Index and name of the broker session.

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use tokio::sync::mpsc::Sender;
 
-/// A request from the MQTT connection's thread to the thread that writes the ingest log.
+/// A request from the MQTT connection's thread to the thread that writes received messages to the on-disk log.
 pub enum LogWriterRequest {
     /// A sealed chunk, with the QoS 2 packet ids that are outstanding after it.
     Chunk(Vec<u8>, UnreleasedPacketIds),
@@ -23,7 +23,7 @@ pub enum LogWriterRequest {
     Trim,
 }
 
-/// The result of writing a chunk to the ingest log, sent back to the connection's thread.
+/// The result of writing a chunk of MQTT messages to the on-disk log, sent back to the connection's thread.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LogWriterReport {
     /// All records below this number are durable.

@@ -20,7 +20,7 @@ const METADATA_V6: Ipv6Addr = Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254);
 const METADATA_V6_PREFIX: [u16; 2] = [0xfd00, 0xec2];
 
 impl AddressGuard {
-    /// The guard that the worker's environment variable configures.
+    /// Creates the address guard as the worker's environment variable `EDGEFLOW_DENY_PRIVATE_ADDRESSES` configures it.
     pub fn of_process() -> AddressGuard {
         let value = std::env::var("EDGEFLOW_DENY_PRIVATE_ADDRESSES").unwrap_or_default();
         AddressGuard { denies_private: !matches!(value.trim(), "" | "0" | "false") }

@@ -1,5 +1,5 @@
-//! The HTTP client for web services: only addresses that the guard admits, no redirects, no proxy (it would resolve
-//! names past the guard), and limits on time and response size.
+//! The HTTP client for web services: only addresses that the address guard allows, no redirects, no proxy (it would
+//! resolve names without that check), and limits on time and response size.
 
 use super::guard::AddressGuard;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// `idle`: connections kept for reuse; 0 if no runtime polls them between requests. `request`: the timeout of one
+/// `idle`: connections kept for reuse; 0 if no Tokio runtime polls them between requests. `request`: the timeout of one
 /// attempt, including its response.
 pub fn client(guard: AddressGuard, idle: usize, connect: Duration, request: Duration, table: &str) -> Result<Client> {
     let client = Client::builder()
@@ -78,12 +78,13 @@ pub enum ResponseBodyKind {
     Other,
 }
 
-/// Follows RFC 9110: 203 is a complete response that a proxy may have changed, and an unknown 2xx counts as 200.
+/// Classifies a response body by its status, as in RFC 9110: 203 is a complete response that a proxy may have changed,
+/// and an unknown 2xx counts as 200.
 pub fn body_of(status: StatusCode) -> ResponseBodyKind {
     match status.as_u16() {
         204 | 205 => ResponseBodyKind::Empty,
         202 => ResponseBodyKind::Later,
-        // A range, several resources (WebDAV), or a delta. None of these is ever requested.
+        // These statuses mean a byte range, several resources (WebDAV), or a delta. None of these is ever requested.
         206..=208 | 226 => ResponseBodyKind::Other,
         200..=299 => ResponseBodyKind::Whole,
         _ => ResponseBodyKind::Other,
@@ -120,6 +121,7 @@ pub async fn body(mut response: Response, limit: usize) -> Result<Option<Vec<u8>
 /// Resolves names with the system resolver, and fails if the guard denies an address.
 struct GuardedResolver(AddressGuard);
 
+/// The error for a host name that resolves to an address which this worker must not connect to.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Denied(String);

@@ -137,7 +137,7 @@ impl From<&ServerError> for RedisServerError {
 }
 
 impl From<&RedisError> for RedisServerError {
-    /// For a pipeline, uses the first command that was refused.
+    /// Extracts the server's error reply. For a pipeline, that of the first command that was refused.
     fn from(error: &RedisError) -> RedisServerError {
         match error.clone().into_server_errors().as_deref() {
             Some([(_, first), ..]) => RedisServerError::from(first),

@@ -17,7 +17,7 @@ pub fn add_headers(
     let mut masked = Vec::new();
     for (name, template) in given {
         let value = secrets.reveal(template)?;
-        // These errors do not quote the value.
+        // The errors for invalid headers do not quote the header's value, which may be a secret.
         let header = HeaderName::from_bytes(name.as_bytes()).map_err(|e| wrong(&format!("header '{name}': {e}")))?;
         let mut text = HeaderValue::from_str(value.expose()).map_err(|e| wrong(&format!("header '{name}': {e}")))?;
         text.set_sensitive(true);

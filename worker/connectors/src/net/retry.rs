@@ -11,19 +11,20 @@ use rand::rngs::SmallRng;
 /// The longest delay that a server can request with one response.
 const AFTER_MAX_MS: u64 = 5 * 60_000;
 
+/// How often a failed request to a server is retried.
 #[derive(Clone, Copy, Debug)]
 pub struct RetryPolicy {
     /// Maximum retries after the first failed attempt. None: unlimited.
     pub retries_max: Option<u32>,
 }
 
-/// A failed attempt, temporary or permanent. Its messages contain no secrets.
+/// Why a request to a server has failed: temporarily, so that it is retried, or permanently.
+/// Its messages contain no secrets.
 #[derive(Debug)]
 #[cfg_attr(
     not(any(feature = "redis", feature = "postgres")),
     expect(dead_code, reason = "the other connectors classify HTTP responses instead")
 )]
-/// Why an attempt has failed: temporarily, so that it is retried, or permanently.
 pub enum AttemptError {
     /// A temporary error: a retry may succeed.
     Later(String),

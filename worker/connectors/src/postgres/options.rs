@@ -96,6 +96,7 @@ pub const ALL: &[&OptionSpec] = &[
     &FETCH,
 ];
 
+/// The parsed options of a PostgreSQL table.
 #[derive(Clone, Debug)]
 pub struct PostgresSettings {
     pub server: PostgresServerOptions,
@@ -104,6 +105,7 @@ pub struct PostgresSettings {
     pub scan: ScanSettings,
 }
 
+/// The options for connecting to a PostgreSQL server: address, TLS, login and timeouts.
 #[derive(Clone, Debug)]
 #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "nothing is opened without the client library"))]
 pub struct PostgresServerOptions {

@@ -1,8 +1,9 @@
 //! Finds stale connections that could still write outdated data: this subtask's own broken one, whose last bytes may be
-//! in flight, and those of earlier deployments of the job on unreachable workers. Redis lists its connections by name,
+//! in flight, and those of earlier runs of the job on unreachable workers. Redis lists its connections by name,
 //! and can kill them.
 
 /// The name of a Redis connection, which identifies its owner: `edgeflow:<job and operator>:<incarnation>:<subtask>`.
+/// The incarnation is the number of the job's run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedisClientName {
     /// A hash of the job and operator ids, shared by all connections of this sink.
@@ -26,12 +27,13 @@ impl RedisClientName {
     }
 }
 
-/// The other Redis connections of the same sink: stale ones to kill, and any of a newer deployment.
+/// The other Redis connections of the same sink: stale ones to kill, and any of a newer run of the job.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct CompetingConnections {
     /// Ids of connections that must be killed before this one writes.
     pub past: Vec<u64>,
-    /// The newest deployment that writes to this server, if it is newer than this one, which is then stale itself.
+    /// The number of the newest run of the job that writes to this server, if it is newer than this run, which is then
+    /// stale itself.
     pub newer: Option<u64>,
 }
 

@@ -6,6 +6,7 @@ use ef_proto::keys::hash_bytes;
 use hashbrown::HashTable;
 use std::ops::Range;
 
+/// Buffers the Redis commands of unsent rows. If rows have a key, only the last row of each key is kept.
 #[derive(Default)]
 pub struct RedisCommandBuffer {
     folds: bool,
@@ -21,6 +22,7 @@ pub struct RedisCommandBuffer {
 /// Replaced commands are compacted when they exceed this size and half of the buffer.
 const DEAD_BYTES: usize = 256 << 10;
 
+/// The location of one row's key and Redis commands in the buffers.
 struct Entry {
     hash: u64,
     key: Range<usize>,
@@ -28,7 +30,7 @@ struct Entry {
     count: usize,
 }
 
-/// Commands that are sent together.
+/// Redis commands that are sent together.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RedisCommandBatch {
     pub commands: Vec<u8>,

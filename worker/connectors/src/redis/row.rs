@@ -10,6 +10,7 @@ use arrow_array::RecordBatch;
 use ef_proto::connector::{RedisMode, RedisSinkOptions, TableFormat};
 use ef_proto::schema::{RowKind, Schema};
 
+/// Encodes a row as Redis commands that write a string, hash, stream entry or message.
 pub struct RedisRowEncoder {
     mode: RedisMode,
     table: String,
@@ -25,21 +26,22 @@ pub struct RedisRowEncoder {
     scratch: Scratch,
 }
 
+/// How a row's Redis key is built: a fixed name, or a prefix followed by column values.
 enum Key {
     Fixed(Vec<u8>),
     Columns { prefix: Vec<u8>, separator: Vec<u8>, columns: Vec<usize> },
 }
 
-/// Buffers for one row, reused between rows.
+/// Buffers for encoding one row as Redis commands, reused between rows.
 #[derive(Default)]
 struct Scratch {
     key: Vec<u8>,
     value: Vec<u8>,
-    /// The range of each field's value in `value`; None: NULL.
+    /// The byte range of each field's value in the row's buffer; None: the value is NULL.
     values: Vec<Option<std::ops::Range<usize>>>,
 }
 
-/// Per-batch state that is prepared before the rows are encoded.
+/// A batch of rows that is prepared for encoding as Redis commands: its columns, row kinds and encoded values.
 pub struct PreparedRedisRows<'a> {
     views: Vec<TypedColumnView<'a>>,
     kinds: Option<Vec<RowKind>>,
@@ -60,7 +62,7 @@ impl PreparedRedisRows<'_> {
 }
 
 impl RedisRowEncoder {
-    /// `schema` excludes `_op`; `keys`: indices of the PRIMARY KEY's columns.
+    /// `schema` excludes the row-kind column `_op`; `keys`: indices of the PRIMARY KEY's columns.
     pub fn new(
         options: &RedisSinkOptions,
         format: Option<&TableFormat>,

@@ -98,7 +98,7 @@ impl RedisSinkClient {
         }
     }
 
-    /// Kills the stale connections, unless a newer deployment writes to this server; then returns its number.
+    /// Kills the stale connections. If a newer run of the job writes to this server, returns that run's number instead.
     fn end_rivals(&self, connection: &mut Connection) -> std::result::Result<Option<u64>, RedisError> {
         redis::cmd("CLIENT").arg("SETNAME").arg(self.name.to_string()).exec(connection)?;
         let own: u64 = redis::cmd("CLIENT").arg("ID").query(connection)?;

@@ -20,6 +20,7 @@ use std::time::Duration;
 /// A batch is sent when it reaches this size, however few rows it has.
 const BATCH_BYTES: usize = 1 << 20;
 
+/// One subtask of the Redis sink: buffers the commands for rows, and sends them in batches.
 pub struct RedisSinkWriter {
     sink: BatchSink<Commands>,
     /// With exactly-once, the batches that wait for their checkpoint.
@@ -27,6 +28,7 @@ pub struct RedisSinkWriter {
     table: String,
 }
 
+/// Encodes rows as Redis commands, and buffers them until a batch is sent.
 struct Commands {
     rows: RedisRowEncoder,
     pending: RedisCommandBuffer,

@@ -1,4 +1,5 @@
-//! Copies of one disk that run at the same time and take turns on the link. The rows of each copy must be read exactly once.
+//! Simulates several copies of one site's disk that run at the same time and take turns connecting to the parent site.
+//! The rows of each copy must be read exactly once.
 
 use super::site::SimulatedBridgeSite;
 use crate::bridge::receiver::{self, Action, BridgeReceiver, ReceivedChunk};

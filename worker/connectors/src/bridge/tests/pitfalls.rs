@@ -1,4 +1,4 @@
-//! Known pitfalls of a bridge, one test each.
+//! Known pitfalls of forwarding rows from a site to its parent, one test each.
 
 use super::*;
 use std::path::PathBuf;
@@ -82,7 +82,7 @@ fn site_that_goes_back_to_an_old_copy_of_its_disk_loses_and_doubles_nothing() {
         acknowledged(&mut above, &mut sink);
     }
     let before = above.rows.clone();
-    // In the second round, the disk copy connects with an outdated log generation.
+    // In the second round, the copy of the site's disk connects with an outdated fencing token.
     for from in [100, 200] {
         std::fs::remove_dir_all(&disk).expect("it was there");
         copy(&image, &disk);

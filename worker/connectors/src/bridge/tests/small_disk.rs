@@ -34,7 +34,7 @@ fn open(site: &str, drops_oldest: bool, at: &Rendezvous, directory: &Path, room:
     BridgeSink::open(&options, &schema(), &place, &SinkRestore::default()).expect("it opens")
 }
 
-/// Writes 16 MB with a checkpoint after each piece, and reports each piece on the returned channel.
+/// Writes 16 MB in pieces, with a checkpoint after each, and reports each piece on the returned channel.
 fn write_all(mut sink: BridgeSink) -> Receiver<i64> {
     let (done, pieces) = sync_channel(200);
     std::thread::spawn(move || {

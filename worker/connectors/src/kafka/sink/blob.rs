@@ -1,4 +1,5 @@
-//! The checkpointed state of a sink's unpublished rows: the slots (transactional ids) of this subtask, their epochs,
+//! The checkpointed state of a sink's unpublished rows: the Kafka transactional ids of this subtask, their pending
+//! checkpoint epochs,
 //! and the rows themselves if they are few. Larger amounts are in files of the same checkpoint.
 
 use crate::error::{Error, Result};
@@ -17,7 +18,7 @@ pub struct KafkaSinkState {
     pub slots: Vec<SlotState>,
 }
 
-/// A transactional id, and the rows to be written with it.
+/// The checkpointed state of one Kafka transactional id, including the rows still to be written with it.
 #[derive(Clone, PartialEq, Message)]
 pub struct SlotState {
     #[prost(string, tag = "1")]
@@ -28,24 +29,24 @@ pub struct SlotState {
     /// The job that the transactional id belongs to. A job that starts from its savepoint takes the id over.
     #[prost(string, tag = "3")]
     pub job: String,
-    /// The topic for which the commit marker is stored.
+    /// The topic under which the commit marker, a consumer group offset that records the sink's progress, is stored.
     #[prost(string, tag = "4")]
     pub topic: String,
     /// The newest epoch that is known to be completely in Kafka.
     #[prost(uint64, optional, tag = "5")]
     pub committed: Option<u64>,
-    /// The unpublished rows, one segment per epoch, in ascending order.
+    /// The unpublished rows, one entry per checkpoint epoch, in ascending order.
     #[prost(message, repeated, tag = "6")]
     pub segments: Vec<SegmentState>,
-    /// The epoch of the restored checkpoint, until the commit marker in Kafka has been checked against it.
+    /// The epoch of the restored checkpoint. Cleared once it has been compared with the sink's progress marker in Kafka.
     #[prost(uint64, optional, tag = "7")]
     pub unchecked: Option<u64>,
-    /// Bytes of the epoch after `committed` that are known to be in Kafka as well.
+    /// If the oldest unpublished epoch is partly written: how many bytes of its rows are known to be in Kafka.
     #[prost(uint64, optional, tag = "8")]
     pub next_bytes: Option<u64>,
 }
 
-/// The unpublished rows of one epoch as a checkpoint stores them: inline, or as the name of a file.
+/// The rows of one checkpoint epoch that are not in Kafka yet, as a checkpoint stores them: inline, or as the name of a file.
 #[derive(Clone, PartialEq, Message)]
 pub struct SegmentState {
     #[prost(uint64, tag = "1")]

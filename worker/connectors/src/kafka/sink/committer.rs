@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-/// A slot (a transactional id and its pending rows) that this subtask owns.
+/// A Kafka transactional id that this subtask writes with, and the rows still to be written with it.
 pub struct OwnedSlot {
     pub id: String,
     pub subtask: u32,
@@ -85,6 +85,7 @@ impl KafkaCommitterState {
     }
 }
 
+/// The locked state and signals that a Kafka sink's task shares with the thread that commits its rows.
 #[derive(Default)]
 struct Shared {
     state: Mutex<KafkaCommitterState>,
@@ -151,13 +152,13 @@ impl Drop for KafkaCommitter {
     }
 }
 
-/// The next action to execute for one transactional id.
+/// The next request to make to Kafka for one transactional id.
 struct SlotWork {
     at: usize,
     action: Action,
     segments: Vec<Arc<SpoolSegment>>,
     batch_bytes: usize,
-    /// The transactional id, for messages.
+    /// The transactional id, used in error and log messages.
     id: String,
 }
 

@@ -14,7 +14,7 @@ use rdkafka::producer::ProducerContext;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// The consumer group that holds the commit marker of a transactional id.
+/// The name of the consumer group whose committed offset (the commit marker) records how far a transactional id has written.
 pub fn marker_group(id: &str) -> String {
     format!("{id}.m")
 }
@@ -33,7 +33,7 @@ pub enum KafkaSinkFailure {
 /// Identifies a Kafka sink in error messages, and reports its stalls.
 #[derive(Clone)]
 pub struct KafkaSinkIdentity {
-    /// The prefix of messages, like `table "t"`.
+    /// The prefix of error and log messages, like `table "t"`.
     pub name: String,
     pub topic: String,
     /// The transactional id; empty without transactions.
@@ -61,7 +61,7 @@ impl KafkaSinkIdentity {
         error.with_message(format!("{}: {}", self.name, error.message))
     }
 
-    /// Classifies a Kafka error. `record`: see [`KafkaSinkIdentity::explain`].
+    /// Classifies a Kafka error as temporary or permanent. `record`: size of the largest rejected record, or 0.
     pub fn failed(&self, error: &KafkaError, context: &KafkaClientContext, record: usize) -> KafkaSinkFailure {
         let explained = self.explain(error, context, record);
         let Some(code) = cause(error, context) else { return KafkaSinkFailure::ForNow(explained.message) };
@@ -98,7 +98,7 @@ fn cause(error: &KafkaError, context: &KafkaClientContext) -> Option<RDKafkaErro
     Some(refusal.map_or(code, |report| report.code))
 }
 
-/// An error that a new producer may avoid.
+/// Returns the kind of rejection if a new producer may avoid this error.
 fn refusal(code: RDKafkaErrorCode, record: usize) -> Option<RetriableRejection> {
     use RDKafkaErrorCode as E;
     match code {
@@ -115,7 +115,7 @@ fn is_permanent(code: RDKafkaErrorCode) -> bool {
         || matches!(code, E::InvalidTopic | E::InvalidRecord | E::InvalidTransactionTimeout | E::UnsupportedVersion)
 }
 
-/// The delivery reports of a producer, and its other callbacks.
+/// The callbacks of a Kafka producer, which collect its delivery reports and errors.
 pub struct KafkaDeliveryReports {
     whose: KafkaSinkIdentity,
     context: KafkaClientContext,

@@ -6,14 +6,14 @@
 
 use std::fmt;
 
-/// A commit position: all epochs before `epoch` are in Kafka, and `part` of that epoch.
+/// How far a sink's rows are committed in Kafka: all checkpoint epochs before `epoch`, and `part` of that epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CommitPosition {
     pub epoch: u64,
     pub part: EpochPart,
 }
 
-/// How much of an epoch's rows is in Kafka.
+/// How much of the rows of one checkpoint epoch is committed in Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EpochPart {
     /// The records within this many bytes from the start of the epoch's spooled rows.

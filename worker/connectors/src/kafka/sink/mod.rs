@@ -80,7 +80,8 @@ const START: Duration = Duration::from_secs(30);
 /// Limit for rows in memory and in the checkpoint's manifest. Above it, even a small epoch is written to a file.
 const INLINE_BYTES_MAX: usize = 1 << 20;
 
-/// Opens a subtask. `schema` excludes `_op`; `changelog`: batches have that column. `patience`: how long a restored job
+/// Opens one subtask of a Kafka sink. `schema` excludes the row-kind column `_op`; `changelog`: batches have that
+/// column. `patience`: how long a restored job
 /// waits for a broker at its start; None: it starts without one. `bugs`: planted bugs for tests.
 pub fn sink(
     options: &KafkaSinkOptions,
@@ -192,7 +193,7 @@ pub fn sink(
     }))
 }
 
-/// The initial settings of a transactional id's state machine.
+/// The settings with which the exactly-once Kafka sink sets up each transactional id.
 #[derive(Clone, Copy)]
 struct NewSlotSettings {
     budget: TransactionBudget,
@@ -213,15 +214,16 @@ fn check(config: &ClientConfig, whose: &KafkaSinkIdentity, patience: Duration) -
     })
 }
 
+/// A Kafka sink that buffers rows until their checkpoint has completed, and then writes them in transactions.
 struct ExactlyOnceKafkaSink {
     table: String,
     rows: KafkaRecordEncoder,
     spool: KafkaSpool,
     held: SpooledBytes,
     spool_bytes_max: u64,
-    /// The budget of the disk that holds the spool.
+    /// The space budget of the disk on which rows are buffered until their checkpoint completes.
     room: DiskBudget,
-    /// Reports that the disk or the spool is full.
+    /// Reports a stall when the disk, or the buffer of unpublished rows, is full.
     shortage: StallReporter,
     committer: KafkaCommitter,
     /// Unique for each open sink; part of the names of uploaded files.
@@ -238,7 +240,7 @@ struct ExactlyOnceKafkaSink {
     bytes: u64,
 }
 
-/// The upload state of a snapshot's files.
+/// Whether the files of a Kafka sink's snapshot are still being uploaded to the checkpoint store.
 enum Upload {
     /// The files are retained until they are uploaded, even if their rows are already in Kafka.
     InProgress(#[expect(dead_code, reason = "to hold them")] Vec<Arc<SpoolSegment>>),

@@ -19,6 +19,7 @@ pub struct UnacknowledgedRecords {
     start: usize,
 }
 
+/// The partition, size and acknowledgement status of a Kafka record that is retained for resending.
 #[derive(Debug)]
 struct Waiting {
     partition: Option<i32>,

@@ -1,4 +1,5 @@
-//! A Kafka record in a spool: `flags, [key length, key], [value length, value]`.
+//! The encoding of a Kafka record while it is buffered for a later transaction: `flags, [key length, key], [value
+//! length, value]`.
 
 use crate::error::{Error, Result};
 use bytes::Buf;

@@ -21,7 +21,7 @@ pub enum RetriableRejection {
     TooLarge { record: usize },
 }
 
-/// Retry state for rejected rows: since when the topic is unknown, and the reduced batch size.
+/// The retry state for rows that a Kafka broker has rejected: since when the topic is unknown, and the reduced batch size.
 #[derive(Clone, Copy, Debug)]
 pub struct RejectionRetryState {
     unknown_since_ms: Option<u64>,

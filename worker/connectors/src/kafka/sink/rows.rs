@@ -21,7 +21,7 @@ pub struct KafkaRecordEncoder {
     table: String,
 }
 
-/// Encodes the key or the value of the records.
+/// Encodes rows as either the keys or the values of Kafka records.
 struct RecordPartEncoder {
     /// The encoded columns. None: all columns, including `_op`.
     columns: Option<Vec<usize>>,
@@ -71,7 +71,7 @@ impl RecordPartEncoder {
 }
 
 impl KafkaRecordEncoder {
-    /// `schema` excludes `_op`; `changelog`: batches have that column.
+    /// `schema` excludes the row-kind column `_op`; `changelog`: batches have that column.
     pub fn new(
         options: &KafkaSinkOptions,
         schema: &Schema,

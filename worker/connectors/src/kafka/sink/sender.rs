@@ -17,13 +17,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Memory limit for the rows from the oldest unacknowledged one on. At the limit, one unresponsive partition blocks the
-/// rows for the others too.
+/// Memory limit for the rows retained for resending, from the oldest unacknowledged one on. At the limit, one
+/// unresponsive partition blocks the rows for all partitions.
 const OUTBOX_BYTES: usize = 8 << 20;
 
 const PIECE: Duration = Duration::from_millis(100);
 
-/// With guarantee 'none' a barrier still waits this many `PIECE` intervals, so that a job that ends normally loses no rows.
+/// With guarantee 'none' a barrier still waits for acknowledgements, for up to this many short waits (`PIECE`), so that
+/// a job that ends normally loses no rows.
 const LOSSY_PIECES: u32 = 100;
 
 /// Sends records to Kafka without transactions, and resends them with a new producer after a temporary rejection.

@@ -1,7 +1,8 @@
-//! The state machine that writes the rows of one slot to Kafka exactly once. No I/O and no clock; `committer` executes
+//! The state machine that writes the rows of one transactional id to Kafka exactly once. No I/O and no clock;
+//! `committer` executes
 //! the actions.
 //!
-//! A slot is a transactional id. Its rows are sent only after the checkpoint that holds them has completed: several
+//! Such an id is called a slot here. Its rows are sent only after the checkpoint that holds them has completed: several
 //! small epochs in one transaction, or one large epoch in several. Each transaction also commits an offset that records
 //! how far the rows were written: the marker. Kafka makes both visible or neither. So the owner of the slot, after any
 //! failure,
@@ -34,6 +35,7 @@ const REFRESH_FIRST_MS: u64 = 60 * 1000;
 const BACKOFF_MS: u64 = 100;
 const BACKOFF_MAX_MS: u64 = 10_000;
 
+/// How far a Kafka transactional id is prepared for writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// Another producer may be writing with the same transactional id.
@@ -44,7 +46,7 @@ enum Phase {
     Ready,
 }
 
-/// A request to Kafka that the state machine of a transactional id asks the committer to make.
+/// A request to Kafka that the exactly-once sink must make next for one transactional id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Drops the producer, if there is one, and initialises a new one, which fences the id.
@@ -68,7 +70,7 @@ impl fmt::Display for Action {
     }
 }
 
-/// The result of a request to Kafka, passed back to the state machine of a transactional id.
+/// The result of a request that the exactly-once sink has made to Kafka for one transactional id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     Fenced,
@@ -84,7 +86,8 @@ pub enum Event {
     Unknown,
 }
 
-/// The result of one step of a transactional id's state machine: progress in Kafka, or a conflict with the commit marker.
+/// What the exactly-once Kafka sink has learned from a request: more rows are in Kafka, or the progress recorded there
+/// does not fit the checkpoint.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SlotOutcome {
     Nothing,
@@ -113,7 +116,7 @@ pub struct TransactionSlot {
     committed: Option<CommitPosition>,
     /// Rows up to this position are in Kafka, even if the commit marker was lost.
     reached: Option<CommitPosition>,
-    /// The transactional id was fenced at least once in this deployment.
+    /// The transactional id was fenced at least once in the job's current run.
     settled: bool,
     /// The epoch of the restored checkpoint, until the commit marker in Kafka has been compared with it.
     unchecked: Option<u64>,
@@ -160,9 +163,8 @@ impl TransactionSlot {
         self
     }
 
-    /// The epoch that the commit marker in Kafka has yet to be checked against. It is stored in the next checkpoint, so
-    /// that a later
-    /// deployment does the check if this one does not.
+    /// The restored epoch that has yet to be compared with the sink's progress marker in Kafka. It is stored in the
+    /// next checkpoint, so that a later run of the job does the check if this one does not.
     pub fn unchecked(&self) -> Option<u64> {
         self.unchecked
     }
@@ -302,7 +304,7 @@ impl TransactionSlot {
         self.refresh_at_ms.get_or_insert(now_ms + REFRESH_FIRST_MS);
         match (found, self.committed) {
             (found, Some(known)) if found.is_none_or(|found| found < known) => {
-                // No other producer can have sent rows newer than `sent`.
+                // Only rows up to the epoch `self.sent` are in doubt: no other producer can have sent newer ones.
                 let doubtful = self.sent.filter(|sent| self.may_send(*sent));
                 match (doubtful, self.on_lost) {
                     (Some(_), MarkerLostPolicy::Fail) => {

@@ -3,7 +3,7 @@
 //! written to a file.
 //!
 //! The files are this process's working copies: everything that must survive a crash is in the checkpoint. They are
-//! never changed once sealed (the store links them), and are deleted when the last reference to the segment is dropped.
+//! never changed once sealed (the store links them), and are deleted when the last reference to their epoch's rows is dropped.
 
 use super::blob::SegmentState;
 use super::record::{KafkaProducerRecord, torn};
@@ -15,16 +15,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Maximum size of an epoch whose rows are stored in the checkpoint's manifest. Such rows need no separate object and no upload.
+/// Maximum size of an epoch whose rows are stored in the checkpoint's manifest. Such rows need no separate file in the
+/// checkpoint store.
 const INLINE_BYTES: usize = 32 << 10;
 
 /// Size of the buffers: for rows in memory before they are written to the file, and for reading the file.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Bytes of a subtask's unpublished rows, in memory and in files.
+/// A shared counter of the bytes of rows that a Kafka sink's subtask has buffered, in memory and in files, and not yet published.
 pub type SpooledBytes = Arc<AtomicU64>;
 
-/// Buffers a subtask's records of the current epoch, in memory or in a file, until a barrier seals them.
+/// Buffers the Kafka records that a subtask writes between two checkpoint barriers, in memory or in a file.
 pub struct KafkaSpool {
     directory: PathBuf,
     files: u64,
@@ -36,7 +37,7 @@ pub struct KafkaSpool {
     held: SpooledBytes,
 }
 
-/// The spooled rows of one epoch.
+/// The Kafka records of one checkpoint epoch, buffered in memory or in a file until they are committed.
 #[derive(Debug)]
 pub struct SpoolSegment {
     pub epoch: u64,
@@ -49,6 +50,7 @@ pub struct SpoolSegment {
     is_intact: AtomicBool,
 }
 
+/// Where the buffered Kafka records of one checkpoint epoch are: in memory or in a file.
 #[derive(Debug)]
 enum Content {
     Inline(Bytes),
@@ -88,8 +90,8 @@ impl KafkaSpool {
         Ok(())
     }
 
-    /// Seals the rows since the last call as the spool segment of this epoch; None: there are none. `inline`: a small
-    /// segment may stay in memory.
+    /// Closes the buffer, and returns the rows written since the last call as those of this epoch; None: there are
+    /// none. `inline`: a few rows may stay in memory.
     pub fn seal(&mut self, epoch: u64, inline: bool) -> Result<Option<SpoolSegment>> {
         if self.rows == 0 {
             return Ok(None);
@@ -113,7 +115,7 @@ impl KafkaSpool {
 impl Drop for KafkaSpool {
     fn drop(&mut self) {
         if let Some((_, path)) = self.file.take() {
-            // If this fails, the file is deleted with the deployment's directory.
+            // If this fails, the file is deleted later, with the temporary directory of the job's run.
             let _ = std::fs::remove_file(path);
         }
     }
@@ -251,7 +253,7 @@ impl Drop for SpoolSegment {
     fn drop(&mut self) {
         self.held.fetch_sub(self.bytes, Ordering::Relaxed);
         if let Content::File(path) = &self.content {
-            // If this fails, the file is deleted with the deployment's directory.
+            // If this fails, the file is deleted later, with the temporary directory of the job's run.
             let _ = std::fs::remove_file(path);
         }
     }

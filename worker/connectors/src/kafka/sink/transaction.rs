@@ -21,7 +21,8 @@ use std::time::{Duration, Instant};
 /// Calls to a broker are split into waits of this length, so that a cancelled task ends soon.
 const PIECE: Duration = Duration::from_millis(250);
 
-/// Number of `PIECE` waits before a call times out. The producer is then dropped, and the transactional id is fenced again.
+/// Number of short waits (of length `PIECE`) before a call times out. The producer is then dropped, and the
+/// transactional id is fenced again.
 const PATIENCE: u32 = 240;
 
 /// How long to poll for the client's events.
@@ -33,7 +34,7 @@ const REPEATS_MS: u64 = 2_000;
 /// If ending a transaction took less than this, the client sent the request only once.
 const PROMPT: Duration = Duration::from_millis(REPEATS_MS / 4 * 3);
 
-/// Timeouts for the two calls that end a transaction, as numbers of `PIECE` waits.
+/// The timeouts for the two calls that end a Kafka transaction, counted in waits of 250 ms (`PIECE`).
 #[derive(Clone, Copy, Debug)]
 pub struct CommitTimeouts {
     pub marker: u32,
@@ -48,7 +49,7 @@ impl Default for CommitTimeouts {
     }
 }
 
-/// The Kafka clients of one transactional id: they fence the id, read its commit marker, and commit rows.
+/// The Kafka clients for one transactional id: they fence the id, read how far it has written, and commit rows in transactions.
 pub struct TransactionalProducer {
     whose: KafkaSinkIdentity,
     producer_config: ClientConfig,
@@ -365,6 +366,7 @@ fn insist(
     Err(whose.not_answered(producer.context().context(), stop))
 }
 
+/// The result of a request that the exactly-once sink makes to Kafka.
 type Done<T> = std::result::Result<T, KafkaSinkFailure>;
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! Executes the read pauses of a source's connection, whose length [`AdaptiveReadPause`] decides.
 //!
-//! The thread is parked outside its runtime, where every arriving packet would wake it. A report from the writer
+//! The thread is parked outside its Tokio runtime, where every arriving packet would wake it. A report from the writer
 //! unparks it, so acknowledgements do not wait for the end of a pause.
 
 use crate::mqtt::gather::{AdaptiveReadPause, ReadRound};
 use tokio::time::{Duration, Instant};
 
-/// Parks an MQTT connection's thread between reads, so that more messages share one sync.
+/// Parks an MQTT connection's thread between reads, so that more messages are synced to disk together.
 pub struct ReadPauseTimer {
     /// None: the connection never pauses.
     gather: Option<AdaptiveReadPause>,

@@ -24,7 +24,7 @@ pub struct IngestLog<D> {
     outstanding: UnreleasedPacketIds,
 }
 
-/// The result of appending a chunk to the ingest log.
+/// The result of appending a chunk of MQTT messages to the source's on-disk log.
 #[derive(Debug)]
 pub enum IngestAppendResult {
     /// All records below this number are durable.

@@ -10,7 +10,8 @@ const RETAIN: u8 = 4;
 const DUP: u8 = 8;
 const CUT: u8 = 16;
 
-/// QoS 2 packet ids that were received and not released, each with the [`fingerprint`] of its message; 0: not known.
+/// The MQTT QoS 2 packet ids that were received and still await their PUBREL, each with the [`fingerprint`] of its
+/// message; 0: not known.
 pub type UnreleasedPacketIds = BTreeMap<u16, u32>;
 
 /// Distinguishes a repeated message from another one with the same packet id. Never 0.
@@ -22,7 +23,7 @@ pub fn fingerprint(topic: &[u8], payload: &[u8]) -> u32 {
     hasher.finalize().max(1)
 }
 
-/// Whether a record of the ingest log is a message or a change of the QoS 2 packet ids.
+/// Whether a record in an MQTT source's on-disk log is a message or a change of the QoS 2 packet ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IngestRecordKind {
     Message,
@@ -32,7 +33,7 @@ pub enum IngestRecordKind {
     SessionLost,
 }
 
-/// One record of the ingest log, borrowed from its chunk.
+/// One record in an MQTT source's on-disk log, usually a received message. It borrows its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IngestRecord<'a> {
     pub kind: IngestRecordKind,
@@ -83,7 +84,7 @@ impl IngestRecord<'_> {
     }
 }
 
-/// A chunk that is being filled.
+/// A buffer that collects received MQTT messages, to be written to the on-disk log as one chunk.
 #[derive(Debug)]
 pub struct IngestChunk {
     bytes: Vec<u8>,

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
+/// A mock MQTT broker that a test controls packet by packet.
 pub struct MockBroker(TcpListener);
 
 impl MockBroker {
@@ -57,6 +58,7 @@ impl MockBroker {
     }
 }
 
+/// The mock MQTT broker's end of one client connection.
 pub struct MockBrokerConnection {
     stream: TcpStream,
     version: MqttVersion,
@@ -64,6 +66,7 @@ pub struct MockBrokerConnection {
     pub clean_start: bool,
 }
 
+/// An MQTT packet that the mock broker has received from a client.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ClientPacket {
     /// The filters, and the properties with the subscription identifier that matching messages must carry.

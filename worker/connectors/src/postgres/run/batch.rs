@@ -6,7 +6,7 @@ use bytes::Bytes;
 use foldhash::HashSet;
 use std::ops::Range;
 
-/// Buffered rows, encoded as lines for COPY.
+/// Buffers a sink's rows, encoded as lines for PostgreSQL's COPY.
 pub struct CopyBuffer {
     /// The table has a primary key.
     keyed: bool,
@@ -14,6 +14,7 @@ pub struct CopyBuffer {
     rows: Vec<Line>,
 }
 
+/// The location of one row's line in the buffer for PostgreSQL's COPY.
 struct Line {
     /// The line's bytes, without its line break.
     line: Range<usize>,
@@ -21,7 +22,8 @@ struct Line {
     deleted: bool,
 }
 
-/// Lines for COPY. For a table with a key, each line ends with a flag for whether the row is deleted.
+/// A group of rows encoded as lines for PostgreSQL's COPY. For a table with a key, each line ends with a flag for
+/// whether the row is deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CopyChunk {
     pub text: Bytes,
@@ -31,14 +33,16 @@ pub struct CopyChunk {
     pub packed: bool,
 }
 
-/// The commit mark of an epoch's rows: the unique name of the sink instance that produced them, and the epoch.
+/// A marker that is written to PostgreSQL in the same transaction as the rows of a checkpoint, to prove that they were
+/// written: the sink instance's unique name, and the epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PostgresCommitMark {
     pub writer: String,
     pub epoch: u64,
 }
 
-/// The rows of one transaction: written once with a commit mark, or without one and possibly again after a failure.
+/// The rows of one PostgreSQL transaction. With a commit marker they are written exactly once; without one they may be
+/// written again after a failure.
 #[derive(Debug, Default)]
 pub struct PostgresWriteBatch {
     pub chunks: Vec<CopyChunk>,

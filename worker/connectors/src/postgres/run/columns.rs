@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::postgres::name::{TableName, quoted};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 
-/// A column of the table in the database.
+/// The description of a column as it exists in the PostgreSQL database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseColumn {
     pub name: String,
@@ -90,7 +90,7 @@ fn fits(declared: &DataType, real: &str, way: TransferDirection) -> bool {
         "bigint" => Some(64),
         _ => None,
     };
-    // `digits`: fractional digits of a second.
+    // Whether the database column can store this many fractional digits of a second. Checked only for writing.
     let precise = |digits: i32| !written || numbers.first().is_none_or(|real| digits <= *real);
     let timestamp = |unit: &TimestampUnit| match unit {
         TimestampUnit::Milli => precise(3),
@@ -155,7 +155,7 @@ pub fn item(ty: &DataType) -> Option<&DataType> {
     }
 }
 
-/// The PostgreSQL type that matches a declared type, for messages.
+/// The PostgreSQL type that matches a declared type, shown in error messages.
 fn counterpart(ty: &DataType) -> String {
     let name = match ty {
         DataType::Boolean => "boolean",

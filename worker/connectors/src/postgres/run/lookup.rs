@@ -14,6 +14,7 @@ use ef_proto::schema::Field;
 use tokio_postgres::Statement;
 use tokio_postgres::types::ToSql;
 
+/// The client that looks up the rows of a lookup join in PostgreSQL.
 struct Postgres {
     dialler: PostgresDialler,
     table: TableName,
@@ -22,7 +23,7 @@ struct Postgres {
     connection: Option<(PostgresSession, Statement)>,
 }
 
-/// Returns the body of the thread that queries the server.
+/// Returns the closure to run on the thread that queries the server.
 pub fn lookup(
     settings: &PostgresSettings,
     join: &LookupJoin,

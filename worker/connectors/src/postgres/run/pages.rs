@@ -43,7 +43,7 @@ pub struct ScanPosition {
     pub ended: bool,
 }
 
-/// A page of rows, and the read position after them.
+/// The rows that one query has read from a PostgreSQL table, and the read position after them.
 #[derive(Debug)]
 pub struct ScanPage {
     /// The rows as JSON objects.
@@ -253,7 +253,7 @@ impl TableScanner {
         (filter, values)
     }
 
-    /// Reads one page. `ended` in its position means that no row up to the bound is left.
+    /// Reads the next page of rows. If no row up to `bound` is left, the page's position is marked as ended.
     async fn page(&self, connection: &Connection, bound: &Bound) -> std::result::Result<ScanPage, PostgresCallError> {
         let (filter, values) = self.filter(connection, bound);
         let names: Vec<String> = self.order.iter().map(|name| format!("t.{}", quoted(name))).collect();
@@ -295,7 +295,8 @@ impl TableScanner {
     }
 }
 
-/// A bound for new rows, and the open transactions that may still insert rows before it.
+/// A value of the scan column up to which rows will be read, once the open transactions that may still insert smaller
+/// values have ended.
 struct PendingBound {
     bound: Bound,
     writers: HashSet<String>,

@@ -2,6 +2,7 @@
 
 use tokio_postgres::error::{DbError, SqlState};
 
+/// An error that a PostgreSQL server has returned: its message, and whether it is temporary.
 pub struct PostgresServerError {
     /// A retry may succeed.
     pub passes: bool,

@@ -10,6 +10,7 @@ use crate::format::encode::view::{TypedColumnView, TypedValuesView};
 use arrow_array::RecordBatch;
 use ef_proto::schema::{DataType, Field, RowKind, Schema};
 
+/// Encodes rows as lines in the text format of PostgreSQL's COPY.
 pub struct CopyRowEncoder {
     /// The columns in COPY order, key columns first.
     columns: Vec<Column>,
@@ -18,6 +19,7 @@ pub struct CopyRowEncoder {
     value: Vec<u8>,
 }
 
+/// One column that is written with PostgreSQL's COPY, and how its values are formatted.
 struct Column {
     /// The column's index in the batch.
     at: usize,
@@ -25,7 +27,7 @@ struct Column {
     cell: Cell,
 }
 
-/// How a value is written.
+/// How a column's values are written in the text format of PostgreSQL's COPY.
 enum Cell {
     Plain(PlainTextFormatter),
     Bytes,
@@ -85,7 +87,7 @@ impl Cell {
 }
 
 impl CopyRowEncoder {
-    /// `schema` excludes `_op`; `keys`: indices of the PRIMARY KEY's columns, if rows are upserted by it.
+    /// `schema` excludes the row-kind column `_op`; `keys`: indices of the PRIMARY KEY's columns, if rows are upserted by it.
     pub fn new(schema: &Schema, keys: &[usize], changelog: bool) -> CopyRowEncoder {
         let others = (0..schema.len()).filter(|at| !keys.contains(at));
         let column = |at: usize| {

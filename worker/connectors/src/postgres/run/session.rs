@@ -82,6 +82,7 @@ impl From<Error> for PostgresCallError {
     }
 }
 
+/// The result of a call to a PostgreSQL server.
 type CallResult<T> = std::result::Result<T, PostgresCallError>;
 
 async fn within<T, E: Into<PostgresCallError>>(
@@ -262,6 +263,7 @@ struct Tls {
     name: ServerName<'static>,
 }
 
+/// A TLS connection to a PostgreSQL server.
 struct Encrypted(tokio_rustls::client::TlsStream<TcpStream>);
 
 impl TlsConnect<TcpStream> for Tls {

@@ -24,6 +24,7 @@ use std::time::Duration;
 /// Up to this size, uncommitted rows are stored in the checkpoint's manifest; above it, in a separate file.
 const INLINE_BYTES: usize = 32 << 10;
 
+/// One subtask of the PostgreSQL sink: buffers rows, and writes them to the table in batches.
 pub struct PostgresSink {
     rows: CopyRowEncoder,
     pending: CopyBuffer,

@@ -22,6 +22,7 @@ const VERSION: u32 = 1;
 /// Number of pages queued for the task, so that one is read while another is processed.
 const PAGES: usize = 1;
 
+/// One subtask of the PostgreSQL source. The first subtask reads the table; the others are idle.
 pub struct PostgresSource {
     table: String,
     bounded: bool,
@@ -30,6 +31,7 @@ pub struct PostgresSource {
     phase: Phase,
 }
 
+/// The lifecycle state of a PostgreSQL source's subtask.
 enum Phase {
     /// Another subtask reads the table. The flag: idleness was reported to the task.
     Idle(bool),
@@ -39,6 +41,7 @@ enum Phase {
     Ended,
 }
 
+/// The channels to the thread that reads a PostgreSQL table.
 struct Reading {
     pages: Receiver<Result<ScanPage>>,
     /// Dropping this sender stops the reading thread.

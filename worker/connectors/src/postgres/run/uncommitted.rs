@@ -31,6 +31,7 @@ pub struct UncommittedEpochs {
     asked: bool,
 }
 
+/// The rows of one checkpoint epoch that are not known to be in PostgreSQL yet.
 struct UncommittedEpoch {
     epoch: u64,
     chunks: Vec<CopyChunk>,
@@ -38,7 +39,7 @@ struct UncommittedEpoch {
     sent: bool,
 }
 
-/// The header of the checkpointed rows. The rows follow the header, or are in the named file.
+/// The header of a PostgreSQL sink's checkpointed state. The uncommitted rows follow it, or are in the file that it names.
 #[derive(Serialize, Deserialize)]
 struct Head {
     version: u32,
@@ -47,6 +48,7 @@ struct Head {
     epochs: Vec<EpochHead>,
 }
 
+/// Describes the uncommitted rows of one epoch in a PostgreSQL sink's checkpointed state.
 #[derive(Serialize, Deserialize)]
 struct EpochHead {
     writer: String,
@@ -54,6 +56,7 @@ struct EpochHead {
     chunks: Vec<ChunkHead>,
 }
 
+/// Describes one group of encoded rows in a PostgreSQL sink's checkpointed state.
 #[derive(Serialize, Deserialize)]
 struct ChunkHead {
     bytes: usize,

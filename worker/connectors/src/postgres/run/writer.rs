@@ -35,15 +35,17 @@ pub struct PostgresWriter {
     incarnation: u64,
     /// The newest epoch of this sink instance whose rows are committed in PostgreSQL.
     written: Arc<AtomicU64>,
-    /// The name under which this sink instance writes its commit marks. `written` tracks their epochs.
+    /// The unique name under which this sink instance records its committed epochs in PostgreSQL.
     writer: String,
 }
 
+/// A connection to PostgreSQL, with its prepared COPY statement.
 struct Connection {
     session: PostgresSession,
     copy: Statement,
 }
 
+/// The PostgreSQL table that a sink writes to, with its columns and key.
 struct Target {
     table: TableName,
     /// The fields in COPY order.
@@ -93,9 +95,9 @@ impl Target {
     }
 }
 
-/// SQL that terminates the connections of earlier incarnations, and older ones of this subtask; connections are named
-/// `edgeflow:<job and operator>:<incarnation>:<subtask>`. It returns how many it has terminated, and the newest
-/// incarnation that is newer than this one.
+/// SQL that terminates the connections of earlier runs of the job, and older ones of this subtask. Connections are
+/// named `edgeflow:<job and operator>:<incarnation>:<subtask>`, where the incarnation is the run's number. The SQL
+/// returns how many it has terminated, and the number of the newest run if that is newer than this one.
 fn rivals(family: u64, incarnation: u64, subtask: u32) -> String {
     format!(
         "SELECT count(CASE WHEN incarnation < {incarnation} OR incarnation = {incarnation} AND subtask = {subtask} \

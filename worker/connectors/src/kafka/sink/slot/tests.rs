@@ -44,7 +44,7 @@ impl Kafka {
     }
 }
 
-/// The size of a row in a spool.
+/// The size of a simulated row, in bytes.
 fn bytes(row: u64) -> u64 {
     1 + row % 3
 }
@@ -341,7 +341,7 @@ fn lost_marker_stops_the_slot_only_if_rows_depend_on_it() {
     assert_eq!(lost(&[6], MarkerLostPolicy::AssumeCommitted).0, six);
     let (outcome, slot) = lost(&[6, 7], MarkerLostPolicy::AssumeLost);
     assert_eq!((outcome, slot.next(6, 0)), (SlotOutcome::Nothing, Some(commit(6))));
-    // No other producer can have sent the rows of this deployment.
+    // Rows produced since the job's start cannot have been sent by another producer, so a lost marker does no harm.
     assert_eq!(lost(&[7], MarkerLostPolicy::Fail).0, SlotOutcome::Nothing);
     let (outcome, mut slot) = lost(&[6, 7], MarkerLostPolicy::AssumeCommitted);
     assert_eq!((outcome, slot.oldest(), slot.committed()), (six, Some(7), None));
