@@ -7,7 +7,7 @@ use ef_proto::ids::Epoch;
 use ef_proto::rpc::{LaggingSite, SiteAbsence};
 use std::sync::Arc;
 
-/// What a source returns when its task polls it: rows, a watermark, a change of its partitions, or the end of the input.
+/// The result of polling a source: rows, a watermark, a change of its partitions, or the end of the input.
 #[derive(Debug)]
 pub enum PollResult {
     /// A partition opens: a part of the input with its own watermark. It holds back the task's watermark until its rows

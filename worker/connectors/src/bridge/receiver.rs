@@ -111,7 +111,7 @@ pub enum Action {
     },
 }
 
-/// What the parent site knows about one child site: its read position and its connection.
+/// The parent site's state for one child site: its read position and its connection.
 #[derive(Debug)]
 struct Site {
     cursor: SiteCursor,

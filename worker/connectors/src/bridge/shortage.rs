@@ -13,7 +13,7 @@ pub enum ExhaustedSpace {
     Log,
 }
 
-/// What a sink does when there is no space to store more rows for the parent site.
+/// The reaction of a sink that has no space to store more rows for the parent site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShortageRemedy {
     DropOldest,

@@ -9,7 +9,7 @@ use super::segment::{self, SegmentHead, name_of, numbers};
 use super::segment_index::JournalSegment;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 
-/// Whether a log is synced to disk after each chunk of records, or after several. This determines how recovery tells
+/// Whether a log is synced to disk after each chunk of records, or after several. This determines how recovery detects
 /// that a chunk was durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JournalSyncMode {

@@ -86,8 +86,8 @@ pub enum Event {
     Unknown,
 }
 
-/// What the exactly-once Kafka sink has learned from a request: more rows are in Kafka, or the progress recorded there
-/// does not fit the checkpoint.
+/// The outcome of a request of the exactly-once Kafka sink: more rows are in Kafka, or the progress recorded there does
+/// not fit the checkpoint.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SlotOutcome {
     Nothing,
