@@ -3,7 +3,8 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
-    // Compile the stored and shared messages first: the services refer to them by their module path in this crate.
+    // Compile the messages that are stored or shared before the gRPC services, which refer to those messages by their
+    // module path in this crate.
     let messages = protox::compile(["proto/checkpoint.proto", "proto/plan.proto"], ["proto"])?;
     // Use sorted maps, so that a message has a deterministic encoding.
     tonic_prost_build::configure().btree_map(".").compile_fds(messages)?;
@@ -23,7 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".")
         .extern_path(".edgeflow.checkpoint.v1", "crate::wire::generated::checkpoint")
         .extern_path(".edgeflow.plan.v1", "crate::wire::generated::plan")
-        // Pass a batch's buffers on without copying them.
+        // Generate `Bytes` fields for the messages that carry rows between workers, so that a batch's buffers are not copied.
         .bytes(".edgeflow.exchange.v1")
         .bytes(".edgeflow.bridge.v1")
         // efctl shows these messages as JSON and YAML.
@@ -35,7 +36,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .message_attribute(".edgeflow.control.v1.SiteJob", "#[derive(Eq)]")
         .message_attribute(".edgeflow.control.v1.Holdings", "#[derive(Eq)]")
         .message_attribute(".edgeflow.control.v1.Losses", "#[derive(Eq)]")
-        // Both ends of a bridge (the row stream from a site to its parent) store this message, so it needs serde.
+        // A site and its parent both store the message `Start` (one start of the site's job), so it needs serde.
         .type_attribute(".edgeflow.bridge.v1.Start", "#[derive(serde::Serialize, serde::Deserialize)]")
         .type_attribute(".edgeflow.access.v1", "#[derive(serde::Serialize, serde::Deserialize)]")
         .compile_fds(services)?;

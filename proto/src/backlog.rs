@@ -7,14 +7,14 @@ const RATE_FROM_MS: u64 = 10_000;
 
 const HOUR_MS: f64 = 3_600_000.0;
 
-/// How accurately a site's current backlog is known.
+/// How accurately a site's current backlog of unsent rows is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BacklogAccuracy {
-    /// As reported by the site.
+    /// The backlog is exact, as reported by the site.
     Reported,
-    /// Estimated: includes the rows that must have been buffered since the last report.
+    /// The backlog is an estimate, which includes the rows that the site must have buffered since its last report.
     About,
-    /// Unknown: more rows may have been buffered since the last report.
+    /// The backlog is unknown: the site may have buffered more rows since its last report.
     Nothing,
 }
 
@@ -61,9 +61,9 @@ fn total(jobs: &[SiteJob]) -> Backlog {
     })
 }
 
-/// Estimates the time until an offline site runs out of space for these jobs: the first log or the disk is full. Older
-/// versions do not report the input rate, so for them it is backlog ÷ age of the oldest row. Returns `None` if the rate
-/// is unknown, or if the site is connected and therefore also sends rows.
+/// Estimates the time until an offline site runs out of space, because the disk or one of these jobs' row buffers is
+/// full. Older versions do not report their input rate, so it is estimated as backlog ÷ age of the oldest row. Returns
+/// `None` if the rate is unknown, or if the site is connected and so is emptying its buffers.
 pub fn full_in_ms(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<u64> {
     if site.state != "AWAY" {
         return None;

@@ -18,7 +18,7 @@ mod tests;
 
 pub use contents::StateSummary;
 
-/// Everything that one completed checkpoint needs to be restored.
+/// The metadata of one completed checkpoint: everything that is needed to restore it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
     pub job: JobId,
@@ -48,9 +48,9 @@ pub struct OperatorState {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SubtaskState {
     pub index: u32,
-    /// The key groups that the keyed files hold; empty where there is no keyed state.
+    /// The key groups that the subtask's keyed state files hold; empty if it has no keyed state.
     pub key_groups: Range<u16>,
-    /// The storage format of `keyed`.
+    /// The storage format of the subtask's keyed state files.
     pub layout: KeyedStateLayout,
     pub keyed: Vec<StateFile>,
     /// Non-keyed state: split offsets, pending sink files, watermarks. Only its operator can interpret it. On rescale,
@@ -88,7 +88,7 @@ pub struct StateFile {
 pub mod path {
     use super::*;
 
-    /// `chk/<epoch, 20 digits>/manifest`: listing sorts by epoch.
+    /// The path of a checkpoint's manifest, `chk/<epoch, 20 digits>/manifest`. The padding makes listings sort by epoch.
     pub fn manifest(epoch: Epoch) -> String {
         format!("chk/{:020}/manifest", epoch.0)
     }
@@ -99,8 +99,9 @@ pub mod path {
         (digits.len() == 20).then(|| digits.parse().ok().map(Epoch)).flatten()
     }
 
-    /// `shared/<operator>/<subtask>/<db_uid>/<incarnation>-<epoch>-<name>`. `db_uid` is fresh at every open of a
-    /// local state store, because two databases restored from one checkpoint continue with the same file numbers.
+    /// The path of a state file, `shared/<operator>/<subtask>/<db_uid>/<incarnation>-<epoch>-<name>`. `db_uid` is new
+    /// each time a local state store is opened, because two databases restored from one checkpoint continue with the
+    /// same file numbers.
     pub fn state_file(
         operator: OperatorId,
         subtask: u32,
@@ -112,7 +113,8 @@ pub mod path {
         format!("shared/{operator}/{subtask}/{db_uid}/{}-{}-{name}", incarnation.0, epoch.0)
     }
 
-    /// (incarnation, epoch) that created a state file; None for any other path.
+    /// Parses a state file's path into the execution attempt (incarnation) and checkpoint epoch that created it. `None`
+    /// for any other path.
     pub fn state_file_origin(path: &str) -> Option<(Incarnation, Epoch)> {
         let mut parts = path.strip_prefix("shared/")?.splitn(4, '/');
         let name = parts.nth(3)?;
@@ -130,7 +132,8 @@ impl Manifest {
         self.operators.iter().flat_map(|op| &op.subtasks).flat_map(|subtask| &subtask.keyed)
     }
 
-    /// Reassigns the state of an older revision to the plan's operators that inherit it. Returns the mappings that were applied.
+    /// Reassigns the state written by an older revision of the job's SQL to the operators of `plan` that inherit it.
+    /// Returns the mappings that were applied.
     pub fn inherit(&mut self, plan: &Plan) -> Vec<StateInheritance> {
         let mut heirs = Vec::new();
         for heir in &plan.heirs {

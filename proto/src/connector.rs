@@ -147,7 +147,7 @@ impl SinkConnector {
 }
 
 /// Options of `'connector' = 'datagen'`. Row i is the same at any parallelism: its values depend only on the seed, the
-/// column's name and i (except for `Past`, and `EventTime` that starts at `now`).
+/// column's name and i (except for times that are relative to the clock).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DatagenOptions {
     /// The generation rate. `None`: as fast as possible.
@@ -160,7 +160,8 @@ pub struct DatagenOptions {
     pub fields: Vec<DatagenField>,
 }
 
-/// How a column's values are generated. `distinct` limits the number of different values; `null_rate` is the share of NULLs.
+/// How the `datagen` connector generates a column's values. `distinct` limits the number of different values;
+/// `null_rate` is the share of NULLs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum DatagenField {
     /// Uniform in [min, max]; for TINYINT to BIGINT.
@@ -171,17 +172,17 @@ pub enum DatagenField {
     Text { length: u32, distinct: Option<u64>, null_rate: f64 },
     /// The current time minus a uniform random duration of up to `max_past_ms`; for DATE, TIME, TIMESTAMP and TIMESTAMP_LTZ.
     Past { max_past_ms: u64, null_rate: f64 },
-    /// BOOLEAN, ROW, ARRAY, MAP: over the whole range of the type; `length` elements in a collection.
+    /// Random values from the whole range of the type, for BOOLEAN, ROW, ARRAY and MAP. A collection has `length` elements.
     Any { length: u32, null_rate: f64 },
     /// Row i is `start` + i.
     Sequence { start: i64, end: i64 },
-    /// `start_ms` + row number * `step_us` / 1000 - uniform[0, disorder_ms]; for TIMESTAMP and TIMESTAMP_LTZ.
-    /// `start_ms` None: the time at which the source started.
+    /// Timestamps that begin at `start_ms` and rise by `step_us` per row, each moved back by a random time of up to
+    /// `disorder_ms`. For TIMESTAMP and TIMESTAMP_LTZ. If `start_ms` is `None`, they begin when the source starts.
     EventTime { start_ms: Option<i64>, step_us: u64, disorder_ms: u64 },
 }
 
-/// Options of `'connector' = 'nexmark'`: the auction model with 1 person, 3 auctions and 46 bids per 50 events, and the
-/// columns of the Nexmark DDL (`event_type`, `person`, `auction`, `bid`).
+/// Options of `'connector' = 'nexmark'`, which generates the auction events of the Nexmark benchmark: 1 person, 3
+/// auctions and 46 bids per 50 events, with the columns of the Nexmark DDL (`event_type`, `person`, `auction`, `bid`).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NexmarkOptions {
     /// `'nexmark.table'`: generate only these events, with their fields as top-level columns. `None`: all events, nested.
@@ -190,7 +191,7 @@ pub struct NexmarkOptions {
     pub events: Option<u64>,
     /// `'first-event.rate'`: events per second of event time.
     pub event_rate: u64,
-    /// `'rows-per-second'`: real-time pace; None: as fast as possible.
+    /// `'rows-per-second'`: the rate at which rows are generated in real time. `None`: as fast as possible.
     pub rows_per_second: Option<u64>,
     pub seed: u64,
     /// Event time of the first event, ms since the epoch.
@@ -221,7 +222,7 @@ pub enum TableFormat {
     AvroConfluent(AvroConfluentOptions),
 }
 
-/// How a row that cannot be decoded is handled.
+/// A source's policy for rows that it cannot decode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnError {
     /// Stop the job with file, line and reason (the default).
@@ -229,7 +230,7 @@ pub enum OnError {
     Fail,
     /// Count the row, write it to the error table if there is one, and continue.
     Skip,
-    /// `'ignore-parse-errors'` without an error table, as in Flink: an unreadable field becomes NULL and is counted. A
-    /// row that is not a valid record, or has such a field in a NOT NULL column, is skipped and counted.
+    /// Set an unreadable field to NULL and count it, as Flink's `'ignore-parse-errors'` does; used if there is no error
+    /// table. A row that is not a valid record, or has an unreadable NOT NULL field, is skipped and counted.
     Null,
 }

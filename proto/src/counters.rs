@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{Index, IndexMut};
 
-/// The category of a counter, which determines where it is shown.
+/// The category of a metric counter, which determines where it is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CounterKind {
     /// Throughput of an operator.
@@ -25,6 +25,7 @@ pub enum CounterKind {
     Checkpoint,
 }
 
+/// The unit in which a metric counter is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CounterUnit {
     Rows,
@@ -137,7 +138,7 @@ impl fmt::Display for Counter {
     }
 }
 
-/// A value for each counter.
+/// A set of metric values: one number for each counter, such as rows read or busy time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<String, u64>", into = "BTreeMap<String, u64>")]
 pub struct CounterValues([u64; Counter::ALL.len()]);

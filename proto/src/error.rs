@@ -22,7 +22,8 @@ pub enum ErrorCode {
     Internal,
 }
 
-/// What went wrong, for code that reacts to an error. [`ErrorCode`] is what the caller should do about it.
+/// The cause of an error, such as a full disk, for code that must react to specific causes. In contrast, [`ErrorCode`]
+/// indicates what the caller should do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorKind {
@@ -58,7 +59,7 @@ impl ErrorKind {
     }
 }
 
-/// What an error is about.
+/// The thing that an error is about, such as a model version or a position in SQL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ErrorSubject {
     /// A version of a model in the registry.
@@ -77,7 +78,8 @@ pub struct Error {
     pub message: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<ErrorKind>,
-    /// What the error is about. Boxed to keep every `Result` small, since few errors have a subject.
+    /// The thing that the error is about, such as a model version. Boxed to keep every `Result` small, since few errors
+    /// have a subject.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<Box<ErrorSubject>>,
 }

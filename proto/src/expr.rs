@@ -11,7 +11,7 @@ use std::fmt;
 /// worker's threads have 2 MiB of stack.
 pub const DEPTH_MAX: usize = 256;
 
-/// An expression over the columns of one input.
+/// A typed scalar expression over the columns of one input.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Expr {
     pub kind: ExprKind,
@@ -67,6 +67,7 @@ pub enum ExprKind {
     },
 }
 
+/// A SQL operator with one operand, such as NOT or IS NULL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum UnaryOp {
     Not,
@@ -79,8 +80,9 @@ pub enum UnaryOp {
     IsNotFalse,
 }
 
-/// Arithmetic on integers wraps like Flink's (Java's); division by an integer zero fails the job. Comparisons treat
-/// `-0.0 = 0.0` and NaN as equal to itself and greater than all (SQL's view, not Arrow's total order).
+/// A binary operator in an expression. Integer arithmetic wraps, as in Flink and Java; division by an integer zero
+/// fails the job. Comparisons treat `-0.0 = 0.0` and NaN as equal to itself and greater than all (SQL's view, not
+/// Arrow's total order).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum BinaryOp {
     Add,
@@ -107,7 +109,8 @@ pub enum BinaryOp {
     ShiftRight,
 }
 
-/// A constant. Timestamps in ticks of the type's unit, dates in days, times in milliseconds.
+/// The value of a constant in an expression. Timestamps are counted in their type's unit, dates in days, and times in
+/// milliseconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LiteralValue {
     Null,

@@ -1,4 +1,4 @@
-//! The structured form of a job's failure: its kind, and the worker and operator that reported it. Findings and the list of
+//! The structured form of a job's failure: its kind, and the worker and operator that reported it. Diagnostics and the list of
 //! failures are derived from these fields, so the wording of a message can change freely.
 //!
 //! Workers, logs and snapshots of release 0.1.0 have only the message. [`FailureDetail::from_legacy_message`] is the one place
@@ -7,7 +7,8 @@
 use crate::error::ErrorKind;
 use serde::{Deserialize, Serialize};
 
-/// Stored in the coordinator's log beside the message of a failure.
+/// The structured details of a job's failure: its kind, and the worker and operator that reported it. They are stored
+/// in the coordinator's log beside the failure's message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailureDetail {
     pub kind: ErrorKind,

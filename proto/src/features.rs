@@ -1,4 +1,4 @@
-//! Features of EdgeFlow's own code that the runtime of a small standalone binary may omit.
+//! Features of EdgeFlow's own code that a small standalone binary may omit.
 //!
 //! Every build has all of them, except a build with the cargo feature `lean`, which has only those that are enabled
 //! explicitly. Each feature is guarded by a constant condition, and the linker drops unreachable code. So its code is
@@ -11,7 +11,7 @@ pub const CLUSTER: bool = !cfg!(feature = "lean");
 
 macro_rules! features {
     ($($variant:ident $feature:literal $what:literal;)+) => {
-        /// A part of EdgeFlow that a small standalone binary may be built without.
+        /// An optional feature of EdgeFlow, which a small standalone binary may be built without.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Feature {
             $(#[doc = $what] $variant),+

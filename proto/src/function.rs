@@ -30,7 +30,7 @@ pub mod marks {
     pub const BLENDED: u32 = 1 << 7;
 }
 
-/// A row of the function table: names, signature and flags of one function.
+/// The declaration of one built-in scalar function: its names, signature and flags.
 struct FunctionRow {
     stored: &'static str,
     sql: &'static [&'static str],
@@ -47,7 +47,7 @@ macro_rules! functions {
     ($($family:ident {
         $($id:ident $stored:literal [$($sql:literal),*] $takes:tt [$($kind:expr),*] $arrow:tt $gives:expr $(, $marks:expr)?;)*
     })*) => {
-        /// A scalar function that the worker's core implements itself.
+        /// A built-in scalar SQL function that EdgeFlow implements itself, rather than through DataFusion.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Builtin { $($($id,)*)* }
 
@@ -112,12 +112,13 @@ impl Builtin {
         self.row().family
     }
 
-    /// Whether the function has all of these [`marks`].
+    /// Whether the function has all of these property flags ([`marks`]).
     pub fn is(self, marks: u32) -> bool {
         self.row().marks & marks == marks
     }
 
-    /// The bit set of argument kinds (see `kinds`) accepted at this position. 0 if there is no such argument.
+    /// The kinds of values (text, number, …) that the function accepts at this argument position, as a bit set of
+    /// `kinds`. 0 if there is no such argument.
     pub fn kind(self, place: usize) -> u32 {
         let kinds = self.row().kinds;
         let repeated = self.repeated();

@@ -7,8 +7,8 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct JobId(pub String);
 
-/// A stable hash of the operator's definition and its position in the graph, so that a savepoint finds its operators
-/// again in a new revision of the job.
+/// The id of an operator: a stable hash of its definition and its position in the graph, so that a savepoint finds its
+/// operators again in a new revision of the job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OperatorId(pub u64);
 
@@ -23,8 +23,8 @@ pub struct SubtaskId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
-/// The sequence number of a job's deployment. Object paths include it, so that a fenced writer's files are never
-/// mistaken for current ones.
+/// The sequence number of one execution attempt of a job's tasks. Paths in the checkpoint store include it, so that the
+/// files of a superseded attempt are never mistaken for current ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
@@ -32,13 +32,13 @@ pub struct Incarnation(pub u64);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WorkerId(pub String);
 
-/// Identifies one start of a job's failover region on the workers that it is placed on.
+/// The id of one execution attempt (deployment) of a job's failover region, which is a set of tasks that restart together.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DeploymentId {
     pub job: JobId,
     /// The index of the failover region, in `0..TaskGraph::regions` of the job's plan.
     pub region: u32,
-    /// Incarnations are counted across all failover regions of the job, so each deployment has its own.
+    /// The attempt number. It is counted across all failover regions of the job, so each start of a region has its own.
     pub incarnation: Incarnation,
 }
 

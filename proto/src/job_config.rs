@@ -1,5 +1,5 @@
 //! Parses and checks a job's `SET` options, which the plan holds as strings. The planner validates a file with the same
-//! code that the runtime uses, so both agree.
+//! code that coordinator and workers use, so both agree.
 //!
 //! Names, values and defaults are Flink's where Flink has the option. Options that only affect planning
 //! (`parallelism.default`, `table.exec.…`) are read by the planner.
@@ -19,7 +19,7 @@ const TIMEOUT: &str = "execution.checkpointing.timeout";
 const MIN_PAUSE: &str = "execution.checkpointing.min-pause";
 pub const TOLERABLE: &str = "execution.checkpointing.tolerable-failed-checkpoints";
 pub const RETAINED: &str = "execution.checkpointing.num-retained";
-/// The option's name in Flink 1.x.
+/// Flink 1.x's name of the option for the number of retained checkpoints.
 pub const RETAINED_BEFORE: &str = "state.checkpoints.num-retained";
 const CONCURRENT: &str = "execution.checkpointing.max-concurrent-checkpoints";
 const MODE: &str = "execution.checkpointing.mode";
@@ -28,7 +28,7 @@ const SAVEPOINT_DIR: &str = "execution.checkpointing.savepoint-dir";
 const COMPRESSION: &str = "exchange.compression";
 const TIER: &str = "tier";
 
-/// The options that are read here.
+/// The keys of all `SET` options that this module parses.
 pub const KEYS: &[&str] = &[
     INTERVAL,
     TIMEOUT,
@@ -63,7 +63,7 @@ pub fn is_for_the_top(key: &str) -> bool {
     ends || matches!(key, DIR | SAVEPOINT_DIR)
 }
 
-/// An option whose value cannot be used.
+/// The error for a job's `SET` option whose value is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("SET '{key}': found {found}; accepted: {accepted}")]
 pub struct ConfigError {
@@ -73,7 +73,7 @@ pub struct ConfigError {
     pub accepted: String,
 }
 
-/// The parsed `SET` options of a job that the runtime reads.
+/// A job's parsed `SET` options that apply while it runs, such as checkpointing and restarts, as opposed to planner options.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobConfig {
     pub checkpoints: CheckpointOptions,
@@ -84,7 +84,7 @@ pub struct JobConfig {
 }
 
 impl JobConfig {
-    /// Parses the runtime's options and ignores all others.
+    /// Parses the `SET` options that apply while the job runs, and ignores all others.
     pub fn parse(config: &BTreeMap<String, String>) -> Result<JobConfig, ConfigError> {
         let options = RawSettings(config);
         Ok(JobConfig {
@@ -98,7 +98,7 @@ impl JobConfig {
     }
 }
 
-/// The `execution.checkpointing.…` options. `None` means not set.
+/// A job's checkpointing options (`execution.checkpointing.…`). A field is `None` if its option is not set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckpointOptions {
     /// 0: no periodic checkpoints.
@@ -157,7 +157,7 @@ impl CheckpointOptions {
     }
 }
 
-/// `'exchange.compression'`: the compression of rows sent between workers.
+/// The compression of rows that are sent between workers (the option `'exchange.compression'`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExchangeCompression {
     /// Each worker decides whether to compress, based on where the receiving worker runs.
@@ -180,7 +180,7 @@ impl ExchangeCompression {
     }
 }
 
-/// The unparsed options. Values are trimmed when they are read.
+/// A job's unparsed `SET` options. Values are trimmed when they are read.
 #[derive(Clone, Copy)]
 struct RawSettings<'a>(&'a BTreeMap<String, String>);
 

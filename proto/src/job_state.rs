@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The lifecycle state of a job, from pending to finished, cancelled or failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum JobState {

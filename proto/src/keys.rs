@@ -13,8 +13,8 @@ const M3: u64 = 0x94d0_49bb_1331_11eb;
 /// Hash of a NULL key column.
 pub const HASH_NULL: u64 = 0x6a09_e667_f3bc_c909;
 
-/// Hash of one 64-bit value (integers sign-extended, dates, timestamps in their ticks, booleans 0/1; doubles by
-/// [`float_bits`]). SplitMix64's finalizer.
+/// Hashes one 64-bit key value with SplitMix64's finalizer. Integers are sign-extended, dates and timestamps use their
+/// stored number, booleans are 0 or 1, and doubles use [`float_bits`].
 #[inline(always)]
 pub const fn hash_u64(value: u64) -> u64 {
     let mut x = value.wrapping_add(M1);

@@ -14,7 +14,8 @@ const SHARE: u64 = 20;
 /// A warning to users that many of a table's rows contribute to no result, for example because they are late.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LossNotice {
-    /// Identifies the kind of loss and the table. `message` begins with it.
+    /// Identifies the kind of lost rows and their table, so that the warning is shown only once. The warning's message
+    /// begins with this key.
     pub key: String,
     pub message: String,
 }
@@ -122,7 +123,7 @@ mod tests {
     use crate::rpc::{LateRow, SinkBacklog};
     use crate::testing;
 
-    /// Two sources feed one window, and one of them also feeds a second window.
+    /// A test plan in which two sources feed one window, and one of the sources also feeds a second window.
     fn plan() -> Plan {
         let source = |table| testing::source(table, SourceConnector::Nexmark(testing::nexmark()), None);
         let window = || testing::window(TimeDomain::Event { column: 0 });

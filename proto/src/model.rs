@@ -1,8 +1,8 @@
 //! Which versions of the registry's models a job scores with.
 //!
-//! A plan has a [`ModelReference`] to each model. The leader resolves them to a [`ModelAssignment`], whose number is
-//! its generation. Each
-//! barrier carries the generation of the rows after it, and the manifest of its checkpoint has the whole assignment.
+//! A plan has a [`ModelReference`] to each model. The leader resolves them to a set of versions, a [`ModelAssignment`],
+//! whose sequence number is called its generation. Each barrier carries the generation for the rows after it, and the
+//! manifest of its checkpoint lists all the versions.
 
 use crate::keys::{combine, hash_u64};
 use serde::{Deserialize, Serialize};
@@ -14,8 +14,8 @@ pub const CHAMPION: &str = "champion";
 /// For model rollouts, keys and sites are hashed into this many buckets. A percentage is expressed as a number of buckets.
 pub const BUCKETS: u32 = 10_000;
 
-/// The prefix that marks an operator's non-keyed state as holding only the bad-row counts of model rollout guards. A
-/// job may drop such state without asking the user.
+/// The prefix that marks an operator's non-keyed state as holding only the bad-row counts by which model rollouts are
+/// judged. A job may drop such state without asking the user.
 pub const TALLIES: &[u8] = b"EFTALLY1";
 
 /// Option of a plan that `efctl run --registry` sets: the directory or URL of the model registry.
@@ -38,28 +38,28 @@ pub struct ModelReference {
     pub optional: bool,
 }
 
-/// The model versions that all references of a job resolve to.
+/// The set of ML model versions that a job uses at one time, with an entry for each model that the job references.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelAssignment {
-    /// The model generation: the sequence number of this set of model versions within the job, starting at 1. 0: the
-    /// job references no models.
+    /// The sequence number of this set of model versions within the job, starting at 1. 0: the job references no models.
     pub generation: u32,
     /// The versions for each model reference, in the order of `Plan::references`.
     pub models: Vec<ServedModel>,
 }
 
-/// The champion and candidate versions that one model reference resolves to.
+/// The versions of one ML model that a job uses: the current version (champion) and, during a rollout, the new version
+/// (candidate).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServedModel {
     /// The model reference as a string, such as `failure@champion`.
     pub reference: String,
-    /// None: the model has no version yet.
+    /// The model's current version. `None`: the model has no version yet.
     pub champion: Option<PinnedVersion>,
     pub candidate: Option<PinnedVersion>,
-    /// Number of hash buckets, out of 10,000, whose keys the candidate version scores. 0: shadow mode, in which it
-    /// scores all rows alongside the champion.
+    /// The share of keys, out of 10,000, that the new model version (candidate) scores. 0: shadow mode, in which it
+    /// scores all rows alongside the current version.
     pub share: u32,
-    /// The id of the rollout in progress, even if its candidate is not used here. 0: none.
+    /// The id of the model's rollout in progress, even if this site does not use the new version. 0: none.
     pub rollout: u32,
 }
 
@@ -92,7 +92,7 @@ pub const fn bucket(rollout: u32, hash: u64) -> u32 {
 }
 
 impl ModelReference {
-    /// Parses the format that `Display` writes.
+    /// Parses a model reference such as `failure@champion` or `failure$3`.
     pub fn parse(text: &str) -> Option<ModelReference> {
         let (model, alias, version) = match text.split_once('@') {
             Some((model, alias)) => (model, check_name("alias", alias).ok().map(|()| alias)?, 0),
@@ -119,7 +119,7 @@ impl ModelAssignment {
         self.models.iter().find(|served| served.reference == reference)
     }
 
-    /// Whether the assignment has versions for exactly these references.
+    /// Whether this set of model versions covers exactly these model references.
     pub fn fits(&self, references: &[ModelReference]) -> bool {
         self.models.len() == references.len() && references.iter().all(|reference| self.of(reference).is_some())
     }

@@ -101,7 +101,7 @@ pub fn is_within(name: &str, site: &str) -> bool {
     name.strip_prefix(site).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Restricts the workers that an operator may run on. The default allows all.
+/// A restriction, by tier and site, on the workers that an operator may run on. The default allows all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PlacementConstraint {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -131,8 +131,8 @@ impl fmt::Display for PlacementConstraint {
     }
 }
 
-/// Selects sites by labels, as in `plant=a,line=*`: each label's value must match its pattern. `site` stands for the
-/// worker's site, and `*` matches any sequence of characters.
+/// A label selector for sites, such as `plant=a,line=*`: each label's value must match its pattern. `site` stands for
+/// the worker's site, and `*` matches any sequence of characters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct SiteSelector(pub Vec<(String, String)>);
@@ -192,7 +192,7 @@ pub fn fits(pattern: &str, text: &str) -> bool {
     let Some(mut text) = text.strip_prefix(head) else { return false };
     let parts: Vec<&str> = rest.split('*').collect();
     let (last, middle) = parts.split_last().expect("split gives at least one part");
-    // Match each literal part between two `*` as early as possible, which leaves the most text for the following parts.
+    // Match each literal piece between two `*` as early as possible, which leaves the most text for the following pieces.
     for part in middle {
         let Some(at) = text.find(part) else { return false };
         text = &text[at + part.len()..];

@@ -72,8 +72,8 @@ pub use window_aggregate::{AggregationPhase, WindowAggregate};
 pub use window_assign::WindowAssign;
 pub use window_join::WindowJoin;
 
-/// Plan option that the leader sets when it deploys a new SQL revision that has no checkpoint yet. With it, each sink
-/// starts only once its server responds.
+/// A plan option that makes each sink wait until its server responds before it starts. The coordinator sets it when it
+/// deploys a new SQL revision that has no checkpoint yet.
 pub const ON_TRIAL: &str = "job.on-trial";
 
 /// The operator graph and configuration of one job.
@@ -84,8 +84,8 @@ pub struct Plan {
     pub operators: Vec<PlanOperator>,
     pub edges: Vec<PlanEdge>,
     pub max_parallelism: u16,
-    /// The job's `SET` options that the runtime reads (`state.backend`, `execution.checkpointing.interval`, …),
-    /// as checked text.
+    /// The job's `SET` options that apply while it runs (`state.backend`, `execution.checkpointing.interval`, …), as
+    /// validated strings.
     pub config: BTreeMap<String, String>,
     /// WebAssembly modules of user-defined functions, by digest ([`crate::function::module`]).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -102,6 +102,7 @@ pub struct Plan {
     pub earlier: Vec<Plan>,
 }
 
+/// A node of a job's operator graph, such as a source, a join or a sink.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PlanOperator {
     pub id: OperatorId,
@@ -116,6 +117,7 @@ pub struct PlanOperator {
     pub constraint: PlacementConstraint,
 }
 
+/// An edge of a job's operator graph, which carries rows from one operator's output to another's input.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PlanEdge {
     pub from: OperatorId,
@@ -128,7 +130,7 @@ pub struct PlanEdge {
     pub changelog: bool,
 }
 
-/// The outputs of an operator. Side outputs carry what would otherwise be lost.
+/// The output of an operator that an edge reads from: the main output, or a side output for late or undecodable rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum EdgeOutput {
     Main,
@@ -143,7 +145,7 @@ pub enum EdgeOutput {
 pub enum ExchangeStrategy {
     /// Subtask i to subtask i, at equal parallelism. The operators are chained into one task if possible.
     Forward,
-    /// By key group of the hash of these columns.
+    /// Partition the rows by key: the hash of these columns selects the key group, and so the subtask.
     Hash(Vec<usize>),
     /// Round robin by batch.
     Rebalance,
@@ -169,7 +171,7 @@ macro_rules! operators {
                 }
             }
 
-            /// The operator's implementation of `DescribeOperator`.
+            /// Returns the trait object that describes this operator's inputs, outputs and display text.
             pub fn about(&self) -> &dyn DescribeOperator {
                 match self {
                     $(OperatorKind::$kind(operator) => operator),+
@@ -191,8 +193,8 @@ operators! {
 }
 
 impl OperatorKind {
-    /// Whether the operator is the sink or source of a bridge, which carries rows from a site to its parent, and only
-    /// at checkpoints.
+    /// Whether the operator is a `bridge` sink or source. These carry rows from a site to its parent, and do so only at
+    /// checkpoints.
     pub fn is_bridge(&self) -> bool {
         match self {
             OperatorKind::Source(source) => matches!(source.connector, SourceConnector::Bridge(_)),
@@ -202,7 +204,7 @@ impl OperatorKind {
     }
 
     /// The table that a source reads or a sink writes, and whether its rows are a changelog. `None` for other
-    /// operators, and for the bridges between a job's parts.
+    /// operators, and for the sinks and sources that the planner inserts between a job's tiers.
     pub fn table(&self) -> Option<(&str, bool)> {
         match self {
             _ if self.is_bridge() => None,
@@ -273,7 +275,7 @@ impl Plan {
     }
 }
 
-/// The schema of an operator's side output of undecodable rows.
+/// The schema of a source's side output, which receives the rows that cannot be decoded.
 pub fn error_schema() -> Schema {
     Schema::new(vec![
         Field::new("table_name", DataType::String, false),

@@ -32,7 +32,7 @@ pub enum WorkerMessage {
     },
 }
 
-/// A worker's identity, capacity and current deployments.
+/// A worker's first message to the coordinator: its identity, its capacity, and the jobs' tasks that it is running.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WorkerHello {
     pub worker: WorkerId,
@@ -52,14 +52,14 @@ pub struct WorkerHello {
     pub deployments: Vec<HeldDeployment>,
 }
 
-/// A deployment that exists on a worker, with its phase.
+/// A group of one job's tasks that a worker currently has (a deployment), with their lifecycle phase.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HeldDeployment {
     pub deployment: DeploymentId,
     pub phase: DeploymentPhase,
 }
 
-/// The lifecycle phase of a deployment's tasks on one worker.
+/// The lifecycle phase of a group of tasks that were started together on one worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeploymentPhase {
     /// State is being restored, tasks are being started.
@@ -104,7 +104,7 @@ pub struct SubtaskLoad {
     #[serde(default)]
     pub work_us: u64,
     /// Sampled rows of the subtask's source or sink table. `None` if the subtask is neither a source nor a sink, or its
-    /// worker does not support [`AgentCommand::Sample`].
+    /// worker does not support sampling.
     #[serde(default)]
     pub sample: Option<RowSample>,
 }
@@ -121,7 +121,7 @@ pub struct RowSample {
 impl RowSample {
     /// Maximum sampled rows per table and heartbeat.
     pub const ROWS: u32 = 100;
-    /// One [`AgentCommand::Sample`] stays in effect for this many heartbeats.
+    /// A request to sample rows ([`AgentCommand::Sample`]) stays in effect for this many heartbeats.
     pub const HEARTBEATS: u32 = 10;
 }
 
@@ -164,7 +164,7 @@ pub struct SubtaskStall {
     pub is_state_store: bool,
 }
 
-/// The kind of a subtask's stall reason, most severe first.
+/// The kind of problem that stalls a subtask. The variants are ordered from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SubtaskStallKind {
     /// A disk of this machine is full, or cannot be written.
@@ -186,7 +186,7 @@ pub struct LaggingSite {
     pub behind_ms: u64,
 }
 
-/// Reports a site that has been offline for long, has joined a running job, or has sent late rows.
+/// A notice about a child site that has been offline for long, has joined a running job, or has sent late rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteAbsence {
     pub site: String,
@@ -222,7 +222,7 @@ pub struct SinkBacklog {
     pub bytes_per_hour: u64,
 }
 
-/// Details of a late row. Both times are in ms since 1970.
+/// Details of a row that arrived after its window had closed. Both times are in ms since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LateRow {
     /// The end of the last window that the row would have been in.
@@ -249,22 +249,24 @@ pub struct CoordinatorMessage {
     pub body: CoordinatorMessageBody,
 }
 
+/// The content of a message from the coordinator to a worker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CoordinatorMessageBody {
-    /// The response to a `WorkerHello`. Sent again whenever one of its fields changes.
+    /// The coordinator accepts the worker's connection. Sent again whenever one of these fields changes.
     Welcome {
         heartbeat_interval_ms: u64,
         /// After this long without a heartbeat the worker counts as lost.
         heartbeat_timeout_ms: u64,
-        /// Sites that were deleted and will not reconnect. Changes are sent in another `Welcome`.
+        /// Sites that were deleted and will not reconnect. The coordinator sends this message again when the list changes.
         deleted_sites: Vec<String>,
         /// Jobs that were cancelled without a savepoint. The worker may delete their local data.
         ended_jobs: Vec<String>,
-        /// True if at least one child site is connected, or only one is known. The worker then assumes that other sites
-        /// are not offline because of a local network outage. Always false from older versions.
+        /// True if at least one child site is connected, or the coordinator has only one. The worker then assumes that
+        /// an offline site is really down, rather than cut off by a network outage on the coordinator's side. Always
+        /// false from older versions.
         site_connected: bool,
     },
-    /// The `WorkerHello` is rejected, and the stream ends.
+    /// The coordinator rejects the worker's connection, and the stream ends.
     Refused(Error),
     Command {
         deployment: DeploymentId,
@@ -272,15 +274,15 @@ pub enum CoordinatorMessageBody {
     },
 }
 
-/// A command from the leader to the agent that runs one deployment's tasks on a worker.
+/// A command from the coordinator to a worker about one job's running tasks, such as to start a checkpoint or to stop.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AgentCommand {
     Deploy(Box<DeployRequest>),
     /// Start the checkpoint `epoch` at the sources.
     Trigger {
         epoch: Epoch,
-        /// The model generation (the number of the job's set of model versions) for the rows after the barrier: the
-        /// current one, or the one last loaded by `Prepare`.
+        /// The sequence number of the set of ML model versions to use after the checkpoint barrier: either the current
+        /// set, or the one that the last `Prepare` command loaded.
         generation: u32,
     },
     /// Load these model versions alongside those in use, replacing any prepared earlier. The response is `Prepared`.
@@ -304,11 +306,11 @@ pub enum AgentCommand {
     },
     /// Tasks end at once, without a checkpoint.
     Cancel,
-    /// Like `Cancel`, but the job will never be resumed, so its data on external servers may be deleted.
+    /// The tasks end at once, and the job will never be resumed, so its data on external servers may be deleted.
     End,
 }
 
-/// A request to start the subtasks of a failover region that are placed on this worker.
+/// The coordinator's request to a worker to start its share of the subtasks of a failover region (tasks that restart together).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DeployRequest {
     /// The plan as written by `Plan::encode`. The worker validates it, in a single process as well as in a cluster.
@@ -318,10 +320,10 @@ pub struct DeployRequest {
     pub restore: Option<Manifest>,
     /// Where the cluster keeps checkpoints, a directory or URL; this job's are in `jobs/<job>` of it.
     pub state: String,
-    /// Number of the worker's task slots that the deployment occupies, which determines its share of `worker.memory`.
+    /// Number of the worker's task slots that these subtasks occupy, which determines their share of `worker.memory`.
     pub slots: u32,
-    /// Set if the job has been stopped: sources end at their positions in `restore` and read nothing more, because
-    /// windows may already have fired. If true, open windows fire, as after `AgentCommand::Stop`.
+    /// `Some` if the job has already been stopped: sources end at their restored positions and read nothing more,
+    /// because windows may already have fired. `Some(true)`: open windows fire, as in a stop with drain.
     pub stop: Option<bool>,
     /// The directory or URL of the model registry. Empty: the job uses none.
     pub registry: String,
@@ -329,7 +331,7 @@ pub struct DeployRequest {
     pub models: ModelAssignment,
 }
 
-/// Which worker runs each task of a failover region.
+/// The placement of a failover region (tasks that restart together): which worker runs each of its subtasks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RegionPlacement {
     /// The worker that receives this placement.
@@ -354,7 +356,8 @@ impl RegionPlacement {
     }
 }
 
-/// An event that a worker reports to the leader about one deployment.
+/// An event that a worker reports to the coordinator about one job's running tasks, such as a checkpoint
+/// acknowledgement or a failure.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum DeploymentReport {
     /// All tasks that are placed here have restored their state and run.
@@ -370,7 +373,7 @@ pub enum DeploymentReport {
     Ended { subtask: SubtaskId },
     /// A source is waiting for a checkpoint, and asks for one ahead of schedule.
     CheckpointWanted,
-    /// The model versions of a `Prepare` were loaded, or could not be loaded.
+    /// The worker has loaded the model versions that the command `Prepare` asked for, or `refusal` is why it could not.
     Prepared { generation: u32, refusal: Option<Error> },
     /// A task has failed; the first failure is reported as the cause of the job's failure. `operator` is 0 if no
     /// operator is at fault, because a worker is shutting down or was lost.

@@ -58,7 +58,7 @@ pub fn names_site(text: &str) -> bool {
 #[serde(transparent)]
 pub struct SecretTemplate(String);
 
-/// A malformed reference in a template.
+/// The error for a malformed `${secret:…}` or `${site:…}` reference in an option's value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError {
     #[error("'{0}' does not close its '{1}'")]
@@ -150,6 +150,7 @@ impl fmt::Display for SecretString {
 mod tests {
     use super::*;
 
+    /// A test's error for a secret that cannot be resolved.
     #[derive(Debug, PartialEq)]
     struct Failed(String);
 

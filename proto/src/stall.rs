@@ -1,6 +1,5 @@
 //! Determines from the subtask metrics in the workers' heartbeats why a running job is stalled: a full disk, an
-//! unresponsive server, or a table
-//! that holds back event time. No I/O.
+//! unresponsive server, or a table that holds back event time. No I/O.
 //!
 //! A job has one stall reason at a time, the first in the order of [`StallKind`]. A reason's message gives its start time
 //! rather than its duration, so it changes only when the cause does, and a site that reports it causes no extra
@@ -29,15 +28,15 @@ const LASTS_MS: u64 = 3_000;
 /// watermarks.
 const SILENT_MS: u64 = 5_000;
 
-/// A source table counts as waiting for a slower one if it kept advancing for this long plus twice the slower one's
-/// usual pause between watermarks, and is also this far ahead in event time. Two tables that fall silent together, or
-/// at the same event time, do not wait for each other.
+/// The time thresholds for deciding that a source table waits for a slower one. The table must be this far ahead in
+/// event time, and must have kept advancing for this long plus twice the slower table's usual pause between watermarks.
+/// So two tables that fall silent together, or at the same event time, do not wait for each other.
 const LONGER_MS: u64 = 3_000;
 
 /// Sites whose event times differ by less than this count as advancing together.
 const SITES_APART_MS: u64 = 10_000;
 
-/// The kind of a job's stall reason, most severe first.
+/// The kind of problem that stalls a job. The variants are ordered from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StallKind {
     /// A disk is full.
@@ -95,11 +94,12 @@ pub fn failure(message: &str, cause: ErrorKind) -> StallReason {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StallReason {
     pub kind: StallKind,
-    /// A key that identifies the cause. It stays the same if the stall recurs, regardless of times and errors in `text`.
+    /// A key that identifies the stall's cause. It stays the same if the stall recurs, even if times and errors in the
+    /// message differ.
     pub matter: String,
     /// The human-readable message.
     pub text: String,
-    /// The underlying error kind, which selects the remedy to suggest if `kind` has several.
+    /// The underlying error kind. It selects the remedy to suggest if this kind of stall has several.
     pub cause: ErrorKind,
 }
 
@@ -195,7 +195,7 @@ fn above(plan: &Plan, id: OperatorId) -> Option<BTreeSet<OperatorId>> {
 }
 
 /// Finds the table that holds back event time, and why its watermark does not advance. `sites` holds the stall reasons
-/// that connected sites report for their parts. `interval_ms` is the checkpoint interval.
+/// that connected sites report for this job. `interval_ms` is the checkpoint interval.
 pub fn event_time(
     plan: &Plan,
     loads: &[&SubtaskLoad],
@@ -250,7 +250,7 @@ pub fn event_time(
     })
 }
 
-/// Combines the stall reasons that sites report for their parts of the job.
+/// Combines the stall reasons that the job's sites report into one.
 pub fn at_sites(sites: &BTreeMap<String, String>) -> Option<StallReason> {
     let (site, why) = sites.first_key_value()?;
     let more = match sites.len() - 1 {

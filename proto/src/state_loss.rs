@@ -10,7 +10,8 @@ const NAMED_MAX: usize = 3;
 /// Maximum number of sentences in a [`summary`].
 const LINES_MAX: usize = 5;
 
-/// One sentence for each operator whose state a new revision drops or changes. Both lists are empty if no state is affected.
+/// A description for users of the state that a new revision of a job's SQL drops or changes, with one sentence per
+/// affected operator. Both lists are empty if no state is affected.
 #[derive(Debug, Default, PartialEq)]
 pub struct StateLoss {
     pub lost: Vec<String>,
@@ -18,7 +19,7 @@ pub struct StateLoss {
     pub changed: Vec<String>,
 }
 
-/// The operators that have the same name, locally and at sites. Their lost state is described in one sentence.
+/// A group of operators with the same name, at this coordinator and at its sites, whose lost state is described in one sentence.
 #[derive(Default)]
 struct OperatorGroup<'a> {
     name: &'a str,

@@ -9,7 +9,7 @@ use crate::plan::{
 use crate::rpc::SubtaskLoad;
 use std::collections::BTreeMap;
 
-/// An unbounded source.
+/// Options of an unbounded Nexmark source, for tests.
 pub fn nexmark() -> NexmarkOptions {
     NexmarkOptions {
         table: None,
@@ -40,7 +40,7 @@ pub fn window(time: TimeDomain) -> OperatorKind {
     })
 }
 
-/// Builds a plan in which `op 1` is the operator with the id 1. `edges` holds (upstream, downstream) ids.
+/// Builds a test plan in which each operator is named after its id, such as `op 1`. `edges` holds (upstream, downstream) ids.
 pub fn plan(operators: impl IntoIterator<Item = (u64, OperatorKind)>, edges: &[(u64, u64)]) -> Plan {
     let operator = |(id, kind)| PlanOperator {
         id: OperatorId(id),

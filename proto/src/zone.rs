@@ -118,11 +118,12 @@ impl ZoneRules {
     }
 }
 
-/// Converts many nearby instants to wall time, looking up the zone's rules only once per day.
+/// A converter from instants to local (wall-clock) time in one zone. It is fast for nearby instants, because it looks
+/// up the zone's rules only once per day.
 #[derive(Clone, Debug)]
 pub struct WallClock {
     pub zone: ZoneRules,
-    /// The offset that holds in `from..until`.
+    /// The zone's cached offset from UTC, which is valid for the instants in `from..until`.
     offset: i64,
     from: i64,
     until: i64,

@@ -1,1 +1,1 @@
-//! No code: see Cargo.toml.
+//! This crate has no code; its Cargo.toml explains why it exists.

@@ -11,7 +11,7 @@ const EARLIER_MAX: usize = 32;
 const ALIASES_MAX: usize = 64;
 const REASON_CHARS_MAX: usize = 500;
 
-/// Builds the next entry of a model's change log.
+/// A builder for the next entry of an ML model's change log, such as a promotion or a rollback.
 pub struct ModelChangeBuilder {
     pub model: String,
     pub number: u32,
@@ -69,7 +69,7 @@ impl ModelChangeBuilder {
         Ok(self.entry("PROMOTE", message))
     }
 
-    /// Ends the rollout. If there is none, restores the previous champion.
+    /// Aborts the model's rollout. If there is none, restores the previous champion (the version that jobs use by default).
     pub fn roll_back(mut self) -> Result<ModelChange> {
         let champion = champion(&self.state).unwrap_or_default();
         if let Some(Rollout { candidate, .. }) = self.state.rollout.take() {
@@ -106,8 +106,8 @@ impl ModelChangeBuilder {
         Ok(self.entry("ROLLOUT", message))
     }
 
-    /// Builds the change log entry for a model version that a job has learned. Returns `None` if the log already has
-    /// it. A rollout in progress is never interrupted, and a model's first version needs no rollout.
+    /// Builds the change log entry for a model version that a job has learned. Returns `None` if the log already covers
+    /// that version. A rollout in progress is never interrupted, and a model's first version needs no rollout.
     pub fn learned(mut self, version: u32, publish: &PublishPolicy) -> Result<Option<ModelChange>> {
         if version <= self.state.learned {
             return Ok(None);
@@ -115,7 +115,7 @@ impl ModelChangeBuilder {
         self.state.learned = version;
         let entry = match (champion(&self.state), &self.state.rollout, publish.action) {
             (None, ..) | (_, None, PublishAction::Promote) => self.promote(CHAMPION, version)?,
-            // A user promoted the version after it was stored.
+            // Nothing to do: a user has already promoted the learned model version since it was stored.
             (Some(champion), ..) if champion == version => return Ok(None),
             (_, None, PublishAction::Rollout) => {
                 self.roll_out(version, rollout::plan(&publish.rollout).map_err(Error::invalid)?)?

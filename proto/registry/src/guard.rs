@@ -1,4 +1,5 @@
-//! Counts of bad rows by version, and the sequential test that compares a candidate with the champion.
+//! Counts of bad rows by model version, and the sequential test that compares a new version (the candidate) with the
+//! current one (the champion).
 //!
 //! A test at 5 % that is repeated at every checkpoint rolls back a third of the harmless candidates. This one is the mixture
 //! sequential probability ratio test, which keeps its error rate however often it is repeated.
@@ -6,11 +7,11 @@
 use ef_proto::wire::generated::control::Tally;
 use std::collections::BTreeMap;
 
-/// The test's false-positive rate: the share of harmless candidate versions that may be rolled back.
+/// The false-positive rate of a rollout's statistical test: the share of harmless model versions that may be rolled back.
 const ALPHA: f64 = 0.05;
 
-/// Minimum rows of both candidate and champion for the test. With fewer, the difference of their bad-row rates is not
-/// normally distributed.
+/// Minimum number of rows that the new and the current model version each need before their bad-row rates are compared.
+/// With fewer, the difference of the rates is not normally distributed.
 pub const ROWS_MIN: u64 = 30;
 
 /// The number of evaluated rows of a model version, and how many of them were bad.
@@ -32,15 +33,16 @@ impl BadRowRate {
     }
 }
 
-/// Whether the candidate has a significantly higher rate of bad rows than the champion. `harm` is the difference that
-/// the test is most sensitive to. `tests` is the number of guards being tested, which share the false-positive rate.
+/// Whether the new model version (`candidate`) has a significantly higher rate of bad rows than the current one
+/// (`champion`). `harm` is the difference that the test is most sensitive to. `tests` is the number of quality checks
+/// being tested, which share the false-positive rate.
 pub fn is_worse(candidate: BadRowRate, champion: BadRowRate, harm: f64, tests: usize) -> bool {
     if candidate.rows.min(champion.rows) < ROWS_MIN || candidate.share() <= champion.share() {
         return false;
     }
     let rows = [candidate.rows as f64, champion.rows as f64];
     let pooled = (candidate.bad as f64 + champion.bad as f64) / (rows[0] + rows[1]);
-    // If bad rows are rare, the normal distribution underestimates how likely a few of them are, so use the larger variance.
+    // Use the larger variance: if bad rows are rare, the normal distribution underestimates how likely a few of them are.
     let spread = |share: f64| share * (1.0 - share);
     let apart = spread(candidate.share()) / rows[0] + spread(champion.share()) / rows[1];
     let variance = apart.max(spread(pooled) * (1.0 / rows[0] + 1.0 / rows[1]));
@@ -49,7 +51,8 @@ pub fn is_worse(candidate: BadRowRate, champion: BadRowRate, harm: f64, tests: u
     log_ratio > (tests.max(1) as f64 / ALPHA).ln()
 }
 
-/// Sums the tallies by model, version and guard. Rollout counts are kept only for the newest rollout.
+/// Sums the counts of evaluated and bad rows by model, version and quality check (guard). Counts that belong to a
+/// rollout are kept only for the newest rollout.
 pub fn sum<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> Vec<Tally> {
     let mut sums: BTreeMap<(&str, u32, &str), Tally> = BTreeMap::new();
     for tally in tallies {
@@ -88,7 +91,8 @@ mod tests {
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
-    /// The share of 500 rollouts that are stopped within 60 checks, each after 100 rows of the candidate and 900 of the champion.
+    /// Simulates 500 rollouts with these bad-row rates, and returns the share that are rolled back within 60 checks.
+    /// Each check follows 100 rows of the candidate version and 900 of the champion.
     fn rolled_back(candidate: f64, champion: f64) -> f64 {
         let is_stopped = |seed: &u64| {
             let mut chance = SmallRng::seed_from_u64(*seed);

@@ -18,7 +18,8 @@ pub mod serving;
 
 pub use objects::{FILE_BYTES_MAX, ModelRegistry, sha256};
 
-/// Model files are transferred in parts of this size.
+/// Model files are transferred in chunks of this size.
 pub const PART_BYTES: usize = 256 << 10;
 
+/// A result whose error is EdgeFlow's common error type, which has a code and a message for users.
 type Result<T> = std::result::Result<T, ef_proto::error::Error>;

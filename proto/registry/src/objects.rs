@@ -1,4 +1,4 @@
-//! Reads and creates the registry's objects.
+//! Reads and creates the model registry's objects in a directory or object store.
 
 #[cfg(test)]
 mod tests;
@@ -36,7 +36,8 @@ const LOG: &str = "log";
 #[derive(Clone, Debug)]
 pub struct ModelRegistry {
     root: StoreRoot,
-    /// The highest version or log entry number seen so far, by the directory that holds those objects.
+    /// A cache of the highest model version or change log entry number seen so far, keyed by the directory that holds
+    /// the numbered files.
     seen: Arc<Mutex<BTreeMap<String, u32>>>,
 }
 
@@ -132,7 +133,7 @@ impl ModelRegistry {
         }
     }
 
-    /// The version with this number or alias.
+    /// Finds the model's version with this number or alias.
     pub async fn find(&self, model: &str, version: &str) -> Result<ModelVersion> {
         if let Ok(number) = version.parse() {
             return self.version(model, number).await;
@@ -178,7 +179,7 @@ impl ModelRegistry {
         }
         let path = blob_path(&version.sha256)?;
         if self.root.create(&path, bytes.clone()).await? == CreateOutcome::Theirs {
-            // The existing object has different content, so it is corrupt: replace it with the verified file.
+            // The stored model file does not match its digest, so it is corrupt: replace it with the verified file.
             self.root.delete(&path).await?;
             self.root.create(&path, bytes).await?;
         }
@@ -198,7 +199,8 @@ impl ModelRegistry {
         }
     }
 
-    /// Stores a model file uploaded by a user as a new version. The first version of a model becomes its champion.
+    /// Stores a model file uploaded by a user as a new version. The first version of a model becomes its champion, the
+    /// version that jobs use by default.
     pub async fn register(&self, version: ModelVersion, bytes: Bytes, dry_run: bool) -> Result<ModelVersion> {
         if dry_run {
             return Ok(ModelVersion { number: self.last(&version.model, VERSIONS).await? + 1, ..version });
@@ -238,14 +240,14 @@ impl ModelRegistry {
         Ok(version.number)
     }
 
-    /// The last entry of a model's log; the default if it has none.
+    /// The last entry of a model's change log; a default entry if the log is empty.
     pub async fn latest(&self, model: &str) -> Result<ModelChange> {
         let mut latest = ModelChange::default();
         self.refresh(model, &mut latest).await?;
         Ok(latest)
     }
 
-    /// Updates `known` to the log's last entry. Needs only one request if there is no newer entry.
+    /// Updates `known` to the last entry of the model's change log. Needs only one request if there is no newer entry.
     pub async fn refresh(&self, model: &str, known: &mut ModelChange) -> Result<()> {
         let last = self.last(model, LOG).await?;
         if last > known.number {
@@ -277,7 +279,7 @@ impl ModelRegistry {
         Ok(ModelChangeBuilder { model: model.into(), number: number + 1, at_ms, state: state.unwrap_or_default() })
     }
 
-    /// Promotes, starts a rollout, or rolls back.
+    /// Applies a user's request to promote a model version, start a rollout, or roll back.
     pub async fn change(&self, request: &ChangeModelRequest, by: &str, now_ms: u64) -> Result<ModelChange> {
         let model = &request.model;
         self.check_known(model).await?;
@@ -352,9 +354,8 @@ impl ModelRegistry {
         Ok(())
     }
 
-    /// For a site's mirror of the registry, which has a single writer: deletes all but the `newest` versions and log
-    /// entries of each model.
-    /// Also retains the versions for which `is_needed` returns true.
+    /// Deletes all but the `newest` versions and change log entries of each model, but keeps the versions for which
+    /// `is_needed` returns true. Used for a site's mirror of the registry, which has a single writer.
     pub async fn prune(&self, newest: usize, is_needed: impl Fn(&str, u32) -> bool) -> Result<()> {
         let mut files = BTreeSet::new();
         for model in self.models().await? {

@@ -19,15 +19,16 @@ use ef_proto::plan::Score;
 use ef_proto::wire::generated::control::{ModelChange, ModelUse, Rollout, RolloutPlan, Stage, Tally};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a rollout is decided on: the bad-row counts that jobs and sites report for one model, and which versions they use.
+/// The data on which a model rollout is decided: the bad-row counts that jobs and sites report for one model, and which
+/// versions they use.
 #[derive(Clone, Copy)]
 pub struct RolloutEvidence<'a> {
-    /// The tallies as summed by [`guard::sum`](crate::guard::sum).
+    /// The counts of evaluated and bad rows per model version and quality check, as summed by [`guard::sum`](crate::guard::sum).
     pub tallies: &'a [Tally],
     pub uses: &'a [ModelUse],
 }
 
-/// The result of evaluating a rollout: keep waiting, or append an entry to the model's change log.
+/// The decision after evaluating the rollout of a new model version: keep waiting, or append an entry to the model's change log.
 #[derive(Debug, PartialEq)]
 pub enum RolloutStep {
     /// Nothing changes; the string describes what the rollout is waiting for.
@@ -79,8 +80,9 @@ pub fn harm(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_>) -> 
     let (plan, guards) = (rollout.plan.as_ref()?, guards(rollout, evidence));
     guards.iter().find_map(|guard| {
         let (new, _) = rates(rollout, rollout.candidate, guard, evidence);
-        // Compare with the champion's rows from the same period, so that data drift is not blamed on the candidate. A
-        // candidate that scores all keys from the start is compared with the champion's history.
+        // Compare the new model version with the current version's rows from the same period, so that data drift is not
+        // blamed on the new one. If the new version scores all keys from the start, use the current version's earlier
+        // rows instead.
         let (during, ever) = rates(rollout, champion, guard, evidence);
         let has_all = plan.stages.iter().all(|stage| stage.share == BUCKETS);
         let old = if during.rows < ROWS_MIN && has_all { ever } else { during };
@@ -114,8 +116,8 @@ pub fn step(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Opti
     let rows = |guard: &String| (guard.clone(), rates(&rollout, rollout.candidate, guard, evidence).0.rows);
     let judged: BTreeMap<String, u64> = guards(&rollout, evidence).iter().map(rows).collect();
     let is_shadow = stage(&rollout)?.share == 0;
-    // In shadow mode the candidate's predictions are not emitted, so user-defined guards never see them; only the
-    // built-in guards do.
+    // In shadow mode the new model version's predictions are not emitted, so only the built-in quality checks (guards)
+    // see them, and user-defined ones do not.
     for (guard, rows) in judged.iter().filter(|(guard, _)| !is_shadow || Score::GUARDS.contains(&guard.as_str())) {
         let new = rows.saturating_sub(rollout.judged.get(guard).copied().unwrap_or(0));
         if new < min_rows {
@@ -140,8 +142,8 @@ pub fn step(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Opti
     append(next.entry("STEP", message), &why)
 }
 
-/// Returns the guards (named counts of bad rows) that decide the rollout. Guards seen in earlier stages are kept, so
-/// that the guard of a briefly unavailable job is not ignored.
+/// Returns the names of the quality checks (guards) that decide the rollout. Checks seen in earlier stages are kept, so
+/// that one is not ignored while its job is briefly unavailable.
 fn guards(rollout: &Rollout, evidence: RolloutEvidence<'_>) -> BTreeSet<String> {
     let named = rollout.plan.iter().flat_map(|plan| &plan.guards);
     let mut guards: BTreeSet<String> = named.chain(rollout.judged.keys()).cloned().collect();
@@ -163,9 +165,9 @@ fn rates(rollout: &Rollout, version: u32, guard: &str, evidence: RolloutEvidence
     )
 }
 
-/// For a rollout stage that covers a percentage of the connected sites: returns the hash bucket limit that selects that
-/// many (at least one), and their number. `None`: enough sites take part already, or the stage specifies no percentage.
-/// Sites that have taken part are never removed.
+/// Adds sites to a rollout stage that covers a percentage of the connected sites. Returns the hash bucket limit that
+/// selects that percentage (at least one site), and the number of selected sites. `None`: enough sites take part
+/// already, or the stage specifies no percentage. Sites that have taken part are never removed.
 fn widened(rollout: &Rollout, evidence: RolloutEvidence<'_>) -> Option<(u32, usize)> {
     let share = options::share(&stage(rollout)?.sites)?;
     let connected = evidence.uses.iter().filter(|used| used.scores && !used.site.is_empty() && used.state != "AWAY");

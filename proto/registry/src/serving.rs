@@ -1,18 +1,19 @@
-//! Resolves a model reference to versions, for a given site and model state.
+//! Determines which versions of a model a job at a given site should use.
 
 use crate::rollout;
 use ef_proto::model::{CHAMPION, ModelReference};
 use ef_proto::wire::generated::control::ModelState;
 use std::collections::BTreeMap;
 
-/// The name and labels of the site that a reference is resolved for. An empty name means the root coordinator.
+/// The name and labels of the site for which model versions are chosen. An empty name means the root coordinator.
 #[derive(Clone, Debug, Default)]
 pub struct ServingSite {
     pub site: String,
     pub labels: BTreeMap<String, String>,
 }
 
-/// Like [`ServedModel`](ef_proto::model::ServedModel), but with version numbers instead of files.
+/// The version numbers of an ML model that a job should use: the current version (champion) and, during a rollout, the
+/// new version (candidate) with its share of the keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ServingVersions {
     pub champion: Option<u32>,

@@ -61,13 +61,15 @@ pub(super) const PRIORITY: OptionSpec = OptionSpec::new(
 )
 .or("normal");
 
-/// Largest message of the bridge's protocol, for both ends and for the coordinators that relay it.
+/// Maximum size of a message that carries rows from a site to its parent. It applies to both ends, and to the
+/// coordinators that relay the message.
 pub const BRIDGE_MESSAGE_BYTES_MAX: usize = 128 << 20;
 
-/// Options of the sending end of a bridge. Rows stay on the site's disk until a checkpoint of the parent covers them.
+/// Options of the `bridge` sink, which sends rows from a site to its parent. Rows stay on the site's disk until a
+/// checkpoint of the parent covers them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BridgeSinkOptions {
-    /// Name of the stream, the same at both ends.
+    /// The name of the row stream, which must be the same at the sending site and at its parent.
     pub stream: String,
     /// The name under which the site sends. Two jobs that write to the same bridge table in the cloud need different names.
     pub site: String,
@@ -78,10 +80,10 @@ pub struct BridgeSinkOptions {
     /// If set, the oldest rows are dropped when the buffer log is full. Otherwise the job blocks.
     #[serde(default)]
     pub drops_oldest: bool,
-    /// Maximum bytes per second that this process sends over all its bridges.
+    /// Maximum bytes per second that this process sends over all its row streams to the parent.
     #[serde(default)]
     pub rate_limit: Option<u64>,
-    /// This bridge's rows are sent before those of other bridges.
+    /// This stream's rows are sent to the parent before those of the site's other streams.
     #[serde(default)]
     pub urgent: bool,
 }
@@ -99,7 +101,7 @@ pub struct UplinkOptions {
     pub urgent: bool,
 }
 
-/// Options of the receiving end of a bridge, which carries rows from sites to their parent.
+/// Options of the `bridge` source, which receives the rows that child sites send to their parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BridgeSourceOptions {
     pub stream: String,
@@ -110,15 +112,15 @@ pub struct BridgeSourceOptions {
     /// time. `None`: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_hold_ms: Option<u64>,
-    /// Sites whose watermarks the source waits for from the start. The leader sets them when it deploys the job.
+    /// Sites whose watermarks the source waits for from the start. The coordinator sets them when it deploys the job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sites: Vec<String>,
-    /// Sites that do not, or no longer, take part in the job. The leader sets them when it deploys the job.
+    /// Sites that do not, or no longer, take part in the job. The coordinator sets them when it deploys the job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub excluded: Vec<String>,
 }
 
-/// `'on-gap'`: what the job does when a site no longer has rows that the job has not read.
+/// A job's policy for when a child site no longer has rows that the job has not yet read (the option `'on-gap'`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BridgeGapPolicy {
     Fail,
@@ -137,7 +139,7 @@ impl UplinkOptions {
         })
     }
 
-    /// Merges the options of two tables whose rows are sent to the parent over the same bridge: the larger buffer size
+    /// Merges the options of two tables whose rows are sent to the parent in the same stream: the larger buffer size
     /// applies, and rows are dropped only if both allow it.
     pub fn with(self, other: UplinkOptions) -> UplinkOptions {
         UplinkOptions {

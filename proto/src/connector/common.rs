@@ -19,7 +19,8 @@ const IDLE_TIMEOUT: OptionSpec = OptionSpec::new(
     "A source without rows for this long becomes idle and no longer holds back event time; defaults to SET \
      'table.exec.source.idle-timeout'.",
 );
-/// The default is one day, the most that time zones and daylight saving time can differ by.
+/// The limit on how far in the future a row's timestamp may be and still advance the watermark. The default is one day,
+/// the most that time zones and daylight saving time can differ by.
 const MAX_AHEAD: OptionSpec = OptionSpec::new(
     "watermark.max-ahead",
     "a duration like '1 h', or 'off'",
@@ -99,13 +100,14 @@ pub struct CommonTableOptions {
     /// `'error.table'`: the table that receives undecodable rows in full. The format then skips such rows, even if it
     /// would otherwise set bad fields to NULL.
     pub error_table: Option<String>,
-    /// `'scan.watermark.idle-timeout'`. None: never idle.
+    /// `'scan.watermark.idle-timeout'`: how long a split may be without rows before it becomes idle. `None`: never.
     pub idle_timeout_ms: Option<u64>,
-    /// `'watermark.max-ahead'`, a day unless it is set. None: off.
+    /// `'watermark.max-ahead'`: a timestamp further in the future than this does not advance the watermark. The default
+    /// is one day. `None`: no limit.
     pub max_ahead_ms: Option<u64>,
     /// `'scan.parallelism'`: subtasks of the source. None: as many as the job has.
     pub parallelism: Option<u32>,
-    /// `'tier'` and `'site.selector'`: the table's placement.
+    /// `'tier'` and `'site.selector'`: the tier and the sites at which the table is read or written.
     pub constraint: PlacementConstraint,
     /// `'site.key'`: a column whose values each occur at only one site.
     pub site_key: Option<String>,
@@ -186,8 +188,8 @@ impl CommonTableOptions {
     }
 }
 
-/// Accepts Flink's options for when a source emits watermarks, which have no effect. EdgeFlow's sources emit one after
-/// each batch, which satisfies both `on-event` and `on-periodic`: a row as new as the newest one is never late.
+/// Accepts and ignores Flink's options for when a source emits watermarks. EdgeFlow's sources emit one after each
+/// batch, which satisfies both `on-event` and `on-periodic`: a row as new as the newest one is never late.
 fn watermark_emission(options: &mut TableOptions) -> Result<(), OptionError> {
     EMIT_STRATEGY.read(options, |text| {
         let known = ["on-event", "on-periodic"];

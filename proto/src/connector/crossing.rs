@@ -1,4 +1,5 @@
-//! Names of the columns that are sent between the parts of a divided job. A name consists of the column's origin (its
+//! Names of the columns that are sent from a site to its parent, in a job that is divided among tiers. A name consists
+//! of the column's origin (its
 //! expression) and its targets (the table columns that it is written to).
 //!
 //! A site may still buffer rows that an older revision produced. That revision decided the contents of each table
@@ -6,7 +7,7 @@
 
 use crate::schema::{Field, Schema};
 
-/// A character that does not occur in names written by users.
+/// The separator within generated column names: a character that does not occur in names written by users.
 const SEPARATOR: char = '\u{1f}';
 
 /// Builds the name of a column that a site sends to its parent, from its expression `made_of` and the sink columns

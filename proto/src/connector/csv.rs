@@ -61,6 +61,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &IGNORE_ERRORS,
 ];
 
+/// The options of a table in the CSV format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CsvOptions {
     pub on_error: OnError,
@@ -100,10 +101,10 @@ impl Default for CsvOptions {
     }
 }
 
-/// CSV options that apply only to reading. The default matches the behaviour of plans from older versions.
+/// CSV options that apply only to reading. The default value keeps the behaviour of plans from older EdgeFlow versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CsvReadOptions {
-    /// `'csv.charset'`.
+    /// `'csv.charset'`: the character encoding of the input.
     pub charset: TextCharset,
     /// `'csv.field-delimiter'` is not set: if a comma does not fit, the delimiter is detected in the file.
     pub find_delimiter: bool,
@@ -115,14 +116,14 @@ pub struct CsvReadOptions {
     pub decimal: Option<DecimalMark>,
 }
 
-/// The decimal separator. The other character is the thousands separator.
+/// The decimal separator of numbers in CSV: a point or a comma. Whichever is not chosen is the thousands separator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DecimalMark {
     Point,
     Comma,
 }
 
-/// Whether the table is read or written with these options.
+/// Whether a table is being used as a source or as a sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TableUsage {
     Read,

@@ -15,34 +15,37 @@ use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Placeholder values for references that are unknown at planning time, tried in this order until the option parses.
-/// After them, the accepted values listed in the parser's error message are tried.
+/// Placeholder values for `${site:…}` and `${secret:…}` references, whose real values are unknown at planning time.
+/// They are tried in this order until the option parses; after them, the accepted values listed in the parser's error
+/// message are tried.
 const SAMPLES: [&str; 4] = ["1", "x", "x:1", "http://x"];
 
 /// Maximum number of placeholder values to try for an option whose real value is unknown at planning time.
 const SAMPLES_MAX: usize = 64;
 
-/// Resolves a reference to a secret or site label, or returns why it cannot be resolved.
+/// A callback that resolves a reference to a secret or site label, or returns why it cannot be resolved.
 pub type ReferenceResolver<'a> = &'a dyn Fn(TemplateReference<'_>) -> Result<String, String>;
 
 /// A lookup table's connector, its format, and the options common to all lookup tables.
 pub type ParsedLookup = (LookupConnector, Option<TableFormat>, LookupOptions);
 
-/// The table definition from which a worker parses an operator's connector again, with its own labels and secrets.
+/// A table definition whose connector options reference site labels or secrets. The worker that runs the operator
+/// parses it again with its own values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DeferredOptions {
     pub operator: OperatorId,
     pub table: String,
     /// The options as written in the SQL.
     pub options: BTreeMap<String, String>,
-    /// Options whose secrets are substituted before parsing. The connector itself resolves the secrets of the other options.
+    /// The options whose secret references are replaced by the secrets' values before parsing. In all other options,
+    /// the connector resolves secrets itself.
     pub revealed: Vec<String>,
     /// All columns that the connector produces or receives.
     pub physical: Schema,
     pub primary_key: Vec<String>,
     /// True for a sink whose rows carry a row kind (`_op`), and for a source whose deletions a query reads.
     pub changelog: bool,
-    /// The physical columns that the job reads from a source.
+    /// The positions of the source's physical columns that the job reads.
     pub keep: Vec<usize>,
 }
 
@@ -155,8 +158,8 @@ impl DeferredOptions {
         }
     }
 
-    /// Parses the source's options with this site's labels and secrets. `planned` is what the planner got with
-    /// placeholder values; `parse` is the parser that it used.
+    /// Parses a source's options again on the worker, with this site's labels and secrets. `planned` is the result that
+    /// the planner got with placeholder values; `parse` is the parser that it used.
     pub fn source(
         &self,
         planned: &SourceConnector,
@@ -172,7 +175,8 @@ impl DeferredOptions {
         Ok((connector, format))
     }
 
-    /// Like [`DeferredOptions::source`].
+    /// Parses the table's options again on the worker, with this site's labels and secrets. `planned` is the result
+    /// that the planner got with placeholder values.
     pub fn sink(
         &self,
         planned: &SinkConnector,
@@ -184,7 +188,8 @@ impl DeferredOptions {
         Ok((connector, format))
     }
 
-    /// Like [`DeferredOptions::source`].
+    /// Parses the table's options again on the worker, with this site's labels and secrets. `planned` is the result
+    /// that the planner got with placeholder values.
     pub fn lookup(
         &self,
         planned: (&LookupConnector, &LookupOptions),
@@ -192,7 +197,7 @@ impl DeferredOptions {
         parse: impl Fn(&DeferredOptions, &mut TableOptions) -> Result<(LookupConnector, Option<TableFormat>), OptionError>,
     ) -> Result<ParsedLookup, OptionError> {
         let (connector, options) = planned;
-        // Options that the table does not set default to the job's, which are in the plan.
+        // Lookup options that the table does not set default to the job's settings, so take these from the planned options.
         let lookup = self.parsed(values, |given, text| {
             let (connector, format) = parse(given, text)?;
             Ok((connector, format, LookupOptions::parse(text, options.capacity, options.timeout_ms)?))
@@ -262,7 +267,7 @@ impl DeferredOptions {
         self.options.iter().map(|(key, text)| Ok((key.clone(), fill(key, text)?))).collect()
     }
 
-    /// Whether an option references a secret that would not be substituted.
+    /// Whether the option references a secret that is not substituted before parsing.
     fn hides_secret(&self, key: &str) -> bool {
         let secret =
             |piece: &TemplatePiece<'_>| matches!(piece, TemplatePiece::Reference(TemplateReference::Secret(_)));
@@ -293,7 +298,8 @@ fn found(text: &str) -> String {
     format!("found '{text}'")
 }
 
-/// The search for a placeholder value with which an option parses at planning time.
+/// The state of the search for a placeholder value that lets an option parse at planning time, when its site label or
+/// secret is not known yet.
 struct SampleSearch {
     samples: Vec<String>,
     /// Index of the placeholder value that is being tried.

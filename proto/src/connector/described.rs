@@ -1,12 +1,12 @@
-//! How a plan represents self-describing connectors. Only the connector knows its options, so they stay strings, and
-//! the worker that opens it parses them with the same code that validated them.
+//! How a plan represents connectors that parse their own options. The options stay strings, and the worker that opens
+//! the connector parses them with the same code that validated them.
 
 use super::{SinkChangelogMode, SinkGuarantee};
 use crate::schema::Schema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The table definition of a self-describing connector, whose options stay strings in the plan.
+/// The table definition for a connector that parses its own options, which therefore stay strings in the plan.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ConnectorSpec {
     /// The value of `'connector'`.
@@ -15,7 +15,7 @@ pub struct ConnectorSpec {
     pub options: BTreeMap<String, String>,
     /// All columns of the table.
     pub columns: Schema,
-    /// Names of the columns of its PRIMARY KEY.
+    /// Names of the columns of the table's PRIMARY KEY.
     pub primary_key: Vec<String>,
     /// Identifies the external data that the read positions and rows in checkpoints refer to. A running job accepts a
     /// new SQL revision only if this is unchanged. Empty: the connector checkpoints nothing.
@@ -24,7 +24,7 @@ pub struct ConnectorSpec {
     pub text: String,
 }
 
-/// A source table of a self-describing connector, which parses its own options.
+/// The definition of a source table whose connector parses its own options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SourceSpec {
     pub connector: ConnectorSpec,
@@ -32,7 +32,7 @@ pub struct SourceSpec {
     pub bounded: bool,
 }
 
-/// A sink table of a self-describing connector, which parses its own options.
+/// The definition of a sink table whose connector parses its own options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SinkSpec {
     pub connector: ConnectorSpec,
@@ -40,7 +40,7 @@ pub struct SinkSpec {
     pub guarantee: SinkGuarantee,
 }
 
-/// A lookup table of a self-describing connector, which parses its own options.
+/// The definition of a lookup table whose connector parses its own options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LookupSpec {
     pub connector: ConnectorSpec,

@@ -53,6 +53,7 @@ pub const OPTIONS: &[&OptionSpec] =
     &[&PATH, &FORMAT, &COMPRESSION, &MONITOR_INTERVAL, &SPLIT_SIZE, &ON_TRUNCATED, &ROLLING_SIZE, &ROLLING_INTERVAL];
 pub const METADATA: &[&str] = &["file.path", "file.name", "file.size", "file.modification-time"];
 
+/// Options of the `filesystem` source, which reads rows from files.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FilesystemSourceOptions {
     /// One file, a directory (all files below it whose names start with neither `.` nor `_`), or a glob. Relative to
@@ -70,7 +71,8 @@ pub struct FilesystemSourceOptions {
     pub keep_truncated: Option<bool>,
 }
 
-/// `'compression'`: detected from the file extension (`.gz`, `.zst`) unless set explicitly.
+/// The compression of a table's files (the option `'compression'`). Unless it is set, it is detected from the file
+/// extension (`.gz`, `.zst`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileCompression {
     Auto,
@@ -79,8 +81,8 @@ pub enum FileCompression {
     Zstd,
 }
 
-/// Writes `<path>/part-<job>-<incarnation>-<subtask>-<counter>.<ext>`; a file becomes visible (is renamed from its
-/// hidden in-progress name) only when the checkpoint that closed it has completed.
+/// Options of the `filesystem` sink, which writes `<path>/part-<job>-<incarnation>-<subtask>-<counter>.<ext>`. A file
+/// is renamed from its hidden in-progress name only when the checkpoint that closed it has completed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FilesystemSinkOptions {
     pub path: String,
@@ -91,7 +93,7 @@ pub struct FilesystemSinkOptions {
     pub compression: FileCompression,
 }
 
-/// Source and sink options of one table, which one statement may read and another may write.
+/// The source and the sink options of one `filesystem` table, which one statement may read and another may write.
 pub(super) struct FilesystemOptions {
     pub source: FilesystemSourceOptions,
     pub sink: FilesystemSinkOptions,

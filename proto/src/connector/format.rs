@@ -1,4 +1,5 @@
-//! `'format' = …` and the options of text formats. The options of message formats are in `records`.
+//! The option `'format'`, and the options of text formats such as CSV and JSON. Those of message formats such as Avro
+//! are in the module `records`.
 
 use super::csv::{self, csv};
 use super::json::{check_items, json};
@@ -90,7 +91,8 @@ impl TableFormat {
         matches!(self, TableFormat::DebeziumJson(_))
     }
 
-    /// Whether the format writes row kinds. If so, its input has the `_op` column even if the query is insert-only.
+    /// Whether the format writes each row's change kind (insert, update, delete). If so, its input has the row kind
+    /// column `_op` even if the query is insert-only.
     pub const fn writes_changelog(&self) -> bool {
         matches!(self, TableFormat::ChangelogJson(_) | TableFormat::DebeziumJson(_))
     }

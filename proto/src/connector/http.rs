@@ -48,14 +48,13 @@ const SECRET: [&str; 3] = ["authorization", "proxy-authorization", "cookie"];
 /// Headers that the HTTP client sets itself.
 const OWN: [&str; 4] = ["content-length", "transfer-encoding", "host", "connection"];
 
-/// Parses `'url'`, which must not contain a user name or password. It may contain secrets, or be a single secret, which
-/// the worker then
-/// checks. `{…}` encloses a column name, which may be any string.
+/// Parses `'url'`, which must not contain a user name or password. It may reference secrets; if it consists of a single
+/// secret, the worker checks it instead. `{…}` encloses a column name, which may be any string.
 pub(super) fn url(options: &mut TableOptions, option: &OptionSpec) -> Result<SecretTemplate, OptionError> {
     let url = option.template(options)?.ok_or_else(|| option.missing(options))?;
     let text = url.as_str();
     let rest = text.strip_prefix("https://").or(text.strip_prefix("http://"));
-    // The text before an `@` may be a password, so the message does not repeat it.
+    // The URL's text before an `@` may be a password, so the error message does not repeat it.
     let authority = rest.map_or(text, |rest| rest.split(['/', '?', '#']).next().unwrap_or(rest));
     if authority.contains('@') {
         let what =
@@ -74,7 +73,7 @@ pub(super) fn url(options: &mut TableOptions, option: &OptionSpec) -> Result<Sec
 /// Parses `'headers.<name>'` and `'http.header.<name>'`.
 pub(super) fn headers(options: &mut TableOptions) -> Result<Vec<(String, SecretTemplate)>, OptionError> {
     let mut headers = Vec::new();
-    // Also accept `http.header.`, the prefix that Flink's HTTP connector uses.
+    // Besides the prefix `headers.`, accept `http.header.`, which Flink's HTTP connector uses.
     for prefix in [HEADERS.name.trim_end_matches("NAME"), "http.header."] {
         for (name, _) in options.clone().with_prefix(prefix) {
             let key = format!("{prefix}{name}");

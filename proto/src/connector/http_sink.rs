@@ -53,6 +53,7 @@ pub(super) const IDEMPOTENCY_HEADER: OptionSpec = OptionSpec::new(
 )
 .or("Idempotency-Key");
 
+/// Options of the `http` sink, which sends batches of rows to a web service.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HttpSinkOptions {
     /// The URL, which contains no user name or password. May reference secrets, because the webhook URLs of chat
@@ -60,9 +61,9 @@ pub struct HttpSinkOptions {
     pub url: SecretTemplate,
     pub method: HttpMethod,
     pub body: HttpBody,
-    /// `'headers.<name>'`.
+    /// The HTTP request headers, from the options `'headers.<name>'`.
     pub headers: Vec<(String, SecretTemplate)>,
-    /// `'sink.batch.max-rows'`.
+    /// `'sink.batch.max-rows'`: maximum rows per request.
     pub batch_rows: u64,
     /// `'sink.batch.max-bytes'`. A larger row is sent in its own request.
     pub batch_bytes: u64,
@@ -78,13 +79,14 @@ pub struct HttpSinkOptions {
     pub request_timeout_ms: u64,
 }
 
+/// The HTTP method with which the HTTP sink sends its requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HttpMethod {
     Post,
     Put,
 }
 
-/// `'sink.batch.format'`: how a batch of rows is encoded as a request body.
+/// How the HTTP sink encodes a batch of rows as a request body (the option `'sink.batch.format'`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HttpBody {
     /// A JSON array of rows: `[{…},{…}]`.
@@ -95,7 +97,8 @@ pub enum HttpBody {
     Row,
 }
 
-/// `'sink.on-client-error'`: how to handle a request that the service rejects (4xx other than 408 and 429).
+/// The HTTP sink's policy for requests that the service rejects with a 4xx status other than 408 and 429 (the option
+/// `'sink.on-client-error'`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnClientError {
     Fail,

@@ -52,6 +52,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
 pub const CHANGELOG_OPTIONS: &[&OptionSpec] =
     &[&IGNORE_ERRORS, &FAIL_ON_MISSING, &CHARSET, &DATE_ORDER, &EPOCH_UNIT, &TIMESTAMPS];
 
+/// The options of a table in the JSON format.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct JsonOptions {
     pub on_error: OnError,
@@ -112,7 +113,7 @@ pub(super) fn json(options: &mut TableOptions, format: &str) -> Result<JsonOptio
         needs_all,
         ..JsonOptions::default()
     };
-    // Only plain `json` has options for the message structure; that of the changelog formats is fixed.
+    // Only plain `json` has options for the structure of a message. The changelog formats have a fixed structure.
     if format == "json" { form(options, json) } else { Ok(json) }
 }
 

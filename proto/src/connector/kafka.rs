@@ -129,7 +129,7 @@ pub enum KafkaClientKind {
     Producer,
 }
 
-/// The accepted values of a Kafka client property.
+/// The kind of value that a Kafka client property accepts.
 #[derive(Clone, Copy)]
 enum PropertyType {
     Text,
@@ -141,6 +141,7 @@ enum PropertyType {
     Secret,
 }
 
+/// A Kafka client property that a table may set, with its name in librdkafka and its accepted values.
 struct Property {
     /// The property's name in the table's options.
     name: &'static str,
@@ -244,7 +245,7 @@ const PROPERTIES: &[Property] = &[
     same("queue.buffering.max.messages", KafkaClientKind::Producer, PropertyType::Number),
 ];
 
-/// The interval at which the Java client refreshes its metadata, such as partition leaders. In librdkafka this property
+/// The Kafka property for how often the Java client refreshes its metadata, such as partition leaders. In librdkafka it
 /// only expires the metadata; the refresh interval is a separate property, which allows at most an hour.
 const METADATA_AGE: &str = "metadata.max.age.ms";
 const METADATA_REFRESH: &str = "topic.metadata.refresh.interval.ms";
@@ -253,7 +254,7 @@ const METADATA_REFRESH_MAX_MS: u64 = 3_600_000;
 /// The Java client's timeout for calls that wait for a broker. librdkafka takes it as an argument of each call.
 pub const API_TIMEOUT: &str = "default.api.timeout.ms";
 
-/// Source-only properties. A sink table may have them too, but they are ignored.
+/// The Kafka client properties that only sources use. They are ignored if a sink table sets them.
 const OF_SOURCES: [OptionSpec; 2] = [source::GROUP, source::RESET];
 
 /// Rejected properties that users commonly try, each with what to do instead.
@@ -411,7 +412,8 @@ fn translate(options: &TableOptions, name: &str, text: &str) -> Result<Vec<(Stri
         }
         PropertyType::Secret | PropertyType::Text => Ok(vec![(property.to.to_owned(), template)]),
         PropertyType::Number => {
-            // The Java client takes plain numbers; also accept a duration, which SQL users would write.
+            // The Java client takes only plain numbers. Accept a duration such as `5 s` as well, because SQL users
+            // would write one.
             let number = text.trim().parse::<u64>().ok();
             let number = number.or_else(|| name.ends_with(".ms").then(|| parse_duration_ms(text)).flatten());
             match number {

@@ -48,6 +48,7 @@ pub(super) const ALLOW_REWIND: OptionSpec = OptionSpec::new(
 )
 .or("false");
 
+/// Options of the `kafka` and `upsert-kafka` sinks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KafkaSinkOptions {
     pub topic: String,
@@ -81,7 +82,7 @@ pub enum DeliveryGuarantee {
     ExactlyOnce,
 }
 
-/// How a record's partition is chosen. By default it is the hash of the key, as in Java's client.
+/// How the Kafka sink chooses a record's partition. By default it hashes the key, as the Java client does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SinkPartitioner {
     Default,
@@ -90,8 +91,8 @@ pub enum SinkPartitioner {
     RoundRobin,
 }
 
-/// `'sink.marker-lost'`: what the Kafka sink does on restore if Kafka has lost the progress marker that records which
-/// rows were committed.
+/// The Kafka sink's policy for a restore at which Kafka has lost the marker that records which rows the sink has committed (the
+/// option `'sink.marker-lost'`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MarkerLostPolicy {
     Fail,

@@ -33,7 +33,7 @@ pub(super) const DISCOVERY: OptionSpec = OptionSpec::new(
 )
 .or("5 min");
 
-/// The options that define either the start offsets or the end offsets of the partitions.
+/// A group of Kafka table options that together define either the start offsets or the end offsets of the partitions.
 pub(super) struct OffsetOptionGroup {
     pub mode: OptionSpec,
     pub timestamp: OptionSpec,
@@ -80,6 +80,7 @@ pub(super) const BOUNDED: OffsetOptionGroup = OffsetOptionGroup {
     ),
 };
 
+/// Options of the `kafka` and `upsert-kafka` sources.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KafkaSourceOptions {
     pub client: KafkaClientOptions,
@@ -94,8 +95,8 @@ pub struct KafkaSourceOptions {
     pub discovery_ms: Option<u64>,
     /// Columns that come from the record's key instead of its value.
     pub key: Option<KafkaKeyOptions>,
-    /// The key's columns are also in the value, and are read from there. The key is then decoded only for tombstones,
-    /// and only if the METADATA column [`ROW_KIND`] is read.
+    /// The record key's columns are also in the record's value, and are read from there. The key is then decoded only
+    /// for tombstones, and only if the query needs row kinds ([`ROW_KIND`]).
     #[serde(default)]
     pub value_has_key: bool,
 }
@@ -116,7 +117,8 @@ pub enum KafkaOffsetReset {
     Latest,
 }
 
-/// `'scan.startup.mode'`: the start offsets at the first start. Later starts use the checkpoint's offsets.
+/// Where a Kafka source starts reading when the job first starts (the option `'scan.startup.mode'`). Later starts use
+/// the checkpoint's offsets.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum KafkaStartupMode {
     Earliest,
@@ -124,13 +126,13 @@ pub enum KafkaStartupMode {
     /// The consumer group's committed offsets. If there are none, `auto.offset.reset` applies; if that is not set, the
     /// source fails.
     Group,
-    /// The first record of that time or later, in ms since the epoch.
+    /// Start at the first record with this timestamp or a later one, in ms since the epoch.
     Timestamp(i64),
     /// `(partition, offset)`, sorted by partition. Other partitions start at the group's committed offsets.
     Offsets(Vec<(i32, i64)>),
 }
 
-/// `'scan.bounded.mode'`: the offsets at which the source ends.
+/// Where a Kafka source stops reading, if at all (the option `'scan.bounded.mode'`).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum KafkaBoundedMode {
     Unbounded,
@@ -146,7 +148,7 @@ pub enum KafkaBoundedMode {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KafkaKeyOptions {
     pub format: TableFormat,
-    /// Positions in the source's physical columns.
+    /// The positions of the record key's columns among the source's physical columns.
     pub columns: Vec<usize>,
     /// `'key.fields-prefix'`: a column's name is this prefix plus the field's name in the key.
     pub prefix: String,
@@ -156,8 +158,9 @@ pub struct KafkaKeyOptions {
 pub const METADATA: &[&str] =
     &["topic", "partition", "offset", "timestamp", "timestamp-type", "headers", "leader-epoch", "key"];
 
-/// The planner's internal METADATA column, a [`RowKind`](crate::schema::RowKind). If it is read, a tombstone becomes a
-/// row in which all but the key and METADATA columns are NULL.
+/// The key of an internal METADATA column that holds each record's [`RowKind`](crate::schema::RowKind), such as insert
+/// or delete. If the column is read, a Kafka tombstone becomes a row in which all but the key and METADATA columns are
+/// NULL.
 pub const ROW_KIND: &str = "row-kind";
 
 /// Checks the type of a METADATA column. Returns the accepted types on a mismatch, otherwise `None`.
@@ -257,7 +260,8 @@ impl KafkaSourceOptions {
         }
     }
 
-    /// Remaps the key's columns after pruning. If none is left, the key is not decoded.
+    /// Updates the positions of the record key's columns after unused columns were pruned. If no key column is left,
+    /// the key is not decoded.
     pub(super) fn prune(&mut self, keep: &[usize]) {
         let Some(key) = &mut self.key else { return };
         let to = |column: &usize| keep.binary_search(column).ok();
@@ -414,8 +418,8 @@ fn formats(
         (_, names) => names,
     };
     if !prefix.is_empty() && !except {
-        // A key prefix requires `EXCEPT_KEY`: otherwise a key column would also be in the record's value, where its
-        // name, with or without the prefix, is ambiguous.
+        // A key prefix requires `'value.fields-include' = 'EXCEPT_KEY'`. Otherwise a key column would also be in the
+        // record's value, where it is unclear whether its name has the prefix.
         let what = "option 'key.fields-prefix' is given, expected 'value.fields-include' = 'EXCEPT_KEY'";
         return Err(KEY_PREFIX.error(options, what));
     }

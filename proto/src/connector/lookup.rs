@@ -108,9 +108,9 @@ pub enum LookupConnector {
 pub struct RedisLookupOptions {
     pub server: RedisServerOptions,
     pub mode: RedisLookupMode,
-    /// `'key.prefix'`, before the key columns.
+    /// `'key.prefix'`: the text that precedes the key columns' values in the Redis key.
     pub key_prefix: String,
-    /// `'key.separator'`, between the key columns.
+    /// `'key.separator'`: the text between the key columns' values in the Redis key.
     pub key_separator: String,
 }
 
@@ -128,7 +128,7 @@ pub enum RedisLookupMode {
 pub struct HttpLookupOptions {
     /// `{column}` is replaced by a key column's value. Without placeholders, key columns become query parameters.
     pub url: SecretTemplate,
-    /// `'headers.<name>'` or `'http.header.<name>'`.
+    /// The HTTP request headers, from the options `'headers.<name>'` or `'http.header.<name>'`.
     pub headers: Vec<(String, SecretTemplate)>,
     pub connect_timeout_ms: u64,
     /// Timeout of one attempt.
@@ -154,14 +154,14 @@ pub struct LookupOptions {
     pub missing_delay_ms: u64,
 }
 
-/// `'lookup.cache' = 'PARTIAL'`: responses are cached with LRU eviction.
+/// Options of a lookup table's LRU cache of responses, which `'lookup.cache' = 'PARTIAL'` enables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LookupCacheOptions {
     pub rows_max: Option<u64>,
     pub bytes_max: u64,
     pub expire_after_write_ms: Option<u64>,
     pub expire_after_access_ms: Option<u64>,
-    /// Also cache that a key has no row.
+    /// Whether the cache also remembers the keys for which the lookup found no row.
     pub missing_keys: bool,
 }
 
@@ -293,7 +293,7 @@ impl LookupConnector {
         }
     }
 
-    /// Describes the connector for users: `redis 'redis://…'`. Templates show the names of secrets, not their values.
+    /// Describes the connector for users: `redis 'redis://…'`. Secrets are shown by name, never by value.
     pub fn describe(&self) -> String {
         match self {
             LookupConnector::Redis(redis) => format!("redis '{}'", redis.server.describe()),
@@ -316,7 +316,7 @@ impl RedisLookupOptions {
     }
 }
 
-/// A segment of an HTTP lookup's URL.
+/// A piece of an HTTP lookup table's URL: literal text, or a `{column}` placeholder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UrlPiece {
     /// Literal text, which may reference secrets.

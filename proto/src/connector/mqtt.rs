@@ -16,11 +16,12 @@ pub(super) use format::{sink_format, source_format};
 
 /// Minimum size of the ingest log, which stores received messages on disk: enough for two segment files.
 const LOG_BYTES_MIN: u64 = 4 << 20;
-/// Assumed size of an MQTT message, for the minimum size of the ingest log. With deduplication, the part of the log
-/// that retains old messages for their keys must hold twice as many messages as may be in flight.
+/// The assumed size of an MQTT message, from which the minimum size of the source's on-disk message log is computed.
+/// With deduplication, the share of that log that retains old messages must hold twice as many messages as may be in
+/// flight.
 const REDELIVERED_BYTES: u64 = 512;
-/// Messages retained for their deduplication keys use at most 1/`KEYS_PART` of the ingest log. Otherwise a full log could
-/// never drain, because no new messages would arrive to expire them.
+/// Old messages that are retained for deduplication use at most 1/`KEYS_PART` of the MQTT source's on-disk message log.
+/// Otherwise a full log could never drain, because no new messages would arrive to expire the old ones.
 pub const KEYS_PART: u64 = 2;
 const DEDUP_BYTES_MIN: u64 = 1 << 20;
 /// The longest string that MQTT can carry.
@@ -232,6 +233,7 @@ pub struct MqttConnectionOptions {
     pub inflight: u16,
 }
 
+/// The address of an MQTT broker, and whether it uses TLS.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MqttBroker {
     pub host: String,
@@ -239,46 +241,51 @@ pub struct MqttBroker {
     pub tls: bool,
 }
 
+/// The version of the MQTT protocol: 5 or 3.1.1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MqttVersion {
     V5,
     V311,
 }
 
+/// Options of the `mqtt` source, which subscribes to topics.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MqttSourceOptions {
     pub connection: MqttConnectionOptions,
     /// `'topic'`: the topic filters, without those that another filter covers.
     pub filters: Vec<String>,
     pub qos: u8,
-    /// `'shared.group'`: the subtasks share the messages; without it only the first one subscribes.
+    /// `'shared.group'`: the MQTT shared subscription through which the subtasks share the messages. `None`: only the
+    /// first subtask subscribes.
     pub group: Option<String>,
     pub dedup: Option<MqttDedup>,
     pub ack: MqttAckMode,
-    /// `'ingest.log.max-size'` of a subtask. While the log is full, the source acknowledges no messages.
+    /// `'ingest.log.max-size'`: the size limit of each subtask's on-disk log of received messages. While the log is
+    /// full, the source acknowledges no messages.
     pub log_bytes: u64,
     pub on_gap: MqttGapPolicy,
 }
 
-/// When a message is acknowledged to the broker.
+/// When an MQTT source acknowledges a message to the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MqttAckMode {
-    /// Acknowledge a message once it is in the ingest log on this worker's disk.
+    /// Acknowledge a message once it is in the log of received messages on this worker's disk.
     Log,
     /// Acknowledge a message once a completed checkpoint covers it.
     Checkpoint,
 }
 
-/// What an MQTT source does on restore if its ingest log (the received messages on disk) is missing, or starts after
-/// the checkpoint's position.
+/// An MQTT source's policy for a restore at which its on-disk log of received messages is missing, or starts after the
+/// checkpoint's position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MqttGapPolicy {
     Fail,
     Continue,
 }
 
-/// Deduplication of MQTT messages: the key (`'mqtt.dedup.key'`), and the time and memory for which keys are retained
-/// beyond the messages that the broker may redeliver.
+/// The settings for dropping duplicate MQTT messages: the key that identifies a message (`'mqtt.dedup.key'`), and
+/// limits on the time and memory for remembering keys. The keys of messages that the broker may still redeliver are
+/// kept regardless.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MqttDedup {
     pub key: MqttDedupKey,
@@ -293,6 +300,7 @@ pub enum MqttDedupKey {
     UserProperty(String),
 }
 
+/// Options of the `mqtt` sink, which publishes rows to a topic.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MqttSinkOptions {
     pub connection: MqttConnectionOptions,
@@ -307,7 +315,7 @@ pub struct MqttSinkOptions {
     pub flush_timeout_ms: u64,
 }
 
-/// A segment of a sink's topic: literal text or a `{column}` placeholder.
+/// A piece of an MQTT sink's topic: literal text, or a `{column}` placeholder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TopicPiece<'a> {
     Text(&'a str),
@@ -505,6 +513,8 @@ impl MqttConnectionOptions {
     }
 }
 
+/// The options that only an MQTT source has: (shared subscription group, deduplication, when to acknowledge, size limit
+/// of the on-disk message log, what to do if that log is lost).
 type IngestSettings = (Option<String>, Option<MqttDedup>, MqttAckMode, u64, MqttGapPolicy);
 
 /// Parses the MQTT source's options. `physical` is set only if the table is read.
@@ -546,6 +556,8 @@ fn dedup_key(options: &TableOptions, key: &str, physical: &Schema) -> Result<Mqt
     }
 }
 
+/// The options that only an MQTT sink has: (retain flag, message expiry in ms, content type, user properties, flush
+/// timeout in ms).
 type PublishSettings = (bool, Option<u64>, Option<String>, Vec<(String, String)>, u64);
 
 /// Parses the sink options.

@@ -5,8 +5,8 @@ use super::units;
 use crate::secret::SecretTemplate;
 use std::str::FromStr;
 
-/// Declares a table option. `N` is `String` if the name depends on the table: see [`OptionSpec::of_format`] and
-/// [`OptionSpec::of_column`].
+/// The declaration of a table option: its name, accepted values, default and help text. `N` is `String` if the name
+/// depends on the table: see [`OptionSpec::of_format`] and [`OptionSpec::of_column`].
 #[derive(Clone, Copy, Debug)]
 pub struct OptionSpec<N = &'static str> {
     pub name: N,
@@ -89,7 +89,7 @@ impl<N: AsRef<str>> OptionSpec<N> {
         Ok(found.or_else(|| self.default.and_then(parse)))
     }
 
-    /// Like [`OptionSpec::read`], for an option that has a default or is required.
+    /// Parses an option that always has a value, because it has a default or is required.
     pub fn get<T>(&self, options: &mut TableOptions, parse: impl Fn(&str) -> Option<T>) -> Result<T, OptionError> {
         self.read(options, parse)?.ok_or_else(|| self.missing(options))
     }
@@ -103,7 +103,7 @@ impl<N: AsRef<str>> OptionSpec<N> {
         self.read(options, word(words))
     }
 
-    /// Like [`OptionSpec::one_of`], for an option that has a default or is required.
+    /// Parses the option as one of `words`. The option must have a default or be required.
     pub fn choice<T: Clone, const W: usize>(
         &self,
         options: &mut TableOptions,
@@ -182,7 +182,7 @@ pub(super) fn word<T: Clone, const W: usize>(words: [(&str, T); W]) -> impl Fn(&
     move |text| words.iter().find(|(word, _)| *word == text).map(|(_, value)| value.clone())
 }
 
-/// Like [`word`], but case-insensitive.
+/// Returns a parser that accepts one of these words, ignoring case.
 pub(super) fn word_in_any_case<T: Clone, const W: usize>(words: [(&str, T); W]) -> impl Fn(&str) -> Option<T> {
     move |text| words.iter().find(|(word, _)| word.eq_ignore_ascii_case(text)).map(|(_, value)| value.clone())
 }

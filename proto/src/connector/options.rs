@@ -128,8 +128,7 @@ impl TableOptions {
         })
     }
 
-    /// Records which of the nested options `inside` were consumed as templates (with secret references), adding
-    /// `prefix` to their keys.
+    /// Copies from the nested options `inside` which of them may contain secret references, adding `prefix` to their keys.
     pub(super) fn take_over(&mut self, prefix: &str, inside: &TableOptions) {
         self.templates.retain(|key| !key.starts_with(prefix));
         self.templates.extend(inside.templates.iter().map(|key| format!("{prefix}{key}")));

@@ -15,7 +15,7 @@ use super::{OptionSpec, SinkConnector, SourceConnector, TableFormat, format};
 use crate::schema::Schema;
 
 const PREFIX: OptionSpec = OptionSpec::new("print-identifier", OptionSpec::TEXT, "Prefix printed before each row.");
-/// The option of `model-guard`.
+/// The only option of the connector `model-guard`, which counts a model's bad predictions: the name of that model.
 const MODEL: OptionSpec =
     OptionSpec::new("model", OptionSpec::TEXT, "The registry name of the model that the guard evaluates.").required();
 
@@ -23,7 +23,7 @@ pub const GUARD_OPTIONS: &[&OptionSpec] = &[&MODEL];
 pub const PRINT_OPTIONS: &[&OptionSpec] = &[&PREFIX];
 
 impl SourceConnector {
-    /// Like [`SourceConnector::parse_keyed`], for a table without a PRIMARY KEY.
+    /// Parses the connector and format of a source table that has no PRIMARY KEY.
     pub fn parse(
         options: &mut TableOptions,
         physical: &Schema,
@@ -31,8 +31,8 @@ impl SourceConnector {
         SourceConnector::parse_keyed(options, physical, &[])
     }
 
-    /// The connector and format of a table that is read. `physical`: all columns that the connector delivers; `primary_key`:
-    /// names of the columns of the table's PRIMARY KEY.
+    /// Parses the connector and format of a source table. `physical` holds all columns that the connector delivers, and
+    /// `primary_key` the names of the PRIMARY KEY's columns.
     pub fn parse_keyed(
         options: &mut TableOptions,
         physical: &Schema,
@@ -140,8 +140,8 @@ impl SinkConnector {
         }
     }
 
-    /// The connector and format of a table that is written. `schema` without `_op`; `primary_key`: names of the columns
-    /// of the table's PRIMARY KEY; `changelog`: rows carry `_op`.
+    /// Parses the connector and format of a sink table. `schema` excludes the row kind column `_op`, `primary_key`
+    /// holds the names of the PRIMARY KEY's columns, and `changelog` is true if rows carry `_op`.
     pub fn parse(
         options: &mut TableOptions,
         schema: &Schema,
@@ -165,7 +165,8 @@ impl SinkConnector {
             "bridge" => Ok((SinkConnector::Bridge(BridgeSinkOptions::parse(options)?), None)),
             "print" => Ok((SinkConnector::Print { prefix: PREFIX.take(options) }, None)),
             "blackhole" => Ok((SinkConnector::Blackhole, None)),
-            // A `model-guard` table discards its rows; the planner inserts the operator that counts them before this sink.
+            // The sink of a `model-guard` table discards its rows. The planner inserts an operator before the sink,
+            // which sums those rows for model rollouts.
             "model-guard" => MODEL.text(options).map(|_| (SinkConnector::Blackhole, None)),
             "kafka" | "upsert-kafka" => {
                 let upsert = connector == "upsert-kafka";

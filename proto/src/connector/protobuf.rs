@@ -33,7 +33,7 @@ pub struct MessageField {
 /// Whether a protobuf field is a single value, a repeated field or a map, with its types.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ProtobufFieldShape {
-    /// `presence`: a field set to its default is distinguishable from an unset field.
+    /// A field that is not repeated. If `presence` is true, a field set to its default is distinguishable from an unset field.
     Single {
         kind: ProtobufType,
         presence: bool,
@@ -73,7 +73,7 @@ pub enum ProtobufType {
     Timestamp,
 }
 
-/// The numbers of an enum and their names.
+/// The values of a protobuf enum: their numbers and names.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ProtobufEnum {
     pub declared: Vec<(i32, String)>,
@@ -91,7 +91,7 @@ impl ProtobufEnum {
     }
 }
 
-/// The default value of an unset field.
+/// The default value of an unset protobuf field.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ProtobufDefault {
     /// Zero, false, empty, the first value of an enum.

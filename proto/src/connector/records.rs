@@ -117,6 +117,7 @@ pub struct DebeziumJsonOptions {
     pub schema_include: bool,
 }
 
+/// The options of a table in the `protobuf` format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ProtobufOptions {
     pub on_error: OnError,
@@ -281,7 +282,7 @@ pub(super) fn confluent(
     let url = registry.text(options)?;
     let rest = url.strip_prefix("http://").or(url.strip_prefix("https://")).unwrap_or("");
     if rest.is_empty() || rest.starts_with('/') || rest.contains(['@', ',', ' ', '?', '#']) {
-        // The address may contain a password, so the message does not repeat it.
+        // The registry's URL may contain a password, so the error message does not repeat it.
         let (key, expected) = (&registry.name, registry.accepts);
         let what = format!("option '{key}': not accepted, expected {expected}, without user or password");
         return Err(registry.error(options, what));

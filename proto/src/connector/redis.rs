@@ -18,7 +18,7 @@ const CONNECT: OptionSpec =
     OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Timeout for connecting.").or("10 s");
 const COMMAND: OptionSpec =
     OptionSpec::new("command.timeout", OptionSpec::DURATION, "Timeout for a response.").or("10 s");
-/// The HTTP connector's name for the timeout is accepted too.
+/// An alias of the Redis timeout option, under the name that the HTTP connector uses for its timeout.
 const REQUEST: OptionSpec = OptionSpec { name: "request.timeout", help: "The same as command.timeout.", ..COMMAND };
 const KEY_PREFIX: OptionSpec =
     OptionSpec::new("key.prefix", OptionSpec::TEXT, "Prefix of each Redis key, before the PRIMARY KEY values.").or("");
@@ -70,7 +70,7 @@ pub struct RedisServerOptions {
 impl RedisServerOptions {
     pub(super) fn parse(options: &mut TableOptions) -> Result<RedisServerOptions, OptionError> {
         let url = URL.text(options)?;
-        // The text before an `@` may be a password, so the message does not repeat it.
+        // The URL's text before an `@` may be a password, so the error message does not repeat it.
         if url.contains('@') {
             let what =
                 "option 'url': found a user before the host, expected 'username' and 'password' = '${secret:name}'";

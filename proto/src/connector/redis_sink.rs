@@ -49,21 +49,22 @@ pub(super) const GUARANTEE: OptionSpec = OptionSpec::new(
 )
 .or("at-least-once");
 
+/// Options of the `redis` sink.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RedisSinkOptions {
     pub server: RedisServerOptions,
     pub mode: RedisMode,
     /// `'key'`: the one stream or channel that all rows go to. None: the PRIMARY KEY's values make the key.
     pub key: Option<String>,
-    /// `'key.prefix'`, before the key's values.
+    /// `'key.prefix'`: the text that precedes the key columns' values in the Redis key.
     pub key_prefix: String,
-    /// `'key.separator'`, between the key's values.
+    /// `'key.separator'`: the text between the key columns' values in the Redis key.
     pub key_separator: String,
     /// `'ttl'`: a key that is not written again for this long expires.
     pub ttl_ms: Option<u64>,
     /// `'stream.maxlen'`: approximate number of entries that a stream retains.
     pub stream_maxlen: Option<u64>,
-    /// `'sink.buffer-flush.max-rows'`.
+    /// `'sink.buffer-flush.max-rows'`: the number of buffered rows at which the sink flushes.
     pub flush_rows: u64,
     /// `'sink.buffer-flush.interval'`. 0: flush only by row count and at checkpoints.
     pub flush_interval_ms: u64,

@@ -5,14 +5,14 @@
 use chrono::NaiveDate;
 use std::str::FromStr;
 
-/// `5 s`, `5s`, `10 min`, `200ms`, `1 h`, `2 d`; a plain number is milliseconds. None: not a duration, or finer than
-/// a millisecond.
+/// Parses a duration such as `5 s`, `5s`, `10 min`, `200ms`, `1 h` or `2 d`; a plain number is milliseconds. `None`:
+/// not a duration, or finer than a millisecond.
 pub fn parse_duration_ms(text: &str) -> Option<u64> {
     let us = parse_duration_us(text)?;
     us.is_multiple_of(1_000).then_some(us / 1_000)
 }
 
-/// Like [`parse_duration_ms`], in microseconds (`250 us`).
+/// Parses a duration such as `5 s` or `250 us` into microseconds.
 pub fn parse_duration_us(text: &str) -> Option<u64> {
     let (number, unit) = number_and_unit(text)?;
     let us: u64 = match unit.as_str() {
@@ -27,7 +27,8 @@ pub fn parse_duration_us(text: &str) -> Option<u64> {
     number.checked_mul(us)
 }
 
-/// `256mb`, `64 kb`, `1 GiB`, `512MiB`; a plain number is bytes. As in Flink `kb` is 1024 bytes, like `kib`.
+/// Parses a size such as `256mb`, `64 kb`, `1 GiB` or `512MiB`; a plain number is bytes. As in Flink, `kb` is 1024
+/// bytes, like `kib`.
 pub fn parse_memory_bytes(text: &str) -> Option<u64> {
     let (number, unit) = number_and_unit(text)?;
     let shift = match unit.as_str() {
@@ -107,7 +108,7 @@ fn number_and_unit(text: &str) -> Option<(u64, String)> {
     Some((text[..end].parse().ok()?, text[end..].trim().to_lowercase()))
 }
 
-/// `host`, `host:port` or `[::1]:port`. The caller checks the characters of the host.
+/// Parses `host`, `host:port` or `[::1]:port`. The caller checks the characters of the host.
 pub(super) fn host_and_port(authority: &str, default_port: u16) -> Option<(&str, u16)> {
     let (host, port) = match authority.strip_prefix('[') {
         Some(bracketed) => bracketed.split_once(']')?,

@@ -16,9 +16,10 @@ pub const MODULE_BYTES_MAX: usize = 192 << 10;
 /// Name of the WebAssembly custom section that declares a module's functions.
 pub const SECTION: &str = "edgeflow";
 
-/// Separates the function's name from its module's digest in a plan's reference.
+/// Separates a user-defined function's name from the digest of its WebAssembly module, as in `name@digest`.
 const AT: char = '@';
 
+/// Whether a user-defined function is a scalar, table or aggregate function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum UdfKind {
     /// A scalar function, which returns one value for each row.

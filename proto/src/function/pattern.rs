@@ -16,6 +16,7 @@ const POSIX: [&str; 13] = [
 /// Maximum nesting depth of groups and classes.
 const LEVELS_MAX: usize = 200;
 
+/// The flags of a Java regular expression, such as `(?i)`, that are in effect at some position.
 #[derive(Clone, Copy, Default)]
 struct Flags {
     /// `i`: case-insensitive matching.
@@ -30,6 +31,7 @@ struct Flags {
     comments: bool,
 }
 
+/// A translator of one Java regular expression to the syntax of Rust's regex crates.
 struct RegexTranslator<'p> {
     pattern: &'p str,
     rest: std::iter::Peekable<std::str::Chars<'p>>,

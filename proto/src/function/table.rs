@@ -21,7 +21,7 @@ functions! {
         // The delimiter may be the code of a character.
         SplitIndex "ef_split_index" ["SPLIT_INDEX"] "(string, delimiter, index)" [TEXT, TEXT | WHOLE, WHOLE] -> String;
         Substring "ef_substring" ["SUBSTRING", "SUBSTR"] "(string, start [, length])" [TEXT, WHOLE, OPT | WHOLE] -> String;
-        // NULL if any argument is NULL, unlike DataFusion's.
+        // The result is NULL if any argument is NULL, unlike with DataFusion's `concat`.
         Concat "ef_concat" ["CONCAT"] "(string, …)" [WORDS, MANY | WORDS] -> String;
         ConcatWs "ef_concat_ws" ["CONCAT_WS"] "(separator, string, …)" [WORDS, WORDS, MANY | WORDS] -> String;
         IsAlpha "ef_is_alpha" ["IS_ALPHA"] "(string)" [TEXT] -> Boolean;
@@ -108,13 +108,13 @@ functions! {
         IsJson "ef_is_json" ["IS JSON"] "(string, kind)" [TEXT, TEXT] -> Boolean;
         JsonQuote "ef_json_quote" ["JSON_QUOTE"] "(string)" [TEXT] -> String;
         JsonUnquote "ef_json_unquote" ["JSON_UNQUOTE"] "(string)" [TEXT] -> String;
-        // The first argument is the ON NULL mode, NULL or ABSENT. The planner appends to it a space and one character
-        // per value: `+` for JSON that is embedded without quoting, otherwise `-`.
+        // The first argument encodes the options: the ON NULL mode (NULL or ABSENT), a space, and one character per
+        // value. That character is `+` for JSON that is embedded without quoting, and otherwise `-`.
         JsonObject "ef_json_object" ["JSON_OBJECT"] "([KEY] string VALUE value, …)" [TEXT, MANY | TEXT, MANY | JSON] -> String,
             LATER | JSON_TEXT;
         JsonArray "ef_json_array" ["JSON_ARRAY"] "(value, …)" [TEXT, MANY | JSON] -> String, LATER | JSON_TEXT;
         JsonString "ef_json_string" ["JSON_STRING"] "(value)" [JSON] -> String, LATER;
-        // Normalizes JSON to the form that these functions write.
+        // Normalizes a JSON string to the form that the other JSON functions write.
         Json "ef_json" ["JSON"] "(string)" [TEXT] -> String, LATER | JSON_TEXT;
         // The final step of the JSON aggregates. The argument is the collected ARRAY of JSON strings: array items, or
         // objects with one key each.
@@ -146,7 +146,8 @@ functions! {
         Ln "ef_ln" ["LN"] "(number)" [NUMBER] -> Float64;
         Bin "ef_bin" ["BIN"] "(integer)" [WHOLE] -> String;
     }
-    // `a + b`, `a - b`… where Flink's result type differs from DataFusion's. A decimal overflow gives NULL.
+    // The arithmetic operators, such as `a + b`, for which Flink's result type differs from DataFusion's. A decimal
+    // overflow gives NULL.
     Operators {
         Plus "ef_plus" [] OPERANDS [EXACT, EXACT] => |a| match a {
             [Interval, Date | Time] => Some(a[1].clone()),
@@ -248,7 +249,7 @@ functions! {
     }
     // Building blocks of ML_ACCURACY and the other model metrics. The first argument is the metric's SQL name.
     Metrics {
-        // The loss of one row. The metric is the mean of these losses.
+        // The loss of one row's prediction. Each of the listed model metrics is computed from the mean of these losses.
         MlLoss "ef_ml_loss" ["ML_ACCURACY", "ML_LOG_LOSS", "ML_MAE", "ML_RMSE"] JUDGED [TEXT, ANY, ANY]
             => |a| are_judged(&a[1..]).then_some(Float64), INNER;
         // Encodes a row's label and prediction as one integer, whose occurrences the aggregate ML_COUNTS counts.
@@ -286,8 +287,8 @@ functions! {
             TimestampLtz(_) => Some(TimestampLtz(Milli)),
             _ => None,
         }, VOLATILE;
-        // Converts an instant to local time in a zone. The planner generates this and the next function for casts and
-        // functions if `table.local-time-zone` is not UTC.
+        // Converts an instant to local time in a zone. The planner inserts this conversion, and its inverse, into casts
+        // and function calls if `table.local-time-zone` is not UTC.
         ToWall "ef_to_wall" [] "(instant, zone)" [TIME, TEXT]
             => |a| if let TimestampLtz(unit) = a[0] { Some(Timestamp(unit)) } else { None };
         // Converts a local time in a zone to an instant. If the string that the timestamp was parsed from has its own

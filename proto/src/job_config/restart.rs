@@ -27,6 +27,7 @@ const FIXED_DELAY_MS: u64 = 1_000;
 const FIXED: &[&str] = &[FIXED_ATTEMPTS, FIXED_DELAY];
 const EXPONENTIAL: &[&str] = &[INITIAL, MAX, MULTIPLIER, RESET, JITTER, ATTEMPTS];
 
+/// Whether, how often and after what delay a failed job restarts, as in Flink's `restart-strategy` options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RestartStrategy {
     /// The delay grows by `multiplier` with every restart, up to `max_ms`. It is reset once the job has run for
@@ -62,6 +63,7 @@ impl Default for RestartStrategy {
     }
 }
 
+/// The kind of a job's restart strategy, without its parameters.
 #[derive(Clone, Copy, PartialEq)]
 enum StrategyKind {
     Exponential,
@@ -157,7 +159,7 @@ impl RestartStrategy {
     }
 }
 
-/// Counts a job's restarts and computes their delays.
+/// A tracker that counts a job's restarts and computes the delay before each, according to the job's restart strategy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RestartTracker {
     strategy: RestartStrategy,

@@ -8,7 +8,7 @@
 //!   publish only after it, because only then will the job never be restored to an earlier epoch.
 //! - Old checkpoints are deleted last: until the newer one is recorded, a crash restores an older one.
 //!
-//! Every subtask acks every epoch; for a subtask that has ended, its agent acks with its last state. A manifest put
+//! Every subtask acks every epoch; for a subtask that has ended, its worker acks with its last state. A manifest put
 //! with an unknown outcome counts as failed: if the manifest exists after all, it is consistent, and the next completed
 //! epoch is newer.
 
@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 #[cfg(test)]
 mod tests;
 
+/// The settings for a job's checkpoints: their interval, timeout, tolerated failures and retention.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointConfig {
     /// Time between triggers. `None`: checkpoints are taken only on request, and at the end of a bounded job.
@@ -39,7 +40,7 @@ impl Default for CheckpointConfig {
     }
 }
 
-/// An input to the checkpoint state machine.
+/// An input event of the checkpoint state machine, such as a timer tick or a subtask's acknowledgement.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
     /// Time has passed. The tick interval determines how late a trigger or a timeout can be.
@@ -73,7 +74,7 @@ pub enum Event {
         subtask: SubtaskId,
     },
     /// These subtasks were lost and will restart from the newest completed checkpoint. A checkpoint that is collecting
-    /// acks is aborted without counting as a failure. Nothing is triggered before `Running`.
+    /// acks is aborted without counting as a failure. No checkpoint is triggered until the event `Running`.
     Restarting {
         subtasks: Vec<SubtaskId>,
         reason: String,
@@ -82,7 +83,8 @@ pub enum Event {
     Running,
 }
 
-/// A step that the checkpoint state machine asks the job's leader to execute.
+/// An action that the checkpoint state machine asks its caller to perform, such as triggering a checkpoint or writing
+/// its manifest.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     /// Notify all workers of the job to start the checkpoint.
@@ -106,7 +108,7 @@ pub enum Action {
     Ignore(Event),
 }
 
-/// Why a checkpoint was triggered. If several causes coincide, the one declared last here wins.
+/// Why a checkpoint was triggered. If several causes coincide, the variant that is declared last wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckpointCause {
     Periodic,
@@ -115,7 +117,8 @@ pub enum CheckpointCause {
     Terminal,
 }
 
-/// The contents of a manifest, to which the leader adds the names of the job and its operators.
+/// The data collected for a checkpoint's manifest, such as the state of every subtask. The coordinator adds the names
+/// of the job and its operators.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ManifestParts {
     pub epoch: Epoch,
@@ -151,6 +154,7 @@ pub struct CheckpointMachine {
     ended_at_ms: Option<u64>,
 }
 
+/// The progress of a job's current checkpoint, if there is one.
 #[derive(Debug)]
 enum Phase {
     Idle,
@@ -173,8 +177,8 @@ enum Phase {
 }
 
 impl CheckpointMachine {
-    /// `sinks` are the subtasks that answer Complete with Committed; `last` is the highest epoch ever seen of this
-    /// job, failed ones included.
+    /// `sinks` are the subtasks that report a commit after each completed checkpoint. `last` is the highest checkpoint
+    /// epoch that this job has ever used, including failed ones.
     pub fn new(
         config: CheckpointConfig,
         subtasks: BTreeSet<SubtaskId>,
@@ -221,8 +225,9 @@ impl CheckpointMachine {
         self.paused = true;
     }
 
-    /// Changes the parallelism between checkpoints. Nothing is triggered before the next `Running`. Remaining subtasks
-    /// that had ended stay ended. Commit progress is reset, because a sink subtask may take over another's output.
+    /// Changes the parallelism between checkpoints. No checkpoint is triggered until the next `Event::Running`.
+    /// Remaining subtasks that had ended stay ended. Commit progress is reset, because a sink subtask may take over
+    /// another's output.
     pub fn rescale(&mut self, subtasks: BTreeSet<SubtaskId>, sinks: BTreeSet<SubtaskId>) {
         assert!(self.in_flight().is_none(), "a job is rescaled between two checkpoints");
         assert!(sinks.is_subset(&subtasks), "every sink is a subtask");
@@ -300,7 +305,7 @@ impl CheckpointMachine {
             }
             (_, Event::Tick) => {}
 
-            // The terminal checkpoint already satisfies any request.
+            // The job's final checkpoint already satisfies any request for a checkpoint.
             (
                 Phase::Terminal(_) | Phase::Publishing { cause: CheckpointCause::Terminal, .. },
                 stale @ Event::Request,

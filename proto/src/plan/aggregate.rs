@@ -78,6 +78,7 @@ impl AggregateCall {
     }
 }
 
+/// The declaration of one built-in aggregate function: its SQL names, and its argument, result and state types.
 struct AggregateRow {
     sql: &'static [&'static str],
     takes: &'static str,
@@ -88,6 +89,7 @@ struct AggregateRow {
 
 macro_rules! aggregates {
     ($($id:ident = $number:literal [$($sql:literal),+] $takes:tt $gives:expr, $state:expr $(, $marks:expr)?;)*) => {
+        /// A SQL aggregate function, such as SUM or COUNT. Its number identifies it in stored plans.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
         pub enum AggregateFunction { $($id = $number,)* }
 
@@ -107,8 +109,12 @@ macro_rules! aggregates {
     };
 }
 
-// Each row has: id and number in stored plans; SQL names; arguments, for error messages; result type by argument type
-// (`None` rejects it); columns of a partial result (empty if they cannot be merged); `marks`.
+// Each entry declares one aggregate function:
+// - its id in this code, and its number in stored plans;
+// - its SQL names, and a description of its arguments for error messages;
+// - its result type for a given argument type (`None` rejects the argument);
+// - the columns of a partial result (empty if partial results cannot be merged);
+// - its property flags (`marks`).
 aggregates! {
     Count = 1 ["COUNT"] "(value)" |_| Some(DataType::Int64), |_| vec![DataType::Int64];
     // The partial results of SUM and similar functions are NULL until there is a value.
@@ -138,7 +144,7 @@ aggregates! {
     Collect = 13 ["COLLECT"] "(value)" |arg| Some(DataType::Map(Box::new(arg.clone()), Box::new(DataType::Int32))), |_| vec![];
     // A user-defined function from one of the plan's modules. Its arguments, including NULLs, are the fields of a ROW.
     Own = 14 ["OWN"] "what its module declares" |_| None, |_| vec![], BLENDED | INNER;
-    // The input numbers as a bitmap.
+    // Collects the input numbers into a bitmap.
     BitmapBuild = 15 ["BITMAP_BUILD_AGG"] "(INT)"
         |arg| matches!(arg, DataType::Int8 | DataType::Int16 | DataType::Int32).then_some(DataType::Bytes),
         |_| vec![DataType::Bytes], LATER | BITMAP | ONCE;
@@ -194,7 +200,7 @@ impl AggregateFunction {
         self.row().sql[0]
     }
 
-    /// Whether the function has all of these [`marks`](crate::function::marks).
+    /// Whether the function has all of these property flags ([`marks`](crate::function::marks)).
     pub const fn is(self, marks: u32) -> bool {
         self.row().marks & marks == marks
     }

@@ -34,8 +34,8 @@ pub(super) fn passes(project: &[Expr], column: usize) -> bool {
 
 impl DescribeOperator for Calc {
     fn facts(&self) -> OperatorProperties {
-        // A Calc may also convert insert-only rows to a changelog, for a union with one, or convert a changelog without
-        // retractions to insert-only rows.
+        // Besides filtering and projecting, a Calc may convert insert-only rows to a changelog (for a union with a
+        // changelog), or convert a changelog without retractions to insert-only rows.
         OperatorProperties {
             changes: OutputChangelogMode::AsInputs,
             ..OperatorProperties::new(vec![InputRequirement { rows: InputDistribution::Any, changelog: None }])

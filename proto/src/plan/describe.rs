@@ -7,7 +7,8 @@ use crate::expr::Expr;
 use crate::model::ModelReference;
 use crate::schema::{DataType, Schema};
 
-/// What each kind of operator declares about itself: its requirements, output columns, identity and display text.
+/// The interface by which each kind of plan operator describes itself: its input requirements, output columns, stable
+/// identity and display text.
 pub trait DescribeOperator {
     fn facts(&self) -> OperatorProperties;
 
@@ -36,7 +37,7 @@ pub trait DescribeOperator {
         self.identity()
     }
 
-    /// The registry model whose versions the operator follows.
+    /// The model in the registry that the operator uses, if any.
     fn reference(&self) -> Option<&ModelReference> {
         None
     }
@@ -49,7 +50,7 @@ pub struct OperatorProperties {
     pub changes: OutputChangelogMode,
     /// The time attribute by which the operator delays rows or assigns them to windows.
     pub time: Option<TimeDomain>,
-    /// The name of the SQL construct, for messages.
+    /// The name of the operator's SQL construct, used in error messages.
     pub sql: &'static str,
 }
 
@@ -114,10 +115,10 @@ pub struct OutputColumn {
 pub enum ColumnOrigin {
     /// An unchanged input column: the input's index and the column's index.
     Input(usize, usize),
-    /// Like `Input`, but NULL if an outer join finds no matching row in that input.
+    /// An input column (input index, column index) that is NULL if an outer join finds no matching row in that input.
     Outer(usize, usize),
-    /// Computed from these columns of the first input. The string is for display, such as `UNNEST({})`, with `{}`
-    /// standing for their expression.
+    /// The column is computed from these columns of the first input. The string is a display template such as
+    /// `UNNEST({})`, in which `{}` stands for the source columns.
     Made(Vec<usize>, String),
 }
 

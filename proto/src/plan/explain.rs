@@ -29,9 +29,10 @@ pub fn text(plan: &Plan) -> String {
     tree.out
 }
 
+/// A printer that renders a plan as an indented tree for EXPLAIN.
 struct Tree<'a> {
     plan: &'a Plan,
-    /// Operators with several consumers: their number, and whether they have been printed.
+    /// The operators that have several consumers, each with its reference number in the output and whether it has been printed.
     shared: BTreeMap<OperatorId, (usize, bool)>,
     out: String,
 }

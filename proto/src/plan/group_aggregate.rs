@@ -3,7 +3,8 @@
 use super::explain::{column_names, lasting};
 use super::*;
 
-/// Aggregation without a window, which emits a changelog. Output: keys, aggregates, `_op`.
+/// The operator for `GROUP BY` without a window, which emits a changelog. Its output columns are the keys, the
+/// aggregates and the row kind `_op`.
 ///
 /// The updates of a key within one input batch are merged: at most one -U/+U pair (or +I, or -D) is emitted per key and batch.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

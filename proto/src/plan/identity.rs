@@ -90,7 +90,8 @@ pub fn aggregate(call: &AggregateCall) -> String {
     )
 }
 
-/// The aggregate calls of groups and windows, under their SQL names.
+/// The canonical string of the aggregate calls of a GROUP BY or window, which goes into the operator's id. It uses the
+/// functions' SQL names.
 pub fn calls(calls: &[AggregateCall]) -> String {
     let one = |call: &AggregateCall| {
         let distinct = if call.distinct { " distinct" } else { "" };

@@ -4,7 +4,8 @@ use super::{AggregateCall, AggregationPhase, OperatorKind, Plan};
 use crate::ids::OperatorId;
 use serde::{Deserialize, Serialize};
 
-/// Maps the state of an operator of the previous revision to the operator that inherits it.
+/// A mapping of an operator's state from the previous revision of a job's SQL to the operator of the new revision that
+/// inherits it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateInheritance {
     /// The operator whose state the checkpoint holds.
@@ -13,8 +14,8 @@ pub struct StateInheritance {
     pub new: OperatorId,
     /// The aggregates whose values the state holds, in stored order.
     pub written: Vec<AggregateCall>,
-    /// For each aggregate of the new operator, its 1-based index in `written`. 0: the aggregate is new, and covers only
-    /// rows that arrive after the change.
+    /// For each aggregate of the new operator, its 1-based position among the aggregates in the old state. 0: the
+    /// aggregate is new, and covers only rows that arrive after the change.
     pub from: Vec<usize>,
     /// Descriptions of the aggregates that are kept, that are new, and whose values are dropped.
     pub kept: Vec<String>,

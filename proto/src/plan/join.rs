@@ -4,8 +4,9 @@ use super::explain::{duration, filtered, name, pairs};
 use super::validate::{column, expression};
 use super::*;
 
-/// An equi-join of two inputs over all their rows. Inner, Left, Right and Full emit the left columns, then the right
-/// ones; Semi and Anti only the left. `_op` is last if rows may be retracted ([`Join::updates`]).
+/// The operator for a regular or interval equi-join of two inputs. Inner, Left, Right and Full emit the left columns,
+/// then the right ones; Semi and Anti only the left. The row kind column `_op` is last if rows may be retracted
+/// ([`Join::updates`]).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Join {
     pub kind: JoinKind,
@@ -20,11 +21,11 @@ pub struct Join {
     pub right_retracting: bool,
     /// `SET 'table.exec.state.ttl'`: ms of processing time since a row arrived. `None`: state never expires.
     pub ttl_ms: Option<u64>,
-    /// The TTL of the right input's rows, if it differs. 0: they never expire.
+    /// The state TTL of the right input's rows, if it differs from the left input's. 0: they never expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub right_ttl_ms: Option<u64>,
-    /// Set for an interval join, whose time bounds come from `filter`. An unmatched row is emitted once, when its
-    /// interval has passed, so nothing is retracted.
+    /// Set for an interval join: the time bounds, which are derived from the join condition. An unmatched row is
+    /// emitted once, when its interval has passed, so nothing is retracted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval: Option<JoinInterval>,
 }
@@ -54,6 +55,7 @@ impl Join {
     }
 }
 
+/// The type of a SQL join, which determines how matched and unmatched rows are emitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum JoinKind {
     Inner,
@@ -83,7 +85,7 @@ pub(super) fn meet(keys: &[(usize, usize)], changelogs: [bool; 2]) -> OperatorPr
     OperatorProperties { sql: "a join", ..OperatorProperties::new(inputs) }
 }
 
-/// The columns of two inputs without their `_op`.
+/// The columns of both join inputs, without their row kind columns (`_op`).
 pub(super) fn both(left: &Schema, right: &Schema) -> Schema {
     Schema::new(left.fields.iter().chain(&right.fields).cloned().collect())
 }

@@ -4,10 +4,12 @@ use super::explain::{column_names, lasting};
 use super::validate::column;
 use super::*;
 
-/// `ML_LEARN`: emits the input columns, then the model's prediction from before it learned from the row.
+/// The operator for `ML_LEARN`, which trains a model row by row. It emits the input columns, then the prediction that
+/// the model made before it learned from the row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Learn {
-    /// The model as declared, without its METADATA outputs. Its `bindings` name outputs from [`LearnerConfig::graph_outputs`].
+    /// The model as declared in SQL, without its METADATA outputs. Its outputs are bound to the names in
+    /// [`LearnerConfig::graph_outputs`].
     pub model: ModelSpec,
     pub learner: LearnerConfig,
     pub args: Vec<usize>,
@@ -20,6 +22,7 @@ pub struct Learn {
     pub publish: Option<PublishPolicy>,
 }
 
+/// The algorithm with which `ML_LEARN` trains a model on a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LearningAlgorithm {
     Linear,
@@ -53,7 +56,8 @@ pub struct LearnerConfig {
     pub only_better: bool,
 }
 
-/// When a learner publishes a model version, and what the registry does with it.
+/// The policy for publishing a model that a job trains: when a new version is stored in the registry, and what the
+/// registry then does with it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PublishPolicy {
     /// Time between two published model versions. 0: none are published periodically.
@@ -67,7 +71,8 @@ pub struct PublishPolicy {
     pub rollout: BTreeMap<String, String>,
 }
 
-/// What happens to a newly learned model version: it becomes the champion, starts a rollout, or is only registered.
+/// The action taken on a model version that a job has trained: make it the default version (champion), roll it out
+/// gradually, or only register it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PublishAction {
     Promote,
@@ -75,7 +80,8 @@ pub enum PublishAction {
     Register,
 }
 
-/// `ML_CHANGE`: emits the input columns, then whether the detector of the row's key found a change at this row.
+/// The operator for `ML_CHANGE`, which detects change points in the values of each key. It emits the input columns,
+/// then whether a change was detected at this row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Change {
     pub detector: ChangeDetectorKind,

@@ -10,8 +10,8 @@ use crate::expr::LiteralValue;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// Joins each row with the rows that an external table currently has for its key. Output: the input's columns, then
-/// `right`'s. It has a cache, but no state.
+/// The operator for a lookup join, which joins each row with the rows that an external table currently has for its key.
+/// It emits the input's columns, then the lookup table's. It has a cache, but no state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LookupJoin {
     pub table: String,
@@ -25,14 +25,14 @@ pub struct LookupJoin {
     pub keys: Vec<LookupKey>,
     /// The lookup table's columns that are used, including key columns.
     pub right: Schema,
-    /// An additional join condition over the input's columns and then `right`'s.
+    /// An additional join condition over the input's columns, followed by the lookup table's.
     pub filter: Option<Expr>,
 }
 
 /// One key column of a lookup table, and the value that it is looked up with.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LookupKey {
-    /// The key column of the lookup table. It has the same type as `value`.
+    /// The key column of the lookup table. It has the same type as the value that is looked up.
     pub field: Field,
     pub value: LookupKeyValue,
 }

@@ -4,8 +4,8 @@ use super::explain::{column_names, duration};
 use super::validate::column;
 use super::*;
 
-/// `OVER (PARTITION BY … ORDER BY time …)`: emits each row once, when the watermark reaches it, with the aggregates of
-/// the preceding rows. Output: the input's columns, then the calls. Late rows are dropped and counted.
+/// The operator for `OVER (PARTITION BY … ORDER BY time …)`. It emits each row once, when the watermark reaches it,
+/// with the aggregates of the preceding rows appended. Late rows are dropped and counted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Over {
     pub keys: Vec<usize>,

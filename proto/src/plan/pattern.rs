@@ -5,8 +5,8 @@ use super::identity::{list, option};
 use super::validate::{column, condition, expression};
 use super::*;
 
-/// Matches the rows of each key, in arrival order, against a pattern, and emits one row per match: keys, then measures.
-/// An upstream [`super::Over`] without calls sorts the rows by time.
+/// The operator for `MATCH_RECOGNIZE`. It matches the rows of each key, in arrival order, against a pattern, and emits
+/// one row per match: keys, then measures. An upstream [`super::Over`] operator sorts the rows by time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Match {
     pub keys: Vec<usize>,
@@ -15,10 +15,10 @@ pub struct Match {
     pub variables: Vec<PatternVariable>,
     /// The values, such as `LAST(A.price)`, that the DEFINE conditions and MEASURES read.
     pub items: Vec<PatternItem>,
-    /// The MEASURES, as expressions over `items`.
+    /// The MEASURES, as expressions over the values that are read from the matched rows ([`Match::items`]).
     pub measures: Vec<Expr>,
     pub skip: MatchSkipStrategy,
-    /// The variable of [`MatchSkipStrategy::ToFirst`] and [`MatchSkipStrategy::ToLast`].
+    /// The index of the pattern variable that `AFTER MATCH SKIP TO FIRST` or `TO LAST` names.
     pub skip_variable: Option<usize>,
     /// A match must span less than this time from its first row to its last.
     pub within_ms: Option<u64>,
@@ -29,7 +29,7 @@ pub struct Match {
     pub ties: Vec<SortColumn>,
 }
 
-/// A variable of a pattern, with its quantifier.
+/// A variable of a MATCH_RECOGNIZE pattern, with its quantifier and condition.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PatternVariable {
     pub least: u32,
@@ -57,14 +57,14 @@ pub enum PatternItemKind {
     Aggregate(AggregateCall),
 }
 
-/// The argument of FIRST or LAST: a column of the row at `offset` from the first or last row.
+/// The argument of FIRST or LAST in MATCH_RECOGNIZE: a column, and the row's offset from the first or last matched row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NavigationColumn {
     pub column: usize,
     pub offset: u64,
 }
 
-/// The AFTER MATCH SKIP clause: where the next match may begin.
+/// The AFTER MATCH SKIP clause of MATCH_RECOGNIZE: where the next match may begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum MatchSkipStrategy {
     PastLast,

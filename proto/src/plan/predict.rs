@@ -5,7 +5,7 @@ use super::validate::column;
 use super::*;
 use std::collections::HashSet;
 
-/// `ML_PREDICT`: emits the input columns, then the model's outputs.
+/// The operator for `ML_PREDICT` with a model file. It emits the input columns, then the model's outputs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Predict {
     pub model: ModelSpec,
@@ -13,11 +13,12 @@ pub struct Predict {
     pub args: Vec<usize>,
 }
 
-/// A model as `CREATE MODEL` declared it and the planner checked it.
+/// The definition of an ML model, as declared by `CREATE MODEL` and checked by the planner.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ModelSpec {
     pub name: String,
-    /// Where the model comes from: `onnx` (a file), `registry` or `learn`. With the last two, `digest` is unused.
+    /// Where the model comes from: `onnx` (a file), `registry`, or `learn` (trained by the job). Only `onnx` uses the
+    /// field `digest`.
     pub provider: String,
     /// The path of the model file, or the model's name in the registry.
     pub path: String,

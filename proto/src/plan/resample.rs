@@ -5,8 +5,9 @@ use super::validate::column;
 use super::window::{check_zone, zone_identity};
 use super::*;
 
-/// `RESAMPLE`: for each key and each multiple of `step_ms`, emits the key's newest row so far. The column `time` is set
-/// to that sample time, and the row's age in seconds (Float64) is appended.
+/// The operator for `RESAMPLE`, which turns irregular rows into evenly spaced ones. For each key and each multiple of
+/// `step_ms`, it emits the key's newest row so far. The column `time` is set to that sample time, and the row's age in
+/// seconds (Float64) is appended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Resample {
     pub keys: Vec<usize>,
@@ -20,8 +21,7 @@ pub struct Resample {
     pub max_age_ms: Option<i64>,
     /// A key's state is dropped once its newest row is older than this.
     pub forget_ms: i64,
-    /// DOUBLE columns that are interpolated linearly towards the next row, if that is at most `max_age_ms` after the
-    /// previous one.
+    /// The DOUBLE columns that are interpolated linearly between two rows, if the rows are at most `max_age_ms` apart.
     pub linear: Vec<usize>,
 }
 

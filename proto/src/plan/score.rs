@@ -5,33 +5,37 @@ use super::validate::column;
 use super::*;
 use crate::model::ModelReference;
 
-/// `ML_PREDICT` with a registry model: emits the input columns, then the declared outputs.
+/// The operator for `ML_PREDICT` with a model from the registry, whose version can change while the job runs. It emits
+/// the input columns, then the model's declared outputs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Score {
     pub reference: ModelReference,
     /// The declared inputs and outputs that each model version must fit, without the METADATA outputs.
     pub model: ModelSpec,
-    /// For each declared output: [`Score::VERSION`], [`Score::VARIANT`], or empty for the model's next output.
+    /// The METADATA key of each declared output column: [`Score::VERSION`], [`Score::VARIANT`], or empty for a column
+    /// that the model itself computes.
     pub metadata: Vec<String>,
     pub args: Vec<usize>,
-    /// The columns whose values route a row to the champion or the candidate.
+    /// The columns whose values decide, during a rollout, whether the current or the new model version scores a row.
     pub split_keys: Vec<usize>,
-    /// An inference call that takes longer than this counts as bad for the rollout guard `latency`.
+    /// An inference call that takes longer than this counts as bad in a model rollout's quality check `latency`.
     pub slow_ms: u64,
 }
 
-/// The first step of `ML_DRIFT`: emits each row once per model input, with the columns [`Bins::added`].
+/// The operator that sorts each model input's value into a histogram bin, as the first step of `ML_DRIFT`. It emits
+/// each row once per model input, with the columns [`Bins::added`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Bins {
     pub reference: ModelReference,
     /// The names of the model's inputs.
     pub features: Vec<String>,
-    /// The DOUBLE input column for each of `features`.
+    /// For each of the model's inputs, the DOUBLE column that supplies it.
     pub args: Vec<usize>,
 }
 
-/// Sums the rows written to a table with `'connector' = 'model-guard'`, for model rollouts. Each row has a model
-/// version, its number of evaluated rows, and a count of bad rows per guard. The operator emits no rows.
+/// The operator that sums the bad-row counts by which model rollouts are judged. It receives the rows written to a
+/// table with `'connector' = 'model-guard'`: each has a model version, its number of evaluated rows, and a count of bad
+/// rows per quality check (guard). It emits no rows.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Guard {
     pub reference: ModelReference,
@@ -41,11 +45,12 @@ pub struct Guard {
 }
 
 impl Score {
-    /// Keys of METADATA outputs.
+    /// The keys of the METADATA output columns that a registry model may declare.
     pub const VERSION: &str = "version";
     pub const VARIANT: &str = "variant";
 
-    /// The names of the built-in rollout guards (counts of bad rows), which every `Score` operator counts.
+    /// The names of the built-in quality checks (guards) for model rollouts. Every operator that runs a registry model
+    /// counts bad rows for them.
     pub const ERRORS: &str = "errors";
     pub const LATENCY: &str = "latency";
     pub const ALERTS: &str = "alerts";
@@ -71,7 +76,8 @@ impl DescribeOperator for Score {
     }
 
     fn identity(&self) -> String {
-        // The same identity as for a model file, so downstream state is kept when a job moves its model into the registry.
+        // Hash the operator id from the same string as for `ML_PREDICT` with a model file, so that downstream state is
+        // kept when a job moves its model into the registry.
         format!("predict {} {:?}", self.model.name, self.args)
     }
 
@@ -150,7 +156,7 @@ impl DescribeOperator for Bins {
 impl Guard {
     pub const CONNECTOR: &str = "model-guard";
 
-    /// The name of the rollout guard that counts wrong predictions, from which accuracy is derived.
+    /// The name of the rollout quality check (guard) that counts wrong predictions, from which accuracy is derived.
     pub const WRONG: &str = "wrong";
 }
 

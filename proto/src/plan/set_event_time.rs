@@ -3,11 +3,12 @@
 use super::explain::{duration, name};
 use super::*;
 
-/// Passes rows through unchanged, and delays the watermark.
+/// The operator for `SET_EVENT_TIME`, which makes another column the event time. It passes rows through unchanged, and
+/// delays the watermark.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SetEventTime {
     pub column: usize,
-    /// The times in the column are at most this far behind the input's watermark.
+    /// The new event-time column is at most this far behind the input's watermark.
     pub delay_ms: i64,
 }
 

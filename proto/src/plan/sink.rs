@@ -5,6 +5,7 @@ use super::validate::column;
 use super::*;
 use crate::connector::{DeliveryGuarantee, SinkConnector, SinkGuarantee, TableFormat};
 
+/// The sink operator of a plan, which writes rows to a table through a connector.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sink {
     pub table: String,
@@ -20,8 +21,8 @@ pub struct Sink {
 
 impl DescribeOperator for Sink {
     fn facts(&self) -> OperatorProperties {
-        // An upsert sink needs its input partitioned by key, but does not require that here: the input may already be
-        // partitioned so, and the planner adds an exchange if not.
+        // An upsert sink needs its input partitioned by key, but does not declare that as a requirement: the input may
+        // already be partitioned that way, and the planner adds an exchange if not.
         OperatorProperties::new(vec![InputRequirement::any(self.changelog)])
     }
 
@@ -56,7 +57,7 @@ impl DescribeOperator for Sink {
                 format!("bridge '{}' of '{}' to {}", bridge.stream, bridge.site, bridge.address)
             }
         };
-        // A bridge that the planner inserted between the parts of a job has no table, so show its input's column names.
+        // A sink that the planner inserted to send rows to the next tier has no table, so show its input's column names.
         let is_between = matches!(&self.connector, SinkConnector::Bridge(bridge) if bridge.address.is_empty());
         let schema = if is_between { &inputs[0] } else { output };
         let connector = given.unwrap_or(connector);

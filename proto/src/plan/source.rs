@@ -8,7 +8,7 @@ use crate::connector::{KafkaBoundedMode, KafkaTopics, SourceConnector, TableForm
 use crate::schema::OP_COLUMN;
 use std::fmt::Write;
 
-/// Reads, decodes, computes columns and stamps watermarks, per split.
+/// The source operator of a plan. For each split it reads and decodes rows, evaluates computed columns, and generates watermarks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Source {
     pub table: String,
@@ -20,7 +20,8 @@ pub struct Source {
     pub physical: Schema,
     /// METADATA columns: (position in `physical`, key), e.g. `file.path`.
     pub metadata: Vec<(usize, String)>,
-    /// The operator's output columns, including computed ones, as expressions over `physical`. `_op` stays last.
+    /// The source's output columns, including computed ones, as expressions over its physical columns. The row kind
+    /// column `_op` stays last.
     pub project: Vec<Expr>,
     pub watermark: Option<WatermarkSpec>,
 }

@@ -9,7 +9,7 @@ use crate::ids::{OperatorId, SubtaskId};
 use crate::placement::PlacementConstraint;
 use std::collections::BTreeMap;
 
-/// A tree of chained operators that run in one thread per subtask.
+/// A task: a tree of chained operators that run together, in one thread per subtask.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlanTask {
     pub root: OperatorId,
@@ -30,7 +30,7 @@ impl PlanTask {
 /// A plan's operators grouped into tasks, and its tasks grouped into failover regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskGraph {
-    /// Sorted by their roots' positions in the plan.
+    /// The tasks, sorted by the position of their first operator in the plan.
     pub tasks: Vec<PlanTask>,
     pub regions: u32,
 }

@@ -4,8 +4,9 @@ use super::explain::{name, pairs};
 use super::join::{filter_identity, joined, meet, plain};
 use super::*;
 
-/// `FOR SYSTEM_TIME AS OF` with a versioned table: when the watermark reaches a left row, joins it with the version of
-/// its key that was valid at its time. Output: the left columns, then the right ones.
+/// The operator for a temporal join (`FOR SYSTEM_TIME AS OF`) with a versioned table. When the watermark reaches a left
+/// row, it joins the row with the version of its key that was valid at the row's time. It emits the left columns, then
+/// the right ones.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TemporalJoin {
     /// A left outer join: left rows without a matching version of the right table are emitted with NULLs.

@@ -23,14 +23,14 @@ pub enum TimeSeriesFunction {
     Changes,
 }
 
-/// A partial result of a time-series aggregate: a DOUBLE column that the [`Figures`] operator emits and a downstream
-/// aggregate sums. NULL if the readings add nothing.
+/// One component of a time-series aggregate's partial result, such as an accumulated amount or duration. It is a DOUBLE
+/// column that the [`Figures`] operator emits and a downstream aggregate sums; NULL if the readings add nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeSeriesPart {
     /// The accumulated quantity: a counter's increase, the sum of values times their duration in milliseconds, or the
     /// number of changes.
     Amount,
-    /// The milliseconds over which `Amount` accumulated.
+    /// The duration, in milliseconds, over which the aggregate's quantity accumulated.
     Time,
     /// The newest value, which serves as the mean if no time has passed between the readings.
     Value,
@@ -104,10 +104,11 @@ pub struct Figures {
     pub time: usize,
     /// The windows of the downstream aggregate. `None`: a GROUP BY without windows.
     pub window: Option<WindowKind>,
-    /// See [`WindowAggregate::zone`].
+    /// The time zone that the windows are aligned to; see [`WindowAggregate::zone`].
     pub zone: Option<String>,
     pub figures: Vec<TimeSeriesCall>,
-    /// The input rows are also emitted, because the query has ordinary aggregates besides the time-series ones.
+    /// The operator emits its input rows as well as its partial results, because the query has ordinary aggregates
+    /// besides the time-series ones.
     pub passes: bool,
     pub ttl_ms: Option<u64>,
 }

@@ -3,8 +3,8 @@
 use super::explain::{column_names, field_names, lasting, name};
 use super::*;
 
-/// The top N rows of each key. The output is a changelog, except for window Top-N. Columns: the input's, then the row
-/// number (Int64) if `numbered`, then `_op` for a changelog.
+/// The operator that keeps the top N rows of each key. The output is a changelog, except for window Top-N. It has the
+/// input's columns, then the row number (Int64) if `numbered`, then the row kind `_op` for a changelog.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TopN {
     pub keys: Vec<usize>,
@@ -19,12 +19,12 @@ pub struct TopN {
     /// For window Top-N: the key column with the window's end. The rows are emitted once, when the window closes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window_end: Option<usize>,
-    /// See [`WindowAggregate::zone`].
+    /// The time zone that the windows are aligned to; see [`WindowAggregate::zone`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// Set for deduplication, which keeps one row per key by time. Ascending: the first row is final, and is emitted
-    /// once no earlier row can arrive. Descending: the last arrival wins among equal times, and always in processing
-    /// time.
+    /// Set for deduplication, which keeps one row per key by this time attribute. In ascending order the first row is
+    /// kept, and is emitted once no earlier row can arrive. In descending order the latest row is kept; among equal
+    /// times, and in processing time, that is the last to arrive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<TimeDomain>,
     /// Emitted rows are never retracted: the changelog has only inserts.
@@ -43,6 +43,7 @@ pub struct TopN {
     pub calls: Vec<OverCall>,
 }
 
+/// One column of an ORDER BY, with its direction and the position of NULLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SortColumn {
     pub column: usize,

@@ -4,12 +4,12 @@ use super::explain::name;
 use super::validate::column;
 use super::*;
 
-/// `UNNEST`: emits each row once per array item or map entry, or N times for a number N. Output: the input's columns
-/// before `column`, then [`Unnest::items`], then the 1-based item number (Int32) if `numbered`, and `_op` if
-/// `changelog`.
+/// The operator for `UNNEST`, which emits each row once per array item or map entry, or N times for a number N. It
+/// emits the input's columns before `column`, then [`Unnest::items`], then the 1-based item number (Int32) if
+/// `numbered`, and the row kind `_op` if `changelog`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Unnest {
-    /// The column with the array, map or number. It is the last one apart from `_op`.
+    /// The column with the array, map or number to expand. It is the input's last column, apart from the row kind `_op`.
     pub column: usize,
     /// A row without items is emitted once, with NULLs.
     pub outer: bool,

@@ -9,11 +9,12 @@ use crate::expr;
 use crate::schema::{self, OP_COLUMN};
 use std::collections::{BTreeMap, HashSet};
 
-/// A violated plan invariant, caused by a bug or a corrupt file.
+/// The error for a plan that violates an invariant, because of a bug or a corrupt file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct PlanError(pub String);
 
+/// The result of one check of a plan. The error describes the violated rule.
 pub(super) type ValidationResult = Result<(), String>;
 
 /// Maximum number of operators, and of edges. Far more than any job has; it bounds the linear searches in the checks.
@@ -55,8 +56,8 @@ impl Plan {
         self.check_heirs()
     }
 
-    /// The operators that never retract rows, even if their output is marked as a changelog. A downstream Calc may drop
-    /// their `_op`.
+    /// The operators that never retract rows, even if their output is marked as a changelog. A downstream projection
+    /// may drop their row kind column `_op`.
     pub(super) fn inserting(&self) -> HashSet<OperatorId> {
         let mut found = HashSet::new();
         for op in &self.operators {
@@ -112,8 +113,8 @@ impl Plan {
         }
         let made = match &from.kind {
             OperatorKind::Calc(calc) if self.passes_updates(from.id, calc, inserting)? => Some(true),
-            // A Calc's output may be marked either way, because it may convert insert-only rows to a changelog for a
-            // union with one.
+            // The output of a Calc (filter and projection) may or may not be marked as a changelog, because it may
+            // convert insert-only rows for a union with a changelog.
             OperatorKind::Calc(_) => None,
             kind => Some(edge.output == EdgeOutput::Main && kind.about().facts().changes != OutputChangelogMode::None),
         };

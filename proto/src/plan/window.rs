@@ -47,7 +47,8 @@ pub enum TimeDomain {
     Processing,
 }
 
-/// Aligned windows, which are the same for all rows: one ends every `step_ms`, and is `size_ms` long.
+/// The size and step of windows that are the same for all rows (TUMBLE, HOP, CUMULATE): one ends every `step_ms`, and
+/// is `size_ms` long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowGrid {
     pub size_ms: i64,

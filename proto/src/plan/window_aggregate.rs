@@ -5,7 +5,8 @@ use super::validate::{columns, names, types};
 use super::window::{bound_types, check_zone, zone_identity};
 use super::*;
 
-/// Grouped aggregation per window; fires once, when the watermark passes the window's last millisecond.
+/// The operator for grouped aggregation per window. Each window fires once, when the watermark passes the window's last
+/// millisecond.
 ///
 /// Output: keys, aggregates, then window_start, window_end, window_time (= end - 1 ms) as Timestamp(ms) or
 /// TimestampLtz(ms) (`ltz`). Local phase output: see `AggregationPhase`.
@@ -26,7 +27,8 @@ pub struct WindowAggregate {
     pub late_output: bool,
 }
 
-/// The phase of a two-phase aggregation: Local or Slices pre-aggregates rows, and Global merges the partial results.
+/// The phase of a two-phase aggregation: pre-aggregating rows (`Local`, or `Slices` at a site), or merging the partial
+/// results (`Global`).
 ///
 /// Output of Local and Slices (and Global input): keys, then for each aggregate its state columns
 /// ([`AggregateCall::state_types`]), then `slice_end` (Int64, ms) and `rows` (Int64, input rows combined).
@@ -61,7 +63,7 @@ impl AggregationPhase {
 impl DescribeOperator for WindowAggregate {
     fn facts(&self) -> OperatorProperties {
         let input = match self.phase {
-            // The local phase pre-aggregates rows in any partitioning.
+            // The pre-aggregating phase of a two-phase aggregation accepts rows in any partitioning.
             AggregationPhase::Local => InputRequirement::any(false),
             _ => InputRequirement::by_key(self.keys.clone(), false),
         };

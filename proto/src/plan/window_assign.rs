@@ -4,13 +4,14 @@ use super::explain::name;
 use super::window::{bound_types, check_zone, zone_identity};
 use super::*;
 
-/// Each row is repeated for every window it belongs to, with `window_start`, `window_end`, `window_time` appended
-/// (Timestamp(ms) or TimestampLtz(ms) as the time column). Not for SESSION, which the planner only takes under an aggregate.
+/// The operator for a window table function without an aggregate. It repeats each row for every window that it belongs
+/// to, and appends `window_start`, `window_end` and `window_time` (Timestamp(ms) or TimestampLtz(ms), like the time
+/// column). SESSION is not supported, because the planner accepts it only under an aggregate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WindowAssign {
     pub window: WindowKind,
     pub time: TimeDomain,
-    /// See [`super::WindowAggregate::zone`].
+    /// The time zone that the windows are aligned to; see [`super::WindowAggregate::zone`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
 }

@@ -7,8 +7,8 @@ use super::window::{check_bounds, zone_identity};
 use super::*;
 use crate::zone::ZoneRules;
 
-/// Join of two inputs that carry windows, on equal windows and equal keys. Output of Inner, Left, Right, Full: left
-/// columns then right columns; of Semi and Anti: left columns.
+/// The operator for a window join, which joins the rows of two inputs that have the same window and equal keys. Inner,
+/// Left, Right and Full emit the left columns, then the right ones; Semi and Anti only the left.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WindowJoin {
     pub kind: JoinKind,

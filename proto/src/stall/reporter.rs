@@ -22,7 +22,7 @@ const RESUMED: &str = "resumed after ";
 /// The prefix of the end-of-stall event as release 0.1.0 stored it.
 const LEGACY_RESUMED: &str = "goes on after ";
 
-/// Tracks one job's stall, and decides when to report its start and end.
+/// A tracker of whether one job is stalled (makes no progress), which decides when to report the start and the end of a stall.
 #[derive(Clone, Debug, Default)]
 pub struct JobStallTracker {
     now: Option<StallReason>,
@@ -34,7 +34,7 @@ pub struct JobStallTracker {
     told: Option<String>,
     /// Until this time, the stall is not considered to have ended.
     unsure_until_ms: u64,
-    /// When each stall cause (`StallReason::matter`) was last reported.
+    /// When each cause of a stall was last reported, by the key that identifies the cause.
     matters: BTreeMap<String, u64>,
 }
 

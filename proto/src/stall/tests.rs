@@ -138,7 +138,7 @@ fn table_that_others_wait_for_is_named_with_the_cause() {
             vec![waits("plant-b", None, 0)],
             "`readings`: site `plant-b`: table `b`: the disk of `data` is full".into(),
         ),
-        // One of the tables is slightly ahead, and will not advance.
+        // One of the two source tables is slightly ahead in event time, and will not advance.
         (
             0,
             factories(),
@@ -214,7 +214,7 @@ fn healthy_job_has_no_stall_reason() {
     }
 }
 
-/// The seconds in which there is a stall reason, given the seconds in which each table has rows.
+/// Returns the seconds in which the job counts as stalled, given the seconds in which each of its two source tables has rows.
 fn stands(seconds: u64, oslo: impl Fn(u64) -> bool, bergen: impl Fn(u64) -> bool) -> Vec<u64> {
     let (plan, mut clocks, mut last) = (union(), SourceWatermarks::default(), [0, 0]);
     let mut stands = |second: &u64| {

@@ -25,9 +25,9 @@ pub(super) struct SourceProgress {
     pub at: Option<i64>,
     /// When the watermark last changed.
     pub since_ms: u64,
-    /// The usual pause between watermark advances: the last pause, capped at the length that would be reported as a
-    /// stall, and decaying only slowly. So a table with rows once a minute soon stops counting as stalled, and a
-    /// day-long outage does not delay reporting the next one.
+    /// The usual pause between this source's watermark advances. It follows the last pause, but shrinks only slowly, so
+    /// that a table with one row a minute soon stops counting as stalled. It is capped at the length that would be
+    /// reported as a stall, so that a day-long outage does not delay reporting the next one.
     pub usual_ms: u64,
     pub rows: u64,
 }
@@ -106,7 +106,7 @@ fn has_event_time(op: &PlanOperator) -> bool {
     let OperatorKind::Source(Source { watermark, connector, .. }) = &op.kind else { return false };
     match watermark {
         Some(watermark) => watermark.progress == WatermarkProgress::ByRow || !connector.is_bounded(),
-        // A bridge source has no WATERMARK definition, but receives watermarks from its sites.
+        // A source that receives rows from child sites has no WATERMARK definition, but gets watermarks from those sites.
         None => matches!(connector, SourceConnector::Bridge(_)),
     }
 }

@@ -28,7 +28,7 @@ message!(SubtaskState {
 });
 message!(StateSummary as Contents { windows, keys, rows, at_least });
 
-/// Converts to the API's message.
+/// Converts a state summary to the control API's protobuf message.
 impl From<&StateSummary> for control::Contents {
     fn from(contents: &StateSummary) -> control::Contents {
         let StateSummary { windows, keys, rows, at_least } = *contents;

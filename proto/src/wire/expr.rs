@@ -81,6 +81,7 @@ impl TryFrom<wire::Expr> for Expr {
     }
 }
 
+/// A decoded subexpression with its nesting depth.
 struct Tree {
     expr: Expr,
     depth: usize,

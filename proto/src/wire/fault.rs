@@ -3,8 +3,9 @@
 use crate::secret::SecretTemplate;
 use std::fmt;
 
-/// A decoding error, such as `operators[3].window_aggregate.window.kind: …`. The path is built from the inside out, as
-/// the error propagates through the enclosing messages.
+/// An error in decoding a protobuf message, with the path of the invalid field, such as
+/// `operators[3].window_aggregate.window.kind: …`. The path is built from the inside out, as the error propagates
+/// through the enclosing messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path}: {what}")]
 pub struct WireError {
@@ -51,12 +52,12 @@ pub(super) fn narrow<W: Copy + fmt::Display, T: TryFrom<W>>(value: W, field: &st
     value.try_into().map_err(|_| WireError::new(field, format!("{value} does not fit into {name}")))
 }
 
-/// The inverse of [`narrow`].
+/// Converts a number to its wider protobuf type; the inverse of [`narrow`].
 pub(super) fn widen<T: TryInto<W, Error: fmt::Debug>, W>(value: T) -> W {
     value.try_into().expect("the message's type is the larger one")
 }
 
-/// Decodes a template, which may reference secrets.
+/// Decodes an option value that may reference secrets.
 pub(super) fn template(text: String, field: &str) -> Result<SecretTemplate, WireError> {
     SecretTemplate::parse(&text).map_err(|error| WireError::new(field, error.to_string()))
 }

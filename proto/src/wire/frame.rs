@@ -6,7 +6,7 @@ use prost::Message;
 
 /// The magic bytes and version with which one kind of protobuf message is framed and checksummed.
 pub(crate) struct MessageFraming {
-    /// The name used in error messages, such as "checkpoint manifest".
+    /// The name of this kind of message, such as "checkpoint manifest". It is used in error messages.
     pub what: &'static str,
     pub magic: &'static str,
     pub version: u8,
@@ -25,7 +25,7 @@ impl MessageFraming {
         bytes
     }
 
-    /// Verifies and decodes a framed message. Rejects anything but the complete output of `seal`.
+    /// Verifies the magic, version and checksum of a framed message, and decodes it. Rejects truncated or altered bytes.
     pub fn open<M: Message + Default>(&self, bytes: &[u8]) -> Result<M, String> {
         let MessageFraming { what, magic, version } = self;
         let (content, crc) = bytes

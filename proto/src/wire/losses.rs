@@ -23,7 +23,7 @@ impl Losses {
         counts
     }
 
-    /// Adds the counters of `more`, but not its event messages.
+    /// Adds the lost-row counts of `more`, but not the event messages that it carries.
     pub fn add(&mut self, more: &Losses) {
         let mut counts = self.counts();
         counts.add(&more.counts());

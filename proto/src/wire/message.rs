@@ -46,27 +46,27 @@ macro_rules! message {
 
     // The forms in which a field is sent. Without a form, the field is copied.
     (@write $field:ident) => { $field.clone() };
-    // `id(JobId)`: the value in a newtype.
+    // The field form `id(JobId)`: a newtype is sent as its inner value.
     (@write $field:ident id $type:ident) => { $field.0.clone() };
-    // `known`: the number of an enum without payload.
+    // The field form `known`: an enum without payload is sent as its number.
     (@write $field:ident known) => { $crate::wire::enumeration::WireEnum::number(*$field) };
-    // `template`: a string that may reference secrets.
+    // The field form `template`: a value that may reference secrets is sent as a string.
     (@write $field:ident template) => { $field.to_string() };
-    // `columns`: positions of columns.
+    // The field form `columns`: a list of column positions.
     (@write $field:ident columns) => { $field.iter().map(|column| *column as u64).collect() };
-    // `required`: a message that must be set. `list`: a repeated message.
+    // The field form `required` is a nested message that must be set, and `list` is a repeated message.
     (@write $field:ident required) => { Some($field.into()) };
     (@write $field:ident list) => { $field.iter().map(Into::into).collect() };
-    // `oneof`: an enum that `oneof!` converts.
+    // The field form `oneof`: an enum is sent as a protobuf oneof, with the conversion that `oneof!` generates.
     (@write $field:ident oneof) => { Some($field.into()) };
-    // `optional(known)`: an Option of any form. `or_default(known)`: the type's default is not sent. For a message, use
-    // the form `nested` inside them.
+    // The field form `optional(FORM)` sends an `Option` of any other form, and `or_default(FORM)` omits the type's
+    // default value. For a message, FORM is `nested`.
     (@write $field:ident optional $form:ident) => { $field.as_ref().map(|$field| message!(@write $field $form)) };
     (@write $field:ident or_default $form:ident) => {
         (*$field != Default::default()).then(|| message!(@write $field $form))
     };
     (@write $field:ident nested) => { $field.into() };
-    // `narrow`, or a custom validation function: a number that has a smaller type in Rust.
+    // The field form `narrow`, or the name of a validation function: a number whose Rust type is smaller than its protobuf type.
     (@write $field:ident $narrow:ident) => { $crate::wire::fault::widen(*$field) };
 
     (@read $message:ident $field:ident) => { $message.$field };
@@ -85,8 +85,8 @@ macro_rules! message {
 }
 pub(super) use message;
 
-/// Like `message!`, for a struct whose protobuf message is frozen: fields added to the struct later are sent as JSON;
-/// see `newer_options.rs`.
+/// Generates the protobuf conversions of a struct whose protobuf message can no longer change. The syntax is that of
+/// `message!`. Fields added to the struct later are sent as JSON; see `newer_options.rs`.
 macro_rules! frozen {
     ($type:ident $fields:tt) => {
         frozen!($type as $type $fields);

@@ -72,6 +72,7 @@ mod tests {
     use super::*;
     use serde::Deserialize;
 
+    /// Nested connector options for tests. `retries` stands for an option that was added in a later release.
     #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
     struct Server {
         host: String,
@@ -79,6 +80,7 @@ mod tests {
         retries: Option<u32>,
     }
 
+    /// Connector options for tests. `pace` stands for an option that was added in a later release.
     #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
     struct Options {
         server: Server,

@@ -30,7 +30,7 @@ fn named_kind(name: String) -> Option<ErrorKind> {
 
 impl From<&Error> for wire::Fault {
     fn from(error: &Error) -> wire::Fault {
-        // A model version is the only `ErrorSubject` that workers report.
+        // Workers report only one kind of error subject (the thing that an error is about): a model version.
         let (model, model_version) = match error.subject.as_deref() {
             Some(ErrorSubject::Model { name, version }) => (name.clone(), *version),
             Some(ErrorSubject::Sql { .. } | ErrorSubject::Coordinators(_)) | None => (String::new(), 0),
@@ -183,7 +183,7 @@ message!(LaggingSite as WaitsFor { site, away_since_ms, behind_ms });
 message!(SiteAbsence as Absence { site, since_ms, let_go, joined, late_rows });
 message!(SinkBacklog as Backlog { rows, bytes, since_ms, limit_bytes, free_bytes, dropped_rows, rows_per_hour, bytes_per_hour });
 
-/// Converts to the API's message.
+/// Converts a sink's backlog to the control API's protobuf message.
 impl From<&SinkBacklog> for super::generated::control::Backlog {
     fn from(backlog: &SinkBacklog) -> super::generated::control::Backlog {
         let SinkBacklog { rows, bytes, since_ms, limit_bytes, dropped_rows, rows_per_hour, bytes_per_hour, .. } =

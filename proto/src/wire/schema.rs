@@ -12,7 +12,7 @@ enumeration!(TimestampUnit as Unit: Milli, Micro, Nano);
 message!(Schema { fields: list });
 message!(Field { name, ty: r#type, nullable } => Field { name, r#type: required, nullable });
 
-/// The types without parameters.
+/// The SQL types that have no parameters, each with its protobuf value.
 const PRIMITIVES: [(DataType, wire::Primitive); 13] = [
     (DataType::Null, wire::Primitive::Null),
     (DataType::Boolean, wire::Primitive::Boolean),

@@ -10,8 +10,8 @@ use tonic::metadata::MetadataValue;
 /// The metadata key of our error code.
 pub const CODE_KEY: &str = "ef-code";
 
-/// Maximum message length. A status is sent in a header, percent-encoded with up to three bytes per byte, and clients
-/// accept 16 KiB of headers.
+/// Maximum length of an error message in a gRPC status. The status is sent in a header, percent-encoded with up to
+/// three bytes per byte, and clients accept 16 KiB of headers.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
 /// Maps an EdgeFlow error code to its name in the gRPC metadata, and to the gRPC status code for generic clients.

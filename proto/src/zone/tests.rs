@@ -62,7 +62,7 @@ fn wall_times_and_instants_agree_around_every_transition() {
             let last = walls.iter().rposition(|other| other == wall).expect("itself");
             assert_eq!(zone.last_instant_ms(*wall), minutes[last], "{name}");
             if i < 2 * 1440 {
-                // `instant` itself has passed, so check the wall times from the next millisecond on.
+                // The tested instant itself has already passed, so check the local times from the next millisecond on.
                 let least = walls[i + 1..].iter().copied().min().expect("more").min(*wall + 1);
                 assert_eq!(zone.passed_ms(*instant), least - 1, "{name}, minute {i}");
             }

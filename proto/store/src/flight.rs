@@ -20,7 +20,8 @@ const SMALL_BYTES: usize = 256 << 10;
 const QUICK: Duration = Duration::from_secs(2);
 const SLOW: Duration = Duration::from_secs(10);
 
-/// The congestion window: the current limit and the bytes in flight. It has no clock.
+/// An adaptive limit on the bytes in flight to and from object stores, like a TCP congestion window, with the bytes now
+/// in flight. It has no clock.
 struct CongestionWindow {
     bytes_max: usize,
     in_flight: usize,
@@ -59,7 +60,7 @@ fn window() -> MutexGuard<'static, CongestionWindow> {
     WINDOW.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A permit to transfer one chunk, released on drop. A holder must not wait for a second permit.
+/// A permit to transfer one chunk to or from an object store, released on drop. A holder must not wait for a second permit.
 pub struct TransferPermit {
     bytes: usize,
     since: Instant,

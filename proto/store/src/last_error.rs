@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A store's last transient error, shared by all clones.
+/// The last transient error of an object store. All clones share the same value.
 #[derive(Clone, Debug, Default)]
 pub struct LastStoreError(Arc<Mutex<Option<String>>>);
 

@@ -48,10 +48,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+/// A result whose error is EdgeFlow's [`Error`], which has a code and a message for users.
 type Result<T> = std::result::Result<T, Error>;
 
-/// Bytes per request, small enough that little is sent again after a failure on a slow link. Objects larger than two
-/// parts use a multipart upload. S3 allows 10,000 parts of at least 5 MiB.
+/// The size of one upload part, small enough that little is sent again after a failure on a slow link. Objects larger
+/// than two parts use a multipart upload. S3 allows 10,000 parts of at least 5 MiB.
 const PART_BYTES: usize = 5 << 20;
 
 /// Maximum attempts of a put whose outcome was unknown and whose object was not found. Each attempt has the client's
@@ -102,16 +103,16 @@ impl RetryBudget {
     }
 }
 
-/// The outcome of a create-only put.
+/// The outcome of writing to a store an object that must not exist yet (a create-only put).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CreateOutcome {
-    /// The object has the content that was put.
+    /// The stored object has the content that this call wrote.
     Ours,
-    /// The object already existed with different content, which is unchanged.
+    /// An object with different content already existed at the path, and is unchanged.
     Theirs,
 }
 
-// Omit the client from Debug: it holds credentials, and we do not control what it prints.
+// Omit the object store client from the Debug output: it holds credentials, and we do not control what it prints.
 impl fmt::Debug for StoreRoot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Root").field("prefix", &self.prefix).field("local", &self.local).finish_non_exhaustive()
@@ -228,7 +229,7 @@ impl StoreRoot {
         path.split('/').filter(|part| !part.is_empty()).fold(self.prefix.clone(), |object, part| object.join(part))
     }
 
-    /// The directory that was opened, if the store is local. This root is at `prefix` under it.
+    /// The local directory that the store was opened on; `None` for other stores. This handle may point to a subdirectory of it.
     fn top(&self) -> Option<&Path> {
         self.local.as_deref()?.ancestors().nth(self.prefix.parts().count())
     }
@@ -276,7 +277,7 @@ impl StoreRoot {
             match found.await {
                 Ok(found) if found == bytes => return Ok(CreateOutcome::Ours),
                 Ok(_) => return Ok(CreateOutcome::Theirs),
-                // The store is still processing another put of this object, possibly one that we aborted.
+                // The store is still processing another write to the same path, possibly one that we aborted.
                 Err(object_store::Error::NotFound { .. }) if is_conflict => match pauses.next() {
                     Some(pause) => tokio::time::sleep(pause).await,
                     None => return Err(failed(error)),

@@ -18,7 +18,7 @@ pub enum StoreLocation {
     Remote(RemoteLocation),
 }
 
-/// A prefix in a bucket.
+/// A location in an object store: a bucket and a path prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteLocation {
     pub cloud: CloudProvider,
@@ -27,6 +27,7 @@ pub struct RemoteLocation {
     pub prefix: ObjectPath,
 }
 
+/// The provider of an object store: Amazon S3, Google Cloud Storage or Azure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloudProvider {
     /// Amazon S3 and compatible stores.
@@ -55,7 +56,7 @@ impl StoreLocation {
             _ => return Err(Error::invalid(format!("the state store `{scheme}://` is not known; {ACCEPTED}"))),
         };
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        // A query or user may contain a key or signature, so the error does not echo it.
+        // The URL's query or user name may contain a key or signature, so the error message does not repeat it.
         let user = bucket.split_once('@').map(|(user, _)| user);
         if rest.contains(['?', '#']) || user.is_some_and(|user| user.contains(':') || cloud != CloudProvider::Azure) {
             return Err(Error::invalid(format!(

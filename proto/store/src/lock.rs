@@ -24,7 +24,7 @@ impl FileLock {
         }
     }
 
-    /// Like [`FileLock::take`], but waits up to two seconds. A killed predecessor may have left a child process between
+    /// Locks the file, waiting up to two seconds for it. A killed predecessor process may have left a child between
     /// fork and exec, which holds the lock until the exec.
     pub fn take_at_start(path: &Path) -> io::Result<Option<FileLock>> {
         for _ in 1..TRIES {

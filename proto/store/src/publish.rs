@@ -21,7 +21,7 @@ pub trait DurabilityOps {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 }
 
-/// The real file system, with fsync.
+/// The file system operations for real use, which fsync so that files survive a power loss.
 pub struct SyncedDisk;
 
 impl DurabilityOps for SyncedDisk {
@@ -38,7 +38,7 @@ impl DurabilityOps for SyncedDisk {
     }
 }
 
-/// Skips fsync. For temporary directories, which are never read after a power loss.
+/// File system operations that skip fsync. They are for temporary directories, which are never read after a power loss.
 pub struct UnsyncedDisk;
 
 impl DurabilityOps for UnsyncedDisk {
@@ -128,7 +128,7 @@ mod tests {
     use std::cell::{Cell, RefCell};
     use std::os::unix::fs::MetadataExt;
 
-    /// Performs and records each operation, and fails at step `fails_at`.
+    /// A file system wrapper for tests, which performs and records each operation, and fails at step `fails_at`.
     struct RecordingDisk<'a> {
         top: &'a Path,
         steps: RefCell<Vec<String>>,

@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-/// Where a state file's content is read from.
+/// Where a checkpoint state file is read from: an object store or a local file.
 #[derive(Clone)]
 pub enum ContentOrigin {
     /// The object at the file's path in this store.
@@ -22,7 +22,7 @@ pub enum ContentOrigin {
     Held(Bytes),
 }
 
-/// Reads a state file in chunks, and verifies its size and CRC against the manifest.
+/// A reader that returns a checkpoint's state file in chunks, and verifies its size and CRC against the checkpoint manifest.
 pub struct StateFileReader {
     origin: ContentOrigin,
     file: StateFile,

@@ -11,7 +11,7 @@ use object_store::{
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-/// The fault to inject into the next put.
+/// A fault that the test store injects into its next write.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     LoseRequest,
@@ -116,7 +116,8 @@ impl ObjectStore for Faulty {
     }
 }
 
-/// An upload whose completion fails like a retried one: S3 returns `NoSuchUpload` for an upload that it has already completed.
+/// A mock multipart upload whose completion fails as a retried one does: S3 returns `NoSuchUpload` for an upload that
+/// it has already completed.
 #[derive(Debug)]
 struct Forgotten(Box<dyn MultipartUpload>, Option<Fault>);
 

@@ -71,7 +71,7 @@ async fn put_in_directory(
     let part = write(source, part, failed).await?;
     match blocking(move || part.publish(&SyncedDisk, &target, &top)).await {
         Ok(()) => Ok(CreateOutcome::Ours),
-        // A concurrent copy finished first.
+        // A concurrent copy of the same file finished first.
         Err(e) if e.kind() == ErrorKind::AlreadyExists => {
             let found = find(to, file).await?;
             found.ok_or_else(|| {
@@ -126,6 +126,7 @@ pub async fn put_in_parts(origin: ContentOrigin, to: &StoreRoot, file: &StateFil
     }
 }
 
+/// Why the upload of a state file failed: in reading the file, or in writing to the store.
 enum Failed {
     Source(Error),
     Put(object_store::Error),

@@ -27,7 +27,7 @@ impl ReceivedBytes {
     }
 }
 
-/// Detects silence from periodic samples of the byte count.
+/// A detector of silent connections, which samples the count of received bytes periodically.
 #[derive(Debug, Default)]
 struct SilenceDetector {
     before: Option<u64>,

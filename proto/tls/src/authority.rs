@@ -43,13 +43,14 @@ pub struct CertificateAuthority {
     roots: Vec<RootCertificate>,
 }
 
+/// One root certificate of the cluster's certificate authority, with its private key.
 #[derive(Clone, Serialize, Deserialize)]
 struct RootCertificate {
     number: u32,
     made_at_ms: u64,
     key: String,
     certificate: String,
-    /// The cross-signed certificate: the same key and name, signed by the previous root.
+    /// A cross-signed copy of this root certificate: the same key and name, signed by the previous root.
     vouched: Option<String>,
     /// Members no longer trust this root.
     #[serde(default)]
@@ -124,9 +125,9 @@ impl CertificateAuthority {
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial()?);
         let expires_at_ms = self.time_ms(now_ms) + life.as_millis() as u64;
-        // Backdate the certificate to the root's creation, so that it is also valid for a device whose clock has
-        // stopped: such a device assumes the issue time of its own certificate. Use `now` if it is earlier, because the
-        // clock may have been ahead when the root was created.
+        // Backdate the certificate to the root's creation, so that a device whose clock has stopped accepts it: such a
+        // device assumes that the time is when its own certificate was issued. Use the current time if that is earlier,
+        // because the clock may have been ahead when the root was created.
         let begins_at_ms = self.signing().made_at_ms.min(now_ms);
         (params.not_before, params.not_after) = (earlier(begins_at_ms), time(expires_at_ms));
         let leaf =
@@ -228,7 +229,7 @@ pub fn check_public_key(key: &[u8]) -> Result<(), Error> {
     }
 }
 
-/// The key of a member, of which only the public half is known here.
+/// The public key of a cluster member, for which the certificate authority issues a certificate without knowing the private key.
 struct MemberPublicKey<'a>(&'a [u8]);
 
 impl PublicKeyData for MemberPublicKey<'_> {

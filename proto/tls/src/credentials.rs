@@ -81,7 +81,7 @@ fn certificates(pem: &str, what: &str) -> Result<Vec<CertificateDer<'static>>, E
     }
 }
 
-/// A key pair whose private key never leaves the machine that generated it.
+/// The TLS key pair of a cluster member. Its private key never leaves the machine that generated it.
 pub struct MemberKeyPair(rcgen::KeyPair);
 
 impl MemberKeyPair {

@@ -132,8 +132,8 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// The system clock, but never earlier than this time. Devices without a clock battery start in 1970, when every
-/// certificate would seem not yet valid.
+/// A clock for checking certificates, which returns the system time but never less than the given time. Devices without
+/// a clock battery start in 1970, when every certificate would seem not yet valid.
 #[derive(Debug)]
 pub(crate) struct ClampedClock(pub u64);
 

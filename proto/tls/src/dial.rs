@@ -77,10 +77,12 @@ impl ClientTransport {
     }
 }
 
+/// A future that resolves to a client's connection once it is established.
 type Connecting<T> = std::pin::Pin<Box<dyn Future<Output = io::Result<TokioIo<T>>> + Send>>;
+/// The client end of a TLS connection over TCP.
 type ClientTlsStream = tokio_rustls::client::TlsStream<TcpStream>;
 
-/// The TCP user timeout and received-bytes counter of a network connection.
+/// The settings for opening a TCP connection: its TCP user timeout, and a counter of the bytes received on it.
 #[derive(Clone, Default)]
 struct TcpDialer {
     answer: Option<Duration>,

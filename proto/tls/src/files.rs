@@ -11,7 +11,7 @@ use std::time::Duration;
 /// file's modification time.
 const LOOK: Duration = Duration::from_secs(10);
 
-/// The paths of `--tls-cert`, `--tls-key` and `--tls-ca`.
+/// The paths of a certificate, its key and the trusted roots, from `--tls-cert`, `--tls-key` and `--tls-ca`.
 #[derive(Clone, Debug)]
 pub struct TlsFiles {
     pub certificate: PathBuf,
@@ -19,7 +19,7 @@ pub struct TlsFiles {
     pub roots: PathBuf,
 }
 
-/// Checks whether new credentials may replace the old ones.
+/// A callback that checks whether reloaded TLS credentials may replace the old ones.
 pub type ReplacementCheck = fn(new: &ActiveTlsConfig, old: &ActiveTlsConfig) -> Result<(), Error>;
 
 impl TlsFiles {

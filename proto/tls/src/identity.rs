@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 const SCHEME: &str = "edgeflow://";
 
-/// The role of a cluster member.
+/// The role of a machine in the cluster, such as worker or site, as its certificate states it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberRole {

@@ -1,8 +1,7 @@
 //! Authentication of both ends of a connection. A [`CertificateAuthority`] signs the certificates of cluster members,
-//! an [`AccessToken`]
-//! lets a new machine join, [`ReloadableCredentials`] holds a process's reloadable credentials, and [`accept`] and
-//! [`ClientTransport`] provide
-//! TLS for gRPC and HTTP. [`member`] covers how workers and sites join and renew their certificates.
+//! an [`AccessToken`] lets a new machine join, [`ReloadableCredentials`] holds a process's reloadable credentials, and
+//! [`accept`] and [`ClientTransport`] provide TLS for gRPC and HTTP. [`member`] covers how workers and sites join and
+//! renew their certificates.
 //!
 //! Cryptography and certificates are those of rustls, ring and rcgen.
 
@@ -44,7 +43,7 @@ pub use in_process::{InProcessConnector, InProcessListener, inside};
 pub use pin::{OTHER_ROOT, PinnedTransport, RootPin};
 pub use probe::speaks_tls;
 pub use stream::{AcceptedStream, PeerInfo, PeerTransport};
-/// The gRPC metadata key under which a coordinator's response to a worker names the root certificate that currently signs.
+/// The gRPC metadata key by which a coordinator's responses name the root certificate that currently signs new certificates.
 pub const ROOT_KEY: &str = "ef-root";
 
 pub use token::{AccessToken, Fingerprint, TokenSecret, fingerprint};

@@ -24,11 +24,13 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::watch;
 
+/// A result whose error is EdgeFlow's [`Error`], which has a code and a message for users.
 type Result<T> = std::result::Result<T, Error>;
 
 const FILE: &str = "identity.json";
 
-/// The contents of `identity.json`. It contains private keys, so only its owner may read it.
+/// The cluster membership of a worker or site as it is stored in `identity.json`: its coordinators and its TLS
+/// credentials. The file contains private keys, so only its owner may read it.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StoredIdentity {

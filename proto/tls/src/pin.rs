@@ -24,7 +24,8 @@ pub struct RootPin {
     newest: Arc<Mutex<Fingerprint>>,
 }
 
-/// A transport to a coordinator that is verified by a [`RootPin`], together with that pin.
+/// A TLS client transport that accepts only a coordinator whose certificate chains to a pinned root certificate,
+/// together with that pin.
 pub struct PinnedTransport {
     pub way: ClientTransport,
     pub pin: RootPin,
@@ -41,7 +42,7 @@ impl PinnedTransport {
         PinnedTransport::since(root, 0)
     }
 
-    /// Like `new`, but treats the current time as at least `at_ms`, regardless of the local clock.
+    /// Creates a transport pinned to `root` that treats the current time as at least `at_ms`, regardless of the local clock.
     pub fn since(root: Fingerprint, at_ms: u64) -> Result<PinnedTransport, Error> {
         let pin = RootPin { root, newest: Arc::new(Mutex::new(root)) };
         let verifier = Arc::new(Verifier { pin: pin.clone(), provider: provider() });
@@ -57,6 +58,7 @@ impl PinnedTransport {
     }
 }
 
+/// A rustls verifier that accepts only a coordinator's certificate that chains to the pinned root certificate.
 #[derive(Debug)]
 struct Verifier {
     pin: RootPin,

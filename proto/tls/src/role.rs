@@ -15,7 +15,7 @@ impl MemberRole {
     }
 }
 
-/// A rustls verifier that checks the role's name instead of the host name.
+/// A rustls verifier that checks that a server's certificate names the expected cluster role, instead of checking the host name.
 #[derive(Debug)]
 pub(crate) struct RoleVerifier {
     pub role: MemberRole,

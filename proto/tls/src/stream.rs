@@ -57,7 +57,8 @@ pub enum PeerTransport {
     Socket,
 }
 
-/// The peer of a connection. It is available in the extensions of each request.
+/// Information about the client of a connection: its transport, its public key and the bytes received from it. It is
+/// available in the extensions of each request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerInfo {
     pub address: Option<SocketAddr>,

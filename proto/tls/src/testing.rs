@@ -16,6 +16,7 @@ use tokio_stream::Empty;
 use tonic::transport::server::{Server, TcpIncoming};
 use tonic::{Request, Response, Status};
 
+/// The result of a gRPC method of the mock coordinator.
 type Answer<T> = Result<Response<T>, Status>;
 
 #[expect(clippy::disallowed_methods, reason = "certificates are checked against the real clock")]
@@ -45,6 +46,7 @@ pub fn credentials(authority: &ef_tls::CertificateAuthority, role: MemberRole, n
     }
 }
 
+/// A mock coordinator for tests, which only issues certificates to machines that join or renew.
 #[derive(Clone)]
 pub struct MockEnrolmentServer {
     pub url: String,
@@ -55,6 +57,7 @@ pub struct MockEnrolmentServer {
     state: Arc<Mutex<MockEnrolmentState>>,
 }
 
+/// The settings and certificate authority of the mock coordinator that issues certificates in tests.
 pub struct MockEnrolmentState {
     pub authority: ef_tls::CertificateAuthority,
     /// The tier and site that the server's tokens are restricted to.
@@ -69,7 +72,7 @@ pub struct MockEnrolmentState {
 const LIFE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 impl MockEnrolmentServer {
-    /// Serves on the current runtime.
+    /// Starts the mock server on the current Tokio runtime.
     pub fn start() -> MockEnrolmentServer {
         let authority = authority();
         let server = ReloadableCredentials::new(credentials(&authority, MemberRole::Coordinator, "1")).expect("usable");
@@ -95,7 +98,7 @@ impl MockEnrolmentServer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Rotates the root, and returns the new root's fingerprint.
+    /// Replaces the root certificate with a new one, and returns the new root's fingerprint.
     pub fn replace_root(&self) -> String {
         let authority = &mut self.state().authority;
         authority.begin_replacement(now_ms()).expect("the first");

@@ -177,7 +177,7 @@ async fn root_is_replaced_while_each_member_knows_one_of_both() {
     ] {
         meet(server, &client.way(role)).await.unwrap_or_else(|e| panic!("{role:?}: {e}"));
     }
-    // A user's pinned root follows the rotation.
+    // The root certificate that a user has pinned is updated to the new root after a rotation.
     let pinned = PinnedTransport::new(first).expect("made");
     meet(&coordinator, &pinned.way).await.expect("the old root vouches for the new one");
     assert_eq!(pinned.pin.newest(), authority.root().expect("readable"));

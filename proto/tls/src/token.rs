@@ -38,7 +38,7 @@ impl Fingerprint {
     }
 }
 
-/// A token's secret. It is displayed as `***`; [`TokenSecret::reveal`] returns the string that is sent.
+/// The secret of an access token. It is displayed as `***`; [`TokenSecret::reveal`] returns the string that is sent.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TokenSecret([u8; SECRET_BYTES]);
 
@@ -72,7 +72,7 @@ impl fmt::Debug for TokenSecret {
     }
 }
 
-/// A join or API token. Its Debug output omits the secret.
+/// A token with which a machine joins the cluster or a user calls the API. Its Debug output omits the secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessToken {
     /// The fingerprint of the root certificate by which to verify the coordinator. `None`: its certificate was issued

@@ -5,9 +5,10 @@ pub use ef_proto::error::{Error, ErrorCode, ErrorKind, ErrorSubject, causes};
 use std::any::Any;
 use std::fmt::Display;
 
+/// A result whose error is EdgeFlow's [`Error`], which has a code and a message for users.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Prefixes an error's message with the operation that failed, and sets its code.
+/// An extension trait for results, which prefixes an error's message with the operation that failed, and sets its error code.
 pub trait ErrorContext<T> {
     /// The input is invalid (a file, a row, an option): [`ErrorCode::Invalid`].
     fn invalid(self, what: impl FnOnce() -> String) -> Result<T>;

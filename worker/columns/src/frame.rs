@@ -29,14 +29,14 @@ pub enum StreamElement {
     End,
 }
 
-/// Separates the rows of one checkpoint from those of the next.
+/// A checkpoint barrier: the marker in a stream that separates the rows of one checkpoint from those of the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointBarrier {
     pub epoch: Epoch,
-    /// The last checkpoint that the source knew to be complete when this one began. A barrier from another worker may
-    /// overtake that checkpoint's completion notification, and the snapshot needs it to know which files it can reuse.
+    /// The last checkpoint that the source knew to be complete when this one began. A snapshot needs it to know which
+    /// files it can reuse, and the barrier carries it because it may arrive before the coordinator's completion notice.
     pub completed: Epoch,
-    /// The model generation (the number of the job's set of model versions) for the rows after the barrier. 0: the job
-    /// has no models.
+    /// The sequence number of the set of ML model versions that the job uses for the rows after this checkpoint
+    /// barrier. 0: the job has no models.
     pub generation: u32,
 }

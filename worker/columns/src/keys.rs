@@ -25,7 +25,8 @@ use index::KeyHashIndex;
 /// The group number (a key's dense index) that stands for a key that is not in the `KeyTable`.
 pub const NO_GROUP: u32 = u32::MAX;
 
-/// Interns keys: maps each distinct key to a group number, dense from 0. The groups of removed keys are reused.
+/// A hash table that interns grouping keys: it maps each distinct key to a dense index from 0, its group number. The
+/// numbers of removed keys are reused.
 pub struct KeyTable {
     types: Vec<DataType>,
     index: KeyHashIndex,
@@ -38,7 +39,7 @@ pub struct KeyTable {
     fresh: Vec<(u32, u32)>,
 }
 
-/// The key values of a `KeyTable`, indexed by group number.
+/// The storage for the key values of a key-interning hash table, indexed by each key's dense index (group number).
 enum KeyStorage {
     /// No key columns: one group.
     None,
@@ -337,7 +338,8 @@ impl KeyTable {
         }
     }
 
-    /// Like `intern`, for keys written by [`KeyTable::encode`]. `hashes` is overwritten.
+    /// Looks up the dense index (group number) of each key serialized by [`KeyTable::encode`], adding new keys.
+    /// `hashes` is overwritten.
     pub fn intern_encoded(&mut self, keys: &[&[u8]], hashes: &mut Vec<u64>) -> Result<Vec<u32>> {
         let columns = self.decode(keys)?;
         hash_rows(&columns, hashes)?;
@@ -396,7 +398,7 @@ impl KeyTable {
     }
 }
 
-/// Rows of a batch: all, or some in a given order.
+/// A selection of a batch's rows: all of them, or some in a given order.
 #[derive(Clone, Copy)]
 pub enum RowSelection<'a> {
     All(usize),

@@ -5,7 +5,7 @@ use arrow_array::{Array, ArrayRef, UInt32Array, make_array};
 use arrow_data::transform::MutableArrayData;
 use arrow_schema::ArrowError;
 
-/// Concatenates the parts, of which there must be at least one.
+/// Concatenates the arrays, of which there must be at least one.
 pub fn concat(parts: &[&dyn Array]) -> Result<ArrayRef, ArrowError> {
     let parts: Vec<_> = parts.iter().map(|part| part.to_data()).collect();
     if parts.is_empty() || parts.iter().any(|part| part.data_type() != parts[0].data_type()) {
@@ -18,7 +18,7 @@ pub fn concat(parts: &[&dyn Array]) -> Result<ArrayRef, ArrowError> {
     Ok(make_array(all.freeze()))
 }
 
-/// Gathers the rows at these (part, row) positions. All parts are copied once.
+/// Gathers the rows at these (array index, row) positions. Each input array is copied once.
 pub fn interleave(parts: &[&dyn Array], places: &[(usize, usize)]) -> Result<ArrayRef, ArrowError> {
     let mut starts = vec![0];
     parts.iter().for_each(|part| starts.push(starts[starts.len() - 1] + part.len()));

@@ -5,6 +5,7 @@ use crate::connector::CommonTableOptions;
 use crate::connector::lookup::LookupOptions;
 use crate::schema::{DataType, Field};
 
+/// Whether a test's table is used as a source, a sink or a lookup table.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Used {
     Read,
@@ -12,7 +13,8 @@ enum Used {
     LookedUp,
 }
 
-/// A group of test cases: a table, and options in which `<` and `>` mark the part that is replaced by a reference.
+/// A group of test cases for one table: how the table is used, its base options, and the options to test. In the
+/// latter, `<` and `>` enclose the text that is replaced by a `${…}` reference.
 type Family = (Used, &'static [(&'static str, &'static str)], &'static [(&'static str, &'static str)]);
 
 const FAMILIES: &[Family] = &[

@@ -7,12 +7,14 @@ use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD};
 use prost::Message as _;
 use std::collections::{BTreeSet, HashMap};
 
+/// A set of compiled `.proto` files, as protoc writes it (`FileDescriptorSet`).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DescriptorFileSet {
     #[prost(message, repeated, tag = "1")]
     pub file: Vec<DescriptorFile>,
 }
 
+/// The definitions of one compiled `.proto` file (`FileDescriptorProto`).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DescriptorFile {
     #[prost(string, optional, tag = "1")]
@@ -27,6 +29,7 @@ pub struct DescriptorFile {
     pub syntax: Option<String>,
 }
 
+/// The definition of a protobuf message type (`DescriptorProto`).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MessageDescriptor {
     #[prost(string, optional, tag = "1")]
@@ -43,18 +46,21 @@ pub struct MessageDescriptor {
     pub oneof_decl: Vec<OneofDescriptor>,
 }
 
+/// The options of a protobuf message type, reduced to whether it is the entry type of a map.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MessageOptions {
     #[prost(bool, optional, tag = "7")]
     pub map_entry: Option<bool>,
 }
 
+/// The definition of a oneof in a protobuf message type (`OneofDescriptorProto`).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct OneofDescriptor {
     #[prost(string, optional, tag = "1")]
     pub name: Option<String>,
 }
 
+/// The definition of a field in a protobuf message type (`FieldDescriptorProto`).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct FieldDescriptor {
     #[prost(string, optional, tag = "1")]
@@ -77,12 +83,14 @@ pub struct FieldDescriptor {
     pub proto3_optional: Option<bool>,
 }
 
+/// The options of a protobuf field, reduced to whether its repeated values are packed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct FieldOptions {
     #[prost(bool, optional, tag = "2")]
     pub packed: Option<bool>,
 }
 
+/// Whether a protobuf field is optional, required or repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum DescriptorLabel {
@@ -91,6 +99,7 @@ pub enum DescriptorLabel {
     Repeated = 3,
 }
 
+/// The definition of a protobuf enum (`EnumDescriptorProto`).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct EnumDescriptor {
     #[prost(string, optional, tag = "1")]
@@ -99,6 +108,7 @@ pub struct EnumDescriptor {
     pub value: Vec<EnumValue>,
 }
 
+/// The name and number of one value of a protobuf enum.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct EnumValue {
     #[prost(string, optional, tag = "1")]
@@ -107,7 +117,7 @@ pub struct EnumValue {
     pub number: Option<i32>,
 }
 
-/// `FieldDescriptorProto.Type`.
+/// The type of a field in a protobuf descriptor (`FieldDescriptorProto.Type`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum DescriptorFieldType {
@@ -142,7 +152,7 @@ impl FieldDescriptor {
     }
 }
 
-/// A file's syntax version, which determines field presence and whether numbers are packed by default.
+/// The syntax version of a `.proto` file, which determines field presence and whether numbers are packed by default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtobufSyntax {
     Proto2,
@@ -161,7 +171,7 @@ impl ProtobufSyntax {
     }
 }
 
-/// The messages and enums of a protobuf descriptor set by their full names.
+/// An index of the messages and enums in a protobuf descriptor set, by their full names.
 pub struct DescriptorIndex {
     messages: HashMap<String, (MessageDescriptor, ProtobufSyntax)>,
     enums: HashMap<String, EnumDescriptor>,
@@ -295,7 +305,7 @@ fn keep(message: &mut MessageDescriptor, scope: &str, needed: &BTreeSet<String>)
     true
 }
 
-/// Like `prune`, for a descriptor set in base64.
+/// Reduces a base64-encoded descriptor set to `message` and its dependencies. Returns it in base64.
 pub fn prune_text(text: &str, message: &str) -> Result<String, String> {
     prune(&from_text(text)?, message)
 }

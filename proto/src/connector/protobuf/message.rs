@@ -22,7 +22,8 @@ pub struct ProtobufMessage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldTarget {
     Field(usize),
-    /// The field has no column, but it clears the columns of this oneof.
+    /// The protobuf field maps to no column, but it belongs to this oneof, so reading it clears the columns of the
+    /// oneof's other fields.
     Rival(u32),
     Unknown,
 }

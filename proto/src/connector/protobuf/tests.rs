@@ -25,6 +25,7 @@ service Shop { rpc Buy(Order) returns (Other); }
 "#;
 
 fn set(source: &str) -> Vec<u8> {
+    /// A file resolver that gives the protobuf compiler a single `.proto` file with this content.
     struct One(String);
     impl protox::file::FileResolver for One {
         fn open_file(&self, name: &str) -> Result<protox::file::File, protox::Error> {

@@ -67,7 +67,8 @@ fn a_hash_is_upserted_by_the_primary_key_with_defaults_for_the_rest() {
     assert_eq!((redis, format), (expected, None));
 }
 
-/// A test case: primary key, columns and options, then the invalid option's key and the expected message.
+/// A test case of Redis sink options that must be rejected: (primary key, columns, options, key of the invalid option,
+/// expected error message).
 type Refused<'a> = (&'a [&'a str], &'a [(&'a str, DataType)], &'a [(&'a str, &'a str)], &'a str, &'a str);
 
 #[test]

@@ -202,7 +202,7 @@ fn stale_events_are_named_and_change_nothing() {
     assert_eq!(machine.step(not_a_sink.clone(), 3), [Action::Ignore(not_a_sink)]);
 }
 
-/// One step of a history: the event, its time, and the resulting actions.
+/// One step of a recorded test run of the checkpoint state machine: the event, its time, and the resulting actions.
 type Step = (Event, u64, Vec<Action>);
 
 /// Checks a history of events and actions against the checkpoint invariants, independently of the state machine's code.

@@ -3,6 +3,7 @@
 use super::*;
 use crate::wire::tests::valid;
 
+/// A function that edits a valid plan so that it breaks one rule.
 type Change = fn(&mut Plan);
 
 /// The operator with this id of the valid plan: 1 source, 2 calc, 3 window aggregate, 4 window assign, 5 window join,
@@ -16,7 +17,7 @@ fn edge(plan: &mut Plan, from: u64, to: u64) -> &mut PlanEdge {
     plan.edges.iter_mut().find(is_it).expect("an edge of the valid plan")
 }
 
-/// `kind!(plan, id, Calc)`: the options of an operator.
+/// `kind!(plan, id, Calc)` gives access to the settings of the operator with this id and kind.
 macro_rules! kind {
     ($plan:expr, $id:expr, $kind:ident) => {
         match &mut at($plan, $id).kind {

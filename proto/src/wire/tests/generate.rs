@@ -16,15 +16,15 @@ use crate::schema::{DataType, Field, Schema};
 use crate::wire::enumeration::WireEnum;
 use std::collections::BTreeSet;
 
-/// A seeded random generator that records which enum variants it has produced.
+/// A seeded generator of random plan values for tests, which records the enum variants that it has produced.
 pub struct RandomPlanGenerator {
     seed: u64,
     count: u64,
     pub seen: BTreeSet<&'static str>,
 }
 
-/// `NAMES`: the variants of all enums with payload. A variant that is not listed does not compile; one that is
-/// listed and never generated fails `the_generator_makes_every_variant`.
+/// Defines `NAMES`, the list of the variants of all enums with payload. A variant that is not listed does not compile;
+/// one that is listed and never generated fails the test `the_generator_makes_every_variant`.
 macro_rules! variants {
     ($($name:ident: $type:ident { $($variant:ident),+ $(,)? })+) => {
         pub const NAMES: &[&str] = &[$($(concat!(stringify!($type), "::", stringify!($variant))),+),+];

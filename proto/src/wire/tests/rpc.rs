@@ -129,7 +129,7 @@ fn report(g: &mut RandomPlanGenerator) -> WorkerMessage {
         }),
         2 => WorkerMessage::Event { deployment: deployment(g), event: event(g) },
         _ => {
-            // On the wire, no job and an empty job name are the same.
+            // Generate a non-empty job name, because on the wire an empty name means that there is no job.
             let job = |g: &mut RandomPlanGenerator| g.text() + "j";
             let line = |g: &mut RandomPlanGenerator| LogLine {
                 at_ms: g.signed(),

@@ -389,7 +389,7 @@ pub fn plan() -> Plan {
     }
 }
 
-/// [`plan`], with a chain of model and time-series operators after its second operator.
+/// The valid test plan ([`plan`]), with a chain of model and time-series operators after its second operator.
 pub fn with_models() -> Plan {
     use DataType::{Float64, Int64};
     let reference = crate::model::ModelReference::parse("m@champion").expect("a reference");

@@ -21,7 +21,8 @@ use tokio::time::{Instant, Sleep};
 /// The slowest link on which a state file can still be transferred: 64 KB/s.
 const BYTES_PER_MS: u64 = 64;
 
-/// Creates HTTP clients that wait up to `silence` for the first byte of a response, and for each further one.
+/// A factory for HTTP clients with an idle timeout: they wait up to `silence` for the first byte of a response, and for
+/// each further one.
 #[derive(Debug)]
 pub struct IdleTimeoutConnector {
     pub silence: Duration,
@@ -35,6 +36,7 @@ impl HttpConnector for IdleTimeoutConnector {
     }
 }
 
+/// An HTTP client for an object store that fails a request if the server stays silent for too long.
 #[derive(Debug)]
 struct IdleTimeoutService {
     client: HttpClient,
@@ -46,6 +48,7 @@ fn limit(silence: Duration, bytes: usize) -> Duration {
     silence + Duration::from_millis(bytes as u64 / BYTES_PER_MS)
 }
 
+/// The error for an HTTP server that has sent nothing for this long.
 #[derive(Debug, thiserror::Error)]
 #[error("no answer within {} s", .0.as_secs_f32())]
 struct IdleTimeoutError(Duration);
@@ -135,6 +138,7 @@ mod tests {
 
     #[tokio::test]
     async fn stalled_response_times_out_and_complete_one_is_read() {
+        /// A mock HTTP server that responds with this status. `None`: it never responds.
         #[derive(Debug)]
         struct Says(Option<u16>);
         #[async_trait]

@@ -55,7 +55,7 @@ async fn ask(url: &str, way: &ClientTransport, request: EnrolRequest) -> Result<
     Ok(timeout(ANSWER, answer).await.map_err(silent)??.into_inner())
 }
 
-/// A request by a machine with a join token for its first certificate.
+/// A machine's request to join the cluster: it presents a join token, and receives its first certificate.
 pub struct Enrolment<'a> {
     /// The directory of the machine's `identity.json`.
     pub directory: &'a Path,
@@ -87,7 +87,7 @@ impl Enrolment<'_> {
         }
     }
 
-    /// Like [`Enrolment::join`], with one attempt per coordinator.
+    /// Joins the cluster, trying each coordinator only once instead of retrying.
     pub async fn join_now(&self, kept: &mut StoredIdentity) -> Result<()> {
         let (way, key) = self.prepare(kept)?;
         let enrolled = self.ask(&way, &key).await?;

@@ -10,7 +10,7 @@ use tonic::transport::Uri;
 
 const COORDINATOR_PORT: u16 = 7070;
 
-/// The unchecked flags for connecting to the coordinator.
+/// The command-line flags for connecting to the coordinator, before they are validated.
 #[derive(Clone, Copy, Debug)]
 pub struct CoordinatorFlags<'a> {
     pub role: MemberRole,

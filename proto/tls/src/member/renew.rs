@@ -11,7 +11,7 @@ use tokio::time::timeout;
 /// Maximum sleep before the renewal time is compared with the wall clock again, because the clock may have been adjusted.
 const LOOK_MS: u64 = 60_000;
 
-/// The process's wall clock and monotonic clock, in milliseconds since the epoch.
+/// The clocks that certificate renewal uses: the wall clock and a monotonic clock, both in milliseconds since the epoch.
 #[derive(Clone)]
 pub struct RenewalClocks {
     /// The time of day, which may be set while the process runs.
@@ -20,7 +20,7 @@ pub struct RenewalClocks {
     pub steady: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
 
-/// Observations from connections that indicate whether the certificate needs renewal.
+/// Observations from a machine's connections to the coordinator that indicate whether its certificate needs renewal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RenewalSignals {
     /// The fingerprint of the current signing root.
@@ -31,7 +31,7 @@ pub struct RenewalSignals {
     pub old_key: bool,
 }
 
-/// What a cluster member must do next to keep its certificate valid.
+/// The next step that a cluster member must take to keep its certificate valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenewalAction {
     /// No renewal is needed before this time.
@@ -55,7 +55,7 @@ pub fn due(credentials: &TlsCredentials, now_ms: u64, signs: &RenewalSignals) ->
     }
 }
 
-/// Exponential backoff between attempts. It is reset after a quiet period.
+/// Exponential backoff between attempts to renew a certificate. It is reset after a quiet period.
 #[derive(Default)]
 pub(super) struct RenewalBackoff {
     begun_at_ms: Option<u64>,
@@ -83,7 +83,7 @@ impl RenewalBackoff {
     }
 }
 
-/// Renews a member's certificate, both the stored copy and the active one.
+/// A background task that renews a cluster member's certificate, and updates both the stored copy and the one in use.
 pub struct CertificateRenewer {
     pub directory: PathBuf,
     pub kept: StoredIdentity,
@@ -155,8 +155,8 @@ impl CertificateRenewer {
     }
 
     /// Requests a new certificate for the member's existing key, over a connection without client authentication. That
-    /// is safe because only the key's owner can use the certificate. Also tries `next_key`, which the coordinator knows
-    /// if the response to the last renewal was lost.
+    /// is safe because only the key's owner can use the certificate. If the response to the last renewal was lost, the
+    /// coordinator already knows the new key of that renewal, so that key is tried too.
     async fn revive(&mut self) -> Result<()> {
         let roots = self.kept.credentials.root_prints()?;
         let keys = [self.kept.credentials.key.clone(), self.kept.next_key.clone()];

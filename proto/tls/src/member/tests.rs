@@ -53,6 +53,7 @@ fn backoff_grows_and_resets_after_a_quiet_time() {
     assert_eq!(pauses.left_ms(now_ms + 200_000), 1_000);
 }
 
+/// A test fixture: a site that has joined a mock coordinator, with its running certificate renewal task.
 struct Joined {
     gatekeeper: MockEnrolmentServer,
     directory: tempfile::TempDir,
@@ -60,7 +61,7 @@ struct Joined {
     running: JoinHandle<()>,
 }
 
-/// Site `plant-a/line 3`, which has joined and renews its certificate.
+/// Sets up the site `plant-a/line 3`, which has joined the cluster and keeps renewing its certificate.
 async fn joined(gatekeeper: MockEnrolmentServer) -> Joined {
     let directory = tempfile::tempdir().expect("a directory");
     let clocks = RenewalClocks { wall: Arc::new(now_ms), steady: Arc::new(now_ms) };

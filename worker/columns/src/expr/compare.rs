@@ -43,7 +43,8 @@ fn pack2<T: Copy>(left: &[T], right: &[T], f: impl Fn(T, T) -> bool) -> BooleanB
     BooleanBuffer::new(out.into(), 0, left.len())
 }
 
-/// SQL's order of one physical type.
+/// A trait for comparing the values of a primitive type in SQL's order, in which NaN equals itself and is greater than
+/// all other floats.
 pub(crate) trait SqlOrd: Copy {
     fn same(self, other: Self) -> bool;
     fn less(self, other: Self) -> bool;
@@ -108,8 +109,8 @@ const fn flipped(op: BinaryOp) -> BinaryOp {
 
 fn with_literal<T: SqlOrd + PartialOrd>(op: BinaryOp, values: &[T], literal: T) -> BooleanBuffer {
     if literal.plain() {
-        // In SQL's order, a NaN in the column is greater than the literal. Negating the opposite operator, as in `!(v
-        // <= literal)`, gives that result with one comparison.
+        // In SQL's order, a NaN is greater than any literal. Writing `value > literal` as `!(value <= literal)` gives
+        // that result without a separate check for NaN.
         #[expect(clippy::neg_cmp_op_on_partial_ord, reason = "NaN >= literal is true in SQL")]
         return match op {
             BinaryOp::Eq => pack(values, |v| v == literal),
@@ -193,6 +194,7 @@ fn by_row(rows: usize, f: impl Fn(usize) -> Option<bool>) -> BooleanBuffer {
     BooleanBuffer::collect_bool(rows, |row| f(row).unwrap_or(false))
 }
 
+/// A function that compares a row of one column with a row of another, given their indices.
 type Comparator = Box<dyn Fn(usize, usize) -> Ordering>;
 
 /// A row comparator for types without a fast path, including nested ones (in which NULL sorts first).
@@ -302,7 +304,7 @@ fn plain<T: Copy + PartialOrd>(
     }
 }
 
-/// The kernel of a comparison operator in a query: like [`binary`], but with Java's comparison of floats.
+/// The kernel of a comparison operator written in a query. Floats compare as in Java: with a NaN, only `<>` is true.
 pub(crate) fn operator(op: BinaryOp, left: &DataType, right: &DataType) -> Option<Kernel> {
     if !op.is_comparison() || left != right {
         return binary(op, left, right);

@@ -91,9 +91,9 @@ pub(crate) fn operand(expr: &Expr, wanted: &DataType) -> Result<ExprNode> {
     Err(Error::invalid(format!("{expr}: is {}, where {wanted} is expected", expr.ty)))
 }
 
-/// Builds a call node, or folds it if all arguments are constant. If folding fails, the call is left unfolded and its
-/// error deferred until a row
-/// needs the value, because it may be in a branch that no row takes.
+/// Builds a call node, or folds it to a constant if all arguments are constant. If folding fails, the call is left
+/// unfolded and its error is deferred until a row needs the value, because the call may be in a branch that no row
+/// takes.
 fn apply(expr: &Expr, kernel: Kernel, args: Vec<ExprNode>) -> ExprNode {
     let fixed = !args.is_empty() && args.iter().all(|arg| arg.constant().is_some());
     let node = ExprNode::Apply { kernel, args, text: expr.to_string(), pure: true };

@@ -64,7 +64,7 @@ pub(crate) fn rescale(value: i128, from: i8, to: i8) -> Option<i128> {
     }
 }
 
-/// Like `rescale`, but truncates instead of rounding.
+/// Converts the unscaled decimal `value` to another scale, truncating instead of rounding.
 pub(crate) fn cut(value: i128, from: i8, to: i8) -> Option<i128> {
     match from as i32 - to as i32 {
         down @ 1..=38 => Some(value / POWERS[down as usize]),
@@ -172,7 +172,8 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
         Ok(value.to_i128().filter(|v| fits(*v, precision)).unwrap_or(TOO_LARGE))
     };
     let wide = i256::from_i128;
-    // The same scales and a result within i128 are the common case; only the rest takes 256 bits.
+    // A checked operation on two unscaled decimals. It serves the common case of equal scales and a result within i128;
+    // all other cases use 256 bits.
     type Exact = fn(i128, i128) -> Option<i128>;
     let (quick, at): (Exact, i32) = match op {
         BinaryOp::Add => (i128::checked_add, common),
@@ -187,7 +188,7 @@ pub(crate) fn binary(op: BinaryOp, left: &DataType, right: &DataType, ty: &DataT
             BinaryOp::Mul => finish(wide(a).wrapping_mul(wide(b)), ls + rs),
             BinaryOp::Div if b == 0 => Err("division by zero".into()),
             BinaryOp::Div => {
-                // The quotient is (a / 10^ls) / (b / 10^rs). At the result's scale, that is a * 10^up / b.
+                // With operand scales ls and rs, dividing the unscaled values a and b at the result's scale gives a * 10^up / b.
                 let up = scale - ls + rs;
                 let power = power256(up.unsigned_abs());
                 if up < 0 {

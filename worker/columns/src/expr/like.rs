@@ -6,12 +6,14 @@ use arrow_array::{ArrayRef, BooleanArray};
 use memchr::memmem::Finder;
 use std::sync::Arc;
 
+/// A piece of a SQL LIKE pattern: literal text, `_` (one character) or `%` (any characters).
 enum PatternToken {
     Text(String),
     One,
     Many,
 }
 
+/// A compiled SQL LIKE pattern, with fast paths for simple patterns such as a prefix.
 enum Matcher {
     All,
     Equal(String),

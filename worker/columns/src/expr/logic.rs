@@ -65,6 +65,7 @@ pub(crate) fn combine(and: bool, left: &BooleanArray, right: &BooleanArray) -> B
     BooleanArray::new(values, Some(NullBuffer::new(&decides | &agrees)))
 }
 
+/// The literal items of a SQL IN list, stored for fast membership tests.
 enum Set {
     Few(Vec<i64>),
     Longs(HashSet<i64, foldhash::fast::RandomState>),

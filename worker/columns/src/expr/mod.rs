@@ -32,7 +32,8 @@ use ef_proto::expr::Expr;
 use ef_proto::schema::{DataType, Schema};
 use node::{EvalInput, ExprNode};
 
-/// The external inputs of an evaluation: the clock, which the task reads once per batch, and the current watermark.
+/// The values that evaluating an expression needs besides the rows: the current time, which the task reads once per
+/// batch, and the current watermark.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EvalContext {
     pub now_ms: i64,
@@ -46,7 +47,7 @@ impl EvalContext {
     }
 }
 
-/// One compiled expression.
+/// A scalar SQL expression that is compiled for evaluation on batches of rows.
 pub struct CompiledExpr {
     node: ExprNode,
     ty: DataType,
@@ -68,7 +69,7 @@ impl CompiledExpr {
         self.evaluate_columns(batch.columns(), batch.num_rows(), ctx)
     }
 
-    /// Like `evaluate`, for separate columns of `rows` rows each.
+    /// Evaluates the expression on separate columns of `rows` rows each, instead of on a record batch.
     pub fn evaluate_columns(&mut self, columns: &[ArrayRef], rows: usize, ctx: &EvalContext) -> Result<ArrayRef> {
         if rows == 0 {
             // Return early for an empty batch: constants are evaluated as one row, so a failing one would raise an

@@ -13,7 +13,7 @@ use arrow_buffer::BooleanBuffer;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-/// The input of one evaluation.
+/// The data on which an expression is evaluated: a batch's columns and row count, the current time and the watermark.
 pub(crate) struct EvalInput<'a> {
     pub columns: &'a [ArrayRef],
     pub len: usize,

@@ -19,6 +19,7 @@ const MONTHS: [&str; 12] = [
 ];
 const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 
+/// A numeric field of a Java date and time pattern, such as the year or the minute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Field {
     Year,
@@ -35,6 +36,7 @@ enum Field {
     Second,
 }
 
+/// One element of a compiled Java date and time pattern, such as literal text, a number or a month name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Item {
     Text(String),

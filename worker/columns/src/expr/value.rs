@@ -10,8 +10,9 @@ use ef_proto::expr::LiteralValue;
 use ef_proto::schema::{DataType, TimestampUnit};
 use std::sync::Arc;
 
-/// The computation of one node: takes the arguments and a row count, and returns a column with that many rows. If all
-/// arguments are constants, it is called for one row. An error names the offending value.
+/// A vectorized function that computes one node of an expression: it takes the arguments and a row count, and returns a
+/// column with that many rows. If all arguments are constants, it is called for one row. An error names the offending
+/// value.
 pub(crate) type Kernel = Box<dyn Fn(&[ColumnOrConstant], usize) -> Result<ArrayRef, String> + Send + Sync>;
 
 /// The value of an expression for a batch: one value per row, or one constant for all rows.
@@ -67,7 +68,7 @@ impl ColumnOrConstant {
     }
 }
 
-/// Reads rows of a column or of a constant alike.
+/// A reader that returns the value at a row index, whether the input is a column or a constant.
 pub(crate) struct CellReader<A> {
     array: A,
     constant: bool,
@@ -247,13 +248,14 @@ pub(crate) fn build<T: ArrowPrimitiveType>(
     Ok(typed(builder.finish(), ty))
 }
 
-/// Reads signed integers, dates, times and timestamps as i64. Their unit and zone remain in the type.
+/// A reader that returns signed integers, dates, times and timestamps as i64, without converting their unit or zone.
 pub(crate) struct I64Reader<'a> {
     values: LongValues<'a>,
     nulls: Option<&'a NullBuffer>,
     constant: bool,
 }
 
+/// The values of an integer column, borrowed at their original width.
 enum LongValues<'a> {
     I8(&'a [i8]),
     I16(&'a [i16]),
@@ -290,7 +292,7 @@ impl<'a> I64Reader<'a> {
     }
 }
 
-/// Like [`I64Reader::of`], but fails if the type is not represented by an integer.
+/// Returns a reader of the values as i64. Fails if their type is not represented by an integer.
 pub(crate) fn longs<'a>(value: &'a ColumnOrConstant, ty: &DataType) -> Result<I64Reader<'a>, String> {
     I64Reader::of(value, ty).ok_or_else(|| format!("{ty} is not represented as an integer"))
 }

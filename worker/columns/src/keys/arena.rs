@@ -2,8 +2,8 @@
 
 use crate::error::{Error, Result};
 
-/// Key bytes in one buffer, indexed by group number. The bytes of removed keys remain as garbage until they exceed half
-/// of the buffer.
+/// An arena that stores the bytes of many keys in one buffer, addressed by each key's dense index (group number). The
+/// bytes of removed keys remain as garbage until they exceed half of the buffer.
 #[derive(Default)]
 pub struct KeyArena {
     bytes: Vec<u8>,

@@ -85,7 +85,7 @@ pub fn bytes_array<'a>(ty: &DataType, values: impl Iterator<Item = Option<&'a [u
     if *ty == DataType::Bytes {
         return Ok(Arc::new(arrow_array::BinaryArray::new(offsets, bytes.into(), nulls)));
     }
-    // SAFETY: the bytes came out of STRING columns value by value, or were checked by `decode`.
+    // SAFETY: the bytes are valid UTF-8: each value was copied from a STRING column, or was checked when its key was decoded.
     Ok(Arc::new(unsafe { arrow_array::StringArray::new_unchecked(offsets, bytes.into(), nulls) }))
 }
 

@@ -4,7 +4,7 @@
 /// From this many hash table slots on, the index no longer fits in the CPU cache, and prefetching pays off.
 const BIG: usize = 1 << 15;
 
-/// An open-addressing hash table from key hashes to the keys' group numbers.
+/// An open-addressing hash table that maps a key's hash to the key's dense index (group number).
 #[derive(Default)]
 pub struct KeyHashIndex {
     /// The hash table slots. Each holds the hash's low 32 bits and the group number plus one; 0 marks an empty slot.

@@ -20,6 +20,7 @@ use sandbox::Sandbox;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 
+/// A loaded module of user-defined functions: native code, or WebAssembly in a sandbox.
 enum Module {
     /// The functions are linked into this binary.
     Native(Vec<u8>),
@@ -42,10 +43,11 @@ impl Module {
     }
 }
 
-/// The loaded modules of user-defined functions, by digest. An entry lives as long as some deployment uses it.
+/// The loaded modules of user-defined functions, by digest. An entry lives as long as some running job uses it.
 static MODULES: LazyLock<Mutex<HashMap<String, Weak<Module>>>> = LazyLock::new(Mutex::default);
 
-/// Keeps a plan's modules of user-defined functions loaded. Its operators can find their functions as long as this value exists.
+/// A guard that keeps a plan's WebAssembly modules loaded. The plan's operators can find their user-defined functions
+/// as long as it exists.
 #[derive(Clone)]
 pub struct LoadedModules(#[expect(dead_code, reason = "keeps the modules alive for lookups by name")] Vec<Arc<Module>>);
 
@@ -70,7 +72,7 @@ impl LoadedModules {
 /// An argument column of a user-defined function: one value per row, or per group.
 pub type UdfColumn = ArrayRef;
 
-/// A user-defined function of a loaded module.
+/// A handle to a user-defined function in a loaded WebAssembly or native module.
 #[derive(Clone)]
 pub struct ModuleFunction {
     name: String,

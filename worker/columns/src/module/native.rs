@@ -7,7 +7,8 @@ use ef_proto::schema::DataType;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
-/// A function takes columns and their number of rows, and returns a column with as many.
+/// A user-defined function written in Rust and linked into the binary. It takes columns and their number of rows, and
+/// returns a column with as many rows.
 type Native = dyn Fn(&[ArrayRef], usize) -> Result<ArrayRef, String> + Send + Sync;
 
 /// The registered functions by name, each with its declaration.

@@ -31,7 +31,7 @@ pub struct Sandbox {
     idle: Mutex<Vec<Instance>>,
 }
 
-/// Tracks how much of [`MEMORY_BYTES_MAX`] an instance uses.
+/// A resource limiter that keeps a WebAssembly instance's memory within [`MEMORY_BYTES_MAX`].
 #[derive(Default)]
 struct MemoryLimiter {
     bytes: usize,
@@ -60,7 +60,7 @@ impl ResourceLimiter for MemoryLimiter {
     }
 }
 
-/// An instantiated module, ready to be called.
+/// An instance of a WebAssembly module, ready to be called.
 struct Instance {
     store: Store<MemoryLimiter>,
     instance: wasmtime::Instance,

@@ -212,8 +212,9 @@ pub(super) fn offset_at(text: &[u8], at: &mut usize) -> Option<i64> {
     (hours <= 18 && minutes <= 59).then_some(sign * (hours as i64 * 3600 + minutes as i64 * 60))
 }
 
-/// `2026-03-14 06:59:00`, with `T` for the space, a fraction of 1 to 9 digits (cut to the unit), an offset or `Z`
-/// (the answer is then in UTC), or the date alone. None for anything else, and for what the unit cannot hold.
+/// Parses a timestamp such as `2026-03-14 06:59:00`, or a date alone. Also accepts `T` instead of the space, a fraction
+/// of 1 to 9 digits (truncated to the unit), and an offset or `Z` (the result is then in UTC). `None` for anything
+/// else, and for times that the unit cannot hold.
 #[inline]
 pub fn parse_timestamp(text: &[u8], unit: TimestampUnit) -> Option<i64> {
     let mut at = 0;

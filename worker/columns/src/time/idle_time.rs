@@ -13,8 +13,7 @@ const SILENCE_MS: i64 = 2_000;
 /// While inputs are idle, event time lags by this much more for each upstream window operator, so that its results arrive first.
 const LEVEL_MS: i64 = 1_000;
 
-/// Extrapolates an operator's event time with the clock while all its inputs are idle, so that finished windows are
-/// emitted.
+/// A clock that extrapolates an operator's event time while all its inputs are idle, so that finished windows are emitted.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IdleEventTime {
     levels: u32,

@@ -95,6 +95,7 @@ pub fn parse(text: &[u8], order: Option<DateOrder>) -> Result<ParsedDateTime, Da
     Ok(moment)
 }
 
+/// A cursor over the text of a date or time that is being parsed.
 struct Scan<'a> {
     text: &'a [u8],
     at: usize,

@@ -14,6 +14,7 @@
 
 use crate::frame::END_OF_TIME;
 
+/// The watermark and status of one input channel of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Channel {
     watermark: i64,
@@ -23,7 +24,7 @@ struct Channel {
     settled: bool,
 }
 
-/// The change of the merged watermark or idle status, to be sent downstream.
+/// A change of a task's watermark (the minimum over its input channels) or of its idle status, to be sent downstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatermarkChange {
     None,
@@ -33,7 +34,7 @@ pub enum WatermarkChange {
     Idle(Option<i64>),
 }
 
-/// Merges the watermarks of a growing set of channels.
+/// A merger of the watermarks of a task's input channels into one, their minimum. Channels can be added at any time.
 #[derive(Clone, Debug, Default)]
 pub struct WatermarkMerger {
     channels: Vec<Channel>,

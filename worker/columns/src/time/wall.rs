@@ -7,7 +7,7 @@
 use crate::error::{Error, Result};
 use ef_proto::zone::{WallClock, ZoneRules};
 
-/// Converts instants to the local time of the zone that windows are aligned to. Without a zone, times are unchanged.
+/// A converter from instants to the local time of the zone that windows are aligned to. Without a zone, times are unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct WindowTimeZone(Option<WallClock>);
 

@@ -1,4 +1,4 @@
-//! Random operators that use or learn models, and assignments of versions.
+//! Generates random operators that use or learn models, and random sets of model versions.
 
 use super::RandomPlanGenerator;
 use crate::model::{ModelAssignment, ModelReference, PinnedVersion, ServedModel};

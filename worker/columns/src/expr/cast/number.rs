@@ -46,7 +46,7 @@ fn whole_of_decimal(value: i128, scale: i8) -> i128 {
     if scale >= 0 { value / power } else { value.wrapping_mul(power) }
 }
 
-/// An integer target type of a CAST, which wraps or saturates instead of failing.
+/// An integer type as the target of a SQL CAST, which wraps or saturates on overflow instead of failing.
 trait WrappingTarget: ArrowPrimitiveType {
     fn of_bits(value: i64) -> Self::Native;
 

@@ -14,7 +14,7 @@ use arrow_buffer::IntervalMonthDayNano;
 use ef_proto::schema::{DataType, TimestampUnit};
 use std::sync::Arc;
 
-/// A function that appends the string form of a non-NULL value.
+/// A function that formats one non-NULL value of a column as text, and appends it to a buffer.
 pub(crate) type WriteValueFn = fn(&ArrayRef, usize, &DataType, &mut Vec<u8>);
 
 /// Formats a double as Java does: plain from 0.001 to 10 million, otherwise like `1.0E10`, always with a fraction.

@@ -16,11 +16,12 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// An array item selected for the result: the index of the function argument, and the item's position in that
-/// argument's flattened items.
+/// A reference to an input item that goes into an array function's result: (index of the argument, position among that
+/// argument's flattened items).
 type Pick = (usize, usize);
 
-/// Selects the array items that form one row's result. `None`: the result is NULL.
+/// A callback that selects the input items which form one row's result of an array function. It returns `None` if the
+/// result is NULL.
 type Choose = fn(&ArrayArguments, usize, &mut Vec<Pick>) -> Option<()>;
 
 pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Result<Kernel, String> {
@@ -110,7 +111,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
     }))
 }
 
-/// A function and the types of its arguments.
+/// A call of a built-in SQL array function, such as ARRAY_SORT, with the types of its arguments and items.
 struct ArrayCall {
     function: Builtin,
     types: Vec<DataType>,
@@ -151,13 +152,13 @@ struct ArgumentItems {
     keys: Option<Rows>,
 }
 
-/// The arguments of an array function for one batch.
+/// The evaluated arguments of a SQL array function for one batch of rows.
 struct ArrayArguments {
     sides: Vec<ArgumentItems>,
     options: Vec<Vec<Option<i64>>>,
 }
 
-/// A contiguous range of one argument's items.
+/// A contiguous range of the flattened items of one argument of a SQL array function.
 struct ItemRange {
     argument: usize,
     places: Range<usize>,
@@ -250,7 +251,8 @@ impl ArrayArguments {
             if is_there && chosen.len() > 1 {
                 return Err(format!("ELEMENT takes an array of one item, found {}", chosen.len()));
             }
-            // For a NULL result, pick from the extra one-row NULL column that follows the last argument.
+            // The result is gathered from the argument columns. For a NULL result, point at an extra one-row NULL
+            // column that follows them.
             picks.push(chosen.first().copied().filter(|_| is_there).unwrap_or((self.sides.len(), 0)));
         }
         self.copy(&picks)

@@ -14,7 +14,8 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The entries of one argument: key and value columns of equal length, and each row's range in them.
+/// The entries of one MAP argument of a SQL function, for a batch: key and value columns of equal length, and each
+/// row's range in them.
 struct ArgumentEntries {
     keys: ArrayRef,
     values: ArrayRef,

@@ -113,7 +113,7 @@ fn whole(
     })
 }
 
-/// Converts an unscaled value from one scale to another, by rounding or truncating.
+/// A function that converts an unscaled decimal value from one scale to another, by rounding or truncating.
 type Rescale = fn(i128, i8, i8) -> Option<i128>;
 
 /// Rounds the shortest decimal representation: ROUND(1.005, 2) is 1.01, although the double is slightly less than 1.005.
@@ -133,12 +133,13 @@ fn round_float(value: f64, digits: i64, rescale: Rescale) -> f64 {
     };
     let fraction = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len() as i64);
     let whole: i128 = mantissa.bytes().filter(u8::is_ascii_digit).fold(0, |n, b| n * 10 + (b - b'0') as i128);
-    // The number equals `whole` / 10^`scale`.
+    // The scale is the number of decimal places: the float equals its digits, read as an integer, divided by 10^scale.
     let scale = fraction - exponent;
     if digits >= scale {
         return value;
     }
-    // `whole` has at most 17 digits plus the zero of `1.0`, so cutting more digits gives 0 anyway.
+    // Cap the number of digits to cut off at 38. A double has at most 17 digits plus the zero of `1.0`, so cutting more
+    // gives 0 anyway.
     let down = (scale - digits).min(38) as i8;
     let rounded = rescale(whole, down, 0).unwrap_or(0);
     let text = format!("{}{rounded}e{}", if value.is_sign_negative() { "-" } else { "" }, -digits);

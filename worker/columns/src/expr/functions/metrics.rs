@@ -18,7 +18,8 @@ use std::collections::BTreeMap;
 /// The share assumed for an empty bin in the population stability index, whose logarithm would otherwise be infinite.
 const SHARE_MIN: f64 = 1e-4;
 
-/// The value of the aggregate ML_COUNTS: how often each integer occurred.
+/// A histogram of how often each integer occurred. It is the value of the aggregate ML_COUNTS, from which model metrics
+/// are computed.
 pub type MlCounts = BTreeMap<i64, i64>;
 
 /// Serializes the counts as ascending (number, count) pairs of little-endian i64.
@@ -44,7 +45,8 @@ pub fn psi(counts: &[f64], shares: &[f64]) -> Option<f64> {
     (all > 0.0 && !shares.is_empty()).then(|| counts.iter().zip(shares).map(term).sum())
 }
 
-/// Reads an argument as numbers. Strings are hashed, which is enough to compare classes.
+/// A converter of a model metric's argument (labels or predictions) to numbers. Strings are hashed, which is enough to
+/// compare classes.
 struct Numbers(Option<Kernel>);
 
 impl Numbers {

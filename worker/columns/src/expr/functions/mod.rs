@@ -40,13 +40,15 @@ use ef_proto::schema::DataType;
 #[cfg(feature = "functions")]
 use library::compile as library_call;
 
-/// A compiled function call: a finished expression node, or a kernel with its compiled arguments.
+/// The result of compiling a SQL function call: either a finished expression node, or a vectorized function (kernel)
+/// with its compiled arguments.
 pub(crate) enum CompiledCall {
     Node(ExprNode),
     Kernel { kernel: Kernel, args: Vec<ExprNode>, pure: bool },
 }
 
-/// Access to a call's literal arguments by position, for functions that precompute with them.
+/// A view of a SQL function call's literal arguments by position, so that the function can prepare them once, for
+/// example compile a pattern.
 pub(crate) struct LiteralArguments<'a>(&'a [Expr]);
 
 impl LiteralArguments<'_> {
@@ -75,8 +77,8 @@ impl LiteralArguments<'_> {
     }
 }
 
-/// Caches the parsed form of an argument, such as a path. A constant is parsed once, a column value whenever it differs
-/// from the previous row's.
+/// A cache for the parsed form of a SQL function's argument, such as a JSON path. A constant is parsed once, and a
+/// column value whenever it differs from the previous row's.
 struct ParsedArgumentCache<'a, T> {
     fixed: Option<&'a T>,
     last: Option<(String, T)>,

@@ -11,7 +11,7 @@ use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
-/// A row's sorted values, each with its cumulative count.
+/// The sorted values from which one PERCENTILE result is computed, each with its cumulative count.
 struct CumulativeCounts(Vec<(f64, f64)>);
 
 impl CumulativeCounts {

@@ -11,7 +11,7 @@ use ef_proto::schema::DataType;
 /// Maximum width or precision in a PRINTF format, because a string is limited to 16 MiB.
 const LENGTH_MAX: usize = 16 << 20;
 
-/// One argument of PRINTF in one row.
+/// The value of one argument of the SQL function PRINTF in one row.
 enum Arg {
     Null,
     Flag(bool),
@@ -23,7 +23,7 @@ enum Arg {
     Other(String),
 }
 
-/// `%[index$][flags][width][.precision]conversion`
+/// A format specifier of PRINTF: `%[index$][flags][width][.precision]conversion`.
 #[derive(Default)]
 struct Spec {
     index: Option<usize>,

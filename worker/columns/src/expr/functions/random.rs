@@ -6,7 +6,7 @@ use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 use std::sync::{Mutex, PoisonError};
 
-/// Java's linear congruential generator.
+/// The linear congruential random number generator of `java.util.Random`.
 struct Generator {
     state: u64,
 }

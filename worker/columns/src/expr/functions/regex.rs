@@ -21,7 +21,7 @@ pub(super) fn tried<T>(result: fancy_regex::Result<T>) -> Result<T, String> {
     result.map_err(|e| format!("regular expression: {e}"))
 }
 
-/// The input strings of a batch, and the regular expression for each.
+/// The inputs of a regular expression function for one batch: each row's string, and the pattern to search in it.
 struct Searches<'a> {
     texts: CellReader<&'a StringArray>,
     patterns: CellReader<&'a StringArray>,

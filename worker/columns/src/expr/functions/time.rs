@@ -18,6 +18,7 @@ const NANOS_PER_SECOND: i64 = 1_000_000_000;
 const MILLIS_KNOWN: std::ops::RangeInclusive<i64> = -62_167_219_200_000..=253_402_300_799_999;
 const DEFAULT_PATTERN: &str = "yyyy-MM-dd HH:mm:ss";
 
+/// A unit or field of a date or time, as named in SQL's EXTRACT, FLOOR and CEIL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TimePart {
     Millennium,
@@ -89,7 +90,8 @@ fn moment(value: i64, ty: &DataType) -> (i64, u32) {
     }
 }
 
-/// A date pattern argument: compiled once if it is a literal, otherwise for each row.
+/// The date pattern argument of a function such as DATE_FORMAT. It is compiled once if it is a literal, and otherwise
+/// for each row.
 struct Patterns {
     fixed: Option<DateTimePattern>,
 }
@@ -253,8 +255,9 @@ pub(super) fn kernel(
             let zone = literals.text(2).map(ZoneRules::parse).transpose()?;
             Box::new(move |args, rows| {
                 let times = longs(&args[1], &types[1])?;
-                // Ticks per second for rounding, and the factor that converts the result back to the input's unit: a
-                // date is rounded in milliseconds and converted back to days.
+                // Determine the time units per second in which rounding is done, and the factor that converts the
+                // result back to the input's unit. For example, a date is rounded in milliseconds and converted back to
+                // days.
                 let (per_second, back) = match &types[1] {
                     DataType::Date => (1000, MILLIS_PER_DAY),
                     DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => (civil::ticks_per_second(*unit), 1),
@@ -385,7 +388,7 @@ fn extract(part: TimePart, (seconds, nanos): (i64, u32)) -> i64 {
     let civil = || civil::civil_from_days(days);
     let year = || civil().0;
     match part {
-        // The first century began with the year 1 and the hundredth year was its last.
+        // Centuries and millennia are counted from the year 1, so the year 1000 still belongs to the first millennium.
         TimePart::Millennium => (year() + 999).div_euclid(1000),
         TimePart::Century => (year() + 99).div_euclid(100),
         TimePart::Decade => year().div_euclid(10),
@@ -402,7 +405,7 @@ fn extract(part: TimePart, (seconds, nanos): (i64, u32)) -> i64 {
         TimePart::Hour => of_day / 3600,
         TimePart::Minute => of_day / 60 % 60,
         TimePart::Second => of_day % 60,
-        // The fraction of the second.
+        // MILLISECOND is only the fraction of the second, without the whole seconds.
         TimePart::Millisecond => i64::from(nanos) / 1_000_000,
         TimePart::Microsecond => i64::from(nanos) / 1000,
         TimePart::Nanosecond => i64::from(nanos),

@@ -2,8 +2,7 @@
 //! JSON_OBJECTAGG.
 //!
 //! Values are formatted as in Flink: numbers as Java's BigDecimal writes them, times in ISO 8601, bytes in base 64, and
-//! fields in the
-//! order of their names.
+//! fields in the order of their names.
 
 use super::document::{self, write_number, write_text};
 use crate::expr::cast::text::{WriteValueFn, write_float, writer};
@@ -221,7 +220,7 @@ fn quoted(key: &str) -> Vec<u8> {
     out
 }
 
-/// How the values of a type are written as JSON.
+/// A writer that formats the values of one SQL type as JSON.
 enum JsonValueWriter {
     Null,
     /// A BOOLEAN value.

@@ -90,6 +90,7 @@ pub fn text(value: &RawValue) -> Option<String> {
     serde_json::from_str(value.get()).ok()
 }
 
+/// A serde visitor that collects a JSON object's fields without parsing their values.
 struct Fields;
 
 impl<'de> Visitor<'de> for Fields {
@@ -108,6 +109,7 @@ impl<'de> Visitor<'de> for Fields {
     }
 }
 
+/// A serde visitor that finds the field with this name in a JSON object, without parsing its value.
 struct Field<'k>(&'k str);
 
 impl<'de> Visitor<'de> for Field<'_> {
@@ -129,7 +131,7 @@ impl<'de> Visitor<'de> for Field<'_> {
     }
 }
 
-/// Compares a JSON object's key with a name, without allocating.
+/// A serde visitor that compares a JSON object's key with a given name, without allocating.
 struct KeyEquals<'k>(&'k str);
 
 impl<'de> DeserializeSeed<'de> for KeyEquals<'_> {

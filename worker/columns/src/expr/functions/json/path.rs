@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 /// Maximum nesting depth of a filter in a JSON path.
 const LEVELS_MAX: usize = 20;
 
+/// A parsed JSON path, such as `$.list[0].name`, as JSON_VALUE and related SQL functions take it.
 #[derive(Debug)]
 pub struct JsonPath {
     /// In lax mode a missing value is empty rather than an error.
@@ -16,6 +17,7 @@ pub struct JsonPath {
     steps: Vec<Step>,
 }
 
+/// One step of a JSON path, such as a key, an array index or a filter.
 #[derive(Debug)]
 enum Step {
     Key(String),
@@ -29,6 +31,7 @@ enum Step {
     Where(PathFilter),
 }
 
+/// The condition of a filter in a JSON path, as in `[?(@.n > 1)]`.
 #[derive(Debug)]
 enum PathFilter {
     All(Vec<PathFilter>),
@@ -39,6 +42,8 @@ enum PathFilter {
     Compare(Vec<Step>, Comparison, Value),
 }
 
+/// A comparison operator in a JSON path filter, as a test on the ordering of two values (`None` if they are not
+/// comparable).
 type Comparison = fn(Option<Ordering>) -> bool;
 
 /// The result of evaluating a JSON path.

@@ -8,7 +8,7 @@ use md5::Md5;
 use sha2::Digest;
 use std::sync::Arc;
 
-/// A function that appends the digest or encoding of the bytes.
+/// A function that appends the hash (such as MD5) or the hexadecimal encoding of a byte string to a buffer.
 pub(crate) type DigestFn = fn(&[u8], &mut Vec<u8>);
 
 pub(super) fn hash<D: Digest>(bytes: &[u8], out: &mut Vec<u8>) {

@@ -15,7 +15,7 @@ use ef_proto::expr::Expr;
 use ef_proto::schema::DataType;
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 
-/// A function that plans call by its DataFusion name, but that the worker implements itself.
+/// A scalar SQL function that plans call by its DataFusion name, but that the worker implements without DataFusion.
 #[derive(Clone, Copy)]
 pub(crate) enum StandardFunction {
     /// A function from strings to a string, with its minimum and maximum number of arguments.

@@ -9,7 +9,7 @@ use ef_proto::schema::DataType;
 use memchr::memmem::Finder;
 use std::sync::Arc;
 
-/// A function that appends the result for one row's one to three string arguments.
+/// The per-row implementation of a SQL string function: it takes one to three strings, and appends the result to a buffer.
 pub(crate) type StringFn = fn(&[&str], &mut Vec<u8>);
 
 pub(super) fn kernel(write: StringFn) -> Kernel {

@@ -59,9 +59,8 @@ pub fn schema() -> Schema {
     Schema::new(fields.map(|(i, ty)| Field::new(format!("c{i}"), ty.clone(), true)).collect())
 }
 
-/// A batch of `rows` random rows. Each column has its own share of NULLs, with arbitrary values in the NULL positions;
-/// every other batch is
-/// a slice of a larger one.
+/// A batch of `rows` random rows. Each column has its own share of NULLs, with arbitrary values in the NULL positions.
+/// Every other batch is a slice of a larger one.
 pub fn batch(rng: &mut SmallRng, rows: usize) -> RecordBatch {
     let schema = schema();
     let offset = if rng.random() { rng.random_range(1..100) } else { 0 };

@@ -20,13 +20,14 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// The expression evaluator under test, whose results are compared with DataFusion's.
 type Subject<'a> = &'a dyn Fn(&Expr, &RecordBatch) -> Result<ArrayRef>;
 
 fn edgeflow(expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
     CompiledExpr::compile(expr, &data::schema())?.evaluate(batch, &EvalContext::default())
 }
 
-/// DataFusion's result: a column, or per-row results if at least one row fails.
+/// The expected result of an expression, as DataFusion computes it: a column, or per-row results if at least one row fails.
 enum Expected {
     Column(ArrayRef),
     Rows(Vec<std::result::Result<ArrayRef, String>>),
@@ -118,6 +119,7 @@ fn compare(subject: Subject, expr: &Expr, batch: &RecordBatch) -> std::result::R
     }
 }
 
+/// The numbers of values and of failures on which EdgeFlow and DataFusion agreed for one expression.
 #[derive(Default)]
 struct Agreement {
     values: usize,
@@ -143,6 +145,7 @@ fn blame(subject: Subject, expr: &Expr, batch: &RecordBatch, found: String) -> S
     format!("{expr} : {}\n  {found}\n  {}", expr.ty, inputs.join("\n  "))
 }
 
+/// The totals of a test run over random expressions: the compared values and failures, and the operators covered.
 #[derive(Default)]
 struct Tally {
     values: usize,

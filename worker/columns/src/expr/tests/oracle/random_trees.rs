@@ -8,6 +8,7 @@ use ef_proto::schema::{DataType, Schema, TimestampUnit};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
+/// A generator of random, well-typed expression trees over a schema, for tests.
 pub struct RandomTreeGenerator<'a> {
     pub rng: &'a mut SmallRng,
     pub schema: &'a Schema,

@@ -17,6 +17,7 @@ use ef_proto::schema::{DataType, TimestampUnit};
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+/// The argument values of a SQL function for one row.
 type Row<'a> = &'a [ScalarValue];
 
 /// Wraps a function over whole columns as a DataFusion expression.

@@ -15,6 +15,7 @@ use ef_proto::schema::{DataType, TimestampUnit};
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
+/// A DataFusion physical expression, with which tests compute expected results.
 pub type DataFusionExpr = Arc<dyn PhysicalExpr>;
 
 static LIBRARY: LazyLock<HashMap<String, Arc<ScalarUDF>>> = LazyLock::new(|| {
@@ -83,10 +84,10 @@ const MILLIS: Arrow = Arrow::Timestamp(TimeUnit::Millisecond, None);
 
 const MICROS: Arrow = Arrow::Timestamp(TimeUnit::Microsecond, None);
 
-/// A CAST or a TRY_CAST.
+/// A function that wraps a DataFusion expression in a CAST or a TRY_CAST to the given type.
 type Step = fn(DataFusionExpr, &Arrow) -> DataFusionExpr;
 
-/// Translates EdgeFlow expressions to DataFusion physical expressions, which compute the expected results.
+/// A translator from EdgeFlow expressions to DataFusion physical expressions, with which tests compute the expected results.
 pub struct DataFusionTranslator {
     pub schema: SchemaRef,
 }
@@ -204,9 +205,9 @@ impl DataFusionTranslator {
             (_, lt, rt) if *ty == DataType::Boolean => self.compare(of, l, lt, r, rt),
             (_, DataType::Decimal { scale: a, .. }, DataType::Decimal { scale: b, .. }) => {
                 let DataType::Decimal { scale, .. } = ty else { unreachable!("decimals make decimals") };
-                // Rule: what the type cannot hold is NULL (Flink).
-                // Rule: a quotient is rounded half up to the scale of the type (Flink). DataFusion cuts it four digits
-                // after the dividend's scale; with a wider dividend the cast rounds it right.
+                // Rule: a decimal result that overflows its type is NULL (Flink).
+                // Rule: a quotient is rounded half up to the scale of its type (Flink). DataFusion truncates it four
+                // digits after the dividend's scale, so widen the dividend's scale and let the final cast round.
                 let a = if of == BinaryOp::Div { *a.max(scale) } else { *a };
                 try_cast_to(op(self.widened(l, a), operator(of), self.widened(r, *b)), &to)
             }
@@ -226,7 +227,7 @@ impl DataFusionTranslator {
         use DataType as T;
         let arrow = to.to_arrow();
         match (from, to) {
-            // Rule: values print as Flink prints them.
+            // Rule: values are cast to strings in Flink's format.
             (T::Boolean, T::String) => self.function("upper", vec![cast(input, &arrow)]),
             (T::Float32 | T::Float64, T::String) => texts::java_float(input, &from.to_arrow()),
             (T::Timestamp(unit) | T::TimestampLtz(unit), T::String) => {
@@ -261,8 +262,7 @@ impl DataFusionTranslator {
                 cast(op(millis, Operator::Minus, behind), &arrow)
             }
             (T::Decimal { .. }, T::Boolean) => op(input, Operator::NotEq, cast(literal(0i64), &from.to_arrow())),
-            // Rule: finer digits of a timestamp are cut towards the past (Flink's truncation of nanos of a milli);
-            // DataFusion cuts towards 1970.
+            // Rule: reducing a timestamp's precision rounds towards the past (Flink); DataFusion rounds towards 1970.
             (T::Timestamp(a) | T::TimestampLtz(a), T::Timestamp(b) | T::TimestampLtz(b))
                 if a.per_milli() > b.per_milli() =>
             {
