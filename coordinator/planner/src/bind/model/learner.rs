@@ -32,8 +32,12 @@ const L2: OptionSpec =
         .or("0");
 const CLIP: OptionSpec =
     OptionSpec::new("clip", POSITIVE, "Gradients of the loss are clipped to this size.").or("1e12");
-const CLASSES: OptionSpec =
-    OptionSpec::new("classes", "2 to 256 different labels, separated by commas", "The class labels that the model predicts.").or("0, 1");
+const CLASSES: OptionSpec = OptionSpec::new(
+    "classes",
+    "2 to 256 different labels, separated by commas",
+    "The class labels that the model predicts.",
+)
+.or("0, 1");
 const WEIGHT: OptionSpec =
     OptionSpec::new("positive-weight", POSITIVE, "The training weight of rows of the positive (second) class.").or("1");
 const CLUSTERS: OptionSpec =
@@ -66,8 +70,12 @@ const MIN_ROWS: OptionSpec = OptionSpec::new(
     "The minimum number of training rows before the first model version and between versions.",
 )
 .or("1000");
-const ACTION: OptionSpec =
-    OptionSpec::new("publish.action", "'promote', 'rollout' or 'register'", "What happens to a version after it is published.").or("promote");
+const ACTION: OptionSpec = OptionSpec::new(
+    "publish.action",
+    "'promote', 'rollout' or 'register'",
+    "What happens to a version after it is published.",
+)
+.or("promote");
 const IF: OptionSpec = OptionSpec::new(
     "publish.if",
     "'always' or 'better'",
