@@ -89,8 +89,8 @@ lint: rocksdb
 		{ echo "The web UI has errors, or its built files were out of date: commit what 'make page' writes." >&2; exit 1; }
 	sh .ci/lint-scripts.sh
 	$(CARGO) fmt --all --check
-	$(ROCKSDB) $(CARGO) clippy $(PROFILE) --workspace --features ef-client/failpoints --all-targets -- -D warnings
-	$(ROCKSDB) RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(PROFILE) $(TESTED) --lib --no-deps
+	$(ROCKSDB) $(CARGO) clippy $(PROFILE) --workspace --all-targets -- -D warnings
+	$(ROCKSDB) RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(PROFILE) --workspace --lib --no-deps
 	$(CARGO) clippy $(PROFILE) $(SMALL) -- -D warnings
 	$(CARGO) clippy $(PROFILE) $(LEAN) -- -D warnings
 

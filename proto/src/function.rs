@@ -1,5 +1,5 @@
 //! Scalar functions that the worker's core implements itself: Flink functions that DataFusion's library lacks, or
-//! defines differently. [`table`] declares them. Any other name in `ExprKind::Call` is a function of DataFusion's
+//! defines differently. `table` declares them. Any other name in `ExprKind::Call` is a function of DataFusion's
 //! library.
 
 pub mod decimal;

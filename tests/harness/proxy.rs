@@ -1,7 +1,7 @@
 //! A TCP proxy that simulates a network link: delay with jitter, limited bandwidth, a silent direction, or a cut.
 //!
 //! TCP never loses bytes in the middle of a stream, so neither does the proxy: a silent direction buffers its bytes and
-//! forwards them when the link is healed. Jitter is drawn from a seed. A direction buffers at most [`HELD_BYTES`];
+//! forwards them when the link is healed. Jitter is drawn from a seed. A direction buffers at most `HELD_BYTES`;
 //! beyond that the sender blocks, as on a full socket.
 
 use rand::rngs::SmallRng;

@@ -27,7 +27,7 @@ const NAMES: [(&str, &[&str]); 3] = [
     (SITE, &["backlog_rows", "backlog_bytes", "free_bytes"]),
 ];
 
-/// Builds a chart point from metric values, given in the order of [`NAMES`].
+/// Builds a chart point from metric values, given in the order of `NAMES`.
 pub fn values(known: &[Option<f64>]) -> ChartValues {
     std::array::from_fn(|at| known.get(at).copied().flatten().map_or(f32::NAN, |value| value as f32))
 }

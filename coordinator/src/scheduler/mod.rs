@@ -4,7 +4,7 @@
 //!   highest parallelism.
 //! - Running subtasks stay where they are, unless their worker is gone, cordoned, full, or no longer matches the constraint.
 //! - Subtasks that must move go to the worker with the largest share of free slots.
-//! - If any placement exists, one is found, even if running subtasks have to move ([`assign`]).
+//! - If any placement exists, one is found, even if running subtasks have to move (`assign`).
 
 mod assign;
 #[cfg(test)]

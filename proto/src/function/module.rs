@@ -54,7 +54,7 @@ pub fn reference(name: &str, digest: &str) -> String {
     format!("{name}{AT}{digest}")
 }
 
-/// Splits a [`reference`] into name and digest. Returns `None` for EdgeFlow's own functions.
+/// Splits a `reference` into name and digest. Returns `None` for EdgeFlow's own functions.
 pub fn of_reference(reference: &str) -> Option<(&str, &str)> {
     reference.split_once(AT)
 }

@@ -1,7 +1,7 @@
 //! Test-loads a registry model in a child process before the worker loads it. A graph can allocate terabytes, overflow
 //! the stack or compute for hours, and no handler in the same process survives that.
 //!
-//! The child is the same binary with [`VARIABLE`] set. It reads the declared columns and the file from standard input,
+//! The child is the same binary with `VARIABLE` set. It reads the declared columns and the file from standard input,
 //! and writes its result to standard output. A binary that never calls [`main`] starts no child and only catches
 //! panics.
 

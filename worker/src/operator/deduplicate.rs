@@ -1,7 +1,7 @@
 //! Deduplication: emits the first row of each key by time, once, and never retracts it. With processing time it is
 //! emitted at once; with event time only when the watermark reaches it, because an earlier row may still arrive.
 //!
-//! After a key's row is emitted, only the key is retained. State: see [`KeyedEntryState`]; an entry is a tag byte, followed for a
+//! After a key's row is emitted, only the key is retained. State: see `KeyedEntryState`; an entry is a tag byte, followed for a
 //! buffered row by its time and the row. A job that started when deduplication was planned as a Top-N has Top-N state
 //! ([`super::top_n`]), whose rows all count as emitted.
 

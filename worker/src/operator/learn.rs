@@ -1,7 +1,7 @@
 //! `ML_LEARN`: for each row, its key's model first predicts and then learns. A row with a NULL input has NULL outputs;
 //! a row without a label is only predicted.
 //!
-//! State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`LearnedModelState`]. The non-keyed checkpoint blob
+//! State: see `KeyedEntryState`; an entry is a protobuf-encoded `LearnedModelState`. The non-keyed checkpoint blob
 //! belongs to the [`ModelVersionPublisher`]. Model versions
 //! are created just before a barrier, so that each matches a checkpoint.
 

@@ -2,7 +2,7 @@
 //! until event time has passed it or has settled at its time (the sources have nothing more to read for now), and is
 //! emitted once.
 //!
-//! See [`stored`] for a key's state, and [`retention`] for when a key is removed.
+//! See `stored` for a key's state, and `retention` for when a key is removed.
 
 mod by_value;
 mod fire;

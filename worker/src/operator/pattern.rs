@@ -1,7 +1,7 @@
 //! `MATCH_RECOGNIZE`: matches each key's rows, in arrival order, against a pattern. A partial match is called a run.
 //!
-//! [`rules`] holds the pattern's transitions, and [`runs`] a key's state. If all conditions read only the current row,
-//! runs are advanced in groups ([`grouped_runs`]), otherwise individually ([`individual_runs`]). [`items`] evaluates
+//! `rules` holds the pattern's transitions, and `runs` a key's state. If all conditions read only the current row,
+//! runs are advanced in groups (`grouped_runs`), otherwise individually (`individual_runs`). `items` evaluates
 //! conditions and measures.
 
 mod grouped_runs;

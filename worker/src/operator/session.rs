@@ -5,7 +5,7 @@
 //! A session has one timer, set to its end at that time. If the session has grown when the timer fires, the timer is
 //! set again, so rows cause no timer updates.
 //!
-//! A spilled key's sessions are reloaded when it gets a row, or when one of its stored timers is nearly due. [`cold`]
+//! A spilled key's sessions are reloaded when it gets a row, or when one of its stored timers is nearly due. `cold`
 //! describes the state layout.
 
 use super::state::{AnyKeyedState, ChunkedStoreScan, KeyedState};

@@ -1,4 +1,4 @@
-//! The format of [`Layout::Entries`](ef_proto::checkpoint::Layout): key-value entries in compressed, checked blocks.
+//! The format of `KeyedStateLayout::Entries`: key-value entries in compressed, checked blocks.
 //!
 //! `EFST`, version, then blocks: raw bytes, stored bytes, entries (u32 each), crc32 of these and of the stored bytes,
 //! then the stored bytes (zstd). A raw block is a run of (key length, value length: u32, key, value). A block without

@@ -41,7 +41,7 @@ pub struct JobPartSpec {
     /// they send all rows.
     pub slices: bool,
     /// Maps the id of each bridge (a stream between tiers) that replaces a bridge of the job's previous revision to the
-    /// old bridge's id, which it keeps ([`bridges::continued`]).
+    /// old bridge's id, which it keeps (`bridges::continued`).
     pub continued: BTreeMap<OperatorId, OperatorId>,
     /// The column names of operators that inherit state from the job's previous revision. Rows are sent between tiers
     /// under these names.

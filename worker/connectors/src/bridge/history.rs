@@ -39,7 +39,7 @@ pub fn agreed(own: &[Start], known: &[Start], next: u64) -> u64 {
 const FAMILY: u64 = !0 << 32;
 
 /// Adds a start of the job, which rewrites the log from record `from` on. If several starts in a row begin at the same
-/// record, the last one is enough for [`agreed`] and replaces its predecessor: a job that fails repeatedly keeps a
+/// record, the last one is enough for `agreed` and replaces its predecessor: a job that fails repeatedly keeps a
 /// short history.
 pub fn begin(starts: &mut Vec<Start>, random_id: u64, from: u64) {
     let id = match starts.pop_if(|last| last.from == from) {

@@ -2,7 +2,7 @@
 //! not yet passed on.
 //!
 //! Record numbers are consecutive. Records are written in sealed chunks ([`seal`]), and a chunk is checked as a whole.
-//! [`DurableLog`] writes any number of chunks, then syncs them all at once; [`segment_index`] decides about files, capacity and
+//! [`DurableLog`] writes any number of chunks, then syncs them all at once; `segment_index` decides about files, capacity and
 //! recovery from a failed write. [`JournalReader`] reads the durable records at its own pace, also from another thread.
 
 mod chunk;

@@ -2,7 +2,7 @@
 //! the server, and the responses return through a queue as raw bytes, which are decoded here, on the task's thread.
 //!
 //! There are limits on the open requests (`REQUESTS_MAX`), the keys in flight (`'lookup.async.buffer-capacity'`), and
-//! the response bytes per key and per request ([`ANSWER_BYTES_MAX`]). A key that cannot be looked up after all retries
+//! the response bytes per key and per request (`ANSWER_BYTES_MAX`). A key that cannot be looked up after all retries
 //! fails the job, because rows without their match would be wrong.
 
 #![cfg_attr(not(any(feature = "redis", feature = "http")), allow(dead_code, reason = "there is no server to ask"))]
