@@ -9,7 +9,7 @@ UNIT := --config .cargo/unit-tests.toml
 # The binaries that users run.
 PRODUCT := --workspace --exclude ef-benches --exclude ef-tests
 # Tests also need the hidden switches that plant bugs. The benchmarks have no tests.
-TESTED := --workspace --exclude ef-benches --features ef-client/failpoints
+TESTED := --workspace --exclude ef-benches --features ef-client/failpoints,ef-client/runtime-binary
 # What a first job needs: no RocksDB, Kafka, Redis, object stores or tract.
 SMALL := --package ef-client --bin efctl --no-default-features --features small
 # A runtime with the fewest libraries.

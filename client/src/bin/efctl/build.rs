@@ -96,8 +96,8 @@ pub fn run(args: BuildArgs) -> Result<(), Exit> {
     write(&output, &program).map_err(|error| Exit::Failed(format!("cannot write {}: {error}", output.display())))?;
     let size = summary::bytes(program.len() as u64);
     tell(format_args!("{}: {size} for {processor}, with the runtime {}", output.display(), runtime.display()));
-    if args.runtime.is_none() && runtime.ends_with(runtimes::NAME) {
-        tell("this runtime has all features, and is not built for size; `make runtime` builds small ones");
+    if args.runtime.is_none() && std::env::current_exe().is_ok_and(|efctl| efctl == runtime) {
+        tell("no runtime is installed, so the binary contains all of efctl; `make runtime` builds small ones");
     }
     Ok(())
 }

@@ -6,8 +6,8 @@ use super::required_features::RequiredFeatures;
 use ef_client::program::runtime::Runtime;
 use std::path::{Path, PathBuf};
 
-/// File name of the runtime executable that cargo builds with the workspace. The names of its smaller variants start with it.
-pub const NAME: &str = "ef-runtime";
+/// The file names of runtime executables start with this.
+const NAME: &str = "ef-runtime";
 
 struct RuntimeFile {
     path: PathBuf,
@@ -70,7 +70,7 @@ pub fn choose(named: Option<&Path>, processor: &str, needs: &RequiredFeatures) -
 }
 
 /// Finds the small runtime executables next to `efctl` (after a build) and in `lib/edgeflow` (from a package). If there are none,
-/// falls back to the runtime that cargo builds with the workspace.
+/// falls back to `efctl` itself.
 fn installed(efctl: &Path, processor: &str) -> Vec<RuntimeFile> {
     let beside = efctl.parent().unwrap_or(Path::new("."));
     let packaged = beside.parent().unwrap_or(beside).join("lib/edgeflow");
@@ -79,7 +79,7 @@ fn installed(efctl: &Path, processor: &str) -> Vec<RuntimeFile> {
     let files = [beside, &packaged].into_iter().flat_map(std::fs::read_dir).flatten().flatten();
     let small = files.filter(|file| file.file_name().to_string_lossy().starts_with(&format!("{NAME}-")));
     let small: Vec<RuntimeFile> = small.filter_map(|file| read(file.path())).collect();
-    if small.is_empty() { read(beside.join(NAME)).into_iter().collect() } else { small }
+    if small.is_empty() { read(efctl.into()).into_iter().collect() } else { small }
 }
 
 fn remedy(processor: &str, needs: &RequiredFeatures) -> String {
