@@ -28,7 +28,7 @@ demo:
 	@case "$$("$(RELEASE)/efctl" version 2>/dev/null)" in \
 		*failpoints*) $(MAKE) --no-print-directory test-binaries ;; \
 		*"full build"*) $(MAKE) --no-print-directory build ;; \
-		"") echo "Building efctl for a first job: about 300 crates, 10 to 15 minutes on two cores the first time."; \
+		"") echo "Building efctl for a first job: about 300 crates, about 15 minutes on two cores the first time."; \
 			echo "Kafka, Redis, RocksDB, object stores and neural networks come with 'make build'."; \
 			$(CARGO) build $(PROFILE) $(SMALL) ;; \
 		*) $(CARGO) build $(PROFILE) $(SMALL) ;; \
