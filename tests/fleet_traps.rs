@@ -69,7 +69,7 @@ fn savepoint_of_job_that_kept_running_starts_job_with_new_streams() {
     let is_away = || fleet.cloud.ctl.try_json(&["get", "sites", "plant-a"]).is_some_and(|site| site["state"] == "AWAY");
     assert!(wait::until(PATIENCE, is_away), "the cloud sees that the link is cut");
     let refused = fleet.cloud.ctl.efctl(&["stop", &job, "--savepoint", "--drain"]);
-    assert!(refused.code == Some(1) && refused.stderr.contains("away: plant-a"), "{}", refused.stderr);
+    assert!(refused.code == Some(1) && refused.stderr.contains("offline: plant-a"), "{}", refused.stderr);
     fleet.cloud.ctl.efctl(&["savepoint", "create", &job, "--wait"]).success();
     let savepoint = newest_savepoint(&fleet.cloud.ctl.savepoints(&job).expect("it answers")).expect("it is complete");
     fleet.cloud.ctl.efctl(&["cancel", &job, "--wait"]).success();

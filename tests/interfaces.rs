@@ -6,8 +6,9 @@ use ef_tests::fleet::TestFleet;
 use ef_tests::fleet::jobs::await_sites;
 use ef_tests::process::{TestHost, binary};
 use ef_tests::seed::seed;
+use ef_tests::wait::{self, PATIENCE};
 use ef_tests::web::{ask, page};
-use ef_tests::{EfctlRun, program, shared};
+use ef_tests::{EfctlRun, onnx, program, shared};
 use std::collections::{BTreeMap, BTreeSet};
 
 fn list(name: &str) -> String {
@@ -91,6 +92,13 @@ fn released_routes_exist() {
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
+const GUARDED: &str = "
+    SET 'execution.checkpointing.interval' = '200 ms';
+    CREATE TABLE readings (heat DOUBLE) WITH ('connector' = 'datagen', 'rows-per-second' = '100');
+    CREATE MODEL failure INPUT (heat DOUBLE) OUTPUT (alerted BOOLEAN, version BIGINT METADATA) WITH ('provider' = 'registry');
+    CREATE TABLE guards (version BIGINT, judged BIGINT, wrong BIGINT) WITH ('connector' = 'model-guard', 'model' = 'failure');
+    INSERT INTO guards SELECT version, 1, IF(alerted, 1, 0) FROM ML_PREDICT(TABLE readings, MODEL failure, DESCRIPTOR(heat));";
+
 #[test]
 #[ignore = "needs ../shared"]
 fn released_metrics_exist_with_their_types() {
@@ -99,6 +107,13 @@ fn released_metrics_exist_with_their_types() {
     await_sites(&fleet, &job, 1);
     fleet.cloud.ctl.wait_checkpoint(&job, 1);
     let scrape = |path| page(&fleet.cloud.http(), path).expect("it answers").body;
+
+    // The metrics of models appear with a job that uses one, and some are named after its guards.
+    let ctl = &fleet.cloud.ctl;
+    std::fs::write(ctl.directory().join("m.onnx"), onnx::logistic(&[1.0], -75.0)).expect("writable");
+    ctl.efctl(&["model", "register", "failure", "m.onnx"]).success();
+    ctl.submit("scores", GUARDED, &[]);
+    assert!(wait::until(PATIENCE, || scrape("/metrics").contains("edgeflow_model_bad_rows_total{")), "no guard counts");
     let mut scraped = scrape("/metrics") + &scrape("/metrics?names=flink");
 
     // Only a cluster with TLS has the metrics of certificates.
