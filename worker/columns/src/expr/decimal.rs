@@ -244,5 +244,9 @@ fn null_if_too_large(array: ArrayRef) -> Result<ArrayRef, String> {
         return Ok(array);
     }
     let refused = pack(values, |value| value == TOO_LARGE);
-    arrow_select::nullif::nullif(&array, &BooleanArray::new(refused, None)).map_err(|e| e.to_string())
+    // Kernels also compute on the values under NULLs, and the sentinel would overflow in them.
+    let cleared =
+        array.as_primitive::<Decimal128Type>().unary::<_, Decimal128Type>(|v| if v == TOO_LARGE { 0 } else { v });
+    let cleared = cleared.with_data_type(array.data_type().clone());
+    arrow_select::nullif::nullif(&cleared, &BooleanArray::new(refused, None)).map_err(|e| e.to_string())
 }
