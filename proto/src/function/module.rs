@@ -254,7 +254,7 @@ mod tests {
             (module("", &["f"]), "lacks the section `edgeflow`"),
             (module("scalar f(DOUBLE) RETURNS DOUBLE", &["g"]), "`f` is not exported"),
             (module("aggregate f(DOUBLE) RETURNS DOUBLE", &["f_add", "f_merge"]), "`f_result` is not exported"),
-            (module("function f(DOUBLE)", &["f"]), "says `function f(DOUBLE)`; accepted: scalar"),
+            (module("function f(DOUBLE)", &["f"]), "contains `function f(DOUBLE)`; accepted: scalar"),
             (module("scalar f() RETURNS INT\nscalar F() RETURNS INT", &["f", "F"]), "declared twice"),
             (vec![0; MODULE_BYTES_MAX + 1], "build it for size"),
         ];

@@ -71,7 +71,7 @@ async fn wrong_scheme_error_names_the_right_url() {
         "cannot reach the coordinator at {plain}: connections to this port are encrypted; log in with efctl login {}",
         encrypted.url
     );
-    assert_eq!(error, Error::invalid(expected));
+    assert_eq!((error.code, error.message), (ErrorCode::Invalid, expected));
     let fake = Fake::start(pumps);
     let error = ask(&fake.url.replace("http", "https"), Some(&own), None).await.expect_err("no TLS is spoken there");
     assert!(error.message.ends_with(&format!("are not encrypted; its URL is {}", fake.url)), "{error}");

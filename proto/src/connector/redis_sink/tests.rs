@@ -82,7 +82,7 @@ fn invalid_options_are_refused_with_key_found_and_expected() {
         (&["id"], &two(), &[("mode", "hash"), ("key", "k")], "key", "takes the Redis key from the PRIMARY KEY"),
         (&[], &two(), &[("mode", "stream")], "key", "option 'key' is missing, expected the name of a stream"),
         (&["id"], &two(), &[("mode", "stream"), ("key", "k")], "key", "expected only one of them"),
-        (&["id"], &nested, &[("mode", "hash")], "connector", "`id` is ARRAY<BIGINT>, which has no text"),
+        (&["id"], &nested, &[("mode", "hash")], "connector", "`id` is ARRAY<BIGINT>, which cannot be written as text"),
         (&["id"], &three, &[("mode", "string")], "format", "there are 2 (name, x) besides the key"),
         (&["id"], &two()[..1], &[("mode", "hash")], "mode", "'hash' needs columns besides the PRIMARY KEY"),
         (&["id"], &two(), &[("mode", "hash"), ("format", "json")], "format", "expected none: the fields of a hash"),
