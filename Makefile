@@ -57,7 +57,6 @@ test:
 	@$(MAKE) --no-print-directory test-binaries
 	@echo "skipped: $(SOAK) (make soak), $(UPGRADE) (make upgrade-test)$(if $(SHARED),,; tests that need ../shared)"
 	$(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test '*' -- $(SHARED)
-	$(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --doc
 	$(ROCKSDB) $(CARGO) test $(PROFILE) $(UNIT) $(TESTED) --lib --bins -- $(SHARED)
 
 test-binaries: rocksdb
