@@ -149,6 +149,8 @@ impl LeaderCore {
             self.note_checkpoint_error(job, error.kind);
             return self.step_machine(job, Step::ManifestFailed { epoch, reason }, now);
         }
+        // The store works again, so an earlier error must not select the remedy of a later timeout.
+        self.note_checkpoint_error(job, None);
         let Some(run) = self.runs.get_mut(job).filter(|run| !run.is_over()) else { return };
         let Some(in_flight) = run.in_flight.as_mut().filter(|in_flight| in_flight.epoch == epoch) else { return };
         let CheckpointPhase::Stores(manifest) = &in_flight.phase else { return };
