@@ -162,18 +162,18 @@ impl<'a> JobLoad<'a> {
         };
         let mut finding = if load.is_skewed() && load.hottest.0 == load.index {
             let text = format!("{text} Its rows are skewed: {}.", hot_subtask(load));
-            let (mut mend, mut commands) = (self.skew_remedy(load.task), Vec::new());
+            let (mut remedy, mut commands) = (self.skew_remedy(load.task), Vec::new());
             if matches!(op.kind, OperatorKind::Sink(_)) && op.id != load.task.root {
-                mend += " Or give the sink a parallelism of its own, which spreads its rows; those of one key may lose their order.";
+                remedy += " Or give the sink a parallelism of its own, which spreads its rows; those of one key may lose their order.";
                 let operator = quoted(&format!("{}={}", op.name, op.parallelism + 1));
                 commands.push(format!("efctl rescale {} --operator {operator}", job.id));
             }
-            let finding = job.finds(FindingSeverity::Warning, "skew", text, &mend, &commands);
+            let finding = job.finds(FindingSeverity::Warning, "skew", text, &remedy, &commands);
             Finding { subtask: Some(load.index), ..finding }
         } else {
             let wider = (op.parallelism * 2).min(self.plan.max_parallelism.into());
             let rescale = (wider > op.parallelism).then(|| format!("efctl rescale {} -p {wider}", job.id));
-            job.finds(FindingSeverity::Warning, "bottleneck", text, mend(op), rescale.as_slice())
+            job.finds(FindingSeverity::Warning, "bottleneck", text, remedy(op), rescale.as_slice())
         };
         if !finding.commands.is_empty() {
             finding.mend += " A rescale waits for a checkpoint, which can take minutes behind a bottleneck.";
@@ -186,10 +186,10 @@ impl<'a> JobLoad<'a> {
         let operators = || load.task.operators.iter().filter_map(|id| self.plan.operator(*id));
         let sink = operators().find(|op| matches!(op.kind, OperatorKind::Sink(_))).filter(|_| !sends);
         let (op, share) = (sink.or(operators().next_back())?, percent(load.pace.blocked));
-        let (text, mend) = match sink {
+        let (text, remedy) = match sink {
             Some(_) => (
                 format!("`{}` is the bottleneck: its task waits {share} of the time for it to accept rows.", op.name),
-                mend(op),
+                remedy(op),
             ),
             None => (
                 format!(
@@ -202,7 +202,7 @@ impl<'a> JobLoad<'a> {
         };
         Some(Finding {
             operator: op.id.to_string(),
-            ..job.finds(FindingSeverity::Warning, "bottleneck", text, mend, &[])
+            ..job.finds(FindingSeverity::Warning, "bottleneck", text, remedy, &[])
         })
     }
 
@@ -241,7 +241,7 @@ fn hot_subtask(load: &TaskLoad<'_>) -> String {
     format!("subtask {index} gets {} of the rows of all {all}", percent(rows / load.rows))
 }
 
-fn mend(op: &PlanOperator) -> &'static str {
+fn remedy(op: &PlanOperator) -> &'static str {
     match op.kind {
         OperatorKind::Sink(_) => {
             "The table's server or disk accepts rows more slowly than they arrive. Check its load, or write \

@@ -22,9 +22,9 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 
 pub fn lost_worker(id: &str, silent_ms: u64) -> Finding {
     let text = format!("Worker `{id}` has not reported for {}.", span(silent_ms));
-    let mend = "Check the worker's machine and log, and start the worker again. If it is gone for good, cordon it.";
+    let remedy = "Check the worker's machine and log, and start the worker again. If it is gone for good, cordon it.";
     let commands = [format!("efctl describe worker {}", quoted(id)), format!("efctl cordon {}", quoted(id))];
-    FindingSubject::named("worker", id).finds(FindingSeverity::Warning, "worker_lost", text, mend, &commands)
+    FindingSubject::named("worker", id).finds(FindingSeverity::Warning, "worker_lost", text, remedy, &commands)
 }
 
 /// Reports machines whose version differs from the coordinator's. `machines` are the connected workers and sites with
@@ -40,9 +40,9 @@ pub fn versions<'a>(own: &str, machines: impl Iterator<Item = (FindingSubject<'a
         "An upgrade is half done: {} `{}` runs {version}, and the coordinator {own}.{more}",
         first.about, first.name
     );
-    let mend = "Install the same version everywhere and start the processes again. Drain a worker first.";
+    let remedy = "Install the same version everywhere and start the processes again. Drain a worker first.";
     let commands = ["efctl get workers -o wide".to_string(), "efctl get sites -o wide".into()];
-    Some(first.finds(FindingSeverity::Warning, "versions", text, mend, &commands))
+    Some(first.finds(FindingSeverity::Warning, "versions", text, remedy, &commands))
 }
 
 pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms: u64, now_ms: u64) -> Option<Finding> {
@@ -55,20 +55,20 @@ pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms:
         _ => (FindingSeverity::Warning, format!("expires in {}, and was not renewed", span(left_ms))),
     };
     if holder.name.is_empty() {
-        let mend = "Put a new certificate into the file of --tls-cert; it is read without a restart.";
+        let remedy = "Put a new certificate into the file of --tls-cert; it is read without a restart.";
         return Some(holder.finds(
             severity,
             "certificate",
             format!("The coordinator's certificate {when}."),
-            mend,
+            remedy,
             &[],
         ));
     }
     let text = format!("The certificate of {} `{}` {when}.", holder.about, holder.name);
-    let mend = "The certificate is renewed when that machine connects: start the machine, bring its link back, and \
+    let remedy = "The certificate is renewed when that machine connects: start the machine, bring its link back, and \
      check its clock. If it is gone for good, revoke it.";
     let commands = ["efctl get members".into(), format!("efctl revoke {} {}", holder.about, quoted(holder.name))];
-    Some(holder.finds(severity, "certificate", text, mend, &commands))
+    Some(holder.finds(severity, "certificate", text, remedy, &commands))
 }
 
 /// Statistics on calls that were refused for an invalid token or certificate.
@@ -84,9 +84,9 @@ pub struct RefusedCalls {
 pub fn refused(refused: &RefusedCalls, now_ms: u64) -> Option<Finding> {
     let ago_ms = Some(now_ms.saturating_sub(refused.at_ms)).filter(|ms| refused.calls > 0 && *ms < REFUSED_MS)?;
     let text = format!("A caller at {} was refused {} ago: {}", refused.from, span(ago_ms), refused.reason);
-    let mend = "Give that person, script or machine a valid token. If the address is unknown, block it.";
+    let remedy = "Give that person, script or machine a valid token. If the address is unknown, block it.";
     let commands = ["efctl token list".to_string(), "efctl token create --role ROLE".into()];
-    Some(FindingSubject::COORDINATOR.finds(FindingSeverity::Warning, "refused", text, mend, &commands))
+    Some(FindingSubject::COORDINATOR.finds(FindingSeverity::Warning, "refused", text, remedy, &commands))
 }
 
 /// Reports low disk space. `directory` is the data directory, or None if the caller may not see paths.
@@ -97,8 +97,8 @@ pub fn disk(directory: Option<&Path>, free: u64, total: u64) -> Option<Finding> 
             "The disk of the coordinator's data directory{path} has only {} free. When it is full, all jobs wait.",
             size(free)
         );
-        let mend = DISK_REMEDY;
+        let remedy = DISK_REMEDY;
         let commands = ["efctl savepoint list".to_string(), "efctl savepoint dispose ID".into()];
-        FindingSubject::COORDINATOR.finds(FindingSeverity::Warning, "disk", text, mend, &commands)
+        FindingSubject::COORDINATOR.finds(FindingSeverity::Warning, "disk", text, remedy, &commands)
     })
 }

@@ -28,9 +28,9 @@ fn text(Findings { findings, more }: &Findings) -> String {
 
 fn paragraph(finding: &Finding) -> String {
     let head = format!("{}  {} {}", finding.severity.to_uppercase(), finding.about, line(&finding.name));
-    let mend = (!finding.mend.is_empty()).then(|| format!("  Fix: {}", finding.mend));
+    let remedy = (!finding.mend.is_empty()).then(|| format!("  Fix: {}", finding.mend));
     let commands = finding.commands.iter().map(|command| format!("    {}", line(command)));
     let lines =
-        [head.trim_end().to_string(), format!("  {}", line(&finding.text))].into_iter().chain(mend).chain(commands);
+        [head.trim_end().to_string(), format!("  {}", line(&finding.text))].into_iter().chain(remedy).chain(commands);
     lines.map(|text| text + "\n").collect()
 }
