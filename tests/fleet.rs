@@ -278,7 +278,7 @@ fn windows_close_without_deleted_site_across_restart_and_it_can_rejoin() {
     assert_eq!(delete(&fleet, &["plant-a", "--dry-run"]).success().stdout, "site plant-a deleted (dry run)\n");
     assert!(!has_closed(&fleet, 4000), "{what}: the site is waited for");
     let deleted = delete(&fleet, &["plant-a"]).success();
-    assert!(deleted.stderr.contains("waited there"), "{}", deleted.stderr);
+    assert!(deleted.stderr.contains("waited at the site"), "{}", deleted.stderr);
     assert!(wait::until(PATIENCE, || has_closed(&fleet, 4000)), "{what}: windows wait for a deleted site");
     assert_eq!(listed(&fleet.cloud, "plant-a"), None);
     assert!(fleet.cloud.ctl.efctl(&["events", &job]).success().stdout.contains("site `plant-a` was deleted"));

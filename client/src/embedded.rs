@@ -177,7 +177,7 @@ pub(crate) fn run_version(
 }
 
 fn block_on(runtime: &mut Builder, running: impl Future<Output = Result<Ended, Error>>) -> Result<Ended, String> {
-    let runtime = runtime.enable_all().build().map_err(|e| format!("cannot start the runtime: {e}"))?;
+    let runtime = runtime.enable_all().build().map_err(|e| format!("cannot start the async runtime: {e}"))?;
     let ended = runtime.block_on(running).map_err(|e| e.message);
     // Do not wait for uploads of an abandoned checkpoint that may still be in flight.
     runtime.shutdown_timeout(Duration::from_millis(200));

@@ -122,7 +122,9 @@ impl CheckpointOptions {
         {
             return Err(ConfigError {
                 key: RETAINED_BEFORE.into(),
-                found: format!("'{before}', and SET '{RETAINED}' = '{now}', which is the same option"),
+                found: format!(
+                    "'{before}', and SET '{RETAINED}' = '{now}', which is the same option under its newer name"
+                ),
                 accepted: "one of them".into(),
             });
         }

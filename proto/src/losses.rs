@@ -80,7 +80,7 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
                     format!("; the first late row had the time {time}, and event time was at {reached}")
                 });
                 let (what, helps) = match is_in_order {
-                    true => ("newer ones had been emitted", "keeps such rows"),
+                    true => ("newer rows had been emitted", "keeps such rows"),
                     false => ("rows that they would have matched may have been emitted", "avoids that"),
                 };
                 format!(" arrived after {what} ({}){first}; a greater delay in WATERMARK FOR {helps}", op.name)
@@ -164,7 +164,7 @@ mod tests {
         let first_late = Some(LateRow { window_end_ms: 1_000, event_time_ms: 3_500 });
         let loads = [load(2, 10), SubtaskLoad { first_late, ..load(5, 0).with(Counter::LateRows, 4) }];
         let notices = notices(&plan, &loads.iter().collect::<Vec<_>>(), 0);
-        let text = "late rows of table `b`: 4 of 10 arrived after newer ones had been emitted (op 5); the first late row had the \
+        let text = "late rows of table `b`: 4 of 10 arrived after newer rows had been emitted (op 5); the first late row had the \
                     time 1970-01-01 00:00:01, and event time was at 1970-01-01 00:00:03.500; a greater delay in WATERMARK \
                     FOR keeps such rows";
         assert_eq!(notices.iter().map(|notice| notice.message.as_str()).collect::<Vec<_>>(), [text]);

@@ -41,7 +41,7 @@ impl fmt::Display for Tier {
 
 /// Parses the value of `--tier`.
 pub fn tier(text: &str) -> Result<Tier, String> {
-    Tier::parse(text).ok_or_else(|| "device, gateway, regional and cloud are accepted".into())
+    Tier::parse(text).ok_or_else(|| "the tiers device, gateway, regional and cloud are accepted".into())
 }
 
 /// Parses the value of `--label`.
@@ -145,7 +145,11 @@ impl SiteSelector {
                 Some((key, pattern)) if !key.is_empty() && !pattern.is_empty() => {
                     terms.push((key.to_string(), pattern.to_string()));
                 }
-                _ => return Err(format!("`{term}` is not LABEL=VALUE; `plant=a,line=*` is a selector")),
+                _ => {
+                    return Err(format!(
+                        "`{term}` is not LABEL=VALUE; `plant=a,line=*` is a selector that would be accepted"
+                    ));
+                }
             }
         }
         terms.sort();

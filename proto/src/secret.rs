@@ -61,10 +61,11 @@ pub struct SecretTemplate(String);
 /// The error for a malformed `${secret:…}` or `${site:…}` reference in an option's value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError {
-    #[error("the option value '{0}' does not close its '{1}'")]
+    #[error("the option value '{0}' does not close its '{1}' placeholder")]
     Open(String, &'static str),
     #[error(
-        "'{0}' cannot be named here; letters, digits, '.', '-' and '_' are accepted in the name of a label, at most 128"
+        "'{0}' cannot be named here as a site label; letters, digits, '.', '-' and '_' are accepted in the \
+         name of a label, at most 128"
     )]
     Label(String),
     #[error("'{0}' is not the name of a secret; letters, digits, '.', '-' and '_' are accepted, at most 128")]

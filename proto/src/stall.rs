@@ -246,7 +246,9 @@ pub fn event_time(
             Some(LaggingSite { site, .. }) if let Some((name, why)) = reported(site) => format!("site `{name}`: {why}"),
             _ if !is_behind => return None,
             Some(LaggingSite { site, .. }) => silent(&format!("site `{site}` has sent no newer rows")),
-            None if at == i64::MIN && hand.rows > 0 => silent("a part of it, such as a partition, has had no rows"),
+            None if at == i64::MIN && hand.rows > 0 => {
+                silent("a part of the table, such as a partition, has had no rows")
+            }
             None => silent("no newer rows"),
         };
         let table = plan.operator(*source).map_or("?", table);

@@ -91,7 +91,8 @@ impl OperatorGroup<'_> {
         if self.is_lost {
             let is = verb("is", "are", count);
             let unknown = StateSummary { at_least: true, ..StateSummary::default() };
-            let why = if *holds == unknown { ", which an older version has not counted" } else { "" };
+            let why =
+                if *holds == unknown { ", which an older version has not counted, so its size is unknown" } else { "" };
             return left.lost.push(format!("{of} {is} lost{places}{why}"));
         }
         if !gone.is_empty() {
@@ -118,7 +119,7 @@ impl OperatorGroup<'_> {
         let away = match self.away.len() {
             0 => String::new(),
             1 => format!("; `{}` is offline and may have more by now", self.away[0]),
-            count => format!("; {count} of them are offline and may have more by now"),
+            count => format!("; {count} of the sites are offline and may have more by now"),
         };
         let more = self.sites.len().saturating_sub(NAMED_MAX);
         let named = list(&self.sites[..self.sites.len() - more]);
@@ -167,8 +168,8 @@ mod tests {
             ),
             (
                 ["a", "b", "c", "d", "e"].map(|site| at(site, true, held("W", 1, 1))).to_vec(),
-                "5 open windows of 5 keys of `W` are lost at sites `a`, `b`, `c` and 2 more; 5 of them are offline and may have more \
-                 by now",
+                "5 open windows of 5 keys of `W` are lost at sites `a`, `b`, `c` and 2 more; 5 of the sites are offline \
+                 and may have more by now",
             ),
         ];
         for (mapping, expected) in cases {
@@ -180,7 +181,10 @@ mod tests {
     fn state_not_counted_by_an_older_worker_is_reported_as_such() {
         let holds = StateSummary { at_least: true, ..StateSummary::default() };
         let old = StateMapping { holds: Some((&holds).into()), ..held("W", 0, 0) };
-        assert_eq!(left(&[old]).lost, ["some state of `W` is lost, which an older version has not counted"]);
+        assert_eq!(
+            left(&[old]).lost,
+            ["some state of `W` is lost, which an older version has not counted, so its size is unknown"]
+        );
     }
 
     #[test]

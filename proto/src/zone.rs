@@ -67,7 +67,9 @@ impl ZoneRules {
     pub fn offset_ms(self, instant: i64) -> i64 {
         match self {
             ZoneRules::Fixed(offset) => offset,
-            ZoneRules::Named(_) if !Feature::Zones.is_built() => unreachable!("no name was parsed"),
+            ZoneRules::Named(_) if !Feature::Zones.is_built() => {
+                unreachable!("a build without time zone rules never parses a zone name")
+            }
             // Outside the calendar's range, the offset is 0.
             ZoneRules::Named(zone) => {
                 rule_at(zone, instant).map_or(0, |rule| i64::from(rule.fix().local_minus_utc()) * 1_000)

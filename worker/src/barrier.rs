@@ -48,7 +48,7 @@ impl BarrierAlignment {
 
     /// Handles the arrival of barrier `epoch` on `channel`.
     pub fn on_barrier(&mut self, channel: usize, epoch: Epoch) -> AlignmentStep {
-        assert!(!self.is_blocked(channel), "a blocked channel is not read");
+        assert!(!self.is_blocked(channel), "a blocked channel is not read during barrier alignment");
         if epoch <= self.done {
             return AlignmentStep::Stale(epoch);
         }

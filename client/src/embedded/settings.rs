@@ -70,7 +70,7 @@ pub fn check_rewind(plan: &Plan, restored: Epoch, newest: Epoch) -> Result<(), S
         Err(format!(
             "the checkpoint of epoch {restored} is older than the job's newest, {newest}: the rows written \
              between the two may be in topic `{topic}` already and would be written again; start from the \
-             newest, or set 'sink.allow-output-rewind' to 'true'"
+             newest checkpoint, or set 'sink.allow-output-rewind' to 'true'"
         ))
     })
 }

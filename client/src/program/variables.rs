@@ -99,7 +99,9 @@ fn fill(text: &str, values: &Values) -> String {
 /// Validates a table's options and stores the parsed connector in its operator, unless a worker must first fill in site
 /// labels or secrets.
 fn parse(given: &mut DeferredOptions, kind: &mut OperatorKind) -> Result<(), OptionError> {
-    let none = |_: TemplateReference<'_>| unreachable!("options without labels and revealed secrets ask for no value");
+    let none = |_: TemplateReference<'_>| {
+        unreachable!("options without placeholders for labels or secrets never ask for a value")
+    };
     match kind {
         OperatorKind::Source(source) => {
             given.sample(parse_source)?;

@@ -36,7 +36,7 @@ impl CoordinatorAddress {
         if found.is_empty() {
             let accepted = super::URL_DEFAULT;
             return Err(Error::invalid(format!(
-                "no coordinator URL is given; one such as {accepted} would be accepted"
+                "no coordinator URL is given; a URL such as {accepted} would be accepted"
             )));
         }
         Ok(found)
@@ -44,7 +44,7 @@ impl CoordinatorAddress {
 
     fn parse(text: &str, insecure: bool) -> Result<CoordinatorAddress, Error> {
         let wrong = |what: &dyn fmt::Display| {
-            let accepted = "one such as http://127.0.0.1:7070 would be accepted";
+            let accepted = "a URL such as http://127.0.0.1:7070 would be accepted";
             Error::invalid(format!("`{text}` is not a coordinator URL: {what}; {accepted}"))
         };
         let full = if text.contains("://") { text.to_string() } else { format!("any://{text}") };
@@ -52,9 +52,9 @@ impl CoordinatorAddress {
         if uri.path_and_query().is_some_and(|path| path != "/") {
             return Err(wrong(&"nothing may follow the port"));
         }
-        let authority = uri.authority().ok_or_else(|| wrong(&"it has no host"))?;
+        let authority = uri.authority().ok_or_else(|| wrong(&"the URL has no host"))?;
         if authority.as_str().contains('@') {
-            return Err(wrong(&"it may not name a user"));
+            return Err(wrong(&"the URL may not name a user"));
         }
         let host = authority.host().to_string();
         // `port_u16` also returns None for an out-of-range port such as 70000.
@@ -65,7 +65,7 @@ impl CoordinatorAddress {
             (Some(port), _) => return Err(wrong(&format_args!("`{port}` is not a port"))),
         };
         if host.is_empty() {
-            return Err(wrong(&"it has no host"));
+            return Err(wrong(&"the URL has no host"));
         }
         let plain = insecure || is_loopback(&host);
         let tls = match uri.scheme_str() {

@@ -142,15 +142,19 @@ impl CoordinatorPeer {
             CallFailure::Unreached(reason) if reason.contains("UnknownIssuer") || reason.contains(OTHER_ROOT) => {
                 CallFailure::Misdirected(match self.known {
                     ServerVerification::Root(_) => {
-                        let either = "it does not belong to the cluster that issued the token, or the cluster's root \
-                             certificate has been replaced since";
+                        let either = "the coordinator does not belong to the cluster that issued the token, or the \
+                         cluster's root certificate has been replaced since";
                         format!("{either}; log in with efctl login {} and a new token", self.url)
                     }
                     ServerVerification::Host { token: true } => {
-                        "its certificate is not signed by a trusted root; --ca FILE names one".into()
+                        "the coordinator's certificate is not signed by a trusted root; --ca FILE names one".into()
                     }
                     ServerVerification::Host { token: false } => {
-                        format!("its certificate is not signed by a trusted root; log in with efctl login {}", self.url)
+                        format!(
+                            "the coordinator's certificate is not signed by a trusted root; log in with efctl \
+                         login {}",
+                            self.url
+                        )
                     }
                 })
             }
@@ -172,7 +176,7 @@ impl CoordinatorPeer {
         match spoken {
             _ if spoken == *tls => None,
             true => Some(format!("connections to this port are encrypted; log in with efctl login {other}")),
-            false => Some(format!("connections to this port are not encrypted; its URL is {other}")),
+            false => Some(format!("connections to this port are not encrypted; the coordinator's URL is {other}")),
         }
     }
 }

@@ -65,12 +65,12 @@ impl UplinkWriteRate {
         }
         if self.hours < RATE_HOURS_MIN {
             let [fast, slow] = [1e6, 1e4].map(|bytes| age(lasts_ms(bytes * 3600.0)));
-            let each = "each output keeps 'offline.max-size' of them, 1 gb unless its table sets more";
+            let each = "each output keeps at most 'offline.max-size' of buffered rows, 1 gb unless its table sets more";
             let each = if left > BridgeSinkOptions::LOG_BYTES { format!("; {each}") } else { String::new() };
             return (format!("{room}: {fast} at 1 MB a second, {slow} at 10 kB{each}"), false);
         }
         if self.bytes_per_hour < 1.0 {
-            return (format!("{room}; no such rows arrived recently"), false);
+            return (format!("{room}; no rows for the cloud arrived recently"), false);
         }
         let disk_ms = lasts_ms(self.bytes_per_hour);
         let estimate = format!("{room}: {} at the recent rate", age(disk_ms));
@@ -251,7 +251,7 @@ mod tests {
             "{estimate}"
         );
         let (estimate, is_warning) = UplinkWriteRate { hours: 24.0, ..UplinkWriteRate::default() }.describe(1 << 30);
-        assert!(!is_warning && estimate.ends_with("no such rows arrived recently"), "{estimate}");
+        assert!(!is_warning && estimate.ends_with("no rows for the cloud arrived recently"), "{estimate}");
     }
 
     #[test]

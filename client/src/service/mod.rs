@@ -48,7 +48,7 @@ pub fn prepare_process() {
 pub fn run(runtime: &mut Builder, service: impl Future<Output = Result<(), Error>>) -> Result<(), Exit> {
     prepare_process();
     let runtime = runtime.enable_all().build();
-    let runtime = runtime.map_err(|error| Exit::Failed(format!("cannot start the runtime: {error}")))?;
+    let runtime = runtime.map_err(|error| Exit::Failed(format!("cannot start the async runtime: {error}")))?;
     let ended = runtime.block_on(service);
     runtime.shutdown_timeout(Duration::from_millis(500));
     ended.map_err(|error| match error.code {

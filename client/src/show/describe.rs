@@ -294,7 +294,7 @@ Tasks:
             "Restored from:  /save/1",
             "6 completed, 1 failed, 0 in progress; last 7 at 1970-01-01T00:01:00.000Z (30s ago)",
             "  parallelism.default = 2",
-            "Backlog for the parent:\n  3120 rows (140.4kB), the oldest for 60s\n",
+            "Backlog for the parent:\n  3120 rows (140.4kB), the oldest waiting for 60s\n",
             "  00ff       Sink(out)",
             "Plan:\n  Job pumps\n  Sink(out)\n",
             "Events (the last 20 of 30):\n  1970-01-01T00:00:00.011Z  STATE       event 10. x\n",

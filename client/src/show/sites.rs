@@ -54,13 +54,13 @@ fn backlog(site: &Site, jobs: &[SiteJob], now_ms: u64) -> [Cell; 5] {
 pub(super) fn waiting(backlog: &Backlog, now_ms: u64) -> String {
     let dropped = match backlog.dropped_rows {
         0 => String::new(),
-        rows => format!("; {} were deleted to free space", count(rows)),
+        rows => format!("; {} rows were deleted to free space", count(rows)),
     };
     match backlog.rows {
         0 => format!("nothing{dropped}"),
         rows => {
             let (size, age) = (size(backlog.bytes), since(now_ms, backlog.since_ms));
-            format!("{} rows ({size}), the oldest for {age}{dropped}", count(rows))
+            format!("{} rows ({size}), the oldest waiting for {age}{dropped}", count(rows))
         }
     }
 }
@@ -79,14 +79,15 @@ pub fn lost(site: &Site, now_ms: u64) -> String {
             "it is not known how many unsent rows wait at the site".into()
         }
         1.. if known == BacklogAccuracy::About => format!(
-            "about {} rows ({}) wait there, estimated from its earlier rate and the time since it was last \
-             seen, {seen} ago; they are lost",
+            "about {} rows ({}) wait at the site, estimated from its earlier rate and the time since it was \
+             last seen, {seen} ago; they are lost",
             count(rows),
             size(bytes)
         ),
-        0 => format!("nothing waited there when it was seen last, {seen} ago; what came later is lost"),
+        0 => format!("no unsent rows waited at the site when it was last seen, {seen} ago; what came later is lost"),
         _ => format!(
-            "{} rows ({}) waited there when it was seen last, {seen} ago; they are lost, with all that came later",
+            "{} rows ({}) waited at the site when it was last seen, {seen} ago; they are lost, with all that \
+             came later",
             count(rows),
             size(bytes)
         ),
@@ -205,7 +206,7 @@ mod tests {
         let mut site = away(0, 0, 0);
         (site.jobs[0].state, site.jobs[0].backlog) = ("RUNNING".into(), Some(log(19_800)));
         let lost = lost(&site, 100_000 + 2 * 3_600_000);
-        assert!(lost.starts_with("about 39.6k rows (3960.0kB) wait there"), "{lost}");
+        assert!(lost.starts_with("about 39.6k rows (3960.0kB) wait at the site"), "{lost}");
     }
 
     #[test]
@@ -216,7 +217,7 @@ mod tests {
         assert!(lost(&site, 160_000).starts_with("10 rows (20"), "{}", lost(&site, 160_000));
         assert!(lost(&site, 160_000).contains("60s ago"), "{}", lost(&site, 160_000));
         site.jobs[0].backlog = None;
-        assert!(lost(&site, 160_000).starts_with("nothing waited there"));
+        assert!(lost(&site, 160_000).starts_with("no unsent rows waited at the site"));
         let holds = control::Contents { windows: 3, keys: 1, ..control::Contents::default() };
         let holding = control::Holding { operator: "ab".into(), holds: Some(holds) };
         site.jobs[0].holdings = Some(control::Holdings { operators: vec![holding] });

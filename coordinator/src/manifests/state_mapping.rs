@@ -224,7 +224,9 @@ mod tests {
             Plan { heirs: vec![heir], ..plan(&[(8, aggregate(), 2)]) }
         };
         let lost = |held: &Manifest, plan: &Plan| left(&mapping(held, plan)).lost;
-        let older = ["some state of `WindowAggregate(by key)` is lost, which an older version has not counted"];
+        let older = [
+            "some state of `WindowAggregate(by key)` is lost, which an older version has not counted, so its size is unknown",
+        ];
         assert_eq!(lost(&held, &plan(&[])), older);
         let one = held.operators[0].subtasks[0].clone();
         let counted = |windows| Some(StateSummary { windows, keys: 2, ..StateSummary::default() });

@@ -54,7 +54,7 @@ impl ModelChangeBuilder {
         state.learner_paused |= pauses;
         if has_learner && state.learner_paused != was_paused {
             entry.message.push_str(match was_paused {
-                false => "; learned versions are only registered until the next promotion",
+                false => "; learned versions are only registered until the next promotion, not rolled out",
                 true => "; learned versions are published again",
             });
         }
@@ -103,7 +103,11 @@ impl ModelChangeBuilder {
         let model = &self.model;
         let conflict = |message: String| Err(Error::new(ErrorCode::Conflict, message));
         match (champion(&self.state), &self.state.rollout) {
-            (None, _) => return conflict(format!("model `{model}` has no champion to compare with; promote one")),
+            (None, _) => {
+                return conflict(format!(
+                    "model `{model}` has no champion to compare with; promote one of its versions"
+                ));
+            }
             (Some(champion), _) if champion == candidate => {
                 return conflict(format!("version {candidate} of `{model}` is the champion already"));
             }

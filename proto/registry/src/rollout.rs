@@ -103,13 +103,13 @@ pub fn harm(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_>) -> 
         };
         let (new, old) =
             pairs.into_iter().flatten().find(|(new, old)| is_worse(*new, *old, plan.harm, guards.len()))?;
-        Some(format!("guard `{guard}` counts {new}, and {old} of version {champion}"))
+        Some(format!("guard `{guard}` counts {new} for the candidate, and {old} for the champion, version {champion}"))
     };
     // A rollout that stays in the shadow can do no harm, and a user wants to watch it.
     let stays = plan.stages.iter().all(|stage| stage.share == 0);
     guards.iter().find_map(of_guard).or_else(|| {
         let difference = shadow::difference(rollout, champion, evidence).filter(|_| !stays)?;
-        Some(format!("{difference}; if that is intended, roll it out with steps that have no shadow"))
+        Some(format!("{difference}; if that is intended, roll the version out with steps that have no shadow"))
     })
 }
 
@@ -129,7 +129,10 @@ pub fn step(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Opti
         rollout.site_buckets = buckets;
         let message = shown(&rollout);
         next.state.rollout = Some(rollout);
-        return append(next.entry("STEP", message), &format!("{sites} of the connected sites take part"));
+        return append(
+            next.entry("STEP", message),
+            &format!("{sites} of the connected sites take part in the rollout"),
+        );
     }
     let is_last = rollout.stage as usize + 1 >= stages.len();
     if is_last && holds {
@@ -158,7 +161,7 @@ pub fn step(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Opti
         return Some(RolloutStep::Wait(format!("the end of this stage in {} s", left_ms.div_ceil(1000))));
     }
     let counts: Vec<String> = deciding().map(|(guard, rows)| format!("{rows} rows of `{guard}`")).collect();
-    let why = format!("no harm in {}", counts.join(", "));
+    let why = format!("the guards found no harm in {}", counts.join(", "));
     if is_last {
         return append(next.promote(CHAMPION, rollout.candidate).ok()?, &why);
     }

@@ -140,8 +140,8 @@ pub(super) fn csv(options: &mut TableOptions, schema: &Schema, usage: TableUsage
     let mut quote = own(QUOTE).read(options, byte)?;
     if own(DISABLE_QUOTE).flag(options)? {
         if has_quote {
-            let what = "option 'csv.quote-character' is set and 'csv.disable-quote-character' is 'true', expected one \
-             of the two options, not both";
+            let what = "option 'csv.quote-character' is set and 'csv.disable-quote-character' is 'true'; remove one of \
+             the two options";
             return Err(own(QUOTE).error(options, what));
         }
         quote = None;
@@ -149,7 +149,7 @@ pub(super) fn csv(options: &mut TableOptions, schema: &Schema, usage: TableUsage
     let escape = own(ESCAPE).read(options, byte)?;
     for (option, other) in [(own(QUOTE), quote), (own(ESCAPE), escape)] {
         if other == Some(delimiter) {
-            let what = format!("option '{}' is the field delimiter too, expected another character", option.name);
+            let what = format!("option '{}' is the field delimiter too; choose another character", option.name);
             return Err(option.error(options, what));
         }
     }
@@ -190,10 +190,8 @@ pub(super) fn csv(options: &mut TableOptions, schema: &Schema, usage: TableUsage
     let items = own(ITEMS).given(options, byte)?;
     for field in &schema.fields {
         if !csv_holds(&field.ty) {
-            let what = format!(
-                "option 'format': 'csv' cannot hold column `{}` of type {}, expected 'json'",
-                field.name, field.ty
-            );
+            let what =
+                format!("option 'format': 'csv' cannot hold column `{}` of type {}; use 'json'", field.name, field.ty);
             return Err(FORMAT.error(options, what));
         }
     }

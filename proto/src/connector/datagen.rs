@@ -124,10 +124,8 @@ fn parse_field(options: &mut TableOptions, field: &Field) -> Result<DatagenField
     let null_rate =
         of_nulls.get(options, |text| units::parse_number(text).filter(|rate| (0.0..=1.0).contains(rate)))?;
     if null_rate > 0.0 && !field.nullable {
-        let what = format!(
-            "option '{}': column `{}` is NOT NULL, expected 0 as its share of NULLs",
-            of_nulls.name, field.name
-        );
+        let what =
+            format!("option '{}': column `{}` is NOT NULL, so its share of NULLs must be 0", of_nulls.name, field.name);
         return Err(of_nulls.error(options, what));
     }
     let (min, max) = (own(MIN), own(MAX));
@@ -193,10 +191,8 @@ fn sequence(options: &mut TableOptions, field: &Field) -> Result<DatagenField, O
         DataType::String => (i64::MIN, i64::MAX),
         other => {
             let kind = own(KIND);
-            let what = format!(
-                "option '{}': a sequence cannot be of type {other}, expected 'random' for this column",
-                kind.name
-            );
+            let what =
+                format!("option '{}': a sequence cannot be of type {other}; use 'random' for this column", kind.name);
             return Err(kind.error(options, what));
         }
     };
@@ -225,10 +221,8 @@ fn ordered(
     if in_order {
         return Ok(());
     }
-    let what = format!(
-        "option '{}' is greater than '{}', expected a value that does not exceed the latter",
-        low.name, high.name
-    );
+    let what =
+        format!("option '{}' is greater than '{}', but must be less than or equal to that option", low.name, high.name);
     Err(low.error(options, what))
 }
 

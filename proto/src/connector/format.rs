@@ -64,8 +64,8 @@ pub(super) fn sink(options: &mut TableOptions, schema: &Schema, changelog: bool)
     }
     if changelog && !format.writes_changelog() {
         let what = format!(
-            "option 'format': '{name}' takes only inserted rows and this query updates rows, expected 'changelog-json' \
-             or 'debezium-json'"
+            "option 'format': '{name}' takes only inserted rows and this query updates rows; use \
+             'changelog-json' or 'debezium-json'"
         );
         return Err(FORMAT.error(options, what));
     }
@@ -129,12 +129,12 @@ impl TableFormat {
             | TableFormat::DebeziumJson(_) => return Ok(()),
             TableFormat::Raw(_) if matches!(schema.fields[0].ty, DataType::String | DataType::Bytes) => return Ok(()),
             TableFormat::Raw(_) => format!(
-                "option 'format': 'raw' in files has one value per line, and column `{}` is {}, expected \
+                "option 'format': 'raw' in files has one value per line, and column `{}` is {}; it must be \
                  STRING or BYTES",
                 schema.fields[0].name, schema.fields[0].ty
             ),
             TableFormat::Protobuf(_) | TableFormat::Avro(_) | TableFormat::AvroConfluent(_) => format!(
-                "option 'format': '{}' is for messages, not for lines of files, expected 'json', 'csv', 'raw' or \
+                "option 'format': '{}' is for messages, not for lines of files; use 'json', 'csv', 'raw' or \
                  'debezium-json'",
                 self.name()
             ),

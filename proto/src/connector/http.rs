@@ -63,8 +63,8 @@ pub(super) fn url(options: &mut TableOptions, option: &OptionSpec) -> Result<Sec
     // The URL's text before an `@` may be a password, so the error message does not repeat it.
     let authority = rest.map_or(text, |rest| rest.split(['/', '?', '#']).next().unwrap_or(rest));
     if authority.contains('@') {
-        let what = "option 'url': found a user before the host, expected 'headers.Authorization' with a \
-             '${secret:name}' instead of credentials in the URL";
+        let what = "option 'url': found a user before the host; put credentials in 'headers.Authorization' as a \
+         '${secret:name}', not in the URL";
         return Err(option.error(options, what));
     }
     let gap = |c: char| c.is_whitespace() || c.is_control();
@@ -80,7 +80,10 @@ pub(super) fn url(options: &mut TableOptions, option: &OptionSpec) -> Result<Sec
 pub(super) fn ca(options: &mut TableOptions, url: &SecretTemplate) -> Result<Option<SecretTemplate>, OptionError> {
     let ca = CA.template(options)?;
     if ca.is_some() && url.as_str().starts_with("http://") {
-        return Err(CA.error(options, "option 'tls.ca.pem' is set and 'url' has no TLS, expected 'https://…'"));
+        return Err(CA.error(
+            options,
+            "option 'tls.ca.pem' is set and 'url' has no TLS; use 'https://…' or remove the certificate",
+        ));
     }
     Ok(ca)
 }
@@ -97,8 +100,7 @@ pub(super) fn headers(options: &mut TableOptions) -> Result<Vec<(String, SecretT
             }
             let lower = name.to_ascii_lowercase();
             if OWN.contains(&lower.as_str()) {
-                let what =
-                    format!("option '{key}': the header '{name}' is set automatically, expected another header name");
+                let what = format!("option '{key}': the header '{name}' is set automatically; remove this option");
                 return Err(options.error(&key, what));
             }
             let secret = SECRET.contains(&lower.as_str());

@@ -37,7 +37,7 @@ pub(super) const BATCH_INTERVAL: OptionSpec = OptionSpec::new(
 .or("1 s");
 pub(super) const MAX_RETRIES: OptionSpec = OptionSpec::new(
     "sink.max-retries",
-    "an integer, or nothing to retry forever",
+    "an integer; leave the option out to retry forever",
     "Maximum number of retries of a failed batch; if unset, there is no limit.",
 );
 pub(super) const ON_CLIENT_ERROR: OptionSpec = OptionSpec::new(

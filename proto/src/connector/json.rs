@@ -149,16 +149,16 @@ fn form(options: &mut TableOptions, json: JsonOptions) -> Result<JsonOptions, Op
     let records = own(RECORDS).read(options, path)?.unwrap_or_default();
     let senml = own(SENML).flag(options)?;
     if senml && !records.is_empty() {
-        let what = "option 'json.senml' is 'true' and 'json.records' is set, expected one of the two options: a SenML \
-         pack is an array";
+        let what = "option 'json.senml' is 'true' and 'json.records' is set; remove one of them: a SenML pack is \
+         already an array of records";
         return Err(own(SENML).error(options, what));
     }
     let name = |name: &str| name.trim().trim_matches('`').to_owned();
     let items: Vec<String> =
         own(ITEMS).read(options, |text| Some(text.split(',').map(name).collect()))?.unwrap_or_default();
     if senml && !items.is_empty() {
-        let what = "option 'json.senml' is 'true' and 'json.items' is set, expected one of the two options: a SenML \
-         record is an object";
+        let what = "option 'json.senml' is 'true' and 'json.items' is set; remove one of them: a SenML record is an \
+         object, not an array";
         return Err(own(SENML).error(options, what));
     }
     let words = [("fail", None), ("null", Some(NonFinitePolicy::Null)), ("keep", Some(NonFinitePolicy::Keep))];

@@ -311,8 +311,8 @@ impl KafkaClientOptions {
             for (to, value) in translate(options, &name, &text)? {
                 if properties.iter().any(|(known, _)| *known == to) {
                     let what = format!(
-                        "option '{PREFIX}{name}' duplicates another name of '{to}', expected one name for this \
-                     Kafka property"
+                        "option '{PREFIX}{name}' duplicates another name of '{to}'; set this Kafka property \
+                         only once"
                     );
                     return Err(options.error(&format!("{PREFIX}{name}"), what));
                 }
@@ -359,7 +359,7 @@ impl KafkaClientOptions {
         let sasl = protocol.starts_with("sasl_");
         let missing = |name: &str, why: &str| {
             let key = format!("{PREFIX}{name}");
-            Err(options.error(&key, format!("option '{key}' is missing, expected it to be set because {why}")))
+            Err(options.error(&key, format!("option '{key}' is missing; it is required because {why}")))
         };
         if sasl && self.get("sasl.mechanism").is_none() {
             return missing("sasl.mechanism", &format!("'{PREFIX}security.protocol' is '{protocol}'"));
@@ -384,9 +384,7 @@ impl KafkaClientOptions {
             let wanted =
                 if name.starts_with("sasl.") { "'SASL_SSL' or 'SASL_PLAINTEXT'" } else { "'SSL' or 'SASL_SSL'" };
             let key = format!("{PREFIX}security.protocol");
-            let what = format!(
-                "option '{PREFIX}{name}' is given, expected '{key}' to be {wanted}, or the option has no effect"
-            );
+            let what = format!("option '{PREFIX}{name}' is given, but has no effect unless '{key}' is {wanted}");
             return Err(options.error(&format!("{PREFIX}{name}"), what));
         }
         Ok(())
@@ -526,7 +524,7 @@ fn unknown(options: &TableOptions, name: &str, key: &str) -> OptionError {
     let names: Vec<String> = near.iter().take(3).map(|(_, name)| format!("'{PREFIX}{name}'")).collect();
     let hint = match names.is_empty() {
         false => format!("did you mean {}", names.join(" or ")),
-        true => "it is not among the client properties that a table may set".into(),
+        true => "this property is not among the client properties that a table may set".into(),
     };
     options.error(key, format!("unknown option '{key}', {hint}"))
 }

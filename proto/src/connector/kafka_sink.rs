@@ -124,7 +124,8 @@ impl KafkaSinkOptions {
             |text: &str| text.split(';').map(str::trim).filter(|name| !name.is_empty()).map(String::from).collect();
         let key_fields: Vec<String> = match (&listed, upsert) {
             (Some(_), true) => {
-                let what = "option 'key.fields' is given, expected PRIMARY KEY to define the key of 'upsert-kafka'";
+                let what = "option 'key.fields' is given, but 'upsert-kafka' takes its key from the PRIMARY KEY; remove \
+                 the option";
                 return Err(KEY_FIELDS.error(options, what));
             }
             (None, true) if primary_key.is_empty() => {
@@ -147,7 +148,7 @@ impl KafkaSinkOptions {
         }
         let value_has_key = VALUE_FIELDS.get(options, word_in_any_case([("ALL", true), ("EXCEPT_KEY", false)]))?;
         if !key_prefix.is_empty() && value_has_key {
-            let what = "option 'key.fields-prefix' is given, expected 'value.fields-include' to be 'EXCEPT_KEY'";
+            let what = "option 'key.fields-prefix' is given, which requires 'value.fields-include' = 'EXCEPT_KEY'";
             return Err(KEY_PREFIX.error(options, what));
         }
         let of = |names: &dyn Fn(&String) -> bool| {
@@ -158,8 +159,8 @@ impl KafkaSinkOptions {
             true => {
                 let format = side(options, "key.", &key_schema, false)?;
                 if format.writes_changelog() {
-                    let what = "option 'key.format': a changelog cannot be a key, expected a format of plain rows like \
-                     'raw', 'json'";
+                    let what = "option 'key.format': a changelog cannot be a key; use an insert-only format like 'raw' \
+                     or 'json'";
                     return Err(KEY_FORMAT.error(options, what));
                 }
                 Some(format)
@@ -173,7 +174,8 @@ impl KafkaSinkOptions {
                 return Err(KEY_FORMAT.error(options, what));
             }
             (Some(_), true) => {
-                let what = "option 'key.fields' is missing, expected the columns that 'key.format' is for".to_owned();
+                let what =
+                    "option 'key.fields' is missing: 'key.format' is given, so list the columns of the key".to_owned();
                 return Err(KEY_FIELDS.error(options, what));
             }
             _ => {}
@@ -199,8 +201,7 @@ impl KafkaSinkOptions {
             ],
         )?;
         if upsert && partitioner != SinkPartitioner::Default {
-            let what =
-                "option 'sink.partitioner': rows of one key belong in one partition for upserts, expected 'default'";
+            let what = "option 'sink.partitioner': rows of one key belong in one partition for upserts; use 'default'";
             return Err(PARTITIONER.error(options, what));
         }
         let id_prefix = ID_PREFIX.get(options, |text| {

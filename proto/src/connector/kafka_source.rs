@@ -220,8 +220,8 @@ impl KafkaSourceOptions {
         if let Some((mode, _)) = needs_group.iter().find(|(_, needs)| *needs && group.is_none()) {
             let default = if mode.default == Some("group-offsets") { " (the default)" } else { "" };
             let what = format!(
-                "option '{}' is 'group-offsets'{default}, expected 'properties.group.id' to name the \
-                 consumer group, or another mode",
+                "option '{}' is 'group-offsets'{default}, which needs a consumer group; set \
+                 'properties.group.id', or choose another mode",
                 mode.name
             );
             return Err(mode.error(options, what));
@@ -233,7 +233,8 @@ impl KafkaSourceOptions {
         ] {
             if specific && several {
                 let what = format!(
-                    "option '{}' is for a table of one topic, expected another mode than specific offsets",
+                    "option '{}' is for a table of one topic, but this table may read several; choose a mode \
+                     other than 'specific-offsets'",
                     offsets.name
                 );
                 return Err(offsets.error(options, what));
@@ -280,7 +281,7 @@ fn topics(options: &mut TableOptions) -> Result<KafkaTopics, OptionError> {
     let expected = TOPIC.accepts;
     let pattern = PATTERN.take(options);
     let Some(names) = TOPIC.take(options) else {
-        let what = format!("option 'topic' is missing, expected {expected}, or 'topic-pattern'");
+        let what = format!("option 'topic' is missing, expected {expected}; or set 'topic-pattern' instead");
         return pattern.map(KafkaTopics::Pattern).ok_or_else(|| TOPIC.error(options, what));
     };
     if pattern.is_some() {
@@ -348,8 +349,8 @@ impl OffsetOptionGroup {
         match option.take(options) {
             Some(_) => {
                 let what = format!(
-                    "option '{key}' is given and '{mode_key}' is '{mode}', expected '{of}', the only mode that \
-                 uses this option"
+                    "option '{key}' is given and '{mode_key}' is '{mode}', but only the mode '{of}' uses \
+                     this option"
                 );
                 Err(option.error(options, what))
             }
@@ -390,7 +391,8 @@ fn upsert_key(options: &mut TableOptions, primary_key: &[String]) -> Result<Stri
         return Err(options.error("connector", what.into()));
     }
     if KEY_FIELDS.take(options).is_some() {
-        let what = "option 'key.fields' is given, expected PRIMARY KEY to define the key of 'upsert-kafka'";
+        let what =
+            "option 'key.fields' is given, but 'upsert-kafka' takes its key from the PRIMARY KEY; remove the option";
         return Err(KEY_FIELDS.error(options, what));
     }
     if KEY_FORMAT.peek(options).is_none() {
@@ -428,7 +430,7 @@ fn formats(
     if !prefix.is_empty() && !except {
         // A key prefix requires `'value.fields-include' = 'EXCEPT_KEY'`. Otherwise a key column would also be in the
         // record's value, where it is unclear whether its name has the prefix.
-        let what = "option 'key.fields-prefix' is given, expected 'value.fields-include' = 'EXCEPT_KEY'";
+        let what = "option 'key.fields-prefix' is given, which requires 'value.fields-include' = 'EXCEPT_KEY'";
         return Err(KEY_PREFIX.error(options, what));
     }
     let mut columns: Vec<usize> = Vec::new();
@@ -460,8 +462,8 @@ fn formats(
             let fields = Schema::new(fields.collect());
             let format = options.scoped("key.", |options| format::source(options, &fields))?;
             if format.reads_changelog() {
-                let what = "option 'key.format': a changelog cannot be a key, expected a format of plain rows like \
-                     'raw', 'json'";
+                let what =
+                    "option 'key.format': a changelog cannot be a key; use an insert-only format like 'raw' or 'json'";
                 return Err(KEY_FORMAT.error(options, what));
             }
             Some(format)
@@ -478,8 +480,8 @@ fn formats(
         (false, _) => format::source(options, &value)?,
     };
     if upsert.is_some() && format.reads_changelog() {
-        let what = "option 'value.format': the key determines which row a record replaces, expected a format of plain \
-         rows like 'json'";
+        let what = "option 'value.format': 'upsert-kafka' replaces rows by key and cannot read a changelog format; use \
+         an insert-only format like 'json'";
         return Err(VALUE_FORMAT.error(options, what));
     }
     let mut key = key.map(|format| KafkaKeyOptions { format, columns, prefix });

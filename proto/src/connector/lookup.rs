@@ -210,9 +210,8 @@ impl LookupOptions {
         let given = of_cache.iter().find(|option| option.peek(options).is_some());
         if let Some(option) = given.filter(|_| !partial) {
             let (key, cache) = (option.name, CACHE.name);
-            let what = format!(
-                "option '{key}' is set and '{cache}' is not, expected '{cache}' = 'PARTIAL', which enables the cache"
-            );
+            let what =
+                format!("option '{key}' is set and '{cache}' is not; enable the cache with '{cache}' = 'PARTIAL'");
             return Err(option.error(options, what));
         }
         let rows_max = CACHE_ROWS.read(options, units::parse_count)?;
@@ -266,8 +265,8 @@ impl LookupConnector {
                     (RedisLookupMode::Hash, None) => None,
                     (RedisLookupMode::Hash, Some(format)) => {
                         let what = format!(
-                            "option 'format': found '{format}', expected none: fields of a hash are text, so \
-                             remove the option"
+                            "option 'format': found '{format}', but a Redis hash takes no format: its fields \
+                             are text, so remove the option"
                         );
                         return Err(FORMAT.error(options, what));
                     }
@@ -325,7 +324,7 @@ impl LookupConnector {
         if redis.mode == RedisLookupMode::String && values.len() > 1 {
             let names: Vec<&str> = values.fields.iter().map(|field| field.name.as_str()).collect();
             return Err(format!(
-                "a single text value cannot fill the columns {}, expected a 'format' = 'json'",
+                "a single text value cannot fill the columns {}; set 'format' = 'json'",
                 names.join(", ")
             ));
         }

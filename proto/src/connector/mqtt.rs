@@ -14,7 +14,7 @@ mod topic;
 use format::{FORMAT, ON_ERROR, on_error};
 pub(super) use format::{sink_format, source_format};
 
-/// Minimum size of the MQTT source's on-disk log of received messages: enough for two of the log's files.
+/// the global phase's input is {}, not the local phase's ({})
 const LOG_BYTES_MIN: u64 = 4 << 20;
 /// The assumed size of an MQTT message. With deduplication, it determines the minimum size of the source's on-disk
 /// message log, which must retain twice as many old messages as the broker may redeliver.
@@ -360,7 +360,7 @@ impl MqttCommonOptions {
         })?;
         let (username, password) = (USERNAME.template(options)?, PASSWORD.secret(options)?);
         if username.is_none() && password.is_some() && version == MqttVersion::V311 {
-            let what = "option 'password': MQTT 3.1.1 allows no password without a user name, expected 'username' too";
+            let what = "option 'password': MQTT 3.1.1 allows no password without a user name; set 'username' too";
             return Err(PASSWORD.error(options, what));
         }
         let (ca, certificate) = (CA.template(options)?, CERTIFICATE.template(options)?);
@@ -368,11 +368,11 @@ impl MqttCommonOptions {
         if certificate.is_some() != key.is_some() {
             let missing = if key.is_some() { CERTIFICATE } else { KEY };
             let name = missing.name;
-            let what = format!("option '{name}' is missing, expected 'tls.cert.pem' and 'tls.key.pem' together");
+            let what = format!("option '{name}' is missing; 'tls.cert.pem' and 'tls.key.pem' must be given together");
             return Err(missing.error(options, what));
         }
         if (ca.is_some() || key.is_some()) && !brokers.iter().any(|broker| broker.tls) {
-            let what = "option 'url': no broker is reached by TLS and 'tls.…' is given, expected 'mqtts://…'";
+            let what = "option 'url': no broker is reached by TLS, but a 'tls.…' option is given; use 'mqtts://…'";
             return Err(URL.error(options, what));
         }
         let seconds = |text: &str, most: u64| units::parse_duration_ms(text).filter(|ms| (1_000..=most).contains(ms));
@@ -414,8 +414,8 @@ impl MqttCommonOptions {
         let least = 2 * KEYS_PART * connection.redelivered() * REDELIVERED_BYTES;
         if dedup.is_some() && log_bytes < least {
             let what = format!(
-                "option 'ingest.log.max-size': with 'mqtt.dedup.key' expected at least {} mb, because half \
-                 of the log must hold twice the {} messages that the broker may send again (set by \
+                "option 'ingest.log.max-size': with 'mqtt.dedup.key' the log needs at least {} mb, because \
+                 half of the log must hold twice the {} messages that the broker may send again (set by \
                  'max.inflight', which MQTT 3.1.1 lacks)",
                 least >> 20,
                 connection.redelivered(),
@@ -463,9 +463,8 @@ impl MqttCommonOptions {
             ];
             if let Some((option, _)) = used.iter().find(|(_, used)| *used) {
                 let key = option.name;
-                let what = format!(
-                    "option '{key}': MQTT 3.1.1 does not support this option, expected 'protocol.version' = '5'"
-                );
+                let what =
+                    format!("option '{key}': MQTT 3.1.1 does not support this option; set 'protocol.version' = '5'");
                 return Err(option.error(options, what));
             }
         }
@@ -532,8 +531,8 @@ fn ingest(options: &mut TableOptions, physical: Option<&Schema>) -> Result<Inges
         (Some(key), Some(physical)) => {
             let key = dedup_key(options, &key, physical)?;
             if ack == MqttAckMode::Checkpoint {
-                let what = "option 'mqtt.dedup.key': the keys are kept in the ingest log, expected 'ack' = 'log', which \
-                 enables that on-disk log";
+                let what = "option 'mqtt.dedup.key': the keys are kept in the ingest log on disk, which requires 'ack' \
+                 = 'log'";
                 return Err(DEDUP_KEY.error(options, what));
             }
             Some(MqttDedup { key, window_ms, bytes })
@@ -591,8 +590,8 @@ fn brokers(options: &mut TableOptions) -> Result<Vec<MqttBroker>, OptionError> {
         None if text.contains('@') => {
             let expected = URL.accepts;
             let what = format!(
-                "option 'url': found a user in it, expected {expected}; give the credentials in 'username' \
-                 and 'password'"
+                "option 'url': found a user in the URL, expected {expected}; give the credentials in \
+                 'username' and 'password'"
             );
             Err(URL.error(options, what))
         }

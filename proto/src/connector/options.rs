@@ -174,8 +174,8 @@ impl TableOptions {
             return Ok(());
         }
         let what = format!(
-            "option '{key}': found '{text}', expected its value instead of a placeholder: the option decides \
-             how the job is planned, for all sites"
+            "option '{key}': found '{text}', but a placeholder is not allowed here: the option decides how \
+             the job is planned, for all sites"
         );
         Err(self.error(key, what))
     }

@@ -250,7 +250,9 @@ fn kind(pool: &DescriptorIndex, field: &FieldDescriptor, ty: &DataType) -> Resul
             "an enum",
             "STRING or INT",
         ),
-        DescriptorFieldType::Group => return Err("the field is a group, which is not supported".into()),
+        DescriptorFieldType::Group => {
+            return Err("the field is a group, which is not supported (a deprecated protobuf feature)".into());
+        }
         DescriptorFieldType::Message if name == "google.protobuf.Timestamp" && ty.is_timestamp() => {
             (ProtobufType::Timestamp, true, "", "")
         }
@@ -261,7 +263,10 @@ fn kind(pool: &DescriptorIndex, field: &FieldDescriptor, ty: &DataType) -> Resul
             _ if name.strip_prefix("google.protobuf.").is_some_and(|name| WRAPPERS.contains(&name)) => {
                 let fields = &pool.message(name)?.0.field;
                 let is_value = |field: &&FieldDescriptor| field.number() == 1 && field.type_name().is_empty();
-                let value = fields.iter().find(is_value).ok_or_else(|| format!("{name} has no scalar field 1"))?;
+                let value = fields
+                    .iter()
+                    .find(is_value)
+                    .ok_or_else(|| format!("the protobuf message {name} has no scalar field 1"))?;
                 return Ok(ProtobufType::Wrapper(Box::new(kind(pool, value, ty)?)));
             }
             _ if name == "google.protobuf.Timestamp" => {

@@ -172,8 +172,8 @@ pub(super) fn raw(options: &mut TableOptions, prefix: &str, schema: &Schema) -> 
     let text = encoding.given(options, word([("text", true), ("binary", false)]))?;
     if text == Some(true) && has_order {
         let what = format!(
-            "option '{}' is the order of bytes in binary numbers and '{}' is 'text', expected one of them, \
-             not both",
+            "option '{}' is the order of bytes in binary numbers, but '{}' is 'text'; remove one of the two \
+             options",
             endianness.name, encoding.name
         );
         return Err(endianness.error(options, what));
@@ -289,7 +289,9 @@ pub(super) fn confluent(
     if rest.is_empty() || rest.starts_with('/') || rest.contains(['@', ',', ' ', '?', '#']) {
         // The registry's URL may contain a password, so the error message does not repeat it.
         let (key, expected) = (&registry.name, registry.accepts);
-        let what = format!("option '{key}': not accepted, expected {expected}, without user or password in the URL");
+        let what = format!(
+            "option '{key}': the value is not accepted, expected {expected}, without user or password in the URL"
+        );
         return Err(registry.error(options, what));
     }
     let url = url.trim_end_matches('/').to_owned();
@@ -306,7 +308,7 @@ pub(super) fn confluent(
         (None, Some(token)) => SchemaRegistryAuth::Bearer(token),
         (Some(_), Some(_)) => {
             let what = format!(
-                "option '{}' is set and '{}' too, expected one of the two options, not both",
+                "option '{}' is set and '{}' too; only one kind of authentication is allowed",
                 bearer.name, basic.name
             );
             return Err(bearer.error(options, what));

@@ -73,8 +73,8 @@ impl RedisServerOptions {
         let url = URL.text(options)?;
         // The URL's text before an `@` may be a password, so the error message does not repeat it.
         if url.contains('@') {
-            let what = "option 'url': found a user before the host, expected 'username' and 'password' = \
-                 '${secret:name}' instead of credentials in the URL";
+            let what = "option 'url': found a user before the host; put credentials in 'username' and 'password' = \
+             '${secret:name}', not in the URL";
             return Err(URL.error(options, what));
         }
         let Some((tls, host, port, database)) = address(&url) else {
@@ -83,7 +83,7 @@ impl RedisServerOptions {
         let username = USERNAME.template(options)?;
         let password = PASSWORD.secret(options)?;
         if username.is_some() && password.is_none() {
-            let what = "option 'username' is set and 'password' is missing, expected '${secret:name}'";
+            let what = "option 'username' is set and 'password' is missing; add 'password' = '${secret:name}'";
             return Err(PASSWORD.error(options, what));
         }
         let connect_timeout_ms = CONNECT.timeout_ms(options)?;

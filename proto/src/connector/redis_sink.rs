@@ -148,14 +148,14 @@ impl RedisSinkOptions {
         match (&self.key, primary_key) {
             (Some(_), _) if self.mode.upserts() => {
                 let what = format!(
-                    "option 'key': the mode '{mode}' takes the Redis key from the PRIMARY KEY, expected \
-                     'key.prefix' instead, or neither option"
+                    "option 'key': the mode '{mode}' takes the Redis key from the PRIMARY KEY; remove the \
+                     option, or use 'key.prefix' instead"
                 );
                 return Err(KEY.error(options, what));
             }
             (None, []) if self.mode.upserts() => {
                 let what = format!(
-                    "option 'mode': '{mode}' needs to know the rows' keys, expected a PRIMARY KEY (…) NOT ENFORCED"
+                    "option 'mode': '{mode}' needs to know the rows' keys; declare a PRIMARY KEY (…) NOT ENFORCED"
                 );
                 return Err(MODE.error(options, what));
             }
@@ -167,8 +167,8 @@ impl RedisSinkOptions {
                 return Err(KEY.error(options, what));
             }
             (Some(_), [_, ..]) => {
-                let what = "option 'key': the PRIMARY KEY already defines the Redis keys of this table, expected only \
-                 one of them";
+                let what = "option 'key': the PRIMARY KEY already defines the Redis keys of this table; remove the \
+                 option or the PRIMARY KEY";
                 return Err(KEY.error(options, what));
             }
             (Some(key), []) if key.is_empty() => return Err(KEY.unaccepted(options, key)),
@@ -191,21 +191,21 @@ impl RedisSinkOptions {
         let mode = self.mode.name();
         if self.stream_maxlen.is_some() && self.mode != RedisMode::Stream {
             let what = format!(
-                "option 'stream.maxlen' limits the length of a Redis stream: found 'mode' = '{mode}', expected \
-             'stream'"
+                "option 'stream.maxlen' limits the length of a Redis stream and needs 'mode' = 'stream', but \
+                 the mode is '{mode}'"
             );
             return Err(STREAM_MAXLEN.error(options, what));
         }
         if self.exactly_once && !self.mode.upserts() {
             let what = format!(
                 "option 'sink.delivery-guarantee': exactly-once needs rows with keys, but the Redis mode \
-             '{mode}' has no keys, expected 'at-least-once'"
+                 '{mode}' has no keys; use 'at-least-once'"
             );
             return Err(GUARANTEE.error(options, what));
         }
         if self.ttl_ms.is_some() && self.mode == RedisMode::Pubsub {
-            let what = "option 'ttl': a channel keeps nothing that could expire, expected 'ttl' only with 'string', \
-             'hash' or 'stream' as the Redis mode";
+            let what = "option 'ttl': a channel keeps nothing that could expire; use 'ttl' only with 'string', 'hash' \
+             or 'stream' as the Redis mode";
             return Err(TTL.error(options, what));
         }
         Ok(())
@@ -224,13 +224,14 @@ impl RedisSinkOptions {
             let names: Vec<&str> = values.map(|field| field.name.as_str()).collect();
             let what = match self.mode {
                 RedisMode::String | RedisMode::Pubsub if names.len() != 1 => format!(
-                    "option 'format' is missing, expected 'json': without a format, a Redis '{mode}' holds \
-                     the text of one column, and there are {} ({}) besides the key",
+                    "option 'format' is missing: without a format, a Redis '{mode}' holds the text of one \
+                     column, but there are {} ({}) besides the key; set 'format' = 'json'",
                     names.len(),
                     names.join(", ")
                 ),
                 RedisMode::Hash if names.is_empty() => {
-                    "option 'mode': 'hash' needs columns besides the PRIMARY KEY, expected 'string' with a 'format'"
+                    "option 'mode': 'hash' needs columns besides the PRIMARY KEY; add a column, or use the \
+                     mode 'string' with a 'format'"
                         .into()
                 }
                 _ => return Ok(None),
@@ -240,7 +241,8 @@ impl RedisSinkOptions {
         };
         if self.mode == RedisMode::Hash {
             let what = format!(
-                "option 'format': found '{found}', expected none: the fields of a hash are text, so remove the option"
+                "option 'format': found '{found}', but a Redis hash takes no format: its fields are text, so \
+                 remove the option"
             );
             return Err(format::FORMAT.error(options, what));
         }

@@ -108,7 +108,7 @@ pub fn read(module: &[u8]) -> Result<Vec<UdfDeclaration>, String> {
     }
     let Some(mut rest) = module.strip_prefix(b"\0asm\x01\0\0\0") else {
         return Err(match module.starts_with(b"\0asm") {
-            true => "a WebAssembly component or a later version; expected: a module of version 1".into(),
+            true => "the file is a WebAssembly component or a later version; expected: a module of version 1".into(),
             false => "not a WebAssembly module".into(),
         });
     };

@@ -165,7 +165,9 @@ impl RegexTranslator<'_> {
 
     /// Translates the escape sequence after a backslash.
     fn escape(&mut self, in_class: bool) -> Result<(), String> {
-        let Some(c) = self.rest.next() else { return self.wrong("a backslash at its end has no character to escape") };
+        let Some(c) = self.rest.next() else {
+            return self.wrong("a backslash at the end of the pattern has no character to escape");
+        };
         let class = |items: &str| if in_class { items.to_string() } else { format!("[{items}]") };
         let text = match c {
             'd' => class("0-9"),

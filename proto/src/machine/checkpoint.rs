@@ -233,7 +233,7 @@ impl CheckpointMachine {
     /// Subtasks that had reached the end of their input stay ended. The sinks' commit progress is reset, because one
     /// sink subtask may take over another's output.
     pub fn rescale(&mut self, subtasks: BTreeSet<SubtaskId>, sinks: BTreeSet<SubtaskId>) {
-        assert!(self.in_flight().is_none(), "a job is rescaled between two checkpoints");
+        assert!(self.in_flight().is_none(), "a job may be rescaled only between two checkpoints");
         assert!(sinks.is_subset(&subtasks), "every sink subtask must be one of the job's subtasks");
         self.ended.retain(|subtask| subtasks.contains(subtask));
         // Reset each sink's last committed checkpoint: on start, a sink commits the pending output that it has

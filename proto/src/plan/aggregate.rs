@@ -67,7 +67,7 @@ impl AggregateCall {
             (_, result) => result.as_ref() == Ok(ty),
         };
         if !fits {
-            return Err(format!("{function:?} of {arg} does not return {ty}"));
+            return Err(format!("the aggregate {function:?} of {arg} does not return {ty}, the type in the plan"));
         }
         Ok(())
     }

@@ -120,7 +120,7 @@ pub(super) fn joined(
     for (l, r) in keys {
         let (l, r) = (column(left, *l, "left key")?, column(right, *r, "right key")?);
         if l != r {
-            return Err(format!("a join key is {l} on the left and {r} on the right"));
+            return Err(format!("a join key is {l} on the left and {r} on the right; the types must match"));
         }
     }
     if let Some(filter) = filter {

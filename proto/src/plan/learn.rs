@@ -199,7 +199,7 @@ impl DescribeOperator for Change {
         let input = &inputs[0];
         OutputColumn::picked(input, &self.keys, "key")?;
         if *column(input, self.value, "value")? != DataType::Float64 {
-            return Err(format!("column {} is not DOUBLE", self.value));
+            return Err(format!("the value column {} is not DOUBLE", self.value));
         }
         let changed = OutputColumn::made(DataType::Boolean, vec![self.value], "ML_CHANGE({})");
         Ok(OutputColumn::passed(0, input, input.len()).chain([changed]).collect())

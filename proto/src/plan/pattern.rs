@@ -149,7 +149,10 @@ impl DescribeOperator for Match {
                 aggregate.check(input)?;
             }
             let ty = item.ty(input).ok_or_else(|| {
-                format!("a condition or measure refers to a column that is not among the input's {}", input.len())
+                format!(
+                    "a condition or measure refers to a column that is not among the input's {} columns",
+                    input.len()
+                )
             })?;
             items.push(Field::new("item", ty, true));
         }

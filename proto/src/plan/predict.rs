@@ -52,7 +52,10 @@ impl ModelSpec {
             }
         }
         if self.bindings.iter().collect::<HashSet<_>>().len() > self.outputs.len() {
-            return Err("the prediction has more bindings than the model has outputs".into());
+            return Err(
+                "the prediction has more bindings than the model has outputs: each output column needs a model output"
+                    .into(),
+            );
         }
         let scored =
             |field: &Field| OutputColumn::made(field.ty.clone(), args.to_vec(), format!("{}({{}})", self.name));

@@ -51,7 +51,7 @@ impl DescribeOperator for Resample {
         }
         for at in &self.linear {
             if *column(input, *at, "value")? != DataType::Float64 {
-                return Err(format!("column {at} is not DOUBLE"));
+                return Err(format!("the value column {at} is not DOUBLE"));
             }
         }
         let age = OutputColumn::made(DataType::Float64, vec![self.time], "the age of {}");

@@ -90,12 +90,17 @@ impl DescribeOperator for Source {
         let behind_rows = self.metadata.len() + usize::from(changelog);
         let first_metadata = self.physical.len().saturating_sub(behind_rows);
         if self.metadata.iter().enumerate().any(|(i, (column, _))| *column != first_metadata + i) {
-            return Err("metadata columns are not the last of the physical ones".into());
+            return Err(
+                "metadata columns are not the last of the physical ones: a source must list them at the end".into()
+            );
         }
         self.project.iter().try_for_each(|expr| expression(expr, &self.physical, "column"))?;
         if changelog {
             if !carries_op(&self.physical) {
-                return Err(format!("the source is a changelog, but its columns are {}", columns(&self.physical)));
+                return Err(format!(
+                    "the source is a changelog, but its columns are {}, which do not end with the row kind",
+                    columns(&self.physical)
+                ));
             }
             if !passes(&self.project, self.physical.len() - 1) {
                 return Err(format!("the projection drops the column `{OP_COLUMN}` of a changelog"));

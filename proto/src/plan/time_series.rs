@@ -134,7 +134,7 @@ impl DescribeOperator for Figures {
         out.push(OutputColumn::new(DataType::Boolean));
         for TimeSeriesCall { measure, value, .. } in &self.figures {
             if *column(input, *value, "value")? != DataType::Float64 && *measure != TimeSeriesFunction::Changes {
-                return Err(format!("column {value} is not DOUBLE"));
+                return Err(format!("the value column {value} is not DOUBLE"));
             }
             let text = format!("{}({{}})", measure.sql());
             out.extend(measure.parts().iter().map(|_| OutputColumn::made(DataType::Float64, vec![*value], &text)));

@@ -121,7 +121,7 @@ impl Plan {
         };
         if made.is_some_and(|made| made != edge.changelog) {
             let is = if edge.changelog {
-                "a changelog, and its rows are not"
+                "a changelog, and its rows are not updates"
             } else {
                 "append-only, and its rows are updates"
             };

@@ -89,7 +89,11 @@ impl DescribeOperator for WindowAggregate {
         if self.phase == AggregationPhase::Global {
             let expected: Vec<DataType> = out.iter().map(|key| key.ty.clone()).chain(partial).collect();
             if self.keys.iter().copied().ne(0..self.keys.len()) || types(input) != expected {
-                return Err(format!("its input is {}, not the local phase's ({})", columns(input), names(&expected)));
+                return Err(format!(
+                    "the global phase's input is {}, not the local phase's ({})",
+                    columns(input),
+                    names(&expected)
+                ));
             }
         } else {
             self.window.check(input)?;

@@ -118,7 +118,7 @@ fn table_that_others_wait_for_is_named_with_the_cause() {
             25,
             union(),
             vec![reads(OSLO, 9, None), idle(BERGEN)],
-            format!("`oslo`: a part of it, such as a partition, has had no rows {silent}"),
+            format!("`oslo`: a part of the table, such as a partition, has had no rows {silent}"),
         ),
         (
             0,

@@ -73,9 +73,13 @@ impl TryFrom<wire::Expr> for Expr {
         }
         match made.pop() {
             Some(root) if made.is_empty() => Ok(root.expr),
-            Some(_) => {
-                Err(WireError::new("nodes", format!("the expression's last node leaves {} others unused", made.len())))
-            }
+            Some(_) => Err(WireError::new(
+                "nodes",
+                format!(
+                    "the expression's last node leaves {} others unused: the nodes do not form one tree",
+                    made.len()
+                ),
+            )),
             None => Err(WireError::new("nodes", "is missing")),
         }
     }

@@ -228,7 +228,7 @@ fn nodes_that_are_no_tree_are_refused() {
     assert_eq!(decode(vec![]), Err("nodes: is missing".into()));
     assert_eq!(
         decode(vec![column(), column()]),
-        Err("nodes: the expression's last node leaves 1 others unused".into())
+        Err("nodes: the expression's last node leaves 1 others unused: the nodes do not form one tree".into())
     );
     let many = format!(
         "nodes[1]: the expression node takes {} operands, and only 1 are left before it",

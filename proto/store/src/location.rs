@@ -40,7 +40,7 @@ impl StoreLocation {
     pub fn parse(text: &str) -> Result<StoreLocation, Error> {
         let Some((scheme, rest)) = text.split_once("://") else {
             if text.is_empty() {
-                return Err(Error::invalid(format!("the state directory is empty; {ACCEPTED}")));
+                return Err(Error::invalid(format!("the path of the state directory is empty; {ACCEPTED}")));
             }
             return Ok(StoreLocation::Directory(text.into()));
         };

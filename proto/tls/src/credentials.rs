@@ -60,7 +60,7 @@ impl TlsCredentials {
     }
 
     pub(crate) fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
-        certificates(&self.roots, "the file of roots")
+        certificates(&self.roots, "the file of root certificates")
     }
 
     pub(crate) fn private_key(&self) -> Result<PrivateKeyDer<'static>, Error> {

@@ -205,7 +205,7 @@ async fn root_is_replaced_while_each_member_knows_one_of_both() {
     let error = meet(&coordinator, &PinnedTransport::new(first).expect("made").way)
         .await
         .expect_err("it was away for too long");
-    assert!(error.contains("root was replaced"), "{error}");
+    assert!(error.contains("root certificate was replaced"), "{error}");
     meet(&coordinator, &PinnedTransport::new(late.pin.newest()).expect("made").way)
         .await
         .expect("the pin has followed");

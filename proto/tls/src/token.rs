@@ -99,19 +99,20 @@ impl AccessToken {
         };
         let parts: Vec<&str> = text.trim().split('.').collect();
         let [version, root, id, secret] = parts[..] else {
-            return Err(wrong(&format!("it has {} parts instead of 4", parts.len())));
+            return Err(wrong(&format!("the value has {} parts instead of 4", parts.len())));
         };
         if version != VERSION {
-            return Err(wrong(&format!("it does not begin with `{VERSION}.`")));
+            return Err(wrong(&format!("the value does not begin with `{VERSION}.`")));
         }
         let root = match root {
             "-" => None,
             root => Some(
                 Fingerprint::parse(root)
-                    .ok_or_else(|| wrong("its second part is damaged (the root certificate's fingerprint)"))?,
+                    .ok_or_else(|| wrong("the token's second part is damaged (the root certificate's fingerprint)"))?,
             ),
         };
-        let secret = TokenSecret::parse(secret).ok_or_else(|| wrong("its last part is damaged (the secret)"))?;
+        let secret =
+            TokenSecret::parse(secret).ok_or_else(|| wrong("the token's last part is damaged (the secret)"))?;
         Ok(AccessToken { root, id: id.to_string(), secret })
     }
 }

@@ -81,7 +81,7 @@ impl WorkerDataDir {
         let Some(text) = self.read("term")? else { return Ok(0) };
         text.parse().map_err(|_| {
             Error::corrupt(format!(
-                "the file `term` of the data directory holds `{text}`, expected a number: it is damaged"
+                "the file `term` of the data directory holds `{text}`, expected a number: the file is damaged"
             ))
         })
     }

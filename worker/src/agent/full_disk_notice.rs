@@ -17,7 +17,7 @@ pub fn startup_notice(plan: &Plan) -> Option<String> {
     let (up, here) = (up.iter().find(waits)?, here.first()?);
     Some(format!(
         "when the disk has no space for more rows of `{}`, the job waits, including table `{}`; \
-         'offline.on-full' = 'drop-oldest' lets it continue",
+         'offline.on-full' = 'drop-oldest' lets the job continue",
         up.table, here.table
     ))
 }

@@ -96,7 +96,7 @@ pub(super) fn dial(coordinator: CoordinatorEndpoint, seed: u64) -> mpsc::Receive
     let (events, receiver) = mpsc::channel(ORDERS);
     match coordinator {
         CoordinatorEndpoint::At(_) | CoordinatorEndpoint::Known(..) if !CLUSTER => {
-            unreachable!("a standalone binary has its own coordinator")
+            unreachable!("a standalone binary has its own coordinator and never connects to a remote one")
         }
         CoordinatorEndpoint::At(urls) => drop(tokio::spawn(run(urls, None, SmallRng::seed_from_u64(seed), events))),
         CoordinatorEndpoint::Known(urls, member) => {

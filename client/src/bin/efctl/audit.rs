@@ -63,7 +63,7 @@ pub async fn run(args: AuditArgs, session: &mut CliSession) -> Result<(), Exit> 
         Some(fault) => session.tell(fault),
         None if number < args.since_line => session.tell("no changes found"),
         None if args.verify => {
-            session.tell(format_args!("all audit log lines up to {number} are as they were written"))
+            session.tell(format_args!("all audit log lines up to {number} are as they were written: none was altered"))
         }
         None => {}
     }

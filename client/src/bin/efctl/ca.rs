@@ -72,7 +72,7 @@ async fn replace(
     let begins = before.old_root.is_empty();
     if dry_run {
         let what = match () {
-            () if begins => "a new root would sign certificates".to_string(),
+            () if begins => "a new root would sign certificates in place of the current root CA".to_string(),
             () if before.waiting_for.is_empty() => format!("the old root {} would be dropped", before.old_root),
             () if force => {
                 format!(
@@ -115,11 +115,11 @@ async fn replace(
         });
         let waited = session.unless_interrupted(pending_message, done).await?;
         authority = wait::reached(waited, wait, |last| {
-            format!("the old root cannot be dropped yet: it still waits for {}", waiting(last))
+            format!("the old root cannot be dropped yet: it still waits for {} to renew", waiting(last))
         })?;
     }
     match (authority.old_root.as_str(), authority.waiting_for.len()) {
-        ("", _) => session.line("the old root is dropped"),
+        ("", _) => session.line("the old root is dropped and no longer trusted"),
         (_, 0) => session.line("all members have renewed: `efctl ca replace` drops the old root"),
         (_, count) => session.line(format_args!(
             "the old root stays until {count} members have renewed; `efctl ca status` shows them, `efctl ca replace` drops it then"

@@ -31,7 +31,9 @@ pub async fn run(args: CancelArgs, session: &mut CliSession) -> Result<(), Exit>
     match ended.state.as_str() {
         "CANCELLED" => session.line(format_args!("job {} cancelled", wait::named(&ended))),
         // The job finished before the cancellation took effect.
-        "FINISHED" => session.line(format_args!("job {} had finished", wait::named(&ended))),
+        "FINISHED" => {
+            session.line(format_args!("job {} had finished already, so nothing was cancelled", wait::named(&ended)))
+        }
         _ => Err(wait::not_as_wanted(&ended)),
     }
 }

@@ -118,8 +118,8 @@ pub async fn run(args: ClusterArgs) -> Result<(), Exit> {
 
 /// The directory that contains this executable.
 fn binaries() -> Result<PathBuf, String> {
-    let this = std::env::current_exe().map_err(|e| format!("cannot find out where efctl is: {e}"))?;
-    this.parent().map(PathBuf::from).ok_or_else(|| "cannot find out where efctl is".into())
+    let this = std::env::current_exe().map_err(|e| format!("cannot find the path of the efctl executable: {e}"))?;
+    this.parent().map(PathBuf::from).ok_or_else(|| "cannot find the directory of the efctl executable".into())
 }
 
 fn greeting(cluster: &Cluster, workers: u16, slots: u64) -> String {

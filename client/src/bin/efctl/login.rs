@@ -42,7 +42,9 @@ pub async fn run(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exi
 
 async fn log_in(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit> {
     if connection.coordinator.is_some() {
-        return Err(Exit::Usage("`efctl login` takes the URL without --coordinator".into()));
+        return Err(Exit::Usage(
+            "`efctl login` takes the URL without --coordinator: pass the URL as an argument".into(),
+        ));
     }
     let store = store()?;
     store.read()?;

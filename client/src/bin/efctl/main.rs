@@ -295,7 +295,7 @@ fn main() -> ExitCode {
 /// when the thread that started them ends.
 fn block_on(work: impl Future<Output = Result<(), Exit>>) -> Result<(), Exit> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| Exit::Failed(format!("cannot start the runtime: {error}")))?.block_on(work)
+    runtime.map_err(|error| Exit::Failed(format!("cannot start the async runtime: {error}")))?.block_on(work)
 }
 
 fn contexts(args: context::ContextArgs, connection: &ConnectionArgs) -> Result<(), Exit> {

@@ -56,7 +56,7 @@ async fn settled(id: &str, revision: u32, wait: WaitArgs, session: &mut CliSessi
     if job.revision == revision && !aborted {
         return Ok(());
     }
-    let why = if aborted { last.reason } else { format!("revision {} has superseded it", job.revision) };
+    let why = if aborted { last.reason } else { format!("revision {} has superseded the requested one", job.revision) };
     let then = if ended(&job) { String::new() } else { format!("; revision {} keeps running", job.revision) };
     Err(Exit::Failed(format!("job {} does not run revision {revision}: {why}{then}", wait::named(&job))))
 }

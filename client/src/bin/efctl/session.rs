@@ -86,7 +86,7 @@ impl CliSession {
             context.as_mut().map_or(Ok(()), |context| context.follow(root))
         });
         if let Err(error) = kept {
-            self.tell(format_args!("the cluster's new root cannot be saved: {error}"));
+            self.tell(format_args!("the cluster's new root certificate cannot be saved: {error}"));
         }
     }
 

@@ -36,7 +36,7 @@ pub async fn drain(args: DrainArgs, session: &mut CliSession) -> Result<(), Exit
     let response = session.client.drain_worker(DrainWorkerRequest { worker: worker.clone(), dry_run }).await?;
     let id = response.worker.map_or(worker, |worker| worker.id);
     let moved = match response.jobs.len() {
-        0 => "it has no tasks".to_string(),
+        0 => "the worker has no tasks".to_string(),
         1 => format!("job {} moves", response.jobs[0]),
         _ => format!("jobs {} move", response.jobs.join(", ")),
     };

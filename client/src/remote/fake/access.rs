@@ -141,7 +141,9 @@ impl Access for Service {
             authority.old_root.clear();
             authority.waiting_for.clear();
         } else {
-            return Err(Status::failed_precondition("members wait for the new root"));
+            return Err(Status::failed_precondition(
+                "some members have not yet renewed their certificates under the new root",
+            ));
         }
         Ok(authority.clone().into())
     }

@@ -74,7 +74,7 @@ async fn wrong_scheme_error_names_the_right_url() {
     assert_eq!((error.code, error.message), (ErrorCode::Invalid, expected));
     let fake = Fake::start(pumps);
     let error = ask(&fake.url.replace("http", "https"), Some(&own), None).await.expect_err("no TLS is spoken there");
-    assert!(error.message.ends_with(&format!("are not encrypted; its URL is {}", fake.url)), "{error}");
+    assert!(error.message.ends_with(&format!("are not encrypted; the coordinator's URL is {}", fake.url)), "{error}");
     // The token is not sent over an unencrypted connection.
     ask(&fake.url, Some(&own), None).await.expect("no login is needed");
     assert_eq!(fake.world().access.brought, None);

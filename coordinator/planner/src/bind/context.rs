@@ -239,7 +239,7 @@ impl ExprPlanner for FlinkExpressions {
                 (Arrow::Utf8, number) if number.is_numeric() => return original(cast(left, number), right),
                 (number, Arrow::Utf8) if number.is_numeric() => return original(left, cast(right, number)),
                 (l, r) if kind(l) != kind(r) && kind(l) != TypeFamily::Any && kind(r) != TypeFamily::Any => {
-                    return refuse("accepted: values of one kind; CAST one of them");
+                    return refuse("accepted: values of one kind, such as two numbers; CAST one of them");
                 }
                 _ => {}
             }

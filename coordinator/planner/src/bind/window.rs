@@ -37,15 +37,18 @@ pub fn window(
     let intervals = parameters.iter().filter(|(_, kind)| matches!(kind, ParameterKind::Number(_)));
     let mandatory: Vec<&str> = intervals.map(|(name, _)| *name).collect();
     if let Some((_, at)) = lengths.iter().take(mandatory.len()).find(|(millis, _)| *millis <= 0) {
-        return Err(PlannerError::new(format!("{name} with a length of zero or less is not possible"), *at)
-            .hint("accepted: an INTERVAL of at least one millisecond"));
+        return Err(PlannerError::new(
+            format!("{name} with a length of zero or less is not possible: its intervals must be positive"),
+            *at,
+        )
+        .hint("accepted: an INTERVAL of at least one millisecond"));
     }
     if let ([part, _], [(length, _), (size, at), ..]) = (mandatory.as_slice(), lengths.as_slice())
         && size % length != 0
     {
         let what = part.to_lowercase();
         return Err(PlannerError::new(format!("{name}: the size is not a multiple of the {what}"), *at)
-            .hint(format!("accepted: {what} first, then a size that it divides")));
+            .hint(format!("accepted: {what} first, then a size that is a multiple of the {what}")));
     }
     let length = |at: usize| lengths.get(at).map_or(0, |(millis, _)| *millis);
     let window = make([length(0), length(1), length(2)]);

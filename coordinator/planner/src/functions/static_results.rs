@@ -73,7 +73,10 @@ pub fn result(core: &BuiltinUdf, args: &ReturnFieldArgs) -> Result<Option<FieldR
                     }
                     (_, _) => {
                         let known: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();
-                        return Err(refuse(&format!("names of {}, not `{name}`", known.join(", ")))?);
+                        return Err(refuse(&format!(
+                            "the field names of its row ({}), not `{name}`",
+                            known.join(", ")
+                        ))?);
                     }
                 }
             }

@@ -81,7 +81,7 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
             Some(_) => Err(format!(
                 "`{name}` is not a time attribute after a GROUP BY; only the window_time of a window remains one"
             )),
-            None => Err("an aggregate carries no watermark".into()),
+            None => Err("an aggregate carries no watermark, so its result is not a time attribute".into()),
         },
         LogicalPlan::Distinct(_) => Err(format!("`{name}` is not a time attribute after a DISTINCT")),
         LogicalPlan::Extension(extension) => {
@@ -92,8 +92,11 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
                         TimeAttribute::Event(_) => TimeAttributeKind::Event,
                         TimeAttribute::Processing(_) => TimeAttributeKind::Processing,
                     }),
-                    Some(_) => Err(format!("`{name}` is a window's bound; its time attribute is window_time")),
-                    None => Err(format!("after a window function the time attribute is window_time, not `{name}`")),
+                    Some(_) => Err(format!("`{name}` is a window's bound; the window's time attribute is window_time")),
+                    None => Err(format!(
+                        "after a window function the time attribute is window_time, not `{name}`; use \
+                     window_time instead"
+                    )),
                 };
             }
             if let Some(node) = extension.node.as_any().downcast_ref::<MatchNode>() {
@@ -101,9 +104,10 @@ pub fn attribute(plan: &LogicalPlan, index: usize) -> Result<TimeAttributeKind, 
                 return match (measure.is_some_and(|measure| node.is_time(measure)), &node.time) {
                     (true, TimeAttribute::Event(_)) => Ok(TimeAttributeKind::Event),
                     (true, TimeAttribute::Processing(_)) => Ok(TimeAttributeKind::Processing),
-                    (false, _) => {
-                        Err(format!("after MATCH_RECOGNIZE the time attribute is MATCH_ROWTIME(), not `{name}`"))
-                    }
+                    (false, _) => Err(format!(
+                        "after MATCH_RECOGNIZE the time attribute is MATCH_ROWTIME(), not `{name}`; use a \
+                         measure defined as MATCH_ROWTIME()"
+                    )),
                 };
             }
             if let Some(node) = extension.node.as_any().downcast_ref::<OperatorNode>()
@@ -161,7 +165,7 @@ fn expression(expr: &Expr, input: &LogicalPlan) -> Result<TimeAttributeKind, Str
         Expr::ScalarFunction(call) if call.func == LIBRARY.scalars[Builtin::CurrentTimestamp.name()] => {
             Ok(TimeAttributeKind::Processing)
         }
-        other => Err(format!("`{other}` is calculated, so it carries no watermark")),
+        other => Err(format!("`{other}` is calculated, so it carries no watermark and is not a time attribute")),
     }
 }
 

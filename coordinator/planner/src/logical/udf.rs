@@ -129,7 +129,7 @@ fn types(text: &str, named: bool) -> Result<Vec<Field>, String> {
     let fields = read().map_err(|error| error.to_string())?;
     match fields.iter().find(|field| field.ty.is_nested() || matches!(field.ty, DataType::Interval | DataType::Null)) {
         Some(field) => Err(format!(
-            "{} is not passed to functions; accepted: single values, not nested types or intervals",
+            "the type {} is not passed to functions; accepted: single values, not nested types or intervals",
             field.ty
         )),
         None if named && fields.is_empty() => {
@@ -252,11 +252,17 @@ impl AggregateUDFImpl for UserFunctionAdapter {
 pub fn misplaced(function: &CatalogFunction, at: SqlSpan) -> PlannerError {
     let name = &function.name;
     let (what, accepted) = match function.form {
-        UdfKind::Table => {
-            ("gives rows, not a value", format!("accepted: FROM t, LATERAL TABLE({name}(…)) AS u (column, …)"))
+        UdfKind::Table => (
+            "is a table function: it gives rows, not a value",
+            format!("accepted: FROM t, LATERAL TABLE({name}(…)) AS u (column, …)"),
+        ),
+        UdfKind::Scalar => {
+            ("is a scalar function: it gives a value, not rows", format!("accepted: SELECT {name}(…) FROM t"))
         }
-        UdfKind::Scalar => ("gives a value, not rows", format!("accepted: SELECT {name}(…) FROM t")),
-        UdfKind::Aggregate => ("gives a value for many rows", format!("accepted: SELECT {name}(…) FROM t GROUP BY k")),
+        UdfKind::Aggregate => (
+            "is an aggregate function: it gives a value for many rows",
+            format!("accepted: SELECT {name}(…) FROM t GROUP BY k"),
+        ),
     };
     PlannerError::new(format!("`{name}` {what}"), at).hint(accepted)
 }

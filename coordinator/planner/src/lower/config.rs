@@ -41,7 +41,11 @@ const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
     (options::RETRY_TIMEOUT, is_duration, DURATION),
     (options::SECRET_KEY, is_reference, REFERENCE),
     ("table.exec.async-lookup.buffer-capacity", is_capacity, "an integer from 1 to 100000"),
-    ("table.exec.async-lookup.output-mode", is_output_mode, "'ORDERED', or 'ALLOW_UNORDERED', which is ordered too"),
+    (
+        "table.exec.async-lookup.output-mode",
+        is_output_mode,
+        "'ORDERED', or 'ALLOW_UNORDERED', which is accepted but keeps the order too",
+    ),
     ("table.exec.async-lookup.timeout", is_duration, DURATION),
     ("table.exec.sink.not-null-enforcer", is_enforcer, "'ERROR' or 'DROP'"),
     (EVENTS_DUPLICATE, is_flag, "true or false"),
@@ -172,11 +176,13 @@ pub fn without_checkpoints(plan: &Plan) -> Vec<String> {
     }
     let off = format!("SET '{}' = '0 s'", job_config::INTERVAL);
     if plan.operators.iter().any(|op| op.kind.is_bridge()) {
-        return vec![format!("{off} has no effect: rows from sites are delivered with checkpoints, so these stay on")];
+        return vec![format!(
+            "{off} has no effect: rows from sites are delivered with checkpoints, so checkpoints stay on"
+        )];
     }
     let waits = |op: &PlanOperator| match &op.kind {
         OperatorKind::Sink(sink) if sink.connector.guarantee() == SinkGuarantee::ExactlyOnce => Some(format!(
-            "table `{}`: its rows appear with checkpoints, and {off} takes none before the job ends",
+            "table `{}`: its rows appear with checkpoints, and {off} takes no checkpoint before the job ends",
             sink.table
         )),
         _ => None,

@@ -329,7 +329,11 @@ impl CorrelationDomain {
                 self.ordered(grouped, plan)
             }
             other => {
-                not_impl_err!("a subquery that reads the query around it below {} is not supported", other.display())
+                not_impl_err!(
+                    "a subquery that reads the query around it below {} is not supported: the reference to the \
+                 outer query is in the input of that operation",
+                    other.display()
+                )
             }
         }
     }

@@ -167,7 +167,9 @@ impl VisitorMut for QueryRewriter<'_> {
         self.aggregate_depth += usize::from(is_aggregate_call(expr));
         if self.aggregate_depth > AGGREGATE_DEPTH_MAX {
             let what = format!("aggregate functions nest more than {AGGREGATE_DEPTH_MAX} deep");
-            return fail(PlannerError::new(what, span(expr.span())).hint("accepted: a view for each level"));
+            return fail(
+                PlannerError::new(what, span(expr.span())).hint("accepted: a view for each level of nested aggregates"),
+            );
         }
         flow(self.before(expr))
     }

@@ -20,8 +20,8 @@ use datafusion_sql::sqlparser::ast::{
 use ef_proto::plan::MatchSkipStrategy;
 use std::ops::ControlFlow;
 
-const PATTERNS: &str =
-    "accepted: variables one after the other, each with ?, *, +, {n}, {n,}, {n,m}, or with these followed by ?";
+const PATTERNS: &str = "accepted: pattern variables one after the other, each with ?, *, +, {n}, {n,}, {n,m}, or with these \
+     followed by ?";
 
 /// Splits a MATCH_RECOGNIZE into its input table and its parsed clauses.
 pub fn recognize(
@@ -56,8 +56,8 @@ pub fn recognize(
     };
     let partition_by = partition_by.iter().map(column).collect::<Result<_, _>>()?;
     let Some((by, ties)) = order_by.split_first().filter(|(by, _)| by.options.asc != Some(false)) else {
-        let error = PlannerError::new("MATCH_RECOGNIZE needs ORDER BY with a time, ascending", span(at));
-        return Err(error.hint("accepted: ORDER BY ts, the column of a WATERMARK; others may follow it"));
+        let error = PlannerError::new("MATCH_RECOGNIZE needs ORDER BY with a time attribute, ascending", span(at));
+        return Err(error.hint("accepted: ORDER BY ts, the column of a WATERMARK; other columns may follow"));
     };
     let order_by = column(&by.expr)?;
     let tie = |by: &OrderByExpr| {
@@ -78,7 +78,9 @@ pub fn recognize(
             format!("the pattern ends with `{name}`, which may match an unlimited number of rows"),
             span(at),
         );
-        return Err(error.hint(format!("accepted: `{name}` with ? after its quantifier, or another variable after it")));
+        return Err(error.hint(format!(
+            "accepted: `{name}` with ? after its quantifier (reluctant), or another variable after it"
+        )));
     }
     if variables.iter().all(|variable| variable.least == 0) {
         let error = PlannerError::new(
@@ -206,9 +208,11 @@ fn sequence(
                 _ => return Err(unsupported("a quantifier after a group", at, PATTERNS)),
             };
             if most.is_some_and(|most| most == 0 || most < least) {
-                return Err(
-                    PlannerError::new(format!("`{symbol}{quantifier}` matches no row"), span(at)).hint(PATTERNS)
-                );
+                return Err(PlannerError::new(
+                    format!("`{symbol}{quantifier}` matches no row: its maximum is 0 or below its minimum"),
+                    span(at),
+                )
+                .hint(PATTERNS));
             }
             variable(symbol, least, most, greedy)
         }
@@ -313,7 +317,11 @@ impl PatternItemCollector<'_> {
             }
             "MATCH_PROCTIME" => Some(call(Ident::with_span(at, "PROCTIME"), vec![])),
             "PREV" | "NEXT" | "CLASSIFIER" | "MATCH_NUMBER" => {
-                return Err(unsupported(name, at, "accepted: LAST(a.column, 1) for the row before, FIRST, aggregates"));
+                return Err(unsupported(
+                    name,
+                    at,
+                    "accepted: LAST(a.column, 1) for the previous row, FIRST, aggregates",
+                ));
             }
             _ if LIBRARY.aggregates.contains_key(&name.to_lowercase()) => {
                 let mut function = function.clone();

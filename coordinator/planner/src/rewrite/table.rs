@@ -17,7 +17,9 @@ impl QueryRewriter<'_> {
         let at = span(expr.span());
         let accepted = format!("accepted: TABLE(f(…)) with f one of {}", TABLE_FUNCTIONS.join(", "));
         let Expr::Function(function) = expr else {
-            return Err(PlannerError::new(format!("`TABLE({expr})` is not a call"), at).hint(accepted));
+            return Err(
+                PlannerError::new(format!("`TABLE({expr})` is not a call of a table function"), at).hint(accepted)
+            );
         };
         let name = function.name.to_string().to_uppercase();
         let Some(shape) = TableFunction::of(&name) else {

@@ -47,7 +47,10 @@ impl SqlHints {
             } else if word(&mut parser, STATE_TTL) {
                 let ttls = ttl::parse(options(&mut parser).map_err(wrong)?, at)?;
                 let Some(place) = select else {
-                    let error = PlannerError::new("the hint STATE_TTL does not follow a SELECT", at);
+                    let error = PlannerError::new(
+                        "the hint STATE_TTL does not follow a SELECT; put it directly after that keyword",
+                        at,
+                    );
                     return Err(error.hint("accepted: SELECT /*+ STATE_TTL('t' = '1 d') */ … FROM t"));
                 };
                 self.ttls.entry((place.line, place.column)).or_default().extend(ttls);
@@ -79,7 +82,7 @@ impl SqlHints {
                 Ok(())
             }
             _ => {
-                let error = PlannerError::new("the hint OPTIONS does not follow a table", at);
+                let error = PlannerError::new("the hint OPTIONS does not follow a table name", at);
                 Err(error.hint("accepted: FROM t /*+ OPTIONS('key' = 'value') */"))
             }
         }

@@ -39,7 +39,10 @@ pub fn like(parser: &mut Parser) -> Result<LikeClause, ParserError> {
 pub fn merge(mut new: CreateTable, like: &LikeClause, base: &CreateTable) -> Result<CreateTable, PlannerError> {
     let rule = |part: usize| like.rules[part];
     let twice = |what: String| {
-        let message = format!("{what} is declared both in table `{}` and here", like.table.text);
+        let message = format!(
+            "{what} is declared both in table `{}` and here, in the table that copies it with LIKE",
+            like.table.text
+        );
         PlannerError::new(message, like.table.span)
             .hint("accepted: OVERWRITING … in the brackets after LIKE, or EXCLUDING …")
     };

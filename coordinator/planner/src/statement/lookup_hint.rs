@@ -122,5 +122,5 @@ fn alias(tokens: &[TokenWithSpan]) -> Option<&str> {
 
 /// The error for a hint that does not follow a SELECT.
 pub fn misplaced_hint(at: SqlSpan) -> PlannerError {
-    PlannerError::new("the hint LOOKUP does not follow a SELECT", at).hint(ACCEPTED)
+    PlannerError::new("the hint LOOKUP does not follow a SELECT; put it directly after that keyword", at).hint(ACCEPTED)
 }

@@ -84,7 +84,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ("SELECT * FROM TABLE(TUMBLE(TABLE s, DESCRIPTOR(ts), 10));", "`10` is not an INTERVAL literal", 1, 53),
     (
         "SELECT * FROM TABLE(TUMBLE(TABLE s, DESCRIPTOR(ts), INTERVAL '1' MONTH));",
-        "has no fixed length; use days or less",
+        "has no fixed length; use days or smaller units",
         1,
         62,
     ),
@@ -117,7 +117,7 @@ const BAD: &[(&str, &str, u64, u64)] = &[
         1,
         15,
     ),
-    ("SELECT /*+ OPTIONS('a'='b') */ k FROM s;", "the hint OPTIONS does not follow a table", 1, 8),
+    ("SELECT /*+ OPTIONS('a'='b') */ k FROM s;", "the hint OPTIONS does not follow a table name", 1, 8),
     ("SELECT DISTINCT ON (k) k FROM s;", "DISTINCT ON is not supported", 1, 1),
     (
         "CREATE TABLE t (n INT) WITH ('connector' = 'datagen');\nSELECT a.n FROM t AS a JOIN t AS b ON a.n < b.n;",

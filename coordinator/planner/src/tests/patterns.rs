@@ -34,7 +34,7 @@ fn other_columns_behind_the_time_sort_rows_of_equal_times() {
     let by_time = format!(
         "{TABLE}\nSELECT * FROM s MATCH_RECOGNIZE (ORDER BY ts DESC, v MEASURES a.v AS x PATTERN (a b) DEFINE a AS a.v > 1);"
     );
-    assert!(refused(&by_time).to_string().contains("ORDER BY with a time, ascending"));
+    assert!(refused(&by_time).to_string().contains("ORDER BY with a time attribute, ascending"));
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn what_is_no_time_attribute_is_refused_with_the_reason() {
         ("minutes", "window_start", "is not a time attribute after a GROUP BY; only the window_time"),
         ("minutes", "latest", "an aggregate carries no watermark"),
         ("assigned", "ts", "after a window function the time attribute is window_time, not `ts`"),
-        ("assigned", "window_end", "is a window's bound; its time attribute is window_time"),
+        ("assigned", "window_end", "is a window's bound; the window's time attribute is window_time"),
         ("grouped", "ts", "is not a time attribute after a GROUP BY"),
         ("distinct_ts", "ts", "is not a time attribute after a DISTINCT"),
         ("half", "ts", "table `plain` has no watermark"),

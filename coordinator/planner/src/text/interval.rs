@@ -20,7 +20,7 @@ pub fn millis(expr: &Expr) -> Result<i64, String> {
         Expr::Nested(expr) => millis(expr),
         Expr::Interval(literal) => match length(literal)? {
             IntervalLength::Millis(millis) => Ok(millis),
-            IntervalLength::Months(_) => Err(format!("`{expr}` has no fixed length; use days or less")),
+            IntervalLength::Months(_) => Err(format!("`{expr}` has no fixed length; use days or smaller units")),
         },
         _ => Err(format!("`{expr}` is not an INTERVAL literal")),
     }

@@ -159,8 +159,8 @@ fn is_operator(word: &str) -> bool {
 
 pub fn too_deep(at: SqlSpan) -> PlannerError {
     PlannerError::new("the statement is nested too deeply", at).hint(format!(
-        "accepted: fewer than 50 brackets inside one another and {} operators in a row; IN (…) for many alternatives, \
-         a view for each part of a long query",
+        "accepted: fewer than 50 brackets inside one another and {} operators in a row; use IN (…) for many \
+         alternatives, a view for each part of a long query",
         ef_proto::expr::DEPTH_MAX
     ))
 }

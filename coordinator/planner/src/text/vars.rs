@@ -119,7 +119,9 @@ fn scan(
             })?;
             if text.len() + value.len() > sql.len() + SUBSTITUTED_BYTES_MAX {
                 let what = format!("variables add more than {SUBSTITUTED_BYTES_MAX} bytes to the SQL");
-                return Err(PlannerError::new(what, at).hint("each use of a variable counts").locate(sql));
+                return Err(PlannerError::new(what, at)
+                    .hint("each use of a variable counts towards this limit")
+                    .locate(sql));
             }
             let len = value.chars().count();
             edits.push(Edit { at: written, len, from: i, from_len: end + 1 - i });

@@ -241,7 +241,7 @@ fn values_that_change_the_plan_are_refused() {
         let mut options: BTreeMap<&str, String> = base.iter().map(|(key, text)| (*key, text.to_string())).collect();
         options.insert(key, "${site:x}".into());
         let error = filled(Used::Read, &mut given(&options), "1").expect_err(key);
-        let expected = format!("table `t`: option '{key}': found '${{site:x}}', expected its value");
+        let expected = format!("table `t`: option '{key}': found '${{site:x}}', but a placeholder is not allowed here");
         assert!(error.key == key && error.message.starts_with(&expected), "{error}");
     }
     // An option that names a column determines the plan, so its value must not come from a site label, which may differ

@@ -102,8 +102,8 @@ fn values_are_checked_where_they_are_written() {
         (&[("properties.sasl.mechanism", "GSSAPI")], "expected 'PLAIN', 'SCRAM-SHA-256', 'SCRAM-SHA-512'"),
         (&[("properties.fetch.min.bytes", "many")], "expected an integer"),
         (&[("properties.security.protocol", "SASL_SSL")], "'properties.sasl.mechanism' is missing"),
-        (&[("properties.sasl.username", "u")], "expected 'properties.security.protocol' to be 'SASL_SSL'"),
-        (&[("properties.ssl.ca.pem", "PEM")], "expected 'properties.security.protocol' to be 'SSL'"),
+        (&[("properties.sasl.username", "u")], "unless 'properties.security.protocol' is 'SASL_SSL'"),
+        (&[("properties.ssl.ca.pem", "PEM")], "unless 'properties.security.protocol' is 'SSL'"),
         (
             &[("properties.request.timeout.ms", "1"), ("properties.socket.timeout.ms", "2")],
             "duplicates another name of 'socket.timeout.ms'",

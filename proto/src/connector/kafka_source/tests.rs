@@ -88,9 +88,12 @@ fn errors_name_the_option_what_was_found_and_what_is_expected() {
         (&[("topic", "a"), ("topic-pattern", "b")], "'topic' and 'topic-pattern' are both given"),
         (&[("properties.auto.offset.reset", "smallest")], "found 'smallest', expected 'earliest', 'latest' or 'none'"),
         (&[("scan.startup.mode", "newest")], "found 'newest', expected 'earliest-offset', 'latest-offset'"),
-        (&[("scan.startup.mode", "group-offsets")], "expected 'properties.group.id' to name"),
+        (&[("scan.startup.mode", "group-offsets")], "set 'properties.group.id'"),
         (&[("scan.startup.mode", "timestamp")], "'scan.startup.timestamp-millis' is missing"),
-        (&[("scan.startup.timestamp-millis", "1")], "'scan.startup.mode' is 'earliest-offset', expected 'timestamp'"),
+        (
+            &[("scan.startup.timestamp-millis", "1")],
+            "'scan.startup.mode' is 'earliest-offset', but only the mode 'timestamp' uses",
+        ),
         (
             &[("scan.bounded.mode", "specific-offsets"), ("scan.bounded.specific-offsets", "0:1")],
             "found '0:1', expected offsets like 'partition:0,offset:42;partition:1,offset:300'",
@@ -121,7 +124,7 @@ fn errors_name_the_option_what_was_found_and_what_is_expected() {
         ),
         (
             &[("key.format", "json"), ("key.fields", "k_line"), ("key.fields-prefix", "k_")],
-            "expected 'value.fields-include' = 'EXCEPT_KEY'",
+            "requires 'value.fields-include' = 'EXCEPT_KEY'",
         ),
         (&[("format", "json"), ("value.format", "json")], "options 'format' and 'value.format' are both given"),
         (
@@ -166,8 +169,8 @@ fn the_key_of_upsert_kafka_is_the_primary_key() {
     assert!(source.key.is_some(), "they are read from there");
     for (more, expected) in [
         (&[("value.format", "json")][..], "'key.format' is missing, expected a format for the columns of PRIMARY KEY"),
-        (&[("key.fields", "value"), formats[0], formats[1]], "expected PRIMARY KEY to define the key"),
-        (&[("key.format", "json"), ("value.format", "debezium-json")], "expected a format of plain rows"),
+        (&[("key.fields", "value"), formats[0], formats[1]], "takes its key from the PRIMARY KEY"),
+        (&[("key.format", "json"), ("value.format", "debezium-json")], "use an insert-only format"),
         (&[("scan.startup.mode", "latest-offset"), formats[0], formats[1]], "unknown option 'scan.startup.mode'"),
     ] {
         let error = parse(more).expect_err(expected);

@@ -86,7 +86,7 @@ fn flinks_options_of_caches_retries_and_async_lookups_are_taken() {
 fn bad_options_are_named_with_what_would_be_accepted() {
     for (base, more, expected) in [
         (&REDIS[..], ("lookup.cache", "FULL"), "found 'FULL', expected 'NONE' or 'PARTIAL'"),
-        (&REDIS, ("lookup.partial-cache.max-rows", "5"), "expected 'lookup.cache' = 'PARTIAL'"),
+        (&REDIS, ("lookup.partial-cache.max-rows", "5"), "enable the cache with 'lookup.cache' = 'PARTIAL'"),
         (&REDIS, ("lookup.max-retries", "-1"), "an integer of at least 0"),
         (&REDIS, ("lookup.async.buffer-capacity", "0"), "from 1 to 100000"),
         (&REDIS, ("mode", "list"), "'string' or 'hash'"),

@@ -39,7 +39,7 @@ pub(in crate::connector) fn source_format(
     };
     if let Some(other) = contradiction {
         let what = format!(
-            "option 'on-error' is 'fail' and '{other}' keeps the job from failing, expected one of them, not both"
+            "option 'on-error' is 'fail' and '{other}' keeps the job from failing; remove one of the two options"
         );
         return Err(ON_ERROR.error(options, what));
     }

@@ -111,7 +111,7 @@ fn undecodable_message_fails_the_job_only_if_configured() {
     }
     for (other, key) in [(table, "'error.table'"), ((ignores, "true"), "'json.ignore-parse-errors'")] {
         let error = on_error(&[("on-error", "fail"), other]).expect_err("both cannot be").to_string();
-        assert!(error.contains(key) && error.contains("expected one of them"), "{error}");
+        assert!(error.contains(key) && error.contains("remove one of the two"), "{error}");
     }
     assert!(on_error(&[("on-error", "stop")]).expect_err("no such word").to_string().contains("'skip' or 'fail'"));
     assert!(sink(&[("on-error", "fail")]).is_ok(), "a table may be read and written");

@@ -9,15 +9,15 @@ pub(super) fn wrong_filter(filter: &str) -> Option<&'static str> {
         return Some("is too long or has a zero byte, which MQTT does not allow");
     }
     if filter.starts_with("$share/") {
-        return Some("is a shared subscription, expected the filter alone and its group in 'shared.group'");
+        return Some("is a shared subscription; remove the '$share/GROUP/' prefix and set the group in 'shared.group'");
     }
     let levels: Vec<&str> = filter.split('/').collect();
     for (at, level) in levels.iter().enumerate() {
         if level.contains('#') && (*level != "#" || at + 1 != levels.len()) {
-            return Some("has '#' elsewhere than as its last level, expected 'plants/#'");
+            return Some("has '#' elsewhere than as its last level; a valid filter is 'plants/#'");
         }
         if level.contains('+') && *level != "+" {
-            return Some("has '+' beside other text in a level, expected 'plants/+/temperature'");
+            return Some("has '+' beside other text in a level; a valid filter is 'plants/+/temperature'");
         }
     }
     None

@@ -156,7 +156,7 @@ fn an_error_names_the_key_what_was_found_and_what_would_be_accepted() {
         (
             vec![("connector", "datagen"), ("fields.id.min", "5"), ("fields.id.max", "4")],
             "fields.id.min",
-            "table `t`: option 'fields.id.min' is greater than 'fields.id.max', expected a value that does not exceed the latter",
+            "table `t`: option 'fields.id.min' is greater than 'fields.id.max', but must be less than or equal to that option",
         ),
         (
             vec![("connector", "datagen"), ("tier", "moon")],
@@ -183,7 +183,7 @@ fn an_error_names_the_key_what_was_found_and_what_would_be_accepted() {
 fn a_changelog_reaches_files_only_as_changelog_json() {
     let json = [("connector", "filesystem"), ("path", "x"), ("format", "json")];
     assert!(sink(&json, false).is_ok());
-    assert!(sink(&json, true).expect_err("json has no row kinds").message.contains("expected 'changelog-json'"));
+    assert!(sink(&json, true).expect_err("json has no row kinds").message.contains("use 'changelog-json'"));
     let changelog = [("connector", "filesystem"), ("path", "x"), ("format", "changelog-json")];
     assert!(matches!(sink(&changelog, true), Ok((_, Some(TableFormat::ChangelogJson(_))))));
     assert!(source(&changelog).is_err());

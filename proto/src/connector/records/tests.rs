@@ -33,7 +33,7 @@ fn raw_is_one_column() {
     assert_eq!(text(&[]), Ok(None), "binary, as in Flink, and not asked for");
     assert_eq!(text(&[("raw.encoding", "text")]), Ok(Some(true)));
     let both = text(&[("raw.encoding", "text"), ("raw.endianness", "big-endian")]).unwrap_err();
-    assert!(both.contains("expected one of them"), "{both}");
+    assert!(both.contains("remove one of the two"), "{both}");
     let error = parse(&[("format", "raw")], &columns(&[DataType::String, DataType::Int8]), true).unwrap_err();
     assert_eq!(
         error.message,
@@ -94,7 +94,7 @@ fn a_registry_is_addressed_and_its_credentials_are_secrets() {
     for (more, written, says) in [
         (&[][..], true, "option 'avro-confluent.subject' is missing"),
         (&[("avro-confluent.basic-auth.user-info", "u:p")], false, "found a secret in plain text"),
-        (&[user, ("avro-confluent.bearer-auth.token", "${secret:x}")], false, "expected one"),
+        (&[user, ("avro-confluent.bearer-auth.token", "${secret:x}")], false, "only one kind"),
         (&[("avro-confluent.url", "http://u:p@registry")], false, "without user or password"),
         (&[("avro-confluent.url", "registry:8081")], false, "expected the registry's address"),
         (&[("avro-confluent.basic-auth.credentials-source", "URL")], false, "expected 'USER_INFO'"),

@@ -37,7 +37,7 @@ impl CoordinatorFlags<'_> {
         let plain = urls.iter().filter(|url| url.starts_with("http:")).count();
         let wrong = |what: &str| Err(Error::invalid(format!("{} {}: {what}", self.flag, urls.join(","))));
         if brought && plain > 0 {
-            return wrong("a token or a certificate is used over https:// only");
+            return wrong("a token or a certificate is used over https:// only; change the URL to https://");
         }
         if plain > 0 && plain < urls.len() {
             return wrong("either all coordinator URLs must be https:// or none");

@@ -34,7 +34,7 @@ impl CompiledCalc {
             if expr.ty != field.ty {
                 return Err(Error::new(
                     ErrorCode::Internal,
-                    format!("column `{}` is {}, its expression {expr} is {}", field.name, field.ty, expr.ty),
+                    format!("column `{}` is {}, but its expression {expr} is {}", field.name, field.ty, expr.ty),
                 ));
             }
             expr.visit_columns(&mut |index| used.push(index));

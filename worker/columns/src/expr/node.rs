@@ -128,8 +128,12 @@ fn subset(node: &ExprNode, columns: &[usize], chosen: &BooleanBuffer, rows: &Eva
     let filter = BooleanArray::new(chosen.clone(), None);
     let mut narrowed = rows.columns.to_vec();
     for index in columns {
-        narrowed[*index] = arrow_select::filter::filter(&narrowed[*index], &filter)
-            .map_err(|e| Error::new(ErrorCode::Internal, format!("cannot select the rows of a branch: {e}")))?;
+        narrowed[*index] = arrow_select::filter::filter(&narrowed[*index], &filter).map_err(|e| {
+            Error::new(
+                ErrorCode::Internal,
+                format!("cannot select the rows of a branch of a conditional expression: {e}"),
+            )
+        })?;
     }
     let rows = EvalInput { columns: &narrowed, len, now_ms: rows.now_ms, watermark_ms: rows.watermark_ms };
     Ok(node.evaluate(&rows)?.to_array(len))

@@ -105,7 +105,10 @@ pub fn read(memory: &[u8], at: u32, rows: usize, ty: &DataType) -> Result<ArrayR
     };
     let [count, columns] = numbers(memory, at as usize)?;
     if columns as usize != fields.len() + 1 {
-        return Err(format!("the function returned {columns} columns; expected: {} and their ends", fields.len()));
+        return Err(format!(
+            "the function returned {columns} columns; expected: {} and their ends (one more column, of row offsets)",
+            fields.len()
+        ));
     }
     let count = count as usize;
     let [_, ends, _] = numbers(memory, at as usize + 8)?;

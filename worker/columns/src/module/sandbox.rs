@@ -88,8 +88,8 @@ impl Sandbox {
         let allowed = |import: &wasmtime::ImportType<'_>| (import.module(), import.name()) == ("edgeflow", "fail");
         if let Some(import) = module.imports().find(|import| !allowed(import)) {
             return Err(Error::invalid(format!(
-                "a module of functions asks for `{}.{}`; it gets no files, no network and no clock (in Rust build for \
-                 wasm32-unknown-unknown)",
+                "a module of functions asks for `{}.{}`; a module gets no files, no network and no clock (in \
+                 Rust build for wasm32-unknown-unknown)",
                 import.module(),
                 import.name()
             )));
@@ -161,7 +161,8 @@ impl Instance {
         let available = memory.len().checked_sub(at as usize);
         if available.is_none_or(|available| available < bytes) || !at.is_multiple_of(8) {
             return Err(format!(
-                "`edgeflow_reserve` answered {at} for {bytes} bytes; expected: free space at a multiple of 8"
+                "`edgeflow_reserve` answered {at} for {bytes} bytes; expected: the address of free space at \
+                 a multiple of 8"
             ));
         }
         let mut starts = [0; 2];

@@ -19,7 +19,7 @@ impl RuntimeFile {
     fn read(path: PathBuf) -> Result<RuntimeFile, String> {
         let shown = path.display();
         if path.metadata().is_ok_and(|file| !file.is_file()) {
-            return Err(format!("--runtime {shown}: it is not a regular file"));
+            return Err(format!("--runtime {shown}: the path is not a regular file"));
         }
         let file = std::fs::read(&path).map_err(|error| format!("cannot read the runtime {shown}: {error}"))?;
         let found = elf::loaded(file).and_then(|bytes| Some((Runtime::of(&bytes)?, bytes)));

@@ -109,7 +109,9 @@ async fn change(
     let ModelChangeArgs { model, reason, dry_run, wait, output } = args;
     if wait.is_wanted() && matches!(registry, Models::Own { .. }) {
         return Err(Exit::Usage(
-            "--wait needs a coordinator, which knows the jobs; `efctl run --listen` also acts as a coordinator".into(),
+            "--wait needs a coordinator, which knows the jobs that use the model; `efctl run --listen` also \
+             acts as a coordinator"
+                .into(),
         ));
     }
     let reason = reason.clone().unwrap_or_default();
@@ -177,9 +179,10 @@ async fn switched(
     for used in model.uses.iter().filter(|used| used.reference == reference && used.scores) {
         let ModelUse { version, generation, since_epoch, .. } = used;
         match open.contains(used) {
-            true if used.state == "AWAY" => {
-                session.tell(format_args!("{} switches when it is back online", models::user(used)))
-            }
+            true if used.state == "AWAY" => session.tell(format_args!(
+                "{} switches when it is back online, and keeps its model version until then",
+                models::user(used)
+            )),
             true => {}
             false => session.tell(format_args!(
                 "{} has version {version}: generation {generation}, after checkpoint {since_epoch}",

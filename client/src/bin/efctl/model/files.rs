@@ -120,7 +120,7 @@ pub async fn test(args: TestModelArgs, registry: &Models, session: &mut CliSessi
     if columns.is_empty() {
         let signature = ef_client::show::human::line(&version.signature);
         return Err(Exit::Usage(format!(
-            "--columns is missing: the version has no profile that names its inputs, {signature}"
+            "--columns is missing: the model version has no profile that names its inputs, {signature}"
         )));
     }
     let runner = ModelRunner::of_columns(&registry.file(&version).await?, &columns)?;

@@ -186,21 +186,27 @@ async fn root_is_replaced_in_two_steps_or_waited_for() {
     assert_eq!(efctl(&fake, &["ca", "export"]).await.done(), "-----BEGIN CERTIFICATE-----\n");
     assert_eq!(
         efctl(&fake, &["ca", "replace", "--dry-run"]).await.done(),
-        "a new root would sign certificates (dry run)\n"
+        "a new root would sign certificates in place of the current root CA (dry run)\n"
     );
     let out = efctl(&fake, &["ca", "replace"]).await.done();
     assert_has(&out, &["root root-2 signs certificates from now on\n", "stays until 3 members have renewed"]);
     assert_has(&efctl(&fake, &["ca", "status"]).await.done(), &["root-1", "Waiting for:\n  w1\n  w2\n  hall-1\n"]);
-    assert_eq!(efctl(&fake, &["ca", "replace"]).await.failed(1), "members wait for the new root");
+    assert_eq!(
+        efctl(&fake, &["ca", "replace"]).await.failed(1),
+        "some members have not yet renewed their certificates under the new root"
+    );
     let message = efctl(&fake, &["ca", "replace", "--wait=10ms"]).await.failed(4);
-    assert_eq!(message, "the old root cannot be dropped yet: it still waits for w1, w2, hall-1 after 10ms");
+    assert_eq!(message, "the old root cannot be dropped yet: it still waits for w1, w2, hall-1 to renew after 10ms");
     let out = efctl(&fake, &["ca", "replace", "--force", "--dry-run"]).await.done();
     assert_has(&out, &["would be dropped; these members would have to join again: w1, w2, hall-1 (dry run)"]);
     fake.change(|world| world.access.renewing = true);
-    assert_eq!(efctl(&fake, &["ca", "replace", "--wait"]).await.done(), "the old root is dropped\n");
+    assert_eq!(
+        efctl(&fake, &["ca", "replace", "--wait"]).await.done(),
+        "the old root is dropped and no longer trusted\n"
+    );
     assert_eq!(fake.world().access.authority.old_root, "");
     let out = efctl(&fake, &["ca", "replace", "--wait"]).await.done();
-    assert_eq!(out, "root root-2 signs certificates from now on\nthe old root is dropped\n");
+    assert_eq!(out, "root root-2 signs certificates from now on\nthe old root is dropped and no longer trusted\n");
 }
 
 #[tokio::test]
@@ -219,7 +225,7 @@ LINE   AT                         WHO       WHAT   ON
     let stored = fake.world().access.audit[0].text.clone();
     assert!(efctl(&fake, &["audit", "-o", "json"]).await.done().starts_with(&format!("{stored}\n")));
     let ran = efctl(&fake, &["audit", "--verify"]).await;
-    assert_eq!(ran.err, "all audit log lines up to 2 are as they were written\n");
+    assert_eq!(ran.err, "all audit log lines up to 2 are as they were written: none was altered\n");
     assert_eq!(ran.done(), expected);
     fake.change(|world| {
         world.audit(3, "ada", "its hash is another");

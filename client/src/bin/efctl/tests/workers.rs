@@ -53,5 +53,5 @@ async fn drain_lists_moving_jobs_and_waits_for_them() {
     assert_eq!(fake.world().workers[0].tasks.len(), 1);
     let out = efctl(&fake, &["drain", "w1", "--wait"]).await.done();
     assert_eq!(out, "worker w1 draining: job pumps-1 moves\nworker w1 drained\n");
-    assert_eq!(efctl(&fake, &["drain", "w1"]).await.done(), "worker w1 draining: it has no tasks\n");
+    assert_eq!(efctl(&fake, &["drain", "w1"]).await.done(), "worker w1 draining: the worker has no tasks\n");
 }

@@ -172,7 +172,7 @@ impl ModelFunctionCall<'_> {
         let wrong = |message: String, hint: &str| Err(self.error(message, self.call.span).hint(hint));
         let Some(training) = declared.training.clone() else {
             return wrong(
-                format!("model `{name}` cannot learn"),
+                format!("model `{name}` cannot learn, so ML_LEARN cannot train it"),
                 "accepted: a model with 'provider' = 'learn', without a version",
             );
         };
@@ -189,7 +189,7 @@ impl ModelFunctionCall<'_> {
         if learner.algorithm == LearningAlgorithm::BoostedTrees && !keys.is_empty() {
             return wrong(
                 "boosted trees with PARTITION BY are not supported".into(),
-                "accepted: one model, with the key among its inputs",
+                "accepted: one model for all keys, without PARTITION BY, with the key among its inputs",
             );
         }
         if has_label {
@@ -197,7 +197,10 @@ impl ModelFunctionCall<'_> {
             let is_text = ty == DataType::String;
             if learner.numbered_classes().is_none() && !is_text || is_text && learner.classes.is_empty() {
                 let message = format!("the label `{}` is {ty}, which model `{name}` does not predict", ident.value);
-                return wrong(message, "accepted: a STRING where 'classes' are strings, else a number or a BOOLEAN");
+                return wrong(
+                    message,
+                    "accepted: a STRING label where the model's 'classes' are strings, else a number or a BOOLEAN",
+                );
             }
             wanted.push((column, matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64)));
         }

@@ -73,7 +73,7 @@ const MIN_ROWS: OptionSpec = OptionSpec::new(
 const ACTION: OptionSpec = OptionSpec::new(
     "publish.action",
     "'promote', 'rollout' or 'register'",
-    "What happens to a version after it is published.",
+    "What happens to a model version after it is published.",
 )
 .or("promote");
 const IF: OptionSpec = OptionSpec::new(

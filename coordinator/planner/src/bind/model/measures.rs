@@ -67,7 +67,10 @@ pub fn drift(
     span: SqlSpan,
 ) -> std::result::Result<LogicalPlan, PlannerError> {
     if size_ms <= 0 {
-        let error = PlannerError::new("ML_DRIFT with a length of zero or less is not possible", size_at);
+        let error = PlannerError::new(
+            "ML_DRIFT with a length of zero or less is not possible: its window must be longer than 0",
+            size_at,
+        );
         return Err(error.hint("accepted: an INTERVAL of at least one millisecond"));
     }
     let columns = binned.schema().columns();

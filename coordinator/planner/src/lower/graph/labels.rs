@@ -18,8 +18,9 @@ pub fn notices(graph: &OperatorGraph) -> Vec<String> {
     });
     let notice = |(node, has_no_horizon): (&GraphNode, bool)| match &node.kind {
         OperatorKind::Guard(guard) if has_no_horizon => Some(format!(
-            "the guards of model `{}` read a join without time bounds: if some labels come later than others, a \
-             harmless candidate looks worse than the champion; an interval join waits for each row's horizon",
+            "the guards of model `{}` read a join without time bounds: if some labels come later than \
+             others, a harmless candidate version looks worse than the champion; use an interval join, which \
+             holds each row until its time bound has passed",
             guard.reference.model
         )),
         _ => None,

@@ -181,12 +181,13 @@ impl PlacementSolver<'_> {
                     false => format!("sites {}", place.sites),
                 };
                 let message = format!(
-                    "table `{table}` is at {} of tier {}, and gets rows of {}",
+                    "table `{table}` is at {} of tier {}, and gets rows of {}: rows cannot be sent to other sites",
                     sites(&at),
                     self.tiers[at.level],
                     sites(from)
                 );
-                let hint = "accepted: the 'site.selector' of the table that the rows are from, or a table for each";
+                let hint = "accepted: the same 'site.selector' as the table that the rows are read from, or one sink \
+                 table for each selector";
                 Err(PlannerError::new(message, self.place_of(table, "site.selector")).hint(hint))
             }
         }
@@ -264,8 +265,8 @@ impl PlacementSolver<'_> {
             travelled.push(self.inputs(node).any(|(port, from)| from != place || travelled[port.node.0]));
             if travelled[index] && node.kind.about().facts().time == Some(TimeDomain::Processing) {
                 let message = format!(
-                    "a window on processing time runs at tier {}, and its rows come from sites: what a site has kept while its \
-                     link was down would fall into one window",
+                    "a window on processing time runs at tier {}, and its rows come from sites: all rows \
+                     that a site has buffered while its link was down would fall into one window",
                     self.tiers[place.level]
                 );
                 let hint = "accepted: a window over the column of a WATERMARK; or 'site.key' = 'column' in the table that is read, \

@@ -307,7 +307,7 @@ impl ResidencyChecker<'_> {
         let name = &table.name;
         let message = format!(
             "`{}` would leave tier {from} for {what} at tier {to}, and column `{}` of table `{name}` must \
-             not leave it, as set by 'residency.columns'",
+             not leave its tier, as set by 'residency.columns'",
             kept.expression, kept.column
         );
         let least = self.residency(kept.source).and_then(|residency| residency.min_rows);
@@ -324,12 +324,12 @@ impl ResidencyChecker<'_> {
             }
             _ if is_late => "accepted: no 'late.table', because late rows contain all columns".into(),
             _ if matches!(kind, OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_)) => format!(
-                "accepted: a GROUP BY over a window, with a column among its keys that is the 'site.key' of table `{name}`, or \
-                 METADATA `site`: that runs at tier {from}"
+                "accepted: a GROUP BY over a window, with a column among its keys that is the 'site.key' of \
+                 table `{name}`, or METADATA `site`: such a query runs at tier {from}"
             ),
             _ if gathers => format!(
-                "accepted: among the keys a column that is the 'site.key' of table `{name}`, or METADATA `site`: then it runs at \
-                 tier {from}"
+                "accepted: among the keys a column that is the 'site.key' of table `{name}`, or METADATA \
+                 `site`: then the operator runs at tier {from}"
             ),
             _ => format!("accepted: a table at tier {from}, or a query without this column"),
         };

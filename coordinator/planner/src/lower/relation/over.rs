@@ -106,8 +106,10 @@ impl RelationLowering<'_> {
                 if !made.iter().all(is_total) {
                     let message =
                         "an OVER window ordered by a column that is not a time attribute cannot have a bounded frame";
-                    return Err(PlannerError::new(message, span)
-                        .hint("accepted: COUNT, SUM and others over UNBOUNDED PRECEDING; frames and LAG by the column of a WATERMARK"));
+                    return Err(PlannerError::new(message, span).hint(
+                        "accepted: COUNT, SUM and others over UNBOUNDED PRECEDING; for bounded frames and \
+                         LAG, ORDER BY the column of a WATERMARK",
+                    ));
                 }
                 let kind = OperatorKind::TopN(TopN {
                     keys,
@@ -196,8 +198,8 @@ pub fn time(
     span: SqlSpan,
 ) -> Result<TimeDomain, PlannerError> {
     let refuse = |why: String| {
-        let hint = "accepted: OVER (PARTITION BY k ORDER BY ts) with the column of a WATERMARK, ascending; for the first rows by \
-                    another order ROW_NUMBER with a bound";
+        let hint = "accepted: OVER (PARTITION BY k ORDER BY ts) with the column of a WATERMARK, ascending; for a Top-N \
+         in another order, ROW_NUMBER with a bound";
         Err(PlannerError::new(format!("an OVER window {why}"), span).hint(hint))
     };
     let [sort] = call.params.order_by.as_slice() else { return refuse("needs one column in ORDER BY".into()) };
@@ -206,7 +208,7 @@ pub fn time(
         return refuse(format!("is ordered by `{}`", column.name));
     };
     if !sort.asc {
-        return refuse("is ordered from the last row to the first".into());
+        return refuse("is ordered from the last row to the first (DESC), but must be ascending".into());
     }
     match attribute(&window.input, at) {
         Ok(TimeAttributeKind::Processing) => Ok(TimeDomain::Processing),

@@ -106,7 +106,7 @@ impl SinkLowering {
         let Some((from, to)) = links.first() else { return Ok(made) };
         let message = format!("table `{}`: 'error.table' = '{}' forms a cycle of error tables", from.name, to.name);
         Err(PlannerError::new(message, from.place_of(ERROR_TABLE))
-            .hint("accepted: a table whose own rejected rows do not come back"))
+            .hint("accepted: an error table whose own 'error.table' does not lead back to this table"))
     }
 
     /// Pairs each written table that has an error table with that table, which becomes a written table too.
@@ -280,8 +280,8 @@ impl PendingSink {
     fn refused(&self, table: &str) -> PlannerError {
         let message = format!("table `{table}` takes only inserted rows and this query updates rows");
         PlannerError::new(message, self.span).hint(
-            "accepted: a GROUP BY on window_start and window_end, or no GROUP BY, whose rows are final; or a table that is \
-             kept by its PRIMARY KEY",
+            "accepted: a GROUP BY on window_start and window_end, or no GROUP BY, whose rows are final; or a \
+             table that is upserted by its PRIMARY KEY",
         )
     }
 
@@ -310,7 +310,8 @@ impl PendingSink {
                 }
                 let primary: Vec<&str> = keys.iter().map(|key| schema.fields[*key].name.as_str()).collect();
                 let message = format!(
-                    "the query updates rows by {}, which the PRIMARY KEY ({}) of table `{table}` does not tell apart",
+                    "the query updates rows by {}, which the PRIMARY KEY ({}) of table `{table}` does not \
+                     tell apart: different rows would overwrite each other",
                     lost.join(", "),
                     primary.join(", ")
                 );

@@ -312,11 +312,11 @@ impl SourceTableUsage {
         options.finish().map_err(fail)?;
         if self.progress == WatermarkProgress::AtEnd && !connector.is_bounded() {
             let message = format!(
-                "table `{}` has no end, and SET '{RUNTIME_MODE}' = 'batch' waits for it: batch mode needs \
-             bounded tables",
+                "table `{}` has no end, and SET '{RUNTIME_MODE}' = 'batch' waits for its end: batch mode \
+                 needs bounded tables",
                 table.name
             );
-            let hint = "accepted: 'streaming' or 'automatic', or options with which the table ends";
+            let hint = "accepted: the runtime mode 'streaming' or 'automatic', or options that make the table bounded";
             return Err(PlannerError::new(message, table.span).hint(hint));
         }
         if let SourceConnector::Kafka(KafkaSourceOptions { topics: KafkaTopics::Pattern(pattern), .. }) = &connector {

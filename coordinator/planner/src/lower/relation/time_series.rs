@@ -202,8 +202,8 @@ fn check(
         None => !is_windowed,
     };
     if !fits {
-        let hint = "accepted: GROUP BY window_start, window_end and keys directly over the window function; of a \
-         SESSION the keys of its PARTITION BY. Joins and conditions belong in the table that the window \
+        let hint = "accepted: GROUP BY window_start, window_end and keys directly over the window function; for a \
+         SESSION, the keys of its PARTITION BY. Joins and conditions belong in the table that the window \
          function reads";
         return Err(PlannerError::new(format!("{name} over these windows is not supported"), span).hint(hint));
     }
@@ -214,7 +214,7 @@ fn check(
     match wanted.iter().find(|wanted| !is_time(&wanted.time)) {
         None => Ok(()),
         Some(LoweredTimeSeriesCall { spec, span, .. }) => {
-            let message = format!("{}: its second argument is not the event time", spec.measure.sql());
+            let message = format!("{}: its second argument is not the event time column", spec.measure.sql());
             Err(PlannerError::new(message, *span)
                 .hint("accepted: the column of the WATERMARK FOR, and of the window's DESCRIPTOR"))
         }

@@ -129,10 +129,14 @@ impl ParallelPlanBuilder<'_> {
             && !matches!(&node.kind, OperatorKind::Sink(sink) if !sink.keys.is_empty())
             && node.inputs.iter().flatten().any(|port| self.is_changelog(*port));
         let (why, accepted) = match lone {
-            _ if !(1..=max).contains(&wanted) => (format!("there are {max} key groups"), format!("1 to {max}")),
+            _ if !(1..=max).contains(&wanted) => {
+                (format!("there are {max} key groups, which is the maximum parallelism"), format!("1 to {max}"))
+            }
             Some(why) if wanted != 1 => (why.to_string(), "1".to_string()),
             None if splits_updates => {
-                let why = format!("it reads updates, which keep their order only in the {fed} subtasks of its input");
+                let why = format!(
+                    "the operator reads updates, which keep their order only in the {fed} subtasks of its input"
+                );
                 (why, format!("1 or {fed}"))
             }
             _ => return Ok(wanted),
@@ -150,9 +154,8 @@ impl ParallelPlanBuilder<'_> {
         if let Some((node, owner)) = local {
             let name = node.label();
             let message = format!("operator {id} is the local phase of {name}, and has as many subtasks as its input");
-            return Err(
-                PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: {owner} itself, or its input"))
-            );
+            return Err(PlannerError::new(message, SqlSpan::UNKNOWN)
+                .hint(format!("accepted: a parallelism for {owner} itself, or its input")));
         }
         let known: Vec<String> = nodes().map(|(node, id)| format!("{id} {}", node.label())).collect();
         Err(PlannerError::new(format!("operator {id} does not exist"), SqlSpan::UNKNOWN)
@@ -219,12 +222,14 @@ fn lone(kind: &OperatorKind) -> Option<&'static str> {
             Some("standard output is written by one subtask")
         }
         OperatorKind::Sink(sink) if matches!(sink.connector, SinkConnector::Bridge(_)) => {
-            Some("a site sends one stream, in order")
+            Some("a site sends one stream, in order, so one subtask writes it")
         }
         OperatorKind::Source(source) if matches!(source.connector, SourceConnector::Bridge(_)) => {
-            Some("one subtask listens for all sites")
+            Some("one subtask listens for all sites, so this source cannot run in parallel")
         }
-        OperatorKind::Source(source) if source.table == TABLE => Some("its rows are literals in the SQL"),
+        OperatorKind::Source(source) if source.table == TABLE => {
+            Some("its rows are literals in the SQL, which one subtask emits")
+        }
         kind if kind.about().facts().inputs.iter().any(|input| input.rows == InputDistribution::ByKey(vec![])) => {
             Some("without keys all rows meet in one subtask")
         }

@@ -59,5 +59,8 @@ fn a_label_is_no_value_in_a_query() {
         assert!(error.line > 0 && error.to_string().contains("site STRING METADATA"), "{error}");
     }
     let error = refused(&sql.replace("'format' = 'json'", "'format' = '${site:format}'")).to_string();
-    assert!(error.contains("option 'format': found '${site:format}', expected its value"), "{error}");
+    assert!(
+        error.contains("option 'format': found '${site:format}', but a placeholder is not allowed here"),
+        "{error}"
+    );
 }

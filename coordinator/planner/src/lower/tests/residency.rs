@@ -147,7 +147,7 @@ fn leaking_queries_are_refused_with_expression_and_position() {
     ] {
         let sql = text(&query, options);
         let error = refusal(&sql).unwrap_or_else(|| panic!("accepted: {sql}"));
-        let named = format!("column `{column}` of table `cars` must not leave it, as set by 'residency.columns'");
+        let named = format!("column `{column}` of table `cars` must not leave its tier, as set by 'residency.columns'");
         let says = error.message.contains(&format!("`{expression}")) && error.message.contains(&named);
         let hint = error.hint.clone().unwrap_or_default();
         assert!(says && hint.contains(accepted), "{error}\nnot: {expression}; {accepted}");

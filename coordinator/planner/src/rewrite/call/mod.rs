@@ -187,7 +187,7 @@ pub fn position(by: &mut OrderByExpr) {
 fn bounded(frame: &mut WindowFrame, at: TokenSpan) -> Result<(), PlannerError> {
     let refused = |what: &str| Err(unsupported(format!("{what} in an OVER window"), at, FRAMES));
     if !matches!(frame.end_bound, None | Some(WindowFrameBound::CurrentRow)) {
-        return refused("an end other than CURRENT ROW");
+        return refused("a frame end other than CURRENT ROW");
     }
     let preceding = match (&frame.units, &frame.start_bound) {
         (WindowFrameUnits::Groups, _) => return refused("GROUPS"),
@@ -263,7 +263,11 @@ fn ranked(function: &Function, name: &str, at: TokenSpan) -> Result<Expr, Planne
         return Err(unsupported(format!("{name} without one column in ORDER BY"), at, "accepted: ORDER BY ts"));
     };
     if over.window_frame.is_some() {
-        return Err(unsupported(format!("a frame of {name}"), at, "accepted: OVER (PARTITION BY k ORDER BY ts)"));
+        return Err(unsupported(
+            format!("a frame of {name} (ROWS or RANGE)"),
+            at,
+            "accepted: OVER (PARTITION BY k ORDER BY ts)",
+        ));
     }
     let count = |arg: FunctionArgExpr, distinct: bool, frame: Option<WindowFrame>| {
         let mut over = over.clone();

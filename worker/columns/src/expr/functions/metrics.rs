@@ -79,7 +79,10 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
     }
     let takes_texts = matches!(name.as_str(), "ML_ACCURACY" | "ML_PRECISION" | "ML_RECALL" | "ML_F1");
     if !takes_texts && types[1..].contains(&DataType::String) {
-        return Err(format!("{name} takes numbers or booleans; compare a label that is a string with its class"));
+        return Err(format!(
+            "{name} takes numbers or booleans; turn a string label into a boolean by comparing it with a class, \
+         as in label = 'fault'"
+        ));
     }
     let numbers = [Numbers::new(&types[1])?, Numbers::new(&types[2])?];
     Ok(Box::new(move |args, rows| {
@@ -98,7 +101,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
 fn is_positive(metric: &str, label: f64) -> Result<bool, String> {
     match label {
         0.0 | 1.0 => Ok(label == 1.0),
-        other => Err(format!("{metric} has the label {other}; accepted: 0 and 1, or a BOOLEAN")),
+        other => Err(format!("{metric} has the label {other} in its input; accepted: 0 and 1, or a BOOLEAN")),
     }
 }
 

@@ -121,7 +121,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                     arrow_select::take::take(map.values(), &places, None).map_err(|e| e.to_string())
                 })
             }
-            other => return Err(format!("{other} has no elements")),
+            other => return Err(format!("the type {other} has no elements: an array or a map is expected")),
         },
         other => return Err(format!("{} is not one of the functions that accept any type", other.name())),
     })

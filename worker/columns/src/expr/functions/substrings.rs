@@ -123,7 +123,9 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                 };
                 match usize::try_from(which) {
                     Ok(which @ 1..) => Ok(Some(instr(text, part, from, which))),
-                    _ => Err(format!("INSTR looks for occurrence {which}, expected 1 or more")),
+                    _ => {
+                        Err(format!("INSTR looks for occurrence {which}, but the occurrence number must be 1 or more"))
+                    }
                 }
             })
         }),

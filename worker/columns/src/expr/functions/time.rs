@@ -181,7 +181,7 @@ pub(super) fn kernel(
                 })
             })
         }
-        other => return Err(format!("{} is not a function of times", other.name())),
+        other => return Err(format!("{} is not a date or time function", other.name())),
     })
 }
 

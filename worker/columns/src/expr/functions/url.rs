@@ -12,7 +12,7 @@ pub(super) fn kernel(function: Builtin) -> Result<Kernel, String> {
             Ok(true)
         })),
         Builtin::UrlDecode => Ok(map_texts(|text, out| Ok(write_some(decode(text), out)))),
-        other => Err(format!("{} is not a function of URLs", other.name())),
+        other => Err(format!("{} is not a URL function", other.name())),
     }
 }
 

@@ -211,7 +211,7 @@ impl ExprLowering<'_> {
     fn starts_with(&self, text: &DfExpr, start: &DfExpr) -> LoweredExprResult {
         let args = [self.expr(text)?, self.expr(start)?];
         if let Some(other) = args.iter().find(|arg| !matches!(arg.ty, DataType::String | DataType::Null)) {
-            let what = format!("STARTSWITH takes (string, start), found {}", other.ty);
+            let what = format!("STARTSWITH takes (string, prefix), found {}", other.ty);
             return Err(PlannerError::new(what, span_of(text)).hint("accepted: CAST(… AS STRING)"));
         }
         let args = args.into_iter().map(|arg| to_type(arg, &DataType::String)).collect();

@@ -325,8 +325,11 @@ fn keys(
     });
     let joined: Vec<String> = joined.cloned().collect();
     let wanted = connector.keys(&table.primary_key, &names, &joined).map_err(|missing| {
-        let message =
-            format!("`{missing}` is part of the key of table `{}`, and the join does not compare it", table.name);
+        let message = format!(
+            "`{missing}` is part of the key of table `{}`, and the join does not compare it: a lookup needs \
+             every key column",
+            table.name
+        );
         let error = PlannerError::new(message, SqlSpan::UNKNOWN).hint(format!("accepted: … AND o.x = d.{missing}"));
         cast(Some(&missing)).unwrap_or(error)
     })?;
@@ -335,8 +338,11 @@ fn keys(
         let at = physical.index_of(&name).expect("a connector takes only the table's columns");
         let ty = &physical.fields[at].ty;
         if !ty.has_text() {
-            return Err(PlannerError::new(format!("`{name}` is {ty}, which cannot be a key"), SqlSpan::UNKNOWN)
-                .hint("accepted: strings, numbers, booleans, dates and times"));
+            return Err(PlannerError::new(
+                format!("`{name}` is {ty}, which cannot be a key of a lookup"),
+                SqlSpan::UNKNOWN,
+            )
+            .hint("accepted: strings, numbers, booleans, dates and times"));
         }
         chosen.push(of(at).expect("compared"));
     }

@@ -27,8 +27,8 @@ impl RelationLowering<'_> {
                 let is_cross = join.on.is_empty() && join.filter.is_none();
                 let what = if is_cross { "a cross join" } else { "a join without an equality condition" };
                 return Err(PlannerError::new(format!("{what} is not supported"), span(join)).hint(
-                    "accepted: ON l.column = r.column, and more conditions with AND; without it one side \
-                     must be bounded, as files are",
+                    "accepted: ON l.column = r.column, and more conditions with AND; without an equality, \
+                     one side must be bounded, as files are",
                 ));
             }
             // The join has no equi-join key, so give all rows the same constant key. This is allowed only if one input

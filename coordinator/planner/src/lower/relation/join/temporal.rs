@@ -27,8 +27,8 @@ impl RelationLowering<'_> {
         let left_time = left.columns[left_time].clone();
         let mut right = self.plan(&node.right)?;
         let keys = keys(node, &left, &right)?;
-        const ACCEPTED: &str = "accepted: ON with `=` for each column of the PRIMARY KEY, or of the PARTITION BY, of the table that has \
-                                versions, and no other";
+        const ACCEPTED: &str = "accepted: ON with `=` for each column of the versioned table's PRIMARY KEY \
+         (or PARTITION BY), and for no other column";
         let version_time = match right.numbering.take() {
             Some(numbering) => {
                 let Some((time, keyed)) = numbering.versions() else {
