@@ -289,11 +289,11 @@ impl DeferredOptions {
         let what = "the value substituted for the placeholder would change how the job is planned; such an option \
              has to be the same everywhere";
         let message = format!("table `{}`: {}: {what}", self.table, self.describe());
-        Err(OptionError { key: "connector".into(), message })
+        Err(OptionError::new("connector", message))
     }
 
     fn error(&self, key: &str, what: &str) -> OptionError {
-        OptionError { key: key.to_owned(), message: format!("table `{}`: option '{key}': {what}", self.table) }
+        OptionError::new(key, format!("table `{}`: option '{key}': {what}", self.table))
     }
 }
 
@@ -324,12 +324,10 @@ impl SampleSearch {
 
     /// Advances to the next placeholder value. Fails if none is left, which means that the option is invalid with any value.
     fn next(&mut self, error: OptionError) -> Result<(), OptionError> {
-        let expected = error.message.split_once("expected ").map_or("", |(_, expected)| expected);
-        for word in expected.split('\'').skip(1).step_by(2) {
-            // When taking stand-in values from the parser's error message, skip its `${…}` examples, which are
-            // references and not values.
-            if !word.contains("${") && !self.samples.iter().any(|known| known == word) {
-                self.samples.push(word.to_owned());
+        for value in &error.accepted {
+            // An example with `${…}` is a reference, not a value.
+            if !value.contains("${") && !self.samples.contains(value) {
+                self.samples.push(value.clone());
             }
         }
         self.samples.truncate(SAMPLES_MAX);

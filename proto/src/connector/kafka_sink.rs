@@ -250,5 +250,6 @@ fn side(
     parsed.map_err(|error| OptionError {
         message: error.message.replace("option '", &format!("option '{prefix}")),
         key: format!("{prefix}{}", error.key),
+        ..error
     })
 }

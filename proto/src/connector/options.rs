@@ -12,6 +12,14 @@ pub struct OptionError {
     /// The option's key, for the caller to point at in the SQL text.
     pub key: String,
     pub message: String,
+    /// Values that the option accepts, or examples of them. Empty unless the error is an unaccepted value.
+    pub accepted: Vec<String>,
+}
+
+impl OptionError {
+    pub fn new(key: impl Into<String>, message: String) -> OptionError {
+        OptionError { key: key.into(), message, accepted: Vec::new() }
+    }
 }
 
 impl From<OptionError> for Error {
@@ -125,6 +133,7 @@ impl TableOptions {
                 .message
                 .replace(&format!("option '{}'", error.key), &format!("option '{prefix}{}'", error.key)),
             key: format!("{prefix}{}", error.key),
+            ..error
         })
     }
 
@@ -193,12 +202,15 @@ impl TableOptions {
         Err(self.error(key, format!("unknown option '{key}', {hint}")))
     }
 
+    /// Builds the error for the unaccepted value `found`. `expected` describes the accepted values, and has each
+    /// literal value in single quotes.
     pub fn unaccepted(&self, key: &str, found: &str, expected: &str) -> OptionError {
-        self.error(key, format!("option '{key}': found '{found}', expected {expected}"))
+        let accepted = expected.split('\'').skip(1).step_by(2).map(str::to_owned).collect();
+        OptionError { accepted, ..self.error(key, format!("option '{key}': found '{found}', expected {expected}")) }
     }
 
     pub fn error(&self, key: &str, what: String) -> OptionError {
-        OptionError { key: key.to_owned(), message: format!("table `{}`: {what}", self.table) }
+        OptionError::new(key, format!("table `{}`: {what}", self.table))
     }
 
     /// Returns up to three known option keys that are similar to `key`, closest first, for a "did you mean" hint.

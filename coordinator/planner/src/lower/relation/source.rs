@@ -326,7 +326,7 @@ impl SourceTableUsage {
                     "table `{}`: option '{key}': found '{pattern}', expected a regular expression: {error}",
                     table.name
                 );
-                fail(OptionError { key, message })
+                fail(OptionError::new(key, message))
             })?;
         }
 
