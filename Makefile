@@ -17,7 +17,8 @@ LEAN := --package ef-client --bin ef-runtime --no-default-features --features le
 # Tests marked `#[ignore]` need ../shared, except for these, which have recipes of their own.
 SOAK := factories_with_a_fault_every_minute
 UPGRADE := upgrade_from_the_last_release
-SHARED := $(if $(wildcard ../shared/compat),--include-ignored --skip $(SOAK) --skip $(UPGRADE))
+KAFKA_BUGS := are_caught_over_kafka
+SHARED := $(if $(wildcard ../shared/compat),--include-ignored --skip $(SOAK) --skip $(UPGRADE) --skip $(KAFKA_BUGS))
 # On Linux, RocksDB is compiled by deploy/rocksdb.sh in a third of the time that its crate needs.
 ROCKSDB := $(if $(filter Linux,$(shell uname)),ROCKSDB_LIB_DIR="$(TARGET)/rocksdb" ROCKSDB_STATIC=1)
 
@@ -59,7 +60,7 @@ UNIT_TESTS = env $(ROCKSDB) $(CARGO) test $(PROFILE) $(UNIT) $(TESTED) --lib --b
 test:
 	@sh deploy/setup.sh test
 	@$(MAKE) --no-print-directory test-binaries
-	@echo "skipped: $(SOAK) (make soak), $(UPGRADE) (make upgrade-test)$(if $(SHARED),,; tests that need ../shared)"
+	@echo "skipped: $(SOAK) (make soak), $(UPGRADE) (make upgrade-test), *_$(KAFKA_BUGS) (make chaos)$(if $(SHARED),,; tests that need ../shared)"
 	$(INTEGRATION_TESTS) --no-run
 	{ sleep 10; exec nice -n 19 $(UNIT_TESTS) --no-run --quiet; } & trap "kill $$! 2>/dev/null" EXIT INT TERM; \
 		$(INTEGRATION_TESTS) -- $(SHARED) && wait
@@ -110,10 +111,11 @@ bench: rocksdb
 	$(ROCKSDB) $(CARGO) build $(PROFILE) --workspace --bins
 	$(ROCKSDB) $(CARGO) bench --workspace --bench '*'
 
-## 200 seeded faults (EDGEFLOW_SEED) each against a cluster and against a fleet of sites, all real processes
+## 200 seeded faults (EDGEFLOW_SEED) each against a cluster and against a fleet of sites, all real processes; and bugs
+## planted in the Kafka sink, which the checker must detect
 PROMISES = $(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test promises -- --nocapture --include-ignored
 chaos: test-binaries
-	EDGEFLOW_CHAOS_FAULTS=200 $(PROMISES) whatever_fails_every_row_counts_once
+	EDGEFLOW_CHAOS_FAULTS=200 $(PROMISES) whatever_fails_every_row_counts_once $(KAFKA_BUGS)
 
 ## three factories and a cloud for an hour, all real processes, with a fault every minute: memory, open files and disk stay flat
 SECONDS ?= 3600

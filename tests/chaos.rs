@@ -229,14 +229,16 @@ fn epochs_that_are_used_twice_are_caught() {
 }
 
 #[test]
-fn ignored_epoch_markers_are_caught() {
+#[ignore = "starts a Kafka broker for each attempt: `make chaos`"]
+fn ignored_epoch_markers_are_caught_over_kafka() {
     let change = |plan: &mut FaultPlan| plan.worker_flags = flag("--test-kafka-no-marker");
     caught_over_kafka(BugSymptom::InTheOutput, &[FaultKind::KillWorker, FaultKind::FreezeBroker], change)
         .unwrap_or_else(|told| panic!("{told}"));
 }
 
 #[test]
-fn unknown_commit_outcomes_treated_as_failures_are_caught() {
+#[ignore = "starts a Kafka broker for each attempt: `make chaos`"]
+fn unknown_commit_outcomes_treated_as_failures_are_caught_over_kafka() {
     let change = |plan: &mut FaultPlan| {
         plan.worker_flags = ["--test-kafka-blind-retry", "--test-kafka-lose-answers"].map(String::from).to_vec();
         // Time between the starts of two faults: long enough for commits to complete in between.
@@ -247,7 +249,8 @@ fn unknown_commit_outcomes_treated_as_failures_are_caught() {
 }
 
 #[test]
-fn slots_left_unfenced_after_scaling_in_are_caught() {
+#[ignore = "starts a Kafka broker for each attempt: `make chaos`"]
+fn slots_left_unfenced_after_scaling_in_are_caught_over_kafka() {
     let change = |plan: &mut FaultPlan| {
         plan.worker_flags = flag("--test-kafka-no-fence");
         // With short pauses between faults, a sink subtask still has rows that it could not send to Kafka yet.
@@ -262,6 +265,7 @@ fn slots_left_unfenced_after_scaling_in_are_caught() {
 }
 
 #[test]
+#[ignore = "starts a Kafka broker for each attempt: `make chaos`"]
 fn epochs_that_are_used_twice_are_caught_over_kafka() {
     let change = |plan: &mut FaultPlan| plan.coordinator_flags = flag("--test-reuse-epoch");
     caught_over_kafka(BugSymptom::SomehowLoudly, &[FaultKind::KillWorker, FaultKind::KillCoordinator], change)
