@@ -2,7 +2,8 @@
 //!
 //! A service that honours idempotency keys answers a repeated request with 409 while it is still processing the first
 //! one. So after an attempt without a response, 409 is retried as well. Other services answer 409 permanently to mean
-//! that they already have the rows, so after [`CONFLICTS_MAX`] such responses it counts as a rejection.
+//! that they already have the rows, so after [`CONFLICTS_MAX`] such responses all rows of the request are rejected.
+//! It is not halved: the halves would have new keys, and the service would store their rows a second time.
 
 use super::body::HttpPayload;
 use crate::delivery::response::{ResponseVerdict, StatusClass, WebResponse};
@@ -67,7 +68,7 @@ impl WebService for WebhookService {
         body
     }
 
-    fn judge(&mut self, request: &HttpPayload, _: &[usize], answer: &WebResponse) -> ResponseVerdict {
+    fn judge(&mut self, request: &HttpPayload, rows: &[usize], answer: &WebResponse) -> ResponseVerdict {
         // The service may still be busy with an earlier attempt.
         let repeated = (request.repeated || answer.failures > 0) && self.idempotency_header.is_some();
         if answer.status == StatusCode::CONFLICT && repeated {
@@ -78,6 +79,7 @@ impl WebService for WebhookService {
                 self.conflicts.1 += 1;
                 return answer.whole(StatusClass::Again);
             }
+            return ResponseVerdict::PerRow(vec![(StatusClass::Refused, answer.hide(&answer.body)); rows.len()]);
         }
         answer.by_status()
     }

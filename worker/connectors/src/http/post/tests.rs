@@ -7,6 +7,7 @@ use crate::delivery::{DeliveryClient, DeliveryOutcome};
 use crate::stdout::tests::place;
 use crate::testing::ReservedPort;
 use ef_proto::secret::SecretTemplate;
+use std::collections::BTreeSet;
 
 const OPEN: AddressGuard = AddressGuard { denies_private: false };
 
@@ -131,6 +132,24 @@ fn conflict_after_an_unanswered_attempt_is_retried() {
         assert!(matches!(hook.carry(&mut restored), DeliveryOutcome::Retry { .. }));
     }
     assert!(matches!(hook.carry(&mut restored), DeliveryOutcome::Failed(_)), "some mean it for ever");
+}
+
+#[test]
+fn lasting_conflict_is_halved_only_if_the_service_cannot_have_the_rows() {
+    for (repeated, keys, rows_rejected) in [(true, 1, 2), (false, 3, 0)] {
+        let (url, said) = service(|_, got| match got.body.contains(',') {
+            true => MockResponse::Responds(409, "", "already done".into()),
+            false => ok(),
+        });
+        let mut batch = HttpBodyBuilder::new(HttpBody::Array, 2, 1 << 20, &place(), None);
+        let mut request = [b"{1}", b"{2}"].iter().flat_map(|row| batch.push(*row)).flatten().next().expect("two rows");
+        request.repeated = repeated;
+        let rejected = RejectedRows::new(ef_proto::connector::OnClientError::Drop, &place());
+        let mut hook = poster(&options(&url), rejected.clone(), &place(), OPEN).expect("it opens");
+        assert!((0..=CONFLICTS_MAX + 2).any(|_| matches!(hook.carry(&mut request), DeliveryOutcome::Delivered)));
+        let sent: BTreeSet<String> = said.try_iter().map(|got| got.headers["idempotency-key"].clone()).collect();
+        assert_eq!((sent.len(), rejected.count()), (keys, rows_rejected), "repeated: {repeated}");
+    }
 }
 
 #[test]
