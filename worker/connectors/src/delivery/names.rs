@@ -92,6 +92,11 @@ impl NameTemplate {
         self.pieces.iter().any(|piece| matches!(piece, Piece::Now(_)))
     }
 
+    /// Whether the name depends on a column, so that rows can have different names at the same time.
+    pub fn reads_row(&self) -> bool {
+        self.pieces.iter().any(|piece| matches!(piece, Piece::Column(_) | Piece::Time(..)))
+    }
+
     pub fn on_clock(&mut self, now_ms: i64) {
         self.now_ms = now_ms;
     }

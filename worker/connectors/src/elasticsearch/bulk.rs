@@ -27,7 +27,7 @@ pub fn open(parsed: &ElasticsearchOptions, schema: &Schema, opening: &OpenContex
     let key = parsed.api_key.as_ref().map(|key| format!("ApiKey {key}"));
     web::open(
         actions,
-        Bulk,
+        Bulk { row_names_index: parsed.index.reads_row() },
         &parsed.common,
         &format!("{}{PATH}", parsed.path_prefix),
         "application/x-ndjson",
@@ -37,7 +37,35 @@ pub fn open(parsed: &ElasticsearchOptions, schema: &Schema, opening: &OpenContex
 }
 
 /// Builds Elasticsearch bulk requests, and interprets their responses.
-struct Bulk;
+struct Bulk {
+    /// The index name comes from the row, so an index that takes no writes is the fault of the rows that name it.
+    row_names_index: bool,
+}
+
+impl Bulk {
+    /// Classifies an item. Deleting a missing document counts as success, and so does creating one that exists.
+    fn verdict(&self, item: &Value) -> StatusClass {
+        let status = result(item)["status"].as_u64().and_then(|status| StatusCode::from_u16(status as u16).ok());
+        match status {
+            Some(StatusCode::NOT_FOUND) if item.get("delete").is_some() => StatusClass::Delivered,
+            Some(StatusCode::CONFLICT) if item.get("create").is_some() => StatusClass::Delivered,
+            Some(status) => self.classify(status, &result(item)["error"]),
+            None => StatusClass::Again,
+        }
+    }
+
+    /// Classifies the status and the error of an item or a request.
+    fn classify(&self, status: StatusCode, error: &Value) -> StatusClass {
+        match StatusClass::of(status) {
+            StatusClass::Refused | StatusClass::Misconfigured if blames_index(error) => match self.row_names_index {
+                true => StatusClass::Refused,
+                false => StatusClass::Misconfigured,
+            },
+            StatusClass::Refused if remedy(error).is_some() => StatusClass::Misconfigured,
+            class => class,
+        }
+    }
+}
 
 impl WebService for Bulk {
     type Parcel = EncodedRows;
@@ -51,12 +79,10 @@ impl WebService for Bulk {
 
     fn judge(&mut self, sent: &EncodedRows, rows: &[usize], answer: &WebResponse) -> ResponseVerdict {
         let parsed_body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-        match StatusClass::of(answer.status) {
+        match self.classify(answer.status, &parsed_body["error"]) {
             StatusClass::Delivered => {}
-            StatusClass::Refused if misconfiguration(&parsed_body["error"]).is_some() => {
-                return ResponseVerdict::Whole(StatusClass::Misconfigured, explanation(&parsed_body, answer));
-            }
-            _ => return answer.by_status(),
+            class if class == StatusClass::of(answer.status) => return answer.by_status(),
+            class => return ResponseVerdict::Whole(class, explanation(&parsed_body, answer)),
         }
         if parsed_body["errors"] == Value::Bool(false) {
             return ResponseVerdict::Whole(StatusClass::Delivered, String::new());
@@ -64,7 +90,7 @@ impl WebService for Bulk {
         let Some(items) = parsed_body["items"].as_array().filter(|items| items.len() == rows.len()) else {
             return ResponseVerdict::Whole(StatusClass::Again, "the answer is not a bulk response".into());
         };
-        let status = |(item, row): (&Value, &usize)| match verdict(item) {
+        let status = |(item, row): (&Value, &usize)| match self.verdict(item) {
             StatusClass::Delivered => (StatusClass::Delivered, String::new()),
             class => {
                 let action = sent.row(*row).split(|byte| *byte == b'\n').next().unwrap_or_default();
@@ -85,22 +111,18 @@ fn result(item: &Value) -> &Value {
     item.as_object().and_then(|item| item.values().next()).unwrap_or(&Value::Null)
 }
 
-/// Classifies an item. Deleting a missing document counts as success, and so does creating one that exists.
-fn verdict(item: &Value) -> StatusClass {
-    let status = result(item)["status"].as_u64().and_then(|status| StatusCode::from_u16(status as u16).ok());
-    match status {
-        Some(StatusCode::NOT_FOUND) if item.get("delete").is_some() => StatusClass::Delivered,
-        Some(StatusCode::CONFLICT) if item.get("create").is_some() => StatusClass::Delivered,
-        Some(StatusCode::BAD_REQUEST) if misconfiguration(&result(item)["error"]).is_some() => {
-            StatusClass::Misconfigured
-        }
-        Some(status) => StatusClass::of(status),
-        None => StatusClass::Again,
+/// Whether the error is about one index: it is missing, closed or read-only, or its name is invalid.
+fn blames_index(error: &Value) -> bool {
+    match error["type"].as_str() {
+        Some("index_not_found_exception" | "index_closed_exception" | "invalid_index_name_exception") => true,
+        // A block of the whole cluster has the same type.
+        Some("cluster_block_exception") => error["reason"].as_str().is_some_and(|reason| reason.starts_with("index [")),
+        _ => false,
     }
 }
 
-/// The remedy for an error that has the status 400 although no row is at fault. None: the error is not of that kind.
-fn misconfiguration(error: &Value) -> Option<&'static str> {
+/// The remedy for an error that has the status 400 although the document is valid. None: the error is not of that kind.
+fn remedy(error: &Value) -> Option<&'static str> {
     // The refusal of a data stream has no type of its own.
     let needs_create =
         error["reason"].as_str().is_some_and(|reason| reason.starts_with("only write ops with an op_type of create"));
@@ -117,7 +139,7 @@ fn explanation(result: &Value, answer: &WebResponse) -> String {
     let words = [&result["status"], &error["type"], &error["reason"], &error["caused_by"]["reason"]];
     let words = words.into_iter().filter(|word| !word.is_null());
     let words: Vec<String> = words.map(|word| word.as_str().map_or_else(|| word.to_string(), str::to_owned)).collect();
-    let remedy = misconfiguration(error).map_or_else(String::new, |remedy| format!("; {remedy}"));
+    let remedy = remedy(error).map_or_else(String::new, |remedy| format!("; {remedy}"));
     answer.hide(words.join(": ").as_bytes()) + &remedy
 }
 

@@ -78,7 +78,7 @@ fn non_bulk_response_is_not_a_delivery() {
 
 #[test]
 fn deleting_a_missing_document_succeeds() {
-    let verdict = |text: &str| verdict(&serde_json::from_str(text).expect("JSON"));
+    let verdict = |text: &str| Bulk { row_names_index: false }.verdict(&serde_json::from_str(text).expect("JSON"));
     assert_eq!(verdict(r#"{"delete":{"status":404}}"#), StatusClass::Delivered);
     assert_eq!(verdict(r#"{"index":{"status":404}}"#), StatusClass::Misconfigured);
     assert_eq!(verdict(r#"{}"#), StatusClass::Again);
@@ -86,7 +86,7 @@ fn deleting_a_missing_document_succeeds() {
 
 #[test]
 fn creating_an_existing_document_succeeds() {
-    let verdict = |text: &str| verdict(&serde_json::from_str(text).expect("JSON"));
+    let verdict = |text: &str| Bulk { row_names_index: false }.verdict(&serde_json::from_str(text).expect("JSON"));
     assert_eq!(verdict(r#"{"create":{"status":409}}"#), StatusClass::Delivered);
     assert_eq!(verdict(r#"{"index":{"status":409}}"#), StatusClass::Refused);
 }
@@ -97,6 +97,7 @@ fn item_that_fails_because_of_the_index_or_the_login_is_not_dropped() {
         (403, "security_exception", "no permissions", "no permissions"),
         (404, "index_not_found_exception", "no such index", "no such index"),
         (400, "index_closed_exception", "closed", "expected an open index"),
+        (400, "invalid_index_name_exception", "must be lowercase", "must be lowercase"),
         (400, "illegal_argument_exception", "only write ops with an op_type of create are allowed", "'sink.op-type'"),
     ] {
         let item = serde_json::json!({"index": {"status": status, "error": {"type": kind, "reason": reason}}});
@@ -105,6 +106,36 @@ fn item_that_fails_because_of_the_index_or_the_login_is_not_dropped() {
             write(move |_, _| MockResponse::Responds(200, "", body.clone()), &[("failure-handler", "ignore")]);
         assert_eq!((sent.len(), dropped), (1, 0), "{kind}");
         assert!(error.expect("it fails the job").contains(expected), "{kind}");
+    }
+}
+
+#[test]
+fn index_that_a_row_names_is_the_fault_of_that_row_but_a_login_is_not() {
+    for (status, kind, reason, is_rejected) in [
+        (404, "index_not_found_exception", "no such index [i-3]", true),
+        (400, "index_closed_exception", "closed", true),
+        (400, "invalid_index_name_exception", "must be lowercase", true),
+        (403, "cluster_block_exception", "index [i-3] blocked by: [FORBIDDEN/8/index write (api)];", true),
+        (403, "cluster_block_exception", "blocked by: [FORBIDDEN/6/cluster read-only (api)];", false),
+        (403, "security_exception", "no permissions for [indices:data/write/bulk]", false),
+        (400, "illegal_argument_exception", "only write ops with an op_type of create are allowed", false),
+    ] {
+        for fails_whole_request in [false, true] {
+            let failed = serde_json::json!({"status": status, "error": {"type": kind, "reason": reason}});
+            let does = move |_: usize, got: &ReceivedRequest| {
+                if fails_whole_request && ids(got).contains(&"3".to_owned()) {
+                    return MockResponse::Responds(status, "", failed.to_string());
+                }
+                let item = |id: &String| match id.as_str() {
+                    "3" => serde_json::json!({"index": failed}),
+                    _ => serde_json::json!({"index": {"status": 201}}),
+                };
+                let items: Vec<Value> = ids(got).iter().map(item).collect();
+                MockResponse::Responds(200, "", serde_json::json!({"errors": true, "items": items}).to_string())
+            };
+            let (_, dropped, error) = write(does, &[("index", "i-{n}"), ("failure-handler", "ignore")]);
+            assert_eq!((dropped, error.is_none()), (u64::from(is_rejected), is_rejected), "{reason}: {error:?}");
+        }
     }
 }
 
