@@ -2,7 +2,7 @@
 
 use super::relay::ParentConnection;
 use crate::leader::PlannerBackend;
-use crate::planner::PlannedJob;
+use crate::planner::{PlanOptions, PlannedJob, PlannerEdition};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::PlanRequest;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
@@ -17,7 +17,37 @@ const ANSWER_BYTES_MAX: usize = 32 << 20;
 
 /// A planner that calls the parent. `up` holds the connection to the parent while that is reachable.
 pub fn planner(up: watch::Receiver<Option<ParentConnection>>) -> PlannerBackend {
-    PlannerBackend::Above(Arc::new(move |request| Box::pin(ask(up.clone(), request))))
+    PlannerBackend::Above(Arc::new(move |request| {
+        let up = up.clone();
+        Box::pin(in_known_edition(request, move |request| ask(up.clone(), request)))
+    }))
+}
+
+/// Plans with the requested edition of the planner's rules or, if the parent runs an older version, with the newest
+/// edition that it knows. The parent has planned its own part of the job with that edition.
+async fn in_known_edition<F: Future<Output = Result<PlannedJob, Error>>>(
+    mut request: PlanRequest,
+    ask: impl Fn(PlanRequest) -> F,
+) -> Result<PlannedJob, Error> {
+    let json = |options: &PlanOptions| serde_json::to_string(options).expect("plain data always serializes");
+    let mut options: PlanOptions = serde_json::from_str(&request.options).expect("the leader has serialized them");
+    loop {
+        let error = match ask(request.clone()).await {
+            Ok(planned) => return Ok(planned),
+            Err(error) => error,
+        };
+        let edition = options.edition;
+        let Some(earlier) = PlannerEdition::EARLIER.into_iter().find(|earlier| *earlier < edition) else {
+            return Err(error);
+        };
+        // A parent rejects an unknown edition with the same code as invalid SQL. Only the former affects valid SQL too.
+        let probe = json(&PlanOptions { edition, ..PlanOptions::default() });
+        if ask(PlanRequest { sql: "SELECT 1".into(), options: probe, ..PlanRequest::default() }).await.is_ok() {
+            return Err(error);
+        }
+        options.edition = earlier;
+        request.options = json(&options);
+    }
 }
 
 async fn ask(mut up: watch::Receiver<Option<ParentConnection>>, request: PlanRequest) -> Result<PlannedJob, Error> {
@@ -51,5 +81,50 @@ async fn ask(mut up: watch::Receiver<Option<ParentConnection>>, request: PlanReq
             _ => tracing::debug!(%error, "the parent has not planned the SQL yet"),
         }
         tokio::time::sleep(AGAIN).await;
+    }
+}
+
+#[cfg(all(test, feature = "sql"))]
+mod tests {
+    use super::*;
+    use crate::leader::plan_here;
+
+    /// SQL that each edition plans differently.
+    const SQL: &str = "CREATE TABLE t (k STRING, v BIGINT) WITH ('connector' = 'datagen');
+        SELECT COUNT(NULLIF(v, 1.5)) FROM t GROUP BY REPLACE(k, k, 'x');";
+
+    fn request(sql: &str, edition: PlannerEdition) -> PlanRequest {
+        let options = PlanOptions { name: "pumps".into(), edition, ..PlanOptions::default() };
+        let options = serde_json::to_string(&options).expect("plain data");
+        PlanRequest { sql: sql.into(), options, ..PlanRequest::default() }
+    }
+
+    /// A parent that cannot parse editions after `newest`.
+    async fn parent(newest: PlannerEdition, request: PlanRequest) -> Result<PlannedJob, Error> {
+        let options: PlanOptions = serde_json::from_str(&request.options).expect("options");
+        if options.edition > newest { Err(Error::invalid("unknown variant")) } else { plan_here(request).await }
+    }
+
+    #[tokio::test]
+    async fn older_parent_plans_with_its_newest_edition() {
+        use PlannerEdition::{First, Second, Third};
+        for (newest, asked) in [(Third, Third), (Second, Third), (First, Third), (Second, First)] {
+            let planned = in_known_edition(request(SQL, asked), |request| parent(newest, request)).await;
+            let expected = plan_here(request(SQL, newest.min(asked))).await.expect("it plans");
+            assert_eq!(planned.expect("it plans"), expected, "{newest:?}, {asked:?}");
+        }
+        let wrong = request("SELECT 1 FROM missing", Third);
+        let error = in_known_edition(wrong, |request| parent(Second, request)).await.expect_err("no such table");
+        assert!(error.message.contains("missing"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn rejected_sql_is_not_planned_with_an_earlier_edition() {
+        let rejected = request(SQL, PlannerEdition::default());
+        let parent = |request: PlanRequest| {
+            let is_rejected = request == rejected;
+            async move { if is_rejected { Err(Error::invalid("rejected")) } else { plan_here(request).await } }
+        };
+        assert!(in_known_edition(rejected.clone(), parent).await.is_err());
     }
 }
