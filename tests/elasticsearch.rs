@@ -38,6 +38,7 @@ fn an_index_is_the_table_of_the_query() {
     values_read_back_equal(&server, work.path());
     data_stream_takes_rows_with_and_without_a_key(&server, work.path());
     only_bad_rows_go_to_the_error_table(&server, work.path());
+    rows_for_unwritable_indices_go_to_the_error_table(&server, work.path());
     let index = example::fifty_kills("elasticsearch", &[&format!("http://{}", server.address())]);
     assert_eq!(server.ask("GET", &format!("/{index}/_count"), "").expect("it answers").json()["count"], 60_000);
     let printed = manual::printed("docs/elasticsearch.md", "localhost:9200", &server.address());
@@ -205,6 +206,25 @@ fn only_bad_rows_go_to_the_error_table(server: &OpenSearch, work: &Path) {
     assert_eq!(server.documents("picky").expect("it answers").len(), 7);
     let errors = rows::directory(&work.join("bad"));
     assert!(errors.lines().count() == 2 && errors.contains("id of 513 bytes") && errors.contains("five"), "{errors}");
+}
+
+/// The index of row 1 is closed, that of row 2 is read-only, and that of row 3 has a capital letter.
+fn rows_for_unwritable_indices_go_to_the_error_table(server: &OpenSearch, work: &Path) {
+    let blocked = json!({"settings": {"index.blocks.write": true}}).to_string();
+    for (method, path, body) in [("PUT", "/own-1", "{}"), ("POST", "/own-1/_close", ""), ("PUT", "/own-2", &blocked)] {
+        assert_eq!(server.ask(method, path, body).expect("it answers").status, 200, "{path}");
+    }
+    let sql = format!(
+        "SET 'restart-strategy.type' = 'none';
+         CREATE TABLE unwritable (raw STRING) WITH ('connector' = 'filesystem', 'path' = 'unwritable', 'format' = 'json');
+         CREATE TABLE own (name STRING) WITH (
+             'connector' = 'elasticsearch', 'hosts' = 'http://{}', 'index' = 'own-{{name}}', 'error.table' = 'unwritable');
+         INSERT INTO own VALUES ('1'), ('2'), ('C'), ('4');",
+        server.address()
+    );
+    EfctlRun::sql(work, &sql).done().success();
+    assert_eq!(server.documents("own-4").expect("it answers").len(), 1);
+    assert_eq!(rows::directory(&work.join("unwritable")).lines().count(), 3);
 }
 
 #[test]
