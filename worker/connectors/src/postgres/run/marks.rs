@@ -10,6 +10,15 @@ use crate::postgres::name::TableName;
 use ef_proto::keys::hash_bytes;
 use tokio_postgres::types::Type;
 
+/// Maximum bytes of one reason. It becomes part of an indexed value, which may have about 2700 bytes.
+const REASON_BYTES_MAX: usize = 1000;
+
+/// Maximum bytes of the full reasons in one transaction.
+const ALL_REASONS_BYTES_MAX: usize = 4 << 20;
+
+/// Maximum refused rows that one statement records.
+const RECORDED_ROWS_MAX: usize = 1000;
+
 /// The table in which exactly-once sinks record what they have written.
 #[derive(Clone)]
 pub struct CommitMarksTable(pub TableName);
@@ -21,12 +30,22 @@ pub struct RefusedRow {
     pub why: String,
 }
 
-impl RefusedRow {
-    pub fn new(number: u64, mut why: String) -> RefusedRow {
-        // The reason becomes part of an indexed value, which may have about 2700 bytes.
-        const BYTES_MAX: usize = 1000;
-        why.truncate((0..=BYTES_MAX).rfind(|end| why.is_char_boundary(*end)).unwrap_or(0));
-        RefusedRow { number, why }
+/// The rows that one transaction has left out. They stay in memory until it has committed, and a reason can be far larger
+/// than its row, so the reasons have a limit.
+#[derive(Default)]
+pub struct RefusedRowList {
+    pub rows: Vec<RefusedRow>,
+    reason_bytes: usize,
+}
+
+impl RefusedRowList {
+    /// Adds a row with the server's reason, or only with its SQLSTATE once the reasons have reached their limit.
+    pub fn push(&mut self, number: u64, why: &str, sqlstate: &str) {
+        let end = (0..=REASON_BYTES_MAX).rfind(|end| why.is_char_boundary(*end)).unwrap_or(0);
+        self.reason_bytes += end;
+        let fits = self.reason_bytes <= ALL_REASONS_BYTES_MAX;
+        let why = if fits { why[..end].to_owned() } else { format!("SQLSTATE {sqlstate}") };
+        self.rows.push(RefusedRow { number, why });
     }
 }
 
@@ -72,10 +91,13 @@ impl CommitMarksTable {
         mark: &PostgresCommitMark,
         rows: &[RefusedRow],
     ) -> CallResult<()> {
-        let entries: Vec<String> =
-            rows.iter().map(|row| format!("{}{} {}", prefix(mark), row.number, row.why)).collect();
         let sql = format!("INSERT INTO {} (writer, epoch) SELECT unnest($1), {}", self.0, mark.epoch);
-        session.query(&sql, &[(&entries, Type::TEXT_ARRAY)]).await.map(drop)
+        for rows in rows.chunks(RECORDED_ROWS_MAX) {
+            let entries: Vec<String> =
+                rows.iter().map(|row| format!("{}{} {}", prefix(mark), row.number, row.why)).collect();
+            session.query(&sql, &[(&entries, Type::TEXT_ARRAY)]).await?;
+        }
+        Ok(())
     }
 
     /// The rows that were refused when the mark was inserted, in order.
@@ -88,5 +110,20 @@ impl CommitMarksTable {
         let mut rows: Vec<RefusedRow> = session.read(&sql, &[prefix(mark)]).await?.iter().filter_map(parse).collect();
         rows.sort_by_key(|row| row.number);
         Ok(rows)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_refused_row_is_listed_but_the_reasons_are_bounded() {
+        let (mut list, why) = (RefusedRowList::default(), "€".repeat(1000));
+        (0..20_000).for_each(|number| list.push(number, &why, "23514"));
+        assert!(list.rows.iter().map(|row| row.number).eq(0..20_000));
+        assert_eq!((&*list.rows[0].why, &*list.rows[19_999].why), (&why[..999], "SQLSTATE 23514"));
+        let bytes: usize = list.rows.iter().map(|row| row.why.capacity()).sum();
+        assert!(bytes < ALL_REASONS_BYTES_MAX + 32 * list.rows.len(), "{bytes}");
     }
 }

@@ -7,7 +7,7 @@ use super::batch::{CopyLayout, PostgresCommitMark, PostgresWriteBatch};
 use super::catalog::DatabaseTable;
 use super::dial::PostgresDialler;
 use super::fence::ConnectionFence;
-use super::marks::{CommitMarksTable, RefusedRow};
+use super::marks::{CommitMarksTable, RefusedRow, RefusedRowList};
 use super::refusal::PostgresServerError;
 use super::session::{CallResult, PostgresCallError, PostgresSession};
 use super::target::WriteTarget;
@@ -20,6 +20,7 @@ use crate::{RejectedRows, SubtaskContext};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use tokio_postgres::error::SqlState;
 
 /// The client that writes batches to a PostgreSQL table, on the sink's delivery thread.
 pub struct PostgresWriter {
@@ -197,7 +198,7 @@ impl BatchWrite<'_> {
         target.write(session, Bytes::new(), false).await?;
         // A deferred constraint would fail the COMMIT, which belongs to no part.
         session.execute("SET CONSTRAINTS ALL IMMEDIATE; SAVEPOINT part").await?;
-        let (mut refused, mut first) = (Vec::new(), 0);
+        let (mut refused, mut first) = (RefusedRowList::default(), 0);
         for chunk in &self.batch.chunks {
             let lines = chunk.lines()?;
             let mut parts = Halving::new(lines.count());
@@ -208,23 +209,23 @@ impl BatchWrite<'_> {
                     parts.done();
                     continue;
                 };
-                let why = row_refusal(target, error)?;
+                let (why, sqlstate) = row_refusal(target, error)?;
                 session.execute("ROLLBACK TO part").await?;
                 if let Some(row) = parts.refused() {
                     if self.rejected.fails_job() {
                         session.execute("ROLLBACK").await?;
                         self.rejected.reject(&self.layout.describe(&lines.slice(row..row + 1)), &why)?;
                     }
-                    refused.push(RefusedRow::new(first + row as u64, why));
+                    refused.push(first + row as u64, &why, sqlstate.code());
                 }
             }
             first += chunk.rows;
         }
-        if let Some(mark) = self.mark().filter(|_| !refused.is_empty()) {
-            self.marks.record(session, mark, &refused).await?;
+        if let Some(mark) = self.mark() {
+            self.marks.record(session, mark, &refused.rows).await?;
         }
         session.execute("COMMIT").await?;
-        Ok(self.report(&refused)?)
+        Ok(self.report(&refused.rows)?)
     }
 
     /// Counts and logs the rows that a committed transaction has left out, and passes them to the error table.
@@ -249,10 +250,10 @@ impl BatchWrite<'_> {
     }
 }
 
-/// The server's reason, if a row is at fault. Any other error is returned as it is.
-fn row_refusal(target: &WriteTarget, error: PostgresCallError) -> CallResult<String> {
-    let refusal = error.server_error().filter(|error| target.blames_row(error)).map(PostgresServerError::of);
-    refusal.map(|refusal| refusal.text).ok_or(error)
+/// The server's reason and SQLSTATE, if a row is at fault. Any other error is returned as it is.
+fn row_refusal(target: &WriteTarget, error: PostgresCallError) -> CallResult<(String, SqlState)> {
+    let refusal = error.server_error().filter(|error| target.blames_row(error));
+    refusal.map(|refusal| (PostgresServerError::of(refusal).text, refusal.code().clone())).ok_or(error)
 }
 
 impl DeliveryClient for PostgresWriter {
