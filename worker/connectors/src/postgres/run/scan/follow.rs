@@ -142,11 +142,13 @@ impl FollowingScan {
         let checked = self.check_reset(position, &files).await?;
         // More rows with the same value may follow, unless the column is unique or a delay gives them time.
         let inclusive = self.reader.table.is_unique(&self.reader.order[..1]) || self.settings.delay_ms > 0;
-        let candidate =
-            match pending.as_ref().filter(|earlier| earlier.files == files && checked.after == position.after) {
-                Some(earlier) => Some((earlier.bound.clone(), earlier.waited_ms)),
-                None => newest.map(|value| (ScanBound { value, inclusive }, 0)),
-            };
+        let candidate = match pending
+            .as_ref()
+            .filter(|earlier| !files.has_changed_since(&earlier.files) && checked.after == position.after)
+        {
+            Some(earlier) => Some((earlier.bound.clone(), earlier.waited_ms)),
+            None => newest.map(|value| (ScanBound { value, inclusive }, 0)),
+        };
         *pending = match candidate {
             Some((bound, waited_ms)) if self.reader.has_rows(&checked, &bound).await? => {
                 Some(PendingBound { bound, writers: self.writers().await?, files, waited_ms })
@@ -170,7 +172,7 @@ impl FollowingScan {
             return Ok(ScanStep { wait_ms: LOOK_MS, ..ScanStep::default() });
         }
         let mut page = self.reader.page(position, bound).await?;
-        if storage_files(&self.reader).await? != *files {
+        if storage_files(&self.reader).await?.has_changed_since(files) {
             // The page may be from after a reset. The next poll decides.
             *pending = None;
             return Ok(ScanStep::default());
@@ -218,8 +220,7 @@ impl FollowingScan {
         let (Some(at), previous) = (position.after.first(), position.anchor.as_ref()) else {
             return Ok(position.clone());
         };
-        let Some(evidence) = ResetEvidence::gather(&self.reader, &position.after, previous, files.clone()).await?
-        else {
+        let Some(evidence) = ResetEvidence::gather(&self.reader, &position.after, previous, files).await? else {
             return Ok(position.clone());
         };
         let (name, table) = (&self.reader.order[0].name, &self.reader.table.name);

@@ -1,6 +1,7 @@
 //! The read position that checkpoints store, and what a step of a scan returns.
 
 use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
 
 /// The read position in a PostgreSQL table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +51,42 @@ pub struct StorageFiles {
     pub tables: String,
     /// The files of the sequences that fill the scan column. Empty: there is none.
     pub sequences: String,
+    /// `oid:file` of the newest partitions.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub partitions: String,
+    /// `oid:definition` of the tables, except partitions. The definition has the scan column's type and whether the table is
+    /// logged: altering either rewrites both the table and its identity sequence. Empty in positions of earlier releases.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub definitions: String,
+}
+
+impl StorageFiles {
+    /// Whether anything was emptied, restarted or rewritten. Adding, dropping or emptying single partitions does not count.
+    pub fn has_changed_since(&self, earlier: &StorageFiles) -> bool {
+        self.has_new_tables_since(earlier) || self.sequences != earlier.sequences || self.is_altered_since(earlier)
+    }
+
+    /// Whether the rows are in other files. A partitioned table has none of its own, so all its partitions must have new
+    /// files, or the table must have been created again.
+    pub fn has_new_tables_since(&self, earlier: &StorageFiles) -> bool {
+        let partitions = changes(&earlier.partitions, &self.partitions);
+        let are_known = !earlier.definitions.is_empty() && !self.definitions.is_empty();
+        self.tables != earlier.tables
+            || !partitions.is_empty() && !partitions.contains(&false)
+            || are_known && changes(&earlier.definitions, &self.definitions).is_empty()
+    }
+
+    /// Whether `ALTER TABLE` has changed a table in a way that gives it new files.
+    pub fn is_altered_since(&self, earlier: &StorageFiles) -> bool {
+        changes(&earlier.definitions, &self.definitions).contains(&true)
+    }
+}
+
+/// Compares two lists of `oid:value`. For each relation that is in both: whether its value has changed.
+fn changes(earlier: &str, now: &str) -> Vec<bool> {
+    let entries = |list| str::split(list, ' ').filter_map(|entry| entry.split_once(':'));
+    let earlier: HashMap<&str, &str> = entries(earlier).collect();
+    entries(now).filter_map(|(oid, value)| Some(*earlier.get(oid)? != value)).collect()
 }
 
 /// The rows that one query has read from a PostgreSQL table, and the read position after them.

@@ -29,12 +29,13 @@ pub enum ResetVerdict {
 }
 
 impl ResetEvidence {
-    /// Examines the table, whose `files` were just read. None: the table has no row at or below the position `after`.
+    /// Examines the table, whose `files` were just read. None: the table has no row at or below the position `after`, or
+    /// its files have changed meanwhile. No row is read with outdated `files`, so the next poll decides.
     pub async fn gather(
         reader: &TableReader,
         after: &[String],
         previous: Option<&ScanAnchor>,
-        mut files: StorageFiles,
+        files: &StorageFiles,
     ) -> CallResult<Option<Self>> {
         let (column, rows) = (reader.order[0].of_t(), &reader.rows);
         let (earlier, position) = (reader.scan_value(1), reader.scan_value(2));
@@ -48,16 +49,13 @@ impl ResetEvidence {
         );
         let earlier = previous.map_or(&after[0], |anchor| &anchor.value);
         let values: Vec<_> = std::iter::once(earlier).chain(after).collect();
+        let found = reader.session.read(&sql, &values).await?;
         // The row and the files must be from the same side of a reset: it is recognized by both changing at once.
-        let found = loop {
-            let found = reader.session.read(&sql, &values).await?;
-            let before = std::mem::replace(&mut files, storage_files(reader).await?);
-            if before == files {
-                break found;
-            }
-        };
+        if storage_files(reader).await?.has_changed_since(files) {
+            return Ok(None);
+        }
         let Some(row) = found.first() else { return Ok(None) };
-        let anchor = ScanAnchor { value: row.get(0), version: row.get(1), files };
+        let anchor = ScanAnchor { value: row.get(0), version: row.get(1), files: files.clone() };
         let is_behind: bool = row.get(3);
         let is_sequence_behind = if is_behind { is_sequence_behind(reader, &after[0]).await? } else { None };
         Ok(Some(ResetEvidence { anchor, has_risen: row.get(2), is_behind, is_sequence_behind }))
@@ -66,35 +64,48 @@ impl ResetEvidence {
     /// Compares the table with its state at the previous poll, if that is known.
     pub fn verdict(&self, previous: Option<&ScanAnchor>) -> ResetVerdict {
         let ScanAnchor { version, files, .. } = &self.anchor;
-        let has_new_files = previous.is_some_and(|previous| previous.files.tables != files.tables);
+        let has_new_files = previous.is_some_and(|previous| files.has_new_tables_since(&previous.files));
         let has_new_sequence = previous.is_some_and(|previous| previous.files.sequences != files.sequences);
+        let is_altered = previous.is_some_and(|previous| files.is_altered_since(&previous.files));
+        let versioned = previous.filter(|previous| !previous.version.is_empty() && !version.is_empty());
         // VACUUM FULL moves rows to a new file, and keeps their versions.
-        let is_rewritten = match previous.filter(|previous| !previous.version.is_empty() && !version.is_empty()) {
-            Some(previous) => previous.version != *version,
-            None => has_new_files,
-        };
+        let is_rewritten = versioned.map_or(has_new_files, |previous| previous.version != *version);
         let has_moved = previous.is_none_or(|previous| previous.value != self.anchor.value);
         if self.has_risen && self.is_behind || has_moved && self.is_sequence_behind == Some(true) {
             return ResetVerdict::Yes;
         }
-        if is_rewritten && (has_new_sequence || has_new_files && has_moved && self.is_behind) {
+        // Altering an identity column gives new versions, files and a new sequence, exactly as RESTART IDENTITY does.
+        if is_rewritten && (has_new_sequence && !is_altered || has_new_files && has_moved && self.is_behind) {
             return ResetVerdict::Yes;
         }
         let may_be_refilled = is_rewritten && has_new_files && files.sequences.is_empty();
         let may_be_restored = has_moved && self.is_behind && self.is_sequence_behind.is_none();
-        if self.has_risen || may_be_refilled || may_be_restored { ResetVerdict::Possibly } else { ResetVerdict::No }
+        let may_be_restarted = has_new_sequence && (is_rewritten || versioned.is_none());
+        let is_doubtful = self.has_risen || may_be_refilled || may_be_restored || may_be_restarted;
+        if is_doubtful { ResetVerdict::Possibly } else { ResetVerdict::No }
     }
 }
 
+/// Maximum partitions whose files are stored in the read position.
+const PARTITIONS_MAX: usize = 32;
+
 pub async fn storage_files(reader: &TableReader) -> CallResult<StorageFiles> {
     let sql = format!(
-        "{SOURCES}{SEQUENCES} SELECT
-           array_to_string(ARRAY(SELECT c.relfilenode FROM sources s JOIN pg_class c ON c.oid = s.oid WHERE c.relkind = 'r'
-             AND (c.oid = $1::regclass OR NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = c.oid)) ORDER BY 1), ' '),
-           array_to_string(ARRAY(SELECT DISTINCT pg_relation_filenode(oid) FROM sequences WHERE column_name = $2 ORDER BY 1), ' ')"
+        "{SOURCES}{SEQUENCES}, stored AS (
+           SELECT c.oid, c.relkind, c.relfilenode, c.relpersistence,
+             c.oid <> $1::regclass AND EXISTS (SELECT FROM pg_inherits WHERE inhrelid = c.oid) AS is_partition
+           FROM sources s JOIN pg_class c ON c.oid = s.oid WHERE c.relkind IN ('r', 'p'))
+         SELECT
+           array_to_string(ARRAY(SELECT relfilenode FROM stored WHERE relkind = 'r' AND NOT is_partition ORDER BY 1), ' '),
+           array_to_string(ARRAY(SELECT DISTINCT pg_relation_filenode(oid) FROM sequences WHERE column_name = $2 ORDER BY 1), ' '),
+           array_to_string(ARRAY(SELECT concat(oid, ':', relfilenode) FROM stored WHERE relkind = 'r' AND is_partition
+             ORDER BY oid DESC LIMIT {PARTITIONS_MAX}), ' '),
+           array_to_string(ARRAY(SELECT concat(c.oid, ':', a.atttypid, c.relpersistence) FROM stored c
+             LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname::text = $2 WHERE NOT is_partition ORDER BY c.oid), ' ')"
     );
     let found = reader.session.read(&sql, &[&reader.table.name.to_string(), &reader.order[0].name]).await?;
-    Ok(StorageFiles { tables: found[0].get(0), sequences: found[0].get(1) })
+    let row = &found[0];
+    Ok(StorageFiles { tables: row.get(0), sequences: row.get(1), partitions: row.get(2), definitions: row.get(3) })
 }
 
 async fn is_sequence_behind(reader: &TableReader, position: &str) -> CallResult<Option<bool>> {
@@ -114,7 +125,7 @@ mod tests {
     use super::*;
 
     fn anchor([value, version, tables, sequences]: [&str; 4]) -> ScanAnchor {
-        let files = StorageFiles { tables: tables.into(), sequences: sequences.into() };
+        let files = StorageFiles { tables: tables.into(), sequences: sequences.into(), ..StorageFiles::default() };
         ScanAnchor { value: value.into(), version: version.into(), files }
     }
 
@@ -137,11 +148,43 @@ mod tests {
             ("TRUNCATE, more rows", plain, ["100", "y", "u", ""], None, Possibly),
             ("RESTART IDENTITY, more rows", serial, ["100", "y", "u", "r"], None, Yes),
             ("the same below a view", view, ["100", "", "u", "r"], None, Yes),
+            ("ALTER SEQUENCE or a restart below a view", view, ["100", "", "t", "r"], None, Possibly),
         ] {
             let value = |anchor: [&str; 4]| anchor[0].parse::<u32>().expect("a number");
             let (has_risen, is_behind) = (value(now) > value(before), value(now) < 100);
             let evidence = ResetEvidence { anchor: anchor(now), has_risen, is_behind, is_sequence_behind };
             assert_eq!(evidence.verdict(Some(&anchor(before))), expected, "{what}");
         }
+    }
+
+    #[test]
+    fn partitions_and_definitions_of_a_table_below_a_view_are_compared() {
+        let anchor = |[sequences, partitions, definitions]: [&str; 3]| {
+            let mut anchor = anchor(["100", "", "", sequences]);
+            (anchor.files.partitions, anchor.files.definitions) = (partitions.into(), definitions.into());
+            anchor
+        };
+        let (serial, plain) = (["s", "3:b 2:a", "1:int"], ["", "3:b 2:a", "1:int"]);
+        for (what, before, now, expected) in [
+            ("partitions come and go", plain, ["", "4:c 3:b", "1:int"], No),
+            ("all partitions are replaced", plain, ["", "5:d 4:c", "1:int"], No),
+            ("one partition is emptied", plain, ["", "3:b 2:z", "1:int"], No),
+            ("a position of an earlier release", ["", "", ""], plain, No),
+            ("TRUNCATE", plain, ["", "4:c 3:y 2:z", "1:int"], Possibly),
+            ("RESTART IDENTITY", serial, ["r", "3:y 2:z", "1:int"], Yes),
+            ("ALTER of the identity column", serial, ["r", "3:y 2:z", "1:bigint"], Possibly),
+            ("created again with another type", serial, ["r", "9:y 8:z", "7:bigint"], Yes),
+        ] {
+            let (before, now) = (anchor(before), anchor(now));
+            assert_eq!(now.files.has_changed_since(&before.files), expected != No, "{what}");
+            let evidence = ResetEvidence { anchor: now, has_risen: false, is_behind: false, is_sequence_behind: None };
+            assert_eq!(evidence.verdict(Some(&before)), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn files_of_an_earlier_release_are_read() {
+        let files: StorageFiles = serde_json::from_str(r#"{"tables":"t","sequences":"s"}"#).expect("it is read");
+        assert_eq!(files, anchor(["", "", "t", "s"]).files);
     }
 }
