@@ -1,6 +1,8 @@
 //! `'connector' = 'kafka'` and `'upsert-kafka'` as sinks, against a real Apache Kafka: a `read_committed` consumer sees
 //! every row once and in order, despite kill -9 of the job or the broker, rescaling, and broker outages.
 
+mod rejected_rows;
+
 use ef_tests::servers::kafka::{
     AclPermission, AclResource, ConsumerIsolation, KafkaServer, KafkaServerOptions, TestConsumerRecord,
     TestKafkaClient, TestProducerRecord, unique,

@@ -3,6 +3,7 @@
 
 mod bad_messages;
 pub mod publisher;
+mod rejected_rows;
 mod sessions;
 
 use ef_tests::proxy::LinkProxy;

@@ -30,7 +30,8 @@ pub fn names(wanted: TableUse) -> impl Iterator<Item = &'static str> {
 
 /// Whether the sink of this connector reports [`RejectedRows`](crate::RejectedRows), and so can have an `'error.table'`.
 pub fn rejects_rows(name: &str) -> bool {
-    matches!(name, "http" | "redis") || connector(name).is_ok_and(|connector| connector.rejects_rows())
+    matches!(name, "http" | "redis" | "kafka" | "upsert-kafka" | "mqtt")
+        || connector(name).is_ok_and(|connector| connector.rejects_rows())
 }
 
 /// The option by which the sink of this connector takes the session's time zone. None: it needs no time zone.

@@ -24,6 +24,7 @@ mod outbox;
 mod packet;
 mod position;
 mod pressure;
+mod publish_state;
 mod publisher;
 mod reason;
 mod shared;

@@ -4,7 +4,8 @@
 //! 2): after the PUBREC alone a broker may still lose it, if it forwards messages only when they are released and loses
 //! the session before. After a reconnect all unaccepted messages are resent in order, marked as duplicates if the
 //! broker has the session; for those that it has received, only the release is resent. If the broker declines a message
-//! because of a limit, it is published again as a new message, and nothing else is sent until then.
+//! because of a limit, it is published again as a new message, and nothing else is sent until then. If the broker
+//! disconnects because of a message without naming it, the unaccepted messages are resent one at a time to find it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ pub enum Event {
         max: u16,
     },
     Push(PublishPacket),
-    /// The broker has sent a PUBACK.
+    /// The broker has sent a PUBACK, or the message is rejected.
     Taken {
         pkid: u16,
     },
@@ -29,6 +30,8 @@ pub enum Event {
     Declined {
         pkid: u16,
     },
+    /// The broker has disconnected because of one of the messages in flight.
+    Blamed,
     /// Messages that the broker has temporarily refused may be sent again now.
     Again,
     /// The broker has sent a PUBREC.
@@ -63,6 +66,8 @@ pub struct PublishQueue {
     again: VecDeque<u64>,
     /// Resent messages get the DUP flag, because the broker may already have them.
     dup: bool,
+    /// Messages with a lower sequence number are sent one at a time, because the broker has disconnected for one of them.
+    suspects_end: u64,
     order: u64,
     last_id: u16,
     max: u16,
@@ -92,6 +97,18 @@ impl PublishQueue {
         self.waiting.len() + self.declined.len() + self.sent.len()
     }
 
+    /// The unaccepted message with this packet id.
+    pub fn message(&self, pkid: u16) -> Option<&PublishPacket> {
+        self.sent.get(self.by_id.get(&pkid)?).map(|sent| &sent.message)
+    }
+
+    /// The packet id of the only message that the current connection has sent and the broker has not answered.
+    pub fn only_unanswered(&self) -> Option<u16> {
+        let unsent = self.again.front().copied().unwrap_or(u64::MAX);
+        let mut unanswered = self.sent.range(..unsent).filter(|(_, sent)| !sent.received);
+        unanswered.next().filter(|_| unanswered.next().is_none()).map(|(_, sent)| sent.pkid)
+    }
+
     pub fn step(&mut self, event: Event) -> Vec<Action> {
         match event {
             Event::Connected { session, max } => {
@@ -116,7 +133,7 @@ impl PublishQueue {
                 self.send()
             }
             Event::Taken { pkid } | Event::Completed { pkid } => {
-                self.taken(pkid);
+                self.forget(pkid);
                 self.send()
             }
             Event::Declined { pkid } => {
@@ -124,6 +141,10 @@ impl PublishQueue {
                 if let Some((order, sent)) = order.and_then(|order| Some((order, self.sent.remove(&order)?))) {
                     self.declined.insert(order, sent.message);
                 }
+                vec![]
+            }
+            Event::Blamed => {
+                self.suspects_end = self.order;
                 vec![]
             }
             Event::Again => {
@@ -148,7 +169,8 @@ impl PublishQueue {
         }
     }
 
-    fn taken(&mut self, pkid: u16) {
+    /// Removes a message that was sent, and sends nothing in its place.
+    pub fn forget(&mut self, pkid: u16) {
         let Some(order) = self.by_id.remove(&pkid) else { return };
         if let Some(sent) = self.sent.remove(&order) {
             self.bytes -= sent.message.len();
@@ -158,7 +180,8 @@ impl PublishQueue {
     /// Sends as many messages as the broker allows.
     fn send(&mut self) -> Vec<Action> {
         let mut actions = Vec::new();
-        let max = usize::from(self.max);
+        let has_suspects = self.sent.first_key_value().is_some_and(|(order, _)| *order < self.suspects_end);
+        let max = if has_suspects { 1 } else { usize::from(self.max) };
         // The new connection may have a lower limit than the last one.
         while self.sent.len() < max + self.again.len() {
             let Some(order) = self.again.pop_front() else { break };
@@ -259,6 +282,20 @@ mod tests {
         outbox.step(Event::Push(message(6)));
         let next: Vec<_> = (1..=4).flat_map(|pkid| ids(&outbox.step(Event::Taken { pkid }))).collect();
         assert_eq!(next, [(3, 3, false), (4, 4, false), (5, 5, false), (6, 6, false)]);
+    }
+
+    #[test]
+    fn messages_are_sent_one_at_a_time_until_the_blamed_ones_are_settled() {
+        let mut outbox = PublishQueue::new(1);
+        outbox.step(Event::Connected { session: false, max: 3 });
+        (1..=5).for_each(|n| drop(outbox.step(Event::Push(message(n)))));
+        assert_eq!(outbox.only_unanswered(), None);
+        outbox.step(Event::Blamed);
+        assert_eq!(ids(&outbox.step(Event::Connected { session: true, max: 3 })), [(1, 1, true)]);
+        assert_eq!(ids(&outbox.step(Event::Taken { pkid: 1 })), [(2, 2, true)]);
+        assert_eq!((outbox.only_unanswered(), outbox.message(2)), (Some(2), Some(&message(2))));
+        assert_eq!(ids(&outbox.step(Event::Taken { pkid: 2 })), [(3, 3, true)]);
+        assert_eq!(ids(&outbox.step(Event::Taken { pkid: 3 })), [(4, 4, false), (5, 5, false)]);
     }
 
     #[test]

@@ -13,6 +13,9 @@ use ef_proto::connector::MqttVersion;
 /// Largest packet that is read completely. Of a longer PUBLISH only the beginning is read.
 pub const PACKET_BYTES: usize = 16 << 20;
 
+/// Size of the largest packet that MQTT can carry: five bytes of fixed header, and a body whose length has 28 bits.
+pub const PROTOCOL_BYTES_MAX: usize = 5 + (1 << 28) - 1;
+
 /// The topic and properties of a PUBLISH that is too long must be within this number of bytes.
 pub const FRONT_BYTES: usize = 256 << 10;
 

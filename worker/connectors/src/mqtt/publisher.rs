@@ -1,31 +1,29 @@
 //! The sink's connection: sends the messages of the task, and reports which ones the broker has accepted. It reconnects
-//! indefinitely; the task decides how long to wait.
+//! indefinitely; the task decides how long to wait. A message that the broker refuses for its content is rejected.
 
 use super::identity::SinkClientId;
 use super::link::{BrokerLink, MqttConnectionError, MqttDialler, at};
-use super::outbox::{Action, Event, PublishPacket, PublishQueue};
+use super::outbox::{Action, Event, PublishQueue};
 use super::packet::{self, AckPacketType, FixedHeader, MqttPacket, PACKET_BYTES};
+use super::publish_state::SharedPublishState;
 use super::reason;
-use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::RejectedRows;
+use crate::error::{Error, ErrorContext, Result};
 use crate::metrics::StallReporter;
 use crate::net::backoff;
-use crate::sync::{lock, unpoisoned};
+use crate::sync::lock;
 use bytes::{Buf, BytesMut};
+use ef_proto::connector::{MqttSinkOptions, TopicPiece};
 use ef_proto::rpc::SubtaskStallKind;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::Notify;
 use tokio::time::Instant;
-
-/// Limit for messages that wait for the broker's acknowledgement.
-const UNACKNOWLEDGED_BYTES: usize = 8 << 20;
-const UNACKNOWLEDGED_MESSAGES: usize = 65_536;
 
 /// Timeout for the last packets of a connection.
 const GOODBYE: Duration = Duration::from_millis(500);
@@ -36,149 +34,30 @@ const TAKEN_OVER: u8 = 0x8e;
 /// Approximate largest size of a write to the socket.
 const OUT_BYTES: usize = 1 << 20;
 
-/// The queued messages of an MQTT sink, and the status of its connection.
-#[derive(Default)]
-struct State {
-    queue: VecDeque<PublishPacket>,
-    queued_bytes: usize,
-    /// Number and bytes of the messages in the `PublishQueue`, as of its last update.
-    outbox: (usize, usize),
-    /// Counts the messages that the broker has accepted.
-    taken: u64,
-    failed: Option<Error>,
-    /// Why there is no connection; None: the client is connected.
-    link_error: Option<String>,
-    /// The task was cancelled: no call blocks any more.
-    left: bool,
-    stopped: bool,
-}
-
-impl State {
-    fn left(&self) -> usize {
-        self.queue.len() + self.outbox.0
-    }
-}
-
-/// The queue of outgoing MQTT messages, shared by the sink's task and the connection's thread.
-#[derive(Default)]
-pub struct SharedPublishState {
-    state: Mutex<State>,
-    changed: Condvar,
-    wake: Notify,
-}
-
-impl SharedPublishState {
-    /// Queues a message, blocking until there is space. The inner error: the broker has accepted nothing within the timeout.
-    pub fn push(&self, message: PublishPacket, timeout: Duration) -> Result<std::result::Result<(), usize>> {
-        let has_space = |state: &State| {
-            state.queued_bytes + state.outbox.1 < UNACKNOWLEDGED_BYTES && state.left() < UNACKNOWLEDGED_MESSAGES
-        };
-        let mut state = match self.wait(timeout, has_space)? {
-            Ok(state) => state,
-            Err(left) => return Ok(Err(left)),
-        };
-        let was_empty = state.queue.is_empty();
-        state.queued_bytes += message.len();
-        state.queue.push_back(message);
-        drop(state);
-        if was_empty {
-            self.wake.notify_one();
-        }
-        Ok(Ok(()))
-    }
-
-    /// Blocks until the broker has accepted all messages.
-    pub fn flush(&self, timeout: Duration) -> Result<std::result::Result<(), usize>> {
-        Ok(self.wait(timeout, |state| state.left() == 0)?.map(drop))
-    }
-
-    /// Blocks until the broker has accepted the connection.
-    pub fn reach(&self, timeout: Duration) -> Result<()> {
-        let reached = self.wait(timeout, |state| state.link_error.is_none())?.map(drop);
-        reached.map_err(|_| Error::new(ErrorCode::Unavailable, self.link_error().unwrap_or_default()))
-    }
-
-    fn wait(
-        &self,
-        timeout: Duration,
-        until: impl Fn(&State) -> bool,
-    ) -> Result<std::result::Result<MutexGuard<'_, State>, usize>> {
-        let mut state = lock(&self.state);
-        loop {
-            if let Some(error) = &state.failed {
-                return Err(error.clone());
-            }
-            if state.left {
-                return Err(Error::new(
-                    ErrorCode::Unavailable,
-                    "the task was cancelled while messages waited for the broker",
-                ));
-            }
-            if until(&state) {
-                return Ok(Ok(state));
-            }
-            let taken = state.taken;
-            let still =
-                |state: &mut State| state.taken == taken && state.failed.is_none() && !state.left && !until(state);
-            let (after, waited) = unpoisoned(self.changed.wait_timeout_while(state, timeout, still));
-            state = after;
-            if waited.timed_out() {
-                return Ok(Err(state.left()));
-            }
-        }
-    }
-
-    /// Returns the connection's permanent error, if there is one.
-    pub fn check(&self) -> Result<()> {
-        lock(&self.state).failed.clone().map_or(Ok(()), Err)
-    }
-
-    pub fn link_error(&self) -> Option<String> {
-        lock(&self.state).link_error.clone()
-    }
-
-    /// Cancels all blocked calls.
-    pub fn leave(&self) {
-        lock(&self.state).left = true;
-        self.changed.notify_all();
-    }
-
-    pub fn stop(&self) {
-        lock(&self.state).stopped = true;
-        self.wake.notify_one();
-    }
-
-    fn is_stopped(&self) -> bool {
-        lock(&self.state).stopped
-    }
-
-    fn fail(&self, error: Error) {
-        lock(&self.state).failed.get_or_insert(error);
-        self.changed.notify_all();
-    }
-}
-
 pub fn start(
     name: &str,
     dialler: MqttDialler,
     identity: SinkClientId,
-    qos: u8,
-    retain: bool,
+    options: &MqttSinkOptions,
     server: StallReporter,
+    rejected: RejectedRows,
 ) -> Result<(Arc<SharedPublishState>, JoinHandle<()>)> {
     let outgoing = Arc::new(SharedPublishState::default());
     lock(&outgoing.state).link_error = Some("no answer".into());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.internal(|| "mqtt runtime".into())?;
+    let pieces = MqttSinkOptions::pieces(&options.topic).unwrap_or_default();
     let publisher = Publisher {
         name: name.to_owned(),
         dialler,
         server,
         identity,
-        qos,
-        retain,
+        qos: options.qos,
+        retain: options.retain,
+        row_names_topic: pieces.iter().any(|piece| matches!(piece, TopicPiece::Column(_))),
         outgoing: outgoing.clone(),
-        outbox: PublishQueue::new(qos),
+        outbox: PublishQueue::new(options.qos),
+        rejected,
         packet_max: usize::MAX,
         refusals: 0,
         again_at: None,
@@ -200,8 +79,11 @@ struct Publisher {
     identity: SinkClientId,
     qos: u8,
     retain: bool,
+    /// The topic contains a column, so an invalid topic is the fault of a row.
+    row_names_topic: bool,
     outgoing: Arc<SharedPublishState>,
     outbox: PublishQueue,
+    rejected: RejectedRows,
     packet_max: usize,
     /// Number of refusals since the broker last accepted a message.
     refusals: u32,
@@ -237,9 +119,10 @@ impl Publisher {
                     continue;
                 }
                 Ok(link) => {
-                    let since = Instant::now();
+                    let (since, rejected) = (Instant::now(), self.rejected.count());
                     let Err(link_error) = self.serve(link).await else { return };
-                    if since.elapsed() > Duration::from_secs(10) {
+                    // A connection that ended at a rejected message has made progress, so the next one need not wait longer.
+                    if since.elapsed() > Duration::from_secs(10) || self.rejected.count() > rejected {
                         failures = 0;
                     }
                     link_error
@@ -305,6 +188,7 @@ impl Publisher {
         self.again_at = None;
         let connected = self.outbox.step(Event::Connected { session: ack.session_present, max });
         self.carry_out(connected, &mut link.out);
+        self.update_counts();
         let outgoing = self.outgoing.clone();
         loop {
             self.parse(&mut link.input, &mut link.out)?;
@@ -329,6 +213,7 @@ impl Publisher {
                     self.again_at = None;
                     let actions = self.outbox.step(Event::Again);
                     self.carry_out(actions, &mut link.out);
+                    self.update_counts();
                 }
                 exchanged = link.exchange(true) => exchanged.map_err(MqttConnectionError::Passing)?,
             }
@@ -370,17 +255,18 @@ impl Publisher {
     }
 
     fn carry_out(&mut self, actions: Vec<Action>, out: &mut Vec<u8>) {
-        for action in actions {
+        let mut actions = VecDeque::from(actions);
+        while let Some(action) = actions.pop_front() {
             match action {
                 Action::Release { pkid } => packet::ack(AckPacketType::Pubrel, pkid, out),
                 Action::Send { message, pkid, dup } => {
                     if message.len() > self.packet_max {
                         let (found, max) = (message.len(), self.packet_max);
-                        let what = format!(
-                            "{}: a message has {found} bytes, the broker accepts {max} bytes at most",
-                            self.name
+                        self.reject(
+                            &message,
+                            &format!("a message has {found} bytes, the broker accepts {max} bytes at most"),
                         );
-                        self.outgoing.fail(Error::invalid(what));
+                        actions.extend(self.outbox.step(Event::Taken { pkid }));
                         continue;
                     }
                     let at = out.len();
@@ -429,7 +315,12 @@ impl Publisher {
                     if reason == TAKEN_OVER {
                         self.identity.contested();
                     }
-                    return Err(MqttConnectionError::Passing(format!("disconnected by the broker: {meaning}{text}")));
+                    let why = format!("disconnected by the broker: {meaning}{text}");
+                    if self.rejected.has_table() && reason::blames_row(reason, self.row_names_topic) {
+                        self.blamed(&why);
+                    }
+                    self.update_counts();
+                    return Err(MqttConnectionError::Passing(why));
                 }
                 MqttPacket::Publish(_) => {
                     self.identity.contested();
@@ -463,10 +354,39 @@ impl Publisher {
         self.server.clear();
     }
 
-    /// Handles a refused message: it is published again later, or the job fails.
+    /// Reports the row of a message as rejected, which may fail the job.
+    #[cold]
+    fn reject(&self, message: &[u8], why: &str) {
+        let frame = FixedHeader::of(message).ok().flatten().expect("the sink has encoded the packet");
+        let publish = packet::publish(self.dialler.connection.version, frame.first, &message[frame.head..]);
+        let Ok(publish) = publish else { unreachable!("the sink has encoded the packet") };
+        let topic = String::from_utf8_lossy(publish.topic);
+        let why = format!("{}: {why} (topic {})", self.name, quoted(&topic));
+        if let Err(error) = self.rejected.reject(publish.payload, &why) {
+            self.outgoing.fail(error);
+        }
+    }
+
+    /// Handles a DISCONNECT that blames a message: rejects it if it was alone in flight, and otherwise starts to look for it.
+    fn blamed(&mut self, why: &str) {
+        self.outbox.step(Event::Blamed);
+        let Some(pkid) = self.outbox.only_unanswered() else { return };
+        if let Some(message) = self.outbox.message(pkid) {
+            self.reject(message, why);
+        }
+        self.outbox.forget(pkid);
+    }
+
+    /// Handles a refused message: it is published again later, it is rejected, or the job fails.
     fn refused(&mut self, pkid: u16, reason: u8) -> Event {
         let what =
             format!("the broker refused a message: {}", reason::meaning(self.dialler.connection.version, reason));
+        if reason::blames_row(reason, self.row_names_topic) {
+            if let Some(message) = self.outbox.message(pkid) {
+                self.reject(message, &what);
+            }
+            return Event::Taken { pkid };
+        }
         if !reason::may_be_taken_later(reason) {
             self.outgoing.fail(Error::invalid(format!("{}: {what}", self.name)));
             return Event::Taken { pkid };
@@ -481,6 +401,13 @@ impl Publisher {
         }
         Event::Declined { pkid }
     }
+}
+
+/// The beginning of a topic or a part of one, quoted and escaped for a message.
+pub fn quoted(text: &str) -> String {
+    const CHARS_MAX: usize = 100;
+    let rest = if text.chars().nth(CHARS_MAX).is_some() { "…" } else { "" };
+    format!("'{}{rest}'", text.chars().take(CHARS_MAX).collect::<String>().escape_debug())
 }
 
 async fn stopped(outgoing: &SharedPublishState) {

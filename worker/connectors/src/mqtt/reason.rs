@@ -61,6 +61,12 @@ pub fn may_be_taken_later(reason: u8) -> bool {
     matches!(reason, 0x80 | 0x83 | 0x97)
 }
 
+/// Whether the reason of a PUBACK, PUBREC or DISCONNECT blames a row: for its size or payload, or for the topic that it names.
+/// A malformed packet can come only from the topic, because the payload is opaque.
+pub fn blames_row(reason: u8, row_names_topic: bool) -> bool {
+    matches!(reason, 0x95 | 0x99) || row_names_topic && matches!(reason, 0x81 | 0x90)
+}
+
 /// Whether a refused connection may be accepted later without a change of the job.
 pub fn may_pass(version: MqttVersion, reason: u8) -> bool {
     match version {

@@ -1,19 +1,21 @@
 //! The sink's subtask: one message per row, at least once. `write` hands messages to the connection's thread, within a
 //! limit for their bytes and number; `prepare` returns when the broker has accepted all of them.
+//! A row without a valid topic is rejected here, and one that the broker refuses by the connection's thread.
 
 use super::identity::SinkClientId;
 use super::link::MqttDialler;
 use super::outbox::PublishPacket;
-use super::packet::{self, MqttPublish};
-use super::publisher::{self, SharedPublishState};
+use super::packet::{self, MqttPublish, PROTOCOL_BYTES_MAX};
+use super::publish_state::SharedPublishState;
+use super::publisher::{self, quoted};
 use crate::error::{Error, ErrorCode, Result};
 use crate::format::encode::RowEncoder;
-use crate::{Sink, SubtaskContext};
+use crate::{RejectedRows, Sink, SubtaskContext};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int8Type, Int16Type, Int32Type, Int64Type};
 use arrow_array::{Array, RecordBatch};
 use arrow_schema::DataType as Arrow;
-use ef_proto::connector::{MqttSinkOptions as Options, TableFormat, TopicPiece};
+use ef_proto::connector::{MqttSinkOptions as Options, OnClientError, TableFormat, TopicPiece};
 use ef_proto::ids::Epoch;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
@@ -35,6 +37,7 @@ pub struct MqttSinkWriter {
     properties: Vec<u8>,
     encoder: Box<dyn RowEncoder>,
     outgoing: Arc<SharedPublishState>,
+    rejected: RejectedRows,
     thread: Option<JoinHandle<()>>,
     payload: Vec<u8>,
     text: Vec<u8>,
@@ -62,8 +65,8 @@ impl MqttSinkWriter {
         let expiry = options.message_expiry_ms.map(|ms| u32::try_from(ms / 1_000).unwrap_or(u32::MAX));
         let properties = packet::properties(expiry, options.content_type.as_deref(), &options.user_properties);
         let name = format!("table \"{}\": mqtt client `{}`", place.table, dialler.client_id);
-        let (outgoing, thread) =
-            publisher::start(&name, dialler, identity, options.qos, options.retain, place.stall_reasons.reporter())?;
+        let (rejected, server) = (RejectedRows::new(OnClientError::Fail, place), place.stall_reasons.reporter());
+        let (outgoing, thread) = publisher::start(&name, dialler, identity, options, server, rejected.clone())?;
         Ok(MqttSinkWriter {
             name,
             options: options.clone(),
@@ -71,6 +74,7 @@ impl MqttSinkWriter {
             properties,
             encoder: crate::format_factory::encoder(format, schema, changelog, place)?,
             outgoing,
+            rejected,
             thread: Some(thread),
             payload: Vec::new(),
             text: Vec::new(),
@@ -91,27 +95,31 @@ impl MqttSinkWriter {
         pieces.iter().map(piece).collect()
     }
 
-    fn message(&mut self, batch: &RecordBatch, row: usize) -> Result<PublishPacket> {
+    /// Encodes a row. None: MQTT cannot represent it, and it is rejected.
+    fn message(&mut self, batch: &RecordBatch, row: usize) -> Result<Option<PublishPacket>> {
         self.payload.clear();
         self.encoder.encode(&batch.slice(row, 1), &mut self.payload)?;
         if self.payload.last() == Some(&b'\n') {
             self.payload.pop();
         }
+        match self.packet(batch, row) {
+            Ok(packet) => Ok(Some(packet)),
+            Err(why) => self.rejected.reject(&self.payload, &format!("{}: {why}", self.name)).map(|()| None),
+        }
+    }
+
+    /// Builds the packet for a row whose payload is encoded. Err: why there is none.
+    fn packet(&mut self, batch: &RecordBatch, row: usize) -> std::result::Result<PublishPacket, String> {
         self.text.clear();
         for piece in &self.topic {
             match piece {
                 Piece::Text(text) => self.text.extend_from_slice(text.as_bytes()),
-                Piece::Column(at, name) => append(batch.column(*at).as_ref(), row, &mut self.text).map_err(|what| {
-                    Error::invalid(format!("{}: column `{name}`, part of the topic, {what}", self.name))
-                })?,
+                Piece::Column(at, name) => append(batch.column(*at).as_ref(), row, &mut self.text)
+                    .map_err(|what| format!("column `{name}`, part of the topic, {what}"))?,
             }
         }
         if self.text.is_empty() || self.text.len() > 65_535 {
-            let found = self.text.len();
-            return Err(Error::invalid(format!(
-                "{}: a row's topic has {found} bytes, 1 to 65535 are accepted",
-                self.name
-            )));
+            return Err(format!("a row's topic has {} bytes, 1 to 65535 are accepted", self.text.len()));
         }
         // The packet id is set when the message is sent.
         let pkid = u16::from(self.options.qos > 0);
@@ -126,6 +134,9 @@ impl MqttSinkWriter {
         };
         let mut out = Vec::with_capacity(self.text.len() + self.properties.len() + self.payload.len() + 16);
         packet::write_publish(self.options.connection.version, &publish, &mut out);
+        if out.len() > PROTOCOL_BYTES_MAX {
+            return Err(format!("a message has {} bytes, MQTT allows {PROTOCOL_BYTES_MAX} bytes at most", out.len()));
+        }
         Ok(Arc::new(out))
     }
 
@@ -162,7 +173,7 @@ fn append(column: &dyn Array, row: usize, out: &mut Vec<u8>) -> std::result::Res
         other => return Err(format!("is of type {other}")),
     };
     if text.contains(['+', '#', '\0']) {
-        return Err(format!("is '{text}', and a topic cannot have '+', '#' or a zero byte"));
+        return Err(format!("is {}, and a topic cannot have '+', '#' or a zero byte", quoted(&text)));
     }
     out.extend_from_slice(text.as_bytes());
     Ok(())
@@ -171,7 +182,7 @@ fn append(column: &dyn Array, row: usize, out: &mut Vec<u8>) -> std::result::Res
 impl Sink for MqttSinkWriter {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         for row in 0..batch.num_rows() {
-            let message = self.message(batch, row)?;
+            let Some(message) = self.message(batch, row)? else { continue };
             self.bytes += message.len() as u64;
             if let Err(left) = self.outgoing.push(message, self.timeout())? {
                 return Err(self.stuck(left));
@@ -202,6 +213,10 @@ impl Sink for MqttSinkWriter {
 
     fn bytes_written(&self) -> u64 {
         self.bytes
+    }
+
+    fn rejected(&self) -> Option<&RejectedRows> {
+        Some(&self.rejected)
     }
 }
 

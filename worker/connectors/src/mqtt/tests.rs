@@ -3,6 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "a broker has its own clock; the tests wait for what it sends")]
 
 mod broker;
+mod sink;
 
 use super::packet::AckPacketType;
 use super::{MqttSinkWriter, MqttSourceReader};
@@ -22,6 +23,7 @@ use ef_proto::plan;
 use ef_proto::rpc::{SubtaskStall, SubtaskStallKind};
 use ef_proto::schema::{DataType, Field, Schema};
 use ef_store::DiskSpace;
+use sink::sink_at;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -456,79 +458,4 @@ fn broker_that_forbids_the_subscription_by_hanging_up_ends_the_job() {
     client.send(&[0xe0, 1, 0x9e]);
     let error = read(&mut source, |_, _| false).failed.expect("it stays so").message;
     assert!(error.contains("shared subscriptions not supported"), "{error}");
-}
-
-fn sink(broker: &MockBroker, more: &[(&str, &str)]) -> MqttSinkWriter {
-    sink_at(broker, more, &at("j", None))
-}
-
-fn sink_at(broker: &MockBroker, more: &[(&str, &str)], place: &SubtaskContext) -> MqttSinkWriter {
-    let mut options = options(broker, more);
-    let (connector, format) = SinkConnector::parse(&mut options, &schema(), &[], false).expect("good options");
-    let SinkConnector::Mqtt(mqtt) = &connector else { panic!("a table in MQTT") };
-    MqttSinkWriter::open(mqtt, &format.expect("it has one"), &schema(), false, place).unwrap()
-}
-
-fn write(sink: &mut MqttSinkWriter, ids: &[i64]) {
-    let column = Arc::new(Int64Array::from(ids.to_vec()));
-    sink.write(&RecordBatch::try_new(schema().to_arrow(), vec![column]).unwrap()).unwrap();
-}
-
-#[test]
-fn broker_is_reached_when_it_accepts_the_client_and_named_when_it_does_not() {
-    let broker = MockBroker::start();
-    let mut sink = sink(&broker, &[]);
-    assert_eq!(sink.reach(Duration::ZERO).expect_err("it is silent").message, "no answer");
-    drop(broker.greet());
-    let named = |error: Error| error.message.contains(broker.url().trim_start_matches("mqtt://"));
-    let deadline = Instant::now() + PATIENCE;
-    while !sink.reach(Duration::ZERO).is_err_and(named) {
-        assert!(Instant::now() < deadline, "it has hung up");
-    }
-    let _client = broker.accept(false);
-    sink.reach(PATIENCE).expect("it has accepted the client");
-}
-
-#[test]
-fn message_that_a_broker_at_its_limit_refuses_is_published_again() {
-    let broker = MockBroker::start();
-    let mut sink = sink(&broker, &[]);
-    write(&mut sink, &[1, 2]);
-    let mut client = broker.accept(false);
-    assert_eq!(client.next(), ClientPacket::Publish(1, "{\"id\":1}".into()));
-    assert_eq!(client.next(), ClientPacket::Publish(2, "{\"id\":2}".into()));
-    client.acknowledge(AckPacketType::Puback, 1, 0x97);
-    client.acknowledge(AckPacketType::Puback, 2, 0);
-    let flushed = std::thread::spawn(move || sink.prepare(Epoch(1)).map(|_| sink));
-    assert_eq!(client.next(), ClientPacket::Publish(3, "{\"id\":1}".into()));
-    client.acknowledge(AckPacketType::Puback, 3, 0);
-    let sink = flushed.join().unwrap().expect("the broker has taken all");
-    let leaving = std::thread::spawn(move || drop(sink));
-    assert_eq!(client.next(), ClientPacket::Disconnect(true), "nobody needs the session of a sink");
-    leaving.join().unwrap();
-}
-
-#[test]
-fn message_that_is_not_authorised_ends_the_job() {
-    let broker = MockBroker::start();
-    let mut sink = sink(&broker, &[]);
-    write(&mut sink, &[1]);
-    let mut client = broker.accept(false);
-    assert_eq!(client.next(), ClientPacket::Publish(1, "{\"id\":1}".into()));
-    client.acknowledge(AckPacketType::Puback, 1, 0x87);
-    let error = sink.prepare(Epoch(1)).expect_err("it is refused for good").message;
-    assert!(error.contains("not authorized"), "{error}");
-}
-
-#[test]
-fn sink_leaves_the_session_of_a_source_with_the_same_client_id() {
-    let broker = MockBroker::start();
-    let mut sink = sink(&broker, &[("client.id", "gateway")]);
-    write(&mut sink, &[1]);
-    let mut client = broker.accept(true);
-    assert_eq!((client.id.as_str(), client.clean_start), ("gateway", false));
-    assert_eq!(client.next(), ClientPacket::Disconnect(false));
-    let mut client = broker.accept(false);
-    assert_eq!((client.id.as_str(), client.clean_start), ("gateway-out", true));
-    assert_eq!(client.next(), ClientPacket::Publish(1, "{\"id\":1}".into()));
 }

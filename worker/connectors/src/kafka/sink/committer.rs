@@ -177,6 +177,7 @@ impl Shared {
             let mut state = lock(&self.state);
             let permitted = state.permitted;
             let slot = &mut state.slots[job.at];
+            let rows_were_rejected = matches!(done, Err(KafkaSinkFailure::RowsRejected));
             let event = match done {
                 Ok(event) => {
                     targets[job.at].report_stall(None);
@@ -185,6 +186,7 @@ impl Shared {
                 Err(KafkaSinkFailure::Refused(refusal, error)) if !slot.tolerance.allows(refusal, now_ms()) => {
                     return self.fail(state, error);
                 }
+                Err(KafkaSinkFailure::RowsRejected) => Event::Unknown,
                 Err(KafkaSinkFailure::Forever(error)) => return self.fail(state, error),
                 Err(KafkaSinkFailure::ForNow(reason) | KafkaSinkFailure::Refused(_, Error { message: reason, .. })) => {
                     if !self.stop.load(Ordering::Relaxed) {
@@ -236,6 +238,13 @@ impl Shared {
                     return self.fail(state, Error::new(ErrorCode::Conflict, message));
                 }
             }
+            if matches!(event, Event::Committed { .. }) && slot.tolerance.is_isolating() {
+                slot.tolerance.end_isolation();
+                slot.rules.replace_producer();
+            }
+            if rows_were_rejected {
+                slot.rules.retry_now();
+            }
             if slot.is_done_with(permitted) {
                 targets[job.at].close();
             }
@@ -263,7 +272,8 @@ impl Shared {
                         Action::Commit { upto, .. } => {
                             slot.segments.iter().take_while(|segment| segment.epoch <= upto.epoch).cloned().collect()
                         }
-                        Action::Fence | Action::ReadMarker => Vec::new(),
+                        Action::ReadMarker => slot.segments.iter().cloned().collect(),
+                        Action::Fence => Vec::new(),
                     };
                     let batch_bytes = slot.tolerance.batch_bytes();
                     return Some(SlotWork { at, action, segments, batch_bytes, id: slot.id.clone() });
@@ -285,7 +295,7 @@ fn execute(
     let started_ms = now_ms();
     match job.action {
         Action::Fence => target.fence(job.batch_bytes, stop).map(|()| Event::Fenced),
-        Action::ReadMarker => target.read_marker().map(Event::Marker),
+        Action::ReadMarker => target.read_marker(&job.segments).map(Event::Marker),
         Action::Commit { skip, upto } => {
             let sent = target.commit(skip, upto, &job.segments, stop);
             let (took_ms, twice) = (now_ms() - started_ms, target.ended_twice());

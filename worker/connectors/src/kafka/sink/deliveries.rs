@@ -2,6 +2,7 @@
 //! temporary, needs a new producer, or must be fixed by the user.
 
 use super::super::client::{self, KafkaClientContext};
+use super::record_fault::{RecordFault, RefusedRecord};
 use super::refusal::RetriableRejection;
 use crate::error::Error;
 use crate::metrics::StallReporter;
@@ -26,6 +27,8 @@ pub enum KafkaSinkFailure {
     ForNow(String),
     /// The broker has rejected the rows, but a new Kafka producer may succeed with them.
     Refused(RetriableRejection, Error),
+    /// The broker has refused single rows, which the next attempt leaves out.
+    RowsRejected,
     /// The action fails until the user changes something.
     Forever(Error),
 }
@@ -45,6 +48,11 @@ pub struct KafkaSinkIdentity {
 }
 
 impl KafkaSinkIdentity {
+    /// Names the table and the topic, as the prefix of a message.
+    pub fn place(&self) -> String {
+        format!("{}: topic \"{}\"", self.name, self.topic)
+    }
+
     /// Converts a Kafka error into a message for the user. `record`: size of the largest rejected record, or 0.
     pub fn explain(&self, error: &KafkaError, context: &KafkaClientContext, record: usize) -> Error {
         let cause = cause(error, context);
@@ -104,6 +112,7 @@ fn refusal(code: RDKafkaErrorCode, record: usize) -> Option<RetriableRejection> 
     match code {
         E::UnknownTopicOrPartition | E::UnknownTopic | E::UnknownPartition => Some(RetriableRejection::Unknown),
         E::MessageSizeTooLarge => Some(RetriableRejection::TooLarge { record }),
+        E::InvalidRecord | E::InvalidDifferentRecord => Some(RetriableRejection::Invalid),
         _ => None,
     }
 }
@@ -111,8 +120,7 @@ fn refusal(code: RDKafkaErrorCode, record: usize) -> Option<RetriableRejection> 
 /// Whether the error persists until the user changes something.
 fn is_permanent(code: RDKafkaErrorCode) -> bool {
     use RDKafkaErrorCode as E;
-    client::is_refusal(code)
-        || matches!(code, E::InvalidTopic | E::InvalidRecord | E::InvalidTransactionTimeout | E::UnsupportedVersion)
+    client::is_refusal(code) || matches!(code, E::InvalidTopic | E::InvalidTransactionTimeout | E::UnsupportedVersion)
 }
 
 /// The callbacks of a Kafka producer, which collect its delivery reports and errors.
@@ -124,14 +132,19 @@ pub struct KafkaDeliveryReports {
     delivered: AtomicU64,
     failures: AtomicU64,
     failed: Mutex<Option<KafkaError>>,
-    /// Size of the largest record that was rejected as too large, alone or with its batch.
+    /// The producer's 'batch.size'. None: the table has no error table, so no record is singled out as refused.
+    batch_bytes: Option<usize>,
+    /// Records that the broker has refused through their own fault, since the last `take_refused`. They count neither as
+    /// delivered nor as failures. The producer's queue bounds them.
+    refused: Mutex<Vec<RefusedRecord>>,
+    /// Size of the largest record in a batch that was rejected as too large.
     too_large: AtomicUsize,
-    /// Sequence numbers of the records delivered since the last `take_acknowledged`.
+    /// Sequence numbers of the records delivered since the last `take_acknowledged`. Empty with transactions.
     acknowledged: Mutex<Vec<usize>>,
 }
 
 impl KafkaDeliveryReports {
-    pub fn new(whose: &KafkaSinkIdentity) -> KafkaDeliveryReports {
+    pub fn new(whose: &KafkaSinkIdentity, batch_bytes: Option<usize>) -> KafkaDeliveryReports {
         KafkaDeliveryReports {
             whose: whose.clone(),
             context: KafkaClientContext::new(whose.name.clone(), whose.now_ms),
@@ -139,6 +152,8 @@ impl KafkaDeliveryReports {
             delivered: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             failed: Mutex::default(),
+            batch_bytes,
+            refused: Mutex::default(),
             too_large: AtomicUsize::new(0),
             acknowledged: Mutex::default(),
         }
@@ -183,12 +198,22 @@ impl KafkaDeliveryReports {
         std::mem::take(&mut *lock(&self.acknowledged))
     }
 
+    pub fn take_refused(&self) -> Vec<RefusedRecord> {
+        std::mem::take(&mut *lock(&self.refused))
+    }
+
     pub fn explain(&self, whose: &KafkaSinkIdentity, error: &KafkaError) -> Error {
         whose.explain(error, &self.context, self.too_large.load(Ordering::Relaxed))
     }
 
     pub fn why(&self, whose: &KafkaSinkIdentity, error: &KafkaError) -> KafkaSinkFailure {
-        whose.failed(error, &self.context, self.too_large.load(Ordering::Relaxed))
+        match whose.failed(error, &self.context, self.too_large.load(Ordering::Relaxed)) {
+            // Finding the invalid record helps only if it can go to an error table.
+            KafkaSinkFailure::Refused(RetriableRejection::Invalid, error) if self.batch_bytes.is_none() => {
+                KafkaSinkFailure::Forever(error)
+            }
+            failure => failure,
+        }
     }
 }
 
@@ -203,7 +228,7 @@ impl ClientContext for KafkaDeliveryReports {
 }
 
 impl ProducerContext for KafkaDeliveryReports {
-    /// The record's sequence number in the sink; 0 if its delivery is not reported.
+    /// The number that identifies the record to its sender; 0 if its delivery is not reported.
     type DeliveryOpaque = usize;
 
     fn delivery(&self, result: &DeliveryResult<'_>, number: usize) {
@@ -211,14 +236,21 @@ impl ProducerContext for KafkaDeliveryReports {
             Ok(_) => {
                 self.delivered.fetch_add(1, Ordering::Relaxed);
                 self.answered();
-                if number > 0 {
+                if number > 0 && self.whose.id.is_empty() {
                     lock(&self.acknowledged).push(number);
                 }
             }
             Err((error, message)) => {
+                let (code, key, value) = (error.rdkafka_error_code(), message.key(), message.payload());
+                let bytes = key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
+                let fault = |(code, batch_bytes)| RecordFault::of_delivery(code, bytes, batch_bytes);
+                if let Some(fault) = code.zip(self.batch_bytes).and_then(fault) {
+                    let (key, value) = (key.map(<[u8]>::to_vec), value.map(<[u8]>::to_vec));
+                    lock(&self.refused).push(RefusedRecord { number, fault, key, value });
+                    return;
+                }
                 self.failures.fetch_add(1, Ordering::Relaxed);
-                if error.rdkafka_error_code() == Some(RDKafkaErrorCode::MessageSizeTooLarge) {
-                    let bytes = message.key().map_or(0, <[u8]>::len) + message.payload().map_or(0, <[u8]>::len);
+                if code == Some(RDKafkaErrorCode::MessageSizeTooLarge) {
                     self.too_large.fetch_max(bytes, Ordering::Relaxed);
                 }
                 lock(&self.failed).get_or_insert_with(|| error.clone());

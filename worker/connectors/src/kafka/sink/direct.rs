@@ -6,7 +6,7 @@ use super::committer::{KafkaCommitter, KafkaCommitterState};
 use super::rows::KafkaRecordEncoder;
 use super::sender::KafkaRecordSender;
 use crate::error::Result;
-use crate::{PublishProgress, Sink};
+use crate::{PublishProgress, RejectedRows, Sink};
 use arrow_array::RecordBatch;
 use ef_proto::ids::Epoch;
 use std::sync::atomic::Ordering;
@@ -42,7 +42,7 @@ impl Sink for DirectKafkaSink {
             *bytes += record.bytes() as u64;
             sender.send(record)
         })?;
-        self.sender.check()
+        self.sender.end_batch()
     }
 
     fn prepare(&mut self, _epoch: Epoch) -> Result<Vec<u8>> {
@@ -69,7 +69,11 @@ impl Sink for DirectKafkaSink {
         self.bytes
     }
 
+    fn rejected(&self) -> Option<&RejectedRows> {
+        Some(self.rows.rejected())
+    }
+
     fn rows_dropped(&self) -> u64 {
-        self.sender.rows_lost()
+        self.rows.rejected().count() + self.sender.rows_lost()
     }
 }

@@ -10,6 +10,9 @@
 //! Pending rows from an exactly-once checkpoint are sent first. [`sender`] resends rows that a broker rejects only
 //! temporarily.
 //!
+//! If the table has an error table, a row that Kafka refuses for good ([`record_fault`]) goes there, and the other rows are
+//! sent without it.
+//!
 //! Ownership after a restore: subtask s of parallelism p takes over the slots (transactional ids) of the old subtasks
 //! s, s + p, s + 2p … If
 //! that is more than its own slot, or the parallelism has changed, keys have moved: the subtask fences the
@@ -20,12 +23,15 @@
 mod blob;
 mod budget;
 mod committer;
+mod compaction;
 mod deliveries;
 mod direct;
 mod mark;
+mod omitted;
 mod outbox;
 mod producer;
 mod record;
+mod record_fault;
 mod refusal;
 mod rows;
 mod sender;
@@ -39,7 +45,7 @@ use crate::disk_budget::{DiskBudget, DiskUse};
 use crate::error::{Error, Result};
 use crate::metrics::StallReporter;
 use crate::staged::{DiskSyncStatus, StagedContent, StagedFile, StagedSnapshot};
-use crate::{CommitPermit, PublishProgress, Sink, SinkRestore, SubtaskContext};
+use crate::{CommitPermit, PublishProgress, RejectedRows, Sink, SinkRestore, SubtaskContext};
 use arrow_array::RecordBatch;
 use blob::{KafkaSinkState, SlotState};
 use budget::TransactionBudget;
@@ -96,7 +102,7 @@ pub fn sink(
     let patience = if restore.permit.is_none() { Some(START) } else { patience };
     let config = client::config(&options.client, KafkaClientKind::Producer, &place.secrets)?;
     let (mut producer, bytes_max) = producer::complete(config);
-    let rows = KafkaRecordEncoder::new(options, schema, changelog, bytes_max, place)?;
+    let mut rows = KafkaRecordEncoder::new(options, schema, changelog, bytes_max, place)?;
     let whose = KafkaSinkIdentity {
         name: format!("table \"{}\"", place.table),
         topic: options.topic.clone(),
@@ -107,6 +113,12 @@ pub fn sink(
     };
     let direct = options.guarantee != DeliveryGuarantee::ExactlyOnce;
     let plain = producer.clone();
+    let rejected = rows.rejected().clone();
+    // Without an error table the first refused row fails the job, so the request would save nothing.
+    if rejected.has_table() {
+        let (config, whose) = (plain.clone(), whose.clone());
+        rows.check_compaction_with(move || compaction::is_compacted(&config, &whose));
+    }
     let transaction_ms = number(&producer, "transaction.timeout.ms").unwrap_or(TRANSACTION_TIMEOUT_MS);
     producer.set("transaction.timeout.ms", transaction_ms.to_string());
     producer::end_with_the_transaction(&mut producer, transaction_ms);
@@ -138,6 +150,7 @@ pub fn sink(
             consumer.clone(),
             partitions,
             CommitTimeouts::default(),
+            rejected.clone(),
         );
         if bugs.lose_answers { transactions.losing_answers() } else { transactions }
     };
@@ -151,7 +164,7 @@ pub fn sink(
         };
         let partitions = KafkaPartitioner::new(options.partitioner, place.index);
         let lossy = options.guarantee == DeliveryGuarantee::None;
-        let sender = KafkaRecordSender::open(plain, whose, partitions, lossy, patience)?;
+        let sender = KafkaRecordSender::open(plain, whose, partitions, rows.rejected().clone(), lossy, patience)?;
         return Ok(Box::new(DirectKafkaSink::new(rows, sender, left)));
     }
     if let Some(patience) = patience {
@@ -207,7 +220,8 @@ struct NewSlotSettings {
 fn check(config: &ClientConfig, whose: &KafkaSinkIdentity, patience: Duration) -> Result<()> {
     let mut config = config.clone();
     config.remove("transaction.timeout.ms");
-    let created = config.create_with_context(KafkaDeliveryReports::new(whose)).map_err(|e| client::not_created(&e))?;
+    let reports = KafkaDeliveryReports::new(whose, None);
+    let created = config.create_with_context(reports).map_err(|e| client::not_created(&e))?;
     let found = producer::partition_count(&created, &whose.topic, patience);
     found.map(drop).map_err(|e| {
         use rdkafka::producer::Producer;
@@ -441,6 +455,10 @@ impl Sink for ExactlyOnceKafkaSink {
 
     fn bytes_written(&self) -> u64 {
         self.bytes
+    }
+
+    fn rejected(&self) -> Option<&RejectedRows> {
+        Some(self.rows.rejected())
     }
 }
 

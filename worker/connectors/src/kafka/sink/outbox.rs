@@ -25,6 +25,8 @@ struct Waiting {
     partition: Option<i32>,
     bytes: usize,
     is_acknowledged: bool,
+    /// The broker has refused the record, so it is not resent.
+    is_rejected: bool,
 }
 
 impl UnacknowledgedRecords {
@@ -37,7 +39,8 @@ impl UnacknowledgedRecords {
     pub fn push(&mut self, partition: Option<i32>, record: &KafkaProducerRecord<'_>) -> usize {
         let before = self.bytes.len();
         record.write(&mut self.bytes);
-        self.records.push_back(Waiting { partition, bytes: self.bytes.len() - before, is_acknowledged: false });
+        let bytes = self.bytes.len() - before;
+        self.records.push_back(Waiting { partition, bytes, is_acknowledged: false, is_rejected: false });
         self.next() - 1
     }
 
@@ -78,7 +81,16 @@ impl UnacknowledgedRecords {
         }
     }
 
-    /// Calls `f` with each record, its number and its partition, from the oldest on.
+    /// Gives up a record that the broker has refused. False: an earlier copy of it was delivered or rejected.
+    pub fn reject(&mut self, number: usize) -> bool {
+        let waiting = number.checked_sub(self.first).and_then(|at| self.records.get_mut(at));
+        let Some(waiting) = waiting.filter(|waiting| !waiting.is_acknowledged) else { return false };
+        waiting.is_rejected = true;
+        self.acknowledge([number]);
+        true
+    }
+
+    /// Calls `f` with each record that is not rejected, its number and its partition, from the oldest on.
     pub fn each<E>(
         &self,
         mut f: impl FnMut(usize, Option<i32>, KafkaProducerRecord<'_>) -> Result<(), E>,
@@ -86,7 +98,9 @@ impl UnacknowledgedRecords {
         let mut rest = &self.bytes[self.start..];
         for (number, waiting) in (self.first..).zip(&self.records) {
             let (record, length) = KafkaProducerRecord::read(rest).expect("written by `push`");
-            f(number, waiting.partition, record)?;
+            if !waiting.is_rejected {
+                f(number, waiting.partition, record)?;
+            }
             rest = &rest[length..];
         }
         Ok(())
@@ -98,6 +112,24 @@ mod tests {
     use super::*;
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
+
+    #[test]
+    fn rejected_record_is_reported_once_and_not_resent() {
+        let mut outbox = UnacknowledgedRecords::new();
+        for _ in 0..4 {
+            outbox.push(None, &KafkaProducerRecord { key: None, value: Some(b"v") });
+        }
+        outbox.acknowledge([3]);
+        assert_eq!([2, 2, 3].map(|number| outbox.reject(number)), [true, false, false]);
+        let mut resent = Vec::new();
+        let all = outbox.each(|number, _, _| {
+            resent.push(number);
+            Ok::<(), ()>(())
+        });
+        assert_eq!((all, resent), (Ok(()), vec![1, 3, 4]));
+        outbox.acknowledge([1]);
+        assert!(outbox.reject(4) && outbox.is_empty());
+    }
 
     #[test]
     fn resend_begins_at_the_oldest_unacknowledged_record() {

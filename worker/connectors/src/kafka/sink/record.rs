@@ -20,6 +20,17 @@ impl KafkaProducerRecord<'_> {
         self.key.map_or(0, <[u8]>::len) + self.value.map_or(0, <[u8]>::len)
     }
 
+    /// The record as the error table shows it: its value, or the key of a tombstone.
+    pub fn raw(&self) -> &[u8] {
+        self.value.or(self.key).unwrap_or_default()
+    }
+
+    /// Bytes that `write` appends.
+    pub fn encoded_bytes(&self) -> usize {
+        let part = |bytes: Option<&[u8]>| bytes.map_or(0, |bytes| size_of::<u32>() + bytes.len());
+        1 + part(self.key) + part(self.value)
+    }
+
     pub fn write(&self, out: &mut Vec<u8>) {
         let flag = |is: bool, flag: u8| if is { flag } else { 0 };
         out.push(flag(self.key.is_some(), HAS_KEY) | flag(self.value.is_some(), HAS_VALUE));
@@ -79,6 +90,7 @@ mod tests {
                 .collect();
             let mut bytes = Vec::new();
             records.iter().for_each(|record| record.write(&mut bytes));
+            prop_assert_eq!(records.iter().map(KafkaProducerRecord::encoded_bytes).sum::<usize>(), bytes.len());
             let mut at = 0;
             let mut each = |bytes: &[u8], enough| {
                 let taken = KafkaProducerRecord::each(bytes, enough, |record| {

@@ -1,7 +1,8 @@
 //! Send errors that a new producer may avoid.
 //!
 //! A broker that has just started may not know a topic yet, and the library then fails the rows for this topic. And a
-//! topic's 'max.message.bytes' limits whole batches, so the rows may fit into smaller batches.
+//! topic's 'max.message.bytes' limits whole batches, so the rows may fit into smaller batches. A batch with an
+//! invalid record fails as a whole, so its records are sent one by one to find that record.
 
 /// How long the sink retries while brokers report an existing topic as unknown: a rolling restart takes minutes.
 const UNKNOWN_MS: u64 = 5 * 60 * 1000;
@@ -19,6 +20,8 @@ pub enum RetriableRejection {
     Unknown,
     /// A batch was too large. `record`: size of its largest record, or 0 if not known.
     TooLarge { record: usize },
+    /// A batch had an invalid record.
+    Invalid,
 }
 
 /// The retry state for rows that a Kafka broker has rejected: since when the topic is unknown, and the reduced batch size.
@@ -26,16 +29,28 @@ pub enum RetriableRejection {
 pub struct RejectionRetryState {
     unknown_since_ms: Option<u64>,
     batch_bytes: usize,
+    /// Each record is sent in a batch of its own, to find an invalid one.
+    is_isolating: bool,
 }
 
 impl RejectionRetryState {
     pub fn new(batch_bytes: usize) -> RejectionRetryState {
-        RejectionRetryState { unknown_since_ms: None, batch_bytes }
+        RejectionRetryState { unknown_since_ms: None, batch_bytes, is_isolating: false }
     }
 
     /// The 'batch.size' of the next producer.
     pub fn batch_bytes(&self) -> usize {
-        self.batch_bytes
+        if self.is_isolating { 1 } else { self.batch_bytes }
+    }
+
+    /// Whether records are sent one by one, which is slow.
+    pub fn is_isolating(&self) -> bool {
+        self.is_isolating
+    }
+
+    /// Returns to full batches, which requires a new producer.
+    pub fn end_isolation(&mut self) {
+        self.is_isolating = false;
     }
 
     /// Resets the unknown-topic timer after the rejected rows were delivered.
@@ -47,6 +62,10 @@ impl RejectionRetryState {
     pub fn allows(&mut self, refusal: RetriableRejection, now_ms: u64) -> bool {
         match refusal {
             RetriableRejection::Unknown => now_ms - *self.unknown_since_ms.get_or_insert(now_ms) < UNKNOWN_MS,
+            RetriableRejection::Invalid => {
+                self.is_isolating = true;
+                true
+            }
             // The record was alone in its batch, so smaller batches cannot help.
             RetriableRejection::TooLarge { record } if record > self.batch_bytes || self.batch_bytes == 1 => false,
             RetriableRejection::TooLarge { .. } => {

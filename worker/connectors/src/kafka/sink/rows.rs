@@ -1,13 +1,15 @@
 //! Turns batches into Kafka records: which columns form the key and the value, and how the changes of an upsert are encoded.
+//! Rows whose records Kafka is certain to refuse are rejected here, before they enter a checkpoint.
 
 use super::record::KafkaProducerRecord;
 use crate::error::{Error, Result};
 use crate::format::encode::{RowEncoder, row_kinds};
-use crate::{SubtaskContext, format_factory};
+use crate::{RejectedRows, SubtaskContext, format_factory};
 use arrow_array::{Array, RecordBatch};
 use arrow_buffer::NullBuffer;
-use ef_proto::connector::{KafkaSinkOptions, TableFormat};
+use ef_proto::connector::{KafkaSinkOptions, OnClientError, TableFormat};
 use ef_proto::schema::{Field, RowKind, Schema};
+use std::cell::LazyCell;
 
 /// Encodes rows as the keys and values of Kafka records.
 pub struct KafkaRecordEncoder {
@@ -18,6 +20,9 @@ pub struct KafkaRecordEncoder {
     upsert: bool,
     /// Largest size of a record's key and value.
     bytes_max: usize,
+    /// Whether the topic refuses records without a key. Evaluated at the first such record.
+    is_compacted: LazyCell<bool, Box<dyn FnOnce() -> bool + Send>>,
+    rejected: RejectedRows,
     table: String,
 }
 
@@ -113,10 +118,28 @@ impl KafkaRecordEncoder {
             with_op,
             place,
         )?;
-        Ok(KafkaRecordEncoder { key, value, upsert: options.upsert, bytes_max, table: table.clone() })
+        Ok(KafkaRecordEncoder {
+            key,
+            value,
+            upsert: options.upsert,
+            bytes_max,
+            is_compacted: LazyCell::new(Box::new(|| false)),
+            rejected: RejectedRows::new(OnClientError::Fail, place),
+            table: table.clone(),
+        })
     }
 
-    /// Calls `f` with each record of the batch, in order.
+    /// Sets how to find out whether the topic is compacted. It is called at most once.
+    pub fn check_compaction_with(&mut self, is_compacted: impl FnOnce() -> bool + Send + 'static) {
+        self.is_compacted = LazyCell::new(Box::new(is_compacted));
+    }
+
+    /// The sink's rejected rows.
+    pub fn rejected(&self) -> &RejectedRows {
+        &self.rejected
+    }
+
+    /// Calls `f` with each record of the batch that is not rejected, in order.
     pub fn each(
         &mut self,
         batch: &RecordBatch,
@@ -139,9 +162,12 @@ impl KafkaRecordEncoder {
             let value = if deleted { None } else { self.value.row(row) };
             let record = KafkaProducerRecord { key: self.key.as_ref().and_then(|key| key.row(row)), value };
             if record.bytes() > self.bytes_max {
-                return Err(self.too_large(&record));
+                self.too_large(record)?;
+            } else if record.key.is_none() && *self.is_compacted {
+                self.lacks_key(record)?;
+            } else {
+                f(record)?;
             }
-            f(record)?;
         }
         Ok(())
     }
@@ -151,19 +177,30 @@ impl KafkaRecordEncoder {
     }
 
     #[cold]
-    fn too_large(&self, record: &KafkaProducerRecord<'_>) -> Error {
+    fn too_large(&self, record: KafkaProducerRecord<'_>) -> Result<()> {
         let beginning = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(100)]).into_owned();
         let shown = match (record.key, record.value) {
             (Some(key), _) => format!("with the key {}", beginning(key)),
             (None, value) => format!("that begins {}", beginning(value.unwrap_or_default())),
         };
-        Error::invalid(format!(
+        let why = format!(
             "table `{}`: a row {shown} makes a record of {} bytes, more than {} bytes; \
              'properties.max.request.size' and the topic's 'max.message.bytes' limit its size",
             self.table,
             record.bytes(),
             self.bytes_max
-        ))
+        );
+        self.rejected.reject(record.raw(), &why)
+    }
+
+    #[cold]
+    fn lacks_key(&self, record: KafkaProducerRecord<'_>) -> Result<()> {
+        let why = format!("table `{}`: the topic is compacted, which requires a key", self.table);
+        match self.key {
+            Some(_) => self.rejected.reject(record.raw(), &format!("{why}, and the row's key is NULL")),
+            // The table is at fault, not the row.
+            None => Err(Error::invalid(format!("{why}; set 'key.format' and 'key.fields'"))),
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Sends rows immediately, and makes sure that they arrive: unacknowledged rows are retained, and are resent by a new
 //! producer if [`refusal`](super::refusal) allows it. If the guarantee allows losses, no rows are retained, and lost
-//! ones are counted.
+//! ones are counted. A record that the broker refuses through its own fault is rejected, and not resent.
 
 use super::deliveries::{KafkaDeliveryReports, KafkaSinkFailure, KafkaSinkIdentity};
 use super::outbox::UnacknowledgedRecords;
@@ -8,6 +8,7 @@ use super::producer::{KafkaPartitioner, batch_bytes, partition_count, send};
 use super::record::KafkaProducerRecord;
 use super::refusal::RejectionRetryState;
 use super::{START, client};
+use crate::RejectedRows;
 use crate::error::{Error, ErrorCode, Result};
 use ef_proto::connector::SinkPartitioner;
 use rdkafka::config::ClientConfig;
@@ -37,6 +38,7 @@ pub struct KafkaRecordSender {
     tolerance: RejectionRetryState,
     /// The broker's last rejection counts as resolved once all records before this sequence number are acknowledged.
     refused_upto: usize,
+    rejected: RejectedRows,
     lossy: bool,
     /// Rows that the client did not accept, if losses are allowed.
     lost: u64,
@@ -50,6 +52,7 @@ impl KafkaRecordSender {
         mut config: ClientConfig,
         whose: KafkaSinkIdentity,
         mut partitions: KafkaPartitioner,
+        rejected: RejectedRows,
         lossy: bool,
         patience: Option<Duration>,
     ) -> Result<KafkaRecordSender> {
@@ -62,7 +65,7 @@ impl KafkaRecordSender {
                 config.set("message.timeout.ms", "0");
             }
         }
-        let producer = connect(&config, &whose)?;
+        let producer = connect(&config, &whose, &rejected)?;
         if patience.is_some() || partitions.by != SinkPartitioner::Default {
             let count = partition_count(&producer, &whose.topic, patience.unwrap_or(START));
             partitions.count = count.map_err(|e| producer.context().explain(&whose, &e))?;
@@ -80,6 +83,7 @@ impl KafkaRecordSender {
             partitions,
             outbox: UnacknowledgedRecords::new(),
             refused_upto: 0,
+            rejected,
             lossy,
             lost: 0,
             started,
@@ -124,11 +128,17 @@ impl KafkaRecordSender {
         self.check()
     }
 
+    /// Called after a batch of rows. While records are sent one by one, it waits for them all, because only then can a
+    /// producer with full batches take over.
+    pub fn end_batch(&mut self) -> Result<()> {
+        if self.tolerance.is_isolating() { self.flush() } else { self.check() }
+    }
+
     /// Processes delivery reports. Err: rows are lost, and the guarantee does not allow it.
     pub fn check(&mut self) -> Result<()> {
         self.producer.poll(Duration::ZERO);
+        self.take_reports()?;
         let deliveries = self.producer.context();
-        self.outbox.acknowledge(deliveries.take_acknowledged());
         if self.outbox.is_empty() {
             deliveries.answered()
         } else {
@@ -145,9 +155,25 @@ impl KafkaRecordSender {
                 if self.outbox.first() >= self.refused_upto {
                     self.tolerance.settled();
                 }
+                if self.tolerance.is_isolating() && self.outbox.is_empty() {
+                    self.tolerance.end_isolation();
+                    self.replace_producer()?;
+                }
                 Ok(())
             }
         }
+    }
+
+    /// Forgets the records that the broker has acknowledged or refused.
+    fn take_reports(&mut self) -> Result<()> {
+        let deliveries = self.producer.context();
+        self.outbox.acknowledge(deliveries.take_acknowledged());
+        for record in deliveries.take_refused() {
+            if self.lossy || self.outbox.reject(record.number) {
+                record.reject(&self.whose.place(), &self.rejected)?;
+            }
+        }
+        Ok(())
     }
 
     pub fn at(&self, now_ms: i64) {
@@ -165,6 +191,12 @@ impl KafkaRecordSender {
         }
     }
 
+    fn replace_producer(&mut self) -> Result<()> {
+        self.config.set("batch.size", self.tolerance.batch_bytes().to_string());
+        self.producer = connect(&self.config, &self.whose, &self.rejected)?;
+        Ok(())
+    }
+
     /// Replaces the producer and sends all unacknowledged rows again, if that may help.
     fn begin_again(&mut self, mut error: KafkaError) -> Result<()> {
         loop {
@@ -176,9 +208,9 @@ impl KafkaRecordSender {
                 _ => return Err(deliveries.explain(&self.whose, &error)),
             }
             deliveries.context().warn(&format!("rows are sent again by another producer: {error}"));
-            self.config.set("batch.size", self.tolerance.batch_bytes().to_string());
             // Replace the producer. Delivery reports that the old one has not received by now are abandoned.
-            self.producer = connect(&self.config, &self.whose)?;
+            self.take_reports()?;
+            self.replace_producer()?;
             self.outbox.acknowledge(deliveries.take_acknowledged());
             self.refused_upto = self.outbox.next();
             let (producer, topic, left) = (&self.producer, &self.whose.topic, &self.left);
@@ -192,8 +224,13 @@ impl KafkaRecordSender {
     }
 }
 
-fn connect(config: &ClientConfig, whose: &KafkaSinkIdentity) -> Result<BaseProducer<KafkaDeliveryReports>> {
-    config.create_with_context(KafkaDeliveryReports::new(whose)).map_err(|e| client::not_created(&e))
+fn connect(
+    config: &ClientConfig,
+    whose: &KafkaSinkIdentity,
+    rejected: &RejectedRows,
+) -> Result<BaseProducer<KafkaDeliveryReports>> {
+    let reports = KafkaDeliveryReports::new(whose, rejected.has_table().then(|| batch_bytes(config)));
+    config.create_with_context(reports).map_err(|e| client::not_created(&e))
 }
 
 #[cfg(test)]

@@ -288,6 +288,16 @@ impl TransactionSlot {
         }
     }
 
+    /// Ends the pause after a failed action, because its cause is removed.
+    pub fn retry_now(&mut self) {
+        (self.attempts, self.not_before_ms) = (0, 0);
+    }
+
+    /// Makes the next transaction use a new producer.
+    pub fn replace_producer(&mut self) {
+        self.phase = Phase::Cold;
+    }
+
     fn marker(&mut self, found: Option<CommitPosition>, now_ms: u64) -> SlotOutcome {
         self.phase = Phase::Ready;
         let known_before = std::mem::replace(&mut self.settled, true);

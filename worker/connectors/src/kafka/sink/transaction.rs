@@ -1,12 +1,15 @@
 //! The requests to Kafka for one transactional id: fences the id, reads its commit marker, and commits rows together
 //! with the marker. Temporary errors are distinguished from those that the user must fix. `slot` decides the order of
-//! the requests.
+//! the requests. A record that the broker refuses fails its transaction; it is rejected, and the next attempt leaves it out.
 
 use super::super::client::{self, KafkaClientContext};
 use super::deliveries::{KafkaDeliveryReports, KafkaSinkFailure, KafkaSinkIdentity, marker_group};
 use super::mark::{CommitPosition, EpochPart};
+use super::omitted::{OmittedRows, RecordPosition};
 use super::producer::{KafkaPartitioner, number, partition_count, send};
+use super::record_fault::RecordFault;
 use super::spool::SpoolSegment;
+use crate::RejectedRows;
 use crate::error::{Error, ErrorCode};
 use ef_proto::connector::SinkPartitioner;
 use rdkafka::config::ClientConfig;
@@ -56,6 +59,8 @@ pub struct TransactionalProducer {
     consumer_config: ClientConfig,
     partitions: KafkaPartitioner,
     patience: CommitTimeouts,
+    rejected: RejectedRows,
+    omitted: OmittedRows,
     /// For fault injection in tests: the number of commits since a commit response was last dropped. None: no response
     /// is dropped.
     loses_after: Option<u32>,
@@ -71,6 +76,7 @@ impl TransactionalProducer {
         mut consumer: ClientConfig,
         partitions: KafkaPartitioner,
         patience: CommitTimeouts,
+        rejected: RejectedRows,
     ) -> TransactionalProducer {
         producer.set("transactional.id", &whose.id);
         for name in ["retry.backoff.ms", "retry.backoff.max.ms"] {
@@ -87,6 +93,8 @@ impl TransactionalProducer {
             consumer_config: consumer,
             partitions,
             patience,
+            rejected,
+            omitted: OmittedRows::default(),
             loses_after: None,
             producer: None,
             group: None,
@@ -112,7 +120,7 @@ impl TransactionalProducer {
     pub fn fence(&mut self, batch_bytes: usize, stop: &AtomicBool) -> Done<()> {
         self.producer = None;
         self.producer_config.set("batch.size", batch_bytes.to_string());
-        let deliveries = KafkaDeliveryReports::new(&self.whose);
+        let deliveries = KafkaDeliveryReports::new(&self.whose, self.rejected.has_table().then_some(batch_bytes));
         let created = self.producer_config.create_with_context(deliveries);
         let producer: BaseProducer<KafkaDeliveryReports> =
             created.map_err(|e| KafkaSinkFailure::Forever(client::not_created(&e)))?;
@@ -126,7 +134,8 @@ impl TransactionalProducer {
     }
 
     /// Reads the commit marker, which records how far the rows are in Kafka; None: there is no marker.
-    pub fn read_marker(&mut self) -> Done<Option<CommitPosition>> {
+    /// `segments`: the rows that are not known to be in Kafka.
+    pub fn read_marker(&mut self, segments: &[Arc<SpoolSegment>]) -> Done<Option<CommitPosition>> {
         // This consumer never subscribes; it only reads the group's committed offset.
         let context = KafkaClientContext::new(self.whose.name.clone(), self.whose.now_ms);
         let created = self.consumer_config.create_with_context(context);
@@ -156,8 +165,11 @@ impl TransactionalProducer {
         })?;
         marker.error().map_err(&failed)?;
         match marker.offset() {
-            Offset::Offset(offset) => match CommitPosition::from_offset(offset, marker.metadata()) {
-                Some(mark) => Ok(Some(mark)),
+            Offset::Offset(offset) => match parse_marker(offset, marker.metadata()) {
+                Some((mark, listed)) => {
+                    self.reject_again(&listed, segments).map_err(KafkaSinkFailure::Forever)?;
+                    Ok(Some(mark))
+                }
                 None => {
                     let (group, metadata) = (marker_group(&self.whose.id), marker.metadata());
                     let what = format!(
@@ -176,6 +188,23 @@ impl TransactionalProducer {
                 self.whose.id
             ))),
         }
+    }
+
+    /// Reports the rows of `segments` that an earlier run of the job has left out, because the restored error table may
+    /// lack them. `listed`: the rows that the commit marker lists.
+    fn reject_again(&mut self, listed: &OmittedRows, segments: &[Arc<SpoolSegment>]) -> crate::error::Result<()> {
+        for segment in segments.iter().filter(|segment| self.rejected.has_table() && listed.has_epoch(segment.epoch)) {
+            let mut row = RecordPosition { epoch: segment.epoch, byte: 0 };
+            segment.each(|record| {
+                if let (Some(fault), None) = (listed.fault(row), self.omitted.fault(row)) {
+                    fault.reject(record, &self.whose.place(), &self.rejected)?;
+                    self.omitted.insert(row, fault);
+                }
+                row.byte += record.encoded_bytes() as u64;
+                Ok(())
+            })?;
+        }
+        Ok(())
     }
 
     /// Reports the failure of the last action as a stall reason, or clears it after a success.
@@ -203,7 +232,8 @@ impl TransactionalProducer {
         let lost = || KafkaSinkFailure::ForNow(format!("the producer of `{}` is not ready", self.whose.id));
         let producer = self.producer.take().ok_or_else(lost)?;
         let group = self.group.take().ok_or_else(lost)?;
-        let reached = self.send_rows(&producer, &group, skip, upto, segments, stop)?;
+        let sent = self.send_rows(&producer, &group, skip, upto, segments, stop);
+        let reached = sent.map_err(|failure| self.reject_refused(&producer, skip, segments).unwrap_or(failure))?;
         let marker = self.marker(reached, &producer)?;
         let (producer, group) = self.send_marker(producer, group, marker, stop)?;
         #[expect(
@@ -213,6 +243,7 @@ impl TransactionalProducer {
         let began = Instant::now();
         insist(&self.whose, self.patience.commit, &producer, stop, || producer.commit_transaction(PIECE))?;
         self.ended_twice = began.elapsed() >= PROMPT;
+        self.omitted.committed(reached);
         if let Some(commits) = &mut self.loses_after {
             *commits = (*commits + 1) % 5;
             if *commits == 0 {
@@ -223,8 +254,29 @@ impl TransactionalProducer {
         Ok(reached)
     }
 
+    /// Rejects the records for which the broker has failed the transaction. None: it has failed for another reason.
+    fn reject_refused(
+        &mut self,
+        producer: &BaseProducer<KafkaDeliveryReports>,
+        skip: u64,
+        segments: &[Arc<SpoolSegment>],
+    ) -> Option<KafkaSinkFailure> {
+        // The transaction may have failed before the delivery reports were polled.
+        let _ = producer.flush(PIECE);
+        let mut failure = None;
+        for record in producer.context().take_refused() {
+            if let Err(error) = record.reject(&self.whose.place(), &self.rejected) {
+                return Some(KafkaSinkFailure::Forever(error));
+            }
+            self.omitted.insert(position(segments, skip + record.number as u64), record.fault);
+            failure = Some(KafkaSinkFailure::RowsRejected);
+        }
+        failure
+    }
+
     fn marker(&self, mark: CommitPosition, producer: &BaseProducer<KafkaDeliveryReports>) -> Done<TopicPartitionList> {
-        let (offset, metadata) = mark.to_offset();
+        let (offset, mut metadata) = mark.to_offset();
+        self.omitted.write(mark, &mut metadata);
         let mut marker = TopicPartitionList::new();
         let mut partition = marker.add_partition(&self.whose.topic, 0);
         partition.set_offset(Offset::Offset(offset)).map_err(|e| producer.context().why(&self.whose, &e))?;
@@ -248,17 +300,31 @@ impl TransactionalProducer {
         let before = deliveries.delivered();
         producer.begin_transaction().map_err(|e| deliveries.why(&self.whose, &e))?;
         let (mut rows, mut reached) = (0, upto);
+        // A record's number is the count of bytes between the first record of the transaction and this one.
+        let mut next_number = 0;
         for (at, segment) in segments.iter().enumerate() {
             let mut refused = None;
-            let (partitions, topic) = (&mut self.partitions, &self.whose.topic);
             let from = if at == 0 { skip } else { 0 };
+            let mut next_byte = from;
             let sent = segment.part(from, upto.end_in(segment.epoch), |record| {
-                rows += 1;
-                send(producer, topic, partitions.pick(), record, 0, stop).map_err(|error| {
-                    let error_report = Error::new(ErrorCode::Unavailable, error.to_string());
-                    refused = Some(error);
-                    error_report
-                })
+                let (row, number) = (RecordPosition { epoch: segment.epoch, byte: next_byte }, next_number);
+                next_byte += record.encoded_bytes() as u64;
+                next_number += record.encoded_bytes();
+                if self.omitted.fault(row).is_some() {
+                    return Ok(());
+                }
+                match send(producer, &self.whose.topic, self.partitions.pick(), record, number, stop) {
+                    Ok(()) => rows += 1,
+                    // The producer's limit was lowered after the row's checkpoint. The transaction is not affected.
+                    Err(KafkaError::MessageProduction(RDKafkaErrorCode::MessageSizeTooLarge))
+                        if self.rejected.has_table() && deliveries.failure().is_none() =>
+                    {
+                        RecordFault::TooLargeForProducer.reject(record, &self.whose.place(), &self.rejected)?;
+                        self.omitted.insert(row, RecordFault::TooLargeForProducer);
+                    }
+                    Err(error) => return Err(Error::new(ErrorCode::Unavailable, refused.insert(error).to_string())),
+                }
+                Ok(())
             });
             match (sent, refused) {
                 (_, Some(error)) => return Err(deliveries.why(&self.whose, &error)),
@@ -343,6 +409,23 @@ impl TransactionalProducer {
         abandoned_call.store(true, Ordering::Relaxed);
         Err(self.whose.not_answered(deliveries.context(), stop))
     }
+}
+
+/// Parses a commit marker into its position and the rows that it lists as left out. None: a newer build has written it.
+fn parse_marker(offset: i64, metadata: &str) -> Option<(CommitPosition, OmittedRows)> {
+    let (position, listed) = OmittedRows::read(metadata)?;
+    Some((CommitPosition::from_offset(offset, position)?, listed))
+}
+
+/// The position of the record that begins `byte` bytes after the start of the first segment.
+fn position(segments: &[Arc<SpoolSegment>], mut byte: u64) -> RecordPosition {
+    for segment in segments {
+        if byte < segment.bytes {
+            return RecordPosition { epoch: segment.epoch, byte };
+        }
+        byte -= segment.bytes;
+    }
+    unreachable!("a record that was sent lies within the segments of its transaction")
 }
 
 /// Repeats a call as long as it only reports a timeout.

@@ -1,6 +1,7 @@
 //! Tests of how rows are encoded as records.
 
 use super::*;
+use crate::rejected::tests::{place_with_error_table, taken};
 use arrow_array::{ArrayRef, Int8Array, Int64Array, StringArray};
 use ef_proto::connector::{SinkConnector, TableOptions};
 use ef_proto::schema::DataType;
@@ -112,4 +113,25 @@ fn oversized_row_is_refused_before_it_enters_a_checkpoint() {
     let error = records(&plain, &batch(None), 21).expect_err("too large");
     assert!(error.message.contains("a record of 22 bytes, more than 21"), "{error}");
     assert!(error.message.contains("{\"k_id\":2"), "{error}");
+}
+
+#[test]
+fn oversized_rows_and_null_keys_for_a_compacted_topic_are_rejected_and_the_others_pass() {
+    let keyed = options("kafka", &[("key.format", "raw"), ("key.fields", "name"), ("value.format", "csv")], false);
+    let plain = options("kafka", &[("format", "json")], false);
+    let encode = |options: &KafkaSinkOptions, bytes_max, is_compacted: bool| {
+        let mut rows = KafkaRecordEncoder::new(options, &schema(), false, bytes_max, &place_with_error_table())?;
+        rows.check_compaction_with(move || is_compacted);
+        let mut passed = 0;
+        rows.each(&batch(None), |_| {
+            passed += 1;
+            Ok(())
+        })?;
+        Ok::<_, Error>((passed, taken(rows.rejected()).into_iter().map(|(raw, _)| raw).collect::<Vec<_>>()))
+    };
+    assert_eq!(encode(&plain, 21, false), Ok((3, vec!["{\"k_id\":2,\"name\":null}".to_owned()])));
+    assert_eq!(encode(&keyed, 1000, false), Ok((4, vec![])));
+    assert_eq!(encode(&keyed, 1000, true), Ok((3, vec!["2,".to_owned()])));
+    let error = encode(&plain, 1000, true).expect_err("no row can have a key");
+    assert!(error.message.ends_with("set 'key.format' and 'key.fields'"), "{error}");
 }

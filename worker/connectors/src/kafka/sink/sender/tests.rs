@@ -1,6 +1,10 @@
 //! Tests that rows which a broker rejects temporarily still arrive. They use librdkafka's mock cluster, which can inject errors.
 
+use super::super::refusal::BATCH_BYTES;
 use super::*;
+use crate::rejected::tests::{place_with_error_table, taken};
+use crate::stdout::tests::place;
+use ef_proto::connector::OnClientError;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::DefaultProducerContext;
@@ -15,6 +19,10 @@ struct World {
 
 impl World {
     fn new() -> World {
+        World::with(RejectedRows::new(OnClientError::Fail, &place()), false)
+    }
+
+    fn with(rejected: RejectedRows, lossy: bool) -> World {
         let cluster = MockCluster::new(1).expect("the mock starts");
         cluster.create_topic("t", 1, 1).expect("the mock makes topics");
         let bootstrap = cluster.bootstrap_servers();
@@ -33,7 +41,8 @@ impl World {
             config,
             whose,
             KafkaPartitioner::new(SinkPartitioner::Default, 0),
-            false,
+            rejected,
+            lossy,
             Some(START),
         );
         World { cluster, sender: sender.expect("the topic is there"), sent: 0 }
@@ -97,6 +106,46 @@ fn a_row_that_is_too_large_alone_fails_by_its_size() {
         error.message.contains("its 'max.message.bytes' does not allow a batch with a record of 100000 bytes"),
         "{error}"
     );
+}
+
+#[test]
+fn only_the_invalid_row_of_a_batch_is_rejected_and_none_for_a_missing_permission() {
+    let rejected = RejectedRows::new(OnClientError::Fail, &place_with_error_table());
+    let mut world = World::with(rejected.clone(), false);
+    // The broker refuses the batch with all rows, and then the one with only the first row.
+    world.sender.config.set("linger.ms", "200").set("max.in.flight", "1");
+    world.sender.replace_producer().expect("a producer");
+    world.cluster.request_errors(RDKafkaApiKey::Produce, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_RECORD; 2]);
+    world.send(3).expect("sent");
+    world.sender.flush().expect("the sink continues");
+    let why = "table \"t\": topic \"t\": the broker refuses the record as invalid (key k)";
+    assert_eq!(taken(&rejected), [("1".to_owned(), why.to_owned())]);
+    assert_eq!((world.read(), batch_bytes(&world.sender.config)), (vec![2, 3], BATCH_BYTES));
+    let denied = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
+    world.cluster.request_errors(RDKafkaApiKey::Produce, &[denied]);
+    world.send(1).expect("sent");
+    assert_eq!((world.sender.flush().is_ok(), rejected.count()), (false, 1));
+}
+
+#[test]
+fn without_an_error_table_an_invalid_row_fails_the_job_and_nothing_is_resent() {
+    let mut world = World::new();
+    world.cluster.request_errors(RDKafkaApiKey::Produce, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_RECORD]);
+    world.send(1).and_then(|()| world.sender.flush()).expect_err("a second attempt would succeed");
+}
+
+#[test]
+fn without_a_guarantee_a_refused_row_is_counted_once_and_fails_nothing() {
+    for (place, counts) in [(place(), (1, 0)), (place_with_error_table(), (0, 1))] {
+        let rejected = RejectedRows::new(OnClientError::Fail, &place);
+        let mut world = World::with(rejected.clone(), true);
+        world.sender.config.set("batch.size", "1");
+        world.sender.producer = connect(&world.sender.config, &world.sender.whose, &rejected).expect("a producer");
+        world.cluster.request_errors(RDKafkaApiKey::Produce, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_RECORD]);
+        world.send(1).expect("sent");
+        world.sender.flush().expect("the sink continues");
+        assert_eq!((world.sender.rows_lost(), rejected.count()), counts);
+    }
 }
 
 #[test]

@@ -4,6 +4,8 @@ use super::super::refusal::{BATCH_BYTES, RetriableRejection};
 use super::super::spool::{KafkaSpool, SpooledBytes};
 use super::*;
 use crate::kafka::sink::record::KafkaProducerRecord;
+use crate::rejected::tests::{place_with_error_table, taken};
+use ef_proto::connector::OnClientError;
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::DefaultProducerContext;
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
@@ -34,6 +36,7 @@ fn transactions(cluster: &Cluster, patience: CommitTimeouts) -> TransactionalPro
         config,
         KafkaPartitioner::new(SinkPartitioner::Default, 0),
         patience,
+        RejectedRows::new(OnClientError::Fail, &place_with_error_table()),
     )
 }
 
@@ -56,7 +59,7 @@ fn marker_that_the_library_never_sends_is_sent_by_the_next_producer() {
     let forgotten = (0..20).find_map(|_| {
         let mut slot = transactions(&cluster, CommitTimeouts { marker: 4, ..CommitTimeouts::default() });
         slot.fence(BATCH_BYTES, &stop).expect("the first fence");
-        assert_eq!(slot.read_marker().expect("no marker"), None);
+        assert_eq!(slot.read_marker(&[]).expect("no marker"), None);
         lose_the_coordinator(&cluster);
         let failed = slot.commit(0, CommitPosition::whole(7), &[], &stop).err()?;
         Some((slot, failed))
@@ -67,7 +70,7 @@ fn marker_that_the_library_never_sends_is_sent_by_the_next_producer() {
 
     slot.patience = CommitTimeouts::default();
     slot.fence(BATCH_BYTES, &stop).expect("the second fence");
-    assert_eq!(slot.read_marker().expect("still no marker"), None);
+    assert_eq!(slot.read_marker(&[]).expect("still no marker"), None);
     // The mock broker cannot show that the transaction's offset is stored afterwards; `tests/kafka_sink.rs` checks that.
     slot.commit(0, CommitPosition::whole(7), &[], &stop).expect("the second producer's commit");
 }
@@ -77,7 +80,7 @@ fn end_request_repeated_on_another_connection_is_detected() {
     let (cluster, stop) = (cluster(), AtomicBool::new(false));
     let mut slot = transactions(&cluster, CommitTimeouts::default());
     slot.fence(BATCH_BYTES, &stop).expect("the fence");
-    slot.read_marker().expect("no marker");
+    slot.read_marker(&[]).expect("no marker");
     let mut commits = (1..20).map(|epoch| {
         slot.commit(0, CommitPosition::whole(epoch), &[], &stop).expect("it ends");
         slot.ended_twice()
@@ -94,7 +97,7 @@ fn cancelled_task_does_not_wait_for_a_marker() {
     // The timeout is an hour.
     let mut slot = transactions(&cluster, CommitTimeouts { marker: 4 * 3600, ..CommitTimeouts::default() });
     slot.fence(BATCH_BYTES, &stop).expect("the fence");
-    slot.read_marker().expect("no marker");
+    slot.read_marker(&[]).expect("no marker");
     lose_the_coordinator(&cluster);
     stop.store(true, Ordering::Relaxed);
     assert_eq!(reason(slot.commit(0, CommitPosition::whole(7), &[], &stop)), "the task was cancelled");
@@ -111,7 +114,7 @@ fn oversized_batch_and_unknown_topic_are_retriable() {
     slot.producer_config.set("topic.metadata.propagation.max.ms", "0");
     let commit = |slot: &mut TransactionalProducer| {
         slot.fence(BATCH_BYTES, &stop).expect("the fence");
-        slot.read_marker().expect("no marker");
+        slot.read_marker(&[]).expect("no marker");
         slot.commit(0, CommitPosition::whole(7), &rows, &stop)
     };
     cluster.request_errors(RDKafkaApiKey::Produce, &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE]);
@@ -123,6 +126,71 @@ fn oversized_batch_and_unknown_topic_are_retriable() {
     assert!(matches!(refused, KafkaSinkFailure::Refused(RetriableRejection::Unknown, _)), "{refused:?}");
     cluster.topic_error("t", RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).expect("the mock knows it again");
     assert_eq!(commit(&mut slot).expect("all is well"), CommitPosition::whole(7));
+}
+
+/// The rows of the epochs from 7 on, given by their values.
+fn segments(epochs: &[&[&str]]) -> Vec<Arc<SpoolSegment>> {
+    // So few rows need no directory.
+    let mut spool = KafkaSpool::new(Default::default(), SpooledBytes::default());
+    let segment = |(epoch, values): (u64, &&[&str])| {
+        for value in *values {
+            spool.append(KafkaProducerRecord { key: None, value: Some(value.as_bytes()) }).expect("in memory");
+        }
+        Arc::new(spool.seal(epoch, true).expect("in memory").expect("rows"))
+    };
+    (7..).zip(epochs).map(segment).collect()
+}
+
+#[test]
+fn checkpointed_row_above_the_producers_limit_is_left_out_and_reported_again_after_a_crash() {
+    let (cluster, stop) = (cluster(), AtomicBool::new(false));
+    let large = "x".repeat(2000);
+    let rows = segments(&[&["a"], &["b", &large, "c"]]);
+    let mut slot = transactions(&cluster, CommitTimeouts::default());
+    slot.producer_config.set("message.max.bytes", "1000");
+    slot.fence(BATCH_BYTES, &stop).expect("the fence");
+    slot.read_marker(&rows).expect("no marker");
+    let reached = slot.commit(0, CommitPosition::whole(8), &rows, &stop).expect("the other rows are committed");
+    let producer = slot.producer.as_ref().expect("it is kept");
+    let why = "table \"t\": topic \"t\": 'properties.max.request.size' does not allow a record of 2000 bytes";
+    let expected = [(large.clone(), why.to_owned())];
+    assert_eq!((producer.context().delivered(), taken(&slot.rejected)), (3, expected.to_vec()));
+
+    let marker = slot.marker(reached, producer).expect("a marker");
+    let (_, listed) = parse_marker(8, marker.elements()[0].metadata()).expect("it reads back");
+    let mut restored = transactions(&cluster, CommitTimeouts::default());
+    for _ in 0..2 {
+        restored.reject_again(&listed, &rows).expect("there is an error table");
+    }
+    assert_eq!(taken(&restored.rejected), expected);
+}
+
+#[test]
+fn invalid_row_is_rejected_only_when_it_is_alone_in_its_batch() {
+    let (cluster, stop) = (cluster(), AtomicBool::new(false));
+    let rows = segments(&[&["a", "b"], &["c"]]);
+    let mut slot = transactions(&cluster, CommitTimeouts::default());
+    let mut commit = |batch_bytes, errors: &[RDKafkaRespErr]| {
+        slot.fence(batch_bytes, &stop).expect("the fence");
+        slot.read_marker(&rows).expect("no marker");
+        cluster.request_errors(RDKafkaApiKey::Produce, errors);
+        (slot.commit(0, CommitPosition::whole(8), &rows, &stop), slot.rejected.count())
+    };
+    let invalid = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_RECORD];
+    let together = commit(BATCH_BYTES, &invalid);
+    assert!(matches!(together, (Err(KafkaSinkFailure::Refused(RetriableRejection::Invalid, _)), 0)), "{together:?}");
+    let alone = commit(1, &invalid);
+    assert!(matches!(alone, (Err(KafkaSinkFailure::RowsRejected), 1)), "{alone:?}");
+    let without = commit(1, &[]);
+    assert!(matches!(without, (Ok(_), 1)), "{without:?}");
+    assert_eq!(slot.producer.expect("it is kept").context().delivered(), 2);
+}
+
+#[test]
+fn bytes_of_a_transaction_are_counted_across_epochs() {
+    let rows = segments(&[&["a", "b"], &["c", "d"]]);
+    let found = [0, 6, 12, 18].map(|byte| position(&rows, byte)).map(|row| (row.epoch, row.byte));
+    assert_eq!(found, [(7, 0), (7, 6), (8, 0), (8, 6)]);
 }
 
 #[test]
