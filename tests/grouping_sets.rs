@@ -1,4 +1,5 @@
 //! Subqueries beside ROLLUP, CUBE and GROUPING SETS: in a subtotal, only the outer query's grouping columns are NULL.
+//! Subqueries over an aggregate of no rows, which such a NULL causes.
 
 use ef_tests::EfctlRun;
 use ef_tests::table::{add_up, changes};
@@ -35,6 +36,8 @@ fn a_subquery_has_its_value_in_the_total_too() {
         // These read the outer query's key, which is NULL in the total.
         ("SELECT COUNT(*) FROM u WHERE u.k = t.k", [1, 0, 0]),
         ("SELECT COUNT(*) FROM (SELECT k AS name FROM u) WHERE name = k", [1, 0, 0]),
+        ("SELECT COUNT(*) + 1 FROM u WHERE u.k = t.k", [2, 1, 1]),
+        ("SELECT COALESCE(SUM(w), -1) FROM u WHERE u.k = t.k", [10, -1, -1]),
     ] {
         for (key, sum) in [("k", ", SUM(v) AS s"), ("t.k", "")] {
             let query = format!("SELECT {key}, ({subquery}) AS m{sum} FROM t GROUP BY ROLLUP({key})");
@@ -50,4 +53,46 @@ fn subqueries_in_having_and_in_unions() {
     assert_eq!(result(having), json!([["b", 4], [null, 7]]));
     let counted = "SELECT k, (SELECT COUNT(*) FROM u) AS m FROM t WHERE v = 4";
     assert_eq!(result(&format!("{counted} UNION ALL {counted}")), json!([["b", 3], ["b", 3]]));
+}
+
+#[test]
+fn an_aggregate_of_no_rows_has_a_row_in_a_subquery() {
+    for (value, expected) in [
+        ("(SELECT COUNT(*) FROM none)", json!(0)),
+        ("(SELECT COUNT(*) FROM none LIMIT 1)", json!(0)),
+        ("(SELECT COUNT(*) FROM u WHERE u.k = t.k AND 1 = 0)", json!(0)),
+        ("(SELECT n * 2 + t.v FROM (SELECT COUNT(w) + 1 AS n FROM none))", json!(6)),
+        ("(SELECT COALESCE(MAX(w), 7) + (SELECT COUNT(*) FROM none) FROM none)", json!(7)),
+        ("(SELECT COUNT(*) FROM none HAVING COUNT(*) > 0)", json!(null)),
+        ("(SELECT COUNT(*) FROM u HAVING COUNT(*) < 2)", json!(null)),
+        ("(SELECT NULLIF(COUNT(*), 3) FROM u)", json!(null)),
+        ("SUM(v + (SELECT COUNT(*) FROM none))", json!(4)),
+        ("EXISTS (SELECT MAX(w) FROM none)", json!(true)),
+        ("0 IN (SELECT COUNT(*) FROM none HAVING COUNT(*) = 0)", json!(true)),
+        ("v NOT IN (SELECT MAX(w) FROM none)", json!(null)),
+        ("v < ALL (SELECT COUNT(*) FROM none)", json!(false)),
+    ] {
+        let query = format!(
+            "CREATE VIEW none AS SELECT * FROM u WHERE w < 0;
+            SELECT k, {value} AS m FROM t WHERE v = 4 GROUP BY k, v"
+        );
+        assert_eq!(result(&query), json!([["b", expected]]), "{value}");
+    }
+    let filtered = "SELECT k, v AS m FROM t WHERE v - 4 = (SELECT COUNT(*) FROM u WHERE w < 0)";
+    assert_eq!(result(filtered), json!([["b", 4]]));
+}
+
+#[test]
+fn a_division_by_a_count_that_is_still_0_does_not_fail_the_job() {
+    for (rows, quotient) in [("w < 0", json!(null)), ("w > 10", json!(2))] {
+        let count = format!("(SELECT COUNT(*) FROM u WHERE {rows})");
+        for query in [
+            format!("SELECT k, v / {count} AS m FROM t WHERE v = 4"),
+            format!(
+                "SELECT k, CAST(4.0 / MAX(n) AS INT) AS m FROM (SELECT k, {count} AS n FROM t WHERE v = 4) GROUP BY k"
+            ),
+        ] {
+            assert_eq!(result(&query), json!([["b", quotient]]), "{query}");
+        }
+    }
 }

@@ -7,6 +7,8 @@
 
 pub mod align;
 pub mod decorrelate;
+pub mod divisors;
+pub mod global_aggregates;
 pub mod join_keys;
 pub mod subquery_predicates;
 
@@ -44,6 +46,7 @@ pub fn optimize(plan: LogicalPlan, local: bool) -> Result<LogicalPlan> {
     if !decorrelate::has_subquery(&plan)? {
         return by_rules(plan, local);
     }
+    let plan = global_aggregates::join(plan)?;
     let optimized = by_rules(plan.clone(), local);
     if matches!(&optimized, Ok(done) if decorrelate::is_done(&plan, done)?) && !decorrelate::loses_rows(&plan)? {
         return optimized;
@@ -64,7 +67,8 @@ pub fn optimize(plan: LogicalPlan, local: bool) -> Result<LogicalPlan> {
 
 fn by_rules(plan: LogicalPlan, local: bool) -> Result<LogicalPlan> {
     let plan = if local { opaque::hide_times(plan)? } else { plan };
-    let rules: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![
+    let has_subquery = decorrelate::has_subquery(&plan)?;
+    let mut rules: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![
         Arc::new(OptimizeUnions::new()),
         Arc::new(SimplifyExpressions::new()),
         Arc::new(ReplaceDistinctWithAggregate::new()),
@@ -78,6 +82,10 @@ fn by_rules(plan: LogicalPlan, local: bool) -> Result<LogicalPlan> {
         Arc::new(CommonSubexprEliminate::new()),
         Arc::new(OptimizeProjections::new()),
     ];
+    if has_subquery {
+        // It must follow `SimplifyExpressions`, and precede the rules that turn subqueries into joins.
+        rules.insert(2, Arc::new(global_aggregates::JoinSimplified));
+    }
     let config = OptimizerContext::new_with_config_options(OPTIONS.clone()).without_query_execution_start_time();
     join_keys::finish(Optimizer::with_rules(rules).optimize(plan, &config, |_, _| {})?, &config)
 }

@@ -10,8 +10,8 @@ use crate::text::error::PlannerError;
 use crate::text::limits::GROUPING_SETS_MAX as SETS_MAX;
 use crate::text::token::unsupported;
 use datafusion_sql::sqlparser::ast::{
-    CastKind, Distinct, Expr, Function, FunctionArg, FunctionArguments, GroupByExpr, Ident, Query, Select, SelectItem,
-    SetExpr, SetOperator, SetQuantifier, Spanned, Value, VisitMut, VisitorMut, visit_expressions,
+    Distinct, Expr, Function, FunctionArg, FunctionArguments, GroupByExpr, Ident, Query, Select, SelectItem, SetExpr,
+    SetOperator, SetQuantifier, Spanned, Value, VisitMut, VisitorMut, visit_expressions,
 };
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -124,7 +124,6 @@ fn of_set(
         within: 0,
         aggregates: false,
         inner_aggregates: false,
-        counts: vec![],
     };
     let _ = select.projection.visit(&mut nulls);
     let _ = select.having.visit(&mut nulls);
@@ -155,8 +154,6 @@ struct UngroupedToNull<'a, 'c> {
     /// Whether the SELECT has an aggregate of its own, and whether one of its subqueries has one.
     aggregates: bool,
     inner_aggregates: bool,
-    /// The COUNT subqueries around the visited expression, as written.
-    counts: Vec<Expr>,
 }
 
 impl VisitorMut for UngroupedToNull<'_, '_> {
@@ -185,9 +182,6 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        if is_count_subquery(expr) {
-            self.counts.push(expr.clone());
-        }
         match keeps_arguments(expr) {
             // A subquery's aggregate may read the outer query's grouping columns, and its GROUPING refers to its own sets.
             Some(is_aggregate) if self.subqueries > 0 && self.within == 0 => {
@@ -210,20 +204,7 @@ impl VisitorMut for UngroupedToNull<'_, '_> {
         ControlFlow::Continue(())
     }
 
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        // A correlated COUNT without matching rows is 0. Once NULL has replaced the outer columns, the subquery is no
-        // longer correlated, and has no row in that case.
-        if is_count_subquery(expr)
-            && self.counts.pop().is_some_and(|written| written != *expr)
-            && since(PlannerEdition::Third)
-        {
-            // DataFusion takes a COUNT for never NULL, and would remove the COALESCE without the TRY_CAST.
-            let mut nullable = cast(expr.clone(), &ef_proto::schema::DataType::Int64);
-            if let Expr::Cast { kind, .. } = &mut nullable {
-                *kind = CastKind::TryCast;
-            }
-            *expr = build::call(Ident::new("COALESCE"), vec![nullable, number(0)]);
-        }
+    fn post_visit_expr(&mut self, _: &mut Expr) -> ControlFlow<()> {
         self.within = self.within.saturating_sub(1);
         ControlFlow::Continue(())
     }
@@ -265,18 +246,6 @@ impl UngroupedToNull<'_, '_> {
         let is_missing = |arg: &FunctionArg| unnamed(arg).is_some_and(|expr| self.is_missing(expr));
         list.args.iter().fold(0, |bits, arg| bits << 1 | u64::from(is_missing(arg)))
     }
-}
-
-/// Whether the expression is `(SELECT COUNT(…) FROM …)`, without GROUP BY and HAVING.
-fn is_count_subquery(expr: &Expr) -> bool {
-    let Expr::Subquery(query) = expr else { return false };
-    let SetExpr::Select(select) = query.body.as_ref() else { return false };
-    let [SelectItem::UnnamedExpr(item) | SelectItem::ExprWithAlias { expr: item, .. }] = &select.projection[..] else {
-        return false;
-    };
-    matches!(item, Expr::Function(call) if call.over.is_none() && call.name.to_string().eq_ignore_ascii_case("COUNT"))
-        && select.having.is_none()
-        && select.group_by == GroupByExpr::Expressions(vec![], vec![])
 }
 
 fn number(value: u64) -> Expr {

@@ -1,0 +1,294 @@
+//! Joins uncorrelated subqueries over a global aggregate (one without keys), so that they are right for empty input.
+//!
+//! In SQL such an aggregate always has a row: `(SELECT COUNT(*) + 1 FROM empty)` is 1. On a stream, the operator emits
+//! nothing before its first input. So the outer query is left joined with the bare aggregate, a missing COUNT is
+//! replaced by 0, and the subquery's SELECT list and HAVING are evaluated after the join.
+
+use super::{divisors, subquery_predicates};
+use crate::contract::edition::{PlannerEdition, since};
+use crate::logical::opaque::{self, OpaqueOperation};
+use crate::logical::{size, subquery};
+use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::{Column, DFSchema, JoinType, Result, ScalarValue};
+use datafusion_expr::expr::{Exists, InSubquery, SetComparison, SetQuantifier};
+use datafusion_expr::expr_rewriter::NamePreserver;
+use datafusion_expr::utils::merge_schema;
+use datafusion_expr::{
+    Aggregate, Distinct, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, binary_expr, lit, not, when,
+};
+use datafusion_optimizer::{OptimizerConfig, OptimizerRule};
+use ef_proto::function::Builtin;
+use std::collections::HashSet;
+
+/// Replaces each subquery over a global aggregate whose result for empty input differs from that of a missing row.
+pub fn join(plan: LogicalPlan) -> Result<LogicalPlan> {
+    Ok(join_as(plan, "__global")?.data)
+}
+
+/// An optimizer rule that does the same for subqueries that simplification has made uncorrelated, as in `u.k = t.k AND 1 = 0`.
+#[derive(Debug)]
+pub struct JoinSimplified;
+
+impl OptimizerRule for JoinSimplified {
+    fn name(&self) -> &str {
+        "join_simplified_global_aggregates"
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        join_as(plan, "__simplified")
+    }
+}
+
+/// Does the work of [`join`]. The names of the joined columns start with `prefix`.
+fn join_as(plan: LogicalPlan, prefix: &str) -> Result<Transformed<LogicalPlan>> {
+    let mut counts = HashSet::new();
+    let mut number = 0;
+    let joined = plan.transform_down_with_subqueries(|node| {
+        use LogicalPlan::{Aggregate, Filter, Join, Projection};
+        let has_subquery = || node.expressions().iter().any(subquery_predicates::has_subquery);
+        if !matches!(node, Aggregate(_) | Filter(_) | Join(_) | Projection(_)) || !has_subquery() {
+            return Ok(Transformed::no(node));
+        }
+        let (schema, names, columns) =
+            (merge_schema(&node.inputs()), NamePreserver::new(&node), node.schema().columns());
+        let mut outer = OuterQuery { schema, prefix, first: number, aggregates: Vec::new(), counts: &mut counts };
+        let replaced = node.map_expressions(|expr| {
+            let name = names.save(&expr);
+            let replaced = outer.replace(expr)?;
+            Ok(if replaced.transformed { replaced.update_data(|expr| name.restore(expr)) } else { replaced })
+        })?;
+        if !replaced.transformed {
+            return Ok(replaced);
+        }
+        number += outer.aggregates.len();
+        // The aggregates are joined with the node's first input.
+        let node =
+            replaced.data.map_children(|input| outer.join(input).map(Transformed::yes))?.data.recompute_schema()?;
+        if !matches!(node, Filter(_) | Join(_)) {
+            return Ok(Transformed::yes(node));
+        }
+        LogicalPlanBuilder::from(node).project(columns.into_iter().map(Expr::Column))?.build().map(Transformed::yes)
+    })?;
+    if counts.is_empty() { Ok(joined) } else { joined.map_data(|plan| divisors::null_if_zero(plan, counts)) }
+}
+
+/// A subquery that computes at most one row from a global aggregate.
+struct GlobalSubquery {
+    aggregate: Aggregate,
+    /// The subquery's first column, and the condition under which it has a row. Both read the aggregate's columns.
+    value: Expr,
+    condition: Option<Expr>,
+}
+
+impl GlobalSubquery {
+    fn of(subquery: &LogicalPlan) -> Result<Option<GlobalSubquery>> {
+        let (mut chain, mut node) = (Vec::new(), subquery);
+        while keeps_single_row(node) {
+            chain.push(node);
+            node = node.inputs()[0];
+        }
+        let aggregate = match node {
+            LogicalPlan::Aggregate(of) if of.group_expr.is_empty() && node.all_out_ref_exprs().is_empty() => of.clone(),
+            _ => return Ok(None),
+        };
+        let Some(first) = subquery.schema().columns().into_iter().next() else { return Ok(None) };
+        let (mut value, mut condition) = (Expr::Column(first), None::<Expr>);
+        for node in chain {
+            let exprs = match node {
+                LogicalPlan::Projection(projection) => projection.expr.iter().cloned().map(Expr::unalias).collect(),
+                LogicalPlan::Aggregate(only_row) => subquery::value(only_row).into_iter().cloned().collect(),
+                _ => node.inputs()[0].schema().columns().into_iter().map(Expr::Column).collect::<Vec<_>>(),
+            };
+            value = substitute(value, node.schema(), &exprs)?;
+            condition = condition.map(|condition| substitute(condition, node.schema(), &exprs)).transpose()?;
+            if let LogicalPlan::Filter(filter) = node {
+                condition = condition.into_iter().chain([filter.predicate.clone().is_true()]).reduce(Expr::and);
+            }
+            // Each `a + a AS a` doubles the expressions.
+            if let Err(error) = condition.iter().chain([&value]).try_for_each(|it| size::expression(it, &lit(1))) {
+                return if since(PlannerEdition::Third) { Err(error.into()) } else { Ok(None) };
+            }
+        }
+        Ok(Some(GlobalSubquery { aggregate, value, condition }))
+    }
+
+    /// The values of the aggregate's columns for empty input.
+    fn defaults(&self) -> Result<Vec<ScalarValue>> {
+        let default = |expr: &Expr| {
+            let ty = expr.get_type(self.aggregate.input.schema().as_ref())?;
+            match expr.clone().unalias() {
+                Expr::AggregateFunction(call) => call.func.default_value(&ty),
+                _ => ScalarValue::try_from(ty),
+            }
+        };
+        self.aggregate.aggr_expr.iter().map(default).collect()
+    }
+
+    /// Whether the subquery's value for empty input is certainly NULL, as for `AVG(v) * 2`.
+    fn is_null_if_empty(&self) -> Result<bool> {
+        let columns = self.aggregate.schema.columns().into_iter().zip(self.defaults()?);
+        let nulls = columns.filter(|(_, default)| default.is_null()).map(|(column, _)| column).collect();
+        Ok(is_null(&self.value, &nulls))
+    }
+}
+
+/// Whether a plan node that gets one row emits that row, or for a filter at most that row.
+fn keeps_single_row(node: &LogicalPlan) -> bool {
+    let reads_node = |expr: &Expr| {
+        let is_correlated = |expr: &Expr| match expr {
+            Expr::ScalarSubquery(subquery)
+            | Expr::Exists(Exists { subquery, .. })
+            | Expr::InSubquery(InSubquery { subquery, .. })
+            | Expr::SetComparison(SetComparison { subquery, .. }) => Ok(!subquery.outer_ref_columns.is_empty()),
+            _ => Ok(false),
+        };
+        expr.exists(is_correlated).unwrap_or(true)
+    };
+    match node {
+        // A nested subquery that reads this node's input cannot move to the outer query.
+        LogicalPlan::Projection(_) | LogicalPlan::Filter(_) => !node.expressions().iter().any(reads_node),
+        LogicalPlan::SubqueryAlias(_) | LogicalPlan::Sort(_) | LogicalPlan::Distinct(Distinct::All(_)) => true,
+        LogicalPlan::Aggregate(of) => of.group_expr.is_empty() && subquery::value(of).is_some(),
+        LogicalPlan::Limit(limit) => {
+            limit.skip.as_deref().is_none_or(|skip| integer(skip) == Some(0))
+                && limit.fetch.as_deref().is_none_or(|fetch| integer(fetch) > Some(0))
+        }
+        _ => false,
+    }
+}
+
+/// The value of an integer literal, before the optimizer has folded the casts around it.
+fn integer(expr: &Expr) -> Option<i64> {
+    match expr {
+        Expr::Alias(alias) => integer(&alias.expr),
+        Expr::Cast(cast) => integer(&cast.expr),
+        Expr::Literal(ScalarValue::Int32(value), _) => value.map(i64::from),
+        Expr::Literal(ScalarValue::Int64(value), _) => *value,
+        _ => None,
+    }
+}
+
+/// Whether an expression is certainly NULL if these columns are.
+fn is_null(expr: &Expr, nulls: &HashSet<Column>) -> bool {
+    use Operator::{Divide, Minus, Modulo, Multiply, Plus};
+    match expr {
+        Expr::Column(column) => nulls.contains(column),
+        Expr::Cast(cast) => is_null(&cast.expr, nulls),
+        Expr::Negative(inner) => is_null(inner, nulls),
+        Expr::BinaryExpr(both) if matches!(both.op, Plus | Minus | Multiply | Divide | Modulo) => {
+            is_null(&both.left, nulls) || is_null(&both.right, nulls)
+        }
+        Expr::ScalarFunction(call) => {
+            let form = opaque::of(&call.func).map(|opaque| &opaque.form);
+            let is_cast = matches!(form, Some(OpaqueOperation::Cast { .. } | OpaqueOperation::CastDigits { .. }));
+            let is_arithmetic = matches!(
+                Builtin::by_name(call.func.name()),
+                Some(Builtin::Plus | Builtin::Minus | Builtin::Times | Builtin::Divide | Builtin::Modulo)
+            );
+            (is_cast || is_arithmetic) && call.args.iter().any(|arg| is_null(arg, nulls))
+        }
+        _ => false,
+    }
+}
+
+/// Replaces each column of `schema` in an expression by the expression at its position.
+fn substitute(expr: Expr, schema: &DFSchema, exprs: &[Expr]) -> Result<Expr> {
+    let replaced = expr.transform_up(|expr| match &expr {
+        Expr::Column(column) => Ok(Transformed::yes(exprs[schema.index_of_column(column)?].clone())),
+        _ => Ok(Transformed::no(expr)),
+    });
+    Ok(replaced?.data)
+}
+
+/// The plan node whose expressions contain subqueries, with the aggregates that it must be joined with.
+struct OuterQuery<'a> {
+    /// The columns of the node's inputs.
+    schema: DFSchema,
+    prefix: &'a str,
+    /// The number of aggregates that other nodes have joined, which makes the column names unique.
+    first: usize,
+    aggregates: Vec<Aggregate>,
+    /// Collects the names of the joined columns that are 0 until the aggregate has emitted a row.
+    counts: &'a mut HashSet<String>,
+}
+
+impl OuterQuery<'_> {
+    /// Replaces the subqueries of an expression by expressions over the joined aggregates.
+    fn replace(&mut self, expr: Expr) -> Result<Transformed<Expr>> {
+        expr.transform_up(|expr| {
+            let (Expr::ScalarSubquery(subquery)
+            | Expr::Exists(Exists { subquery, .. })
+            | Expr::InSubquery(InSubquery { subquery, .. })
+            | Expr::SetComparison(SetComparison { subquery, .. })) = &expr
+            else {
+                return Ok(Transformed::no(expr));
+            };
+            let Some(global) = GlobalSubquery::of(&subquery.subquery)? else { return Ok(Transformed::no(expr)) };
+            let is_right = matches!(expr, Expr::ScalarSubquery(_)) && global.is_null_if_empty()?;
+            if is_right || !since(PlannerEdition::Third) {
+                return Ok(Transformed::no(expr));
+            }
+            let columns = self.columns(&global)?;
+            let GlobalSubquery { aggregate, value, condition } = global;
+            let value = self.moved(value, &aggregate, &columns)?;
+            let has_row = condition.map(|condition| self.moved(condition, &aggregate, &columns)).transpose()?;
+            let any = |test: Expr| if let Some(has_row) = &has_row { has_row.clone().and(test) } else { test };
+            let negate = |negated: bool, test: Expr| if negated { not(test) } else { test };
+            Ok(Transformed::yes(match expr {
+                Expr::Exists(Exists { negated, .. }) => negate(negated, any(lit(true))),
+                Expr::InSubquery(InSubquery { expr, negated, .. }) => negate(negated, any((*expr).eq(value))),
+                Expr::SetComparison(SetComparison { expr, op, quantifier, .. }) => {
+                    let is_all = quantifier == SetQuantifier::All;
+                    negate(is_all, any(negate(is_all, binary_expr(*expr, op, value))))
+                }
+                _ => match &has_row {
+                    Some(has_row) => when(has_row.clone(), value).end()?,
+                    None => value,
+                },
+            }))
+        })
+    }
+
+    /// The expressions for the columns of a subquery's aggregate after the join.
+    fn columns(&mut self, global: &GlobalSubquery) -> Result<Vec<Expr>> {
+        let known = self.aggregates.iter().position(|known| *known == global.aggregate);
+        let at = known.unwrap_or(self.aggregates.len());
+        self.aggregates.extend(known.is_none().then(|| global.aggregate.clone()));
+        let column = |(column, default): (usize, ScalarValue)| {
+            let name = self.name(at, column);
+            let value = Expr::Column(Column::new_unqualified(&name));
+            if default.is_null() {
+                return Ok(value);
+            }
+            self.counts.insert(name);
+            when(value.clone().is_null(), lit(default)).otherwise(value)
+        };
+        global.defaults()?.into_iter().enumerate().map(column).collect()
+    }
+
+    fn name(&self, aggregate: usize, column: usize) -> String {
+        format!("{}_{}_{column}", self.prefix, self.first + aggregate)
+    }
+
+    /// Rewrites an expression of a subquery for the outer query. `columns` stand for those of the subquery's aggregate.
+    fn moved(&mut self, expr: Expr, aggregate: &Aggregate, columns: &[Expr]) -> Result<Expr> {
+        let moved = substitute(expr, &aggregate.schema, columns)?.transform_up(|expr| match expr {
+            Expr::OuterReferenceColumn(_, column) if self.schema.has_column(&column) => {
+                Ok(Transformed::yes(Expr::Column(column)))
+            }
+            other => Ok(Transformed::no(other)),
+        })?;
+        Ok(self.replace(moved.data)?.data)
+    }
+
+    /// Joins an input with the aggregates that have not been joined yet.
+    fn join(&mut self, mut input: LogicalPlan) -> Result<LogicalPlan> {
+        for (at, aggregate) in std::mem::take(&mut self.aggregates).into_iter().enumerate() {
+            let columns = aggregate.schema.columns().into_iter().enumerate();
+            let named = columns.map(|(position, column)| Expr::Column(column).alias(self.name(at, position)));
+            let right = LogicalPlanBuilder::from(LogicalPlan::Aggregate(aggregate)).project(named)?.build()?;
+            input = LogicalPlanBuilder::from(input).join_on(right, JoinType::Left, [lit(true)])?.build()?;
+        }
+        Ok(input)
+    }
+}
