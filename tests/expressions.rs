@@ -53,6 +53,40 @@ fn a_filter_keeps_the_rows_that_its_condition_shows_as_true() {
 }
 
 #[test]
+fn added_milliseconds_and_unions_raise_the_precision_of_a_timestamp() {
+    let work = work();
+    std::fs::write(work.path().join("s.csv"), "2025-12-31 00:00:00,2025-12-31 00:00:00.456,25\n").expect("writable");
+    let table = "CREATE TABLE s (t0 TIMESTAMP(0), t3 TIMESTAMP(3), n INT, later AS TIMESTAMPADD(MILLISECOND, 500, t0))
+        WITH ('connector' = 'filesystem', 'path' = 's.csv', 'format' = 'csv');";
+    for (time, fraction) in [
+        ("TIMESTAMPADD(MILLISECOND, 500, TIMESTAMP '2025-12-31 00:00:00')", ".500"),
+        ("TIMESTAMPADD(MILLISECOND, n, TIMESTAMP '2025-12-31 00:00:00.1')", ".125"),
+        ("TIMESTAMPADD(MILLISECOND, 1, TIMESTAMP '2025-12-31 00:00:00.1234')", ".1244"),
+        ("TIMESTAMPADD(MILLISECOND, 0, t0)", ".000"),
+        ("TIMESTAMPADD(MILLISECOND, n, t0)", ".025"),
+        ("COALESCE(TIMESTAMPADD(MILLISECOND, 500, CAST(t3 AS TIMESTAMP(0))), t0)", ".500"),
+        ("later", ".500"),
+        ("TIMESTAMPADD(HOUR, 0, DATE '2025-12-31') + INTERVAL '0.5' SECOND", ".500"),
+        ("COALESCE(t0 + INTERVAL '0.5' SECOND, t3)", ".500"),
+        // As in Flink, an interval does not change the precision.
+        ("t0 + INTERVAL '0.5' SECOND", ""),
+    ] {
+        let query = format!("SELECT CAST(x AS STRING) AS c FROM (SELECT {time} AS x FROM s)");
+        for query in [query, format!("SELECT CAST({time} AS STRING) AS c FROM s")] {
+            let found = rows(work.path(), &format!("{table}{query}"));
+            assert_eq!(found[0]["c"], format!("2025-12-31 00:00:00{fraction}"), "{query}");
+        }
+    }
+    for [first, second] in [["t0", "t3"], ["t3", "t0"]] {
+        let union = format!("SELECT {first} AS x FROM s UNION ALL SELECT {second} FROM s");
+        let found = rows(work.path(), &format!("{table} SELECT CAST(x AS STRING) AS c FROM ({union})"));
+        let mut found: Vec<&str> = found.iter().filter_map(|row| row["c"].as_str()).collect();
+        found.sort_unstable();
+        assert_eq!(found, ["2025-12-31 00:00:00.000", "2025-12-31 00:00:00.456"], "{union}");
+    }
+}
+
+#[test]
 fn a_constant_is_cast_as_a_column_is() {
     let work = work();
     for (expr, expected) in [

@@ -5,9 +5,10 @@ use super::relation::TableCalls;
 use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::{LIBRARY, core};
 use crate::logical::catalog::{PlannerTable, SqlCatalog};
+use crate::logical::precision;
 use crate::logical::{lookup, opaque, udf, using, window_functions};
 use crate::optimize::OPTIONS;
-use crate::rewrite::call::ADD_TIME;
+use crate::rewrite::call::{ADD_MILLIS, ADD_TIME};
 use crate::rewrite::name_spans::NameSpans;
 use crate::rewrite::table_call::TableCall;
 use crate::text::diagnose::span_of;
@@ -149,8 +150,12 @@ impl ExprPlanner for FlinkExpressions {
     /// Decimals get Flink's precision and scale, and a string compared with a number is cast to a number. Incompatible
     /// operands are an error at the column's position.
     fn plan_binary_op(&self, expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
-        let RawBinaryExpr { op, left, right } = expr;
+        let RawBinaryExpr { op, left, mut right } = expr;
         let (op, adds_time) = match op {
+            BinaryOperator::Custom(name) if name == ADD_MILLIS => {
+                right = precision::mark_millis(right);
+                (BinaryOperator::Plus, true)
+            }
             BinaryOperator::Custom(name) if name == ADD_TIME => (BinaryOperator::Plus, true),
             op => (op, false),
         };

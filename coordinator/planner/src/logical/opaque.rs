@@ -131,11 +131,14 @@ fn hide_time(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let Some(to) = DataType::from_arrow(to).filter(|_| instant(&from) != instant(to) && from != Arrow::Null) else {
         return Ok(Transformed::no(expr));
     };
-    let form = OpaqueOperation::Cast { to, safe };
-    let name = name(&form, SqlSpan::UNKNOWN);
+    cast(input.as_ref().clone(), to, safe).map(Transformed::yes)
+}
+
+/// Builds a CAST, or a TRY_CAST if `safe`, that DataFusion cannot evaluate or remove.
+pub fn cast(input: Expr, to: DataType, safe: bool) -> Result<Expr> {
+    let name = name(&OpaqueOperation::Cast { to, safe }, SqlSpan::UNKNOWN);
     let function = by_name(&name).ok_or_else(|| DataFusionError::Internal(format!("no function {name}")))?;
-    let input = input.as_ref().clone();
-    Ok(Transformed::yes(function.call(vec![input])))
+    Ok(function.call(vec![input]))
 }
 
 /// Parses a SQL operation (such as a CAST) and its SQL position from the encoded function name at the start of `text`.

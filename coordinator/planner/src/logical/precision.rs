@@ -6,15 +6,16 @@
 
 use super::catalog::{ColumnKind, WHOLE_SECONDS, scanned};
 use super::opaque::{self, OpaqueOperation};
+use super::pattern::MatchNode;
 use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::core;
-use crate::text::types::LengthConstraint;
+use crate::text::types::{LengthConstraint, closed};
 use arrow_schema::{DataType as Arrow, TimeUnit};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, Result, ScalarValue};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::utils::merge_schema;
-use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, Operator, lit};
+use datafusion_expr::{Cast, Expr, ExprSchemable, LogicalPlan, Operator, lit};
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 
@@ -27,6 +28,40 @@ struct Precision {
     digits: usize,
     /// Whether lowering finds the same number by itself.
     is_lowered: bool,
+    /// Whether added milliseconds or a UNION have raised the number, which lowering cannot see.
+    is_raised: bool,
+}
+
+impl Precision {
+    const fn of(digits: usize) -> Precision {
+        Precision { digits, is_lowered: false, is_raised: false }
+    }
+}
+
+/// Marks the interval of `TIMESTAMPADD(MILLISECOND, …)`, whose result has at least three fractional digits, while
+/// `+ INTERVAL '0.5' SECOND` keeps the timestamp's precision. The mark is a cast without effect, which the optimizer folds.
+pub fn mark_millis(interval: Expr) -> Expr {
+    match &interval {
+        Expr::Literal(value, _) => {
+            let ty = value.data_type();
+            Expr::Cast(Cast::new(Box::new(interval), ty))
+        }
+        _ => interval,
+    }
+}
+
+/// Whether an interval may come from `TIMESTAMPADD(MILLISECOND, …)`. If `is_folded`, [`mark_millis`] has left no trace.
+fn is_millis(interval: &Expr, is_folded: bool) -> bool {
+    let nanos = |expr: &Expr| match expr {
+        Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(by)), _) => Some(by.nanoseconds),
+        _ => None,
+    };
+    match interval {
+        Expr::Cast(marked) => nanos(&marked.expr).is_some(),
+        // An amount that is not a literal is multiplied by one millisecond.
+        Expr::ScalarFunction(product) => product.args.first().and_then(nanos) == Some(1_000_000),
+        _ => is_folded && nanos(interval).is_some_and(|nanos| nanos % 1_000_000_000 != 0),
+    }
 }
 
 /// Cuts the result of each cast from a timestamp to a string to the timestamp's precision.
@@ -41,25 +76,35 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
             return Ok(Transformed::no(node));
         }
         let (reader, schema, names) = (node.clone(), merge_schema(&node.inputs()), NamePreserver::new(&node));
-        let length = |expr: &Expr| {
+        let traced = |expr: &Expr| {
             let time = cast_to_string(expr)?;
-            let stored = match time.get_type(&schema).ok()? {
+            let ty = time.get_type(&schema).ok()?;
+            let stored = match ty {
                 Arrow::Timestamp(TimeUnit::Millisecond, _) => 3,
                 Arrow::Timestamp(TimeUnit::Microsecond, _) => 6,
                 Arrow::Timestamp(TimeUnit::Nanosecond, _) => 9,
                 _ => return None,
             };
-            let Precision { digits, is_lowered } = Tracer { steps: 0 }.expr(time, &reader)?;
-            let is_cut = digits < stored && !is_lowered && since(PlannerEdition::Third);
-            is_cut.then_some(if digits == 0 { 19 } else { 20 + digits as i32 })
+            let precision = Tracer { steps: 0, is_folded: false }.expr(time, &reader)?;
+            let is_cut = precision.digits < stored && !precision.is_lowered;
+            ((is_cut || precision.is_raised) && since(PlannerEdition::Third)).then_some((precision, is_cut, ty))
         };
         node.map_expressions(|found| {
             let name = names.save(&found);
-            let cut = found.transform_up(|expr| {
-                Ok(match length(&expr) {
-                    Some(length) => Transformed::yes(core(Builtin::Substring, vec![expr, lit(1), lit(length)])),
-                    None => Transformed::no(expr),
-                })
+            let cut = found.transform_up(|mut expr| {
+                let Some((Precision { digits, is_raised, .. }, is_cut, ty)) = traced(&expr) else {
+                    return Ok(Transformed::no(expr));
+                };
+                if is_raised && let Expr::ScalarFunction(call) = &mut expr {
+                    // Lowering does not look behind a cast, so it keeps all digits.
+                    call.args[0] = opaque::cast(call.args[0].clone(), closed(&ty)?, false)?;
+                }
+                let length = if digits == 0 { 19 } else { 20 + digits as i32 };
+                Ok(Transformed::yes(if is_cut {
+                    core(Builtin::Substring, vec![expr, lit(1), lit(length)])
+                } else {
+                    expr
+                }))
             })?;
             Ok(if cut.transformed { cut.update_data(|cut| name.restore(cut)) } else { cut })
         })
@@ -77,6 +122,8 @@ fn cast_to_string(expr: &Expr) -> Option<&Expr> {
 /// Traces a timestamp to its origins. `None` means that it has all the digits of its unit.
 struct Tracer {
     steps: usize,
+    /// Whether the traced expression belongs to a computed column, whose constants have been folded.
+    is_folded: bool,
 }
 
 impl Tracer {
@@ -89,18 +136,18 @@ impl Tracer {
         match expr {
             Expr::Alias(alias) => self.expr(&alias.expr, reader),
             Expr::Column(column) => self.read(column, reader),
+            Expr::Cast(cast) if !matches!(cast.field.data_type(), Arrow::Timestamp(..)) => None,
             Expr::Cast(cast) => match cast.expr.as_ref() {
                 Expr::Literal(ScalarValue::Utf8(Some(text)), _) => {
                     let fraction = text.rsplit_once('.').map_or("", |(_, fraction)| fraction);
-                    Some(Precision {
-                        digits: fraction.bytes().take_while(u8::is_ascii_digit).count(),
-                        is_lowered: false,
-                    })
+                    Some(Precision::of(fraction.bytes().take_while(u8::is_ascii_digit).count()))
                 }
                 widened => self.expr(widened, reader).map(hidden),
             },
             Expr::BinaryExpr(moved) if matches!(moved.op, Operator::Plus | Operator::Minus) => {
-                self.expr(&moved.left, reader).or_else(|| self.expr(&moved.right, reader))
+                let time = self.expr(&moved.left, reader).or_else(|| self.expr(&moved.right, reader))?;
+                let is_raised = time.digits < 3 && is_millis(&moved.right, self.is_folded);
+                Some(if is_raised { Precision { is_raised, ..Precision::of(3) } } else { time })
             }
             Expr::Case(case) => {
                 let results = case.when_then_expr.iter().map(|(_, then)| then.as_ref());
@@ -115,7 +162,7 @@ impl Tracer {
             Expr::ScalarFunction(call) => {
                 match (opaque::of(&call.func).map(|it| &it.form), Builtin::by_name(call.func.name())) {
                     (Some(OpaqueOperation::CastDigits { digits, .. }), _) => {
-                        Some(Precision { digits: (*digits).into(), is_lowered: true })
+                        Some(Precision { is_lowered: true, ..Precision::of((*digits).into()) })
                     }
                     (Some(OpaqueOperation::NullIf), _) => self.expr(call.args.first()?, reader),
                     (_, Some(Builtin::FloorTime | Builtin::CeilTime)) => self.expr(call.args.get(1)?, reader),
@@ -138,7 +185,7 @@ impl Tracer {
     fn read(&mut self, column: &Column, reader: &LogicalPlan) -> Option<Precision> {
         let found = |input: &LogicalPlan| input.schema().maybe_index_of_column(column);
         let (input, at) = reader.inputs().into_iter().find_map(|input| Some((input, found(input)?)))?;
-        let is_marked = input.schema().field(at).metadata().contains_key(WHOLE_SECONDS);
+        let is_marked = is_whole_seconds(input, at);
         self.output(input, at).map(|found| Precision { is_lowered: is_marked && found.digits == 0, ..found })
     }
 
@@ -149,23 +196,40 @@ impl Tracer {
             LogicalPlan::Projection(projection) => self.expr(projection.expr.get(at)?, plan),
             LogicalPlan::Aggregate(of) => self.expr(of.group_expr.iter().chain(&of.aggr_expr).nth(at)?, plan),
             LogicalPlan::Values(values) => self.greatest(values.values.iter().filter_map(|row| row.get(at)), plan),
-            LogicalPlan::Union(_) | LogicalPlan::SubqueryAlias(_) => {
-                greatest(plan.inputs().into_iter().map(|input| self.output(input, at)))
+            LogicalPlan::SubqueryAlias(alias) => self.output(&alias.input, at),
+            LogicalPlan::Union(union) => {
+                let found = greatest(union.inputs.iter().map(|input| self.output(input, at)));
+                // Lowering takes the column for a TIMESTAMP(0) as soon as one input is.
+                let marked = union.inputs.iter().filter(|input| is_whole_seconds(input, at)).count();
+                if (1..union.inputs.len()).contains(&marked) && found.is_none_or(|found| found.digits > 0) {
+                    return Some(Precision { is_raised: true, ..found.unwrap_or(Precision::of(9)) });
+                }
+                found
             }
             LogicalPlan::TableScan(_) => {
                 let declared = scanned(plan)?.column(&column.name)?;
                 match (declared.fit, &declared.kind) {
-                    (LengthConstraint::Digits(digits), _) => {
-                        Some(Precision { digits: digits.into(), is_lowered: false })
+                    (LengthConstraint::Digits(digits), _) => Some(Precision::of(digits.into())),
+                    (_, ColumnKind::Computed { expr, .. }) => {
+                        let around = std::mem::replace(&mut self.is_folded, true);
+                        let precision = self.expr(expr, plan);
+                        self.is_folded = around;
+                        precision
                     }
-                    (_, ColumnKind::Computed { expr, .. }) => self.expr(expr, plan),
                     _ => None,
                 }
             }
+            // A measure may have the name of an input column with another precision.
+            LogicalPlan::Extension(extension) if extension.node.as_any().is::<MatchNode>() => None,
             LogicalPlan::Extension(_) => self.read(&Column::new_unqualified(column.name), plan),
             _ => self.read(&column, plan),
         }
     }
+}
+
+/// Whether the output column `at` of a plan is marked as a TIMESTAMP(0).
+fn is_whole_seconds(plan: &LogicalPlan, at: usize) -> bool {
+    plan.schema().field(at).metadata().contains_key(WHOLE_SECONDS)
 }
 
 fn hidden(precision: Precision) -> Precision {
@@ -176,6 +240,10 @@ fn greatest(mut all: impl Iterator<Item = Option<Precision>>) -> Option<Precisio
     let first = all.next()??;
     all.try_fold(first, |most, other| {
         let other = other?;
-        Some(Precision { digits: most.digits.max(other.digits), is_lowered: most.is_lowered && other.is_lowered })
+        Some(Precision {
+            digits: most.digits.max(other.digits),
+            is_lowered: most.is_lowered && other.is_lowered,
+            is_raised: most.is_raised || other.is_raised,
+        })
     })
 }

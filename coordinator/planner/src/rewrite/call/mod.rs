@@ -437,7 +437,8 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &UserFunctionMap) 
             };
             let step = if by.is_some() { step } else { nested(binary(&step, BinaryOperator::Multiply, amount)) };
             let plus = match field.value.to_uppercase().as_str() {
-                "HOUR" | "MINUTE" | "SECOND" | "MILLISECOND" => BinaryOperator::Custom(ADD_TIME.into()),
+                "HOUR" | "MINUTE" | "SECOND" => BinaryOperator::Custom(ADD_TIME.into()),
+                "MILLISECOND" => BinaryOperator::Custom(ADD_MILLIS.into()),
                 _ => BinaryOperator::Plus,
             };
             Some(nested(binary(time, plus, &step)))
@@ -502,8 +503,10 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &UserFunctionMap) 
     })
 }
 
-/// The custom operator that represents the `+` of a TIMESTAMPADD with hours or smaller units.
+/// The custom operator that represents the `+` of a TIMESTAMPADD with hours, minutes or seconds.
 pub const ADD_TIME: &str = "TIMESTAMPADD";
+/// The same with milliseconds, which raise the precision of the result to at least 3.
+pub const ADD_MILLIS: &str = "TIMESTAMPADD MILLISECOND";
 
 /// Builds a call of the aggregate `name`, with the FILTER, DISTINCT and OVER clauses copied from `function`.
 fn renamed(
