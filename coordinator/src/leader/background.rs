@@ -14,7 +14,7 @@ use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::job_config::JobConfig;
-use ef_proto::plan::{Plan, PlanOperator};
+use ef_proto::plan::{OperatorKind, Plan, PlanOperator};
 use ef_proto::state_loss::{left, summary};
 use ef_proto::wire::generated::control::*;
 use ef_store::StoreOptions;
@@ -68,7 +68,9 @@ impl PlanInput {
         let Ok(plan) = Plan::decode(&job.plan) else { return Ok(text) };
         let streams = job.part.as_ref().map_or(0, |part| part.bridges);
         let fits = |planned: &PlannedJob| {
-            let has = |op: &PlanOperator| !op.kind.has_state() || planned.plan.operator(op.id).is_some();
+            // A guard has no state, but its id shows whether the join before it holds rows back.
+            let matters = |op: &PlanOperator| op.kind.has_state() || matches!(op.kind, OperatorKind::Guard(_));
+            let has = |op: &PlanOperator| !matters(op) || planned.plan.operator(op.id).is_some();
             [0, bridges::fingerprint(&planned.bridges)].contains(&streams) && plan.operators.iter().all(has)
         };
         // Look for the version of the planning rules that reproduces the job's plan. Ignore errors: SQL that this
@@ -77,19 +79,33 @@ impl PlanInput {
         Ok(text)
     }
 
-    /// Selects the newest version of the planning rules whose plan satisfies `fits`, if there is one.
-    async fn date(&mut self, options: &PlanOptions, fits: impl Fn(&PlannedJob) -> bool) -> Result<()> {
-        let planned = self.plan(options.clone()).await?;
-        if !planned.is_corrected || fits(&planned) {
-            return Ok(());
+    /// Selects the newest version of the planning rules whose plan satisfies `fits`. Returns whether there is one.
+    async fn date(&mut self, options: &PlanOptions, fits: impl Fn(&PlannedJob) -> bool) -> Result<bool> {
+        let (planned, first) = (self.plan(options.clone()).await?, self.edition);
+        if fits(&planned) {
+            return Ok(true);
+        }
+        if !planned.is_corrected {
+            return Ok(false);
         }
         for edition in PlannerEdition::EARLIER {
             self.edition = edition;
             if self.plan(options.clone()).await.is_ok_and(|planned| fits(&planned)) {
-                return Ok(());
+                return Ok(true);
             }
         }
-        self.edition = PlannerEdition::default();
+        self.edition = first;
+        Ok(false)
+    }
+
+    /// Selects the newest version of the planning rules that restores all of a savepoint, preferably with its guards.
+    async fn date_by_savepoint(&mut self, options: &PlanOptions, manifest: &Manifest) -> Result<()> {
+        let fits = |planned: &PlannedJob| savepoint::check(manifest, &planned.plan, false).is_ok();
+        if !self.date(options, |planned| fits(planned) && savepoint::has_guards(manifest, &planned.plan)).await?
+            && !self.date(options, fits).await?
+        {
+            self.edition = PlannerEdition::default();
+        }
         Ok(())
     }
 
@@ -163,7 +179,7 @@ pub async fn submit(
         Some(path) => Some(savepoint::load(path, place.options()).await?),
     };
     if let Some((_, manifest)) = &restored {
-        text.date(&options, |planned| savepoint::check(manifest, &planned.plan, false).is_ok()).await?;
+        text.date_by_savepoint(&options, manifest).await?;
         made = text.plan(options.clone()).await?;
     }
     let part = tier_split::part(&text, division.as_ref(), request.part.as_ref(), &mut made).await?;

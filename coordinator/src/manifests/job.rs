@@ -26,11 +26,11 @@ pub fn check(manifest: &Manifest, plan: &Plan) -> Result<()> {
 /// replaces `plan` with that plan and returns true.
 pub fn date_back(plan: &mut Plan, manifest: &Manifest) -> bool {
     let fits = |plan: &Plan| state_mapping::lost(manifest, plan).next().is_none();
-    let earlier = std::mem::take(&mut plan.earlier);
-    if fits(plan) {
-        return false;
-    }
-    let Some(earlier) = earlier.into_iter().find(fits) else { return false };
+    let mut earlier = std::mem::take(&mut plan.earlier);
+    let editions = || std::iter::once(&*plan).chain(&earlier);
+    let with_guards = editions().position(|plan| fits(plan) && state_mapping::has_guards(manifest, plan));
+    let Some(at @ 1..) = with_guards.or_else(|| editions().position(fits)) else { return false };
+    let earlier = earlier.swap_remove(at - 1);
     // Take only the operator graph from the older plan, and keep the current job settings.
     (plan.operators, plan.edges) = (earlier.operators, earlier.edges);
     true

@@ -72,6 +72,13 @@ pub fn check(manifest: &Manifest, plan: &Plan, allow_non_restored: bool) -> Resu
     .or_kind(ErrorKind::StateLoss))
 }
 
+/// Whether the manifest has all model guards of the plan. A guard has no state to lose, but its id shows which edition
+/// of the planner's rules wrote the manifest: a later one gives the guard a join of its own, which would start empty.
+pub fn has_guards(manifest: &Manifest, plan: &Plan) -> bool {
+    let mut guards = plan.operators.iter().filter(|op| matches!(op.kind, OperatorKind::Guard(_)));
+    guards.all(|guard| manifest.operators.iter().any(|old| old.id == guard.id))
+}
+
 /// Maps each operator of the manifest to the operator of the plan that restores its state.
 pub fn places(manifest: &Manifest, plan: &Plan) -> BTreeMap<OperatorId, OperatorId> {
     let mut places = found(manifest, plan);

@@ -37,6 +37,8 @@ pub enum PlannerEdition {
     /// - An `ML_PREDICT` or `ML_LEARN` that several queries read is one operator.
     /// - A timestamp literal, or a timestamp from a view, is cast to a string with the digits of its precision.
     /// - Beside ROLLUP, CUBE and GROUPING SETS, a subquery's own columns and aggregates are left alone.
+    /// - An uncorrelated subquery over an aggregate without keys has a row for empty input: its COUNT is 0.
+    /// - An interval join that feeds a model guard or a learner holds its rows until their horizon has passed.
     #[default]
     Third,
 }

@@ -116,32 +116,46 @@ fn interval_joins_wait_for_the_horizon_only_before_guards_and_learners() {
         (exists("") + &exists("NOT"), &[true, true]),
         (format!("INSERT INTO guards SELECT version, 1, 0 FROM failures f JOIN scored p ON {within};"), &[true]),
     ] {
-        for edition in [PlannerEdition::default(), PlannerEdition::First] {
-            let plan = in_edition(&inserts, edition).plan;
-            assert_eq!(joins(&plan).iter().map(|join| join.1).collect::<Vec<_>>(), held, "{inserts}");
-            assert!(
-                !plan.operators.iter().any(|op| matches!(&op.kind, OperatorKind::Guard(guard) if !guard.late_labels))
-            );
-        }
+        let plan = in_edition(&inserts, PlannerEdition::default()).plan;
+        assert_eq!(joins(&plan).iter().map(|join| join.1).collect::<Vec<_>>(), held, "{inserts}");
+        assert!(!plan.operators.iter().any(|op| matches!(&op.kind, OperatorKind::Guard(guard) if !guard.late_labels)));
+    }
+}
+
+const LEARN: &str = "INSERT INTO o SELECT k, alerted FROM learned;";
+const LOG: &str = "INSERT INTO o SELECT k, failed AND x > 0 FROM judged;";
+
+#[test]
+fn other_reader_of_a_label_join_is_not_delayed_and_all_state_is_kept() {
+    // The joins read two tables directly, so that the queries do not share a model call.
+    let view = "DROP VIEW learned; DROP VIEW judged;
+        CREATE VIEW judged AS SELECT p.k, p.x, f.k IS NOT NULL AS failed
+          FROM readings p LEFT JOIN failures f ON f.k = p.k AND f.ts BETWEEN p.ts AND p.ts + INTERVAL '7' DAY;
+        CREATE VIEW learned AS SELECT * FROM ML_LEARN(TABLE judged, MODEL m, DESCRIPTOR(failed), DESCRIPTOR(x));";
+    let plan = |inserts: &str| in_edition(&format!("{view}{inserts}"), PlannerEdition::default()).plan;
+    let stateful = |inserts: &str| -> Vec<OperatorId> {
+        plan(inserts).operators.iter().filter(|op| op.kind.has_state()).map(|op| op.id).collect()
+    };
+    let ([held, learner], [prompt]) = (stateful(LEARN).try_into().unwrap(), stateful(LOG).try_into().unwrap());
+    for inserts in [format!("{LEARN}{LOG}"), format!("{LOG}{LEARN}")] {
+        let plan = plan(&inserts);
+        let joins = joins(&plan);
+        assert!(joins.len() == 2 && joins.contains(&(held, true)) && joins.contains(&(prompt, false)), "{joins:?}");
+        assert!(plan.operator(learner).is_some());
     }
 }
 
 #[test]
-fn other_reader_of_a_label_join_is_not_delayed_and_all_state_is_kept() {
-    let learn = "INSERT INTO o SELECT k, alerted FROM learned;";
-    let log = "INSERT INTO o SELECT k, failed AND x > 0 FROM judged;";
-    let stateful = |inserts: &str| -> Vec<OperatorId> {
-        let plan = in_edition(inserts, PlannerEdition::Second).plan;
-        plan.operators.iter().filter(|op| op.kind.has_state()).map(|op| op.id).collect()
-    };
-    let ([join, learner], [prompt]) = (stateful(learn).try_into().unwrap(), stateful(log).try_into().unwrap());
-    assert_eq!(join, prompt, "waiting does not change the id");
-    for inserts in [format!("{learn}{log}"), format!("{log}{learn}")] {
-        let plan = in_edition(&inserts, PlannerEdition::Second).plan;
-        let joins = joins(&plan);
-        assert!(joins.len() == 2 && joins.iter().all(|(id, is_held)| (*id == join) != *is_held), "{joins:?}");
-        assert!(plan.operator(learner).is_some());
+fn earlier_editions_keep_one_label_join_that_does_not_wait() {
+    for edition in PlannerEdition::EARLIER {
+        let prompt = joins(&in_edition(LOG, edition).plan);
+        for inserts in [LEARN.to_string(), format!("{LEARN}{LOG}")] {
+            assert_eq!(joins(&in_edition(&inserts, edition).plan), prompt, "{inserts}");
+        }
     }
+    let [earlier, newest] = [PlannerEdition::Second, PlannerEdition::Third].map(|edition| in_edition(GUARD, edition));
+    assert!(newest.is_corrected);
+    assert_ne!(joins(&earlier.plan)[0].0, joins(&newest.plan)[0].0, "the id shows which edition wrote the state");
 }
 
 #[test]
@@ -175,5 +189,5 @@ fn model_call_that_is_read_in_several_places_runs_once() {
         assert!(in_edition(&inserts, PlannerEdition::default()).is_corrected);
         assert!(calls(&in_edition(&inserts, PlannerEdition::Second).plan).0 > 1, "{inserts}");
     }
-    assert!(!in_edition(GUARD, PlannerEdition::default()).is_corrected);
+    assert!(!in_edition(alerts, PlannerEdition::default()).is_corrected);
 }

@@ -5,36 +5,28 @@
 //! its table. Columns of a source are identified by name, not by position.
 
 use super::columns::{identity, insertion, is_there};
-use super::{GraphNode, NodeId, OperatorGraph, OutputPort, labels};
+use super::{GraphNode, NodeId, OperatorGraph, OutputPort};
 use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::expr::{BinaryOp, Expr, ExprKind};
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
 use ef_proto::plan::{self, Calc, DescribeOperator, EdgeOutput, OperatorKind};
 use ef_proto::schema::Schema;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fmt::Write;
 
 /// The operator id of each node of the graph, in node order.
 pub fn ids(graph: &OperatorGraph) -> Vec<OperatorId> {
     let mut hashes: Vec<u64> = Vec::with_capacity(graph.nodes.len());
-    let mut seen: HashMap<(u64, bool), u32> = HashMap::new();
-    let is_held = labels::awaits_horizon(graph);
-    for (node, is_held) in graph.nodes.iter().zip(&is_held) {
+    let mut seen: HashMap<u64, u32> = HashMap::new();
+    for node in &graph.nodes {
         let hash = hash_bytes(shape(node, graph, &hashes).as_bytes());
         // Number operators with the same hash, as in a UNION of a table with itself, so that their ids differ.
-        let count = seen.entry((hash, *is_held)).or_insert(0);
+        let count = seen.entry(hash).or_insert(0);
         *count += 1;
         hashes.push(if *count == 1 { hash } else { derived(OperatorId(hash), &format!("occurrence {count}")).0 });
     }
-    // A join that feeds both a guard and an ordinary sink exists twice, because only the guard's rows are held until
-    // their horizon. Only the held copies get other ids, so that the guards and learners after them keep their state.
-    let prompt: HashSet<u64> = hashes.iter().zip(&is_held).filter(|(_, held)| !**held).map(|(hash, _)| *hash).collect();
-    let id = |(hash, is_held): (u64, bool)| match is_held && prompt.contains(&hash) {
-        true => derived(OperatorId(hash), "held copy"),
-        false => OperatorId(hash),
-    };
-    hashes.into_iter().zip(is_held).map(id).collect()
+    hashes.into_iter().map(OperatorId).collect()
 }
 
 /// The id of an operator that belongs to another one, such as the local phase of an aggregate.
@@ -54,6 +46,10 @@ fn shape(node: &GraphNode, graph: &OperatorGraph, hashes: &[u64]) -> String {
         }
     }
     let mut text = node.kind.about().identity();
+    // A join that holds rows back has other state than one that emits them at once, and a job may have both.
+    if matches!(&node.kind, OperatorKind::Join(join) if join.awaits_horizon()) {
+        text.push_str(" after the horizon");
+    }
     // The id of a sink does not depend on its inputs.
     let inputs = node.inputs.iter().filter(|_| !matches!(node.kind, OperatorKind::Sink(_)));
     for (i, ports) in inputs.enumerate() {

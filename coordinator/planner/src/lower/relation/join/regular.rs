@@ -3,6 +3,7 @@
 use super::interval::interval;
 use super::side::span;
 use super::{JoinInputs, PreparedJoin};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::logical::subquery;
 use crate::lower::relation::RelationLowering;
 use crate::lower::relation::rel::PendingRelation;
@@ -51,8 +52,10 @@ impl RelationLowering<'_> {
             });
             let times = both.visible.iter().zip(&both.roles).filter(|(_, role)| role.is_time()).map(|(at, _)| *at);
             let conditions: Vec<Expr> = equal.chain(filter.clone()).collect();
-            interval(&conditions, &times.collect::<Vec<usize>>(), both.width())
-                .map(|interval| JoinInterval { awaits_horizon: self.needs_labels, ..interval })
+            interval(&conditions, &times.collect::<Vec<usize>>(), both.width()).map(|interval| JoinInterval {
+                awaits_horizon: self.needs_labels && since(PlannerEdition::Third),
+                ..interval
+            })
         };
         let node = Join {
             kind,
