@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 use std::process::Command;
 
 const ROUNDS_SHORT: usize = 40;
-/// The CPU time that a rejection may take. The goal is one second; the rest is for slower machines.
-const CPU_MS_MAX: u64 = 3_000;
+/// The CPU time that a rejection may take. With debug assertions, the binaries are not optimized.
+const CPU_MS_MAX: u64 = if cfg!(debug_assertions) { 3_000 } else { 1_000 };
 const PEAK_BYTES_MAX: u64 = 500_000_000;
 
 fn rounds() -> (usize, SmallRng) {
@@ -37,6 +37,8 @@ struct Service {
     requests: usize,
     rejected: usize,
     slowest_ms: u64,
+    /// The start of the request with the most expensive rejection.
+    slowest: String,
     _work: tempfile::TempDir,
 }
 
@@ -48,7 +50,16 @@ impl Service {
         command.current_dir(work.path());
         let mut process = TestProcess::start("serve", command, work.path()).unwrap_or_else(|e| panic!("{e:#}"));
         let http = process.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"))["http"].clone();
-        Service { process, http, faults: vec![], requests: 0, rejected: 0, slowest_ms: 0, _work: work }
+        Service {
+            process,
+            http,
+            faults: vec![],
+            requests: 0,
+            rejected: 0,
+            slowest_ms: 0,
+            slowest: String::new(),
+            _work: work,
+        }
     }
 
     fn kernel_file(&self, name: &str) -> String {
@@ -86,7 +97,10 @@ impl Service {
         assert!(peak < PEAK_BYTES_MAX, "{peak} bytes after {shown}\n{:#?}", self.faults);
         self.requests += 1;
         if response.status >= 400 {
-            (self.rejected, self.slowest_ms) = (self.rejected + 1, self.slowest_ms.max(cpu_ms));
+            self.rejected += 1;
+            if cpu_ms > self.slowest_ms {
+                (self.slowest_ms, self.slowest) = (cpu_ms, format!("{shown:.120}"));
+            }
         }
         if response.status == 500 || (response.status >= 400 && cpu_ms > CPU_MS_MAX) {
             let answer: String = response.body.chars().take(200).collect();
@@ -103,7 +117,9 @@ impl Service {
         let Service { requests, rejected, slowest_ms, .. } = self;
         let peak = self.peak_bytes() / 1_000_000;
         say(&format!(
-            "fuzzing: {requests} requests, {rejected} rejected in at most {slowest_ms} ms of CPU time, peak {peak} MB"
+            "fuzzing: {requests} requests, {rejected} rejected in at most {slowest_ms} ms of CPU time, peak {peak} MB; \
+             the slowest: {}",
+            self.slowest
         ));
         assert_eq!(self.explain(sql::TABLES, "SELECT a FROM t"), 200);
         assert!(self.faults.is_empty(), "{}", self.faults.join("\n"));

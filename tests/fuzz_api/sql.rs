@@ -140,6 +140,14 @@ pub fn oversized() -> Vec<String> {
         select(nested(&format!("(@{})", " + a".repeat(400)), "a", 24)),
         select(nested(&format!("a + (@){}", " + a".repeat(400)), "a", 20)),
         pattern(format!("x{}", "{1}".repeat(50_000))),
+        select(format!("a IN ({}){}", list("#", 20_000, ", "), " IS JSON".repeat(400))),
+        select(list("a + #", 15_000, ", ")),
+        select(format!("a IN ({})", list("b + #", 15_000, ", "))),
+        select(format!("CASE {} END", list("WHEN a = # THEN 1", 8_000, " "))),
+        format!("CREATE TABLE u ({}) WITH ('connector' = 'datagen'); SELECT * FROM u", list("c# INT", 15_000, ", ")),
+        format!("SELECT 1 FROM t {}", list("JOIN t x# ON x#.a = t.a", 400, " ")),
+        list(&format!("({})", list("SELECT a FROM t", 80, " UNION ALL ")), 80, " UNION ALL "),
+        list("INSERT INTO o SELECT a FROM t", 5_000, ";"),
     ]);
     all
 }

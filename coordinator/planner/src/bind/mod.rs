@@ -53,6 +53,7 @@ pub fn bind(
         let (statements, ttls, notices) = statement::parse(&source)?;
         let mut binder =
             Binder { models, bound: BoundScript::default(), declared: BTreeMap::new(), sharing: Default::default() };
+        statement::width::check(&statements)?;
         statement::expansion::check(&statements)?;
         binder.bound.notices = notices;
         binder.bound.catalog.ttls = ttls;

@@ -11,7 +11,7 @@ pub mod static_results;
 pub mod time_series;
 
 use crate::contract::edition::{PlannerEdition, since};
-use crate::text::types::closed;
+use crate::text::types::{check_size, closed};
 use arrow_schema::{DataType as Arrow, Field, FieldRef};
 use builtin::BuiltinUdf;
 use datafusion_common::{DataFusionError, Result, ScalarValue};
@@ -81,6 +81,10 @@ impl ScalarUDFImpl for BuiltinUdf {
     }
 
     fn coerce_types(&self, args: &[Arrow]) -> Result<Vec<Arrow>> {
+        if self.builtin == Builtin::MakeRow {
+            // Reject a row that is too large before its fields' types are converted, which is slow.
+            check_size(&Arrow::Struct(args.iter().map(|ty| Field::new("", ty.clone(), true)).collect()))?;
+        }
         let args = args.iter().map(closed).collect::<Result<Vec<_>>>()?;
         let accepted = self.accepted(args.clone());
         self.builtin.result(&accepted).map_err(|what| self.refuse(&what, &args))?;

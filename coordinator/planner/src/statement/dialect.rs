@@ -19,12 +19,18 @@ pub struct FlinkDialect {
     /// How many more operands may be parsed; `None` means any number. sqlparser backtracks in nested parentheses, which
     /// can take exponential time.
     operands_left: Option<Cell<usize>>,
+    /// How many more expression nodes may be copied. Our own infix operators copy their left operand, which takes
+    /// quadratic time in a chain.
+    copies_left: Option<Cell<usize>>,
 }
 
 impl FlinkDialect {
     /// The dialect for a file of `count` tokens. It fails once the parser has read the file several times over.
     pub fn for_tokens(count: usize) -> FlinkDialect {
-        FlinkDialect { operands_left: Some(Cell::new(5_000 + 2 * count)) }
+        FlinkDialect {
+            operands_left: Some(Cell::new(5_000 + 2 * count)),
+            copies_left: Some(Cell::new(20_000 + 2 * count)),
+        }
     }
 }
 
@@ -117,7 +123,13 @@ impl Dialect for FlinkDialect {
         if limits::is_long_chain(expr) {
             return Some(Err(ParserError::RecursionLimitExceeded));
         }
-        expression::infix(parser, expr, self.prec_value(Precedence::Between))
+        let parsed = expression::infix(parser, expr, self.prec_value(Precedence::Between))?;
+        let is_spent = |left: &Cell<usize>| left.replace(left.get().saturating_sub(limits::parts(expr))) == 0;
+        Some(if self.copies_left.as_ref().is_some_and(is_spent) {
+            Err(ParserError::RecursionLimitExceeded)
+        } else {
+            parsed
+        })
     }
 }
 

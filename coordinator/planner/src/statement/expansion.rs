@@ -98,6 +98,7 @@ pub fn check(statements: &[ParsedStatement]) -> Result<(), PlannerError> {
                  grouping set; a subquery inside an expression counts twice",
             ));
         }
+        limits::at_most(largest.columns, limits::WIDTH_MAX, "columns in a SELECT", at)?;
     }
     Ok(())
 }
@@ -230,7 +231,7 @@ impl Visitor for Estimator {
             parts: self.largest.parts.max(size.parts),
             depth: self.largest.depth.max(size.depth),
             nesting: self.largest.nesting.max(size.nesting),
-            columns: 0,
+            columns: self.largest.columns.max(size.columns),
         };
         let outer = self.innermost();
         if let Some(name) = outer.undefined.pop() {

@@ -14,6 +14,7 @@ pub mod table_functions;
 pub mod tokens;
 pub mod tree;
 pub mod ttl;
+pub mod width;
 
 use crate::text::diagnose::from_parser;
 use crate::text::error::{PlannerError, SqlSpan, edit_distance};

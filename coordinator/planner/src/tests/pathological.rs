@@ -184,6 +184,35 @@ fn chained_correlated_subqueries_hit_the_plan_size_limit() {
 }
 
 #[test]
+fn long_lists_are_an_error() {
+    let list = |item: &str, count: usize, between: &str| {
+        (0..count).map(|i| item.replace('#', &i.to_string())).collect::<Vec<_>>().join(between)
+    };
+    let wide = |item: &str| list(item, 4_097, ", ");
+    let table = |count| format!("CREATE TABLE w ({}) WITH ('connector' = 'datagen');", list("c# INT", count, ", "));
+    let union = format!("({})", list("SELECT a FROM t", 51, " UNION ALL "));
+    for (sql, what) in [
+        (table(4_097), "columns in a table: 4097"),
+        (format!("SELECT {} FROM t", wide("a + #")), "columns in a SELECT: 4097"),
+        (table(1_500) + "SELECT * FROM w x, w y, w z", "columns in a SELECT: 4500"),
+        (format!("VALUES ({})", wide("#")), "columns in VALUES"),
+        (format!("SELECT 1 FROM t GROUP BY {}", wide("a + #")), "GROUP BY keys"),
+        (format!("SELECT a FROM t ORDER BY {} LIMIT 1", wide("a + #")), "ORDER BY keys"),
+        (format!("SELECT a IN ({}) FROM t", wide("b + #")), "IN items"),
+        (format!("SELECT ARRAY[{}] FROM t", wide("a")), "ARRAY items"),
+        (format!("SELECT COALESCE({}) FROM t", wide("a")), "arguments in a call"),
+        (format!("SELECT CASE {} END FROM t", list("WHEN a = # THEN 1", 4_097, " ")), "WHEN clauses"),
+        (format!("SELECT 1 FROM t {}", list("JOIN t x# ON x#.a = t.a", 101, " ")), "JOINs"),
+        (list(&union, 50, " UNION ALL "), "SELECTs in one statement: 2550"),
+        (list("INSERT INTO t SELECT * FROM t", 1_001, ";"), "INSERT statements"),
+        (list("SHOW TABLES", 5_000, ";"), "statements: 5001"),
+    ] {
+        let error = refused(&format!("{SOURCE}{sql};"));
+        assert!(error.message.contains(&format!("too many {what}")) && error.line == 2, "{what}: {}", error.message);
+    }
+}
+
+#[test]
 fn a_statement_of_a_megabyte_is_planned() {
     let list: Vec<String> = (0..160_000).map(|i| i.to_string()).collect();
     let sql = format!("{SOURCE}SELECT a FROM t WHERE a IN ({}) AND b > 0;", list.join(", "));

@@ -18,6 +18,8 @@ pub const PLAN_NODES_MAX: usize = 20_000;
 pub const PLAN_DEPTH_MAX: usize = 1_000;
 /// Maximum depth of an expression after the optimizer has merged consecutive projections and filters.
 pub const MERGED_DEPTH_MAX: usize = 4_000;
+/// Maximum number of columns of a table or query, and of the items in other lists of expressions.
+pub const WIDTH_MAX: usize = 4_096;
 /// Maximum number of grouping sets, enough for a CUBE of six columns.
 pub const GROUPING_SETS_MAX: usize = 64;
 /// The planner thread's stack size: enough for DataFusion's most stack-hungry traversal of the deepest allowed tree.
@@ -171,6 +173,15 @@ pub const EACH_USE_COUNTS: &str =
 pub fn too_many_operators(at: SqlSpan) -> PlannerError {
     let limits = format!("more than {PLAN_NODES_MAX} operators, or more than {PLAN_DEPTH_MAX} levels of them");
     PlannerError::new(format!("a query of {limits}, is not supported"), at).hint(EACH_USE_COUNTS)
+}
+
+/// Rejects more than `most` of something. `what` is its plural, such as `columns in a table`.
+pub fn at_most(count: usize, most: usize, what: &str, at: SqlSpan) -> Result<(), PlannerError> {
+    if count <= most {
+        return Ok(());
+    }
+    Err(PlannerError::new(format!("the SQL has too many {what}: {count}"), at)
+        .hint(format!("accepted: at most {most}")))
 }
 
 pub fn too_large(at: SqlSpan) -> PlannerError {
