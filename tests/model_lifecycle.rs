@@ -222,7 +222,8 @@ fn model_is_trained_in_cloud_rolled_out_evaluated_and_rolled_back() {
     let quick =
         ["--steps", "shadow,50%", "--sites", "site=a", "--every", "1ms", "--min-rows", "60", "--guard", "errors"];
     circle.roll_out("3", &quick);
-    circle.until("promoted", None, |model| sites_with(model, 3, 0) == ["a", "b"]);
+    let model = circle.until("promoted", None, |model| sites_with(model, 3, 0) == ["a", "b"]);
+    assert!(model["tallies"].to_string().contains("shadow.disagrees"), "the site reports its shadow: {model}");
     circle.until("scoring alone", Some(2), |model| sites_with(model, 1, 0) == [""]);
     assert_eq!((circle.versions_at(0), circle.versions_at(2)), ([1, 2, 3].into(), [1].into()));
     circle.fleet.sites[2].link.heal();

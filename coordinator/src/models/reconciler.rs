@@ -101,7 +101,7 @@ fn state(change: &ModelChange) -> ModelState {
 }
 
 /// Sums the counts of one job or site, separately for each model.
-fn by_model(tallies: &[Tally]) -> BTreeMap<String, Vec<Tally>> {
+fn by_model<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> BTreeMap<String, Vec<Tally>> {
     let mut all: BTreeMap<String, Vec<Tally>> = BTreeMap::new();
     guard::sum(tallies).into_iter().for_each(|sum| all.entry(sum.model.clone()).or_default().push(sum));
     all
@@ -247,7 +247,7 @@ impl ModelReconciler {
             for used in uses::of_site(report, offline_ms.is_some()) {
                 below.entry(used.model.clone()).and_modify(|users| users.uses.push(used));
             }
-            for (model, tallies) in by_model(&report.tallies) {
+            for (model, tallies) in by_model(report.tallies.iter().chain(&report.shadow_tallies)) {
                 below.entry(model).and_modify(|users| users.by_site.push(tallies));
             }
             offline_ms.is_none_or(|offline_ms| offline_ms < OFFLINE_MS_MAX && !report.references.is_empty())
@@ -321,7 +321,9 @@ impl ModelReconciler {
             users.references.union(&users.below).map(ModelReference::to_string).collect();
         upward.report.references.extend(references);
         upward.report.uses.extend(users.uses.iter().cloned());
-        upward.report.tallies.extend(users.tallies.iter().cloned());
+        let (tallies, shadow_tallies) = guard::split_off_shadow(&users.tallies);
+        upward.report.tallies.extend(tallies);
+        upward.report.shadow_tallies.extend(shadow_tallies);
     }
 }
 

@@ -5,6 +5,7 @@
 //! sequential probability ratio test, which keeps its error rate however often it is repeated.
 
 use crate::periods;
+use ef_proto::plan::Score;
 use ef_proto::wire::generated::control::Tally;
 use std::collections::BTreeMap;
 
@@ -79,6 +80,12 @@ pub fn sum<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> Vec<Tally> {
         }
     }
     sums.into_values().collect()
+}
+
+/// Splits counts for a checkpoint or a site's report: those of guards, and those of [`Score::DISAGREES`]. An older release
+/// takes every unknown name in the first list for a user's guard, and its rollouts would wait forever for that guard's rows.
+pub fn split_off_shadow(tallies: &[Tally]) -> (Vec<Tally>, Vec<Tally>) {
+    tallies.iter().cloned().partition(|tally| tally.guard != Score::DISAGREES)
 }
 
 /// Adds rows that were counted during the rollout with this id (0: outside any rollout).

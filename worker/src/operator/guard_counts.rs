@@ -54,7 +54,8 @@ impl ModelGuardCounts {
     }
 
     pub fn blob(&self) -> Vec<u8> {
-        let stored = control::Tallies { tallies: self.tallies.clone(), watermark_ms: self.watermark_ms };
+        let (tallies, shadow_tallies) = guard::split_off_shadow(&self.tallies);
+        let stored = control::Tallies { tallies, shadow_tallies, watermark_ms: self.watermark_ms };
         [TALLIES, &stored.encode_to_vec()].concat()
     }
 
@@ -66,10 +67,38 @@ impl ModelGuardCounts {
                 .ok_or_else(|| Error::corrupt("the stored model guard counts have an unknown form"))?;
             let stored = control::Tallies::decode(message).corrupt(|| "model guard counts".into())?;
             self.watermark_ms = self.watermark_ms.max(stored.watermark_ms);
-            all.extend(stored.tallies.into_iter().filter(|_| self.is_first));
+            all.extend(stored.tallies.into_iter().chain(stored.shadow_tallies).filter(|_| self.is_first));
         }
         // Keep only this model's counts: the job may have used another model before its SQL was changed.
         self.tallies = guard::sum(all.iter().filter(|tally| tally.model == self.model));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ef_proto::plan::Score;
+
+    /// The checkpointed counts as release 0.2 decodes them.
+    #[derive(Message)]
+    struct OlderTallies {
+        #[prost(message, repeated, tag = "1")]
+        tallies: Vec<Tally>,
+    }
+
+    #[test]
+    fn shadow_counts_are_restored_but_hidden_from_older_releases() {
+        let mut counts = ModelGuardCounts::new("m", 0);
+        counts.count(2, Score::ERRORS, 7, (100, 1));
+        counts.count(2, Score::DISAGREES, 7, (100, 60));
+        let older = OlderTallies::decode(&counts.blob()[TALLIES.len()..]).unwrap();
+        assert_eq!(older.tallies, counts.tallies[..1]);
+
+        let mut restored = ModelGuardCounts::new("m", 0);
+        restored.restore(&[counts.blob()]).unwrap();
+        assert_eq!(restored.tallies, counts.tallies);
+        restored.restore(&[[TALLIES, &older.encode_to_vec()].concat()]).unwrap();
+        assert_eq!(restored.tallies, older.tallies);
     }
 }

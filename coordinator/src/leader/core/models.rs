@@ -361,7 +361,8 @@ fn model_job(job: &JobRecord, run: &JobExecution) -> ModelJob {
     };
     let states = run.manifest.iter().flat_map(|manifest| &manifest.operators).flat_map(|operator| &operator.subtasks);
     let counted = states.filter_map(|state| Tallies::decode(state.blob.strip_prefix(TALLIES)?).ok());
-    let mut tallies: Vec<Tally> = counted.flat_map(|counted| counted.tallies).collect();
+    let mut tallies: Vec<Tally> =
+        counted.flat_map(|counted| counted.tallies.into_iter().chain(counted.shadow_tallies)).collect();
     // List every quality check (guard) on an ML model, even one that has not seen a row yet, so that the model's
     // rollout waits for it.
     for guard in kinds().filter_map(|kind| if let OperatorKind::Guard(guard) = kind { Some(guard) } else { None }) {

@@ -208,6 +208,17 @@ fn shadow_ends_a_candidate_whose_predictions_are_far_from_the_champions() {
 }
 
 #[test]
+fn site_of_an_older_release_passes_the_shadow_without_counting_disagreements() {
+    let mut trial = Trial::new(&[]);
+    for (version, guard, bad) in [(2, Score::ERRORS, 0), (1, Score::ALERTS, 30), (2, Score::ALERTS, 30)] {
+        trial.count(version, guard, 2, 1000, bad);
+    }
+    assert_eq!(trial.look(5_000), "STEP");
+    trial.count(2, Score::ERRORS, 2, 1000, 0);
+    assert_eq!(trial.look(5_000), "STEP");
+}
+
+#[test]
 fn candidate_that_a_site_cannot_load_is_rolled_back() {
     let mut trial = Trial::new(&[]);
     trial.uses.push(ModelUse { refused_rollout: 1, ..ModelUse::default() });
