@@ -75,6 +75,13 @@ tests:
         eval_time: 125m
         exp_samples: [{labels: '{alertname="EventTimeStands"}', value: 1}]
   - interval: 1m
+    input_series: [{series: 'edgeflow_job_waiting{name="a", for="model"}', values: 0x9 1x1 0x47 1x90}]
+    promql_expr_test:
+      - *quiet
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 125m
+        exp_samples: [{labels: '{alertname="JobCannotLoadModel"}', value: 1}]
+  - interval: 1m
     input_series: [{series: 'edgeflow_finding{kind="bottleneck", severity="warning", about="job", name="a"}', values: 1x4 stale _x54 1x90}]
     promql_expr_test:
       - *quiet

@@ -128,6 +128,19 @@ groups:
           mend: >-
             Restore the idle source, or set 'scan.watermark.idle-timeout' on its table.
 
+      - alert: JobCannotLoadModel
+        expr: edgeflow_job_waiting{for="model"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Job {{ $labels.name }} cannot load a model's champion"
+          description: >-
+            The job keeps scoring with its current version of the model.
+          look: >-
+            `efctl why` and `efctl model describe MODEL` show the version and the error.
+          mend: >-
+            Promote a version that fits the job's columns, or restore the previous one: `efctl model rollback MODEL`.
+
       - alert: JobHasBottleneck
         expr: edgeflow_finding{kind="bottleneck"}
         for: 15m

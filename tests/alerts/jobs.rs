@@ -2,6 +2,7 @@
 
 use super::watch::{AlertWatcher, apply_fix, await_fixed, says};
 use ef_tests::fleet::ServeProcess;
+use ef_tests::onnx;
 use ef_tests::s3::{self, BUCKET};
 use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};
 use ef_tests::wait::{self, PATIENCE};
@@ -92,6 +93,16 @@ fn job_faults_fire_alerts_and_fixes_resolve_them() {
         CREATE VIEW keyed AS SELECT *, IF(n < 950, 0, n) AS device FROM readings;
         INSERT INTO hook SELECT COUNT(*) OVER (PARTITION BY device ORDER BY proc ROWS 1 PRECEDING), '' FROM keyed;";
     ctl.submit("skewed", &[READINGS, &hook(&slow_service(&is_slow)), hot].concat(), &["-p", "4"]);
+    // The second version has one input more than the job declares.
+    for weights in [&[1.0][..], &[1.0, 1.0]] {
+        std::fs::write(ctl.directory().join("m.onnx"), onnx::linear(weights, 0.0)).expect("writable");
+        ctl.efctl(&["model", "register", "m", "m.onnx"]).success();
+    }
+    let scores = "SET 'execution.checkpointing.interval' = '1 s';
+        CREATE MODEL m INPUT (n DOUBLE) OUTPUT (y DOUBLE) WITH ('provider' = 'registry');
+        INSERT INTO sums SELECT n, CAST(y AS BIGINT) FROM ML_PREDICT(TABLE readings, MODEL m, DESCRIPTOR(n));";
+    ctl.wait_checkpoint(&ctl.submit("scores", &[READINGS, scores].concat(), &[]), 1);
+    ctl.efctl(&["model", "promote", "m", "2"]).success();
 
     watch.fires("JobRestarts", "poisoned");
     apply_fix(
@@ -111,6 +122,9 @@ fn job_faults_fire_alerts_and_fixes_resolve_them() {
     await_fixed(ctl, "wide", &["slots"]);
     watch.fires("EventTimeStands", "held");
     says(ctl, "held", &["`silent`", "idle-timeout"]);
+    watch.fires("JobCannotLoadModel", "scores");
+    says(ctl, "scores", &["uses version 1"]);
+    ctl.efctl(&["model", "rollback", "m"]).success();
     watch.fires("JobHasBottleneck", "slow");
     watch.fires("SourceFallsBehind", "slow");
     says(ctl, "slow", &["`Sink(hook)` is the bottleneck", "server"]);
@@ -120,6 +134,7 @@ fn job_faults_fire_alerts_and_fixes_resolve_them() {
     watch.fires("CheckpointsFail", "skewed");
     is_slow.store(false, Ordering::Relaxed);
     await_fixed(ctl, "slow", &["bottleneck"]);
+    await_fixed(ctl, "scores", &["uses version 1"]);
 }
 
 /// Checks that Prometheus's own linter accepts the metrics endpoint's output.
