@@ -54,9 +54,18 @@ impl BatchPlan {
             graph.sample_rows(shapes, &vec![0; any.rows_max]).is_ok_and(|zeros| any.plan.run(zeros, true).is_ok())
         };
         if (graph.is_interpreted() || is_large && fixed.is_none())
-            && let Some(any) = compile(None).filter(agrees).filter(takes_full_batch)
+            && let Some(mut any) = compile(None).filter(agrees)
         {
-            return vec![any];
+            // The tensors of a wide graph may exceed the memory limits in a full batch.
+            loop {
+                if takes_full_batch(&any) {
+                    return vec![any];
+                }
+                any.rows_max /= 4;
+                if any.rows_max <= SMALL_BATCH_ROWS {
+                    break;
+                }
+            }
         }
         if let Some(size) = fixed {
             let full = BatchPlan { plan: self.plan.clone(), rows_max: size.min(rows_max), size: fixed };

@@ -3,11 +3,18 @@
 //! The layers of a small network are too narrow to fill a vector register, so SIMD runs across rows instead: each value of a
 //! layer is a [`SimdBlock`] with one entry per row, and a block of rows passes through all layers within the L1 cache.
 
+use super::budget::{MULTIPLICATIONS_PER_VALUE, RunBudget};
 use super::onnx::OnnxNode;
 use super::tensor::{Tensor, TensorValues, value_count};
 
 const ROWS: usize = 32;
 type SimdBlock = [f32; ROWS];
+
+/// Wider layers are not fused, because a network needs two [`SimdBlock`]s for each value of its widest layer.
+const WIDTH_MAX: usize = 1 << 17;
+
+/// Each layer copies its constants, so a larger constant is fused only if no other node reads it.
+const SHARED_VALUES_MAX: usize = 64;
 
 #[derive(Debug)]
 enum Layer {
@@ -38,6 +45,8 @@ pub struct DenseNetwork {
     inputs: usize,
     outputs: usize,
     widest: usize,
+    /// The number of weights in all matrix products.
+    weights: usize,
 }
 
 /// The parts of a graph around a sequence of nodes that decide whether the nodes can be fused.
@@ -49,9 +58,9 @@ pub struct DenseNetworkContext<'a> {
 }
 
 impl DenseNetworkContext<'_> {
-    /// Returns the shape and values of a float constant.
+    /// Returns the shape and values of a float constant that a layer may copy.
     fn floats(&self, name: &str) -> Option<(&[usize], &[f32])> {
-        match (self.constant)(name)? {
+        match (self.constant)(name).filter(|it| it.values.len() <= SHARED_VALUES_MAX || (self.is_read_once)(name))? {
             Tensor { shape, values: TensorValues::Float32(values) } if !values.is_empty() => Some((shape, values)),
             _ => None,
         }
@@ -69,7 +78,8 @@ impl DenseNetworkContext<'_> {
         let (&[rows, columns], values) = self.floats(node.input.get(1)?)? else { return None };
         let is_by_output = node.flag("transB");
         let (inputs, outputs) = if is_by_output { (columns, rows) } else { (rows, columns) };
-        if width.is_some_and(|width| width != inputs) || !is_one("alpha") || !is_one("beta") || node.flag("transA") {
+        let fits = width.is_none_or(|width| width == inputs) && inputs.max(outputs) <= WIDTH_MAX;
+        if !fits || !is_one("alpha") || !is_one("beta") || node.flag("transA") {
             return None;
         }
         let weight = |at: usize| values[if is_by_output { at } else { at % inputs * outputs + at / inputs }];
@@ -99,7 +109,7 @@ impl DenseNetwork {
     /// the width of the first node's input, if that is known to be a float matrix.
     pub fn parse(nodes: &[OnnxNode], columns: Option<usize>, context: &DenseNetworkContext) -> Option<DenseNetwork> {
         let (mut layers, mut widths) = (Vec::new(), Vec::from_iter(columns));
-        let mut last = None;
+        let (mut last, mut weights) = (None, 0);
         for node in nodes {
             let ([input, ..], [output]) = (&node.input[..], &node.output[..]) else { break };
             if last.is_some_and(|last| last != input || !(context.is_read_once)(input)) {
@@ -108,12 +118,13 @@ impl DenseNetwork {
             let Some(layer) = context.layer(node, widths.last().copied()) else { break };
             if let Layer::Dense { inputs, biases, .. } = &layer {
                 widths.extend([*inputs, biases.len()]);
+                weights += inputs * biases.len();
             }
             layers.push(layer);
             last = Some(output);
         }
         let [inputs, .., outputs] = widths[..] else { return None };
-        Some(DenseNetwork { layers, inputs, outputs, widest: widths.into_iter().max()? })
+        Some(DenseNetwork { layers, inputs, outputs, widest: widths.into_iter().max()?, weights })
     }
 
     /// The number of nodes that the network replaces.
@@ -122,13 +133,14 @@ impl DenseNetwork {
     }
 
     /// Applies the network to the last axis of `input`.
-    pub fn eval(&self, input: &Tensor) -> Result<Tensor, String> {
+    pub fn eval(&self, input: &Tensor, budget: &RunBudget) -> Result<Tensor, String> {
         let mut shape = input.shape.clone();
         if shape.pop() != Some(self.inputs) {
             return Err(format!("expects {} features, but the input has shape {:?}", self.inputs, input.shape));
         }
         shape.push(self.outputs);
         let mut out = vec![0.0; value_count(&shape)?];
+        budget.spend((out.len() / self.outputs).saturating_mul(self.weights) / MULTIPLICATIONS_PER_VALUE)?;
         self.run_fastest(&input.floats()?, &mut out);
         Ok(Tensor::new(shape, TensorValues::Float32(out)))
     }

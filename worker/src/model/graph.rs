@@ -4,8 +4,8 @@
 
 use super::interpreter::{GraphInterpreter, InterpreterInput};
 use super::operators::RARE;
-use super::tensor::{Tensor, TensorElementType, TensorValues, value_count};
-use super::{onnx, wire};
+use super::tensor::{INPUT_VALUES_MAX, Tensor, TensorElementType, TensorValues, value_count, value_count_within};
+use super::{onnx, outline, wire};
 #[cfg(not(feature = "onnx"))]
 use crate::error::Error;
 use prost::Message;
@@ -23,6 +23,27 @@ const REFUSED: [(&str, &str); 5] = [
 
 /// Networks with more weights than this are faster in tract, whose kernels are optimized for large matrices.
 const SMALL_NETWORK_WEIGHTS: i64 = 32 << 10;
+
+/// Operators of networks that tract vectorizes, and that the interpreter computes value by value.
+const VECTORIZED_BY_TRACT: [&str; 17] = [
+    "BatchNormalization",
+    "Clip",
+    "Elu",
+    "Erf",
+    "Gelu",
+    "HardSigmoid",
+    "HardSwish",
+    "LayerNormalization",
+    "LeakyRelu",
+    "LogSoftmax",
+    "Mish",
+    "PRelu",
+    "Selu",
+    "Softmax",
+    "Softplus",
+    "Softsign",
+    "Tanh",
+];
 
 /// A parsed and validated ONNX model, with at least one inference engine that can run it.
 pub struct ModelGraph {
@@ -106,9 +127,8 @@ impl ModelGraph {
     }
 
     pub fn decode_for(bytes: &[u8], choice: EngineChoice) -> std::result::Result<ModelGraph, String> {
-        wire::check(bytes).map_err(|why| format!("is not an ONNX model: {why}"))?;
-        let damaged = |_| "is not an ONNX model: it has another format, or is damaged or incomplete";
-        let model = onnx::OnnxModel::decode(bytes).map_err(damaged)?;
+        outline::check(bytes)?;
+        let model = onnx::OnnxModel::decode(bytes).map_err(|_| outline::DAMAGED)?;
         let graph = model.graph.as_ref().ok_or("is not an ONNX model: it has no graph")?;
         refuse(graph)?;
         let constants: HashSet<&str> = graph.initializer.iter().map(|tensor| tensor.name.as_str()).collect();
@@ -118,7 +138,8 @@ impl ModelGraph {
         let is_sequence = |input: &ModelGraphInput| input.shape.as_ref().is_some_and(|shape| shape.len() > 2);
         let (interprets, fuses, prefers_tract) = match choice {
             EngineChoice::Fastest => {
-                (true, true, is_large(graph) || has_operator(graph, &["Scan"]) || inputs.iter().any(is_sequence))
+                let is_slow = is_large(graph) || has_operator(graph, &["Scan"]) || has_slow_layer(&model, graph);
+                (true, true, is_slow || inputs.iter().any(is_sequence))
             }
             #[cfg(test)]
             EngineChoice::Interpreter { fuses } => (true, fuses, false),
@@ -186,9 +207,12 @@ impl ModelGraph {
 
     /// Makes up inputs for test runs. Each number in `rows` always gives the same row; 0 gives zeros.
     pub fn sample_rows(&self, shapes: &[Vec<usize>], rows: &[usize]) -> std::result::Result<Vec<Tensor>, String> {
+        let mut values_left = INPUT_VALUES_MAX;
         let tensor = |(input, shape): (&ModelGraphInput, &Vec<usize>)| {
             let shape = [&[rows.len()], &shape[..]].concat();
-            let count = value_count(&shape).map_err(|error| format!("input {} {error}", input.shown()))?;
+            let count =
+                value_count_within(&shape, values_left).map_err(|error| format!("input {} {error}", input.shown()))?;
+            values_left -= count;
             let width = count / rows.len();
             let value = |at: usize| match (rows[at / width], at % width) {
                 (row, column) if input.kind.is_float() => {
@@ -236,6 +260,18 @@ fn is_large(graph: &onnx::OnnxGraph) -> bool {
     counts.fold(0, i64::saturating_add) > SMALL_NETWORK_WEIGHTS
 }
 
+/// Whether the graph is a network of another tool with a layer that is several times faster in tract: one of
+/// [`VECTORIZED_BY_TRACT`], or a residual connection, which ends a fused `DenseNetwork`.
+fn has_slow_layer(model: &onnx::OnnxModel, graph: &onnx::OnnxGraph) -> bool {
+    let of_type =
+        |op_types: &'static [&str]| graph.node.iter().filter(|node| op_types.contains(&node.op_type.as_str()));
+    let layers: HashSet<&String> = of_type(&["MatMul", "Gemm", "Add", "Relu"]).flat_map(|node| &node.output).collect();
+    let has_residual = of_type(&["Add"]).any(|node| node.input.iter().all(|name| layers.contains(name)));
+    model.producer_name != onnx::PRODUCER
+        && has_operator(graph, &["MatMul", "Gemm"])
+        && (has_residual || has_operator(graph, &VECTORIZED_BY_TRACT))
+}
+
 /// Whether a standalone binary needs the feature `onnx` to run a model file, or to run it at full speed.
 pub fn needs_tract(bytes: &[u8]) -> bool {
     let graph = wire::check(bytes).ok().and_then(|()| onnx::OnnxModel::decode(bytes).ok()?.graph);
@@ -243,7 +279,7 @@ pub fn needs_tract(bytes: &[u8]) -> bool {
 }
 
 /// Returns an error for the first part of the graph that no engine supports.
-fn refuse(graph: &onnx::OnnxGraph) -> std::result::Result<(), String> {
+pub fn refuse(graph: &onnx::OnnxGraph) -> std::result::Result<(), String> {
     if let Some(tensor) = graph.initializer.iter().find(|tensor| tensor.data_location == 1) {
         return Err(format!(
             "keeps `{}` in another file; register the model with `efctl model register`, which embeds that file",
@@ -275,7 +311,8 @@ fn refuse(graph: &onnx::OnnxGraph) -> std::result::Result<(), String> {
     Ok(())
 }
 
-fn port(input: &onnx::OnnxValueInfo) -> std::result::Result<ModelGraphInput, String> {
+/// Reads the type and shape of one of a graph's inputs.
+pub fn port(input: &onnx::OnnxValueInfo) -> std::result::Result<ModelGraphInput, String> {
     let Some(tensor) = input.r#type.as_ref().and_then(|ty| ty.tensor.as_ref()) else {
         return Err(format!("input `{}` is not a tensor; export the model with one input per column", input.name));
     };

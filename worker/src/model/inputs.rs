@@ -1,7 +1,7 @@
 //! Binds a model's declared input columns to the inputs of its ONNX graph, and converts rows to tensors.
 
 use super::graph::ModelGraphInput;
-use super::tensor::{Tensor, TensorElementType, TensorValues, value_count};
+use super::tensor::{INPUT_VALUES_MAX, Tensor, TensorElementType, TensorValues, value_count_within};
 use crate::error::{Error, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
@@ -43,7 +43,7 @@ impl ModelInputLayout {
                 named.as_ref().map_or(next..fields.len().saturating_sub(ports.len() - at - 1), |it| it[at]..it[at] + 1);
             let fitted = fields.get(open.clone()).and_then(|fields| fit(port, fields));
             let (count, shape) = fitted.ok_or_else(|| misfit(ports, fields))?;
-            value_count(&shape).map_err(|error| format!("input {} {error}", port.shown()))?;
+            value_count_within(&shape, INPUT_VALUES_MAX).map_err(|error| format!("input {} {error}", port.shown()))?;
             inputs.push(BoundInput { port: port.clone(), columns: open.start..open.start + count, shape });
             next += count;
         }
@@ -116,20 +116,37 @@ impl ModelInputLayout {
                 let strings = rows.iter().flat_map(|row| args.iter().map(move |arg| string(arg, *row)));
                 return Tensor::new(shape, TensorValues::Text(strings.collect()));
             }
-            let mut values = vec![0.0; rows.len() * width];
-            if let Some(lists) = args[0].as_list_opt::<i32>() {
-                for (values, row) in values.chunks_exact_mut(width).zip(rows) {
-                    values.copy_from_slice(&converted[0][lists.value_offsets()[*row] as usize..][..width]);
-                }
-            } else {
-                for (at, column) in converted.iter().enumerate() {
-                    values.chunks_exact_mut(width).zip(rows).for_each(|(values, row)| values[at] = column[*row]);
-                }
+            // Nearly all graphs take 32-bit floats, which therefore get no intermediate copy.
+            if port.kind == TensorElementType::Float32 {
+                let values = row_major(&args[0], converted, rows, width, |value| value as f32);
+                return Tensor::new(shape, TensorValues::Float32(values));
             }
-            Tensor::of_numbers(shape, port.kind, values)
+            Tensor::of_numbers(shape, port.kind, row_major(&args[0], converted, rows, width, |value| value))
         };
         self.inputs.iter().map(tensor).collect()
     }
+}
+
+/// Arranges these `rows` of the `converted` columns as a matrix. If the `first` column is an ARRAY, it is the only one.
+fn row_major<T: Copy + Default>(
+    first: &ArrayRef,
+    converted: &[Vec<f64>],
+    rows: &[usize],
+    width: usize,
+    cast: impl Fn(f64) -> T,
+) -> Vec<T> {
+    let mut values = vec![T::default(); rows.len() * width];
+    if let Some(lists) = first.as_list_opt::<i32>() {
+        for (values, row) in values.chunks_exact_mut(width).zip(rows) {
+            let items = &converted[0][lists.value_offsets()[*row] as usize..][..width];
+            values.iter_mut().zip(items).for_each(|(value, item)| *value = cast(*item));
+        }
+    } else {
+        for (at, column) in converted.iter().enumerate() {
+            values.chunks_exact_mut(width).zip(rows).for_each(|(values, row)| values[at] = cast(column[*row]));
+        }
+    }
+    values
 }
 
 /// For each of the graph's inputs, the column with its name. None if the order of the columns contradicts no name.

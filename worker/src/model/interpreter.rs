@@ -1,15 +1,21 @@
 //! The built-in engine: runs the nodes of an ONNX graph one after the other, on whole batches of any number of rows. It is
 //! in every build, and covers trees, linear models, dense networks and the steps that exporters put around them.
 
+use super::budget::{LIVE_BYTES_MAX, RunBudget, exceeds_memory};
 use super::dense::{DenseNetwork, DenseNetworkContext};
-use super::onnx::{OnnxGraph, OnnxNode};
+use super::onnx::{OnnxGraph, OnnxInitializer, OnnxNode};
 use super::operators::{self, HAS_RARE_OPERATORS, Operands, Operator, OperatorResult, concat, gather};
-use super::tensor::{Tensor, TensorValues, value_count};
-use std::collections::HashMap;
+use super::tensor::{Tensor, TensorValues, VALUES_MAX, value_count};
+use std::collections::{HashMap, HashSet};
+
+/// Calling an operator costs about as much as reading this many values.
+const STEP_WORK: usize = 16;
 
 /// An ONNX graph, ready to run. Its tensors are numbered: first the constants, then the inputs, then the steps' outputs.
 pub struct GraphInterpreter {
     constants: Vec<Tensor>,
+    /// The number of values in the graph's constants, including those that a dense network has copied.
+    constant_values: usize,
     inputs: usize,
     steps: Vec<Step>,
     outputs: Vec<usize>,
@@ -39,6 +45,9 @@ impl GraphInterpreter {
         if let Some(node) = graph.node.iter().find(|node| !is_supported(node)) {
             return Some(node.shown());
         }
+        if let Some(name) = oversized_constant(graph) {
+            return Some(format!("the constant `{name}` with more than {VALUES_MAX} values"));
+        }
         let constant = graph.initializer.iter().find(|constant| !Tensor::decodes(constant))?;
         Some(format!("the element type of the constant `{}`", constant.name))
     }
@@ -67,9 +76,11 @@ impl GraphInterpreter {
             let columns = inputs.iter().find(|(name, _)| node.input.first().is_some_and(|first| first == name));
             let network = fuses.then(|| DenseNetwork::parse(nodes, columns.and_then(|input| input.1), &context));
             let (count, read, operator): (_, _, OperatorResult<Operator>) = match network.flatten() {
-                Some(network) => {
-                    (network.nodes(), &node.input[..1], Ok(Box::new(move |it| Ok(vec![network.eval(it.get(0)?)?]))))
-                }
+                Some(network) => (
+                    network.nodes(),
+                    &node.input[..1],
+                    Ok(Box::new(move |it| Ok(vec![network.eval(it.get(0)?, it.budget)?]))),
+                ),
                 None => match scan_body(node) {
                     Some(body) => (1, &node.input[..], scan(node, body, opset)),
                     None => (1, &node.input[..], operators::parse(node)),
@@ -104,6 +115,7 @@ impl GraphInterpreter {
         let constants = constants.into_iter().zip(is_read).map(|(it, is_read)| if is_read { it } else { unread() });
         Ok(GraphInterpreter {
             constants: constants.collect(),
+            constant_values: graph.initializer.iter().map(OnnxInitializer::declared_values).sum(),
             inputs: inputs.len(),
             steps,
             outputs,
@@ -114,31 +126,79 @@ impl GraphInterpreter {
 
     /// Computes the graph's outputs. `is_test`: see [`Operands::is_test`].
     pub fn run(&self, inputs: Vec<Tensor>, is_test: bool) -> Result<Vec<Tensor>, String> {
+        let rows = inputs.first().and_then(|input| input.shape.first()).copied().unwrap_or(1);
+        self.run_within(inputs, is_test, &RunBudget::new(rows, self.constant_values))
+    }
+
+    fn run_within(&self, inputs: Vec<Tensor>, is_test: bool, budget: &RunBudget) -> Result<Vec<Tensor>, String> {
         if inputs.len() != self.inputs {
             return Err(format!("the graph has {} inputs, but gets {}", self.inputs, inputs.len()));
         }
+        inputs.iter().try_for_each(|input| budget.hold(input)).map_err(|error| format!("an input {error}"))?;
         let first = self.constants.len();
         let mut computed: Vec<Option<Tensor>> = inputs.into_iter().map(Some).collect();
         for (at, Step { node, operator, inputs }) in self.steps.iter().enumerate() {
             let tensor = |number: usize| self.constants.get(number).or_else(|| computed[number - first].as_ref());
             let tensors: Vec<Option<&Tensor>> = inputs.iter().map(|number| tensor((*number)?)).collect();
-            let made = operator(&Operands { node, tensors: &tensors, opset: self.opset, is_test });
+            let made = apply(operator, &Operands { node, tensors: &tensors, opset: self.opset, is_test, budget });
             let mut made = made.map_err(|error| format!("{} {error}", node.shown()))?.into_iter();
             computed.extend(node.output.iter().map(|_| made.next()));
-            for number in
-                inputs.iter().flatten().filter(|number| **number >= first && self.last_readers[**number] == at)
-            {
-                computed[number - first] = None;
-            }
+            let read_last = inputs.iter().flatten().filter(|it| **it >= first && self.last_readers[**it] == at);
+            let freed = read_last.filter_map(|number| computed[number - first].take());
+            freed.chain(made).for_each(|tensor| budget.release(&tensor));
         }
-        let output = |(at, number): (usize, &usize)| match self.constants.get(*number) {
-            Some(constant) => Some(constant.clone()),
-            None if self.outputs[at + 1..].contains(number) => computed[number - first].clone(),
-            None => computed[number - first].take(),
-        };
-        let outputs: Option<Vec<Tensor>> = self.outputs.iter().enumerate().map(output).collect();
-        outputs.ok_or_else(|| "an output of the graph is an optional output of a node, which is not supported".into())
+        let copy = |tensor: &Tensor| budget.hold(tensor).map(|()| tensor.clone());
+        let mut outputs = Vec::with_capacity(self.outputs.len());
+        for (at, number) in self.outputs.iter().enumerate() {
+            let output = match self.constants.get(*number) {
+                Some(constant) => Some(copy(constant)),
+                None if self.outputs[at + 1..].contains(number) => computed[number - first].as_ref().map(copy),
+                None => computed[number - first].take().map(Ok),
+            };
+            let output =
+                output.ok_or("an output of the graph is an optional output of a node, which is not supported")?;
+            outputs.push(output.map_err(|error| format!("an output {error}"))?);
+        }
+        Ok(outputs)
     }
+}
+
+/// Calls an operator, and charges its inputs and outputs to the budget. The outputs remain held.
+fn apply(operator: &Operator, operands: &Operands) -> OperatorResult<Vec<Tensor>> {
+    let budget = operands.budget;
+    budget.spend(STEP_WORK)?;
+    let mut read_bytes = 0usize;
+    for input in operands.tensors.iter().skip(usize::from(looks_up(operands.node))).flatten() {
+        budget.spend(value_count(&input.shape)?)?;
+        read_bytes = read_bytes.saturating_add(input.bytes());
+    }
+    // A node may list one tensor any number of times, and its operator may copy each.
+    if read_bytes > LIVE_BYTES_MAX {
+        return Err(exceeds_memory(LIVE_BYTES_MAX));
+    }
+    let outputs = budget.scope(|| operator(operands))?;
+    for output in &outputs {
+        // A long string counts as many values.
+        budget.spend(output.values.len().max(output.bytes() / 8))?;
+        budget.hold(output)?;
+    }
+    Ok(outputs)
+}
+
+/// Whether the node reads only a part of its first input, which may therefore have any size, as a table of embeddings does.
+fn looks_up(node: &OnnxNode) -> bool {
+    matches!(node.op_type.as_str(), "Gather" | "Shape")
+}
+
+/// The name of a constant with more values than the interpreter's operators accept. A [`DenseNetwork`] accepts more.
+fn oversized_constant(graph: &OnnxGraph) -> Option<&str> {
+    let is_oversized = |constant: &&OnnxInitializer| constant.declared_values() > VALUES_MAX;
+    let names: HashSet<&str> = graph.initializer.iter().filter(is_oversized).map(|it| it.name.as_str()).collect();
+    graph.node.iter().filter(|node| !matches!(node.op_type.as_str(), "MatMul" | "Gemm")).find_map(|node| {
+        let mut read = node.input.iter().skip(usize::from(looks_up(node))).map(String::as_str);
+        let own = node.attribute("value").and_then(|value| value.t.as_deref()).filter(is_oversized);
+        own.map(|_| node.label()).or_else(|| read.find(|name| names.contains(name)))
+    })
 }
 
 /// The loop body of a `Scan` that runs forward along the first axis, as in exports of nearest-neighbour models.
@@ -164,7 +224,7 @@ fn scan(node: &OnnxNode, body: &OnnxGraph, opset: i64) -> OperatorResult<Operato
     let states = states.ok_or("has a body that does not fit its num_scan_inputs")?;
     let body = GraphInterpreter::new(body, &inputs, opset, false)?;
     Ok(Box::new(move |operands| {
-        let inputs = operands.all();
+        let (inputs, budget) = (operands.all(), operands.budget);
         let (state, scanned) = inputs.split_at_checked(states).ok_or("has too few inputs")?;
         let lengths: Option<Vec<usize>> = scanned.iter().map(|input| input.shape.first().copied()).collect();
         let length = lengths.and_then(|lengths| lengths.into_iter().max()).ok_or("has nothing to scan")?;
@@ -175,10 +235,13 @@ fn scan(node: &OnnxNode, body: &OnnxGraph, opset: i64) -> OperatorResult<Operato
             for input in scanned {
                 state.push(gather(input, 0, &index)?);
             }
-            state = body.run(state, operands.is_test)?;
+            budget.spend(state.iter().map(|tensor| STEP_WORK + tensor.values.len()).sum())?;
+            state = budget.scope(|| body.run_within(state, operands.is_test, budget))?;
             for (slices, mut slice) in slices.iter_mut().zip(state.drain(states..)) {
                 value_count(&[length, slice.values.len()])?;
                 slice.shape.insert(0, 1);
+                budget.spend(STEP_WORK + slice.values.len())?;
+                budget.hold(&slice)?;
                 slices.push(slice);
             }
         }

@@ -5,6 +5,7 @@
 //! switched at barriers (`assigned`). `import` reads the files of other tools; `write` exports them and learned models.
 //! Trees, linear models and small dense networks run on the built-in `interpreter` with its `operators`, other models on
 //! tract (feature `onnx`). Operators that tract miscomputes are refused at plan time (`graph`).
+//! A graph's memory is bounded (`budget`, `tract::memory`), and a large file is checked before it is decoded (`outline`).
 //! A row's result does not depend on the other rows of its batch (`batching`). A row with a NULL in any input has NULL in
 //! every output, unless the model takes NULL as a missing value (`inputs`).
 
@@ -16,6 +17,7 @@ use std::path::Path;
 mod assigned;
 mod batching;
 mod binding;
+mod budget;
 mod dense;
 pub mod embedded_models;
 mod graph;
@@ -24,6 +26,7 @@ mod inputs;
 mod interpreter;
 mod onnx;
 mod operators;
+mod outline;
 mod runner;
 mod scores;
 pub mod shared;

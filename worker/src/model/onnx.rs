@@ -153,6 +153,30 @@ pub struct OnnxDimension {
     pub name: Option<String>,
 }
 
+impl OnnxInitializer {
+    /// The number of values that the tensor's shape declares.
+    pub fn declared_values(&self) -> usize {
+        self.dims.iter().map(|dim| usize::try_from(*dim).unwrap_or(usize::MAX)).fold(1, usize::saturating_mul)
+    }
+}
+
+/// The length of the `raw_data` of a tensor. None for an unknown element type, for strings, and for an invalid shape.
+pub fn raw_length(data_type: i32, dims: &[i64]) -> Option<u64> {
+    // The numbers are those of ONNX's `TensorProto.DataType`.
+    let bits: u64 = match data_type {
+        25 | 26 => 2,
+        21..=23 => 4,
+        2 | 3 | 9 | 17..=20 | 24 => 8,
+        4 | 5 | 10 | 16 => 16,
+        1 | 6 | 12 => 32,
+        7 | 11 | 13 | 14 => 64,
+        15 => 128,
+        _ => return None,
+    };
+    let bits = dims.iter().try_fold(bits, |bits, dim| bits.checked_mul(u64::try_from(*dim).ok()?))?;
+    Some(bits.div_ceil(8))
+}
+
 impl OnnxNode {
     /// The node's name, or else that of its first output.
     pub fn label(&self) -> &str {

@@ -29,9 +29,9 @@ pub fn inspect(
     let ImportedModel { onnx, digest, .. } = ImportedModel::read(path)?;
     let graph = ModelGraph::decode(&onnx).invalid(|| format!("model file `{}`", path.display()))?;
     if !graph.is_interpreted() {
-        // Unlike the interpreter, tract does not bound its memory, so a child process loads the graph first.
+        // Not all of tract's allocations can be predicted, so a child process loads the graph first.
         let named = |error: Error| error.with_message(format!("model file `{}`: {error}", path.display()));
-        super::trial::check(None, &onnx).map_err(named)?;
+        super::trial::check(Some(&without_outputs(inputs.clone())), &onnx).map_err(named)?;
     }
     let batch_rows = match options.get("onnx.batch-rows") {
         None => BATCH_ROWS_DEFAULT,
@@ -55,6 +55,12 @@ pub fn inspect(
         batch_rows,
         null_is_missing: false,
     })
+}
+
+/// A model that scores one row per call, and has no declared outputs.
+fn without_outputs(inputs: Schema) -> ModelSpec {
+    let (name, provider, path, digest, outputs, bindings, null_is_missing) = Default::default();
+    ModelSpec { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1, null_is_missing }
 }
 
 /// Runs `load`, and reports a panic in it as an invalid model file.
@@ -137,10 +143,7 @@ impl ModelRunner {
     /// Like [`ModelRunner::of_learner`], but feeds a graph's named inputs from the columns with those names.
     pub fn of_columns(file: &[u8], columns: &[String]) -> Result<ModelRunner> {
         let inputs = Schema::new(columns.iter().map(|name| Field::new(name, DataType::Float32, false)).collect());
-        let (name, provider, path, digest, outputs, bindings, null_is_missing) = Default::default();
-        let model =
-            ModelSpec { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1, null_is_missing };
-        ModelRunner::of_version(&model, file)
+        ModelRunner::of_version(&without_outputs(inputs), file)
     }
 
     pub(super) fn new(

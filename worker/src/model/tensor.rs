@@ -1,11 +1,23 @@
 //! The input and output tensors of a model, independent of the engine that runs it.
 
+use super::budget::{LIVE_BYTES_MAX, exceeds_memory};
 use super::onnx::{OnnxInitializer, OnnxNode};
 use std::borrow::Cow;
 use std::fmt;
 
-/// The most values that a model may compute into one tensor. A small file can describe a tensor of terabytes.
-const VALUES_MAX: usize = 1 << 25;
+/// The most values in a tensor that one of EdgeFlow's operators reads or computes. A small file can describe a tensor of
+/// terabytes, and an operator's temporary buffers take up to 64 bytes per value.
+pub const VALUES_MAX: usize = 1 << 22;
+
+/// The most values in all inputs of one call together.
+pub const INPUT_VALUES_MAX: usize = 1 << 23;
+
+/// The most axes of a tensor.
+const RANK_MAX: usize = 32;
+
+/// The approximate memory of a string, and of a tensor, besides their content.
+const STRING_BYTES: usize = 40;
+const TENSOR_BYTES: usize = 128;
 
 /// ONNX's type number of unsigned bytes.
 const UINT8: i32 = 2;
@@ -14,14 +26,25 @@ const NOT_NUMBERS: &str = "expects numbers as input, found strings";
 
 /// The number of values in a tensor of this shape. Fails if the tensor is too large to allocate.
 pub fn value_count(shape: &[usize]) -> Result<usize, String> {
+    value_count_within(shape, VALUES_MAX)
+}
+
+/// The number of values in a tensor of this shape. Fails if there are more than `limit`.
+pub fn value_count_within(shape: &[usize], limit: usize) -> Result<usize, String> {
+    check_rank(shape.len())?;
     // An empty axis counts as 1 for the limit, so that no product of some of the axes can overflow.
     match shape.iter().try_fold(1usize, |count, dim| count.checked_mul(*dim.max(&1))) {
-        Some(..=VALUES_MAX) => Ok(shape.iter().product()),
+        Some(count) if count <= limit => Ok(shape.iter().product()),
         _ => Err(format!(
-            "needs a tensor of shape {shape:?}, and at most {VALUES_MAX} values are accepted; use a smaller model or \
+            "needs a tensor of shape {shape:?}, and at most {limit} values are accepted; use a smaller model or \
              lower 'onnx.batch-rows'"
         )),
     }
+}
+
+/// Fails if a tensor with `rank` axes has too many.
+pub fn check_rank(rank: usize) -> Result<(), String> {
+    if rank <= RANK_MAX { Ok(()) } else { Err(format!("needs {rank} axes, and at most {RANK_MAX} are accepted")) }
 }
 
 /// The data type of a tensor's elements.
@@ -216,6 +239,10 @@ impl TensorValues {
     }
 }
 
+fn string_bytes<'a>(strings: impl Iterator<Item = &'a String>) -> usize {
+    strings.fold(0, |bytes, string| bytes.saturating_add(STRING_BYTES + string.len()))
+}
+
 impl Tensor {
     pub fn new(shape: Vec<usize>, values: TensorValues) -> Tensor {
         assert_eq!(shape.iter().product::<usize>(), values.len(), "a tensor's length matches its shape");
@@ -225,6 +252,27 @@ impl Tensor {
     /// Creates a tensor of type `kind`, which must be numeric or boolean.
     pub fn of_numbers(shape: Vec<usize>, kind: TensorElementType, values: Vec<f64>) -> Tensor {
         Tensor::new(shape, TensorValues::of_numbers(kind, values))
+    }
+
+    /// Creates a tensor of the `values` at these `positions`. Fails if its copies of strings would take too much memory.
+    pub fn picked(shape: Vec<usize>, values: &TensorValues, positions: &[usize]) -> Result<Tensor, String> {
+        if let TensorValues::Text(strings) = values
+            && string_bytes(positions.iter().map(|at| &strings[*at])) > LIVE_BYTES_MAX
+        {
+            return Err(exceeds_memory(LIVE_BYTES_MAX));
+        }
+        Ok(Tensor::new(shape, values.pick(positions)))
+    }
+
+    /// The approximate memory that the tensor takes.
+    pub fn bytes(&self) -> usize {
+        let values = match &self.values {
+            TensorValues::Float32(_) | TensorValues::Int32(_) => 4 * self.values.len(),
+            TensorValues::Float64(_) | TensorValues::Int64(_) => 8 * self.values.len(),
+            TensorValues::Boolean(values) => values.len(),
+            TensorValues::Text(strings) => string_bytes(strings.iter()),
+        };
+        TENSOR_BYTES + values
     }
 
     /// Whether [`Tensor::decode`] supports the constant's element type.
@@ -238,6 +286,7 @@ impl Tensor {
             if raw.is_empty() { listed.to_vec() } else { raw.as_chunks().0.iter().copied().map(of_bytes).collect() }
         }
         let OnnxInitializer { name, raw_data: raw, .. } = constant;
+        check_rank(constant.dims.len()).map_err(|error| format!("has the constant `{name}`, which {error}"))?;
         let bytes = || read(&constant.int32_data, raw, |[byte]| i32::from(byte));
         let values = match TensorElementType::of(constant.data_type) {
             TensorElementType::Float32 => TensorValues::Float32(read(&constant.float_data, raw, f32::from_le_bytes)),

@@ -1,6 +1,9 @@
 //! Tests small generated models against precomputed results.
 
 mod columns;
+mod limits;
+#[cfg(feature = "onnx")]
+mod nan;
 mod recorded;
 
 use super::*;
@@ -100,6 +103,42 @@ fn write(nodes: Vec<OnnxNode>, inputs: Vec<onnx::OnnxValueInfo>, outputs: &[&str
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     std::fs::write(file.path(), model.encode_to_vec()).expect("written");
     file
+}
+
+/// A constant of this ONNX element type, with the little-endian bytes of its values.
+fn constant(name: &str, data_type: i32, dims: &[i64], raw_data: Vec<u8>) -> onnx::OnnxInitializer {
+    onnx::OnnxInitializer { name: name.into(), data_type, dims: dims.to_vec(), raw_data, ..Default::default() }
+}
+
+/// A float constant whose values are all the same.
+fn filled(name: &str, dims: &[i64], value: f32) -> onnx::OnnxInitializer {
+    constant(name, 1, dims, value.to_le_bytes().repeat(dims.iter().product::<i64>() as usize))
+}
+
+/// Encodes a model from the float matrix `x` to `y`. Its nodes are named by their outputs.
+fn encoded(mut node: Vec<OnnxNode>, initializer: Vec<onnx::OnnxInitializer>, columns: i64) -> Vec<u8> {
+    node.iter_mut().for_each(|node| node.name.clear());
+    let (input, output) = (matrix(columns), vec![info("y", 1, &[None])]);
+    let graph = Some(OnnxGraph { node, name: "g".into(), input, output, initializer });
+    let opset_import = vec![OnnxOpset { domain: String::new(), version: 13 }];
+    onnx::OnnxModel { ir_version: 8, opset_import, graph, producer_name: String::new() }.encode_to_vec()
+}
+
+#[cfg(feature = "onnx")]
+#[test]
+fn small_network_is_interpreted_only_if_its_layers_are_fused() {
+    let layers = [
+        ("Relu", &["a"][..], true),
+        ("Add", &["a", "w"], true),
+        ("LeakyRelu", &["a"], false),
+        ("Add", &["a", "a"], false),
+    ];
+    for (op_type, inputs, is_interpreted) in layers {
+        let nodes = vec![node("MatMul", &["x", "w"], &["a"], &[]), node(op_type, inputs, &["y"], &[])];
+        let file = encoded(nodes, vec![filled("w", &[1, 4], 1.0)], 1);
+        assert_eq!(graph::ModelGraph::decode(&file).map(|it| it.is_interpreted()), Ok(is_interpreted), "{op_type}");
+        assert!(!needs_tract(&file));
+    }
 }
 
 fn matrix(columns: i64) -> Vec<onnx::OnnxValueInfo> {

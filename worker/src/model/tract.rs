@@ -4,12 +4,17 @@
 //! error messages describe its internals, so they are only logged; users get the node and a remedy.
 
 mod convert;
+mod memory;
 mod nan;
+mod nan_origin;
+mod outline;
 mod row_wise;
 
-use super::tensor::Tensor as Plain;
+use super::tensor::{Tensor as Plain, TensorElementType};
 use super::{onnx, operators};
 use convert::{datum_type, from_tract, to_tract};
+use memory::ShapeFault;
+pub use outline::check_outline;
 use prost::Message;
 use row_wise::RowWiseError;
 use std::sync::Arc;
@@ -20,17 +25,26 @@ use tract_onnx::tract_hir::internal::*;
 const REMEDY: &str =
     "export the model with 32-bit floats, with fixed lengths for all axes but the first, or without this operator";
 
+const MISFIT: &str = "cannot run with its attributes and inputs";
+
+/// A larger file gets no [`TractPlan::fused`], which would hold a second copy of its weights. Its layers are wide, so that
+/// the corrections for NaN cost little in comparison.
+const FUSED_FILE_BYTES_MAX: usize = 32 << 20;
+
 /// An ONNX model parsed by the tract inference library, ready to be compiled for a batch size.
 pub struct TractEngine {
     proto: ModelProto,
     onnx: tract_onnx::Onnx,
     nodes: NodeNames,
+    file_bytes: usize,
 }
 
 /// A model that the tract inference library has compiled for specific input shapes.
 #[derive(Clone)]
 pub struct TractPlan {
     model: Arc<TypedRunnableModel>,
+    /// The faster plan for batches of ordinary numbers, without the corrections for NaN that only other batches need.
+    fused: Option<Arc<TypedRunnableModel>>,
     nodes: NodeNames,
 }
 
@@ -44,57 +58,95 @@ impl TractEngine {
         let mut onnx = tract_onnx::onnx().with_ignore_value_info(true).with_ignore_output_shapes(true);
         register(graph, &mut onnx)?;
         let mut proto = ModelProto::decode(bytes).map_err(|_| "is not an ONNX model: it is damaged")?;
-        nan::keep(&mut proto, &mut onnx);
+        nan::keep(&mut proto, &mut onnx)?;
         let nodes = NodeNames(graph.node.iter().map(|node| (node.label().to_string(), node.shown())).collect());
-        Ok(TractEngine { proto, onnx, nodes })
+        Ok(TractEngine { proto, onnx, nodes, file_bytes: bytes.len() })
     }
 
     /// Compiles a plan for inputs like `sample`, or with any number of rows, and returns it with its outputs for `sample`.
     pub fn plan(&self, sample: &[Plain], takes_any_rows: bool) -> std::result::Result<(TractPlan, Vec<Plain>), String> {
+        let misfit = |error| self.nodes.explain(&error, MISFIT, REMEDY);
+        let mut model = self.parse(sample.iter().map(|input| (input.kind(), &input.shape[..]))).map_err(misfit)?;
+        // tract's own analysis reports any other fault.
+        if let Ok(Err(fault @ ShapeFault::TooLarge(..))) = caught(|| Ok(memory::check(model.clone(), 0))) {
+            return Err(self.nodes.explain_fault(fault));
+        }
         let typed = caught(|| {
-            let mut model = self.onnx.parse(&self.proto, None)?.model;
-            for (at, input) in sample.iter().enumerate() {
-                let mut shape: TVec<TDim> = input.shape.iter().map(|dim| dim.to_dim()).collect();
-                if takes_any_rows {
-                    shape[0] = model.symbols.sym("rows").to_dim();
-                }
-                model.set_input_fact(at, InferenceFact::dt_shape(datum_type(input.kind())?, shape))?;
+            for at in (0..sample.len()).filter(|_| takes_any_rows) {
+                let rows = model.symbols.sym("rows").to_dim();
+                model.input_fact_mut(at)?.shape.set_dim(0, rows);
             }
-            // Clear the declared outputs, so that tract infers them: exporters declare wrong types and row counts.
-            (0..model.outputs.len()).try_for_each(|at| model.set_output_fact(at, InferenceFact::default()))?;
             model.into_typed()
         });
-        let typed =
-            typed.map_err(|error| self.nodes.explain(&error, "cannot run with its attributes and inputs", REMEDY))?;
-        let tested = |optimize: fn(TypedModel) -> TractResult<TypedModel>| {
+        let typed = typed.map_err(misfit)?;
+        let tested = |model: &TypedModel, optimize: fn(TypedModel) -> TractResult<TypedModel>| {
             caught(|| {
-                let plan = TractPlan { model: optimize(typed.clone())?.into_runnable()?, nodes: self.nodes.clone() };
-                let outputs = plan.eval(sample.to_vec())?;
+                let plan = optimize(model.clone())?.into_runnable()?;
+                let outputs = eval(&plan, sample.to_vec())?;
                 Ok((plan, outputs))
             })
         };
         // tract's optimizer fails on some valid graphs, which still run with fewer optimizations.
-        tested(TypedModel::into_optimized)
-            .or_else(|_| tested(TypedModel::into_decluttered))
-            .or_else(|_| tested(Ok))
-            .map_err(|error| self.nodes.explain(&error, "fails in a test run on a row of zeros", REMEDY))
+        let (model, outputs) = tested(&typed, TypedModel::into_optimized)
+            .or_else(|_| tested(&typed, TypedModel::into_decluttered))
+            .or_else(|_| tested(&typed, Ok))
+            .map_err(|error| self.nodes.explain(&error, "fails in a test run on a row of zeros", REMEDY))?;
+        let fuse = || {
+            let plain = caught(|| nan::for_ordinary_inputs(&typed)).ok()??;
+            Some(tested(&plain, TypedModel::into_optimized).ok()?.0)
+        };
+        let fused = (self.file_bytes <= FUSED_FILE_BYTES_MAX).then(fuse).flatten();
+        Ok((TractPlan { model, fused, nodes: self.nodes.clone() }, outputs))
+    }
+
+    /// Builds tract's graph for inputs of these types and shapes.
+    fn parse<'a>(&self, inputs: impl Iterator<Item = (TensorElementType, &'a [usize])>) -> TractResult<InferenceModel> {
+        caught(|| {
+            let mut model = self.onnx.parse(&self.proto, None)?.model;
+            for (at, (kind, shape)) in inputs.enumerate() {
+                let shape: TVec<TDim> = shape.iter().map(|dim| dim.to_dim()).collect();
+                model.set_input_fact(at, InferenceFact::dt_shape(datum_type(kind)?, shape))?;
+            }
+            // Clear the declared outputs, so that tract infers them: exporters declare wrong types and row counts.
+            (0..model.outputs.len()).try_for_each(|at| model.set_output_fact(at, InferenceFact::default()))?;
+            Ok(model)
+        })
     }
 }
 
 impl TractPlan {
-    pub fn run(&self, inputs: Vec<Plain>) -> std::result::Result<Vec<Plain>, String> {
-        let remedy = "check that the inputs, such as indexes, are in the range that the model was trained on";
-        caught(|| self.eval(inputs)).map_err(|error| self.nodes.explain(&error, "fails on these values", remedy))
+    /// The numbers of nodes in the plan for all batches, and in the fused one.
+    #[cfg(test)]
+    pub fn node_counts(&self) -> (usize, Option<usize>) {
+        let count = |plan: &Arc<TypedRunnableModel>| plan.order_without_consts().len();
+        (count(&self.model), self.fused.as_ref().map(count))
     }
 
-    fn eval(&self, inputs: Vec<Plain>) -> TractResult<Vec<Plain>> {
-        let inputs = inputs.into_iter().map(|input| Ok(to_tract(input)?.into_tvalue()));
-        let found = self.model.run(inputs.collect::<TractResult<TVec<TValue>>>()?)?;
-        found.iter().map(|tensor| from_tract(tensor)).collect()
+    pub fn run(&self, inputs: Vec<Plain>) -> std::result::Result<Vec<Plain>, String> {
+        let remedy = "check that the inputs, such as indexes, are in the range that the model was trained on";
+        let plan = self.fused.as_ref().filter(|_| nan_origin::are_ordinary(&inputs)).unwrap_or(&self.model);
+        caught(|| eval(plan, inputs)).map_err(|error| self.nodes.explain(&error, "fails on these values", remedy))
     }
 }
 
+fn eval(plan: &Arc<TypedRunnableModel>, inputs: Vec<Plain>) -> TractResult<Vec<Plain>> {
+    let inputs = inputs.into_iter().map(|input| Ok(to_tract(input)?.into_tvalue()));
+    let found = plan.run(inputs.collect::<TractResult<TVec<TValue>>>()?)?;
+    found.iter().map(|tensor| from_tract(tensor)).collect()
+}
+
 impl NodeNames {
+    fn explain_fault(&self, fault: ShapeFault) -> String {
+        match fault {
+            ShapeFault::TooLarge(error, bytes) => self.explain(
+                &error,
+                &format!("makes the graph's tensors take more than {} MB of memory", bytes >> 20),
+                "use a smaller model",
+            ),
+            ShapeFault::Misfit(error) => self.explain(&error, MISFIT, REMEDY),
+        }
+    }
+
     /// Describes an error of tract as a `problem` of the node that it mentions.
     fn explain(&self, error: &TractError, problem: &str, remedy: &str) -> String {
         if let Some(RowWiseError(message)) = error.downcast_ref() {

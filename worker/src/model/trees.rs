@@ -172,7 +172,7 @@ impl TreeEnsemble {
         }
         let out = Tensor::new(vec![rows, width], TensorValues::Float32(out));
         Ok(match &self.output {
-            EnsembleKind::Classifier { labels, .. } => vec![Tensor::new(vec![rows], labels.pick(&winners)), out],
+            EnsembleKind::Classifier { labels, .. } => vec![Tensor::picked(vec![rows], labels, &winners)?, out],
             EnsembleKind::Regressor => vec![out],
         })
     }

@@ -20,6 +20,9 @@ const VARIABLE: &str = "EDGEFLOW_MODEL_TRIAL";
 const MEMORY_BYTES: u64 = 512 << 20;
 const MEMORY_FILES: u64 = 10;
 
+/// Replaces `MEMORY_BYTES` for a test of a single row, such as that of `efctl`.
+const ROW_MEMORY_BYTES: u64 = 384 << 20;
+
 /// The CPU time limit of the child process that test-loads a model. Wall time is not limited, because the machine may be busy.
 const SECONDS: u64 = 60;
 
@@ -73,6 +76,9 @@ pub fn check(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
     if !HAS_MAIN.load(Ordering::Relaxed) {
         return run(model, file);
     }
+    // The child holds a second copy of the file.
+    super::outline::check(file).map_err(|what| Error::invalid(format!("the file {what}")))?;
+    let base_bytes = if model.is_some_and(|model| model.batch_rows > 1) { MEMORY_BYTES } else { ROW_MEMORY_BYTES };
     let failed = || "cannot test-load the model in a child process".to_string();
     let mut command = Command::new(if cfg!(target_os = "linux") {
         "/proc/self/exe".into()
@@ -87,7 +93,7 @@ pub fn check(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
         let _ =
             [&(model.len() as u32).to_le_bytes()[..], &model, file].iter().try_for_each(|part| input.write_all(part));
     }
-    let most_bytes = MEMORY_BYTES + MEMORY_FILES * file.len() as u64;
+    let most_bytes = base_bytes + MEMORY_FILES * file.len() as u64;
     let Some(status) = wait(&mut child, most_bytes).unavailable(failed)? else {
         return Err(Error::invalid(format!("the model takes more than {} MB of memory", most_bytes >> 20)));
     };

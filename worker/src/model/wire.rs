@@ -7,8 +7,11 @@ use std::ops::Range;
 const DEPTH_MAX: usize = 64;
 
 /// The approximate memory of a decoded message and of a decoded string. Either may take only two bytes in a file.
-const MESSAGE_BYTES: usize = 256;
-const STRING_BYTES: usize = 32;
+pub const MESSAGE_BYTES: usize = 256;
+pub const STRING_BYTES: usize = 32;
+
+/// The error for a file that would take too much memory to decode.
+pub const TOO_MANY_PARTS: &str = "it has too many parts for a file of its size";
 
 /// The memory for the messages and strings of a file is limited to this much plus `DECODED_FILES` times the file size.
 const DECODED_BYTES: usize = 64 << 20;
@@ -106,9 +109,14 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
     Some(value)
 }
 
+/// The most memory that the decoded messages and strings of `file` may take.
+pub fn decoded_bytes_max(file: &[u8]) -> usize {
+    DECODED_BYTES + DECODED_FILES * file.len()
+}
+
 /// Checks that `file` is well-formed, has a graph, and can be decoded in bounded memory and stack.
 pub fn check(file: &[u8]) -> Result<(), String> {
-    let mut memory_left = DECODED_BYTES + DECODED_FILES * file.len();
+    let mut memory_left = decoded_bytes_max(file);
     let mut has_graph = false;
     let mut open = vec![(OnnxMessageType::Model, 0..file.len())];
     while let Some((message, rest)) = open.last_mut() {
@@ -123,7 +131,7 @@ pub fn check(file: &[u8]) -> Result<(), String> {
             None if message.has_strings_in(field.number) => STRING_BYTES,
             None => 0,
         };
-        memory_left = memory_left.checked_sub(memory).ok_or("it has too many parts for a file of its size")?;
+        memory_left = memory_left.checked_sub(memory).ok_or(TOO_MANY_PARTS)?;
         has_graph |= message == OnnxMessageType::Model && child == Some(OnnxMessageType::Graph);
         open.extend(child.map(|child| (child, content)));
         if open.len() > DEPTH_MAX {

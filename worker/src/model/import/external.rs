@@ -5,6 +5,7 @@
 
 use super::disk;
 use super::document::quoted;
+use crate::model::onnx::raw_length;
 use crate::model::wire::{self, OnnxMessageType};
 use prost::Message;
 use prost::encoding::encode_varint;
@@ -156,7 +157,8 @@ impl Editor<'_> {
             entry(key).map(parse).transpose()
         };
         let (_, file_length) = disk::open_in(self.folder, &file).map_err(wrong)?;
-        let length = tensor.length().ok_or_else(|| wrong("its shape or element type is invalid".into()))?;
+        let length = raw_length(tensor.data_type, &tensor.dims)
+            .ok_or_else(|| wrong("its shape or element type is invalid".into()))?;
         if let Some(declared) = number("length")?.filter(|declared| *declared != length) {
             return Err(wrong(format!("its length is {declared} bytes, but its shape needs {length}")));
         }
@@ -168,24 +170,5 @@ impl Editor<'_> {
         }
         disk::check_size(length).map_err(|what| format!("with its external data {what}"))?;
         Ok(ExternalRange { file, offset, length })
-    }
-}
-
-impl ExternalTensor {
-    /// The length of the values in bytes. None for an unknown element type, for strings, and for an invalid shape.
-    fn length(&self) -> Option<u64> {
-        // The numbers are those of ONNX's `TensorProto.DataType`.
-        let bits: u64 = match self.data_type {
-            25 | 26 => 2,
-            21..=23 => 4,
-            2 | 3 | 9 | 17..=20 | 24 => 8,
-            4 | 5 | 10 | 16 => 16,
-            1 | 6 | 12 => 32,
-            7 | 11 | 13 | 14 => 64,
-            15 => 128,
-            _ => return None,
-        };
-        let bits = self.dims.iter().try_fold(bits, |bits, dim| bits.checked_mul(u64::try_from(*dim).ok()?))?;
-        Some(bits.div_ceil(8))
     }
 }

@@ -15,7 +15,7 @@ mod json;
 mod lightgbm;
 mod mlflow;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 mod ubjson;
 mod unsupported;
 mod xgboost;

@@ -4,7 +4,7 @@
 
 use super::axes::{broadcast, broadcast_numbers, common_shape};
 use super::operands::{Operands, OperatorResult};
-use crate::model::tensor::{Tensor, TensorElementType, TensorValues};
+use crate::model::tensor::{Tensor, TensorElementType, TensorValues, VALUES_MAX, value_count_within};
 use std::f64::consts::{FRAC_2_PI, SQRT_2};
 
 /// A function of a value and the node's attributes `alpha` and `beta`, and the defaults of these attributes.
@@ -144,6 +144,8 @@ pub fn binary(operands: &Operands) -> OperatorResult<Tensor> {
     }
     let (function, mut result) = (binary_function(op_type).ok_or("is not supported")?, None);
     for input in &inputs[1..] {
+        // The inputs may be far smaller than the intermediate results.
+        operands.budget.spend(result.as_ref().map_or(0, |result: &Tensor| result.values.len()))?;
         result = Some(combine(result.as_ref().unwrap_or(first), input, function)?);
     }
     let result = result.unwrap_or_else(|| first.clone());
@@ -174,7 +176,7 @@ pub fn choose(operands: &Operands) -> OperatorResult<Tensor> {
     let choices = broadcast(&yes.shape, &shape)?.into_iter().zip(broadcast(&no.shape, &shape)?);
     let chosen = |((at_yes, at_no), holds)| if holds != 0.0 { at_yes } else { yes.values.len() + at_no };
     let positions: Vec<usize> = choices.zip(broadcast_numbers(condition, &shape)?).map(chosen).collect();
-    Ok(Tensor::new(shape, both.pick(&positions)))
+    Tensor::picked(shape, &both, &positions)
 }
 
 pub fn cast(operands: &Operands) -> OperatorResult<Tensor> {
@@ -192,7 +194,11 @@ pub fn cast(operands: &Operands) -> OperatorResult<Tensor> {
         (_, TensorElementType::Text) if input.kind().is_float() => {
             return Err("cannot convert floats to strings; convert the column in SQL instead".into());
         }
-        (_, TensorElementType::Text) => TensorValues::Text(input.integers()?.iter().map(i64::to_string).collect()),
+        (_, TensorElementType::Text) => {
+            // A string takes many times the memory of a number.
+            value_count_within(&input.shape, VALUES_MAX / 4)?;
+            TensorValues::Text(input.integers()?.iter().map(i64::to_string).collect())
+        }
         (_, kind) => TensorValues::of_numbers(kind, input.numbers()?.into_owned()),
     };
     Ok(Tensor::new(input.shape.clone(), values))

@@ -142,7 +142,7 @@ pub fn label_encoder(node: &OnnxNode) -> OperatorResult<Operator> {
     Ok(Box::new(move |operands| {
         let input = operands.get(0)?;
         let (keys, values) = tables.iter().find(|(keys, _)| keys.accepts(&input.values)).unwrap_or(&tables[0]);
-        Ok(vec![Tensor::new(input.shape.clone(), values.pick(&keys.find(&input.values)?))])
+        Ok(vec![Tensor::picked(input.shape.clone(), values, &keys.find(&input.values)?)?])
     }))
 }
 

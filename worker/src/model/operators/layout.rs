@@ -3,7 +3,7 @@
 use super::axes::{around, broadcast, common_shape, permuted, position, strides, view};
 use super::elementwise::scalar;
 use super::operands::{Operands, OperatorResult};
-use crate::model::tensor::{Tensor, TensorValues, value_count};
+use crate::model::tensor::{Tensor, TensorValues, check_rank, value_count};
 
 fn reshaped(input: &Tensor, shape: Vec<usize>) -> OperatorResult<Tensor> {
     if value_count(&shape)? != input.values.len() {
@@ -14,6 +14,7 @@ fn reshaped(input: &Tensor, shape: Vec<usize>) -> OperatorResult<Tensor> {
 
 /// Reads a tensor that lists the lengths of axes.
 fn lengths(tensor: &Tensor) -> OperatorResult<Vec<usize>> {
+    check_rank(tensor.values.len())?;
     let length = |length: &i64| usize::try_from(*length).map_err(|_| format!("has the negative length {length}"));
     tensor.integers()?.iter().map(length).collect()
 }
@@ -41,8 +42,8 @@ pub fn constant(operands: &Operands) -> OperatorResult<Tensor> {
 pub fn constant_of_shape(operands: &Operands) -> OperatorResult<Tensor> {
     let value = reshaped(&Tensor::of_attribute(operands.node, "value")?.unwrap_or_else(|| scalar(0.0)), Vec::new())?;
     let shape = lengths(operands.get(0)?)?;
-    let values = value.values.pick(&broadcast(&[], &shape)?);
-    Ok(Tensor::new(shape, values))
+    let positions = broadcast(&[], &shape)?;
+    Tensor::picked(shape, &value.values, &positions)
 }
 
 pub fn shape(operands: &Operands) -> OperatorResult<Tensor> {
@@ -83,6 +84,7 @@ pub fn squeeze(operands: &Operands) -> OperatorResult<Tensor> {
 pub fn unsqueeze(operands: &Operands) -> OperatorResult<Tensor> {
     let input = operands.get(0)?;
     let rank = input.shape.len() + operands.integers(1, "axes")?.len();
+    check_rank(rank)?;
     let (axes, mut old) = (operands.axes(1, rank)?, input.shape.iter().copied());
     reshaped(input, (0..rank).filter_map(|axis| if axes.contains(&axis) { Some(1) } else { old.next() }).collect())
 }
@@ -93,15 +95,16 @@ pub fn transpose(operands: &Operands) -> OperatorResult<Tensor> {
         [] => (0..input.shape.len()).rev().collect(),
         order => order.iter().map(|axis| *axis as usize).collect(),
     };
+    check_rank(order.len())?;
     let (shape, positions) = permuted(&input.shape, &order)?;
-    Ok(Tensor::new(shape, input.values.pick(&positions)))
+    Tensor::picked(shape, &input.values, &positions)
 }
 
 pub fn expand(operands: &Operands) -> OperatorResult<Tensor> {
     let input = operands.get(0)?;
     let shape = common_shape(&input.shape, &lengths(operands.get(1)?)?)?;
-    let values = input.values.pick(&broadcast(&input.shape, &shape)?);
-    Ok(Tensor::new(shape, values))
+    let positions = broadcast(&input.shape, &shape)?;
+    Tensor::picked(shape, &input.values, &positions)
 }
 
 pub fn slice(operands: &Operands) -> OperatorResult<Tensor> {
@@ -122,8 +125,8 @@ pub fn slice(operands: &Operands) -> OperatorResult<Tensor> {
         first += start as isize * strides[axis];
         strides[axis] *= if shape[axis] > 1 { step as isize } else { 0 };
     }
-    let values = input.values.pick(&view(&shape, &strides, first as usize)?);
-    Ok(Tensor::new(shape, values))
+    let positions = view(&shape, &strides, first as usize)?;
+    Tensor::picked(shape, &input.values, &positions)
 }
 
 pub fn split(operands: &Operands) -> OperatorResult<Vec<Tensor>> {
@@ -167,7 +170,7 @@ pub fn concat(inputs: &[&Tensor], axis: usize) -> OperatorResult<Tensor> {
         all.append(&input.values).ok_or("cannot mix strings and numbers")?;
         column += width;
     }
-    Ok(Tensor::new(shape, all.pick(&positions)))
+    Tensor::picked(shape, &all, &positions)
 }
 
 /// Selects the slices of `input` at the `indexes` of an axis.
@@ -181,7 +184,7 @@ pub fn gather(input: &Tensor, axis: usize, indexes: &Tensor) -> OperatorResult<T
             positions.extend(start..start + after);
         }
     }
-    Ok(Tensor::new(shape, input.values.pick(&positions)))
+    Tensor::picked(shape, &input.values, &positions)
 }
 
 pub fn array_feature_extractor(operands: &Operands) -> OperatorResult<Tensor> {
@@ -206,5 +209,5 @@ pub fn gather_elements(operands: &Operands) -> OperatorResult<Tensor> {
     for (at, index) in positions.iter_mut().zip(indexes.integers()?.iter()) {
         *at += position(*index, input.shape[axis])? * stride;
     }
-    Ok(Tensor::new(indexes.shape.clone(), input.values.pick(&positions)))
+    Tensor::picked(indexes.shape.clone(), &input.values, &positions)
 }

@@ -3,6 +3,7 @@
 use super::axes::{broadcast, common_shape, permuted};
 use super::elementwise::{affine, scalar};
 use super::operands::{Operands, Operator, OperatorResult};
+use crate::model::budget::{MULTIPLICATIONS_PER_VALUE, RunBudget};
 use crate::model::onnx::OnnxNode;
 use crate::model::scores::{ScoreTransform, class_labels, highest};
 use crate::model::tensor::{Tensor, TensorValues, value_count};
@@ -41,8 +42,8 @@ pub fn model(node: &OnnxNode) -> OperatorResult<Operator> {
                 scores.extend(transform.of_both(score, true));
             }
         }
-        let labels = labels.iter().map(|labels| Tensor::new(vec![rows], labels.pick(&winners)));
-        Ok(labels.chain([Tensor::new(vec![rows, width], TensorValues::Float32(scores))]).collect())
+        let labels = labels.iter().map(|labels| Tensor::picked(vec![rows], labels, &winners));
+        labels.chain([Ok(Tensor::new(vec![rows, width], TensorValues::Float32(scores)))]).collect()
     }))
 }
 
@@ -60,7 +61,7 @@ pub fn dot(left: &[f32], right: &[f32]) -> f32 {
 }
 
 /// Multiplies matrices, or stacks of matrices, as NumPy's `matmul` does.
-fn product(left: &Tensor, right: &Tensor) -> OperatorResult<Tensor> {
+fn product(left: &Tensor, right: &Tensor, budget: &RunBudget) -> OperatorResult<Tensor> {
     let misfit = || format!("cannot multiply the shapes {:?} and {:?}", left.shape, right.shape);
     // A vector is a single row on the left, and a single column on the right.
     let (left_stack, rows, inner) = match &left.shape[..] {
@@ -76,6 +77,7 @@ fn product(left: &Tensor, right: &Tensor) -> OperatorResult<Tensor> {
     let stack = common_shape(left_stack, right_stack)?;
     let shape = [&stack[..], rows.as_slice(), columns.as_slice()].concat();
     let (rows, columns, mut values) = (rows.unwrap_or(1), columns.unwrap_or(1), vec![0.0; value_count(&shape)?]);
+    budget.spend(values.len().saturating_mul(inner) / MULTIPLICATIONS_PER_VALUE)?;
     let (left_values, right_values) = (left.numbers()?, right.numbers()?);
     let (left_matrices, right_matrices) = (broadcast(left_stack, &stack)?, broadcast(right_stack, &stack)?);
     for (at, sums) in values.chunks_exact_mut(columns.max(1)).enumerate() {
@@ -89,7 +91,7 @@ fn product(left: &Tensor, right: &Tensor) -> OperatorResult<Tensor> {
 }
 
 pub fn matrix_product(operands: &Operands) -> OperatorResult<Tensor> {
-    product(operands.get(0)?, operands.get(1)?)
+    product(operands.get(0)?, operands.get(1)?, operands.budget)
 }
 
 pub fn gemm(operands: &Operands) -> OperatorResult<Tensor> {
@@ -101,5 +103,5 @@ pub fn gemm(operands: &Operands) -> OperatorResult<Tensor> {
     };
     let [alpha, beta] = ["alpha", "beta"].map(|name| operands.node.float(name).map(scalar));
     let offset = operands.optional(2).map(|offset| affine(offset.clone(), beta.as_ref(), None)).transpose()?;
-    affine(product(&matrix(0, "transA")?, &matrix(1, "transB")?)?, alpha.as_ref(), offset.as_ref())
+    affine(product(&matrix(0, "transA")?, &matrix(1, "transB")?, operands.budget)?, alpha.as_ref(), offset.as_ref())
 }

@@ -1,8 +1,9 @@
 //! The interface between an engine and an operator.
 
 use super::axes::position;
+use crate::model::budget::RunBudget;
 use crate::model::onnx::OnnxNode;
-use crate::model::tensor::Tensor;
+use crate::model::tensor::{Tensor, check_rank};
 
 /// An operator's result, or the end of a sentence that starts with the operator's name.
 pub type OperatorResult<T> = Result<T, String>;
@@ -21,6 +22,8 @@ pub struct Operands<'a> {
     pub opset: i64,
     /// The rows are made up, to test the model. An unknown category in them is no error.
     pub is_test: bool,
+    /// The engine accounts for reading the inputs and writing the outputs; an operator only for work beyond that.
+    pub budget: &'a RunBudget,
 }
 
 impl<'a> Operands<'a> {
@@ -51,6 +54,8 @@ impl<'a> Operands<'a> {
 
     /// The `axes` of a tensor with `rank` axes, read as by [`Operands::integers`].
     pub fn axes(&self, at: usize, rank: usize) -> OperatorResult<Vec<usize>> {
-        self.integers(at, "axes")?.into_iter().map(|axis| position(axis, rank)).collect()
+        let axes = self.integers(at, "axes")?;
+        check_rank(axes.len())?;
+        axes.into_iter().map(|axis| position(axis, rank)).collect()
     }
 }

@@ -135,7 +135,7 @@ pub fn classifier(node: &OnnxNode) -> OperatorResult<Operator> {
             scores.extend(decisions);
         })?;
         Ok(vec![
-            Tensor::new(vec![rows], labels.pick(&winners)),
+            Tensor::picked(vec![rows], &labels, &winners)?,
             Tensor::new(vec![rows, width], TensorValues::Float32(scores)),
         ])
     }))

@@ -155,6 +155,18 @@ fn recorded_trees_linear_models_and_dense_networks_need_no_tract() {
     }
 }
 
+/// The outline of a file is checked with tract even if the interpreter runs it, but must reject nothing that tract can run.
+#[cfg(feature = "onnx")]
+#[test]
+fn recorded_models_pass_the_checks_of_their_outline() {
+    let step = if std::env::var_os(RECORDING).is_some() { 1 } else { 4 };
+    for case in cases().iter().step_by(step) {
+        if let Err(error) = crate::model::outline::check_outline(&case.file) {
+            assert!(case.load(&case.file, EngineChoice::Tract).is_err(), "{}: {error}", case.name);
+        }
+    }
+}
+
 /// A standalone binary aborts on a panic, so the interpreter must answer every damaged graph with an error or a result.
 #[test]
 fn recorded_models_with_random_damage_cause_no_panic() {

@@ -1,6 +1,7 @@
 //! Wraps EdgeFlow's own row-wise operators, such as trees and encoders, as operators of tract.
 
 use super::convert::{datum_type, from_tract, to_tract};
+use crate::model::budget::RunBudget;
 use crate::model::onnx::OnnxNode;
 use crate::model::operators::{self, Operands, Operator};
 use crate::model::tensor::{Tensor as Plain, value_count};
@@ -38,7 +39,8 @@ impl RowWiseOp {
     /// Returns the outputs that the node names.
     fn apply(&self, input: &Tensor, is_test: bool) -> TractResult<Vec<Plain>> {
         let ((node, operator), input) = (&*self.0, from_tract(input)?);
-        let found = operator(&Operands { node, tensors: &[Some(&input)], opset: i64::MAX, is_test });
+        let budget = &RunBudget::new(input.shape.first().copied().unwrap_or(1), 0);
+        let found = operator(&Operands { node, tensors: &[Some(&input)], opset: i64::MAX, is_test, budget });
         let found = found.map_err(|error| RowWiseError(format!("{} {error}", node.shown())))?;
         Ok(found.into_iter().zip(&node.output).filter(|(_, name)| !name.is_empty()).map(|(output, _)| output).collect())
     }

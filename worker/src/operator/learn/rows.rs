@@ -43,7 +43,7 @@ impl LearnerBatch {
         let args: Vec<ArrayRef> = plan.args.iter().map(|arg| batch.column(*arg).clone()).collect();
         let mut values = vec![0.0; rows * inputs];
         for (input, arg) in args.iter().enumerate() {
-            values.iter_mut().skip(input).step_by(inputs).zip(numbers(arg)?).for_each(|(to, value)| *to = value);
+            values.chunks_exact_mut(inputs).zip(numbers(arg)?).for_each(|(row, value)| row[input] = value);
             if arg.null_count() > 0 {
                 (0..rows).filter(|row| arg.is_null(*row)).for_each(|row| values[row * inputs + input] = f64::NAN);
             }
@@ -87,9 +87,9 @@ fn read_labels(learner: &LearnerConfig, column: &ArrayRef) -> Result<Vec<Trainin
         let label = |text: &str| known(learner.classes.iter().position(|class| class == text));
         return Ok(texts.iter().map(|text| text.map_or(TrainingLabel::Missing, label)).collect());
     }
-    let classes = learner.numbered_classes().unwrap_or_default();
+    let (classes, nulls) = (learner.numbered_classes().unwrap_or_default(), column.nulls());
     let label = |(at, value): (usize, f64)| match learner.classes.is_empty() {
-        _ if column.is_null(at) => TrainingLabel::Missing,
+        _ if nulls.is_some_and(|nulls| nulls.is_null(at)) => TrainingLabel::Missing,
         true if is_finite(value) => TrainingLabel::Known(value),
         _ => known(classes.iter().position(|class| *class as f64 == value)),
     };

@@ -2,7 +2,7 @@
 
 mod folders;
 mod fuzz;
-mod memory;
+pub mod memory;
 mod predictions;
 mod refusals;
 
