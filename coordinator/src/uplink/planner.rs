@@ -6,6 +6,7 @@ use crate::planner::{PlanOptions, PlannedJob, PlannerEdition};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::control::PlanRequest;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
+use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -29,24 +30,24 @@ async fn in_known_edition<F: Future<Output = Result<PlannedJob, Error>>>(
     mut request: PlanRequest,
     ask: impl Fn(PlanRequest) -> F,
 ) -> Result<PlannedJob, Error> {
-    let json = |options: &PlanOptions| serde_json::to_string(options).expect("plain data always serializes");
-    let mut options: PlanOptions = serde_json::from_str(&request.options).expect("the leader has serialized them");
     loop {
         let error = match ask(request.clone()).await {
             Ok(planned) => return Ok(planned),
             Err(error) => error,
         };
-        let edition = options.edition;
+        // Untyped JSON keeps the code that parses all options out of the small runtimes.
+        let mut options: Value = serde_json::from_str(&request.options).expect("the leader has serialized them");
+        let edition: PlannerEdition = serde_json::from_value(options["edition"].take()).expect("they have an edition");
         let Some(earlier) = PlannerEdition::EARLIER.into_iter().find(|earlier| *earlier < edition) else {
             return Err(error);
         };
         // A parent rejects an unknown edition with the same code as invalid SQL. Only the former affects valid SQL too.
-        let probe = json(&PlanOptions { edition, ..PlanOptions::default() });
+        let probe = serde_json::to_string(&PlanOptions { edition, ..PlanOptions::default() }).expect("plain data");
         if ask(PlanRequest { sql: "SELECT 1".into(), options: probe, ..PlanRequest::default() }).await.is_ok() {
             return Err(error);
         }
-        options.edition = earlier;
-        request.options = json(&options);
+        options["edition"] = json!(earlier);
+        request.options = options.to_string();
     }
 }
 
