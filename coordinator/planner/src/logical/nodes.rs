@@ -226,13 +226,25 @@ impl OperatorNode {
         args: Vec<Column>,
         span: SqlSpan,
     ) -> Result<OperatorNode> {
+        let added = operator.added().iter().map(|field| field.to_arrow()).collect();
+        OperatorNode::with_added(input, operator, args, span, added)
+    }
+
+    /// Creates a node whose operator appends the columns `added`.
+    fn with_added(
+        input: LogicalPlan,
+        operator: Arc<dyn TableOperator>,
+        args: Vec<Column>,
+        span: SqlSpan,
+        added: Vec<ArrowField>,
+    ) -> Result<OperatorNode> {
         let nullable = |(qualifier, field): (Option<&TableReference>, &Arc<ArrowField>)| {
             let arg = args.iter().position(|arg| arg.name == *field.name());
             let is_nullable = field.is_nullable() || operator.may_null(arg);
             (qualifier.cloned(), Arc::new(field.as_ref().clone().with_nullable(is_nullable)))
         };
         let passed = DFSchema::new_with_metadata(input.schema().iter().map(nullable).collect(), HashMap::new())?;
-        let schema = append(&passed, operator.added().iter().map(|field| field.to_arrow()).collect())?;
+        let schema = append(&passed, added)?;
         Ok(OperatorNode { input: Arc::new(input), operator, args, schema, span, shared: None })
     }
 
@@ -287,7 +299,10 @@ impl UserDefinedLogicalNodeCore for OperatorNode {
                 self.operator.function()
             )));
         };
-        let node = OperatorNode::try_new(input, self.operator.clone(), columns(exprs)?, self.span)?;
+        // An added column keeps its suffix even if the optimizer has pruned the input column whose name it avoids.
+        let added = self.schema.fields().iter().skip(self.input.schema().fields().len());
+        let added = added.map(|field| field.as_ref().clone()).collect();
+        let node = OperatorNode::with_added(input, self.operator.clone(), columns(exprs)?, self.span, added)?;
         Ok(OperatorNode { shared: self.shared.clone(), ..node })
     }
 

@@ -191,3 +191,19 @@ fn model_call_that_is_read_in_several_places_runs_once() {
     }
     assert!(!in_edition(alerts, PlannerEdition::default()).is_corrected);
 }
+
+#[test]
+fn output_named_like_an_input_column_keeps_its_suffix_when_that_column_is_not_read() {
+    let learned = "ML_LEARN(TABLE judged, MODEL m, DESCRIPTOR(failed), DESCRIPTOR(x))";
+    let twice =
+        "ML_PREDICT(TABLE (SELECT * FROM ML_PREDICT(TABLE scored, MODEL m, DESCRIPTOR(x))), MODEL m, DESCRIPTOR(x))";
+    for inserts in [
+        format!("INSERT INTO o SELECT k, alerted0 FROM {learned};"),
+        format!("INSERT INTO o SELECT k, failed FROM {learned} l WHERE l.alerted0;"),
+        format!("CREATE VIEW v AS SELECT * FROM {learned}; INSERT INTO o SELECT k, alerted0 FROM v; SELECT x FROM v;"),
+        format!("INSERT INTO o SELECT k, alerted00 FROM {twice};"),
+        format!("INSERT INTO o SELECT k, alerted0 AND alerted00 FROM {twice};"),
+    ] {
+        try_plan(&format!("{LABELLED}{inserts}"), 2).expect(&inserts);
+    }
+}
