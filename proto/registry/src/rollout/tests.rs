@@ -111,7 +111,11 @@ fn champions_rows_from_before_the_rollout_are_not_compared() {
     assert_eq!(trial.look(0), UNDECIDED);
     trial.judge(0, 12..16, [(1000, 100), (1000, 300)]);
     assert_eq!(trial.look(0), "ROLLBACK");
-    assert!(trial.entry.message.contains("20.0% of 8000 rows, and 10.0% of 8000 rows"), "{}", trial.entry.message);
+    assert!(
+        trial.entry.message.contains("20.0% of 8000 rows for the candidate, and 10.0% of 8000 rows"),
+        "{}",
+        trial.entry.message
+    );
 }
 
 #[test]
