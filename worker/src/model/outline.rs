@@ -54,9 +54,12 @@ pub fn check_outline(file: &[u8]) -> Result<(), String> {
     check_names(graph)?;
     let unsupported = GraphInterpreter::unsupported(graph);
     #[cfg(feature = "onnx")]
-    return super::tract::check_outline(model, unsupported.is_some(), writer.has_all_attributes);
+    super::tract::check_outline(model, unsupported.is_some(), writer.has_all_attributes)?;
     #[cfg(not(feature = "onnx"))]
-    unsupported.map_or(Ok(()), |what| Err(crate::error::Error::not_built(&what).message))
+    if let Some(what) = unsupported {
+        return Err(crate::error::Error::not_built(&what).message);
+    }
+    Ok(())
 }
 
 fn not_onnx(why: impl std::fmt::Display) -> String {

@@ -1,8 +1,8 @@
 //! Predicts the memory of a graph's tensors from their shapes, before tract allocates any. tract's own analysis evaluates
 //! every node whose inputs are constants, whatever the size of the result.
 //!
-//! The prediction misses subgraphs, shapes that depend on the rows, and the kernels' buffers. The child process of `trial`
-//! limits those.
+//! The prediction misses subgraphs, shapes that depend on the rows, a `Range` beyond 32 bits, and the kernels' buffers. The
+//! child process of `trial` limits those.
 
 use tract_onnx::prelude::*;
 use tract_onnx::tract_core::optim::CONST_FOLD_MEM_BUDGET;
