@@ -5,7 +5,9 @@ use super::{ModelCoordinator, ModelUsageSnapshot, ParentReport, RegistryKind, lo
 use crate::leader::{DesiredModelVersions, LeaderHandle, LeaderRequest, LeaderResponse, ModelJob};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::model::{ModelReference, ServedModel};
-use ef_proto::wire::generated::control::{MirroredModel, ModelChange, ModelState, ModelUse, ModelVersion, Tally};
+use ef_proto::wire::generated::control::{
+    MirroredModel, ModelChange, ModelReport, ModelState, ModelUse, ModelVersion, Tally,
+};
 use ef_registry::changes::{ModelChangeBuilder, champion};
 use ef_registry::rollout::{self, RolloutEvidence, RolloutStep};
 use ef_registry::serving::ServingVersions;
@@ -321,10 +323,15 @@ impl ModelReconciler {
             users.references.union(&users.below).map(ModelReference::to_string).collect();
         upward.report.references.extend(references);
         upward.report.uses.extend(users.uses.iter().cloned());
-        let (tallies, shadow_tallies) = guard::split_off_shadow(&users.tallies);
-        upward.report.tallies.extend(tallies);
-        upward.report.shadow_tallies.extend(shadow_tallies);
+        add_tallies(&mut upward.report, &users.tallies);
     }
+}
+
+/// Adds counts to a site's report, in a form that a parent of an older release also understands.
+fn add_tallies(report: &mut ModelReport, tallies: &[Tally]) {
+    let (tallies, shadow_tallies) = guard::split_off_shadow(tallies);
+    report.tallies.extend(tallies);
+    report.shadow_tallies.extend(shadow_tallies);
 }
 
 /// Rolls back a model rollout at this site, based on the row counts of the site's own quality checks (guards).
@@ -334,4 +341,18 @@ fn withdrawal(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Op
     next.state.withdrawn = active_rollout.id;
     let message = format!("version {} is rolled back at this site: {why}", active_rollout.candidate);
     Some(RolloutStep::Append(Box::new(next.entry("ROLLBACK", message))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ef_proto::plan::Score;
+
+    #[test]
+    fn report_has_no_tally_that_an_older_parent_would_take_for_a_users_guard() {
+        let tallies = [Score::ALERTS, Score::DISAGREES].map(|guard| Tally { guard: guard.into(), ..Tally::default() });
+        let mut report = ModelReport::default();
+        add_tallies(&mut report, &tallies);
+        assert_eq!((&report.tallies[..], &report.shadow_tallies[..]), tallies.split_at(1));
+    }
 }
