@@ -60,7 +60,10 @@ pub fn guards_loopback(directory: &Path, tls: bool, insecure: bool) -> Result<bo
     if is_marked && insecure {
         let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot remove {}: {e}", mark.display()));
         std::fs::remove_file(&mark).map_err(failed)?;
-        tracing::warn!("--insecure: no login is needed from now on, though --tls had asked for one");
+        tracing::warn!(
+            "--insecure: local connections need no login from now on, though an earlier start with --tls had \
+             required one"
+        );
     }
     Ok(is_marked && !insecure)
 }

@@ -99,7 +99,7 @@ fn load(path: &Path) -> DesiredJobs {
     read.unwrap_or_else(|error| {
         tracing::error!(
             error,
-            "{} cannot be read; the parent's jobs keep running until the parent has sent it again",
+            "{} cannot be read; the parent's jobs keep running until the parent has sent its job list again",
             path.display()
         );
         DesiredJobs::default()
@@ -140,7 +140,7 @@ async fn ask(action: SiteReconcilerAction, handle: LeaderHandle, path: PathBuf) 
         SiteReconcilerAction::Submit(request) => {
             let (name, submitted) = (request.name.clone(), handle.call(LeaderRequest::Submit(request)).await);
             match submitted
-                .inspect_err(|error| tracing::warn!(%error, "job `{name}` from the parent does not start"))?
+                .inspect_err(|error| tracing::warn!(%error, "job `{name}` from the parent cannot be started"))?
             {
                 LeaderResponse::Submit(taken) => Ok(SiteActionResult::Submitted(taken.job, taken.revision)),
                 _ => Err(other()),

@@ -164,7 +164,11 @@ pub trait Connector: Sync {
     /// The error for using the connector as a source, sink or lookup table when it does not support that. The planner
     /// normally rejects such a table earlier.
     fn refused(&self, table: &TableDeclaration<'_>, options: &TableOptions) -> OptionError {
-        let what = format!("table `{}`: connector '{}' cannot be used in this way", table.name, self.about().name);
+        let what = format!(
+            "table `{}`: connector '{}' does not support this use of the table (as source, sink or lookup table)",
+            table.name,
+            self.about().name
+        );
         options.error("connector", what)
     }
 

@@ -139,7 +139,10 @@ impl ReceiverHub {
     fn take(&mut self, session: u64, message: Up) -> std::result::Result<(), String> {
         let event = match message.body {
             Some(Body::Hello(hello)) if hello.stream != self.stream => {
-                return Err(format!("this is stream '{}', not '{}'", self.stream, hello.stream));
+                return Err(format!(
+                    "this source reads stream '{}', but the site sends stream '{}'",
+                    self.stream, hello.stream
+                ));
             }
             Some(Body::Hello(hello)) => Event::Hello { session, hello },
             Some(Body::Chunk(bytes)) => {

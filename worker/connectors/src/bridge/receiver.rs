@@ -333,7 +333,7 @@ impl BridgeReceiver {
             return close("the site has sent rows before it received its resume position");
         };
         if chunk.first > *received {
-            return close("rows are missing between two chunks");
+            return close("rows are missing between two chunks that the site has sent");
         }
         let bytes = chunk.bytes.len() as u64;
         if chunk.end > *received {

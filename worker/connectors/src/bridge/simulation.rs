@@ -425,7 +425,7 @@ impl World {
             match self.committed.get(&row) {
                 None => return Err(format!("row {row} is read before its checkpoint")),
                 Some(image) if *image < self.accepted => {
-                    return Err(format!("row {row} is of a disk that was replaced"));
+                    return Err(format!("row {row} comes from a site's disk that was replaced"));
                 }
                 Some(_) => self.state.rows.push(row),
             }

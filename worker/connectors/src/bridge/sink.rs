@@ -324,7 +324,7 @@ impl BridgeSink {
         if body.len() as u64 > CHUNK_BYTES_MAX {
             let (rows, most) = (if count == 1 { "a row" } else { "some rows" }, CHUNK_BYTES_MAX >> 20);
             return Err(Error::invalid(format!(
-                "{}: {rows} of {} bytes; at most {most} MiB can be sent",
+                "{}: cannot send {rows} of {} bytes to the parent site; at most {most} MiB can be sent",
                 self.name,
                 body.len()
             )));

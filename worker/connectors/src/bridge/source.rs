@@ -171,7 +171,9 @@ impl BridgeSource {
     /// Rejects a chunk whose rows do not fit this table. They stay at their site, and do not hold up other sites.
     fn refuse(&mut self, site: &str, chunk: &ReceivedChunk, from: u64, error: &Error) {
         let (table, first, last) = (&self.table, chunk.first.max(from), chunk.end - 1);
-        let what = format!("table \"{table}\" cannot take rows {first} to {last}, which wait at the site: {error}");
+        let what = format!(
+            "table \"{table}\" cannot take rows {first} to {last}, which stay in the sending site's log: {error}"
+        );
         lock(&self.hub).refuse(site, &what);
         self.notes.push(SourceNotice { place: format!("site '{site}'"), what });
     }

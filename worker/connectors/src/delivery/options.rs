@@ -16,7 +16,7 @@ pub const URL: OptionSpec = OptionSpec::new(
     "Address of the service, or a secret that holds one.",
 )
 .required();
-pub const USERNAME: OptionSpec = OptionSpec::new("username", OptionSpec::TEXT, "User of Basic authentication.");
+pub const USERNAME: OptionSpec = OptionSpec::new("username", OptionSpec::TEXT, "User name for Basic authentication.");
 pub const CA: OptionSpec = OptionSpec::new(
     "tls.ca.pem",
     "PEM text",
@@ -26,7 +26,8 @@ pub const CA: OptionSpec = OptionSpec::new(
 pub const TIME_ZONE: OptionSpec = OptionSpec::new(
     "sink.local-time-zone",
     "a name like 'Europe/Berlin', or 'GMT+01:00'",
-    "Time zone of a TIMESTAMP_LTZ or now() in a name; defaults to SET 'table.local-time-zone'.",
+    "Time zone of a TIMESTAMP_LTZ or now() in an index or measurement name; defaults to SET \
+     'table.local-time-zone'.",
 );
 pub const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "Password for Basic authentication.");
 

@@ -67,7 +67,7 @@ impl BulkActionEncoder {
     fn find(&mut self, batch: &PreparedDocuments<'_>, row: usize) -> std::result::Result<(), String> {
         let BulkActionEncoder { index, ids, texts, place, plain, .. } = self;
         plain.clear();
-        index.write(texts, &batch.views, row, plain).map_err(|_| "'index' names a column that is NULL")?;
+        index.write(texts, &batch.views, row, plain).map_err(|_| "option 'index' names a column that is NULL")?;
         place.clear();
         place.extend_from_slice(b"{\"_index\":");
         write_string(place, &String::from_utf8_lossy(plain));

@@ -31,22 +31,24 @@ const DELIMITER: OptionSpec = OptionSpec::new(
 const ID_FORMAT: OptionSpec = OptionSpec::new(
     "document-id.format",
     "'escaped' or 'flink'",
-    "How the PRIMARY KEY becomes a document's id: so that keys never share an id, or as in Flink.",
+    "How the PRIMARY KEY becomes a document's id: 'escaped' gives different keys different ids, 'flink' \
+     gives the same ids as Flink.",
 )
 .or("escaped");
 const OP_TYPE: OptionSpec = OptionSpec::new(
     "sink.op-type",
     "'index' or 'create'",
-    "Whether a row replaces the document with its id; a data stream needs 'create', the default without a PRIMARY KEY.",
+    "With 'index', a row replaces the document that has the same id; a data stream needs 'create', the \
+     default without a PRIMARY KEY.",
 );
 const PATH_PREFIX: OptionSpec =
-    OptionSpec::new("connection.path-prefix", "a path like '/search'", "Path that precedes that of each request.");
+    OptionSpec::new("connection.path-prefix", "a path like '/search'", "Prefix for the URL path of each request.");
 const DELAY: OptionSpec =
     OptionSpec::new("sink.bulk-flush.backoff.delay", OptionSpec::DURATION, "Shortest wait before a retry.");
 const GUARANTEE: OptionSpec = OptionSpec::new(
     "sink.delivery-guarantee",
     "'none', 'at-least-once', or 'exactly-once' with a PRIMARY KEY",
-    "Accepted as in Flink: a checkpoint always waits for its rows.",
+    "Accepted as in Flink: with any value, a checkpoint waits until its rows are written.",
 )
 .or("at-least-once");
 const NO_EFFECT: &str = "Accepted as in Flink, but has no effect.";
@@ -60,8 +62,12 @@ const IN_FLIGHT: OptionSpec = OptionSpec::new("sink.bulk-flush.max-in-flight-act
 const API_KEY: OptionSpec =
     OptionSpec::new("api-key", OptionSpec::SECRET, "API key, used instead of username and password.");
 const FORMAT: OptionSpec = OptionSpec::new("format", "'json'", "Documents are JSON.").or("json");
-const TIMESTAMPS: OptionSpec =
-    OptionSpec::new("json.timestamp-format.standard", "'SQL' or 'ISO-8601'", "How times are written.").or("ISO-8601");
+const TIMESTAMPS: OptionSpec = OptionSpec::new(
+    "json.timestamp-format.standard",
+    "'SQL' or 'ISO-8601'",
+    "Text format of the timestamps in a document.",
+)
+.or("ISO-8601");
 const BULK: WebOptionNames = WebOptionNames {
     rows: OptionSpec { name: "sink.bulk-flush.max-actions", ..NAMES.rows }.or("1000"),
     bytes: OptionSpec { name: "sink.bulk-flush.max-size", ..NAMES.bytes }.or("2 mb"),

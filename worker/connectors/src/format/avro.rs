@@ -178,7 +178,7 @@ impl AvroDatumReader {
                 pay_nulls(fields, owed);
                 self.record(record, wire, fields)?;
             }
-            _ => return Err(problem(format!("the value cannot be in a column of type {}", column.ty))),
+            _ => return Err(problem(format!("the Avro value cannot be read into a column of type {}", column.ty))),
         }
         column.valid();
         Ok(())

@@ -386,7 +386,7 @@ fn write_span(
         }
         (ProtobufType::Timestamp, ValueBuffers::Timestamp { values, unit }) => values.push(timestamp(bytes, *unit)?),
         (ProtobufType::Wrapper(kind), _) => return write_wrapped(kind, column, bytes, scratch),
-        _ => return Err(problem(format!("the value cannot be in a column of type {}", column.ty))),
+        _ => return Err(problem(format!("the protobuf value cannot be read into a column of type {}", column.ty))),
     }
     column.valid();
     Ok(())

@@ -72,11 +72,11 @@ impl RequestRowEncoder for LineProtocolEncoder {
             format!("column `{}`: {value:?} {what}", names[column])
         };
         plain.clear();
-        let null = |column| wrong(column, "cannot be in the name of a point");
+        let null = |column| wrong(column, "cannot be part of a measurement name");
         measurement.write(texts, views, row, plain).map_err(null)?;
         if plain.is_empty() || plain[0] == b'#' {
             return Err(format!(
-                "'measurement' is {:?}, which is not a valid name of a point",
+                "'measurement' is {:?}, which is not a valid measurement name",
                 String::from_utf8_lossy(plain)
             ));
         }
@@ -125,7 +125,7 @@ impl RequestRowEncoder for LineProtocolEncoder {
             unreachable!("the planner has checked the type")
         };
         if views[*time].is_null(row) {
-            return Err(wrong(*time, "is not a valid time of a point"));
+            return Err(wrong(*time, "is not a valid timestamp for an InfluxDB point"));
         }
         out.push(b' ');
         view::write_integer(out, ticks[row]);

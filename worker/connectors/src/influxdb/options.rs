@@ -103,7 +103,7 @@ pub fn parse(table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result
     }
     let precision = match fields[time].ty {
         DataType::Timestamp(unit) | DataType::TimestampLtz(unit) => unit,
-        _ => unreachable!("`time` finds a TIMESTAMP"),
+        _ => unreachable!("the time column has been checked to be a TIMESTAMP"),
     };
     let server = SERVER
         .read(options, |text| LineProtocolDialect::NAMES.iter().find(|(name, _)| *name == text).map(|(_, is)| *is))?;
@@ -201,12 +201,15 @@ const DIGITS_MAX: u8 = 15;
 /// Whether a column can be a tag or a field. Err: what is wrong with it.
 fn check(name: &str, ty: &DataType, is_tag: bool) -> std::result::Result<(), String> {
     if name.contains(['\\', '\n', '"']) || name.is_empty() || name == "time" {
-        return Err("the line protocol has no such name for a tag or a field, expected another".into());
+        return Err(
+            "the line protocol does not allow this name for a tag or a field, expected another column name".into()
+        );
     }
     match ty {
-        DataType::Decimal { precision, .. } if *precision > DIGITS_MAX && !is_tag => {
-            Err(format!("a field holds {DIGITS_MAX} digits of a DECIMAL, expected a shorter one, DOUBLE or STRING"))
-        }
+        DataType::Decimal { precision, .. } if *precision > DIGITS_MAX && !is_tag => Err(format!(
+            "an InfluxDB field holds at most {DIGITS_MAX} digits of a DECIMAL, expected a lower precision, \
+             DOUBLE or STRING"
+        )),
         _ => Ok(()),
     }
 }

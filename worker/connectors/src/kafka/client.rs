@@ -75,9 +75,10 @@ pub fn explain_code(code: RDKafkaErrorCode, what: &str, bootstrap: &str, last: O
         E::TopicAuthorizationFailed
         | E::GroupAuthorizationFailed
         | E::ClusterAuthorizationFailed
-        | E::TransactionalIdAuthorizationFailed => {
-            Error::invalid(format!("{what}: not authorised at {bootstrap}; the user needs the access control entries"))
-        }
+        | E::TransactionalIdAuthorizationFailed => Error::invalid(format!(
+            "{what}: not authorised at {bootstrap}; the user needs the access control entries (Kafka ACLs) \
+             for this operation"
+        )),
         E::SaslAuthenticationFailed | E::Authentication => Error::invalid(format!(
             "authentication failed at {bootstrap}{}; see 'properties.sasl.mechanism', '.sasl.username' and \
              '.sasl.password'",
@@ -177,7 +178,7 @@ impl KafkaClientContext {
         let Some(left_out) = lock(&self.log).take(now) else { return };
         match left_out {
             0 => tracing::warn!("{}: {what}", self.name),
-            left_out => tracing::warn!("{}: {what} ({left_out} lines like this were left out)", self.name),
+            left_out => tracing::warn!("{}: {what} ({left_out} similar log lines were suppressed)", self.name),
         }
     }
 

@@ -28,13 +28,16 @@ impl World {
         // The generation (fencing token) of a site's log never decreases while the parent's job runs.
         let generation = self.receiver.cursors().map(|(_, cursor)| cursor.generation).max().unwrap_or_default();
         if generation < self.generation {
-            return Err(format!("generation {generation} after {}", self.generation));
+            return Err(format!(
+                "the generation of a site's log has decreased to {generation} from {}",
+                self.generation
+            ));
         }
         self.generation = generation;
         let lost = self.state.lost.iter().filter(|row| **row & SILENT == 0).count() as u64;
         match self.receiver.lost() {
             counted if counted == lost => Ok(()),
-            counted => Err(format!("{lost} rows are lost, and {counted} counted")),
+            counted => Err(format!("{lost} rows are lost, but {counted} are counted as lost")),
         }
     }
 
@@ -44,7 +47,10 @@ impl World {
         let Action::Lost { from, to, rows, .. } = action else { return Ok(()) };
         let site = &self.sites[at];
         if *to > site.dropped {
-            return Err(format!("records {from} to {to} are declared lost, and dropped below {}", site.dropped));
+            return Err(format!(
+                "records {from} to {to} are declared lost, but the site has dropped only records below {}",
+                site.dropped
+            ));
         }
         let lost = &site.rows[*from as usize..*to as usize];
         if let Some(row) = lost.iter().find(|row| !self.committed.contains_key(row)) {

@@ -43,7 +43,7 @@ fn a_row_is_a_document_whose_id_is_its_key() {
         "{second}"
     );
     assert_eq!(written(2).expect("a deletion"), "{\"delete\":{\"_index\":\"r-1970-01-01\",\"_id\":\"x_3\"}}\n");
-    assert_eq!(written(3), Err("'index' names a column that is NULL".into()));
+    assert_eq!(written(3), Err("option 'index' names a column that is NULL".into()));
 }
 
 /// The action line of the row (`device`, 2026-03-14 07:00).

@@ -99,7 +99,7 @@ fn node(
     nullable: bool,
 ) -> Result<AvroValueReader, String> {
     use DataType as T;
-    let refused = || Err(format!("a {} cannot be in a column of {column}", schema.name_of(ty)));
+    let refused = || Err(format!("a {} cannot be read into a column of {column}", schema.name_of(ty)));
     let whole = matches!(column, T::Int8 | T::Int16 | T::Int32 | T::Int64);
     let float = matches!(column, T::Float32 | T::Float64);
     Ok(match (ty, column) {
@@ -167,5 +167,9 @@ fn ticks(from: TimestampUnit, to: TimestampUnit) -> AvroValueReader {
 fn rescale(from: u32, to: i8) -> Result<i128, String> {
     let up = u32::try_from(to).ok().and_then(|to| to.checked_sub(from));
     let factor = up.and_then(|up| 10i128.checked_pow(up));
-    factor.ok_or_else(|| format!("an Avro decimal with {from} digits after its point does not fit a column with {to}"))
+    factor.ok_or_else(|| {
+        format!(
+            "an Avro decimal with {from} digits after its point does not fit a column with {to} digits after its point"
+        )
+    })
 }

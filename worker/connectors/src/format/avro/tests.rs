@@ -309,7 +309,7 @@ fn a_writers_schema_is_resolved_by_the_names_of_its_fields() {
     let (mut decoder, asked) = of_registry(&schema, &[(9, WRITER)]);
     assert_eq!(read(decoder.as_mut(), &good), Ok(1));
     let error = read(decoder.as_mut(), &framed(9, &datum((1, &|out| write_long(out, 5))))).unwrap_err();
-    assert_eq!(error.to_string(), "column \"either\": a long cannot be in a column of STRING");
+    assert_eq!(error.to_string(), "column \"either\": a long cannot be read into a column of STRING");
     assert_eq!(read(decoder.as_mut(), &good), Ok(1));
     let expected = json!({"id": -7, "new": null, "v": 1.5, "state": "ON", "hash": "AQI=",
         "at": "1969-12-31 23:59:59.999Z", "price": -12.3, "either": "x"});
@@ -333,7 +333,7 @@ fn a_uuid_of_sixteen_bytes_is_text_or_bytes() {
     // Avro's `uuid` logical type must be ignored on a `fixed` whose size is not 16.
     let (mut decoder, _) = of_registry(&schema, &[(1, &writer.replace("16", "15"))]);
     let error = read(decoder.as_mut(), &framed(1, &[0; 30])).unwrap_err();
-    assert!(error.to_string().contains("a fixed cannot be in a column of STRING"), "{error}");
+    assert!(error.to_string().contains("a fixed cannot be read into a column of STRING"), "{error}");
 }
 
 #[test]
@@ -359,7 +359,7 @@ fn messages_that_do_not_resolve_say_which_schema_of_which_registry() {
     for (payload, says) in [
         (
             framed(1, &[2, 0]),
-            "schema 1 of registry http://registry:8081: field 'id': a long cannot be in a column of INT",
+            "schema 1 of registry http://registry:8081: field 'id': a long cannot be read into a column of INT",
         ),
         (
             framed(2, &[2]),

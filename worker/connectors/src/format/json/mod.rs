@@ -158,7 +158,10 @@ impl RowDecoder for JsonDecoder {
         match if is_root { records::place(head.bytes, head.whole, &self.table.keys) } else { DetectedRowsPath::Root } {
             DetectedRowsPath::Root => {}
             DetectedRowsPath::Behind(keys) => {
-                form.notes.push(format!("rows are taken from {}[*], where the file has them", records::shown(&keys)));
+                form.notes.push(format!(
+                    "rows are taken from {}[*], the array that was detected in the file",
+                    records::shown(&keys)
+                ));
                 form.records = keys;
             }
             DetectedRowsPath::Perhaps(places) => form.notes.push(format!(

@@ -66,5 +66,5 @@ fn what_does_not_fit_is_refused_with_key_found_and_expected() {
     let table = TableDeclaration { columns: &columns, ..without };
     let message =
         refusal(&InfluxDbConnector, &table, &[("url", "http://h"), ("tags", "")]).expect("it would be rounded");
-    assert!(message.contains("column `n`: a field holds 15 digits"), "{message}");
+    assert!(message.contains("column `n`: an InfluxDB field holds at most 15 digits"), "{message}");
 }
