@@ -34,7 +34,7 @@ pub const TYPED: &[ConnectorInfo] = &[
     about(
         "bridge",
         &[Read, Written],
-        "Rows between a site and its parent.",
+        "Rows that a site sends to its parent site.",
         option_lists::BRIDGE,
         option_lists::BRIDGE_METADATA,
     ),
@@ -76,14 +76,14 @@ pub const FORMATS: &[ConnectorInfo] = &[
     about(
         "avro",
         &[Read, Written],
-        "Datums of Apache Avro, whose schema follows from the columns.",
+        "Apache Avro binary records, whose schema is derived from the columns.",
         option_lists::AVRO,
         &[],
     ),
     about(
         "avro-confluent",
         &[Read, Written],
-        "Datums of Apache Avro, with the schemas of a registry.",
+        "Apache Avro binary records, whose schemas are in a Confluent schema registry.",
         option_lists::AVRO_CONFLUENT,
         &[],
     ),

@@ -123,7 +123,7 @@ impl PartitionDiscovery {
                 Ok([found, recreated]) => {
                     for (of, progress) in &found {
                         tracing::info!(
-                            "{}: new partition {} of topic {}, from {}",
+                            "{}: new partition {} of topic {}, reading from offset {}",
                             self.name,
                             of.number,
                             of.topic,

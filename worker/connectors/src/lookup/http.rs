@@ -267,7 +267,7 @@ impl Http {
         let too_long = || {
             let limit = self.response_bytes_max;
             Error::invalid(format!(
-                "http: the response has more than {limit} bytes, which is 'lookup.response.max-bytes'"
+                "http: the response has more than {limit} bytes, the limit set by 'lookup.response.max-bytes'"
             ))
         };
         Ok(RawLookupValue::Document(body.ok_or_else(too_long)?))

@@ -146,7 +146,10 @@ impl<S: BatchLookupServer> Rounds<S> {
     fn pause(&self, mut ms: u64) -> Result<()> {
         while ms > 0 {
             if self.shared.left.load(Ordering::Relaxed) {
-                return Err(Error::new(ErrorCode::Unavailable, "the task has ended"));
+                return Err(Error::new(
+                    ErrorCode::Unavailable,
+                    "the task has ended while a lookup waited for its retry",
+                ));
             }
             let part = ms.min(LOOK_MS);
             std::thread::sleep(Duration::from_millis(part));

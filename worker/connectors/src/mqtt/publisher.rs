@@ -326,7 +326,8 @@ impl Publisher {
                     self.identity.contested();
                     let id = &self.dialler.client_id;
                     return Err(MqttConnectionError::Passing(format!(
-                        "the session of client id `{id}` has messages for a source"
+                        "the session of client id `{id}` delivers messages to this sink, so a source \
+                         probably uses the same client id"
                     )));
                 }
                 other => {

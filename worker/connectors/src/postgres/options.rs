@@ -82,7 +82,8 @@ const FETCH: OptionSpec =
 const ON_RESET: OptionSpec = OptionSpec::new(
     "scan.on-reset",
     "'fail', 'restart' or 'continue'",
-    "When `scan.column` has gone back: `fail` the job, `restart` at the first row, or `continue` at the position.",
+    "When the values of `scan.column` fall below the read position: `fail` the job, `restart` at the first \
+     row, or `continue` at that position.",
 )
 .or("fail");
 const RANGE_COLUMN: OptionSpec = OptionSpec::new(

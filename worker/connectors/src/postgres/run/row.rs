@@ -64,7 +64,7 @@ impl Cell {
                 out.push(b'}');
             }
             (Cell::Plain(texts), _) => texts.write(std::slice::from_ref(view), 0, row, out),
-            _ => unreachable!("the cell is made from the type that the view was made by"),
+            _ => unreachable!("a cell's encoder and its column view are built from the same type"),
         }
     }
 

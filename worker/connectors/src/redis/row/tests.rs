@@ -148,5 +148,5 @@ fn an_entry_without_fields_is_rejected() {
     let mut rows = RedisRowEncoder::new(&options, None, &schema, &[], false).expect("no format");
     let prepared = rows.prepare(&batch).expect("types match");
     let error = rows.put(&prepared, 0, &mut RedisCommandBuffer::new(false)).expect_err("nothing to write");
-    assert!(error.contains("a row of NULLs only"), "{error}");
+    assert!(error.contains("a row whose values are all NULL"), "{error}");
 }

@@ -81,8 +81,11 @@ impl FollowingScan {
             reader.order = declared.followed_order(&reader.table, &reader.serial)?;
         }
         if position.cursor.is_some() {
-            let what =
-                format!("{} was being read once by a cursor, and cannot be followed from there", reader.table.name);
+            let what = format!(
+                "{} was being read once by a cursor, and polling for new rows ('scan.interval') cannot \
+                 resume from that position",
+                reader.table.name
+            );
             return Err(Error::invalid(what).into());
         }
         let mut scan = FollowingScan { reader, settings: settings.clone(), notices: Vec::new(), has_polled: false };
@@ -97,8 +100,9 @@ impl FollowingScan {
         let hidden: Option<String> = self.catalog(HIDDEN_WRITERS).await?[0].get(0);
         let notice = if declared.growing(table, serial)? != order.first() {
             format!(
-                "the restored position is by `{name}`, and new rows with a smaller `{name}` are missed; set 'scan.column' to a \
-                 column that grows with every new row, and start the job without its state"
+                "the restored position is a value of column `{name}`, and new rows with a smaller `{name}` \
+                 are missed; set 'scan.column' to a column that grows with every new row, and start the job \
+                 without its state"
             )
         } else if !may_grow(&order[0]) {
             format!("`{name}` is neither a number nor a time; new rows that sort before a row already read are missed")
@@ -225,7 +229,8 @@ impl FollowingScan {
         };
         let (name, table) = (&self.reader.order[0].name, &self.reader.table.name);
         let what = format!(
-            "`{name}` of {table} has gone back, and there are new rows at or below {at}, up to which it was read"
+            "`{name}` of {table} has gone back, and there are new rows at or below {at}, the value up to \
+             which the table was already read"
         );
         let mut position = ScanPosition { anchor: Some(evidence.anchor.clone()), ..position.clone() };
         match (evidence.verdict(previous), self.settings.on_reset) {

@@ -19,7 +19,7 @@ use rand::rngs::SmallRng;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
-const HELD_UP: &str = "new rows wait for a transaction that writes to the table and may have older ones";
+const HELD_UP: &str = "new rows wait for a transaction that writes to the table and may still commit older rows";
 
 /// Reads a PostgreSQL table page by page, on its own thread.
 pub struct TableScanner {
