@@ -157,7 +157,7 @@ impl RemoteSendQueue {
                 Phase::Open => {}
                 Phase::Left | Phase::Closed => return Err(SendError::Closed),
                 Phase::Broken(error) => return Err(SendError::Failed(error.clone())),
-                Phase::Ended => unreachable!("a task sends nothing after its end"),
+                Phase::Ended => unreachable!("a task must not send to another worker after it has ended the channel"),
             }
             if state.admits(bytes, self.credit_bytes) {
                 break;

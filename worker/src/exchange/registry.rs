@@ -149,7 +149,8 @@ impl GateRegistry {
         });
         let Some((inlet, incoming, claimed)) = found else {
             return Some(Err(refused(format!(
-                "task {task} of deployment {id} has no channel {channel} from another worker here"
+                "task {task} of deployment {id} on this worker has no input channel {channel} that comes \
+                 from another worker"
             ))));
         };
         if let Some(caller) = caller.filter(|caller| **caller != incoming.worker) {

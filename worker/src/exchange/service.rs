@@ -183,7 +183,9 @@ impl RemoteChannelReader {
                 self.claimed.inlet.left(self.claimed.channel);
                 return Ok(FrameOutcome::Over);
             }
-            Some(Body::Open(_)) => return Err("received a second Open in one call".into()),
+            Some(Body::Open(_)) => {
+                return Err("received a second Open frame in one gRPC call from another worker".into());
+            }
             None => return Err("received a frame of an unknown kind from another worker".into()),
         };
         self.push(frame, 0)
@@ -193,7 +195,8 @@ impl RemoteChannelReader {
         let wire::Data { metadata, body, credit_bytes } = data;
         if (body.len() as u64) > credit_bytes {
             return Err(format!(
-                "received a batch of {} bytes that claims to take {credit_bytes} bytes of credit",
+                "received a batch of {} bytes that claims to take {credit_bytes} bytes of flow-control \
+                 credit, less than its size",
                 body.len()
             ));
         }

@@ -175,7 +175,9 @@ impl OnlineLearner {
             LearningAlgorithm::Softmax => sgd::write_classes(writer, own, inputs, &labels),
             LearningAlgorithm::NaiveBayes => bayes::write(writer, own, inputs, &labels),
             LearningAlgorithm::KMeans => kmeans::write(writer, own, inputs, &labels),
-            LearningAlgorithm::BoostedTrees => unreachable!("trees are written when they are fitted"),
+            LearningAlgorithm::BoostedTrees => {
+                unreachable!("boosted trees are written to ONNX when they are fitted, not by this function")
+            }
         }
     }
 }

@@ -213,7 +213,7 @@ impl BroadcastJoinOperator {
         }
         let alone =
             UInt32Array::from_iter_values((0..batch.num_rows() as u32).filter(|row| !has_partner[*row as usize]));
-        let mut columns = pick(batch.columns(), &alone, "picking rows")?;
+        let mut columns = pick(batch.columns(), &alone, "cannot select the rows of a join")?;
         columns.extend(table.iter().map(|column| new_null_array(column.data_type(), alone.len())));
         scope.emit(&self.output, columns, "cannot build the output of a broadcast join")
     }
@@ -233,8 +233,8 @@ fn emit(
         return Ok(());
     }
     let (left, right) = (UInt32Array::from(left), UInt32Array::from(right));
-    let mut columns = pick(batch.columns(), &left, "picking rows")?;
-    columns.extend(pick(table, &right, "picking rows")?);
+    let mut columns = pick(batch.columns(), &left, "cannot select the rows of a join")?;
+    columns.extend(pick(table, &right, "cannot select the rows of a join")?);
     let mut fits: Vec<u32> = (0..left.len() as u32).collect();
     if let Some(filter) = filter {
         let passes = filter.evaluate_columns(&columns, left.len(), &EvalContext::at(scope.now_ms))?;
@@ -243,7 +243,7 @@ fn emit(
     }
     fits.iter().for_each(|at| has_partner[left.value(*at as usize) as usize] = true);
     if fits.len() < left.len() {
-        columns = pick(&columns, &UInt32Array::from(fits), "picking rows")?;
+        columns = pick(&columns, &UInt32Array::from(fits), "cannot select the rows of a join")?;
     }
     scope.emit(output, columns, "cannot build the output of a broadcast join")
 }

@@ -179,7 +179,7 @@ fn picked(batch: &RecordBatch, rows: Vec<u32>) -> Result<Vec<ArrayRef>> {
     if rows.len() == batch.num_rows() {
         return Ok(batch.columns().to_vec());
     }
-    pick(batch.columns(), &UInt32Array::from(rows), "picking rows")
+    pick(batch.columns(), &UInt32Array::from(rows), "cannot select the rows of a deduplication")
 }
 
 impl StreamOperator for DeduplicateOperator {

@@ -242,7 +242,7 @@ impl IntervalJoinOperator {
         if !leaving.is_empty() {
             let leaving = UInt32Array::from(leaving);
             if leaving.len() < pairs.len() {
-                columns = pick(&columns, &leaving, "rows of an interval join")?;
+                columns = pick(&columns, &leaving, "cannot select the output rows of an interval join")?;
             }
             match self.horizon_side {
                 None => self.emit(columns, scope)?,
@@ -299,7 +299,7 @@ impl IntervalJoinOperator {
         }
         let column = |at: usize| interleave(&parts.iter().map(|part| &*part[at]).collect::<Vec<_>>(), &places);
         let columns: std::result::Result<_, _> = (0..self.output.fields().len()).map(column).collect();
-        self.emit(columns.internal(|| "rows of an interval join".into())?, scope)
+        self.emit(columns.internal(|| "cannot select the output rows of an interval join".into())?, scope)
     }
 
     /// The next keys with rows whose interval has passed, and the time up to which to release their rows.

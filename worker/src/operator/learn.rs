@@ -175,7 +175,11 @@ impl LearnOperator {
             }
         }
         self.models.settle();
-        scope.emit(&self.schema, [batch.columns(), &rows.outputs(&self.plan)?].concat(), "appending a model's outputs")
+        scope.emit(
+            &self.schema,
+            [batch.columns(), &rows.outputs(&self.plan)?].concat(),
+            "cannot append a model's outputs to the rows",
+        )
     }
 
     /// The number of rows still to learn before the first trees are fitted. None if the learner waits for none.

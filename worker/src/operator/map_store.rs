@@ -34,7 +34,10 @@ impl KeyedStateStore for SortedMapStore {
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        assert!(self.entries.insert(key.to_vec(), value.to_vec()).is_none(), "chunks are only ever added");
+        assert!(
+            self.entries.insert(key.to_vec(), value.to_vec()).is_none(),
+            "a stored chunk must never be overwritten"
+        );
         Ok(())
     }
 

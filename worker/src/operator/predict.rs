@@ -57,7 +57,7 @@ impl StreamOperator for PredictOperator {
             tracing::warn!("{error}; rows on which the model fails have NULL outputs");
             self.has_logged = true;
         }
-        scope.emit(&self.schema, [batch.columns(), &columns].concat(), "appending a model's outputs")
+        scope.emit(&self.schema, [batch.columns(), &columns].concat(), "cannot append a model's outputs to the rows")
     }
 
     fn count(&self, metrics: &OperatorMetrics) {

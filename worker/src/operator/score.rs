@@ -129,13 +129,17 @@ impl RegistryPredictOperator {
         }
         let mut scored = Vec::new();
         for (rows, (version, runner)) in parts.into_iter().zip([(champion, runner), (candidate, other)]) {
-            let args = pick(&args, &UInt32Array::from(rows), "a model's inputs")?;
+            let args = pick(&args, &UInt32Array::from(rows), "cannot select the input rows of a model version")?;
             let (outputs, unscored) = self.score(version.number, runner, &args)?;
             self.unscored += unscored as u64;
             scored.push(outputs);
         }
         let both = scored[0].iter().zip(&scored[1]).map(|(old, new)| interleave(&[old, new], &places));
-        Ok((both.collect::<std::result::Result<_, _>>().internal(|| "a model's outputs".into())?, chosen))
+        Ok((
+            both.collect::<std::result::Result<_, _>>()
+                .internal(|| "cannot combine the outputs of two model versions".into())?,
+            chosen,
+        ))
     }
 }
 

@@ -174,7 +174,7 @@ impl TemporalJoinOperator {
         let mut places = spread(leaving.iter().map(|(.., version)| version.is_some()));
         if let Some(filter) = &mut self.filter {
             let mut both = columns.clone();
-            both.extend(pick(&versions, &places, "versions of rows")?);
+            both.extend(pick(&versions, &places, "cannot select the row versions of a temporal join")?);
             let fits = filter.evaluate_columns(&both, leaving.len(), &EvalContext::at(scope.now_ms))?;
             let fits = fits.as_boolean();
             let fits = |row: usize| fits.is_valid(row) && fits.value(row);
@@ -189,7 +189,7 @@ impl TemporalJoinOperator {
             )?;
             places = places.iter().flatten().map(Some).collect();
         }
-        columns.extend(pick(&versions, &places, "versions of rows")?);
+        columns.extend(pick(&versions, &places, "cannot select the row versions of a temporal join")?);
         scope.emit(&self.output, columns, "cannot build the output of a temporal join")
     }
 }

@@ -443,8 +443,8 @@ impl TaskNode {
             StateStoreKind::Memory => Err(Error::new(
                 ErrorCode::Unavailable,
                 format!(
-                    "its state of {} MB is more than its share of worker.memory ({} MB); SET 'state.backend' = \
-                     'rocksdb' or give the worker more memory",
+                    "the operator's state of {} MB is more than its share of worker.memory ({} MB); SET \
+                     'state.backend' = 'rocksdb' or give the worker more memory",
                     bytes >> 20,
                     self.memory_share >> 20
                 ),

@@ -125,7 +125,7 @@ impl FixedWidthCell<f64> for VarianceState {
     }
 
     fn retract(&mut self, _value: f64) -> Result<()> {
-        unreachable!("variances over a changelog are sums of powers")
+        unreachable!("this accumulator never retracts: a variance over a changelog uses sums of powers instead")
     }
 }
 
@@ -277,7 +277,7 @@ impl<T: Copy + Ord + Default + Send, const MAX: bool> FixedWidthCell<T> for MinM
     }
 
     fn retract(&mut self, _value: T) -> Result<()> {
-        unreachable!("MIN and MAX over a changelog keep all their values")
+        unreachable!("this accumulator never retracts: MIN and MAX over a changelog use one that keeps all values")
     }
 }
 

@@ -42,10 +42,11 @@ impl RegularJoinOperator {
         let mut kept = Vec::with_capacity(pairs.len());
         for piece in pairs.chunks(BATCH_ROWS) {
             let own = UInt32Array::from_iter_values(piece.iter().map(|(row, _)| *row));
-            let own = pick(arrived.rows.columns(), &own, "picking rows")?;
+            let own = pick(arrived.rows.columns(), &own, "cannot select the rows of a join")?;
             let other = self.sides[1 - arrived.input].decode(piece.iter().map(|(_, place)| *place))?;
             let columns = if arrived.input == 0 { [own, other] } else { [other, own] }.concat();
-            let batch = RecordBatch::try_new(self.pair.clone(), columns).internal(|| "pairing rows".into())?;
+            let batch = RecordBatch::try_new(self.pair.clone(), columns)
+                .internal(|| "cannot build the row pairs of a join".into())?;
             let passes = filter.passes(&batch, &EvalContext::at(self.now_ms))?;
             let is_true = |at: &usize| passes.is_valid(*at) && passes.value(*at);
             kept.extend((0..piece.len()).filter(is_true).map(|at| piece[at]));
@@ -114,7 +115,7 @@ impl RegularJoinOperator {
         for piece in changes.chunks(BATCH_ROWS) {
             let own: UInt32Array = piece.iter().map(|change| change.own).collect();
             let other = &self.sides[1 - arrived.input];
-            let own = || pick(arrived.rows.columns(), &own, "picking rows");
+            let own = || pick(arrived.rows.columns(), &own, "cannot select the rows of a join");
             let others = || -> Result<Vec<ArrayRef>> {
                 let columns = other.decode(piece.iter().filter_map(|change| change.other))?;
                 let missing = piece.iter().any(|change| change.other.is_none());

@@ -33,7 +33,7 @@ pub fn sessions_key(key: &[u8]) -> Result<Option<&[u8]>> {
     match key {
         [_, _, SESSIONS, key @ ..] => Ok(Some(key)),
         [_, _, TIMERS, ..] => Ok(None),
-        _ => Err(Error::corrupt("a key of a session's state is cut short")),
+        _ => Err(Error::corrupt("a key of a session window's state is cut short")),
     }
 }
 

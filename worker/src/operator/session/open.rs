@@ -310,7 +310,7 @@ pub fn head(key: &[u8], value: &[u8]) -> Result<(usize, usize)> {
 
 /// The first and last times of a state value's sessions, and the bytes of their accumulators.
 pub fn parse_times(value: &[u8]) -> Result<(Vec<(i64, i64)>, &[u8])> {
-    let broken = || Error::corrupt("a value of a session's state is cut short");
+    let broken = || Error::corrupt("a value of a session window's state is cut short");
     let (sessions, rest) = value.split_first_chunk::<4>().ok_or_else(broken)?;
     let bytes = (u32::from_le_bytes(*sessions) as usize).checked_mul(16).ok_or_else(broken)?;
     let (times, rest) = rest.split_at_checked(bytes).ok_or_else(broken)?;

@@ -200,7 +200,7 @@ impl WindowPane {
 
     /// Deletes the window slice from the state store. All its keys must be in memory.
     pub fn delete(&self, span: SliceSpan, max_parallelism: u16, store: &mut dyn KeyedStateStore) -> Result<()> {
-        assert!(!self.spilled, "a slice is loaded before it is deleted");
+        assert!(!self.spilled, "a spilled window slice must be loaded into memory before it is deleted");
         let mut keys = SortedStoreKeys::with_common(2..PREFIX);
         for (group, flags) in self.flags.iter().enumerate() {
             if flags & STORED != 0 {

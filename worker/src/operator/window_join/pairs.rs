@@ -166,9 +166,10 @@ impl WindowHashJoin {
             return Ok(());
         }
         let (left_rows, right_rows) = (UInt32Array::from(std::mem::take(l)), UInt32Array::from(std::mem::take(r)));
-        let mut columns = pick(left.columns(), &left_rows, "picking rows")?;
-        columns.extend(pick(right.columns(), &right_rows, "picking rows")?);
-        let mut pairs = RecordBatch::try_new(self.pair.clone(), columns).internal(|| "pairing rows".into())?;
+        let mut columns = pick(left.columns(), &left_rows, "cannot select the rows of a join")?;
+        columns.extend(pick(right.columns(), &right_rows, "cannot select the rows of a join")?);
+        let mut pairs = RecordBatch::try_new(self.pair.clone(), columns)
+            .internal(|| "cannot build the row pairs of a join".into())?;
         let mut mark = |i: usize| {
             matched[0][left_rows.value(i) as usize] = true;
             matched[1][right_rows.value(i) as usize] = true;
@@ -202,7 +203,7 @@ impl WindowHashJoin {
         each_piece(matched, false, |rows| {
             let other = if side == 0 { &self.right } else { &self.left };
             let nulls = other.fields().iter().map(|field| new_null_array(field.data_type(), rows.len()));
-            let own = pick(batch.columns(), &rows, "picking rows")?;
+            let own = pick(batch.columns(), &rows, "cannot select the rows of a join")?;
             let columns: Vec<ArrayRef> =
                 if side == 0 { own.into_iter().chain(nulls).collect() } else { nulls.chain(own).collect() };
             out.emit(
@@ -215,7 +216,7 @@ impl WindowHashJoin {
 
 fn emit_where(batch: &RecordBatch, matched: &[bool], wanted: bool, out: &mut dyn OutputCollector) -> Result<()> {
     each_piece(matched, wanted, |rows| {
-        let columns = pick(batch.columns(), &rows, "picking rows")?;
+        let columns = pick(batch.columns(), &rows, "cannot select the rows of a join")?;
         out.emit(
             RecordBatch::try_new(batch.schema(), columns)
                 .internal(|| "cannot build the output rows of a semi join".into())?,
