@@ -51,7 +51,9 @@ impl OtlpExporter {
         for pair in variable(source).iter().flat_map(|pairs| pairs.split(',')) {
             match header(pair) {
                 Some((name, value)) => drop(headers.insert(name, value)),
-                None => tracing::warn!("a part of {source} is ignored: NAME=VALUE is accepted"),
+                None => {
+                    tracing::warn!("an entry of {source} is ignored: it is not a valid header of the form NAME=VALUE")
+                }
             }
         }
         let client = reqwest::Client::builder().default_headers(headers).timeout(PATIENCE).build();

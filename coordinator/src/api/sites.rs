@@ -146,7 +146,7 @@ impl Session {
     /// Reads the site's Hello. If the site has a certificate, that determines its name.
     async fn greeting(&self, reports: &mut Streaming<SiteReport>) -> Result<SiteHello, Error> {
         let Some(Report::Hello(mut hello)) = next(reports).await? else {
-            return Err(Error::invalid("the first report must be a Hello"));
+            return Err(Error::invalid("the first report must be a Hello message when a site connects"));
         };
         let caller = self.handle.caller();
         if caller.right == CallerRole::Member(MemberRole::Site) {
@@ -173,7 +173,7 @@ impl Session {
         self.send(Order::Welcome(welcome)).await?;
         let publish_state = |state| self.handle.call(Ask::SiteState { site: site.into(), link: link.clone(), state });
         let Some(Report::State(first)) = next(&mut reports).await? else {
-            return Err(Error::invalid("a site must answer the Welcome with its state"));
+            return Err(Error::invalid("a site must answer the Welcome message with a report of its state"));
         };
         let has = first.jobs.iter().map(|job| (job.job.clone(), job.revision)).collect();
         publish_state(first).await?;

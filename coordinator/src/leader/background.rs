@@ -219,7 +219,7 @@ pub async fn submit(
         notices.push(
             "the part at the sites starts from scratch, and reads its tables from their beginning: sites \
              resume only in the first job that starts from the savepoint of `efctl stop --savepoint`. To \
-             change a job that runs, use --replace"
+             change a running job, use --replace"
                 .into(),
         );
     }

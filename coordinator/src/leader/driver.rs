@@ -159,7 +159,7 @@ impl LeaderLoop {
         if let Some((job, _)) = &self.watched
             && tokio::time::timeout(LAST_SWEEP, self.sweep_last(job)).await.is_err()
         {
-            tracing::warn!("old checkpoints are not cleaned up yet: the store takes too long");
+            tracing::warn!("old checkpoints are not cleaned up yet: the state store takes too long");
         }
         Ok(())
     }
@@ -276,7 +276,7 @@ impl LeaderLoop {
             LeaderEffect::Send { worker, session, order } => {
                 let taken = self.sessions.get(&session).map(|orders| orders.try_send(order));
                 if let Some(Err(error)) = taken {
-                    tracing::warn!(%worker, %error, "a command could not be sent; the stream is closed");
+                    tracing::warn!(%worker, %error, "a command could not be sent to a worker; the stream is closed");
                     self.sessions.remove(&session);
                 }
             }

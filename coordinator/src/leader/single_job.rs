@@ -179,7 +179,7 @@ impl DecisionRecorder {
         match tokio::time::timeout(NOTE, self.manifests.finish(epoch)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "the end of the job could not be recorded"),
-            Err(_) => tracing::warn!("the end of the job could not be recorded: the store timed out"),
+            Err(_) => tracing::warn!("the end of the job could not be recorded: the state store timed out"),
         }
     }
 }

@@ -17,7 +17,8 @@ pub fn check(manifest: &Manifest, plan: &Plan) -> Result<()> {
     state_mapping::check_updates(manifest, plan, "start without any state with --fresh")?;
     let Some(lost) = state_mapping::lost_names(manifest, plan) else { return Ok(()) };
     Err(Error::invalid(format!(
-        "checkpoint {} holds state of operators that the SQL no longer has: {}; run the SQL it was taken with, or start without it with --fresh",
+        "checkpoint {} holds state of operators that the SQL no longer has: {}; run the SQL it was taken \
+         with, or start without the checkpoint by passing --fresh",
         manifest.epoch, lost
     )))
 }

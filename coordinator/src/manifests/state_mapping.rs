@@ -110,8 +110,8 @@ fn unprepared<'a>(manifest: &Manifest, plan: &'a Plan) -> impl Iterator<Item = (
 pub(super) fn check_updates(manifest: &Manifest, plan: &Plan, fresh_start_hint: &str) -> Result<()> {
     let Some((new, from)) = unprepared(manifest, plan).next() else { return Ok(()) };
     Err(Error::invalid(format!(
-        "`{}` is new, and `{}` would retract rows from it that it has never counted; put what is new into a \
-         job of its own, or {fresh_start_hint}",
+        "`{}` is new, and `{}` would retract rows from it that the new aggregation has never received; put \
+         what is new into a job of its own, or {fresh_start_hint}",
         new.name, from.name
     ))
     .or_kind(ErrorKind::StateLoss))

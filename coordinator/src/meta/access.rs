@@ -136,8 +136,11 @@ impl MemberRecord {
     /// Rejects a worker or site that reports a tier or site name other than the one granted by its join token.
     pub fn check_place(&self, tier: Tier, site: &str) -> Result<(), Error> {
         let wrong = |what: &str, found: &dyn std::fmt::Display, granted: &dyn std::fmt::Display| {
-            let message =
-                format!("`{}` joined for the {what} `{granted}` and reports that it is in `{found}`", self.name);
+            let message = format!(
+                "`{}` joined for the {what} `{granted}`, but reports that it is in `{found}`; only what its \
+                 join token grants is accepted",
+                self.name
+            );
             Err(Error::new(ErrorCode::Denied, message))
         };
         match self.tier {

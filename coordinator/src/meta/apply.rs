@@ -233,7 +233,7 @@ impl ClusterMetadata {
             plan,
             state_root: state,
             state: JobState::Pending,
-            reason: "is to be placed".into(),
+            reason: "waits to be placed on workers".into(),
             submitted_at_ms: at_ms,
             since_ms: at_ms,
             regions: BTreeMap::new(),

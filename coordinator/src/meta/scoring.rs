@@ -59,7 +59,7 @@ impl JobRecord {
     /// Makes the pending (`next`) model versions current when the checkpoint whose barrier carried them completes.
     pub(super) fn switch(&mut self, at_ms: u64, epoch: Epoch, generation: u32) {
         let Some(next) = self.scoring.next.take_if(|next| next.generation == generation) else { return };
-        self.event(at_ms, "MODEL", format!("generation {generation} after checkpoint {epoch}: {next}"));
+        self.event(at_ms, "MODEL", format!("model generation {generation} is in use after checkpoint {epoch}: {next}"));
         (self.scoring.current, self.scoring.since) = (next, epoch);
     }
 }

@@ -52,7 +52,9 @@ pub(super) async fn run(models: ModelCoordinator, mut up: watch::Receiver<Option
             let Err(error) = mirror.follow(SiteModelsClient::new(channel)).await;
             sleep(AGAIN).await;
             if std::mem::replace(&mut last_error, error.message) != last_error {
-                tracing::warn!("no models arrive from the parent: {last_error}; jobs keep their versions");
+                tracing::warn!(
+                    "no models arrive from the parent coordinator: {last_error}; jobs keep their model versions"
+                );
             }
         };
         tokio::select! {
@@ -88,7 +90,7 @@ async fn report(models: &ModelCoordinator, reports: mpsc::Sender<ModelReport>) {
 impl Mirror {
     async fn follow(&mut self, mut parent: SiteModelsClient<Channel>) -> Result<std::convert::Infallible, Error> {
         let (models, (reports, sent)) = (self.models.clone(), mpsc::channel(1));
-        let ended = || Error::new(ErrorCode::Unavailable, "the parent has ended the stream");
+        let ended = || Error::new(ErrorCode::Unavailable, "the parent coordinator has ended the stream of models");
         let take = async {
             let mut changes = parent.follow(ReceiverStream::new(sent)).await.map_err(failed)?.into_inner();
             loop {

@@ -205,7 +205,9 @@ impl ModelReconciler {
             match self.version(key, number).await {
                 Ok(version) => *pinned = Some(ef_proto::model::PinnedVersion { number, sha256: version.sha256 }),
                 Err(error) if is_mirror && error.code == ErrorCode::NotFound => {
-                    return Some(Err(format!("version {number} of model `{model}` has not come from the parent")));
+                    return Some(Err(format!(
+                        "version {number} of model `{model}` has not come from the parent coordinator"
+                    )));
                 }
                 Err(error) => return Some(Err(error.message)),
             }
@@ -215,9 +217,9 @@ impl ModelReconciler {
             let alias = &reference.alias;
             let missing = async { self.models.open(key.0)?.find(model, alias).await };
             return match is_mirror {
-                true => {
-                    Some(Err(format!("no version of model `{model}` with alias `{alias}` has come from the parent")))
-                }
+                true => Some(Err(format!(
+                    "no version of model `{model}` with alias `{alias}` has come from the parent coordinator"
+                ))),
                 false => missing.await.err().map(|error| Err(error.message)),
             };
         }

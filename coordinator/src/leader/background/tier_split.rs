@@ -56,8 +56,8 @@ pub async fn part(
     if ![0, fingerprint].contains(&bridges) {
         return Err(Error::invalid(format!(
             "this site has EdgeFlow {VERSION} and would send other streams than its parent coordinator \
-             reads, which has planned this SQL with {version}; update the older one, then submit the SQL \
-             there again"
+             reads, which has planned this SQL with {version}; update the older one, then submit the SQL to \
+             the parent again"
         )));
     }
     let (continued, columns) = (cut.continued.clone(), cut.columns.clone());
@@ -96,7 +96,8 @@ impl RequiredLabel {
         let names: Vec<&str> = everywhere(sites).filter(lacks).map(|(name, ..)| name.as_str()).collect();
         (!names.is_empty()).then(|| {
             format!(
-                "{}: no label `{label}`, which option '{option}' of table `{table}` names; that part of the job waits for it",
+                "{}: no label `{label}`, which option '{option}' of table `{table}` names; the job's part at \
+                 such a site waits until the site has the label",
                 few(&names)
             )
         })
@@ -292,8 +293,8 @@ pub async fn keep_streams(
     };
     if !before.keys().eq(now.keys()) || !before.values().zip(now.values()).all(alike) {
         return Err(Error::invalid(
-            "the new SQL would send other columns or streams than the parent's job reads; change the job \
-             there, with `efctl submit --replace`",
+            "the new SQL would send other columns or streams than the parent's job reads; change the job at \
+             the parent coordinator, with `efctl submit --replace`",
         ));
     }
     wanted.bridges = 0;
@@ -309,8 +310,9 @@ pub fn check_tables(old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
     };
     let tables = split.tables.iter().map(|table| format!("`{table}`")).collect::<Vec<_>>().join(", ");
     Err(Error::invalid(format!(
-        "rows that wait at sites are for {tables}, and would not reach all of them in the new revision; \
-         submit what is new as a job of its own, or leave the rows behind with --allow-non-restored-state"
+        "rows that wait at sites are for {tables}, and would not reach all of those tables in the new \
+         revision; submit what is new as a job of its own, or leave the rows behind with \
+         --allow-non-restored-state"
     ))
     .or_kind(ErrorKind::StateLoss))
 }

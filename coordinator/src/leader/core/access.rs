@@ -163,7 +163,10 @@ impl LeaderCore {
                     return Some(Error::new(ErrorCode::Conflict, message));
                 }
                 let there = self.meta.jobs.get(&submitted.job).filter(|job| !job.state.has_ended())?;
-                Some(Error::new(ErrorCode::Conflict, format!("job `{}` has been submitted meanwhile", there.id)))
+                Some(Error::new(
+                    ErrorCode::Conflict,
+                    format!("job `{}` has been submitted by another request meanwhile", there.id),
+                ))
             }
             _ => None,
         }

@@ -49,8 +49,8 @@ impl LeaderCore {
             match let_go {
                 _ if late_rows > 0 => format!(
                     "site `{site}` is back. Until {since} it has sent {late_rows} rows or partial results \
-                     behind event time, which had advanced without it; LATE in `efctl describe job` counts \
-                     the rows that were too late"
+                     behind event time, which had advanced without the site; LATE in `efctl describe job` \
+                     counts the rows that were too late"
                 ),
                 _ if joined => format!(
                     "site `{site}` has joined with old rows; event time was at {since} and does not wait for \

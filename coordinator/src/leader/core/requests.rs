@@ -54,8 +54,8 @@ impl LeaderCore {
         let response = match request {
             // `efctl run` accepts no other jobs, because its next start would not know about them.
             LeaderRequest::Submit(_) | LeaderRequest::Preview(_) if self.config.alone => {
-                let message = "this is `efctl run`, which runs only the job of its file; submit to a coordinator or to \
-                     `efctl serve`";
+                let message = "this process is `efctl run`, which runs only the job of its file; submit to a \
+                 coordinator or to `efctl serve`";
                 return Err(Error::new(ErrorCode::Conflict, message));
             }
             LeaderRequest::Submit(request) if request.part.is_some() => return self.submit_part(id, request),
@@ -114,7 +114,7 @@ impl LeaderCore {
                 if !job.checkpoints.iter().any(|record| record.epoch.0 == request.epoch) {
                     let kept: Vec<String> = job.checkpoints.iter().map(|record| record.epoch.to_string()).collect();
                     let message = format!(
-                        "checkpoint {} of job `{}` is not retained; there are: {}",
+                        "checkpoint {} of job `{}` is not retained; the retained checkpoints are: {}",
                         request.epoch,
                         job.id,
                         if kept.is_empty() { "none".into() } else { kept.join(", ") }

@@ -57,7 +57,10 @@ impl RaftDatabase {
         ef_store::create_directory(directory).map_err(|e| failed(&e))?;
         let lock = FileLock::take_at_start(&directory.join("lock")).map_err(|e| failed(&e))?;
         let lock = lock.ok_or_else(|| {
-            let message = format!("another process uses the raft log in `{}`: one at a time", directory.display());
+            let message = format!(
+                "another process uses the raft log in `{}`: only one process may use the log at a time",
+                directory.display()
+            );
             Error::new(ErrorCode::Conflict, message)
         })?;
         let log = directory.join("log");

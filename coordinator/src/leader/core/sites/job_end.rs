@@ -30,7 +30,8 @@ impl LeaderCore {
         let named = named(&offline);
         let message = format!(
             "job `{}` has parts at sites that are offline: {named}; rows that wait there would be lost. Stop \
-             it when they are back, with --savepoint to resume with them later, or with --force without them",
+             it when they are back, with --savepoint to resume with those rows later, or with --force to \
+             drop those rows",
             job.name
         );
         Err(Error::new(ErrorCode::Conflict, message))
