@@ -25,7 +25,7 @@ pub struct SessionId(pub u64);
 #[derive(Clone, Debug)]
 pub struct SiteChannel(Arc<watch::Sender<SiteJobListUpdate>>);
 
-/// The latest list of jobs that a site should run, or the error that ends its stream.
+/// The latest list of jobs that a site should run, or an error that ends the site's subscription.
 pub type SiteJobListUpdate = Result<SiteWanted, Error>;
 
 impl SiteChannel {

@@ -1,4 +1,4 @@
-//! Additions to DataFusion's logical plan: tables and functions of the file, nodes, and marked calls.
+//! Additions to DataFusion's logical plan: the tables and functions that the job's SQL declares, and streaming operators.
 
 pub mod as_of;
 pub mod catalog;

@@ -116,7 +116,7 @@ impl CsvDecoder {
     }
 
     /// Adds the record as the next row. Returns the number of fields that are NULL because they could not be read, and
-    /// the first such error. After an error the caller must truncate the columns.
+    /// the first such error. If it returns `Err`, the caller must truncate the columns.
     fn append(&mut self) -> std::result::Result<Option<(u64, CsvFieldError)>, CsvFieldError> {
         let lenient = self.options.on_error == OnError::Null;
         let mut nulled: Option<(u64, CsvFieldError)> = None;

@@ -159,8 +159,8 @@ impl<D: JournalStorage> DurableLog<D> {
         Ok(Some(written))
     }
 
-    /// Makes everything that was written durable, and returns the number after the last record. Err: the log ends at
-    /// [`Self::durable`] again.
+    /// Makes everything that was written durable, and returns the sequence number of the next record. On failure,
+    /// the records after [`Self::durable`] are discarded.
     pub fn sync(&mut self) -> io::Result<u64> {
         if self.next() > self.durable() {
             if let Err(error) = self.disk.sync() {

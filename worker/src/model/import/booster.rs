@@ -12,10 +12,10 @@ use std::collections::HashSet;
 
 const FEATURES_MAX: usize = 1 << 17;
 
-/// The most features that become separate inputs.
+/// Maximum number of features for which an imported model gets one named input each.
 const INPUTS_MAX: usize = 10_000;
 
-/// The most classes or regression targets.
+/// Maximum number of classes or regression targets.
 const OUTPUTS_MAX: usize = 1024;
 
 /// The most categories of all features together.
