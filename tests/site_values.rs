@@ -53,7 +53,7 @@ fn one_table_reads_the_broker_of_each_site_also_of_those_that_come_later_or_get_
     label(&mut fleet, 1, &brokers[1], "hall-1");
     let file = fleet.cloud.ctl.write_sql("fleet", TEXT);
     let submitted = fleet.cloud.ctl.efctl(&["submit", &file]).success();
-    let expected = "plant-c: no label `broker`, which option 'url' of table `message` names";
+    let expected = "plant-c: no label `broker`, which option 'url' of table `message` requires";
     assert!(submitted.stderr.contains(expected), "{}", submitted.stderr);
     let job = submitted_job(&submitted.stdout).expect("its id");
     let reason = "this site has no label `area`; start it with --label area=VALUE";

@@ -166,7 +166,7 @@ pub fn read(
         let fault = match line {
             Err(_) => "this line was altered after it was written to the audit log".into(),
             Ok(line) if line.before != before => {
-                "a line before this one was altered, taken out or added in the audit log".into()
+                "a line before this one was altered, removed or added in the audit log".into()
             }
             Ok(line) if line.index == head.index && fingerprint(text.as_bytes()).to_string() != head.hash => {
                 "this line was altered: the replicated log records a different last line".into()

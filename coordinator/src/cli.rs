@@ -70,13 +70,13 @@ pub fn main() -> std::process::ExitCode {
     let log = args.log;
     tracing_subscriber::registry().with(log.layer("info")).init();
     match ef_store::raise_descriptors() {
-        Ok(most) => tracing::info!("{most} files and connections may be open at a time"),
+        Ok(most) => tracing::info!("this process may have up to {most} files and connections open at a time"),
         Err(error) => tracing::warn!(%error, "cannot raise the limit of open files"),
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            tracing::error!(%error, "cannot start the runtime");
+            tracing::error!(%error, "cannot start the runtime for async tasks (tokio)");
             return std::process::ExitCode::FAILURE;
         }
     };

@@ -64,8 +64,8 @@ impl DeviceCoordinator {
     pub async fn ended(&mut self) -> Error {
         match (&mut self.leading).await {
             Ok(Err(error)) => error,
-            Ok(Ok(())) => Error::new(ErrorCode::Internal, "the leader has ended unexpectedly"),
-            Err(error) => Error::new(ErrorCode::Internal, format!("the leader failed: {error}")),
+            Ok(Ok(())) => Error::new(ErrorCode::Internal, "the coordinator's leader task has ended unexpectedly"),
+            Err(error) => Error::new(ErrorCode::Internal, format!("the coordinator's leader task failed: {error}")),
         }
     }
 }

@@ -103,9 +103,9 @@ impl FileLog {
 
 impl DecisionLog for FileLog {
     fn propose(&self, data: Bytes) -> Result<(), Error> {
-        self.0
-            .try_send(WriterRequest::Propose(data))
-            .map_err(|_| Error::new(ErrorCode::Unavailable, "too many decisions are queued for the coordinator's log"))
+        self.0.try_send(WriterRequest::Propose(data)).map_err(|_| {
+            Error::new(ErrorCode::Unavailable, "too many state changes are queued for the coordinator's log")
+        })
     }
 
     fn compact(&self, index: u64, state: Bytes) {
@@ -162,7 +162,7 @@ impl Writer {
         let (bytes, mut waits) = (record.encode(), false);
         while let Err(error) = self.file.write_all_at(&bytes, self.length).and_then(|()| self.file.sync_data()) {
             if !std::mem::replace(&mut waits, true) {
-                tracing::warn!(%error, "the coordinator's decisions wait until `{}` can be written", self.path.display());
+                tracing::warn!(%error, "the coordinator cannot change its state until its log `{}` can be written", self.path.display());
                 self.put_out(LogOutput::Full(true))?;
             }
             if self.outputs.is_closed() {

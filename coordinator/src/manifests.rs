@@ -88,7 +88,10 @@ impl ManifestStore {
         if !self.root.exists(&incarnation(next)).await? {
             return Ok(());
         }
-        let message = format!("another process runs this job now: incarnation {next} of `{}` is taken", self.job);
+        let message = format!(
+            "another process runs this job now: incarnation {next} of `{}` is already claimed by that process",
+            self.job
+        );
         Err(Error::new(ErrorCode::Conflict, message))
     }
 
@@ -264,7 +267,7 @@ fn lock(path: &Path) -> Result<FileLock> {
 }
 
 fn decode(bytes: &[u8], epoch: Epoch, shown: &str) -> Result<Manifest> {
-    let hint = "remove it to resume from an older checkpoint, or restore one by its path";
+    let hint = "remove this manifest to resume from an older checkpoint, or restore a checkpoint by its path";
     let manifest = Manifest::decode(bytes)
         .map_err(|e| Error::corrupt(format!("manifest `{shown}` is damaged: {}; {hint}", e.message)))?;
     if manifest.epoch != epoch {

@@ -93,7 +93,7 @@ impl RunningCoordinator {
             insecure || (!always && listen.ip().is_loopback() && http.is_none_or(|http| http.ip().is_loopback()));
         if open && !insecure && had_login(&data_dir) {
             tracing::warn!(
-                "no login is needed on {listen}, though this coordinator has required one before; --tls \
+                "no login is needed on {listen}, though this coordinator has required a login before; --tls \
                  requires a login again"
             );
         }

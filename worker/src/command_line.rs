@@ -109,13 +109,15 @@ pub fn main() -> ExitCode {
     let log = args.log;
     tracing_subscriber::registry().with(log.layer("info")).with(logs.clone().with_filter(LevelFilter::INFO)).init();
     match ef_store::raise_descriptors() {
-        Ok(most) => tracing::info!("{most} files and connections may be open at a time"),
+        Ok(most) => tracing::info!("this process may have up to {most} files and connections open at a time"),
         Err(error) => tracing::warn!(%error, "cannot raise the limit of open files"),
     }
     match run(args, clock, logs) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(left) => {
-            tracing::warn!("the tasks of {left} deployments have not stopped; they end with the process");
+            tracing::warn!(
+                "the tasks of {left} deployments have not stopped; they will end when the worker process exits"
+            );
             // Avoid `exit`, whose handlers would free resources that the threads of hanging tasks still use.
             // SAFETY: ends the process; standard output is flushed line by line.
             unsafe { libc::_exit(0) }

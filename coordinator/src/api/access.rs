@@ -43,7 +43,7 @@ impl AccessService {
     fn security(&self) -> std::result::Result<&Arc<CoordinatorCertificates>, Error> {
         self.security.as_ref().ok_or_else(|| {
             let message = "this coordinator works without TLS, so users cannot log in and machines cannot join; it uses \
-             TLS when --listen is an address that other machines reach";
+             TLS when --listen is an address that other machines can reach";
             Error::new(ErrorCode::Conflict, message)
         })
     }
@@ -230,7 +230,7 @@ impl access_server::Access for AccessService {
         if ends && !force && !now.waiting_for.is_empty() {
             let message = format!(
                 "the root certificate is being replaced, and these members still have a certificate signed \
-                 by the old root: {}; they renew it as soon as they are connected",
+                 by the old root: {}; they renew their certificates as soon as they are connected",
                 now.waiting_for.join(", ")
             );
             return Err(Error::new(ErrorCode::Conflict, message).into());
@@ -243,8 +243,8 @@ impl access_server::Access for AccessService {
             let offline: Vec<&str> = offline.map(|member| member.name.as_str()).collect();
             if !offline.is_empty() {
                 let message = format!(
-                    "the root was replaced several times while these members were offline, and the next \
-                     replacement locks them out: {}; revoke them, or use --force",
+                    "the root certificate was replaced several times while these members were offline, and \
+                     the next replacement locks them out: {}; revoke them, or use --force",
                     offline.join(", ")
                 );
                 return Err(Error::new(ErrorCode::Conflict, message).into());

@@ -37,7 +37,10 @@ impl ControlService {
         let request = Ask::DescribeJob(JobRequest { job });
         let id = ask!(handle, request, Answer::Job(description) => description.job.map(|job| job.id))?;
         id.ok_or_else(|| {
-            Error::new(ef_proto::error::ErrorCode::Internal, "the coordinator described a job without its id")
+            Error::new(
+                ef_proto::error::ErrorCode::Internal,
+                "the coordinator's response describes a job but lacks the job's id",
+            )
         })
     }
 }

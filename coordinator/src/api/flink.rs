@@ -135,7 +135,7 @@ impl FromRequestParts<LeaderHandle> for FlinkJobPath {
         let Path(path) = path.map_err(|error| Error::invalid(error.body_text()))?;
         let id = path.get("job").map(|id| id.to_ascii_lowercase()).unwrap_or_default();
         let row = job_rows(&handle).await?.into_iter().find(|row| job_id(&row.id) == id);
-        let missing = || Error::new(ErrorCode::NotFound, "there is no job with this id; /jobs lists the ids");
+        let missing = || Error::new(ErrorCode::NotFound, "there is no job with this id; GET /jobs lists the ids");
         Ok(FlinkJobPath { handle, row: row.ok_or_else(missing)?, path })
     }
 }

@@ -165,7 +165,7 @@ fn jobs(page: &mut MetricsWriter, jobs: &[JobMetrics], now_ms: u64) {
         let last = last(j).filter(|_| j.job.ended_at_ms == 0);
         last.map(|_| seconds(now_ms.saturating_sub(j.job.last_checkpoint_at_ms)))
     };
-    let help = "Time since the last completed checkpoint, of a job that has not ended.";
+    let help = "Time since the last completed checkpoint; only for jobs that have not ended.";
     family("last_checkpoint_age_seconds", "gauge", help, &|j| Some(age(j)?.to_string()));
     let help = "Duration of the last completed checkpoint, from its trigger until it was recorded.";
     family("last_checkpoint_duration_seconds", "gauge", help, &|j| {
@@ -192,7 +192,7 @@ fn checkpoint_parts(page: &mut MetricsWriter, jobs: &[JobMetrics]) {
         page.family(
             &part.metric(),
             "gauge",
-            &format!("Time of the newest checkpoint in its slowest task. {}", part.help()),
+            &format!("Time that the slowest task spent on this phase of the newest checkpoint. {}", part.help()),
         );
         for JobMetrics { job, slowest, .. } in jobs {
             let parts = slowest.iter().map(|task| CounterValues::from(&task.parts));
@@ -334,7 +334,7 @@ fn sites(page: &mut MetricsWriter, sites: &[Site], now_ms: u64) {
     family("up", "1 for a site that is connected, 0 for one that is offline.", &|s| {
         u64::from(s.state == "CONNECTED").to_string()
     });
-    let help = "Rows that wait at the site to be sent here, as last reported.";
+    let help = "Rows buffered at the site that wait to be sent to this cluster, as last reported.";
     family("backlog_rows", help, &|s| backlogs(s).iter().map(|backlog| backlog.rows).sum::<u64>().to_string());
     let help = "Bytes of the rows that wait at the site.";
     family("backlog_bytes", help, &|s| backlogs(s).iter().map(|backlog| backlog.bytes).sum::<u64>().to_string());
@@ -343,7 +343,7 @@ fn sites(page: &mut MetricsWriter, sites: &[Site], now_ms: u64) {
         oldest.map_or(0.0, |since_ms| seconds(now_ms.saturating_sub(since_ms))).to_string()
     });
     for counter in Counter::ALL.into_iter().filter(|counter| counter.is_told()) {
-        let help = format!("{} At the site.", counter.help());
+        let help = format!("{} Counted at the site.", counter.help());
         family(counter.name(), &help, &|s| s.jobs.iter().map(|job| job.lost()[counter]).sum::<u64>().to_string());
     }
     family("free_bytes", "Free disk space at the site, as last reported.", &|s| s.free_bytes.to_string());

@@ -168,7 +168,7 @@ const HTTP_USUAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 
 pub async fn bind(grpc: SocketAddr, http: Option<SocketAddr>) -> Result<ApiListeners, Error> {
     let bind = |address: SocketAddr, whom: &str, flag: &str| {
         let listener = listen(address).and_then(|listener| Ok((listener.local_addr()?, listener)));
-        let hint = format!("{flag} chooses another address, and port 0 a free one");
+        let hint = format!("use {flag} to choose another address; port 0 selects a free port");
         listener.map_err(|e| {
             Error::new(ErrorCode::Unavailable, format!("cannot listen for {whom} at {address}: {e}; {hint}"))
         })

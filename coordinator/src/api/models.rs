@@ -99,7 +99,7 @@ fn with_uses(models: &ModelCoordinator, caller: &ApiCaller, mut model: ModelDesc
 }
 
 pub(super) fn present(models: &Option<ModelCoordinator>) -> std::result::Result<&ModelCoordinator, Error> {
-    models.as_ref().ok_or_else(|| Error::invalid("this process has no registry of models"))
+    models.as_ref().ok_or_else(|| Error::invalid("this process has no model registry"))
 }
 
 pub(super) async fn list(

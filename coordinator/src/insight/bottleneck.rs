@@ -165,7 +165,8 @@ impl<'a> JobLoad<'a> {
             let text = format!("{text} Its rows are skewed: {}.", hot_subtask(load));
             let (mut remedy, mut commands) = (self.skew_remedy(load.task), Vec::new());
             if matches!(op.kind, OperatorKind::Sink(_)) && op.id != load.task.root {
-                remedy += " Or give the sink a parallelism of its own, which spreads its rows; those of one key may lose their order.";
+                remedy += " Or give the sink a parallelism of its own, which spreads the rows over its subtasks; rows \
+                 of the same key may then be written out of order.";
                 let operator = quoted(&format!("{}={}", op.name, op.parallelism + 1));
                 commands.push(format!("efctl rescale {} --operator {operator}", job.id));
             }
@@ -189,7 +190,10 @@ impl<'a> JobLoad<'a> {
         let (op, share) = (sink.or(operators().next_back())?, percent(load.pace.blocked));
         let (text, remedy) = match sink {
             Some(_) => (
-                format!("`{}` is the bottleneck: its task waits {share} of the time for it to accept rows.", op.name),
+                format!(
+                    "`{}` is the bottleneck: its task waits {share} of the time for this sink to accept rows.",
+                    op.name
+                ),
                 remedy(op),
             ),
             None => (

@@ -9,8 +9,8 @@ use std::path::Path;
 /// Certificates are renewed halfway through their lifetime. One with less than this share left has missed its renewal.
 const LIFE_MIN: f64 = 0.2;
 
-pub const DISK_REMEDY: &str = "Free up space on the disk of --data-dir; `du` shows what fills it. Move files that are not EdgeFlow's and \
- finished files of tables elsewhere, or dispose of old savepoints. Delete nothing else in the data \
+pub const DISK_REMEDY: &str = "Free up space on the disk of --data-dir; `du` shows what fills it. Move unrelated files and the finished \
+ output files of tables to another disk, or dispose of old savepoints. Delete nothing else in the data \
  directory. Jobs resume automatically.";
 
 /// `efctl why` reports refused API calls for this long after the last one.
@@ -22,7 +22,8 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 
 pub fn lost_worker(id: &str, silent_ms: u64) -> Finding {
     let text = format!("Worker `{id}` has not reported for {}.", span(silent_ms));
-    let remedy = "Check the worker's machine and log, and start the worker again. If it is gone for good, cordon it.";
+    let remedy = "Check the worker's machine and log, and start the worker again. If it is gone for good, cordon it so \
+     that it gets no new tasks.";
     let commands = [format!("efctl describe worker {}", quoted(id)), format!("efctl cordon {}", quoted(id))];
     FindingSubject::named("worker", id).finds(FindingSeverity::Warning, "worker_lost", text, remedy, &commands)
 }
@@ -40,7 +41,8 @@ pub fn versions<'a>(own: &str, machines: impl Iterator<Item = (FindingSubject<'a
         "An upgrade is half done: {} `{}` runs {version}, and the coordinator {own}.{more}",
         first.about, first.name
     );
-    let remedy = "Install the same version everywhere and start the processes again. Drain a worker first.";
+    let remedy =
+        "Install the same version everywhere and start the processes again. Drain each worker before you restart it.";
     let commands = ["efctl get workers -o wide".to_string(), "efctl get sites -o wide".into()];
     Some(first.finds(FindingSeverity::Warning, "versions", text, remedy, &commands))
 }
@@ -55,7 +57,8 @@ pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms:
         _ => (FindingSeverity::Warning, format!("expires in {}, and was not renewed", span(left_ms))),
     };
     if holder.name.is_empty() {
-        let remedy = "Put a new certificate into the file of --tls-cert; it is read without a restart.";
+        let remedy =
+            "Put a new certificate into the file that --tls-cert names; the coordinator reads it without a restart.";
         return Some(holder.finds(
             severity,
             "certificate",
@@ -65,7 +68,7 @@ pub fn certificate(holder: FindingSubject<'_>, issued_at_ms: u64, expires_at_ms:
         ));
     }
     let text = format!("The certificate of {} `{}` {when}.", holder.about, holder.name);
-    let remedy = "The certificate is renewed when that machine connects: start the machine, bring its link back, and \
+    let remedy = "The certificate is renewed when that machine connects: start the machine, restore its network link, and \
      check its clock. If it is gone for good, revoke it.";
     let commands = ["efctl get members".into(), format!("efctl revoke {} {}", holder.about, quoted(holder.name))];
     Some(holder.finds(severity, "certificate", text, remedy, &commands))

@@ -42,8 +42,9 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     found.extend(facts.waits.filter(|_| !is_explained).map(|kind| waits(&facts, kind)));
     found.extend(facts.losses.iter().map(|(counter, sum, first)| loss(facts.job, *counter, *sum, *first)));
     if facts.is_changing && found.iter().any(|found| matches!(found.kind.as_str(), "bottleneck" | "skew")) {
-        let text =
-            "A change of the job waits for a checkpoint, whose barrier waits behind the rows of the bottleneck.".into();
+        let text = "A change of the job waits for a checkpoint, whose barrier is queued behind the rows at the \
+             bottleneck operator."
+            .into();
         let commands = [format!("efctl get checkpoints {}", facts.job.id)];
         found.push(facts.job.finds(
             FindingSeverity::Notice,
@@ -78,8 +79,8 @@ fn failed(facts: &JobDiagnosisInput<'_>) -> Option<Finding> {
 }
 
 const STORE_REMEDY: &str = "Make the state store reachable and writable again; the job then resumes automatically. If its bucket or \
- directory was deleted, restore it from a backup. Without one, create it again and submit the job from \
- scratch: its old state is gone.";
+ directory was deleted, restore it from a backup. Without a backup, create the bucket or directory again and \
+ submit the job from scratch: its old state is gone.";
 
 /// The advice for an unreachable checkpoint store. No data is lost, so it does not suggest starting from scratch.
 const STORE_UNREACHABLE_REMEDY: &str =
@@ -102,11 +103,11 @@ fn failure_remedy(cause: ErrorKind) -> &'static str {
         }
         ErrorKind::Input => {
             "If a row cannot be read, fix it in the source, or give the table an 'error.table' for such \
-             rows, or let its format skip them, as 'json.ignore-parse-errors' = 'true' does."
+             rows, or let its format skip them, for example with 'json.ignore-parse-errors' = 'true'."
         }
         _ => {
-            "Fix the cause. If one row causes it each time, change the query: TRY_CAST, or a WHERE that \
-             leaves the row out."
+            "Fix the cause. If one row causes the failure each time, change the query: use TRY_CAST, or a \
+             WHERE clause that filters the row out."
         }
     }
 }
@@ -130,7 +131,8 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
         ),
         StallKind::Room => (
             "waits for free space in a log",
-            "Restore the receiver of the buffered rows, or raise the log's size limit in its table's options.",
+            "Restore the connection to the system that receives the buffered rows, or raise the size limit \
+             of the on-disk log in the table's options.",
             &["efctl submit FILE --replace JOB"],
         ),
         StallKind::Workers => (
@@ -154,16 +156,16 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
         StallKind::Checkpoint => ("completes no checkpoint", store_remedy(cause), &["efctl get checkpoints JOB"]),
         StallKind::EventTime => (
             "holds results back",
-            "Bring back the silent source or site, or give the table a 'scan.watermark.idle-timeout'.",
+            "Restore the source or site that sends no rows, or give the table a 'scan.watermark.idle-timeout'.",
             &["efctl describe job JOB"],
         ),
         StallKind::Site => (
             "waits for a site",
-            "Check that site: its own web UI and `efctl why` there show more.",
+            "Check that site: open the site's own web UI, or run `efctl why` at the site, for details.",
             &["efctl get sites -o wide"],
         ),
         StallKind::Model => (
-            "does not use the champion of its model",
+            "does not use the champion version of its model",
             "Promote a version that fits the job's CREATE MODEL, roll the model back, or change the declared columns.",
             &["efctl model describe MODEL", "efctl model rollback MODEL"],
         ),
@@ -181,12 +183,12 @@ fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>
     let first = first.map(|first| format!(" The first: {first}")).unwrap_or_default();
     let mend = match counter {
         Counter::BadRows | Counter::FailedFields => {
-            "Fix the sender, or the table's columns and format. An 'error.table' keeps such rows; if there \
-             is one, they are in it."
+            "Fix the sender, or the table's columns and format. An 'error.table' keeps such rows; if the \
+             table has an error table, look for the rows there."
         }
         Counter::DroppedRows => {
-            "The job's events and log show which rows are skipped. A sink's 'error.table' keeps the rows that its \
-             server rejects; if there is one, they are in it."
+            "The job's events and log show which rows are skipped. A sink's 'error.table' keeps the rows \
+             that its server rejects; if the sink has an error table, look for the rows there."
         }
         Counter::LateRows => "Allow more out-of-orderness in WATERMARK FOR, or keep late rows in a 'late.table'.",
         _ => "The job's events and log show which rows are skipped.",

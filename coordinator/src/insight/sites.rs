@@ -68,7 +68,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         let when = if left_ms == 0 { "by now".into() } else { format!("in {}", span(left_ms)) };
         let waiting = size(by_now(site, jobs, now_ms).0.bytes);
         let text = format!(
-            "{}, and its disk fills: about {waiting} wait there, and it is out of space {when}.",
+            "{}, and its disk fills: about {waiting} of rows wait there, and the site is out of space {when}.",
             offline_for()
         );
         return Some(subject.finds(
@@ -90,7 +90,8 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     if filled >= FILLED {
         let text =
             format!("The disk of site `{name}` is filling up: its log of waiting rows is {} full.", percent(filled));
-        let mend = format!("The site's link is too slow, or the job here does not accept the rows. {disk_remedy}");
+        let mend =
+            format!("The site's link is too slow, or the job in this cluster does not accept the rows. {disk_remedy}");
         return Some(subject.finds(FindingSeverity::Warning, "site_disk", text, &mend, &[describe()]));
     }
     if (1..FREE_BYTES_MIN).contains(&site.free_bytes) {
@@ -105,7 +106,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     }
     (site.state == "CLONED").then(|| {
         let text = format!("Two machines connect as site `{name}`.");
-        let mend = "Give one of the two machines another --site and an empty data directory.";
+        let mend = "Give one of the two machines a different --site name and an empty data directory.";
         subject.finds(FindingSeverity::Warning, "site_cloned", text, mend, &[describe()])
     })
 }

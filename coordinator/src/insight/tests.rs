@@ -167,7 +167,11 @@ fn offline_site_gets_disk_finding_six_hours_before_it_is_full() {
     let site = Site { name: "a b'; reboot".into(), state: "AWAY".into(), seen_at_ms: HOUR, ..Site::default() };
     let after = |hours: u64| sites::finding(&site, &jobs, (1 + hours) * HOUR).expect("it is away");
     assert_eq!([3, 5, 20].map(|hours| after(hours).kind), ["site_away", "site_disk", "site_disk"]);
-    assert!(after(5).text.ends_with("about 5 kB wait there, and it is out of space in 5 h."), "{}", after(5).text);
+    assert!(
+        after(5).text.ends_with("about 5 kB of rows wait there, and the site is out of space in 5 h."),
+        "{}",
+        after(5).text
+    );
     assert_eq!(after(5).commands, [r"efctl describe site 'a b'\''; reboot'"]);
     assert_eq!(sites::finding(&Site { state: "CONNECTED".into(), ..site }, &jobs, 9 * HOUR), None);
     assert_eq!(formatting::quoted("plant-a/line-3"), "plant-a/line-3");

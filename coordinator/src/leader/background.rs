@@ -167,7 +167,7 @@ pub async fn submit(
     }
     if !caller.sees(&made.plan.name) {
         let (who, jobs) = (&caller.name, caller.jobs.join(", "));
-        let message = format!("`{who}` may submit jobs named {jobs}, and this one is `{}`", made.plan.name);
+        let message = format!("`{who}` may submit jobs named {jobs}, but this job is named `{}`", made.plan.name);
         return Err(Error::new(ErrorCode::Denied, message));
     }
     let config = JobConfig::parse(&made.plan.config).map_err(|error| Error::invalid(error.to_string()))?;
@@ -217,9 +217,9 @@ pub async fn submit(
         tier_split::check_columns(&waiting, &bridges)?;
     } else if restored.is_some() && part.is_some() {
         notices.push(
-            "the part at the sites starts from scratch, and reads its tables from their beginning: sites \
-             resume only in the first job that starts from the savepoint of `efctl stop --savepoint`. To \
-             change a running job, use --replace"
+            "the job's part at the sites starts from scratch, and reads its tables from their beginning: \
+             sites resume only in the first job that starts from the savepoint of `efctl stop --savepoint`. \
+             To change a running job, use --replace"
                 .into(),
         );
     }
@@ -404,7 +404,7 @@ pub async fn replace(
         let kept = &job.state_root;
         return Err(Error::invalid(format!(
             "SET 'execution.checkpointing.dir' = '{dir}': the job keeps its checkpoints in `{kept}`; a new \
-             revision cannot change that directory"
+             revision of the job cannot change that directory"
         )));
     }
     let manifest = match (manifest, job.newest()) {

@@ -464,7 +464,9 @@ impl LeaderLoop {
                 match work.await {
                     // A send error means that the loop has ended and the process is exiting.
                     Ok(event) => drop(results.send(event).await),
-                    Err(error) => tracing::warn!(%error, "a job that waits for workers cannot be divided among sites"),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot split a job that waits for workers into the parts that run at sites")
+                    }
                 }
             });
             return;

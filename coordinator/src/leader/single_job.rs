@@ -162,7 +162,8 @@ impl DecisionRecorder {
                             return;
                         }
                         Err(error) => {
-                            tracing::warn!(%error, "cannot claim the state directory, so the job cannot be deployed again yet");
+                            tracing::warn!(%error, "cannot take ownership of the state directory, so the job cannot be deployed \
+                             again yet");
                             tokio::time::sleep(AGAIN).await;
                         }
                     }

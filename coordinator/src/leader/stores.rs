@@ -64,8 +64,8 @@ impl CheckpointLocation {
         Err(Error::new(
             ErrorCode::NotFound,
             format!(
-                "`{place}` has no checkpoints of job `{job}`; if they have been moved, start the coordinator with --state DIR, \
-                 where they are in DIR/jobs/{job}"
+                "`{place}` has no checkpoints of job `{job}`; if they have been moved, start the coordinator \
+                 with --state DIR, such that the checkpoints are in DIR/jobs/{job}"
             ),
         ))
     }

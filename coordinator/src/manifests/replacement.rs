@@ -52,8 +52,8 @@ pub fn check_plans(old: &Plan, new: &Plan) -> Result<Vec<String>> {
 
 fn other_table(table: &str, what: &str) -> Error {
     Error::invalid(format!(
-        "table `{table}`: {what}, so that the job cannot resume from its position; give the changed table \
-         another name: then it starts from scratch"
+        "table `{table}`: {what}, so the job cannot resume from its position in this table; give the changed \
+         table another name: then it starts from scratch"
     ))
 }
 
@@ -68,7 +68,7 @@ fn source(old: &SourceConnector, new: &SourceConnector) -> std::result::Result<V
             }
             if new.monitor_interval_ms.is_none() && old.path != new.path {
                 return Err(format!(
-                    "'path' was `{}` and is `{}`, and the list of files was fixed when the job started",
+                    "'path' was `{}` and is `{}`, but the list of files was fixed when the job started",
                     old.path, new.path
                 ));
             }
@@ -88,7 +88,8 @@ fn source(old: &SourceConnector, new: &SourceConnector) -> std::result::Result<V
             if old.topics != new.topics {
                 let (was, is) = (named(&old.topics), named(&new.topics));
                 notices.push(format!(
-                    "reads `{is}`, and no longer `{was}`; topics that it has not read before are read from their beginning"
+                    "reads `{is}`, and no longer `{was}`; topics that the job has not read before are read \
+                     from their beginning"
                 ));
             }
         }
@@ -134,7 +135,10 @@ fn sink(old: &SinkConnector, new: &SinkConnector) -> std::result::Result<(), Str
         && (&old.stream, &old.site) != (&new.stream, &new.site)
     {
         let (was, is) = ((&old.stream, &old.site), (&new.stream, &new.site));
-        return Err(format!("'stream' and 'site' were '{}' and '{}' and are '{}' and '{}'", was.0, was.1, is.0, is.1));
+        return Err(format!(
+            "'stream' and 'site' were '{}' and '{}' and are now '{}' and '{}'",
+            was.0, was.1, is.0, is.1
+        ));
     }
     if let (SinkConnector::Described(old), SinkConnector::Described(new)) = (old, new) {
         return same_identity(&old.connector, &new.connector);
@@ -210,7 +214,7 @@ mod tests {
         let sends = |site: &str, port: u16| {
             format!("'connector' = 'bridge', 'stream' = 'x', 'site' = '{site}', 'address' = '127.0.0.1:{port}'")
         };
-        assert!(both(&sends("a", 1), &sends("b", 1)).expect_err("rows wait").message.contains("are 'x' and 'b'"));
+        assert!(both(&sends("a", 1), &sends("b", 1)).expect_err("rows wait").message.contains("are now 'x' and 'b'"));
         assert_eq!(both(&sends("a", 1), &sends("a", 2)), Ok(vec![]));
         for (old, new) in [(print, &files("/a")[..]), (&files("/a"), &files("/b"))] {
             assert_eq!(both(old, new), Ok(vec![]));

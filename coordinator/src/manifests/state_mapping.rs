@@ -9,7 +9,7 @@ use ef_proto::wire::generated::control::StateMapping;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The advice, appended to error messages, on how to start operators without state in a resumed job.
-pub(super) const FRESH_START_HINT: &str = "let it start from scratch with --allow-non-restored-state";
+pub(super) const FRESH_START_HINT: &str = "let the job start from scratch with --allow-non-restored-state";
 
 /// Lists how a savepoint's state maps to a plan: one entry for each of the plan's stateful operators, in order, then
 /// one for each operator whose state is not restored.
@@ -110,8 +110,8 @@ fn unprepared<'a>(manifest: &Manifest, plan: &'a Plan) -> impl Iterator<Item = (
 pub(super) fn check_updates(manifest: &Manifest, plan: &Plan, fresh_start_hint: &str) -> Result<()> {
     let Some((new, from)) = unprepared(manifest, plan).next() else { return Ok(()) };
     Err(Error::invalid(format!(
-        "`{}` is new, and `{}` would retract rows from it that the new aggregation has never received; put \
-         what is new into a job of its own, or {fresh_start_hint}",
+        "`{}` is new, and `{}` would retract rows from it that the new aggregation has never received; \
+         submit the new statements as a separate job, or {fresh_start_hint}",
         new.name, from.name
     ))
     .or_kind(ErrorKind::StateLoss))
@@ -122,7 +122,7 @@ pub fn half_read(manifest: &Manifest, plan: &Plan) -> Vec<String> {
     let of_table = |(new, from): (&PlanOperator, &PlanOperator)| match &from.kind {
         OperatorKind::Source(source) => Some(format!(
             "table `{}` resumes from its position: `{}` lacks the rows before that position, and updates \
-             still retract them; under another name the table is read from its beginning",
+             still retract them; rename the table to read it from its beginning",
             source.table, new.name
         )),
         _ => None,

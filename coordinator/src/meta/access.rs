@@ -137,8 +137,8 @@ impl MemberRecord {
     pub fn check_place(&self, tier: Tier, site: &str) -> Result<(), Error> {
         let wrong = |what: &str, found: &dyn std::fmt::Display, granted: &dyn std::fmt::Display| {
             let message = format!(
-                "`{}` joined for the {what} `{granted}`, but reports that it is in `{found}`; only what its \
-                 join token grants is accepted",
+                "`{}` joined for the {what} `{granted}`, but reports that it is in `{found}`; a member may \
+                 only be in the {what} that its join token grants",
                 self.name
             );
             Err(Error::new(ErrorCode::Denied, message))

@@ -120,7 +120,7 @@ impl ClusterMetadata {
                 }
                 job.checkpoints.push(checkpoint);
                 if job.parts == SitePartsMode::Claimed && !job.awaits_sites() {
-                    job.event(at_ms, "SITE", "the job has taken over the parts at the sites");
+                    job.event(at_ms, "SITE", "the job has taken over the parts that an earlier job left at the sites");
                     let line = job.part.as_ref().map(|part| part.job.clone());
                     line.iter().for_each(|line| self.release(line));
                 }

@@ -94,7 +94,7 @@ impl JobRecord {
         if let Some(text) = more.text() {
             self.replacement = Some(ReplacementStatus { revision: text.revision, stage: ReplacementStage::Waiting });
         }
-        self.event(at_ms, more.kind(), format!("{}; after the next checkpoint", more.message));
+        self.event(at_ms, more.kind(), format!("{}; takes effect after the next checkpoint", more.message));
         if let Some(pending) = &mut self.pending {
             pending.regions.extend(more.regions);
             pending.regions.sort_unstable();
@@ -145,7 +145,11 @@ impl JobRecord {
     pub fn confirm(&mut self, at_ms: u64, epoch: Epoch) {
         if self.before.take().is_some() {
             let revision = self.revision;
-            self.event(at_ms, "REPLACE", format!("revision {revision} runs: checkpoint {epoch} is its first"));
+            self.event(
+                at_ms,
+                "REPLACE",
+                format!("revision {revision} runs: checkpoint {epoch} is its first checkpoint"),
+            );
             self.settle(revision, ReplacementStage::Running);
             self.end_inheritance();
         }

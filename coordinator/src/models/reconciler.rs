@@ -167,7 +167,8 @@ impl ModelReconciler {
         let before = known.change.number;
         let read_error = async { self.models.open(key.0)?.refresh(&key.1, &mut known.change).await }.await.err();
         if let Some(error) = read_error.as_ref().filter(|_| known.read_error.is_none()) {
-            tracing::warn!(%error, "the log of model `{}` cannot be read; jobs keep their versions", key.1);
+            tracing::warn!(%error, "the version history of model `{}` cannot be read from the model registry; jobs keep the model \
+             versions that they use now", key.1);
         }
         known.read_error = read_error.map(|error| error.message);
         if known.change.number != before {

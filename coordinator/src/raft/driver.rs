@@ -246,7 +246,10 @@ impl RaftDriver {
         let mut waits = false;
         while (self.free)() < FREE_BYTES + bytes as u64 {
             if !std::mem::replace(&mut waits, true) {
-                tracing::warn!("the disk of the replicated log is full; decisions wait until there is free space");
+                tracing::warn!(
+                    "the disk of the replicated log is full; changes to the coordinator's state wait until there \
+                 is free space"
+                );
                 self.put_out(LogOutput::Full(true)).await?;
             }
             tokio::select! {

@@ -26,7 +26,9 @@ impl<C> OutputChannel<C> {
     pub fn send(&self, frame: StreamElement) -> Result<(), SendError> {
         match self {
             OutputChannel::Local(sender) => sender.send(frame).map_err(|_| SendError::Closed),
-            OutputChannel::Remote(_) if !CLUSTER => unreachable!("a standalone binary has one worker"),
+            OutputChannel::Remote(_) if !CLUSTER => {
+                unreachable!("a standalone binary has only one worker, so it has no remote channels")
+            }
             OutputChannel::Remote(remote) => remote.send(frame),
         }
     }

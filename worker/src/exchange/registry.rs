@@ -80,7 +80,7 @@ impl GateRegistry {
         {
             let message = format!(
                 "deployment {id} is registered too late: the job was restarted, and this worker already has \
-                 its newer incarnation {newest}"
+                 the job's newer deployment, incarnation {newest}"
             );
             return Err(Error::new(ErrorCode::Conflict, message));
         }
@@ -138,8 +138,8 @@ impl GateRegistry {
             && newest > id.incarnation
         {
             return Some(Err(refused(format!(
-                "deployment {id} is over: the job was restarted, and this worker already has its newer \
-                 incarnation {newest}"
+                "deployment {id} is over: the job was restarted, and this worker already has the job's newer \
+                 deployment, incarnation {newest}"
             ))));
         }
         let gate = deployments.get_mut(id)?.get_mut(&task);
@@ -155,7 +155,8 @@ impl GateRegistry {
         };
         if let Some(caller) = caller.filter(|caller| **caller != incoming.worker) {
             return Some(Err(refused(format!(
-                "channel {channel} of task {task} of deployment {id} is for worker {}, not for {caller}",
+                "channel {channel} of task {task} of deployment {id} expects rows from worker {}, not from \
+                 {caller}",
                 incoming.worker
             ))));
         }

@@ -195,8 +195,8 @@ impl RemoteChannelReader {
         let wire::Data { metadata, body, credit_bytes } = data;
         if (body.len() as u64) > credit_bytes {
             return Err(format!(
-                "received a batch of {} bytes that claims to take {credit_bytes} bytes of flow-control \
-                 credit, less than its size",
+                "received a batch of {} bytes that declares only {credit_bytes} bytes of flow-control \
+                 credit; the credit must cover the batch's size",
                 body.len()
             ));
         }

@@ -71,7 +71,8 @@ pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize, old: Option<&Mo
         (0..inputs).flat_map(|input| fitted.iter().skip(input).step_by(inputs + 1).map(|value| f64::from(*value)));
     let columns: Vec<f64> = columns.collect();
     let grown = std::panic::catch_unwind(|| library::grow(learner, &columns, &targets));
-    let (mut trees, base) = grown.map_err(|_| Error::invalid("no trees can be fitted to these training rows"))??;
+    let (mut trees, base) = grown
+        .map_err(|_| Error::invalid("cannot train boosted trees: no trees can be fitted to these training rows"))??;
     let mut nodes = 0;
     trees.retain(|tree| {
         nodes += tree.len();

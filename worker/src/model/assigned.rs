@@ -93,9 +93,8 @@ impl ModelGeneration {
         let mut generation = ModelGeneration { number: assignment.generation, operators: BTreeMap::new() };
         for (id, kind) in operators {
             let Some(reference) = kind.about().reference() else { continue };
-            let missing = || {
-                Error::new(ErrorCode::Internal, format!("the job's assignment of model versions lacks `{reference}`"))
-            };
+            let missing =
+                || Error::new(ErrorCode::Internal, format!("no version of model `{reference}` is assigned to the job"));
             let served = assignment.of(reference).ok_or_else(missing)?;
             let mut loaded = LoadedVersions::default();
             loaded.served.clone_from(served);
@@ -112,8 +111,8 @@ impl ModelGeneration {
                     let (found, wanted, model) = (loaded.profile.len(), bins.features.len(), &reference.model);
                     if found != 0 && found != wanted {
                         let message = format!(
-                            "version {number} of `{model}` has a feature profile for {found} inputs, but \
-                             {wanted} are needed"
+                            "version {number} of `{model}` has a feature profile (the distribution of its \
+                             training data) for {found} inputs, but {wanted} are needed"
                         );
                         return Err(Error::invalid(message)
                             .about(ErrorSubject::Model { name: model.clone(), version: *number }));
@@ -140,7 +139,9 @@ async fn runner(
     let load = async {
         let turn = FETCHING.acquire().await.expect("it is never closed");
         let file = registry.file(&version.sha256).await.map_err(|error| match error.code {
-            ErrorCode::NotFound => error.with_message(format!("{error}; register the same file again, under any name")),
+            ErrorCode::NotFound => error.with_message(format!(
+                "{error}; register the same file again, under any name, to restore it in the model registry"
+            )),
             _ => error,
         })?;
         let (answer, answered) = oneshot::channel();
@@ -185,8 +186,12 @@ impl ActiveModelVersions {
         if generation != self.generation {
             let offered = lock(&self.offered.0);
             let loaded = offered.operators.get(&self.operator).filter(|_| offered.number == generation);
-            let missing =
-                || Error::new(ErrorCode::Internal, format!("generation {generation} of the models is not loaded"));
+            let missing = || {
+                Error::new(
+                    ErrorCode::Internal,
+                    format!("generation {generation} of the job's model versions is not loaded on this worker"),
+                )
+            };
             (self.generation, self.loaded) = (generation, loaded.ok_or_else(missing)?.clone());
         }
         Ok(())

@@ -145,7 +145,8 @@ pub fn bound_columns(
     valid: Option<NullBuffer>,
 ) -> Result<Vec<ArrayRef>> {
     let column = |(field, binding): (&ef_proto::schema::Field, &String)| {
-        let wrong = || Error::invalid(format!("model output `{}` cannot be mapped to `{binding}`", field.name));
+        let wrong =
+            || Error::invalid(format!("model output `{}` cannot be mapped to the ONNX output `{binding}`", field.name));
         let bound = ModelOutputBinding::named(binding, names).ok_or_else(wrong)?;
         let (mut column, tensor) = (OutputColumnBuilder::new(&field.ty)?, &tensors[bound.output]);
         let width = column.extend(tensor, bound, tensor.shape[0]).ok_or_else(wrong)?;

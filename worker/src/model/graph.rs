@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// ONNX operators that the tract library miscomputes or cannot load, each with the alternative to suggest in the error.
 const REFUSED: [(&str, &str); 5] = [
     ("QLinearAdd", "export the model without quantising additions"),
-    ("QLinearSoftmax", "export with Softmax in floats"),
+    ("QLinearSoftmax", "export the model with Softmax in floats, not quantised"),
     ("DictVectorizer", "export the model with one input per column"),
     ("StringNormalizer", "export the model without its text vectorizer, and compute the features in SQL"),
     ("TfIdfVectorizer", "export the model without its text vectorizer, and compute the features in SQL"),
@@ -282,7 +282,8 @@ pub fn needs_tract(bytes: &[u8]) -> bool {
 pub fn refuse(graph: &onnx::OnnxGraph) -> std::result::Result<(), String> {
     if let Some(tensor) = graph.initializer.iter().find(|tensor| tensor.data_location == 1) {
         return Err(format!(
-            "keeps `{}` in another file; register the model with `efctl model register`, which embeds that file",
+            "keeps the tensor `{}` in another file; register the model with `efctl model register`, which \
+             embeds that file",
             tensor.name
         ));
     }

@@ -205,7 +205,7 @@ fn misfit(ports: &[ModelGraphInput], fields: &[Field]) -> String {
             Some([_, rest @ ..]) if rest.len() > 1 => {
                 match rest.iter().try_fold(1usize, |n, dim| n.checked_mul((*dim)?)) {
                     Some(n) => format!("one ARRAY<FLOAT> of {n} values"),
-                    None => "an export in which only the first axis is dynamic".into(),
+                    None => "a model exported so that only the first axis is dynamic".into(),
                 }
             }
             _ => "numeric columns".into(),

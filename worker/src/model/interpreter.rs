@@ -132,7 +132,7 @@ impl GraphInterpreter {
 
     fn run_within(&self, inputs: Vec<Tensor>, is_test: bool, budget: &RunBudget) -> Result<Vec<Tensor>, String> {
         if inputs.len() != self.inputs {
-            return Err(format!("the graph has {} inputs, but gets {}", self.inputs, inputs.len()));
+            return Err(format!("the graph has {} inputs, but {} were passed to it", self.inputs, inputs.len()));
         }
         inputs.iter().try_for_each(|input| budget.hold(input)).map_err(|error| format!("an input {error}"))?;
         let first = self.constants.len();
@@ -221,13 +221,13 @@ fn scan(node: &OnnxNode, body: &OnnxGraph, opset: i64) -> OperatorResult<Operato
     let inputs: Vec<InterpreterInput> = body.input.iter().map(|input| (input.name.as_str(), None)).collect();
     let scanned = usize::try_from(node.int("num_scan_inputs").unwrap_or(0)).ok().filter(|count| *count > 0);
     let states = scanned.and_then(|scanned| inputs.len().checked_sub(scanned)).filter(|it| *it <= body.output.len());
-    let states = states.ok_or("has a body that does not fit its num_scan_inputs")?;
+    let states = states.ok_or("has a body graph that does not match its attribute `num_scan_inputs`")?;
     let body = GraphInterpreter::new(body, &inputs, opset, false)?;
     Ok(Box::new(move |operands| {
         let (inputs, budget) = (operands.all(), operands.budget);
         let (state, scanned) = inputs.split_at_checked(states).ok_or("has too few inputs")?;
         let lengths: Option<Vec<usize>> = scanned.iter().map(|input| input.shape.first().copied()).collect();
-        let length = lengths.and_then(|lengths| lengths.into_iter().max()).ok_or("has nothing to scan")?;
+        let length = lengths.and_then(|lengths| lengths.into_iter().max()).ok_or("has no input to iterate over")?;
         let mut state: Vec<Tensor> = state.iter().copied().cloned().collect();
         let mut slices = vec![Vec::new(); body.outputs.len() - states];
         for index in 0..length {

@@ -260,7 +260,12 @@ impl ModelRunner {
             let found = plan.run(inputs, size, false).map_err(Error::invalid)?;
             for ((column, bound), width) in columns.iter_mut().zip(&self.bounds).zip(&mut widths) {
                 let (name, tensor) = (&self.names[bound.output], &found[bound.output]);
-                let misfit = || Error::invalid(format!("output `{name}` has shape {:?} for {size} rows", tensor.shape));
+                let misfit = || {
+                    Error::invalid(format!(
+                        "model output `{name}` has shape {:?}, which does not match the {size} input rows",
+                        tensor.shape
+                    ))
+                };
                 let taken = (tensor.shape.first() == Some(&size)).then(|| column.extend(tensor, *bound, rows.len()));
                 *width =
                     Some(taken.flatten().filter(|taken| width.is_none_or(|width| width == *taken)).ok_or_else(misfit)?);
@@ -268,10 +273,10 @@ impl ModelRunner {
         }
         let finish = |((mut column, ty), width): ((OutputColumnBuilder, &DataType), Option<usize>)| {
             let (is_array, Some(width @ 1..)) = (matches!(ty, DataType::Array(_)), width) else {
-                return Err(Error::invalid("an output has no values"));
+                return Err(Error::invalid("a model output has no values"));
             };
             if width > 1 && !is_array {
-                return Err(Error::invalid(format!("an output has {width} values per row, but is declared {ty}")));
+                return Err(Error::invalid(format!("a model output has {width} values per row, but is declared {ty}")));
             }
             if let Some(valid) = &valid {
                 column.spread(valid, width);

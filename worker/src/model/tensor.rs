@@ -245,7 +245,7 @@ fn string_bytes<'a>(strings: impl Iterator<Item = &'a String>) -> usize {
 
 impl Tensor {
     pub fn new(shape: Vec<usize>, values: TensorValues) -> Tensor {
-        assert_eq!(shape.iter().product::<usize>(), values.len(), "a tensor's length matches its shape");
+        assert_eq!(shape.iter().product::<usize>(), values.len(), "a tensor's length must match its shape");
         Tensor { shape, values }
     }
 

@@ -51,7 +51,7 @@ pub fn main() -> Option<ExitCode> {
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let mut input = Vec::new();
     let answer = std::io::stdin().read_to_end(&mut input).unavailable(|| "standard input".into()).and_then(|_| {
-        let cut = || Error::invalid("the input of the model's test load is cut short");
+        let cut = || Error::invalid("the child process that test-loads the model received incomplete input");
         let (length, rest) = input.split_first_chunk().ok_or_else(cut)?;
         let (model, file) = rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or_else(cut)?;
         run((!model.is_empty()).then(|| ModelSpec::decode(model)).transpose()?.as_ref(), file)

@@ -11,7 +11,7 @@ pub const MESSAGE_BYTES: usize = 256;
 pub const STRING_BYTES: usize = 32;
 
 /// The error for a file that would take too much memory to decode.
-pub const TOO_MANY_PARTS: &str = "it has too many parts for a file of its size";
+pub const TOO_MANY_PARTS: &str = "it has too many parts (protobuf messages and strings) for a file of its size";
 
 /// The memory for the messages and strings of a file is limited to this much plus `DECODED_FILES` times the file size.
 const DECODED_BYTES: usize = 64 << 20;
@@ -135,7 +135,7 @@ pub fn check(file: &[u8]) -> Result<(), String> {
         has_graph |= message == OnnxMessageType::Model && child == Some(OnnxMessageType::Graph);
         open.extend(child.map(|child| (child, content)));
         if open.len() > DEPTH_MAX {
-            return Err(format!("its parts are nested more than {DEPTH_MAX} levels deep"));
+            return Err(format!("its protobuf messages are nested more than {DEPTH_MAX} levels deep"));
         }
     }
     if has_graph { Ok(()) } else { Err("it has no graph".into()) }

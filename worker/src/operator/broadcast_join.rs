@@ -148,7 +148,7 @@ impl BroadcastJoinOperator {
         if self.bytes > BYTES_MAX {
             return Err(Error::invalid(format!(
                 "the table joined with FOR SYSTEM_TIME AS OF now has more than {} MiB; this join is for \
-                 small tables, which every subtask holds completely: join larger ones by event time, or \
+                 small tables, because every subtask holds a full copy: join larger tables by event time, or \
                  without FOR SYSTEM_TIME",
                 BYTES_MAX >> 20
             )));

@@ -64,7 +64,7 @@ impl ModelGuardCounts {
         for blob in blobs.iter().filter(|blob| !blob.is_empty()) {
             let message = blob
                 .strip_prefix(TALLIES)
-                .ok_or_else(|| Error::corrupt("the stored model guard counts have an unknown form"))?;
+                .ok_or_else(|| Error::corrupt("the stored row counts of the model guards have an unknown format"))?;
             let stored = control::Tallies::decode(message).corrupt(|| "model guard counts".into())?;
             self.watermark_ms = self.watermark_ms.max(stored.watermark_ms);
             all.extend(stored.tallies.into_iter().chain(stored.shadow_tallies).filter(|_| self.is_first));

@@ -208,7 +208,10 @@ impl LearnOperator {
         };
         let watch = models.entry(slot).watch.as_deref();
         if is_last && watch.is_some_and(PublishTrigger::knows_one_class) {
-            tracing::warn!("no version of model `{}` is published: all its rows have the same label", plan.model.name);
+            tracing::warn!(
+                "no version of model `{}` is published: all its training rows have the same label",
+                plan.model.name
+            );
         }
         let is_due = watch.is_some_and(is_due);
         let fitted = trees.as_mut().map(|trees| trees.fit(models.entry(slot), is_due, waits)).transpose()?;

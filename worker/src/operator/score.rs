@@ -69,7 +69,7 @@ impl RegistryPredictOperator {
     fn score(&mut self, version: u32, runner: &ModelRunner, args: &[ArrayRef]) -> Result<(Vec<ArrayRef>, usize)> {
         #[expect(
             clippy::disallowed_methods,
-            reason = "the guard `latency` is about this machine; no row depends on it"
+            reason = "the model guard `latency` measures real time on this machine; no output row depends on it"
         )]
         let began = Instant::now();
         let ModelPredictions { columns: outputs, skipped, failed, error } =

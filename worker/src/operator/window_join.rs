@@ -175,7 +175,7 @@ impl WindowJoinOperator {
                     Ok(true)
                 })?;
                 concat_batches(&codec.schema, &codec.decode(&chunks)?)
-                    .internal(|| "cannot combine a window join's rows of a key group".into())
+                    .internal(|| "cannot combine the rows that a window join has stored for a key group".into())
             };
             let (left, right) = (read(&self.codecs[0])?, read(&self.codecs[1])?);
             self.pairs.join(&left, &right, scope.now_ms, scope.out)?;
@@ -327,7 +327,8 @@ fn times(batch: &RecordBatch, column: usize) -> Result<&[i64]> {
     }
     if array.null_count() > 0 {
         return Err(Error::invalid(format!(
-            "column `{}` is NULL in a row that reached a window join; rows need a window to be joined",
+            "column `{}` is NULL in a row that reached a window join; a row can be joined only if it belongs \
+             to a window",
             batch.schema_ref().field(column).name()
         )));
     }

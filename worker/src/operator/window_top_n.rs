@@ -76,7 +76,9 @@ pub struct WindowTopNOperator {
 
 impl WindowTopNOperator {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<WindowTopNOperator> {
-        let end = plan.window_end.ok_or_else(|| Error::new(ErrorCode::Internal, "a window Top-N has no window"))?;
+        let end = plan
+            .window_end
+            .ok_or_else(|| Error::new(ErrorCode::Internal, "the plan of a window Top-N has no window end column"))?;
         Ok(WindowTopNOperator {
             output: output.to_arrow(),
             end,

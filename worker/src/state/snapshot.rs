@@ -147,7 +147,9 @@ pub fn read(mut file: impl Read, name: &str, visit: StoreVisitor<'_>) -> Result<
             [0, 4, 8, 12].map(|at| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]));
         let most = ENTRY_BYTES_MAX + 2 * BLOCK_BYTES;
         if raw_bytes as usize > most || stored_bytes as usize > most {
-            return Err(damaged(format!("a block claims {raw_bytes} bytes, more than a valid block can have")));
+            return Err(damaged(format!(
+                "a block's header declares {raw_bytes} bytes, more than a valid block can have"
+            )));
         }
         stored.resize(stored_bytes as usize, 0);
         fill(&mut file, &mut stored)?;

@@ -42,7 +42,10 @@ pub async fn settings(CallerHandle(handle): CallerHandle) -> Answer {
 }
 
 pub async fn jars() -> FlinkError {
-    Error::invalid("EdgeFlow runs SQL and no jars; submit the SQL with `efctl submit FILE` or POST /api/v1/jobs").into()
+    Error::invalid(
+        "EdgeFlow runs only SQL, not JAR files; submit the SQL with `efctl submit FILE` or POST /api/v1/jobs",
+    )
+    .into()
 }
 
 /// Describes a worker as a TaskManager. There is no JVM, so the worker's memory is reported as the heap.

@@ -33,7 +33,7 @@ pub async fn page(
     let names: Vec<&str> = asked.names.as_deref().unwrap_or("edgeflow").split(',').collect();
     if let Some(other) = names.iter().find(|name| !["edgeflow", "flink"].contains(name)) {
         return Err(Error::invalid(format!(
-            "the query parameter `names` has {other:?}; edgeflow and flink are accepted"
+            "the query parameter `names` has the unknown value {other:?}; edgeflow and flink are accepted"
         ))
         .into());
     }

@@ -15,8 +15,8 @@ const SESSION_MS: u64 = 60_000;
 /// themselves and would write to its sinks.
 pub fn at_sites() -> Error {
     Error::invalid(
-        "cannot preview SQL that uses tables at sites: a preview has only tables of this cluster; preview the \
-     tables of a site in the web UI of that site",
+        "cannot preview SQL that uses tables at sites: a preview can use only tables of this cluster; \
+         preview the tables of a site in the web UI of that site",
     )
 }
 

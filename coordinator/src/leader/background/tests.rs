@@ -259,7 +259,7 @@ async fn tier_split_is_stored_with_the_revision() {
     assert_eq!((part.job.0.as_str(), part.tiers), ("pumps-1", vec![Tier::Gateway, Tier::Cloud]));
     let places: Vec<String> = part.places.iter().map(|place| place.to_string()).collect();
     assert_eq!(places, ["tier gateway, sites plant=a", "tier gateway, sites plant=b"]);
-    let waits = "no site is in tier gateway, sites plant=b yet; its part of the job waits for one";
+    let waits = "no site is in tier gateway, sites plant=b yet; the job's part for that location waits until such a site connects";
     assert!(response.notices.iter().any(|notice| notice == waits), "{:?}", response.notices);
     let (change, _) = replaced_with(request(SQL), division(&["a"])).await.expect("it fits");
     assert_eq!(change.text.and_then(|text| text.part), None, "all of it runs here");
@@ -536,7 +536,7 @@ async fn new_count_of_updated_rows_is_refused_unless_its_input_is_reset() {
     let nested = text(SQL.replace("SELECT k, COUNT(*) FROM a GROUP BY k", nested));
     let error = replaced(nested.clone()).await.expect_err("rows would be taken back that were never counted");
     assert!(error.message.starts_with("`GroupAggregate(by n)` is new, and `GroupAggregate(by k)` would"), "{error}");
-    assert!(error.message.ends_with("let it start from scratch with --allow-non-restored-state"), "{error}");
+    assert!(error.message.ends_with("let the job start from scratch with --allow-non-restored-state"), "{error}");
     let request = SubmitRequest { allow_non_restored_state: true, ..nested };
     let (_, response) = replaced(request).await.expect("both begin anew");
     let count = |is: &dyn Fn(&control::StateMapping) -> bool| {

@@ -55,9 +55,9 @@ pub async fn part(
     };
     if ![0, fingerprint].contains(&bridges) {
         return Err(Error::invalid(format!(
-            "this site has EdgeFlow {VERSION} and would send other streams than its parent coordinator \
-             reads, which has planned this SQL with {version}; update the older one, then submit the SQL to \
-             the parent again"
+            "this site has EdgeFlow {VERSION} and would send streams that differ from those its parent \
+             coordinator expects; the parent planned this SQL with EdgeFlow {version}; update the older \
+             installation, then submit the SQL to the parent again"
         )));
     }
     let (continued, columns) = (cut.continued.clone(), cut.columns.clone());
@@ -71,7 +71,9 @@ pub async fn part(
     for place in &part.places {
         let alone = TierSplit { places: vec![place.clone()], ..part.clone() };
         if !sites.iter().any(|(name, site)| alone.concerns(name, site)) {
-            planned.notices.push(format!("no site is in {place} yet; its part of the job waits for one"));
+            planned.notices.push(format!(
+                "no site is in {place} yet; the job's part for that location waits until such a site connects"
+            ));
         }
     }
     planned.notices.extend(wants.iter().filter_map(|want| want.lacking(sites)));
@@ -96,8 +98,8 @@ impl RequiredLabel {
         let names: Vec<&str> = everywhere(sites).filter(lacks).map(|(name, ..)| name.as_str()).collect();
         (!names.is_empty()).then(|| {
             format!(
-                "{}: no label `{label}`, which option '{option}' of table `{table}` names; the job's part at \
-                 such a site waits until the site has the label",
+                "{}: no label `{label}`, which option '{option}' of table `{table}` requires; the job's part \
+                 at such a site waits until the site has the label",
                 few(&names)
             )
         })
@@ -293,8 +295,8 @@ pub async fn keep_streams(
     };
     if !before.keys().eq(now.keys()) || !before.values().zip(now.values()).all(alike) {
         return Err(Error::invalid(
-            "the new SQL would send other columns or streams than the parent's job reads; change the job at \
-             the parent coordinator, with `efctl submit --replace`",
+            "the new SQL would send other columns or streams than the parent's job expects; change the job \
+             at the parent coordinator, with `efctl submit --replace`",
         ));
     }
     wanted.bridges = 0;
@@ -311,7 +313,7 @@ pub fn check_tables(old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
     let tables = split.tables.iter().map(|table| format!("`{table}`")).collect::<Vec<_>>().join(", ");
     Err(Error::invalid(format!(
         "rows that wait at sites are for {tables}, and would not reach all of those tables in the new \
-         revision; submit what is new as a job of its own, or leave the rows behind with \
+         revision; submit the new statements as a separate job, or leave the rows behind with \
          --allow-non-restored-state"
     ))
     .or_kind(ErrorKind::StateLoss))
@@ -327,8 +329,8 @@ pub fn check_columns(old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
             let (made_of, becomes) = crossing(&column.name);
             let name = if becomes.is_empty() { made_of.to_owned() } else { becomes.join("`, `") };
             return Err(Error::invalid(format!(
-                "`{name}` is NOT NULL, and rows that wait at sites have no value for it: the previous \
-                 revision has produced them. Leave out NOT NULL until they have arrived, or drop them with \
+                "`{name}` is NOT NULL, and rows that wait at sites have no value for it: the job's previous \
+                 revision produced those rows. Leave out NOT NULL until they have arrived, or drop them with \
                  SET 'table.exec.sink.not-null-enforcer' = 'DROP'"
             )));
         }

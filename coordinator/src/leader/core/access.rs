@@ -24,7 +24,10 @@ impl LeaderCore {
                 Ok(ApiCaller { name, right: CallerRole::Person(*level), jobs, proof: id.into(), call: String::new() })
             }
             TokenGrant::Join { role, .. } => {
-                let message = format!("token `{id}` lets a {} join, and cannot be used for API calls", role.name());
+                let message = format!(
+                    "token `{id}` only lets a {} join the cluster, and cannot be used for API calls",
+                    role.name()
+                );
                 Err(Error::new(ErrorCode::Denied, message))
             }
         }
@@ -112,8 +115,10 @@ impl LeaderCore {
                 || Error::new(ErrorCode::Denied, format!("there is no member `{name}`; it needs a token to join"));
             let known = known.ok_or_else(unknown)?;
             if !proven && !known.has_key(&member.key) {
-                let message =
-                    format!("the cluster member `{name}` is known by another key; it needs a token to join again");
+                let message = format!(
+                    "the cluster member `{name}` is registered with a different key; it needs a token to \
+                     join again"
+                );
                 return Err(Error::new(ErrorCode::Denied, message));
             }
             if known.expires_at_ms + GRACE_MS <= now {
@@ -200,7 +205,7 @@ impl LeaderCore {
         now: u64,
     ) -> Result<(), Error> {
         let key = access::member_id(role, &name);
-        let missing = || Error::new(ErrorCode::NotFound, format!("there is no member `{key}`"));
+        let missing = || Error::new(ErrorCode::NotFound, format!("there is no member `{key}` in this cluster"));
         let member = match self.meta.access.members.get(&key) {
             Some(known) => MemberRecord { revoked: true, ..known.clone() },
             None if unknown => MemberRecord::revoked(role, name, now),

@@ -48,9 +48,9 @@ impl LeaderCore {
             let since = losses::shown(since_ms - since_ms.rem_euclid(1000));
             match let_go {
                 _ if late_rows > 0 => format!(
-                    "site `{site}` is back. Until {since} it has sent {late_rows} rows or partial results \
-                     behind event time, which had advanced without the site; LATE in `efctl describe job` \
-                     counts the rows that were too late"
+                    "site `{site}` is back. As of {since}, it has sent {late_rows} rows or partial results \
+                     that are older than the job's event time, which had advanced without the site; LATE in \
+                     `efctl describe job` counts the rows that were too late"
                 ),
                 _ if joined => format!(
                     "site `{site}` has joined with old rows; event time was at {since} and does not wait for \

@@ -132,7 +132,7 @@ impl LeaderCore {
             let whom = match names.len() {
                 0 => return None,
                 1 => format!("worker {}", names[0]),
-                count => format!("the {count} workers of this cluster in that tier"),
+                count => format!("the {count} workers of this cluster that are in the same tier"),
             };
             Some(format!("tables in tier {tier} run at the sites of this tier, and not on {whom}"))
         };

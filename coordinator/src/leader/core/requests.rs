@@ -54,7 +54,7 @@ impl LeaderCore {
         let response = match request {
             // `efctl run` accepts no other jobs, because its next start would not know about them.
             LeaderRequest::Submit(_) | LeaderRequest::Preview(_) if self.config.alone => {
-                let message = "this process is `efctl run`, which runs only the job of its file; submit to a \
+                let message = "this process is `efctl run`, which runs only the job in its SQL file; submit to a \
                  coordinator or to `efctl serve`";
                 return Err(Error::new(ErrorCode::Conflict, message));
             }

@@ -147,7 +147,8 @@ impl LeaderCore {
                 && !worker.lost
                 && now < worker.seen_ms + self.config.heartbeat_timeout_ms
             {
-                let message = format!("another worker with the id `{id}` is connected; each needs an id of its own");
+                let message =
+                    format!("another worker with the id `{id}` is connected; each worker needs an id of its own");
                 return self.reject_worker(id, session, term, Error::new(ErrorCode::Conflict, message));
             }
             // The same worker process has opened a new control stream, so close its old one.

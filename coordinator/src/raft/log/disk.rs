@@ -161,7 +161,7 @@ impl RaftDatabase {
 
 fn damaged(directory: &Path, what: &dyn std::fmt::Display) -> Error {
     Error::corrupt(format!(
-        "the raft log in `{}` is damaged: {what}; put back a copy of the directory, or move it aside to \
+        "the raft log in `{}` is damaged: {what}; restore the directory from a backup, or move it aside to \
          begin with an empty log",
         directory.display()
     ))

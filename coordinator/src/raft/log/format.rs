@@ -19,7 +19,9 @@ pub fn decode(value: &[u8]) -> Result<u64, Error> {
     let mut payload = unseal(KEY, value, WHAT)?;
     let version = payload.try_get_u32().ok().ok_or_else(|| unknown(WHAT))?;
     if version != VERSION {
-        return Err(Error::invalid(format!("the log has format {version}, and this version reads format {VERSION}")));
+        return Err(Error::invalid(format!(
+            "the log has format {version}, but this version of EdgeFlow reads format {VERSION}"
+        )));
     }
     payload.try_get_u64().ok().filter(|_| payload.is_empty()).ok_or_else(|| unknown(WHAT))
 }

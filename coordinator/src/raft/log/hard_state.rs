@@ -40,7 +40,7 @@ mod tests {
     fn sealed_value_of_another_length_is_refused() {
         for length in [0, 8, 23, 25] {
             let error = decode(&seal(KEY, vec![0; length])).expect_err("not a hard state");
-            assert_eq!(error.message, "the hard state is not in a known form");
+            assert_eq!(error.message, "the hard state has an unknown format");
         }
     }
 }

@@ -28,7 +28,7 @@ pub fn unseal<'a>(key: &[u8], value: &'a [u8], what: &str) -> Result<&'a [u8], E
 
 /// The error for a value with a valid checksum that cannot be decoded: it is not damaged, but was written by something else.
 pub fn unknown(what: &str) -> Error {
-    Error::corrupt(format!("{what} is not in a known form"))
+    Error::corrupt(format!("{what} has an unknown format"))
 }
 
 #[cfg(test)]

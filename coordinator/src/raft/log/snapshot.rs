@@ -77,7 +77,7 @@ mod tests {
         let payload = &value[..value.len() - 4];
         for length in 0..payload.len() {
             let error = decode(&seal(KEY, payload[..length].to_vec())).expect_err("not a snapshot");
-            assert_eq!(error.message, "the snapshot is not in a known form");
+            assert_eq!(error.message, "the snapshot has an unknown format");
         }
     }
 }

@@ -59,7 +59,9 @@ impl RaftStorage {
         let terms = check_entries(&disk, &metadata, hard_state.term)?;
         if !(terms.start()..=terms.last()).contains(&hard_state.commit) {
             let (start, last, commit) = (terms.start(), terms.last(), hard_state.commit);
-            return Err(disk.damaged(format!("entry {commit} is committed, but the log is from {start} to {last}")));
+            return Err(
+                disk.damaged(format!("entry {commit} is committed, but the log spans only indexes {start} to {last}"))
+            );
         }
         Ok(RaftStorage { disk, hard_state, members: metadata.conf_state.unwrap_or_default(), terms, counters })
     }
@@ -191,13 +193,13 @@ fn check_entries(disk: &RaftDatabase, snapshot: &SnapshotMetadata, own_term: u64
         let entry = entry::decode(key, value).map_err(|e| disk.locate(e))?;
         let expected = terms.last() + 1;
         if entry.index != expected {
-            return Err(disk.damaged(format!("entry {} is where entry {expected} should be", entry.index)));
+            return Err(disk.damaged(format!("found entry {} where entry {expected} was expected", entry.index)));
         }
         if entry.term < term || entry.term > own_term {
             let (index, found) = (entry.index, entry.term);
-            return Err(
-                disk.damaged(format!("entry {index} has term {found}, which is not within {term} to {own_term}"))
-            );
+            return Err(disk.damaged(format!(
+                "entry {index} has term {found}, which is outside the valid range of {term} to {own_term}"
+            )));
         }
         term = entry.term;
         terms.append(entry.index, term);

@@ -221,17 +221,17 @@ fn damage_is_refused_and_named() {
             },
             "entry 3 does not match its checksum",
         ),
-        (|db, batch| batch.delete_cf(log(db), 2u64.to_be_bytes()), "entry 3 is where entry 2 should be"),
+        (|db, batch| batch.delete_cf(log(db), 2u64.to_be_bytes()), "found entry 3 where entry 2 was expected"),
         (
             |db, batch| (4..6u64).for_each(|index| batch.delete_cf(log(db), index.to_be_bytes())),
-            "entry 4 is committed, but the log is from 0 to 3",
+            "entry 4 is committed, but the log spans only indexes 0 to 3",
         ),
         (
             |db, batch| {
                 let payload = [&[0u8][..], &9u64.to_be_bytes(), &0u32.to_be_bytes(), b"x"].concat();
                 batch.put_cf(log(db), 6u64.to_be_bytes(), seal(&6u64.to_be_bytes(), payload));
             },
-            "entry 6 has term 9, which is not within 2 to 2",
+            "entry 6 has term 9, which is outside the valid range of 2 to 2",
         ),
         (|db, batch| batch.delete_cf(meta(db), "format"), "`format` is missing"),
         (|db, batch| batch.put_cf(meta(db), "hard_state", b"torn"), "the hard state does not match its checksum"),
@@ -243,7 +243,8 @@ fn damage_is_refused_and_named() {
         tamper(scratch.path(), change);
         let error = open(scratch.path()).err().unwrap_or_else(|| panic!("opened, in spite of: {expected}"));
         assert_eq!(error.code, ErrorCode::Corrupt, "{error}");
-        let start = format!("the raft log in `{}` is damaged: {expected}; put back a copy", scratch.path().display());
+        let start =
+            format!("the raft log in `{}` is damaged: {expected}; restore the directory", scratch.path().display());
         assert!(error.message.starts_with(&start), "{error}");
     }
 }
@@ -262,7 +263,7 @@ fn log_of_another_node_or_version_is_refused_as_such() {
     });
     let error = open(scratch.path()).err().expect("is of another version");
     assert_eq!(error.code, ErrorCode::Invalid);
-    assert!(error.message.ends_with("the log has format 7, and this version reads format 1"), "{error}");
+    assert!(error.message.ends_with("the log has format 7, but this version of EdgeFlow reads format 1"), "{error}");
 }
 
 /// The path and the contents of the non-empty write-ahead log.

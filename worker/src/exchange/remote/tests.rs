@@ -417,7 +417,7 @@ fn call_for_a_channel_that_is_not_there_is_refused() {
     let (_gate, _registration) = two.gate();
     for (to, channel) in [(task(1), 1), (task(2), 0), (SubtaskId { operator: OperatorId(1), index: 9 }, 0)] {
         let remote = two.dial(&deployment(1), to, channel, two.receiver.local_addr(), encoder());
-        assert!(reason(send_on(&remote)).contains("has no channel"));
+        assert!(reason(send_on(&remote)).contains("has no input channel"));
     }
 }
 
@@ -502,7 +502,7 @@ fn protocol_violation_fails_the_task_and_is_reported_to_the_sender() {
     let credit = CHANNEL_CREDIT_BYTES as u64;
     let wrongs = [
         (vec![Body::Data(garbage)], "not an Arrow message"),
-        (vec![data(1)], "claims to take 1"),
+        (vec![data(1)], "declares only 1"),
         (vec![data(credit), data(credit), data(credit)], "more than twice its credit"),
         (vec![Body::Idle(wire::Idle { silent_ms: None }), Body::Open(open)], "a second Open"),
     ];

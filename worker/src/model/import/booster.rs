@@ -108,7 +108,10 @@ pub fn numeric_categories(numbers: &[f64]) -> TensorValues {
 pub fn check_categories(features: &[InputColumn]) -> Result<(), String> {
     for (name, categories) in features.iter().filter_map(|it| Some((&it.name, it.categories.as_ref()?))) {
         if features.len() > INPUTS_MAX {
-            return Err(format!("it has categories and {} features; up to {INPUTS_MAX} are accepted", features.len()));
+            return Err(format!(
+                "it uses categorical features and has {} features in total; up to {INPUTS_MAX} are accepted",
+                features.len()
+            ));
         }
         let distinct = match categories {
             TensorValues::Text(names) => names.iter().collect::<HashSet<_>>().len(),

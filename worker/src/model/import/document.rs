@@ -90,7 +90,9 @@ impl<'a> DocumentValue<'a> {
     /// A field that holds a non-negative integer. None if the field is absent.
     pub fn count(&self, name: &str) -> Result<Option<usize>, String> {
         let count = |value: &DocumentValue| value.as_number().and_then(index);
-        self.get(name).map(|value| count(value).ok_or_else(|| format!("`{name}` is not a count"))).transpose()
+        self.get(name)
+            .map(|value| count(value).ok_or_else(|| format!("`{name}` is not a non-negative integer")))
+            .transpose()
     }
 }
 

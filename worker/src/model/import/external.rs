@@ -152,20 +152,22 @@ impl Editor<'_> {
         let file = entry("location").cloned().unwrap_or_default();
         let wrong = |why: String| format!("keeps the tensor {} in {}: {why}", quoted(&tensor.name), quoted(&file));
         let number = |key: &str| {
-            let parse =
-                |text: &String| text.parse::<u64>().map_err(|_| wrong(format!("its {key} is {}", quoted(text))));
+            let parse = |text: &String| {
+                text.parse::<u64>()
+                    .map_err(|_| wrong(format!("its {key} is {}, which is not a non-negative integer", quoted(text))))
+            };
             entry(key).map(parse).transpose()
         };
         let (_, file_length) = disk::open_in(self.folder, &file).map_err(wrong)?;
         let length = raw_length(tensor.data_type, &tensor.dims)
             .ok_or_else(|| wrong("its shape or element type is invalid".into()))?;
         if let Some(declared) = number("length")?.filter(|declared| *declared != length) {
-            return Err(wrong(format!("its length is {declared} bytes, but its shape needs {length}")));
+            return Err(wrong(format!("its length is {declared} bytes, but its shape needs {length} bytes")));
         }
         let offset = number("offset")?.unwrap_or(0);
         if offset.checked_add(length).is_none_or(|end| end > file_length) {
             return Err(wrong(format!(
-                "{length} bytes from offset {offset} are needed, but that file has {file_length}"
+                "{length} bytes from offset {offset} are needed, but that file has {file_length} bytes"
             )));
         }
         disk::check_size(length).map_err(|what| format!("with its external data {what}"))?;

@@ -54,13 +54,16 @@ impl Forest {
         while let Some(at) = open.pop_front() {
             let id = (self.nodes.len() - first) as u32;
             if ids.get_mut(at).ok_or_else(|| format!("node {at} does not exist"))?.replace(id).is_some() {
-                return Err(format!("node {at} is reached twice"));
+                return Err(format!("node {at} is reached twice from the tree's root"));
             }
             match saved(at).map_err(|why| format!("node {at}: {why}"))? {
                 SavedNode::Leaf { first_output, weights } => self.add_leaf(id, first_output, &weights)?,
                 SavedNode::Split { feature, mut cuts, children, missing } => {
                     if feature >= self.features {
-                        return Err(format!("node {at} tests feature {feature} of {}", self.features));
+                        return Err(format!(
+                            "node {at} tests feature {feature}, but the model has only {} features",
+                            self.features
+                        ));
                     }
                     if cuts.iter().any(|cut| cut.is_nan()) {
                         return Err(format!("the threshold of node {at} is NaN"));
@@ -98,11 +101,15 @@ impl Forest {
 
     fn add_leaf(&mut self, id: u32, first_output: usize, weights: &[f64]) -> Result<(), String> {
         if first_output + weights.len() > self.outputs {
-            return Err(format!("a leaf has a value for output {} of {}", first_output + weights.len(), self.outputs));
+            return Err(format!(
+                "a leaf has a value for output {}, but the model has only {} outputs",
+                first_output + weights.len(),
+                self.outputs
+            ));
         }
         for (target, weight) in (first_output as u32..).zip(weights) {
             if !(*weight as f32).is_finite() {
-                return Err(format!("a leaf has the value {weight:e}"));
+                return Err(format!("a leaf has the value {weight:e}, which is not a finite 32-bit float"));
             }
             self.weights.push(LeafWeight { tree: self.trees, node: id, target, weight: *weight as f32 });
         }
@@ -119,7 +126,7 @@ pub fn category_cuts(codes: impl Iterator<Item = usize>, below_zero: f64) -> Res
     for code in codes {
         if code >= CODE_LIMIT || cuts.len() >= CUTS_MAX {
             return Err(format!(
-                "it has a category code from {CODE_LIMIT} up, or more than {} categories",
+                "it has a category code of {CODE_LIMIT} or more, or more than {} categories",
                 CUTS_MAX / 2
             ));
         }

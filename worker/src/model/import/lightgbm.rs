@@ -21,7 +21,9 @@ pub fn is_model(text: &[u8]) -> bool {
 
 pub fn parse(text: &[u8]) -> Result<Booster, String> {
     let text = str::from_utf8(text).map_err(|error| format!("byte {} is not UTF-8", error.valid_up_to()))?;
-    let (body, trailer) = text.split_once(&format!("\n{END_OF_TREES}")).ok_or("it is cut short in its trees")?;
+    let (body, trailer) = text
+        .split_once(&format!("\n{END_OF_TREES}"))
+        .ok_or("the file is cut short in the section that lists the trees")?;
     let mut sections = body.split("\nTree=").map(Section::parse);
     let header = sections.next().expect("`split` returns at least one part")?;
     match header.text("version")? {
@@ -48,7 +50,9 @@ pub fn parse(text: &[u8]) -> Result<Booster, String> {
     }
     let listed = header.get("tree_sizes").map_or(count, |sizes| sizes.split_ascii_whitespace().count());
     if count != listed || count % outputs != 0 {
-        return Err(format!("its {count} trees do not fit `tree_sizes` and `num_tree_per_iteration`"));
+        return Err(format!(
+            "the number of its trees, {count}, does not match `tree_sizes` and `num_tree_per_iteration`"
+        ));
     }
     // A random forest predicts the mean of its trees.
     if header.get("average_output").is_some() {

@@ -83,8 +83,8 @@ fn digest(file: &[u8]) -> String {
 }
 
 fn read_onnx(path: &Path) -> std::result::Result<ImportedModel, String> {
-    const REMEDY: &str =
-        "this binary's runtime converts no models: embed the model with `efctl build`, or use the registry";
+    const REMEDY: &str = "this standalone binary cannot convert models to ONNX: embed the model with `efctl build`, or use \
+         the model registry";
     let file = disk::read(path)?;
     wire::check(&file).map_err(|why| format!("is not an ONNX model: {why}; {REMEDY}"))?;
     Ok(ImportedModel::of_onnx(file))
@@ -109,7 +109,7 @@ fn convert(file: Vec<u8>, folder: &Path) -> std::result::Result<ImportedModel, S
     let (digest, notices) = (format!("{CONVERTED}{}", digest(&file)), std::mem::take(&mut booster.notices));
     drop(file);
     let onnx = booster.into_onnx();
-    disk::check_size(onnx.len() as u64).map_err(|what| format!("as an ONNX file {what}"))?;
+    disk::check_size(onnx.len() as u64).map_err(|what| format!("after conversion to ONNX, {what}"))?;
     Ok(ImportedModel { onnx, digest, notices })
 }
 

@@ -43,7 +43,8 @@ pub fn parse(learner: &DocumentValue, document: &DocumentValue) -> Result<Booste
     let mut notices = Vec::new();
     if version[..2] > NEWEST[..] {
         notices.push(format!(
-            "XGBoost {}.{} is newer than this release knows; compare some predictions with XGBoost's",
+            "XGBoost {}.{} is newer than the versions that this EdgeFlow release knows; compare some \
+             predictions with XGBoost's",
             version[0], version[1]
         ));
     }
@@ -116,7 +117,10 @@ fn intercepts(text: &str, outputs: usize, objective: &str, link: Link, version: 
     match limited(text.trim_matches(['[', ']']).split(',').map(margin)) {
         Some(margins) if margins.len() == outputs => Ok(margins),
         Some(margins) if margins.len() == 1 => Ok(vec![margins[0]; outputs]),
-        _ => Err(format!("its `base_score` {} does not fit {outputs} outputs of `{objective}`", quoted(text))),
+        _ => Err(format!(
+            "its `base_score` {} is not valid for {outputs} outputs and the objective `{objective}`",
+            quoted(text)
+        )),
     }
 }
 
@@ -125,7 +129,7 @@ fn intercepts(text: &str, outputs: usize, objective: &str, link: Link, version: 
 fn linear(model: &DocumentValue, features: usize, intercepts: &mut [f64]) -> Result<Margins, String> {
     let (weights, outputs) = (model.numbers("weights")?, intercepts.len());
     if weights.len() != (features + 1) * outputs || weights.iter().any(|weight| !(*weight as f32).is_finite()) {
-        return Err(format!("`weights` is not {} finite numbers", (features + 1) * outputs));
+        return Err(format!("`weights` is not a list of {} finite numbers", (features + 1) * outputs));
     }
     let (weights, biases) = weights.split_at(features * outputs);
     // XGBoost's linear booster uses the first base score for every output.
@@ -144,7 +148,7 @@ fn used_trees<'a, 'b>(
 ) -> Result<&'a [DocumentValue<'b>], String> {
     let (trees, parameters) = (model.list("trees")?, model.field("gbtree_model_param")?);
     if parameters.count("num_trees")? != Some(trees.len()) {
-        return Err(format!("`num_trees` is not the number of its trees, {}", trees.len()));
+        return Err(format!("`num_trees` does not match the number of trees in the file, {}", trees.len()));
     }
     let Some(rounds) = attributes.count("best_iteration")?.map(|best| best + 1) else { return Ok(trees) };
     let best = if model.get("iteration_indptr").is_some() {
@@ -158,14 +162,16 @@ fn used_trees<'a, 'b>(
     };
     let all = trees.len();
     match (best.filter(|best| *best <= all), estimator) {
-        (None, Some(_)) => Err(format!("its `best_iteration`, {}, is not one of its rounds", rounds - 1)),
+        (None, Some(_)) => Err(format!("its `best_iteration`, {}, is not one of its boosting rounds", rounds - 1)),
         (Some(best), Some(_)) if best < all => {
-            notices.push(format!("training stopped early: the first {best} of {all} trees are used, as by `predict`"));
+            notices.push(format!(
+                "training stopped early: the first {best} of {all} trees are used, as XGBoost's `predict` does"
+            ));
             Ok(&trees[..best])
         }
         (Some(best), None) if best < all => {
             notices.push(format!(
-                "training stopped early, but all {all} trees are used, as by `Booster.predict`; \
+                "training stopped early, but all {all} trees are used, as XGBoost's `Booster.predict` does; \
                  for the best round, save `booster[:{rounds}]`"
             ));
             Ok(trees)

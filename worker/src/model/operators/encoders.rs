@@ -119,7 +119,10 @@ fn table(
         (None, _) => TensorValues::Int64(vec![node.int("default_int64").unwrap_or(-1)]),
     };
     if keys.len() != values.len() || default.len() != 1 || values.append(&default).is_none() {
-        return Err(format!("has {} keys, and values or a default that do not fit them", keys.len()));
+        return Err(format!(
+            "has {} keys, but its values or its default do not match the keys in number or type",
+            keys.len()
+        ));
     }
     Ok((CategoryIndex::new(keys), values))
 }

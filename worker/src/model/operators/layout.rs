@@ -34,7 +34,10 @@ pub fn constant(operands: &Operands) -> OperatorResult<Tensor> {
         "value_ints" => (TensorValues::Int64(attribute.ints.clone()), true),
         "value_string" => (TensorValues::Text(Vec::from_iter(node.text("value_string"))), false),
         "value_strings" => (TensorValues::Text(node.texts("value_strings")?), true),
-        _ => return Tensor::of_attribute(node, "value")?.ok_or_else(|| "has no dense value".into()),
+        _ => {
+            return Tensor::of_attribute(node, "value")?
+                .ok_or_else(|| "has no dense tensor in its attribute `value`".into());
+        }
     };
     Ok(Tensor::new(Vec::from_iter(is_list.then_some(values.len())), values))
 }
@@ -148,12 +151,15 @@ pub fn split(operands: &Operands) -> OperatorResult<Vec<Tensor>> {
 
 /// Joins tensors along an axis.
 pub fn concat(inputs: &[&Tensor], axis: usize) -> OperatorResult<Tensor> {
-    let first = inputs.first().filter(|first| axis < first.shape.len()).ok_or("has nothing to join")?;
+    let first = inputs
+        .first()
+        .filter(|first| axis < first.shape.len())
+        .ok_or("has no input that can be concatenated along the given axis")?;
     let mut shape = first.shape.clone();
     for input in inputs {
         shape[axis] = input.shape.get(axis).copied().unwrap_or(0);
         if input.shape != shape {
-            return Err(format!("cannot join the shapes {:?} and {:?}", first.shape, input.shape));
+            return Err(format!("cannot concatenate tensors of the shapes {:?} and {:?}", first.shape, input.shape));
         }
     }
     shape[axis] = inputs.iter().map(|input| input.shape[axis]).sum();
@@ -201,7 +207,10 @@ pub fn gather_elements(operands: &Operands) -> OperatorResult<Tensor> {
     let (input, indexes, axis) = (operands.get(0)?, operands.get(1)?, operands.axis(0)?);
     let fits = |other: usize| other == axis || indexes.shape[other] <= input.shape[other];
     if indexes.shape.len() != input.shape.len() || !(0..input.shape.len()).all(fits) {
-        return Err(format!("has indexes of shape {:?} for the shape {:?}", indexes.shape, input.shape));
+        return Err(format!(
+            "has indexes of shape {:?}, which do not match the input's shape {:?}",
+            indexes.shape, input.shape
+        ));
     }
     let mut strides = strides(&input.shape);
     let stride = std::mem::take(&mut strides[axis]) as usize;

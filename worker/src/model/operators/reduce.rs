@@ -20,7 +20,7 @@ impl AxisGroups {
         let (inner, mut order): (Vec<usize>, Vec<usize>) = all.partition(|axis| axes.contains(axis));
         let length = inner.iter().map(|axis| input.shape[*axis]).product();
         if length == 0 {
-            return Err(format!("cannot work along an empty axis of the shape {:?}", input.shape));
+            return Err(format!("cannot compute a result along an axis of length 0 in the shape {:?}", input.shape));
         }
         order.extend(inner);
         let values = input.numbers()?;
@@ -193,7 +193,10 @@ pub fn top_k(operands: &Operands) -> OperatorResult<Vec<Tensor>> {
     let (input, axis) = (operands.get(0)?, operands.axis(-1)?);
     let k = operands.integers(1, "k")?.first().copied().or(operands.node.int("k")).unwrap_or(-1);
     let mut shape = input.shape.clone();
-    shape[axis] = usize::try_from(k).ok().filter(|k| *k <= shape[axis]).ok_or("has a `k` that is out of range")?;
+    shape[axis] = usize::try_from(k)
+        .ok()
+        .filter(|k| *k <= shape[axis])
+        .ok_or("has a `k` (the number of top values) that is out of range")?;
     let sign = if operands.node.int("largest") == Some(0) { 1.0 } else { -1.0 };
     let groups = AxisGroups::new(input, &[axis])?;
     let (mut values, mut indexes) = (Vec::new(), Vec::new());

@@ -162,7 +162,7 @@ impl<L: AccumulatorValue> MultisetAccumulator<L> {
     /// Builds the result of COLLECT: a map from each value to its count.
     fn times(&self, cells: &mut dyn Iterator<Item = &MultisetState<L>>) -> Result<ArrayRef> {
         let (DataType::Map(value, _), Arrow::Map(entries, _)) = (&self.of.ty, self.of.ty.to_arrow()) else {
-            return Err(Error::invalid(format!("COLLECT returns a map, not {}", self.of.ty)));
+            return Err(Error::invalid(format!("the result type of COLLECT must be a map, not {}", self.of.ty)));
         };
         let Arrow::Struct(fields) = entries.data_type().clone() else {
             return Err(Error::invalid("the result type of COLLECT is invalid: the entries of a map are not rows"));

@@ -100,7 +100,7 @@ impl<L: AccumulatorValue> AccumulatorKind for ArrayAggAccumulator<L> {
     /// Builds the arrays. A group without rows yields NULL.
     fn finish(&self, cells: &mut dyn Iterator<Item = &ArrayAggState<L>>) -> Result<ArrayRef> {
         let (DataType::Array(item), arrow_schema::DataType::List(field)) = (&self.of.ty, self.of.ty.to_arrow()) else {
-            return Err(Error::invalid(format!("ARRAY_AGG returns an array, not {}", self.of.ty)));
+            return Err(Error::invalid(format!("the result type of ARRAY_AGG must be an array, not {}", self.of.ty)));
         };
         let (mut values, mut lengths, mut valid) = (Vec::new(), Vec::new(), Vec::new());
         for list in cells {

@@ -129,7 +129,10 @@ impl ModelVersionPublisher {
         let (registry, publish, server) = (self.registry.clone(), self.publish.clone(), self.server.clone());
         self.storing = Some(self.runtime.spawn(async move {
             loop {
-                #[expect(clippy::disallowed_methods, reason = "a rollout that the version starts is timed from now")]
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "if the published version starts a rollout, the rollout is timed from now"
+                )]
                 let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
                 match registry.publish(version.clone(), file.clone(), &publish, now.as_millis() as u64).await {
                     Err(error) if error.code == ErrorCode::Unavailable => {
@@ -141,8 +144,9 @@ impl ModelVersionPublisher {
                     }
                     stored => {
                         server.clear();
-                        return stored
-                            .map(|number| tracing::info!("version {number} of `{}` is published", version.model));
+                        return stored.map(|number| {
+                            tracing::info!("version {number} of model `{}` is published", version.model)
+                        });
                     }
                 }
             }

@@ -43,7 +43,7 @@ struct SortedOverRows {
 }
 
 impl KeyedStateEntry for SortedOverRows {
-    const OWNER: &'static str = "an OVER window by value";
+    const OWNER: &'static str = "an OVER window that is not ordered by time";
 
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.rows.len() as u32).to_le_bytes());

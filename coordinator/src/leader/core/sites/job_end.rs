@@ -52,7 +52,8 @@ impl LeaderCore {
             let (rows, sites) = (counted(rows, "row"), counted(with_rows, "site"));
             format!("{rows} at {sites} had not been sent: deleted with the job")
         });
-        let offline = (unheard > 0).then(|| format!("{}, now offline, may have more", counted(unheard, "site")));
+        let offline =
+            (unheard > 0).then(|| format!("{}, now offline, may have more unsent rows", counted(unheard, "site")));
         rows.into_iter().chain(offline).collect::<Vec<_>>().join("; ")
     }
 

@@ -61,8 +61,8 @@ impl LeaderCore {
         if !follows && known.link.is_some() {
             known.refused_ms = Some(now);
             let message = format!(
-                "site `{name}` is connected from another machine, and a name must be unique; give this one \
-                 another --site, or stop the other if this one replaces it"
+                "site `{name}` is connected from another machine, and a name must be unique; give this \
+                 machine a different --site name, or stop the other machine if this one replaces it"
             );
             return Err(Error::new(ErrorCode::Conflict, message));
         }

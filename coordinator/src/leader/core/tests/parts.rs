@@ -151,7 +151,10 @@ fn cancel_reports_unsent_rows_of_sites() {
     assert_eq!(lost(&mut cluster, true), "7 rows at 1 site had not been sent: deleted with the job");
     gateway.hang_up(&mut cluster);
     let said = lost(&mut cluster, false);
-    assert!(said.starts_with("7 rows at 1 site") && said.ends_with("; 1 site, now offline, may have more"), "{said}");
+    assert!(
+        said.starts_with("7 rows at 1 site") && said.ends_with("; 1 site, now offline, may have more unsent rows"),
+        "{said}"
+    );
     assert!(cluster.job(&job).events.iter().any(|event| event.message == said));
 }
 

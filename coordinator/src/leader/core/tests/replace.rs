@@ -106,9 +106,9 @@ fn new_revision_starts_from_a_checkpoint_and_is_final_after_its_first() {
         .map(|event| &event.message[..])
         .collect();
     let expected = [
-        "revision 2 takes the place of revision 1; after the next checkpoint",
+        "revision 2 takes the place of revision 1; takes effect after the next checkpoint",
         "revision 2 takes the place of revision 1: from checkpoint 2",
-        "revision 2 runs: checkpoint 3 is its first",
+        "revision 2 runs: checkpoint 3 is its first checkpoint",
     ];
     assert_eq!(asked, expected);
 }

@@ -49,7 +49,7 @@ fn worker_that_the_placement_does_not_name_is_refused_and_the_channel_stays_free
     let mut two = two_known(&authority, current(&authority, MemberRole::Worker, "w3"));
     let (gate, _registration) = two.gate();
     let error = reason(send_on(&two.remote()));
-    assert!(error.contains("is for worker w1, not for w3"), "{error}");
+    assert!(error.contains("expects rows from worker w1, not from w3"), "{error}");
     let inside = two.runtime.enter();
     let own = current(&authority, MemberRole::Worker, "w1");
     two.sender = NetworkExchange::start_with(loopback(), timing(), Some(own)).expect("a free port");

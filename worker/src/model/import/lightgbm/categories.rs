@@ -39,7 +39,7 @@ const FITS: [fn(Evidence, f64) -> bool; 4] = [
 pub fn add(trailer: &str, ranges: &[&str], features: &mut [InputColumn]) -> Result<(), String> {
     let line = |start: &str| trailer.split_once(start).map(|(_, rest)| rest.lines().next().unwrap_or_default());
     if line("\nparameters:").is_some() && line("\nend of parameters").is_none() {
-        return Err("it is cut short in its parameters".into());
+        return Err("the file is cut short in the section that lists the parameters".into());
     }
     let Some(lists) = line("\npandas_categorical:") else { return Ok(()) };
     let lists = parse_lists(lists).map_err(|why| format!("`pandas_categorical` is invalid: {why}"))?;

@@ -28,7 +28,7 @@ impl<'a> Section<'a> {
     }
 
     pub fn count(&self, key: &str) -> Result<usize, String> {
-        self.text(key)?.parse().ok().and_then(index).ok_or_else(|| format!("`{key}` is not a count"))
+        self.text(key)?.parse().ok().and_then(index).ok_or_else(|| format!("`{key}` is not a non-negative integer"))
     }
 
     /// A list of exactly `count` words.

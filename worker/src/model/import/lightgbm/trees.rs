@@ -35,7 +35,7 @@ pub fn add(tree: &Section, output: usize, forest: &mut Forest, features: &mut [I
             return Ok(SavedNode::Leaf { first_output: output, weights: vec![leaves[at - splits]] });
         }
         let (Some(feature), Some(left), Some(right)) = (index(tested[at]), child(left[at]), child(right[at])) else {
-            return Err("its feature or a child is not an index".into());
+            return Err("the node's feature index or a child index is not a non-negative integer".into());
         };
         let kind = index(kinds[at]).filter(|kind| kind >> 2 <= 2);
         let kind = kind.ok_or_else(|| format!("`decision_type` {} is not supported", kinds[at]))?;
@@ -108,7 +108,10 @@ impl CategorySets {
     /// Returns the cuts for set `number`. Each split has its own set, which keeps the work linear in the file's size.
     fn take(&mut self, number: f64) -> Result<Vec<f64>, String> {
         let range = index(number).and_then(|number| self.ranges.get_mut(number)?.take());
-        let words = self.words[range.ok_or("it has no set of categories of its own")?].iter().map(|word| *word as u32);
+        let words = self.words
+            [range.ok_or("the node's set of categories is missing, or is already used by another node")?]
+        .iter()
+        .map(|word| *word as u32);
         let words = words.enumerate().filter(|(_, word)| *word != 0);
         let codes =
             words.flat_map(|(at, word)| (0..32).filter(move |bit| word >> bit & 1 == 1).map(move |bit| 32 * at + bit));

@@ -16,7 +16,8 @@ pub fn parse(
     let mut forest = Forest::new(features, outputs);
     for (number, tree) in trees.iter().enumerate() {
         let mut add = || {
-            let output = groups.get(number).copied().and_then(index).ok_or("`tree_info` has no output for it")?;
+            let output =
+                groups.get(number).copied().and_then(index).ok_or("`tree_info` has no output index for this tree")?;
             let tree = SavedTree::parse(tree, output, weights.get(number).copied().unwrap_or(1.0))?;
             forest.add_tree(tree.left.len(), |at| tree.node(at))
         };
@@ -88,7 +89,9 @@ impl SavedTree {
                 None => &[condition][..],
                 Some(VectorLeaves { width, values, is_by_leaf }) => {
                     let number = if *is_by_leaf { index(self.right[at]) } else { Some(at) };
-                    number.and_then(|number| values.chunks_exact(*width).nth(number)).ok_or("its values are missing")?
+                    number
+                        .and_then(|number| values.chunks_exact(*width).nth(number))
+                        .ok_or("the leaf's values are missing")?
                 }
             };
             let weights = values.iter().map(|value| value * self.weight).collect();
@@ -97,15 +100,15 @@ impl SavedTree {
         let cuts = match if self.split_types.is_empty() { Some(&0.0) } else { self.split_types.get(at) } {
             Some(0.0) => vec![condition.next_down()],
             Some(1.0) => {
-                let codes = self.categories.get(&at).ok_or("its categories are missing")?;
+                let codes = self.categories.get(&at).ok_or("the categories of a categorical split are missing")?;
                 category_cuts(codes.iter().copied(), 0f64.next_down())?
             }
             Some(other) => return Err(format!("`split_type` {other} is not supported")),
-            None => return Err("its `split_type` is missing".into()),
+            None => return Err("the node's `split_type` is missing".into()),
         };
         let [Some(feature), Some(left), Some(right)] = [self.features[at], self.left[at], self.right[at]].map(index)
         else {
-            return Err("its feature or a child is not an index".into());
+            return Err("the node's feature index or a child index is not a non-negative integer".into());
         };
         let missing = usize::from(self.missing_is_left[at] == 0.0);
         Ok(SavedNode::Split { feature, cuts, children: [left, right], missing })
@@ -123,7 +126,7 @@ fn categories(tree: &DocumentValue) -> Result<HashMap<usize, Vec<usize>>, String
     let (mut by_node, mut end) = (HashMap::new(), 0);
     for (node, (start, size)) in nodes.into_iter().zip(segments) {
         let segment = codes.get(start..start + size).filter(|_| start >= end);
-        let mut segment = segment.ok_or("`categories_segments` does not fit `categories`")?.to_vec();
+        let mut segment = segment.ok_or("the ranges in `categories_segments` do not match `categories`")?.to_vec();
         segment.sort_unstable();
         segment.dedup();
         by_node.insert(node, segment);
