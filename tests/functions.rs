@@ -206,7 +206,7 @@ fn wrong_calls_are_refused_with_what_is_accepted() {
         ("'text'['a']", "variant"),
         ("MAP_FROM_ARRAYS(ARRAY['a', 'b'], ARRAY[1])", "2 keys and 1 values"),
         ("OBJECT_UPDATE(OBJECT_OF('A', 'x', 1), 'z', 5)", "field names of its row (x), not `z`"),
-        ("OBJECT_OF('A', 'x', 1, 'x', 2)", "each name once"),
+        ("OBJECT_OF('A', 'x', 1, 'x', 2)", "each field name once"),
         ("PERCENTILE(1, 1.5)", "from 0 to 1"),
         ("STR_TO_MAP('a', '(', '=')", "regular expression '('"),
     ] {

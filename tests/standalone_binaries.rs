@@ -104,7 +104,7 @@ fn efctl_build_names_missing_feature_and_runtime_that_has_it() {
     let fits = format!("{plain} SELECT k, COUNT(*) FROM t GROUP BY k");
     refused(try_build(work, &fits, &["--runtime", "lean", "--for", "armv7"]), &["is for armv7"]);
     refused(try_build(work, &fits, &["--runtime", "lean.c"]), &["not a complete EdgeFlow runtime"]);
-    refused(try_build(work, &fits, &["--runtime", "lean", "-o", "pump.sql"]), &["the job's file"]);
+    refused(try_build(work, &fits, &["--runtime", "lean", "-o", "pump.sql"]), &["the job's SQL file"]);
     assert!(!work.join("pump").exists());
     build(work, &fits, &["--runtime", "lean"]);
     refused(EfctlRun::program("ef-runtime", &TestHost::loopback(), work, &[]).done(), &["no job"]);
@@ -227,7 +227,7 @@ fn new_version_keeps_open_windows_or_reports_state_loss() {
 
     build(work, &days, &[]);
     let done = read(start().arg("--allow-non-restored-state"), "a,32,2026-03-14 09:00:00\na,64,2026-03-16 00:00:00\n");
-    assert!(done.stderr.contains("no operator for some state"), "{done:?}");
+    assert!(done.stderr.contains("no operator for part of the saved state"), "{done:?}");
     assert_eq!(sorted(&work.join("hours")), ["a,1", "a,12,4"]);
     assert_eq!(sorted(&work.join("seen")).len(), 8);
 }

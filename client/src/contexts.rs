@@ -59,7 +59,7 @@ impl Contexts {
         self.contexts.iter().find(|context| context.name == name).ok_or_else(|| {
             let names: Vec<&str> = self.contexts.iter().map(|context| context.name.as_str()).collect();
             let others = match names[..] {
-                [] => "`efctl login URL` creates one".into(),
+                [] => "`efctl login URL` creates a context".into(),
                 _ => format!("existing contexts: {}", names.join(", ")),
             };
             Error::new(ErrorCode::NotFound, format!("there is no context `{name}`; {others}"))
@@ -110,7 +110,8 @@ impl Store {
             return Err(Error::new(
                 ErrorCode::Conflict,
                 format!(
-                    "{path} holds tokens, and other users can open it (mode {mode:o}): chmod 600 {}",
+                    "{path} holds tokens, and other users can open it (mode {mode:o}): restrict access with \
+                     chmod 600 {}",
                     quoted(&self.0)
                 ),
             ));

@@ -461,7 +461,7 @@ fn interrupts(requests: mpsc::Sender<StopRequest>) -> Result<impl Future<Output 
                 return;
             }
             if request == StopRequest::StopWithCheckpoint {
-                tell("\nstopping after a last checkpoint; press Ctrl-C again to exit without one");
+                tell("\nstopping after a last checkpoint; press Ctrl-C again to exit without a checkpoint");
             }
             request = StopRequest::Cancel;
         }

@@ -175,9 +175,10 @@ async fn workers_ready(url: &str, ids: &[String]) -> Result<(), String> {
     });
     match looked.await.map_err(|e| e.message)? {
         crate::remote::Waited::Done(_) => Ok(()),
-        crate::remote::Waited::Limit(missing) => {
-            Err(format!("the coordinator does not know these workers after {} s: {missing}", START_LIMIT.as_secs()))
-        }
+        crate::remote::Waited::Limit(missing) => Err(format!(
+            "these workers have not registered with the coordinator after {} s: {missing}",
+            START_LIMIT.as_secs()
+        )),
     }
 }
 

@@ -21,8 +21,8 @@ fn main() -> ExitCode {
         unsafe { libc::mallopt(setting, value) };
     }
     program::main().unwrap_or_else(|| {
-        let message = "this executable has a runtime and no job: `efctl build job.sql -o PROGRAM` adds one. A standalone \
-         binary loses its job when it is stripped or only partly copied";
+        let message = "this executable contains an EdgeFlow runtime but no job: `efctl build job.sql -o PROGRAM` builds a \
+         binary with a job. A standalone binary loses its job when it is stripped or only partly copied";
         Exit::Usage(message.into()).report()
     })
 }

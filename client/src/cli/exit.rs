@@ -74,7 +74,8 @@ impl From<Error> for Exit {
             ));
         } else if remote::is_unreachable(&error) {
             error.message.push_str(
-                "; start one with `efctl cluster start`, or say where it is with --coordinator or EFCTL_COORDINATOR",
+                "; start a coordinator with `efctl cluster start`, or give its URL with --coordinator or \
+                 EFCTL_COORDINATOR",
             );
         }
         match error.code {

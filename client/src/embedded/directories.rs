@@ -88,7 +88,10 @@ pub async fn job_id(state: &StoreRoot, location: &StoreLocation, name: &str) -> 
         1 => Ok(found.swap_remove(0)),
         _ => {
             let found: Vec<String> = found.into_iter().map(|id| id.0).collect();
-            Err(format!("the state directory {location} holds several jobs: {}; one is expected", found.join(", ")))
+            Err(format!(
+                "the state directory {location} holds several jobs: {}; only one job is expected",
+                found.join(", ")
+            ))
         }
     }
 }

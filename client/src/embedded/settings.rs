@@ -68,9 +68,9 @@ pub fn check_rewind(plan: &Plan, restored: Epoch, newest: Epoch) -> Result<(), S
     });
     topic.map_or(Ok(()), |topic| {
         Err(format!(
-            "the checkpoint of epoch {restored} is older than the job's newest, {newest}: the rows written \
-             between the two may be in topic `{topic}` already and would be written again; start from the \
-             newest checkpoint, or set 'sink.allow-output-rewind' to 'true'"
+            "the checkpoint of epoch {restored} is older than the job's newest checkpoint, {newest}: the \
+             rows written between the two may be in topic `{topic}` already and would be written again; \
+             start from the newest checkpoint, or set 'sink.allow-output-rewind' to 'true'"
         ))
     })
 }

@@ -43,7 +43,7 @@ impl Version {
             replacement::check_state(manifest, plan, self.lets_state_go)?;
             savepoint::half_read(manifest, plan).iter().for_each(tell);
             if let Some(lost) = summary(left(&savepoint::mapping(manifest, plan)).lost) {
-                tell(format_args!("this version of the job has no operator for some state: {lost}"));
+                tell(format_args!("this version of the job has no operator for part of the saved state: {lost}"));
             }
             let places = savepoint::places(manifest, plan);
             manifest.operators.retain(|old| places.contains_key(&old.id));

@@ -55,11 +55,13 @@ fn check(args: &StandaloneArgs, directory: &str) -> Result<(), String> {
         Err(format!("--state-dir {directory}: a device of a fleet needs a directory on its own disk"))
     } else if has("jobs") {
         Err(format!(
-            "`{directory}` has the state of a job that ran without a parent coordinator; give a device another \
-         --state-dir"
+            "`{directory}` has the state of a job that ran without a parent coordinator; use a different \
+             --state-dir for this device"
         ))
     } else if has("log") {
-        Err(format!("`{directory}` is the data directory of a coordinator; give a device another --state-dir"))
+        Err(format!(
+            "`{directory}` is the data directory of a coordinator; use a different --state-dir for this device"
+        ))
     } else {
         Ok(())
     }

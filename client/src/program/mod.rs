@@ -88,7 +88,7 @@ fn start(job: Job) -> Result<(), Exit> {
     let planned = job.plans.iter().map(|planned| PlannedJob::from_wire(planned.clone()));
     let planned: Vec<PlannedJob> = planned.collect::<Result<_, _>>().map_err(|error| Exit::Failed(error.message))?;
     let (newest, earlier) =
-        planned.split_first().ok_or_else(|| Exit::Failed("this binary has no plan of a job to run".into()))?;
+        planned.split_first().ok_or_else(|| Exit::Failed("this binary contains no job plan to run".into()))?;
     let args = parse(&job, &newest.plan);
     let given: BTreeMap<String, String> = args.define.iter().cloned().collect();
     let values = variables::values(&job, &given).map_err(Exit::Usage)?;

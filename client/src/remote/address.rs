@@ -35,16 +35,14 @@ impl CoordinatorAddress {
             each.map(|text| CoordinatorAddress::parse(text, insecure)).collect::<Result<_, _>>()?;
         if found.is_empty() {
             let accepted = super::URL_DEFAULT;
-            return Err(Error::invalid(format!(
-                "no coordinator URL is given; a URL such as {accepted} would be accepted"
-            )));
+            return Err(Error::invalid(format!("no coordinator URL is given; expected a URL such as {accepted}")));
         }
         Ok(found)
     }
 
     fn parse(text: &str, insecure: bool) -> Result<CoordinatorAddress, Error> {
         let wrong = |what: &dyn fmt::Display| {
-            let accepted = "a URL such as http://127.0.0.1:7070 would be accepted";
+            let accepted = "expected a URL such as http://127.0.0.1:7070";
             Error::invalid(format!("`{text}` is not a coordinator URL: {what}; {accepted}"))
         };
         let full = if text.contains("://") { text.to_string() } else { format!("any://{text}") };
@@ -54,7 +52,7 @@ impl CoordinatorAddress {
         }
         let authority = uri.authority().ok_or_else(|| wrong(&"the URL has no host"))?;
         if authority.as_str().contains('@') {
-            return Err(wrong(&"the URL may not name a user"));
+            return Err(wrong(&"the URL must not contain a user name"));
         }
         let host = authority.host().to_string();
         // `port_u16` also returns None for an out-of-range port such as 70000.
@@ -75,8 +73,8 @@ impl CoordinatorAddress {
             Some("http") => {
                 return Err(Error::invalid(format!(
                     "`{text}` is on another machine, and without encryption the traffic could be read and \
-                     changed in transit; https://{host}:{port} would be accepted, and --insecure connects \
-                     nevertheless"
+                     changed in transit; use https://{host}:{port}, or pass --insecure to connect without \
+                     encryption"
                 )));
             }
             scheme => return Err(wrong(&format_args!("the scheme `{}` is not known", scheme.unwrap_or_default()))),
@@ -163,16 +161,16 @@ mod tests {
     #[test]
     fn invalid_address_error_shows_accepted_form() {
         let cases = [
-            ("http://h:1", "https://h:1 would be accepted"),
+            ("http://h:1", "use https://h:1"),
             ("ftp://h:1", "`ftp`"),
             ("http://h:70000", "`70000` is not a port"),
             ("http://h:0", "`0` is not a port"),
             ("http://h:1/path", "nothing may follow"),
             ("http://user@h:1", "user"),
-            ("http://", "http://127.0.0.1:7070 would be accepted"),
+            ("http://", "a URL such as http://127.0.0.1:7070"),
             ("cloud/other", "nothing may follow"),
-            ("a b", "http://127.0.0.1:7070 would be accepted"),
-            (" , ", "http://127.0.0.1:7070 would be accepted"),
+            ("a b", "a URL such as http://127.0.0.1:7070"),
+            (" , ", "a URL such as http://127.0.0.1:7070"),
         ];
         for (text, part) in cases {
             let error = CoordinatorAddress::parse_all(text, false, &is_data).expect_err(text);

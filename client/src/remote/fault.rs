@@ -46,8 +46,8 @@ pub(super) fn fault(status: &Status) -> CallFailure {
 /// Converts a coordinator's gRPC status into an error.
 pub fn error_of(status: &Status) -> Error {
     if status.code() == tonic::Code::Unimplemented {
-        let message =
-            "the coordinator does not know this call: it runs another version, or the server is not a coordinator";
+        let message = "the coordinator does not support this request: it runs another version of EdgeFlow, or the \
+             server is not a coordinator";
         return Error::invalid(message);
     }
     let mut error = Error::from_status(status);

@@ -147,7 +147,9 @@ impl CoordinatorPeer {
                         format!("{either}; log in with efctl login {} and a new token", self.url)
                     }
                     ServerVerification::Host { token: true } => {
-                        "the coordinator's certificate is not signed by a trusted root; --ca FILE names one".into()
+                        "the coordinator's certificate is not signed by a trusted root; pass the root \
+                         certificate with --ca FILE"
+                            .into()
                     }
                     ServerVerification::Host { token: false } => {
                         format!(

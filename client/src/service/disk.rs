@@ -59,9 +59,9 @@ impl UplinkWriteRate {
     /// Returns a log message on how long `left` bytes will last, and whether it is a warning (less than a day).
     fn describe(&self, left: u64) -> (String, bool) {
         let lasts_ms = |per_hour: f64| (left as f64 / per_hour * 3.6e6) as u64;
-        let room = format!("the disk has space for {} of rows that wait for the cloud", summary::bytes(left));
+        let room = format!("the disk has space for {} of rows waiting to be sent to the cloud", summary::bytes(left));
         if left == 0 {
-            return ("the disk has no space for rows that wait for the cloud".into(), true);
+            return ("the disk has no space for rows waiting to be sent to the cloud".into(), true);
         }
         if self.hours < RATE_HOURS_MIN {
             let [fast, slow] = [1e6, 1e4].map(|bytes| age(lasts_ms(bytes * 3600.0)));
@@ -117,8 +117,8 @@ impl Disk {
             }
             if is_full() {
                 let what = format!(
-                    "no space on the disk of `{}`: make 1 MB free (the service needs that to start, and then \
-                     frees the space that its own rows occupy)",
+                    "no space on the disk of `{}`: make 1 MB free (the service needs 1 MB to start, and then \
+                     frees the space that its buffered rows occupy)",
                     data_dir.display()
                 );
                 return Err(Error::new(ErrorCode::Unavailable, what));
@@ -232,7 +232,8 @@ mod tests {
     fn start_logs_how_long_the_disk_lasts() {
         let mut rate = UplinkWriteRate::default();
         let (estimate, is_warning) = rate.describe(17_200_000_000);
-        let guess = "17.2 GB of rows that wait for the cloud: 4h46m at 1 MB a second, 19d at 10 kB; each output keeps";
+        let guess =
+            "17.2 GB of rows waiting to be sent to the cloud: 4h46m at 1 MB a second, 19d at 10 kB; each output keeps";
         assert!(estimate.contains(guess) && !is_warning, "{estimate}");
         assert!(rate.describe(172_000_000).0.ends_with(": 2m52s at 1 MB a second, 4h46m at 10 kB"));
         // Record an hour of writes at 60 MB per hour; a day at twice that rate follows.

@@ -100,7 +100,10 @@ pub fn authority(authority: &Authority, now_ms: u64) -> String {
     if !old_root.is_empty() {
         let waiting: Vec<String> = waiting_for.iter().map(|member| human::line(member)).collect();
         match waiting.is_empty() {
-            true => page.section("Waiting for", "no member has yet to renew; `efctl ca replace` drops the old root"),
+            true => page.section(
+                "Waiting for",
+                "all members have renewed their certificates; `efctl ca replace` drops the old root",
+            ),
             false => page.section("Waiting for", waiting.join("\n")),
         }
     }

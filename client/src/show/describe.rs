@@ -81,7 +81,7 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
     let mut page = DescriptionBuilder::default();
     let counts = checkpoints.unwrap_or_default();
     let last = match job.last_checkpoint {
-        0 => "no last one".into(),
+        0 => "no last checkpoint".into(),
         epoch => format!("last {epoch} at {}", moment(now_ms, job.last_checkpoint_at_ms)),
     };
     page.fields([

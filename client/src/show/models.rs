@@ -17,8 +17,8 @@ fn number(version: u32) -> String {
 }
 
 /// Replaces the parts of a description that a registry does not store.
-const UNKNOWN: &str = "unknown with --registry, because only a coordinator knows the jobs; ask the coordinator, or an `efctl run \
- --listen`";
+const UNKNOWN: &str = "unknown with --registry, because only a coordinator knows which jobs use a model; connect to the \
+ coordinator, or to a job started with `efctl run --listen`";
 
 pub fn list(models: &[ModelDescription], now_ms: u64) -> Table {
     listed(models, true, now_ms)
@@ -69,7 +69,7 @@ fn stored(model: &ModelDescription, waits: &str, now_ms: u64) -> DescriptionBuil
     let champion = model.versions.iter().find(|version| aliases.get(CHAMPION) == Some(&version.number));
     let learner = match (learned, learner_paused) {
         (0, _) => "",
-        (_, true) => "only registers its versions, without rolling them out, until the next promotion",
+        (_, true) => "only registers new model versions, without rolling them out, until the next promotion",
         (_, false) => "publishes its versions",
     };
     let text = |text: &str| or_nothing(&human::line(text));

@@ -84,10 +84,13 @@ pub fn lost(site: &Site, now_ms: u64) -> String {
             count(rows),
             size(bytes)
         ),
-        0 => format!("no unsent rows waited at the site when it was last seen, {seen} ago; what came later is lost"),
+        0 => format!(
+            "no unsent rows waited at the site when it was last seen, {seen} ago; any rows that arrived there \
+         later are lost"
+        ),
         _ => format!(
-            "{} rows ({}) waited at the site when it was last seen, {seen} ago; they are lost, with all that \
-             came later",
+            "{} rows ({}) waited at the site when it was last seen, {seen} ago; they are lost, as are all \
+             rows that arrived there later",
             count(rows),
             size(bytes)
         ),

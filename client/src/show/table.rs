@@ -74,7 +74,7 @@ impl Table {
 
     /// Adds a row. Cells contain untrusted text (names, reasons), so line breaks and other control characters are replaced.
     pub fn push(&mut self, key: impl Into<String>, cells: Vec<String>) {
-        assert_eq!(cells.len(), self.columns.len(), "a row has a cell for each column");
+        assert_eq!(cells.len(), self.columns.len(), "a table row must have one cell for each column");
         let cells = cells.iter().map(|cell| human::line(cell)).collect();
         self.rows.push(Row { key: key.into(), cells });
     }

@@ -48,7 +48,7 @@ fn processor(text: &str) -> Result<String, String> {
         "x86_64" | "x86-64" | "amd64" => Ok("x86_64".into()),
         "aarch64" | "arm64" => Ok("aarch64".into()),
         "armv7" | "armv7l" | "armhf" => Ok("armv7".into()),
-        _ => Err("the architectures x86_64, aarch64 and armv7 are accepted".into()),
+        _ => Err("the supported architectures are x86_64, aarch64 and armv7".into()),
     }
 }
 
@@ -62,7 +62,10 @@ pub fn run(args: BuildArgs) -> Result<(), Exit> {
     let SqlFile { sql, name } = args.job.read().map_err(Exit::Usage)?;
     let output = args.output.clone().unwrap_or_else(|| name.clone().into());
     if args.job.is_file(&output) {
-        return Err(Exit::Usage(format!("{} is the job's file; choose another output file with -o", output.display())));
+        return Err(Exit::Usage(format!(
+            "{} is the job's SQL file; choose another output file with -o",
+            output.display()
+        )));
     }
     let planned = variables::plan(&sql, &name, &args.job.vars(), args.job.parallelism).map_err(Exit::Usage)?;
     let variables::BuildPlans { editions, files, with_defaults, free, fixed } = planned;
@@ -78,8 +81,11 @@ pub fn run(args: BuildArgs) -> Result<(), Exit> {
     let processor = args.processor.clone().unwrap_or(Runtime::own().processor);
     let (runtime, bytes) = runtimes::choose(args.runtime.as_deref(), &processor, &needs).map_err(|lack| {
         let in_tiers = args.tier.is_none() && with_defaults.operators.iter().any(|op| op.constraint.tier.is_some());
-        let hint =
-            if in_tiers { "\nA device of a fleet needs only its own part of the job: --tier device" } else { "" };
+        let hint = if in_tiers {
+            "\nA device of a fleet needs only its own part of the job: build it with --tier device"
+        } else {
+            ""
+        };
         Exit::Usage(lack + hint)
     })?;
     let name = with_defaults.name.clone();
@@ -97,7 +103,7 @@ pub fn run(args: BuildArgs) -> Result<(), Exit> {
     let size = summary::bytes(program.len() as u64);
     tell(format_args!("{}: {size} for {processor}, with the runtime {}", output.display(), runtime.display()));
     if args.runtime.is_none() && std::env::current_exe().is_ok_and(|efctl| efctl == runtime) {
-        tell("no runtime is installed, so the binary contains all of efctl; `make runtime` builds small ones");
+        tell("no runtime is installed, so the binary contains all of efctl; `make runtime` builds smaller runtimes");
     }
     Ok(())
 }

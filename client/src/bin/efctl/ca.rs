@@ -81,7 +81,11 @@ async fn replace(
                     waiting(&before)
                 )
             }
-            () => format!("the old root {} would stay; waiting for {}", before.old_root, waiting(&before)),
+            () => format!(
+                "the old root {} would stay trusted; waiting for {} to renew",
+                before.old_root,
+                waiting(&before)
+            ),
         };
         return session.line(format_args!("{what}{}", dry(true)));
     }
@@ -91,11 +95,12 @@ async fn replace(
         authority = session.client.replace_root(ReplaceRootRequest { force }).await?;
     }
     if begins {
-        session.line(format_args!("root {} signs certificates from now on", authority.root))?;
+        session.line(format_args!("the new root {} signs certificates from now on", authority.root))?;
     }
     if wait.is_wanted() {
         let client = session.client.clone();
-        let pending_message = "members continue to renew; `efctl ca replace` drops the old root when all have renewed";
+        let pending_message = "members continue to renew their certificates; `efctl ca replace` drops the old root when all have \
+         renewed";
         let done = client.until(wait.limit(), async |client| {
             let authority = client.describe_authority(DescribeAuthorityRequest {}).await?;
             if authority.old_root.is_empty() {
@@ -122,7 +127,8 @@ async fn replace(
         ("", _) => session.line("the old root is dropped and no longer trusted"),
         (_, 0) => session.line("all members have renewed: `efctl ca replace` drops the old root"),
         (_, count) => session.line(format_args!(
-            "the old root stays until {count} members have renewed; `efctl ca status` shows them, `efctl ca replace` drops it then"
+            "the old root stays until {count} members have renewed their certificates; `efctl ca status` \
+             lists these members; afterwards, `efctl ca replace` drops the old root"
         )),
     }
 }

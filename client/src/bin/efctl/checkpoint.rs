@@ -31,7 +31,7 @@ pub async fn run(args: CheckpointArgs, session: &mut CliSession) -> Result<(), E
     }
     let client = session.client.clone();
     let done = client.until(wait.limit(), async |client| look(client, &job, before).await);
-    let pending_message = format!("the checkpoint of job {job} continues");
+    let pending_message = format!("the checkpoint of job {job} continues in the background");
     let waited = session.unless_interrupted(pending_message, done).await?;
     let checkpoint = wait::reached(waited, wait, |_| format!("the checkpoint of job {job} is not complete"))?;
     let checkpoint = checkpoint

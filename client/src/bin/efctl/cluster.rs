@@ -54,7 +54,7 @@ struct ClusterStartArgs {
 
 fn memory(text: &str) -> Result<u64, String> {
     let bytes = parse_memory_bytes(text).filter(|bytes| *bytes >= MEMORY_BYTES_MIN);
-    bytes.ok_or_else(|| "a size such as 512mb or 1 GiB is accepted, 16mb at least".to_string())
+    bytes.ok_or_else(|| "expected a size such as 512mb or 1 GiB, and at least 16mb".to_string())
 }
 
 fn tier(text: &str) -> Result<(String, Option<String>), String> {

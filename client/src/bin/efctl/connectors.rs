@@ -92,7 +92,7 @@ fn describe(about: &ConnectorInfo, wide: bool) -> String {
     if !is_format(about) {
         let plain = |option: &OptionSpec| option.name.to_owned();
         if about.uses.contains(&TableUse::LookedUp) {
-            section("Options of every table that is looked up:\n", option_lists::EVERY_LOOKUP, &plain);
+            section("Options of every lookup table:\n", option_lists::EVERY_LOOKUP, &plain);
         }
         if about.uses.contains(&TableUse::Written) && !about.uses.contains(&TableUse::Read) {
             let applies = |option: &&OptionSpec| match option.name {

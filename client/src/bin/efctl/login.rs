@@ -59,7 +59,9 @@ async fn log_in(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit
             Some(std::fs::read_to_string(&path).map_err(failed)?)
         }
         (true, None) => Some(typed().await?),
-        (false, Some(_)) => return Err(Exit::Usage(format!("{coordinator} asks for no token; log in without one"))),
+        (false, Some(_)) => {
+            return Err(Exit::Usage(format!("{coordinator} asks for no token; log in without a token")));
+        }
         (false, None) => None,
     };
     let token = token.map(|text| AccessToken::parse(&text)).transpose()?;

@@ -46,10 +46,11 @@ async fn settled(id: &str, revision: u32, wait: WaitArgs, session: &mut CliSessi
         let in_progress = last.revision == revision && ["WAITING", "STARTING"].contains(&last.state.as_str());
         Ok(if in_progress && !ended(&job) { Continue(job) } else { Break(job) })
     });
-    let waited = session.unless_interrupted(format!("the replacement of job {id} continues"), look).await?;
+    let waited =
+        session.unless_interrupted(format!("the replacement of job {id} continues in the background"), look).await?;
     let job = wait::reached(waited, wait, |job| {
         let stage = job.replacement.as_ref().map_or("", |last| &last.state);
-        format!("job {} is {}, and its revision {revision} {stage}", wait::named(job), job.state)
+        format!("job {} is {}, and its revision {revision} is {stage}", wait::named(job), job.state)
     })?;
     let last = job.replacement.clone().unwrap_or_default();
     let aborted = last.revision == revision && last.state != "RUNNING";

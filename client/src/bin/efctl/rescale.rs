@@ -70,7 +70,8 @@ async fn rescaled(response: &RescaleJobResponse, wait: WaitArgs, session: &mut C
         let runs = job.state == "RUNNING" && response.operators.iter().all(is_so);
         Ok(if runs || ENDED.contains(&job.state.as_str()) { Break(job) } else { Continue(job) })
     });
-    let waited = session.unless_interrupted(format!("the rescaling of job {id} continues"), done).await?;
+    let waited =
+        session.unless_interrupted(format!("the rescaling of job {id} continues in the background"), done).await?;
     let job = wait::reached(waited, wait, |job| {
         let cause = if job.state == "RUNNING" { ", and its rescaling still waits for a checkpoint" } else { "" };
         format!("job {} is {}{cause}", wait::named(job), job.state)

@@ -77,8 +77,8 @@ impl CliSession {
         let Some(root) = self.client.newer_root() else { return };
         let Some((store, name)) = &self.login else {
             return self.tell(format_args!(
-                "the cluster has a new root certificate: put {root} between the first two dots of \
-                 EFCTL_TOKEN, or create a new token"
+                "the cluster has a new root certificate: replace the part between the first two dots of \
+                 EFCTL_TOKEN with {root}, or create a new token"
             ));
         };
         let kept = store.change(|contexts| {

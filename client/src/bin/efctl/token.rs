@@ -89,7 +89,7 @@ fn lifetime(text: &str) -> Result<Duration, String> {
     if text == "never" {
         return Ok(Duration::ZERO);
     }
-    let wrong = || "a duration with its unit, such as 24h or 30d, or `never` is accepted".to_string();
+    let wrong = || "expected a duration with a unit, such as 24h or 30d, or `never`".to_string();
     wait::limit(text).ok().filter(|lifetime| !lifetime.is_zero()).ok_or_else(wrong)
 }
 

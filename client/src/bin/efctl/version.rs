@@ -10,7 +10,8 @@ pub fn run() -> Result<(), Exit> {
             "embedded worker (rocksdb, onnx, functions)"
         }
     } else if cfg!(feature = "small") {
-        "small build: embedded worker with files, mqtt, http, tree models, state in memory; `make build` makes the full one"
+        "small build: embedded worker with files, mqtt, http, tree models, state in memory; `make build` \
+         makes the full build"
     } else {
         "client only"
     };

@@ -24,7 +24,7 @@ pub fn limit(text: &str) -> Result<Duration, String> {
     // Require a unit: a plain number would mean milliseconds, which users would not expect.
     let has_unit = text.contains(|c: char| c.is_ascii_alphabetic());
     let limit = parse_duration_ms(text).filter(|_| has_unit).map(Duration::from_millis);
-    limit.ok_or_else(|| "a duration with its unit, such as 30s or 5min, is accepted".to_string())
+    limit.ok_or_else(|| "expected a duration with a unit, such as 30s or 5min".to_string())
 }
 
 impl WaitArgs {

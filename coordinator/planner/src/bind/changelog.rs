@@ -36,7 +36,9 @@ pub fn plan(call: &TableCall, input: LogicalPlan) -> std::result::Result<Logical
             if input.schema().fields().iter().any(|field| *field.name() == column.value) {
                 let message = format!("the table has a column `{}` already", column.value);
                 let error = PlannerError::new(message, place(&column));
-                return Err(error.or_at(call.span).hint("accepted: op => DESCRIPTOR(name), with another name"));
+                return Err(error
+                    .or_at(call.span)
+                    .hint("accepted: op => DESCRIPTOR(name), with a name that no column of the table has"));
             }
         }
         ChangelogDirection::From => {
@@ -73,7 +75,7 @@ fn mapped(
 ) -> std::result::Result<Vec<(RowKind, String)>, PlannerError> {
     let kind = |text: &str| {
         let found = RowKind::ALL.into_iter().find(|kind| name(*kind) == text);
-        let error = || PlannerError::new(format!("'{text}' is not an operation (row kind) of a changelog"), span);
+        let error = || PlannerError::new(format!("'{text}' is not a changelog operation (row kind)"), span);
         found.ok_or_else(|| error().hint("accepted: INSERT, UPDATE_BEFORE, UPDATE_AFTER, DELETE"))
     };
     let mut words: Vec<(RowKind, String)> = Vec::new();

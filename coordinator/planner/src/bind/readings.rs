@@ -68,7 +68,7 @@ pub fn resample(call: &TableCall, input: LogicalPlan, zone: Option<String>) -> R
     let ident = time_column(call)?;
     let TimeAttribute::Event(time) = time_attribute(&input, ident)? else {
         let message = format!("RESAMPLE: `{}` is processing time, but event time is required", ident.value);
-        return Err(PlannerError::new(message, place(ident)).hint("accepted: the column of a WATERMARK FOR"));
+        return Err(PlannerError::new(message, place(ident)).hint("accepted: the column named in WATERMARK FOR"));
     };
     let zone = zone.filter(|_| matches!(type_of(&input, &time), DataType::TimestampLtz(_)));
     let mut args = vec![time];
@@ -79,7 +79,8 @@ pub fn resample(call: &TableCall, input: LogicalPlan, zone: Option<String>) -> R
         match type_of(&input, &column) {
             _ if args.contains(&column) => return Err(refused("is named twice".into())),
             ty if at >= call.partition_by.len() && ty != DataType::Float64 => {
-                return Err(refused(format!("is {ty}")).hint("accepted in linear: DOUBLE; cast the column in a view"));
+                return Err(refused(format!("is {ty}"))
+                    .hint("accepted for the `linear` argument: DOUBLE columns; cast the column in a view"));
             }
             _ => args.push(column),
         }

@@ -69,7 +69,7 @@ pub fn result(core: &BuiltinUdf, args: &ReturnFieldArgs) -> Result<Option<FieldR
                     (Builtin::ObjectOf, None) => fields.push(value),
                     (Builtin::ObjectUpdate, Some(field)) => *field = value,
                     (Builtin::ObjectOf, Some(_)) => {
-                        return Err(refuse(&format!("each name once, not `{name}` twice"))?);
+                        return Err(refuse(&format!("each field name once, not `{name}` twice"))?);
                     }
                     (_, _) => {
                         let known: Vec<&str> = fields.iter().map(|field| field.name().as_str()).collect();

@@ -56,7 +56,9 @@ pub fn node(
         }
     }
     if on.is_empty() && !is_newest {
-        return refuse("a join with FOR SYSTEM_TIME AS OF without an equal key is not supported".into());
+        return refuse(
+            "a join with FOR SYSTEM_TIME AS OF without an equality condition on the key is not supported".into(),
+        );
     }
     let (left, right, filter) = (join.left, join.right, conjunction(others));
     let node = TemporalNode { left, right, outer, on, versions, filter, schema: join.schema, span };

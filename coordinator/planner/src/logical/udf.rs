@@ -72,7 +72,9 @@ pub fn create(
         _ => {
             let names: Vec<&str> = declared.iter().map(|function| function.name.as_str()).collect();
             let message = format!("'{path}' has no function `{}`", wanted.unwrap_or(&name.text));
-            return Err(wrong(message).hint(format!("accepted: '{path}#name' with one of {}", names.join(", "))));
+            return Err(
+                wrong(message).hint(format!("accepted: '{path}#name' where name is one of {}", names.join(", ")))
+            );
         }
     };
     let odd = |what: &str, text: &str, error: String| {
@@ -129,11 +131,12 @@ fn types(text: &str, named: bool) -> Result<Vec<Field>, String> {
     let fields = read().map_err(|error| error.to_string())?;
     match fields.iter().find(|field| field.ty.is_nested() || matches!(field.ty, DataType::Interval | DataType::Null)) {
         Some(field) => Err(format!(
-            "the type {} is not passed to functions; accepted: single values, not nested types or intervals",
+            "the type {} cannot be passed to or from functions; accepted: scalar types, not nested types or \
+             intervals",
             field.ty
         )),
         None if named && fields.is_empty() => {
-            Err("a table function has at least one column, but this one declares none".into())
+            Err("a table function must have at least one column, but this one declares none".into())
         }
         None => Ok(fields),
     }

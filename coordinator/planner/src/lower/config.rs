@@ -44,7 +44,7 @@ const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
     (
         "table.exec.async-lookup.output-mode",
         is_output_mode,
-        "'ORDERED', or 'ALLOW_UNORDERED', which is accepted but keeps the order too",
+        "'ORDERED', or 'ALLOW_UNORDERED', which is accepted but also keeps the row order",
     ),
     ("table.exec.async-lookup.timeout", is_duration, DURATION),
     ("table.exec.sink.not-null-enforcer", is_enforcer, "'ERROR' or 'DROP'"),
@@ -177,12 +177,14 @@ pub fn without_checkpoints(plan: &Plan) -> Vec<String> {
     let off = format!("SET '{}' = '0 s'", job_config::INTERVAL);
     if plan.operators.iter().any(|op| op.kind.is_bridge()) {
         return vec![format!(
-            "{off} has no effect: rows from sites are delivered with checkpoints, so checkpoints stay on"
+            "{off} has no effect: rows from sites are delivered only when a checkpoint completes, so \
+             checkpoints stay on"
         )];
     }
     let waits = |op: &PlanOperator| match &op.kind {
         OperatorKind::Sink(sink) if sink.connector.guarantee() == SinkGuarantee::ExactlyOnce => Some(format!(
-            "table `{}`: its rows appear with checkpoints, and {off} takes no checkpoint before the job ends",
+            "table `{}`: its rows become visible only when a checkpoint completes, and {off} takes no \
+             checkpoint before the job ends",
             sink.table
         )),
         _ => None,

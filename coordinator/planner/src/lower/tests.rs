@@ -349,7 +349,7 @@ fn bounded_inputs_look_ahead_unless_mode_or_late_table_forbids() {
         assert_eq!(plan(&mode, more).expect("a plan"), expected, "{mode}{more}");
     }
     let error = plan(&set("batch"), follows).unwrap_err().to_string();
-    assert!(error.contains("table `s` has no end"), "{error}");
+    assert!(error.contains("table `s` is unbounded"), "{error}");
 }
 
 #[test]
@@ -409,7 +409,7 @@ fn what_is_not_supported_is_rejected_by_name() {
         ("SELECT MEDIAN(`value`) FROM nab;", "MEDIAN"),
         (
             "INSERT INTO json_out SELECT device_id, COUNT(*) FROM nab GROUP BY device_id;",
-            "takes only inserted rows and this query updates rows",
+            "takes only inserted rows, but this query updates rows",
         ),
         ("SET 'table.local-time-zone' = 'Europe/Berln'; SELECT * FROM nab;", "'Europe/Berlin'"),
         ("SET 'execution.runtime-mode' = 'stream'; SELECT * FROM nab;", "'streaming', 'batch' or 'automatic'"),
@@ -477,5 +477,5 @@ fn too_deep_expression_is_refused_with_its_position() {
         try_plan(&chain(300), 1).map(|_| ()).expect_err("too deep for a worker")
     });
     let error = planning.expect("a thread").join().expect("planned");
-    assert!(error.message.contains("nests") && error.line > 0, "{error}");
+    assert!(error.message.contains("levels deep") && error.line > 0, "{error}");
 }

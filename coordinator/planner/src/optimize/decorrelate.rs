@@ -330,8 +330,8 @@ impl CorrelationDomain {
             }
             other => {
                 not_impl_err!(
-                    "a subquery that reads the query around it below {} is not supported: the reference to the \
-                 outer query is in the input of that operation",
+                    "a correlated subquery is not supported when its reference to the outer query is in the \
+                     input of {}",
                     other.display()
                 )
             }
@@ -405,7 +405,7 @@ impl CorrelationDomain {
     fn lift_both(&self, join: &Join, plan: &LogicalPlan) -> Result<LogicalPlan> {
         if matches!(join.join_type, JoinType::Right | JoinType::Full) {
             return not_impl_err!(
-                "a subquery that reads the query around it on both sides of a {} JOIN is not supported",
+                "a subquery that refers to the outer query on both sides of a {} JOIN is not supported",
                 join.join_type
             );
         }

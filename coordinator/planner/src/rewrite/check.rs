@@ -44,7 +44,7 @@ pub fn query(query: &Query, is_whole: bool) -> Result<(), PlannerError> {
         || query.settings.is_some()
         || !query.pipe_operators.is_empty()
     {
-        return Err(unsupported("a clause after this query", at, ""));
+        return Err(unsupported("a trailing clause of this query (such as FOR UPDATE or SETTINGS)", at, ""));
     }
     set(&query.body)
 }

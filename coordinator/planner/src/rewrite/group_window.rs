@@ -26,7 +26,7 @@ pub fn replace(select: &mut Select) -> Result<(), PlannerError> {
     };
     let Some((table, alias)) = input(&from.relation).filter(|_| from.joins.is_empty()) else {
         let hint = format!("accepted: a view, or FROM TABLE({name}(TABLE t, DESCRIPTOR(ts), …))");
-        return Err(unsupported(format!("GROUP BY {name}(…) over this FROM"), grouped.span(), &hint));
+        return Err(unsupported(format!("GROUP BY {name}(…) over this kind of FROM clause"), grouped.span(), &hint));
     };
     let argument = |args: Vec<Expr>| call(Ident::new(TABLE_ARGUMENT), args);
     let mut input = vec![table];

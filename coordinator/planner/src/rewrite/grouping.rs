@@ -57,7 +57,7 @@ pub fn expand(body: &mut SetExpr, scope: &mut RelationScope<'_>) -> Result<(), P
             return Err(unsupported(
                 message,
                 select.group_by.span(),
-                "accepted: at most as many sets as a CUBE of six columns has (64)",
+                "accepted: at most 64 grouping sets, as many as a CUBE of six columns has",
             ));
         }
         sets = match more.as_slice() {

@@ -166,7 +166,7 @@ impl VisitorMut for QueryRewriter<'_> {
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> Flow {
         self.aggregate_depth += usize::from(is_aggregate_call(expr));
         if self.aggregate_depth > AGGREGATE_DEPTH_MAX {
-            let what = format!("aggregate functions nest more than {AGGREGATE_DEPTH_MAX} deep");
+            let what = format!("aggregate functions are nested more than {AGGREGATE_DEPTH_MAX} levels deep");
             return fail(
                 PlannerError::new(what, span(expr.span())).hint("accepted: a view for each level of nested aggregates"),
             );
@@ -312,7 +312,8 @@ impl QueryRewriter<'_> {
             }
             TableFactor::Table { name, args: Some(args), alias, .. } => {
                 if !TABLE_FUNCTIONS.iter().any(|known| name.to_string().eq_ignore_ascii_case(known)) {
-                    let accepted = format!("accepted: FROM TABLE(f(…)) with f one of {}", TABLE_FUNCTIONS.join(", "));
+                    let accepted =
+                        format!("accepted: FROM TABLE(f(…)) where f is one of {}", TABLE_FUNCTIONS.join(", "));
                     return Err(PlannerError::new(format!("`{name}(…)` in FROM"), span(at)).hint(accepted));
                 }
                 // `FROM HOP(…)` means `FROM TABLE(HOP(…))`.
@@ -409,15 +410,17 @@ impl QueryRewriter<'_> {
             Expr::InSubquery { expr: row, .. } if matches!(row.as_ref(), Expr::Tuple(_)) => Err(unsupported(
                 "several values IN (SELECT …) in this place",
                 at,
-                "accepted: in WHERE, with AND and OR",
+                "accepted: IN (SELECT …) in a WHERE clause, also combined with AND and OR",
             )),
             Expr::Value(literal) if matches!(&literal.value, Value::SingleQuotedString(text) if names_site(text)) => {
                 let error = PlannerError::new(
-                    "`${site:…}` has no value in an expression, which may run elsewhere than at the site",
+                    "`${site:…}` has no value in an expression, which may run outside the site",
                     span(at),
                 );
-                Err(error
-                    .hint("accepted: in options of tables; a column `site STRING METADATA` has the name of the site"))
+                Err(error.hint(
+                    "accepted: the site placeholder in table options; a column `site STRING METADATA` has \
+                     the name of the site",
+                ))
             }
             Expr::RLike { .. } => Err(unsupported("RLIKE", at, "accepted: LIKE, REGEXP(string, pattern)")),
             Expr::AtTimeZone { .. } => Err(unsupported("AT TIME ZONE", at, "")),

@@ -20,8 +20,8 @@ use datafusion_sql::sqlparser::ast::{
 use ef_proto::plan::MatchSkipStrategy;
 use std::ops::ControlFlow;
 
-const PATTERNS: &str = "accepted: pattern variables one after the other, each with ?, *, +, {n}, {n,}, {n,m}, or with these \
-     followed by ?";
+const PATTERNS: &str = "accepted: pattern variables one after the other, each with ?, *, +, {n}, {n,}, {n,m}, optionally followed \
+ by ? (reluctant)";
 
 /// Splits a MATCH_RECOGNIZE into its input table and its parsed clauses.
 pub fn recognize(
@@ -51,7 +51,7 @@ pub fn recognize(
         Expr::CompoundIdentifier(parts) if parts.len() == 2 => Ok(parts[1].clone()),
         other => {
             let error = PlannerError::new(format!("`{other}` in MATCH_RECOGNIZE is not a column"), span(other.span()));
-            Err(error.hint("accepted: PARTITION BY column, … ORDER BY ts; calculate in a subquery"))
+            Err(error.hint("accepted: PARTITION BY column, … ORDER BY ts; compute expressions in a subquery"))
         }
     };
     let partition_by = partition_by.iter().map(column).collect::<Result<_, _>>()?;
@@ -87,7 +87,7 @@ pub fn recognize(
             "every variable of the pattern may be left out, so the pattern could match zero rows",
             span(at),
         );
-        return Err(error.hint("accepted: at least one variable that needs a row, as in PATTERN (a b?)"));
+        return Err(error.hint("accepted: at least one variable that must match a row, as in PATTERN (a b?)"));
     }
     let position = |name: &Ident, variables: &[ParsedPatternVariable]| {
         let at = variables.iter().position(|variable| variable.name == name.value);
@@ -170,7 +170,7 @@ fn sequence(
         if into.iter().any(|known| known.name == name.value) {
             let error =
                 PlannerError::new(format!("variable `{}` occurs twice in a pattern", name.value), span(name.span));
-            return Err(error.hint("accepted: another name, with the same condition in DEFINE"));
+            return Err(error.hint("accepted: a second variable with another name, with the same condition in DEFINE"));
         }
         if into.len() == usize::from(u8::MAX) {
             return Err(PlannerError::new("a pattern with more than 255 variables is not supported", span(name.span)));

@@ -23,7 +23,7 @@ pub fn rewritten(
         None => None,
         Some(text) => match (text.chars().next(), text.chars().count()) {
             (Some(c), 1) => Some(c),
-            _ => return refused("an ESCAPE of more or less than one character"),
+            _ => return refused("an ESCAPE that is not exactly one character"),
         },
     };
     let Some(regex) = regex(pattern, escape) else { return refused("this pattern of SIMILAR TO") };

@@ -15,7 +15,7 @@ impl QueryRewriter<'_> {
     /// Parses `f(TABLE t, …)` with positional or named arguments.
     pub fn table_call(&mut self, expr: &Expr) -> Result<TableCall, PlannerError> {
         let at = span(expr.span());
-        let accepted = format!("accepted: TABLE(f(…)) with f one of {}", TABLE_FUNCTIONS.join(", "));
+        let accepted = format!("accepted: TABLE(f(…)) where f is one of {}", TABLE_FUNCTIONS.join(", "));
         let Expr::Function(function) = expr else {
             return Err(
                 PlannerError::new(format!("`TABLE({expr})` is not a call of a table function"), at).hint(accepted)

@@ -23,8 +23,10 @@ pub fn input<'a>(
         known.push(format!("'{}'", alias.name.value));
     }
     let error = PlannerError::new(format!("the hint STATE_TTL: the query has no input `{}`", ttl.input), ttl.span);
-    Err(error
-        .hint(format!("accepted: {}", if known.is_empty() { "a table of its FROM".into() } else { known.join(", ") })))
+    Err(error.hint(format!(
+        "accepted: {}",
+        if known.is_empty() { "a table in the query's FROM clause".into() } else { known.join(", ") }
+    )))
 }
 
 /// The name of a table or a subquery in the query.

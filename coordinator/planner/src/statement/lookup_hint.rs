@@ -45,10 +45,10 @@ impl LookupHint {
                 "retry-strategy" => (None, Some(&["fixed_delay"][..])),
                 "fixed-delay" => (Some("lookup.missing.retry-delay"), None),
                 "max-attempts" => (Some("lookup.missing.max-retries"), None),
-                _ => return refuse(format!("'{key}' is not known as an option")),
+                _ => return refuse(format!("'{key}' is not a known option")),
             };
             if known.is_some_and(|known| !known.contains(&value.to_ascii_lowercase().as_str())) {
-                return refuse(format!("'{key}' = '{value}' is not known"));
+                return refuse(format!("'{key}' = '{value}' is not a known value"));
             }
             retry += usize::from(matches!(
                 key.as_str(),
@@ -94,7 +94,7 @@ impl LookupHint {
             self.span,
         );
         Err(match known.is_empty() {
-            true => error.hint("accepted: a table of JOIN t FOR SYSTEM_TIME AS OF o.proc_time"),
+            true => error.hint("accepted: the name of the lookup table t in JOIN t FOR SYSTEM_TIME AS OF o.proc_time"),
             false => error.hint(format!("accepted: {}", known.join(", "))),
         })
     }

@@ -204,7 +204,10 @@ fn create_function(parser: &mut Parser) -> Result<StatementKind, ParserError> {
     let at = span(parser.peek_token().span);
     let source = SpannedName { text: string(parser)?, span: at };
     if word(parser, "LANGUAGE") && !word(parser, "WASM") {
-        return unexpected(parser, "WASM: functions are modules of WebAssembly, made from Rust, C and others");
+        return unexpected(
+            parser,
+            "WASM (functions are WebAssembly modules, compiled from Rust, C or other languages)",
+        );
     }
     if peek_word(parser, 0, "USING") {
         return unexpected(parser, "the module after AS, as in CREATE FUNCTION f AS 'file.wasm'");

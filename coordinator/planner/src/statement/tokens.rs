@@ -25,7 +25,7 @@ fn foreign(token: &Token) -> Option<&'static str> {
         Token::Spaceship => "accepted: a IS NOT DISTINCT FROM b",
         Token::DoubleColon => "accepted: CAST(x AS type)",
         Token::Pipe | Token::Ampersand | Token::Caret | Token::ShiftLeft => {
-            "accepted: + - * / % and || between strings; there are no operators on bits"
+            "accepted: + - * / % and || between strings; there are no bitwise operators"
         }
         Token::Tilde | Token::TildeAsterisk | Token::ExclamationMarkTilde | Token::ExclamationMarkTildeAsterisk => {
             "accepted: REGEXP(string, pattern)"

@@ -134,7 +134,7 @@ fn what_cannot_be_evaluated_is_refused_at_its_place() {
         ("CAST(ts AS BIGINT)", "there is no cast from TIMESTAMP(3) to BIGINT", 8),
         ("i, CAST(arr AS INT)", "there is no cast from ARRAY<INT> to INT", 11),
         ("TRY_CAST(bo AS DATE)", "there is no cast from BOOLEAN to DATE", 8),
-        ("COLLECT(DISTINCT arr)", "COLLECT takes one value of each row, found (DISTINCT ARRAY<INT>)", 25),
+        ("COLLECT(DISTINCT arr)", "COLLECT takes one scalar value per row, found (DISTINCT ARRAY<INT>)", 25),
         ("COLLECT(r)", "ROW<a INT>", 16),
         ("MIN(NULL)", "MIN takes", 1),
         ("COUNT(*) FILTER (WHERE k)", "FILTER takes a condition, found (STRING)", 31),
@@ -148,7 +148,7 @@ fn what_cannot_be_evaluated_is_refused_at_its_place() {
         ("'a' 'b'", "unexpected `'b'` after this expression", 8),
         ("i == 1", "unexpected `==`", 10),
         ("i <=> 1", "accepted: a IS NOT DISTINCT FROM b", 10),
-        ("i ^ 1", "there are no operators on bits", 10),
+        ("i ^ 1", "there are no bitwise operators", 10),
         ("i::BIGINT", "accepted: CAST(x AS type)", 9),
         ("CAST(i AS DECIMAL(39, 1))", "unexpected `39`", 26),
     ] {

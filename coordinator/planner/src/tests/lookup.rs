@@ -172,7 +172,7 @@ fn lookup_hint_applies_to_one_join() {
         ("'table' = 'g'", "the query has no lookup join with `g`"),
         ("'capacity' = '1'", "'table' is missing"),
         ("'table' = 'f', 'max-attempts' = '1'", "must be given together"),
-        ("'table' = 'f', 'speed' = '1'", "'speed' is not known"),
+        ("'table' = 'f', 'speed' = '1'", "'speed' is not a known option"),
         ("'table' = 'f', 'capacity' = 'much'", "found 'much'"),
     ] {
         let error = refused(&format!("{TABLES}SELECT /*+ LOOKUP({hint}) */ {join}"));

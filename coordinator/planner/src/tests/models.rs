@@ -27,7 +27,10 @@ fn mistakes_are_named() {
         (model("y DOUBLE", "'provider' = 'registry', 'name' = '../m'"), "the model is named `../m`"),
         (model("y DOUBLE", "'provider' = 'registry', 'alias' = 'a', 'version' = '1'"), "both given"),
         (model("y DOUBLE, version INT METADATA", "'provider' = 'registry'"), "no METADATA `version` INT"),
-        (model("y DOUBLE, version BIGINT METADATA", "'provider' = 'onnx', 'path' = 'm'"), "in a file has no METADATA"),
+        (
+            model("y DOUBLE, version BIGINT METADATA", "'provider' = 'onnx', 'path' = 'm'"),
+            "from a file has no METADATA",
+        ),
         (
             model("y DOUBLE", "'provider' = 'onnx', 'path' = 'm', 'onnx.output' = 'y'"),
             "model `m`: unknown option 'onnx.output', did you mean 'onnx.outputs'",
@@ -38,7 +41,7 @@ fn mistakes_are_named() {
         (model("y DOUBLE", "'provider' = 'registry', 'null-inputs' = 'nan'"), "'skip' or 'missing'"),
         (learner("y DOUBLE", "naive-bayes", ", 'learning-rate' = '1'"), "unknown option 'learning-rate'"),
         (learner("y DOUBLE", "linear-regression", ", 'learning-rate' = 'NaN'"), "a number greater than 0"),
-        (learner("y DOUBLE", "logistic-regression", ", 'classes' = 'a, b, c'"), "has two classes"),
+        (learner("y DOUBLE", "logistic-regression", ", 'classes' = 'a, b, c'"), "only two classes"),
         (learner("y BOOLEAN", "naive-bayes", ", 'classes' = 'a, b'"), "expected STRING for the class"),
         (learner("y DOUBLE", "softmax-regression", ", 'classes' = '1, 2, 3'"), "gives 3 probabilities"),
         (learner("y DOUBLE", "naive-bayes", ", 'rollout.steps' = '5%'"), "'publish.action' = 'rollout'"),

@@ -138,7 +138,7 @@ fn views_that_double_one_another_are_an_error() {
     for i in 0..2_000 {
         sql += &format!("CREATE VIEW v{} AS SELECT a + 1 AS a FROM v{i};\n", i + 1);
     }
-    assert!(refused(&sql).message.contains("levels of them"));
+    assert!(refused(&sql).message.contains("levels of nest"));
 }
 
 #[test]

@@ -469,10 +469,8 @@ fn tables_that_wait_for_checkpoints_are_named_where_there_are_none() {
         plan_with_notices(&sql, &BTreeMap::new(), options, &AnyModel).expect("a plan and notices").1.join("; ")
     };
     let (datagen, blackhole) = ("'connector' = 'datagen'", "'connector' = 'blackhole'");
-    assert!(
-        notices("0 s", bridge, blackhole).contains("has no effect: rows from sites are delivered with checkpoints")
-    );
-    assert!(notices("0 s", datagen, files).starts_with("table `b`: its rows appear with checkpoints"));
+    assert!(notices("0 s", bridge, blackhole).contains("has no effect: rows from sites are delivered only when"));
+    assert!(notices("0 s", datagen, files).starts_with("table `b`: its rows become visible only when"));
     assert_eq!(notices("0 s", datagen, blackhole) + &notices("1 s", datagen, files), "");
 }
 

@@ -53,7 +53,7 @@ fn translate_schema(error: &SchemaError) -> PlannerError {
         SchemaError::AmbiguousReference { field } => {
             let place = field.spans().first().map_or(SqlSpan::UNKNOWN, |span| from_span(&span));
             PlannerError::new(format!("column `{}` is ambiguous", field.name), place)
-                .hint("accepted: the name with its table before it, as in a.id")
+                .hint("accepted: the column name qualified with its table, as in a.id")
         }
         SchemaError::DuplicateQualifiedField { name, .. } | SchemaError::DuplicateUnqualifiedField { name } => {
             PlannerError::new(format!("column `{name}` appears twice"), SqlSpan::UNKNOWN)
@@ -123,7 +123,7 @@ fn sentence(text: &str) -> String {
         return format!("{} JOIN is not supported; write WHERE EXISTS or NOT EXISTS", kind.to_uppercase());
     }
     if let Some(name) = text.strip_prefix("Projections require unique expression names but the expression \"") {
-        return format!("column `{}` appears twice; an alias, as in id AS id2, distinguishes them", until_quote(name));
+        return format!("column `{}` appears twice; give one of the two an alias, as in id AS id2", until_quote(name));
     }
     if let Some(names) = text.strip_prefix("could not parse compound identifier from [") {
         let path = names.trim_end_matches(']').replace("\", \"", ".").replace('"', "");

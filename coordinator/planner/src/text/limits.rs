@@ -168,10 +168,11 @@ pub fn too_deep(at: SqlSpan) -> PlannerError {
 }
 
 pub const EACH_USE_COUNTS: &str =
-    "each use of a view or WITH query counts with all its operators; split the query into several jobs";
+    "each use of a view or WITH query counts all its operators again; split the query into several jobs";
 
 pub fn too_many_operators(at: SqlSpan) -> PlannerError {
-    let limits = format!("more than {PLAN_NODES_MAX} operators, or more than {PLAN_DEPTH_MAX} levels of them");
+    let limits =
+        format!("more than {PLAN_NODES_MAX} operators, or more than {PLAN_DEPTH_MAX} levels of nested operators");
     PlannerError::new(format!("a query of {limits}, is not supported"), at).hint(EACH_USE_COUNTS)
 }
 
@@ -186,8 +187,8 @@ pub fn at_most(count: usize, most: usize, what: &str, at: SqlSpan) -> Result<(),
 
 pub fn too_large(at: SqlSpan) -> PlannerError {
     PlannerError::new("the expression has too many parts", at).hint(
-        "accepted: fewer of COALESCE, NULLIF, BETWEEN, OVERLAPS, CASE x WHEN and NOT IN inside one another: \
-         each repeats its value for every comparison",
+        "accepted: less nesting of COALESCE, NULLIF, BETWEEN, OVERLAPS, CASE x WHEN and NOT IN: each repeats \
+         its value for every comparison",
     )
 }
 

@@ -341,6 +341,6 @@ pub fn check_size(arrow: &Arrow) -> Result<()> {
     if fits(arrow, 0, &mut 0) {
         return Ok(());
     }
-    let limits = format!("more than {TYPE_PARTS_MAX} fields, or more than {TYPE_DEPTH_MAX} levels of them");
+    let limits = format!("more than {TYPE_PARTS_MAX} fields, or more than {TYPE_DEPTH_MAX} levels of nesting");
     Err(DataFusionError::Plan(format!("a type of {limits}, is not supported")))
 }

@@ -40,7 +40,8 @@ fn lacking(runtime: &Runtime, needs: &RequiredFeatures) -> Vec<String> {
 
 /// Chooses the runtime executable for `efctl build`, and returns its path and contents. `named` is the value of `--runtime`.
 pub fn choose(named: Option<&Path>, processor: &str, needs: &RequiredFeatures) -> Result<(PathBuf, Vec<u8>), String> {
-    let efctl = std::env::current_exe().map_err(|error| format!("cannot find the file of efctl: {error}"))?;
+    let efctl =
+        std::env::current_exe().map_err(|error| format!("cannot find the path of the efctl executable: {error}"))?;
     let found = match named {
         Some(path) if path == "full" => vec![RuntimeFile::read(efctl)?],
         Some(path) => vec![RuntimeFile::read(path.into())?],
@@ -87,7 +88,7 @@ fn remedy(processor: &str, needs: &RequiredFeatures) -> String {
     let features = needs.keys().cloned().collect::<Vec<_>>().join(",");
     let target = if own.processor == processor { String::new() } else { format!(" FOR={processor}") };
     let with = if features.is_empty() { String::new() } else { format!(" WITH={features}") };
-    let make = format!("`make runtime{target}{with}` builds one that has what this job needs");
+    let make = format!("`make runtime{target}{with}` builds a runtime with the features that this job needs");
     match own.processor == processor && lacking(&own, needs).is_empty() {
         true => format!("--runtime full uses all of efctl, which gives a much larger binary; {make}"),
         false => make,

@@ -137,7 +137,7 @@ async fn until(
         Ok(if is_done(&model) { Break(model) } else { Continue(model) })
     };
     let interrupted =
-        format!("the model change is still being applied; `efctl model describe {}` shows it", args.model);
+        format!("the model change is still being applied; `efctl model describe {}` shows its progress", args.model);
     let waited = session.unless_interrupted(interrupted, client.until(args.wait.limit(), look)).await?;
     wait::reached(waited, args.wait, pending_message).map(Some)
 }
@@ -180,7 +180,8 @@ async fn switched(
         let ModelUse { version, generation, since_epoch, .. } = used;
         match open.contains(used) {
             true if used.state == "AWAY" => session.tell(format_args!(
-                "{} switches when it is back online, and keeps its model version until then",
+                "{} switches to the new model version when it is back online, and keeps its current version \
+                 until then",
                 models::user(used)
             )),
             true => {}

@@ -62,7 +62,8 @@ pub async fn register(args: RegisterModelArgs, registry: &Models, session: &mut 
         let other = registry.version(&model, &like).await?;
         let difference =
             difference(&runner, &ModelRunner::of_columns(&registry.file(&other).await?, &columns)?, &rows)?;
-        let found = format!("its scores differ from those of version {} by up to {difference:.6}", other.number);
+        let found =
+            format!("the new model's scores differ from those of version {} by up to {difference:.6}", other.number);
         if difference.is_nan() || difference > tolerance {
             return Err(Exit::Failed(format!(
                 "{} is not registered: {found}; accepted: {tolerance} at most (--tolerance)",
@@ -77,8 +78,8 @@ pub async fn register(args: RegisterModelArgs, registry: &Models, session: &mut 
     let version = ModelVersion { model: model.clone(), source, signature, profile, ..ModelVersion::default() };
     let stored = registry.register(version, file, dry_run).await?;
     let next = match stored.number {
-        1 => "it is the champion, the version that jobs use by default".to_string(),
-        number => format!("`efctl model rollout {model} {number}` rolls it out"),
+        1 => "this version is the champion, the version that jobs use by default".to_string(),
+        number => format!("`efctl model rollout {model} {number}` rolls this version out"),
     };
     let line =
         |it: &ModelVersion| format!("version {} of `{model}` registered{}; {next}\n", it.number, wait::dry(dry_run));
@@ -108,7 +109,9 @@ fn difference(new: &ModelRunner, old: &ModelRunner, rows: &NumericCsvRows) -> Re
         }
         most = new.iter().zip(old).map(|(new, old)| (new - old).abs()).chain(most).max_by(f64::total_cmp);
     }
-    most.ok_or_else(|| Exit::Usage("--like: no sample row of the model's profile has values in all its columns".into()))
+    most.ok_or_else(|| {
+        Exit::Usage("--like: no sample row of the model's profile has a value in every input column".into())
+    })
 }
 
 pub async fn test(args: TestModelArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
@@ -120,7 +123,8 @@ pub async fn test(args: TestModelArgs, registry: &Models, session: &mut CliSessi
     if columns.is_empty() {
         let signature = ef_client::show::human::line(&version.signature);
         return Err(Exit::Usage(format!(
-            "--columns is missing: the model version has no profile that names its inputs, {signature}"
+            "--columns is missing: the model version has no data profile that names its input columns; its \
+             signature is {signature}"
         )));
     }
     let runner = ModelRunner::of_columns(&registry.file(&version).await?, &columns)?;

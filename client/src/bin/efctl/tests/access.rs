@@ -189,7 +189,7 @@ async fn root_is_replaced_in_two_steps_or_waited_for() {
         "a new root would sign certificates in place of the current root CA (dry run)\n"
     );
     let out = efctl(&fake, &["ca", "replace"]).await.done();
-    assert_has(&out, &["root root-2 signs certificates from now on\n", "stays until 3 members have renewed"]);
+    assert_has(&out, &["the new root root-2 signs certificates from now on\n", "stays until 3 members have renewed"]);
     assert_has(&efctl(&fake, &["ca", "status"]).await.done(), &["root-1", "Waiting for:\n  w1\n  w2\n  hall-1\n"]);
     assert_eq!(
         efctl(&fake, &["ca", "replace"]).await.failed(1),
@@ -206,7 +206,10 @@ async fn root_is_replaced_in_two_steps_or_waited_for() {
     );
     assert_eq!(fake.world().access.authority.old_root, "");
     let out = efctl(&fake, &["ca", "replace", "--wait"]).await.done();
-    assert_eq!(out, "root root-2 signs certificates from now on\nthe old root is dropped and no longer trusted\n");
+    assert_eq!(
+        out,
+        "the new root root-2 signs certificates from now on\nthe old root is dropped and no longer trusted\n"
+    );
 }
 
 #[tokio::test]

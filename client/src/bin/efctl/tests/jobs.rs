@@ -231,7 +231,7 @@ async fn replace_waits_until_revision_runs_or_rolls_back() {
     });
     assert_eq!(
         run(&["--wait=10ms"]).await.failed(4),
-        "job pumps-1 (pumps) is RUNNING, and its revision 2 WAITING after 10ms"
+        "job pumps-1 (pumps) is RUNNING, and its revision 2 is WAITING after 10ms"
     );
     fake.change(|world| {
         world.jobs.clear();

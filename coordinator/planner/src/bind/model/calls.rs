@@ -76,7 +76,7 @@ fn declared(models: &BTreeMap<String, Arc<CatalogModel>>, name: &str, at: SqlSpa
     };
     let (Some(scoring), Ok(version @ 1..)) = (&mut model.scoring, version.parse()) else {
         let error = PlannerError::new(format!("model `{plain}` has no version `{version}`"), at);
-        return Err(error.hint("accepted: a number from 1, after the name of a model of the registry"));
+        return Err(error.hint("accepted: a version number of 1 or more, after the name of a registry model"));
     };
     let reference = &mut scoring.score.reference;
     *reference = ModelReference { model: reference.model.clone(), alias: String::new(), version, optional: false };
@@ -134,7 +134,7 @@ impl ModelFunctionCall<'_> {
         if !(ty.is_numeric() || matches!(ty, DataType::Boolean | DataType::String)) {
             let error = self
                 .error(format!("the {what} `{}` is {ty}, which is not a supported type", ident.value), place(ident));
-            return Err(error.hint("accepted: a number, a BOOLEAN, or the STRING of a class"));
+            return Err(error.hint("accepted: a number, a BOOLEAN, or a STRING with a class label"));
         }
         Ok((ident, column, ty))
     }
@@ -184,7 +184,10 @@ impl ModelFunctionCall<'_> {
                 learner.algorithm.name(),
                 if has_label { "with" } else { "without" }
             );
-            return wrong(message, "accepted: DESCRIPTOR(label), DESCRIPTOR(column, …); for k-means only the columns");
+            return wrong(
+                message,
+                "accepted: DESCRIPTOR(label), DESCRIPTOR(column, …); for k-means, only DESCRIPTOR(column, …)",
+            );
         }
         if learner.algorithm == LearningAlgorithm::BoostedTrees && !keys.is_empty() {
             return wrong(
@@ -199,7 +202,7 @@ impl ModelFunctionCall<'_> {
                 let message = format!("the label `{}` is {ty}, which model `{name}` does not predict", ident.value);
                 return wrong(
                     message,
-                    "accepted: a STRING label where the model's 'classes' are strings, else a number or a BOOLEAN",
+                    "accepted: a STRING label if the model's 'classes' are strings, else a number or a BOOLEAN",
                 );
             }
             wanted.push((column, matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64)));
@@ -243,7 +246,7 @@ impl ModelFunctionCall<'_> {
                 ),
                 self.call.span,
             );
-            return Err(error.hint("accepted: a model of the registry whose inputs are numbers"));
+            return Err(error.hint("accepted: a registry model whose inputs are numbers"));
         };
         let features = model.inputs.fields.iter().map(|input| input.name.clone()).collect();
         let bins = Bins { reference: scoring.score.reference.clone(), features, args: vec![] };

@@ -79,7 +79,7 @@ const ACTION: OptionSpec = OptionSpec::new(
 const IF: OptionSpec = OptionSpec::new(
     "publish.if",
     "'always' or 'better'",
-    "With 'better', new trees are published only if they beat the old ones.",
+    "With 'better', new trees are published only if they are better than the current trees.",
 )
 .or("always");
 
@@ -175,7 +175,8 @@ fn learner(model: &ModelSpec, options: &mut TableOptions) -> Result<LearnerConfi
             (2, _) => learner.positive_weight = WEIGHT.get(options, positive)?,
             (_, Softmax | NaiveBayes) => {}
             _ => {
-                return Err(CLASSES.error(options, "this algorithm has two classes; use 'softmax-regression' for more"));
+                return Err(CLASSES
+                    .error(options, "this algorithm supports only two classes; use 'softmax-regression' for more"));
             }
         }
     }

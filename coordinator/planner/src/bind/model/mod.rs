@@ -70,7 +70,7 @@ pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<Cat
     }
     if let Some((_, key)) = outputs.iter().find(|(_, key)| key.is_some()) {
         let error = PlannerError::new(
-            "a model in a file has no METADATA columns; only registry models provide them",
+            "a model loaded from a file has no METADATA columns; only registry models provide them",
             key.as_ref().map_or(name.span, |key| key.span),
         );
         return Err(error.hint("accepted: 'provider' = 'registry', after `efctl model register`"));
@@ -165,7 +165,7 @@ fn of_registry(statement: &CreateModel, provider: &str) -> Result<CatalogModel, 
     if !model.bindings.is_empty() && model.bindings.len() != model.outputs.len() {
         let (found, declared) = (model.bindings.len(), model.outputs.len());
         return Err(
-            OUTPUTS.error(&options, format!("'onnx.outputs' names {found} outputs for {declared} declared ones"))
+            OUTPUTS.error(&options, format!("'onnx.outputs' names {found} outputs, but the model declares {declared}"))
         );
     }
     let metadata =

@@ -181,13 +181,14 @@ impl PlacementSolver<'_> {
                     false => format!("sites {}", place.sites),
                 };
                 let message = format!(
-                    "table `{table}` is at {} of tier {}, and gets rows of {}: rows cannot be sent to other sites",
+                    "table `{table}` is at {} of tier {}, but receives rows from {}: rows cannot be sent to \
+                     other sites",
                     sites(&at),
                     self.tiers[at.level],
                     sites(from)
                 );
-                let hint = "accepted: the same 'site.selector' as the table that the rows are read from, or one sink \
-                 table for each selector";
+                let hint =
+                    "accepted: the same 'site.selector' as the source table, or one sink table for each selector";
                 Err(PlannerError::new(message, self.place_of(table, "site.selector")).hint(hint))
             }
         }
@@ -202,8 +203,8 @@ impl PlacementSolver<'_> {
             node = next.node;
         }
         let (here, above) = (self.tiers[at.level], self.tiers[self.places[node.0].level]);
-        let key = "or 'site.key' = 'column' in the table that is read, when each value of a column of the GROUP BY or of the \
-                   join belongs to one site";
+        let key = "or 'site.key' = 'column' in the source table, when each value of a column of the GROUP BY or of the \
+         join belongs to one site";
         let (what, more) = match &self.graph.nodes[node.0].kind {
             OperatorKind::Source(source) => (format!("table `{}` is", source.table), ""),
             OperatorKind::GroupAggregate(_) => ("a GROUP BY without a window runs".into(), ""),
@@ -212,7 +213,7 @@ impl PlacementSolver<'_> {
                 let name = kind.about().facts().sql.split_once(' ').map_or("query", |(_, name)| name);
                 (format!("the {name} over all sites runs"), key)
             }
-            _ => ("rows of several places are combined".into(), ""),
+            _ => ("rows from several sites or tiers are combined".into(), ""),
         };
         let message = format!(
             "table `{table}` is at tier {here}, and {what} at tier {above}: rows cannot be sent to a lower tier"
@@ -269,8 +270,8 @@ impl PlacementSolver<'_> {
                      that a site has buffered while its link was down would fall into one window",
                     self.tiers[place.level]
                 );
-                let hint = "accepted: a window over the column of a WATERMARK; or 'site.key' = 'column' in the table that is read, \
-                            when each value of a column of the GROUP BY belongs to one site";
+                let hint = "accepted: a window over the column of a WATERMARK; or 'site.key' = 'column' in the source \
+                 table, when each value of a column of the GROUP BY belongs to one site";
                 return Err(PlannerError::new(message, self.placement.statements[index]).hint(hint));
             }
         }
@@ -293,8 +294,10 @@ impl PlacementSolver<'_> {
             }
             _ => ("a query".into(), self.placement.statements[node.0]),
         };
-        let message = format!("{table} updates rows, and only final rows can be sent from tier {from} to tier {to}");
-        let hint = format!("accepted: results in a table at tier {from}, or a table to read at tier {to}");
+        let message = format!(
+            "{table} updates rows, but only final (insert-only) rows can be sent from tier {from} to tier {to}"
+        );
+        let hint = format!("accepted: write the results to a table at tier {from}, or read from a table at tier {to}");
         PlannerError::new(message, span).hint(hint)
     }
 }

@@ -328,8 +328,8 @@ impl ResidencyChecker<'_> {
                  table `{name}`, or METADATA `site`: such a query runs at tier {from}"
             ),
             _ if gathers => format!(
-                "accepted: among the keys a column that is the 'site.key' of table `{name}`, or METADATA \
-                 `site`: then the operator runs at tier {from}"
+                "accepted: a key column that is the 'site.key' of table `{name}`, or METADATA `site`: then \
+                 the operator runs at tier {from}"
             ),
             _ => format!("accepted: a table at tier {from}, or a query without this column"),
         };

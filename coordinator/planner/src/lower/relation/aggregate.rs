@@ -395,7 +395,7 @@ pub fn call_of(
             || matches!(arg.ty, DataType::Null | DataType::Interval))
     {
         let distinct = if params.distinct { "DISTINCT " } else { "" };
-        return Err(fail(format!("{sql} takes one value of each row, found ({distinct}{})", arg.ty))
+        return Err(fail(format!("{sql} takes one scalar value per row, found ({distinct}{})", arg.ty))
             .hint("accepted: a number, string, boolean, date or time"));
     }
     let ty = name.ty.clone();

@@ -304,8 +304,8 @@ pub fn fields(schema: &DFSchema) -> Vec<Field> {
 
 pub fn takes_no_changelog(what: &str, span: SqlSpan) -> PlannerError {
     PlannerError::new(format!("{what} over rows that are updated later is not supported"), span).hint(
-        "only rows that are never updated are accepted, as from an input with a GROUP BY on window_start and \
-         window_end, or without GROUP BY",
+        "only rows that are never updated are accepted, such as the results of a GROUP BY on window_start \
+         and window_end, or of a query without GROUP BY",
     )
 }
 

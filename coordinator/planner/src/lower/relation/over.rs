@@ -199,7 +199,7 @@ pub fn time(
 ) -> Result<TimeDomain, PlannerError> {
     let refuse = |why: String| {
         let hint = "accepted: OVER (PARTITION BY k ORDER BY ts) with the column of a WATERMARK, ascending; for a Top-N \
-         in another order, ROW_NUMBER with a bound";
+         in another order, ROW_NUMBER with a condition that limits the row number";
         Err(PlannerError::new(format!("an OVER window {why}"), span).hint(hint))
     };
     let [sort] = call.params.order_by.as_slice() else { return refuse("needs one column in ORDER BY".into()) };

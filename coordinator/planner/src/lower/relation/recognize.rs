@@ -34,7 +34,7 @@ impl RelationLowering<'_> {
                 "MATCH_RECOGNIZE is ordered by `{}`, which is not a time attribute here",
                 rel.names[column].name
             );
-            return Err(PlannerError::new(what, node.span).hint("accepted: the column of a WATERMARK"));
+            return Err(PlannerError::new(what, node.span).hint("accepted: the column named in WATERMARK FOR"));
         }
         let keys: Vec<usize> = node.partition_by.iter().map(index).collect::<Result<_, _>>()?;
         let mut columns = ProjectionBuilder::of(&rel);

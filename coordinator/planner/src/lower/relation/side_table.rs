@@ -48,8 +48,8 @@ pub fn project(
     if !matched {
         let names: Vec<&str> = columns.iter().map(|(name, _)| name.as_str()).collect();
         let message = format!(
-            "table `{}`, where {what} of `{}` go, has none of their columns: it needs at least one column of \
-             those rows",
+            "table `{}` receives {what} of `{}`, but has none of their columns: it needs at least one column \
+             of those rows",
             target.name, source.name
         );
         return Err(PlannerError::new(message, target.span).hint(format!("accepted: any of {}", names.join(", "))));

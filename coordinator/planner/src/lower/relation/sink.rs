@@ -149,7 +149,9 @@ fn guard(table: &CatalogTable, changelog: bool, late_labels: bool) -> Result<Gua
     let wrong = |what: String| PlannerError::new(format!("table `{}`: {what}", table.name), table.span);
     if guards.is_empty() || fields.iter().any(|field| field.ty != DataType::Int64) {
         let hint = "accepted: version BIGINT, judged BIGINT, then a BIGINT for each guard, as in false_alerts BIGINT";
-        return Err(wrong("these are not the columns of a 'model-guard' table".into()).hint(hint));
+        return Err(
+            wrong("the declared columns do not match those required for a 'model-guard' table".into()).hint(hint)
+        );
     }
     guards.iter().try_for_each(|guard| check_name("guard", guard)).map_err(wrong)?;
     if let Some(taken) = guards.iter().find(|guard| Score::GUARDS.contains(&guard.as_str())) {
@@ -278,7 +280,7 @@ impl PendingSink {
     }
 
     fn refused(&self, table: &str) -> PlannerError {
-        let message = format!("table `{table}` takes only inserted rows and this query updates rows");
+        let message = format!("table `{table}` takes only inserted rows, but this query updates rows");
         PlannerError::new(message, self.span).hint(
             "accepted: a GROUP BY on window_start and window_end, or no GROUP BY, whose rows are final; or a \
              table that is upserted by its PRIMARY KEY",

@@ -312,8 +312,8 @@ impl SourceTableUsage {
         options.finish().map_err(fail)?;
         if self.progress == WatermarkProgress::AtEnd && !connector.is_bounded() {
             let message = format!(
-                "table `{}` has no end, and SET '{RUNTIME_MODE}' = 'batch' waits for its end: batch mode \
-                 needs bounded tables",
+                "table `{}` is unbounded, but SET '{RUNTIME_MODE}' = 'batch' waits for the end of the input: \
+                 batch mode needs bounded tables",
                 table.name
             );
             let hint = "accepted: the runtime mode 'streaming' or 'automatic', or options that make the table bounded";

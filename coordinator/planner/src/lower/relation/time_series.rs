@@ -216,7 +216,7 @@ fn check(
         Some(LoweredTimeSeriesCall { spec, span, .. }) => {
             let message = format!("{}: its second argument is not the event time column", spec.measure.sql());
             Err(PlannerError::new(message, *span)
-                .hint("accepted: the column of the WATERMARK FOR, and of the window's DESCRIPTOR"))
+                .hint("accepted: the column named in both WATERMARK FOR and the window's DESCRIPTOR"))
         }
     }
 }

@@ -207,7 +207,7 @@ impl PendingRelation {
             return Ok(());
         }
         let Some(limit) = limit else {
-            let message = "ROW_NUMBER without a condition that bounds it is not supported";
+            let message = "ROW_NUMBER without a condition that limits the row number is not supported";
             return Err(PlannerError::new(message, span).hint(
                 "accepted: SELECT … FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) AS n FROM t) WHERE n <= 3",
             ));

@@ -155,7 +155,7 @@ impl ParallelPlanBuilder<'_> {
             let name = node.label();
             let message = format!("operator {id} is the local phase of {name}, and has as many subtasks as its input");
             return Err(PlannerError::new(message, SqlSpan::UNKNOWN)
-                .hint(format!("accepted: a parallelism for {owner} itself, or its input")));
+                .hint(format!("accepted: set the parallelism of operator {owner} itself, or of its input")));
         }
         let known: Vec<String> = nodes().map(|(node, id)| format!("{id} {}", node.label())).collect();
         Err(PlannerError::new(format!("operator {id} does not exist"), SqlSpan::UNKNOWN)
@@ -228,10 +228,10 @@ fn lone(kind: &OperatorKind) -> Option<&'static str> {
             Some("one subtask listens for all sites, so this source cannot run in parallel")
         }
         OperatorKind::Source(source) if source.table == TABLE => {
-            Some("its rows are literals in the SQL, which one subtask emits")
+            Some("the operator's rows are literals in the SQL, which one subtask emits")
         }
         kind if kind.about().facts().inputs.iter().any(|input| input.rows == InputDistribution::ByKey(vec![])) => {
-            Some("without keys all rows meet in one subtask")
+            Some("without keys, all rows must be processed by one subtask")
         }
         _ => None,
     }

@@ -455,15 +455,15 @@ fn indivisible_jobs_are_refused_with_position() {
         ),
         (
             over("SELECT k, v FROM g", GATEWAY, PLANT_A),
-            "is at sites plant=a of tier gateway, and gets rows of all sites",
+            "is at sites plant=a of tier gateway, but receives rows from all sites",
             "'site.selector'",
             2,
         ),
         (over(&processing, GATEWAY, ""), "a window on processing time runs at tier cloud", "a WATERMARK", 3),
         (
             format!("{changelog}{}INSERT INTO o SELECT k, v FROM g;", written("o", "")),
-            "table `g` updates rows, and only final rows can be sent from tier gateway to tier cloud",
-            "results in a table at tier gateway",
+            "table `g` updates rows, but only final (insert-only) rows can be sent from tier gateway to tier cloud",
+            "results to a table at tier gateway",
             1,
         ),
         (over("SELECT k, v FROM g", ", 'site.key' = 'kk'", ""), "column `kk` does not exist", "did you mean `k`?", 1),

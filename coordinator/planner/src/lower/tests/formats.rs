@@ -64,7 +64,7 @@ fn row_kind_becomes_a_column_and_back() {
             format!("{log} SELECT * FROM FROM_CHANGELOG(input => TABLE log, op => DESCRIPTOR(v));"),
             "`v` is not a STRING",
         ),
-        (format!("{log} SELECT * {};", from.replace("'DELETE'", "'GONE'")), "'GONE' is not an operation"),
+        (format!("{log} SELECT * {};", from.replace("'DELETE'", "'GONE'")), "'GONE' is not a changelog operation"),
         (format!("{CDC} SELECT * FROM TO_CHANGELOG(input => TABLE cdc, op => DESCRIPTOR(id));"), "column `id` already"),
         (format!("{CDC} SELECT * FROM TO_CHANGELOG(input => TABLE cdc PARTITION BY id);"), "PARTITION BY in TO_"),
     ] {

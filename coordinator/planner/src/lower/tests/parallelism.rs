@@ -112,7 +112,7 @@ fn an_override_that_cannot_be_kept_is_refused_by_the_operators_name() {
     let total = format!("{SENSOR} SELECT COUNT(*) FROM nab;");
     let (grouped, tumbled) = (written(GROUPED), written(TUMBLED));
     let table: &[(&str, &str, u32, &str)] = &[
-        (&total, "GroupAggregate", 2, "without keys all rows meet in one subtask"),
+        (&total, "GroupAggregate", 2, "without keys, all rows must be processed by one subtask"),
         (&total, "Sink(stdout)", 2, "standard output is written by one subtask"),
         (&grouped, "Source(nab)", 0, "accepted: 1 to 128"),
         (&grouped, "GroupAggregate", 129, "there are 128 key groups"),

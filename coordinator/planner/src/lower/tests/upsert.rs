@@ -93,8 +93,8 @@ fn updates_that_a_sink_cannot_keep_are_refused_where_they_are_inserted() {
     let hook = "CREATE TABLE totals (device STRING, n BIGINT) WITH ('connector' = 'http', 'url' = 'http://hook', 'format' = 'json');";
     let grouped = "SELECT device_id, COUNT(*) FROM nab GROUP BY device_id;";
     for (declared, query, expected) in [
-        (stream.as_str(), grouped, "table `totals` takes only inserted rows and this query updates rows"),
-        (hook, grouped, "table `totals` takes only inserted rows and this query updates rows"),
+        (stream.as_str(), grouped, "table `totals` takes only inserted rows, but this query updates rows"),
+        (hook, grouped, "table `totals` takes only inserted rows, but this query updates rows"),
         (
             &totals(),
             "SELECT device_id, COUNT(*) FROM nab GROUP BY device_id, `value`;",

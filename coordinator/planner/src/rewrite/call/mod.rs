@@ -460,7 +460,7 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &UserFunctionMap) 
         ("INSTR", [_, _, _] | [_, _, _, _]) => core(Builtin::Instr, args.clone()),
         ("SHA2", [text, bits]) => match literal_number(bits) {
             Some(bits @ (224 | 256 | 384 | 512)) => Some(digest(at, &format!("sha{bits}"), text)),
-            _ => return wrong("SHA2(string, 256), or 224, 384, 512"),
+            _ => return wrong("SHA2(string, bits), where bits is 224, 256, 384 or 512"),
         },
         ("LOG", [x]) => core(Builtin::Ln, vec![x.clone()]),
         ("LOG", [base, x]) => {

@@ -141,7 +141,7 @@ fn all_rows_may_be_numbered_from_the_least_value_on() {
     assert_eq!((all.limit, all.numbered, all.calls.len()), (u64::MAX, false, 1));
     for order in ["n DESC", "n, v"] {
         let error = numbered(order).expect_err(order).to_string();
-        assert!(error.contains("without a condition that bounds it"), "{error}");
+        assert!(error.contains("without a condition that limits the row number"), "{error}");
     }
 }
 

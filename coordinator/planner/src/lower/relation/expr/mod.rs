@@ -35,8 +35,9 @@ pub fn lower(expr: &DfExpr, schema: &DFSchema) -> LoweredExprResult {
     let lowered = ExprLowering { schema }.expr(expr)?;
     match lowered.depth() {
         depth if depth > DEPTH_MAX => {
-            let what = format!("the expression nests {depth} deep, expected at most {DEPTH_MAX}");
-            Err(PlannerError::new(what, span_of(expr)).hint("put parts of a long chain in parentheses of their own"))
+            let what = format!("the expression is nested {depth} levels deep, expected at most {DEPTH_MAX}");
+            Err(PlannerError::new(what, span_of(expr))
+                .hint("split a long chain of operators into groups with parentheses"))
         }
         _ => Ok(lowered),
     }
@@ -353,7 +354,7 @@ impl ExprLowering<'_> {
     /// Lowers a field access: `row.field`, `row.field.field` or `map['key']`.
     fn get_field(&self, args: &[DfExpr]) -> LoweredExprResult {
         let Some((input, path)) = args.split_first() else {
-            return Err(PlannerError::new("field access without a row value to read the field from", SqlSpan::UNKNOWN));
+            return Err(PlannerError::new("a field access has no ROW value to read the field from", SqlSpan::UNKNOWN));
         };
         let mut value = self.expr(input)?;
         for step in path {

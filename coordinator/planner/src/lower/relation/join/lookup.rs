@@ -73,7 +73,8 @@ impl LookupSide {
             let wrong = |what: &str| {
                 let message =
                     format!("column `{}` of table `{}`, which is looked up, is {what}", field.name, table.name);
-                PlannerError::new(message, table.span).hint("accepted: physical columns, and those computed from them")
+                PlannerError::new(message, table.span)
+                    .hint("accepted: physical columns, and columns computed from physical columns")
             };
             columns.push(match &column.kind {
                 ColumnKind::Physical => {

@@ -88,7 +88,7 @@ fn kind(join: &Join) -> Result<(JoinKind, bool), PlannerError> {
         JoinType::RightAnti => (JoinKind::Anti, true),
         JoinType::LeftMark | JoinType::RightMark => {
             return Err(PlannerError::new("EXISTS or IN inside OR is not supported", span(join))
-                .hint("accepted: EXISTS, IN and their negations as a condition of their own in WHERE"));
+                .hint("accepted: EXISTS, IN and their negations as separate conditions in WHERE, combined with AND"));
         }
     })
 }
@@ -111,8 +111,8 @@ impl JoinInputs<'_> {
             (false, _) => Ok(None),
             (true, 1) => Ok(keys.pop()),
             (true, _) => {
-                let message =
-                    "NOT IN with several columns, or with a subquery that reads the query around it, is not supported";
+                let message = "NOT IN with several columns, or with a subquery that refers to the outer query, is not \
+                     supported";
                 Err(PlannerError::new(message, span(self.join)).hint("accepted: NOT EXISTS"))
             }
         }

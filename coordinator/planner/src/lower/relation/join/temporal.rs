@@ -48,8 +48,8 @@ impl RelationLowering<'_> {
                 wanted.sort_unstable();
                 if found != wanted || found.len() != keys.len() {
                     return refuse(
-                        "FOR SYSTEM_TIME AS OF by other columns than the key of the versions is not supported: \
-                     join on the versioned table's key",
+                        "FOR SYSTEM_TIME AS OF on columns other than the table's key is not supported: join \
+                         on the versioned table's key",
                         ACCEPTED,
                     );
                 }
@@ -61,8 +61,8 @@ impl RelationLowering<'_> {
                 let is_key = key.len() == columns.len() && key.iter().all(|column| columns.contains(&column.as_str()));
                 if key.is_empty() || !is_key {
                     return refuse(
-                        "FOR SYSTEM_TIME AS OF by other columns than the key of the versions is not supported: \
-                     join on the versioned table's key",
+                        "FOR SYSTEM_TIME AS OF on columns other than the table's key is not supported: join \
+                         on the versioned table's key",
                         ACCEPTED,
                     );
                 }
