@@ -51,7 +51,7 @@ fn every_json_layout_gives_the_same_rows_also_in_splits() {
 fn an_array_that_is_cut_off_is_an_error_with_its_line() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let error = read(work.path(), "[\n{\"n\":1},\n{\"n\":2}\n", "n INT", "").expect_err("cut off");
-    assert!(error.contains("input.json line 4: the array that the file consists of is not closed"), "{error}");
+    assert!(error.contains("input.json line 4: the file's top-level JSON array is not closed"), "{error}");
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn readings_within_a_message_are_rows_with_the_fields_around_them() {
     assert_eq!(found[2], json!({"site": "north", "at": "2026-03-14 07:00:00.000", "id": "oil", "v": 1.0}));
     assert_eq!(found[3], json!({"site": "roof", "at": "2026-03-14 07:00:00.000", "id": "air", "v": 7.5}));
     let error = read(work.path(), &text, columns, ", 'json.records' = '$.reading[*]'").expect_err("no such key");
-    assert!(error.contains("\"reading\": the field is missing, and 'json.records' looks there"), "{error}");
+    assert!(error.contains("\"reading\": the field is missing, and 'json.records' expects the"), "{error}");
     let error = read(work.path(), &text, columns, ", 'json.records' = 'readings'").expect_err("no path");
     assert!(error.contains("expected a path like '$.readings[*]'"), "{error}");
 }

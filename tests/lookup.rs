@@ -310,7 +310,7 @@ fn a_web_service_that_answers_wrongly_fails_the_job_with_the_key() {
         ("/gone", 2, "500 Internal Server Error (after 2 attempts)"),
         ("/forbidden", 1, "403 Forbidden"),
         ("/elsewhere", 1, "redirects are not followed"),
-        ("/part", 1, "expected a whole answer"),
+        ("/part", 1, "expected a complete response"),
         ("/broken", 1, "device_id = '1': "),
         ("/wrong", 1, "column \"area\""),
         ("/big", 1, "lookup.response.max-bytes"),

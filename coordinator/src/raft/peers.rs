@@ -18,7 +18,8 @@ impl RaftPeerTransport {
             tracing::warn!(
                 to,
                 ?kind,
-                "cannot send a message to another node of the replicated log: there is no transport"
+                "cannot send a message to another node of the replicated log: no network transport between \
+                 coordinators is configured"
             );
         }
     }

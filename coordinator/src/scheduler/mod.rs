@@ -136,7 +136,7 @@ fn unplaceable(groups: &[Group], short: &[usize], workers: &[&WorkerView]) -> Pl
     if matching.is_empty() {
         let there = match workers.len() {
             0 => "there are no workers".to_string(),
-            1 => "the one worker does not match".to_string(),
+            1 => "the only worker does not match".to_string(),
             count => format!("none of the {count} workers matches"),
         };
         return PlacementError(format!("{needs}; {there}"));
@@ -146,7 +146,7 @@ fn unplaceable(groups: &[Group], short: &[usize], workers: &[&WorkerView]) -> Pl
     let rest = matching.len() - with_free_slots;
     let are = if free == 1 { "is" } else { "are" };
     let workers = match (with_free_slots, rest) {
-        (0, 1) => "the one matching worker, which is cordoned or full".to_string(),
+        (0, 1) => "the only matching worker, which is cordoned or full".to_string(),
         (0, rest) => format!("{rest} matching workers, which are cordoned or full"),
         (open, 0) => counted(open, "matching worker"),
         (open, rest) => {

@@ -99,7 +99,8 @@ fn load(path: &Path) -> DesiredJobs {
     read.unwrap_or_else(|error| {
         tracing::error!(
             error,
-            "{} cannot be read; the parent's jobs keep running until the parent has sent its job list again",
+            "{} cannot be read; the jobs from the parent coordinator keep running until the parent has sent \
+             its job list again",
             path.display()
         );
         DesiredJobs::default()
@@ -114,7 +115,7 @@ async fn ask(action: SiteReconcilerAction, handle: LeaderHandle, path: PathBuf) 
             let written = tokio::task::spawn_blocking(move || write_private(&path, &text)).await;
             let kept = written.map_err(|e| Error::new(ErrorCode::Internal, e.to_string())).flatten();
             kept.inspect_err(
-                |error| tracing::error!(%error, "cannot store the parent's job list; it is applied once it is on disk"),
+                |error| tracing::error!(%error, "cannot store the parent's job list; the list takes effect only after it has been written to disk"),
             )?;
             Ok(SiteActionResult::Kept)
         }
@@ -147,12 +148,12 @@ async fn ask(action: SiteReconcilerAction, handle: LeaderHandle, path: PathBuf) 
             }
         }
         SiteReconcilerAction::Cancel(job) => {
-            tracing::info!(job, "the parent no longer wants this job here");
+            tracing::info!(job, "cancelling the job: the parent coordinator no longer assigns it to this site");
             let request = CancelJobRequest { job, dry_run: false };
             handle.call(LeaderRequest::CancelJob(request)).await.map(|_| SiteActionResult::Taken)
         }
         SiteReconcilerAction::Stop { job, drain } => {
-            tracing::info!(job, drain, "the parent stops this job");
+            tracing::info!(job, drain, "stopping the job at the request of the parent coordinator");
             let request = StopJobRequest { job, drain, ..StopJobRequest::default() };
             handle.call(LeaderRequest::StopJob(request)).await.map(|_| SiteActionResult::Taken)
         }

@@ -60,7 +60,10 @@ impl ParentLink {
     pub async fn run(mut self) {
         let member = match self.parent.member(&self.clocks).await {
             Ok(member) => member,
-            Err(error) => return tracing::error!(%error, "this site continues without its parent until the next start"),
+            Err(error) => {
+                return tracing::error!(%error, "cannot join the parent coordinator; this site continues without its parent until the site is \
+             restarted");
+            }
         };
         let mut random = SmallRng::seed_from_u64(self.parent.boot);
         let (mut pause, mut logged_reasons) = (PAUSE_MIN, BTreeMap::new());
@@ -69,7 +72,8 @@ impl ParentLink {
                 let mut welcomed = false;
                 let mut ended = self.session(&url, member.as_ref(), &mut welcomed).await;
                 if !welcomed && ended.code == ErrorCode::Unavailable && is_encrypted(&url).await {
-                    ended.message = "connections to this port are encrypted; its URL begins with https://".into();
+                    ended.message =
+                        "connections to this port are encrypted; use a URL that begins with https://".into();
                 }
                 if welcomed {
                     self.up.send_replace(None);
@@ -121,7 +125,7 @@ impl ParentLink {
         let (channel, heard) = connected.map_err(|_| silent(CONNECT))?.map_err(broken)?;
         let (reports, sent) = mpsc::channel(REPORTS);
         let report = |body| SiteReport { body: Some(body) };
-        let gone = |_| unavailable("the connection is closed: the parent accepts no reports");
+        let gone = |_| unavailable("cannot send a report: the connection to the parent coordinator is closed");
         reports.send(report(Body::Hello(self.parent.hello()))).await.map_err(gone)?;
         let mut client = SitesClient::new(channel.clone()).max_decoding_message_size(ORDER_BYTES_MAX);
         let opened = timeout(WELCOME, client.link(ReceiverStream::new(sent))).await.map_err(|_| silent(WELCOME))?;

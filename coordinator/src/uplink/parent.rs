@@ -76,7 +76,9 @@ impl ParentFlags {
         let mut kept = StoredIdentity::load(&directory)?;
         if self.parent.is_empty() && kept.coordinator.is_empty() {
             return match self.join {
-                Some(_) => Err(Error::invalid("--join is for a site: name its parent coordinator with --parent URL")),
+                Some(_) => Err(Error::invalid(
+                    "--join is for a site that has a parent coordinator: specify the parent with --parent URL",
+                )),
                 None => Ok(None),
             };
         }
@@ -89,8 +91,8 @@ impl ParentFlags {
         check_site(&site).map_err(|error| Error::invalid(format!("--site: {error}")))?;
         if !known.site.is_empty() && known.site != site && has_jobs(&directory) {
             return Err(Error::invalid(format!(
-                "--site {site}: this data directory belongs to site `{}`, with its jobs and rows; start it \
-                 under that name, or the new site in another --data-dir",
+                "--site {site}: this data directory belongs to site `{}`, and holds that site's jobs and \
+                 rows; use that site name, or start the new site with another --data-dir",
                 known.site
             )));
         }
@@ -160,8 +162,8 @@ fn check_name(name: &str, site: &str) -> Result<(), Error> {
     match name == site {
         true => Ok(()),
         false => Err(Error::invalid(format!(
-            "--site {site}: the certificate of this site names it `{name}`; for another name it must join \
-             again with another token"
+            "--site {site}: the certificate of this site names it `{name}`; to change its name, the site \
+             must join again with another token"
         ))),
     }
 }

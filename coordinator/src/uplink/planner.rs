@@ -74,8 +74,8 @@ async fn ask(mut up: watch::Receiver<Option<ParentConnection>>, request: PlanReq
             // These status codes mean that the parent runs an older version that cannot plan SQL for devices.
             _ if matches!(status.code(), tonic::Code::Unimplemented | tonic::Code::PermissionDenied) => {
                 return Err(Error::invalid(format!(
-                    "the parent does not plan SQL for this device ({error}); it needs a version of EdgeFlow \
-                     that has `efctl build`"
+                    "the parent does not plan SQL for this device ({error}); the parent needs a version of \
+                     EdgeFlow that has `efctl build`"
                 )));
             }
             ErrorCode::Invalid => return Err(error),

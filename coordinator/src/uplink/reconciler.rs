@@ -25,7 +25,7 @@ const REPORT_MS_MAX: u64 = 600_000;
 const PAUSE_MS_MIN: u64 = 1_000;
 const PAUSE_MS_MAX: u64 = 60_000;
 
-const OWN_TEXT: &str = "runs the SQL of its binary, which is not the one submitted here";
+const OWN_TEXT: &str = "runs the SQL of its binary, which differs from the SQL submitted here";
 
 /// The jobs that the parent coordinator wants this site to run, as stored on disk.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -147,8 +147,12 @@ impl BridgeRelay {
     async fn source(&self, stream: &str) -> Result<NextHop, Status> {
         let (way, url) = match self.handle.call(Ask::SourceOf { stream: stream.into() }).await? {
             Answer::Source(StreamSourceLocation::Here) => {
-                let none =
-                    || Status::unavailable("cannot deliver the site's rows: the worker in this process has no sources");
+                let none = || {
+                    Status::unavailable(
+                        "cannot deliver the site's rows: the worker in this process runs no source that could \
+                     receive them",
+                    )
+                };
                 (self.local.clone().ok_or_else(none)?, "http://worker".into())
             }
             Answer::Source(StreamSourceLocation::Worker(address)) => {
@@ -166,8 +170,8 @@ impl BridgeRelay {
 
     async fn above(&self) -> Result<NextHop, Status> {
         let mut up = self.up.clone();
-        let none =
-            "cannot forward the site's rows: nothing here reads this stream, and no parent coordinator is connected";
+        let none = "cannot forward the site's rows: no job on this coordinator reads this stream, and no parent \
+             coordinator is connected";
         let above = up.borrow_and_update().clone().ok_or_else(|| Status::unavailable(none))?;
         let (channel, stream_permits) = match above.stream_permits.clone().try_acquire_owned() {
             Ok(stream_permits) => (above.channel, Some(stream_permits)),

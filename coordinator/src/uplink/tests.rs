@@ -329,7 +329,7 @@ async fn rows_go_up_to_the_parent_and_wait_while_there_is_none() {
     tokio::spawn(Server::builder().add_service(BridgeServer::new(Source)).serve_with_incoming(incoming));
     let mut site = relay(None, Some(up), None).await;
     let streams = [format!("{worker}/1"), "above/1".into(), "here/1".into(), "unheard/1".into()];
-    for (stream, expected) in streams.iter().zip([None, None, Some("no sources"), Some("nothing reads")]) {
+    for (stream, expected) in streams.iter().zip([None, None, Some("no source"), Some("nothing reads")]) {
         let (ups, mut answers) = open(&mut site).await;
         ups.send(hello(stream, "s")).await.expect("it listens");
         match (next(&mut answers).await, expected) {

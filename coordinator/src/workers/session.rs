@@ -79,7 +79,7 @@ impl WorkerStreamSession {
         let term = AtomicU64::new(hello.term);
         let own = self.name.as_ref().is_none_or(|name| *name == worker.0);
         let mismatch =
-            || Error::new(ErrorCode::Denied, format!("the worker's certificate is for another worker than `{worker}`"));
+            || Error::new(ErrorCode::Denied, format!("the worker's certificate was not issued for worker `{worker}`"));
         if let Err(error) = hello::check(&hello).and_then(|()| if own { Ok(()) } else { Err(mismatch()) }) {
             return self.farewell(SessionEnd::Refused(error), &format!("{:?}", worker.0), hello.term).await;
         }
@@ -93,7 +93,7 @@ impl WorkerStreamSession {
         let end = tokio::select! {
             end = inbound(&mut reports, forward) => end,
             end = outbound(queue, &self.out, &term) => end,
-            () = self.out.closed() => SessionEnd::Gone("the worker accepts no more commands".into()),
+            () = self.out.closed() => SessionEnd::Gone("the command stream to the worker is closed".into()),
             () = closed(self.closing.clone()) => SessionEnd::Closing,
             Ok(()) = self.signs.changed() => SessionEnd::Replaced,
             () = silent(self.heard.as_ref(), self.silence) => {
@@ -195,7 +195,7 @@ async fn outbound(
         loop {
             match timeout(CLOSE_TIMEOUT, &mut sent).await {
                 Ok(Ok(())) => break,
-                Ok(Err(_)) => return SessionEnd::Gone("the worker accepts no more commands".into()),
+                Ok(Err(_)) => return SessionEnd::Gone("the command stream to the worker is closed".into()),
                 // A slow link may take longer, but do not wait for a worker whose session the leader has closed.
                 Err(_) if queue.sender_strong_count() == 0 => return SessionEnd::Dismissed,
                 Err(_) => {}

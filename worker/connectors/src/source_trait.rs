@@ -162,7 +162,10 @@ pub(crate) fn counted(source: &dyn Source) -> ef_proto::counters::CounterValues 
 
 /// Rejects a position whose format belongs to another version of EdgeFlow.
 pub(crate) fn check_version(of: &str, found: u32, known: u32) -> Result<()> {
-    let refused =
-        || Error::corrupt(format!("the checkpointed position of {of} has version {found}, this build reads {known}"));
+    let refused = || {
+        Error::corrupt(format!(
+            "the checkpointed position of {of} has version {found}, this build reads only version {known}"
+        ))
+    };
     if found == known { Ok(()) } else { Err(refused()) }
 }

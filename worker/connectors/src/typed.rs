@@ -46,7 +46,7 @@ pub const TYPED: &[ConnectorInfo] = &[
     about(
         "model-guard",
         &[Written],
-        "Receives the counts by which the versions of a model are evaluated in a rollout.",
+        "Receives the counts that a model rollout uses to evaluate each model version.",
         option_lists::GUARD,
         &[],
     ),

@@ -158,7 +158,7 @@ impl BridgeRegistry {
         let before = sources.hubs.insert(stream.to_owned(), hub.clone());
         drop(sources);
         if let Some(before) = before {
-            lock(&before).end("another run of the job reads the stream now");
+            lock(&before).end("another run of the job has taken over reading this stream");
         }
         SourceRegistration { stream: stream.to_owned(), hub, sources: self.sources.clone() }
     }

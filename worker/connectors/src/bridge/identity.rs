@@ -45,9 +45,9 @@ impl StreamIdentity {
             return Ok(());
         }
         Err(Error::invalid(format!(
-            "the log on this machine belongs to stream '{}' and site '{}', and has rows that may not have \
-             arrived; leave the options as they were, or start the job from scratch in another state \
-             directory",
+            "the log of outgoing rows on this machine belongs to stream '{}' and site '{}', and has rows \
+             that may not have arrived at the parent site; leave the options as they were, or start the job \
+             from scratch in another state directory",
             was.0, was.1
         )))
     }

@@ -94,7 +94,9 @@ impl ReceiverHub {
                     match self.on_gap {
                         BridgeGapPolicy::Continue => tracing::warn!("stream '{}': {what}", self.stream),
                         BridgeGapPolicy::Fail => {
-                            let what = format!("{what}; with 'on-gap' = 'continue' the job counts them and continues");
+                            let what = format!(
+                                "{what}; with 'on-gap' = 'continue' the job counts the missing rows and continues"
+                            );
                             self.failed.get_or_insert(Error::new(ErrorCode::Corrupt, what));
                         }
                     }
@@ -208,7 +210,10 @@ async fn serve(at: SocketAddr, hub: SharedReceiverHub) -> Result<()> {
         }
     };
     let Ok(incoming) = tokio::time::timeout(BIND, incoming).await else {
-        return Err(Error::new(ErrorCode::Unavailable, format!("cannot listen on {at}: another process has the port")));
+        return Err(Error::new(
+            ErrorCode::Unavailable,
+            format!("cannot listen on {at}: the port is in use by another process"),
+        ));
     };
     let service = BridgeServer::new(Service { hub }).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
     let server = Server::builder()
@@ -261,7 +266,7 @@ pub fn attend(hub: SharedReceiverHub, first: Option<Up>, mut messages: Streaming
         }
         let mut hub = lock(&hub);
         hub.step(Event::Lost { session });
-        hub.close(session, Status::aborted("the site has ended the call"));
+        hub.close(session, Status::aborted("the site has closed the connection"));
     });
     answers
 }

@@ -21,7 +21,10 @@ pub fn go_back(
     let mut journal = open().map_err(failed)?;
     if known.is_none() && journal.next() > journal.first() {
         let (first, last) = (journal.first(), journal.next() - 1);
-        tracing::warn!("{name}: the job starts fresh; rows {first} to {last} of its log are deleted, also if unsent");
+        tracing::warn!(
+            "{name}: the job starts fresh; rows {first} to {last} of the sink's log are deleted, even if they \
+         have not been sent"
+        );
     }
     let is_there = known.is_none_or(|known| known == journal.id());
     if is_there && (journal.first()..=journal.next()).contains(&end) {
@@ -38,7 +41,7 @@ pub fn go_back(
         );
     }
     drop(journal);
-    std::fs::remove_dir_all(log).unavailable(|| format!("{name}: cannot delete its old log"))?;
+    std::fs::remove_dir_all(log).unavailable(|| format!("{name}: cannot delete the sink's old log"))?;
     let mut journal = open().map_err(failed)?;
     journal.skip_to(end);
     Ok(journal)
@@ -89,6 +92,6 @@ mod tests {
         let journal = tracing::subscriber::with_default(subscriber, start);
         assert_eq!((journal.first(), journal.next()), (0, 0));
         let text = String::from_utf8(log.0.lock().expect("no panic").clone()).expect("text");
-        assert!(text.contains("rows 1 to 2 of its log are deleted"), "{text}");
+        assert!(text.contains("rows 1 to 2 of the sink's log are deleted"), "{text}");
     }
 }

@@ -260,7 +260,7 @@ impl BridgeReceiver {
         let Some(last) = hello.starts.last().copied() else {
             return vec![Action::Close {
                 session,
-                why: "the site's Hello message lists no start of the job that wrote its log",
+                why: "the site's Hello message is invalid: its history of job starts is empty",
             }];
         };
         let site = self.sites.entry(hello.site.clone()).or_insert_with(|| {

@@ -192,7 +192,8 @@ impl ChunkDecoder {
                 ChunkColumnOrigin::Cast(cast) => cast.evaluate(&batch, &EvalContext::default())?,
                 ChunkColumnOrigin::Missing(name) if rows > 0 => {
                     return Err(Error::invalid(format!(
-                        "column `{name}` is NOT NULL here, and the site has no value for it"
+                        "column `{name}` is NOT NULL in the receiving table, but the sending site has no \
+                         value for it"
                     )));
                 }
                 ChunkColumnOrigin::Null | ChunkColumnOrigin::Missing(_) => new_null_array(field.data_type(), rows),
@@ -373,7 +374,7 @@ mod tests {
         assert_eq!(rows.column(1).as_primitive::<arrow_array::types::Int64Type>().values(), &[1, 2]);
         assert_eq!(rows.column(2).null_count(), 2);
         let error = unpack(vec![column("3f", "o.other", DataType::Int64, false)]).expect_err("it waits at its site");
-        assert!(error.message.contains("`o.other` is NOT NULL here"), "{error}");
+        assert!(error.message.contains("`o.other` is NOT NULL in the"), "{error}");
     }
 
     #[test]

@@ -291,7 +291,7 @@ impl World {
                     }
                     sender::Action::Send(next) => {
                         if next < site.first {
-                            return Err(format!("record {next} is asked for, and deleted below {}", site.first));
+                            return Err(format!("log record {next} is asked for, and deleted below {}", site.first));
                         }
                         let end = *site.ends.iter().find(|end| **end > next).expect("a chunk with this record");
                         let first = *site.ends.iter().rev().find(|end| **end <= next).expect("it begins somewhere");
@@ -301,7 +301,9 @@ impl World {
                             let Some(start) = site.start_of(record) else { continue };
                             let before = self.sent.insert((start, record), *row);
                             if before.is_some_and(|before| before != *row) {
-                                return Err(format!("record {record} was {before:?} and is {row}"));
+                                return Err(format!(
+                                    "record {record} has changed: it held row {before:?} and now holds row {row}"
+                                ));
                             }
                         }
                         let bytes: Bytes = rows.iter().flat_map(|row| row.to_le_bytes()).collect();
@@ -389,7 +391,9 @@ impl World {
                         site.link.take_if(|link| link.session == session);
                     }
                 }
-                receiver::Action::Lost { from, to, .. } => return Err(format!("records {from} to {to} are gone")),
+                receiver::Action::Lost { from, to, .. } => {
+                    return Err(format!("records {from} to {to} are reported as lost by the receiver"));
+                }
             }
         }
         Ok(())
@@ -423,7 +427,7 @@ impl World {
             if self.bug == Bug::DedupsByTime { usize::MAX } else { from.saturating_sub(chunk.first) as usize };
         for row in rows(&chunk).skip(skipped) {
             match self.committed.get(&row) {
-                None => return Err(format!("row {row} is read before its checkpoint")),
+                None => return Err(format!("row {row} is read before its checkpoint has completed")),
                 Some(image) if *image < self.accepted => {
                     return Err(format!("row {row} comes from a site's disk that was replaced"));
                 }

@@ -131,8 +131,8 @@ impl BridgeSink {
         let name = format!("table \"{}\": stream '{}' of site '{}'", place.table, options.stream, options.site);
         let Some(directory) = &place.durable else {
             return Err(Error::invalid(format!(
-                "{name}: its rows wait on the disk until the parent site has them, but this process has no \
-                 durable storage; start it with a --state-dir in a directory"
+                "{name}: this sink keeps rows on disk until the parent site has them, but this process has \
+                 no durable storage; start the process with --state-dir set to a directory"
             )));
         };
         let position = restore.blobs.iter().find(|blob| !blob.is_empty());
@@ -155,12 +155,16 @@ impl BridgeSink {
             address => Some(ParentEndpoint::at(address)),
         };
         let above = above.ok_or_else(|| {
-            Error::invalid(format!("{name}: this process has no coordinator of its own through which to send its rows"))
+            Error::invalid(format!(
+                "{name}: this process has no coordinator of its own through which to send rows to the parent site"
+            ))
         })?;
         let adopted = position.as_ref().map(|position| log_takeover::adopt(&log, position.log)).transpose()?;
         if let Some(LogTakeover::InUse(job)) = &adopted {
-            let what =
-                format!("{name}: the savepoint continues the log of job `{job}`, which still runs: stop it first");
+            let what = format!(
+                "{name}: the savepoint needs the log of outgoing rows of job `{job}`, which still runs: stop \
+                 it first"
+            );
             return Err(Error::new(ErrorCode::Conflict, what));
         }
         let (known, end) = position.as_ref().map_or((None, 0), |position| (Some(position.log), position.end));
@@ -285,14 +289,14 @@ impl BridgeSink {
         dropped.add(&mut JournalReader::new(self.directory.join("log")), first.max(released), end, released);
         if let Err(error) = dropped.write(&self.directory) {
             tracing::warn!(
-                "{}: the count of its dropped rows cannot be saved now, and will be saved later: {error}",
+                "{}: the count of the sink's dropped rows cannot be saved now, and will be saved later: {error}",
                 self.name
             );
         }
         // Log only when the count of dropped rows has doubled, not for each deleted file.
         if dropped.rows >= (2 * before).max(1) {
             tracing::warn!(
-                "{}: there is no free space; its oldest rows are deleted unsent, {} so far",
+                "{}: there is no free space; the sink's oldest rows are deleted without being sent, {} so far",
                 self.name,
                 dropped.rows
             );
@@ -300,7 +304,7 @@ impl BridgeSink {
         self.progress.drops(end, dropped.silent());
         self.journal
             .floor(end)
-            .unavailable(|| format!("{}: the oldest file of its log cannot be deleted", self.name))?;
+            .unavailable(|| format!("{}: the oldest file of the sink's log cannot be deleted", self.name))?;
         self.floor(end);
         Ok(())
     }
@@ -309,8 +313,10 @@ impl BridgeSink {
     fn report_shortage(&mut self, lack: ExhaustedSpace) {
         let (kind, what) = match (lack, self.is_part) {
             (ExhaustedSpace::Share | ExhaustedSpace::Disk, _) => (SubtaskStallKind::Disk, self.room.shortage()),
-            (ExhaustedSpace::Log, true) => (SubtaskStallKind::Room, "its log is full ('offline.max-size')".into()),
-            (ExhaustedSpace::Log, false) => (SubtaskStallKind::Room, "its log is full ('log.max-size')".into()),
+            (ExhaustedSpace::Log, true) => {
+                (SubtaskStallKind::Room, "the sink's log is full ('offline.max-size')".into())
+            }
+            (ExhaustedSpace::Log, false) => (SubtaskStallKind::Room, "the sink's log is full ('log.max-size')".into()),
         };
         self.shortage.meets(kind, what.as_str());
         let before = self.short_ms.replace(self.now_ms);
@@ -390,7 +396,7 @@ impl BridgeSink {
     fn floor(&mut self, released: u64) {
         // Delete the log files that the parent site has acknowledged. If that fails, the next call retries.
         if let Err(error) = self.journal.floor(released) {
-            tracing::warn!("{}: a file of its log cannot be deleted: {error}", self.name);
+            tracing::warn!("{}: a file of the sink's log cannot be deleted: {error}", self.name);
         }
         self.room.changed(&mut self.held_bytes, self.journal.bytes());
         self.progress.begins_at(self.journal.first());

@@ -98,7 +98,8 @@ impl BridgeSource {
             if position.stream != options.stream {
                 let (was, is) = (position.stream, &options.stream);
                 return Err(Error::invalid(format!(
-                    "option 'stream' was '{was}' at the checkpoint and is '{is}'; start fresh, or leave it as it was"
+                    "option 'stream' was '{was}' at the checkpoint and is '{is}'; start fresh, or restore \
+                     the option's previous value"
                 )));
             }
             settled_ms = position.settled_ms;

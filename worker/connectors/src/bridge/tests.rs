@@ -429,7 +429,7 @@ fn rows_that_do_not_fit_wait_at_their_site_and_hold_up_no_other() {
     above.read(|above| above.rows.len() == 3 && !above.notes.is_empty()).expect("the job goes on");
     let note = &above.notes[0];
     assert!(note.place == "site 'odd'" && note.what.contains("rows 0 to 2"), "{note:?}");
-    assert!(note.what.contains("`n` is NOT NULL here"), "{note:?}");
+    assert!(note.what.contains("`n` is NOT NULL in the"), "{note:?}");
     write(&mut fit, 2, 3..5);
     above.read(|above| above.rows == [0, 1, 2, 3, 4]).expect("they come");
     let position = above.checkpoint();

@@ -213,7 +213,7 @@ impl BridgeUplink {
             };
             let is_refused = matches!(ended, DisconnectReason::Refused(_));
             if is_refused {
-                self.server.meets(SubtaskStallKind::Server, format!("the parent site refuses its rows: {why}"));
+                self.server.meets(SubtaskStallKind::Server, format!("the parent site refuses this sink's rows: {why}"));
             }
             // Each connection error is logged only once; forget the logged ones when the connection has worked again.
             if (resumed && !is_refused) || logged.len() == REASONS {
@@ -221,7 +221,7 @@ impl BridgeUplink {
             }
             let what = if is_refused { "refused by" } else { "not connected with" };
             if logged.insert(format!("{url}: {why}")) {
-                tracing::warn!("{}: {what} {url}: {why}; its rows wait on the disk", self.name);
+                tracing::warn!("{}: {what} {url}: {why}; the sink's rows wait on the disk", self.name);
             }
             pause = match resumed {
                 _ if is_refused => PAUSE_MAX,
@@ -279,7 +279,7 @@ impl BridgeUplink {
                     }
                     Action::Send(next) => {
                         if !std::mem::replace(resumed, true) {
-                            tracing::info!("{}: connected with {url}, sends from row {next} on", self.name);
+                            tracing::info!("{}: connected with {url}, sending from row {next} on", self.name);
                         }
                         match self.reader.chunk(next) {
                             Ok(chunk) => {
@@ -298,8 +298,8 @@ impl BridgeUplink {
                             // starts were removed from the log's identity file.
                             Err(error) if self.progress.identity().generation == generation => {
                                 tracing::warn!(
-                                    "{}: the identity file of its log cannot be saved now, and will be saved \
-                                 later: {error}",
+                                    "{}: the identity file of the sink's log cannot be saved now, and will \
+                                     be saved later: {error}",
                                     self.name
                                 );
                             }
@@ -323,8 +323,9 @@ impl BridgeUplink {
                     }
                     Action::Fenced(generation) => {
                         let what = format!(
-                            "{}: another log sends for this site now (generation {generation}). Each sending \
-                             job needs a 'site' of its own; what is still in the log here is not sent",
+                            "{}: another job now sends rows under this site name (log generation \
+                             {generation}). Each sending job needs a 'site' of its own; the rows that remain \
+                             in this job's log are not sent",
                             self.name
                         );
                         return Err(DisconnectReason::Forever(Error::new(ErrorCode::Conflict, what)));

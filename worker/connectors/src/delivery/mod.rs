@@ -54,7 +54,10 @@ use crate::error::Error;
 pub(super) trait DeliveryPayload: Default + Send + 'static {
     /// Memory use in bytes.
     fn bytes(&self) -> usize;
-    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only requests to web services are halved"))]
+    #[cfg_attr(
+        not(feature = "http"),
+        allow(dead_code, reason = "only requests to web services are split in half when they are rejected")
+    )]
     fn rows(&self) -> u64;
 }
 
@@ -77,7 +80,10 @@ pub(super) enum DeliveryOutcome {
     /// A temporary failure: retry the same payload later. `after_ms`: the minimum delay that the server has requested.
     Retry { why: String, after_ms: Option<u64> },
     /// The server has answered for a part of the payload. The next attempt follows at once.
-    #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "Redis answers for all rows at once"))]
+    #[cfg_attr(
+        not(feature = "http"),
+        allow(dead_code, reason = "the Redis sink gets one result for a whole batch, not one per row")
+    )]
     Partial,
     /// A permanent error that fails the job.
     Failed(Error),

@@ -78,7 +78,8 @@ impl NameTemplate {
         let wrong = |what: String| opt.error(options, format!("option '{}': {what}", opt.name));
         let (mut pieces, mut rest) = (Vec::new(), text);
         while let Some((before, inside)) = rest.split_once('{') {
-            let (inside, behind) = inside.split_once('}').ok_or_else(|| wrong(format!("'{text}' has no '}}'")))?;
+            let (inside, behind) =
+                inside.split_once('}').ok_or_else(|| wrong(format!("'{text}' has no closing '}}'")))?;
             pieces.push(Piece::Text(before.to_owned()));
             pieces.push(Piece::placeholder(inside, table.columns).map_err(wrong)?);
             rest = behind;

@@ -67,7 +67,7 @@ pub const NAMES: WebOptionNames = WebOptionNames {
     .or("1 s"),
     retries: OptionSpec::new(
         "sink.max-retries",
-        "an integer, or nothing to retry forever",
+        "an integer, or unset to retry forever",
         "Maximum number of retries of a failed request; if unset, there is no limit.",
     ),
     refusal: OptionSpec::new(
@@ -120,7 +120,7 @@ impl WebSinkOptions {
         };
         let (address, ca) = (address(options, url)?, CA.template(options)?);
         if ca.is_some() && address.as_str().starts_with("http://") {
-            let what = format!("option 'tls.ca.pem' is set and '{}' has no TLS, expected 'https://…'", url.name);
+            let what = format!("option 'tls.ca.pem' is set, but '{}' has no TLS, expected 'https://…'", url.name);
             return Err(CA.error(options, what));
         }
         Ok(WebSinkOptions {
@@ -161,7 +161,10 @@ fn address(options: &mut TableOptions, opt: &OptionSpec) -> Result<SecretTemplat
     let rest = text.strip_prefix("https://").or(text.strip_prefix("http://"));
     // The part before an `@` may be a password, so the error does not quote it.
     if rest.unwrap_or(text).split('/').next().is_some_and(|authority| authority.contains('@')) {
-        let what = format!("option '{}': found a user before the host, expected 'username' and 'password'", opt.name);
+        let what = format!(
+            "option '{}': found a user before the host in the URL, expected the options 'username' and 'password'",
+            opt.name
+        );
         return Err(opt.error(options, what));
     }
     let gap = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '?' | '#' | ';' | ',');

@@ -79,7 +79,7 @@ pub(crate) fn start<C: DeliveryClient>(
 }
 
 fn cancelled() -> Error {
-    Error::new(ErrorCode::Unavailable, "the task was cancelled while it waited for its server")
+    Error::new(ErrorCode::Unavailable, "the task was cancelled while it waited for the sink's server")
 }
 
 impl<P: DeliveryPayload> DeliveryQueue<P> {

@@ -273,7 +273,7 @@ impl<S: WebService> WebClient<S> {
         let fails = |class, words: &str| match class {
             StatusClass::Misconfigured => Err(Error::invalid(answer.describe(words))),
             StatusClass::Elsewhere => Err(Error::invalid(format!(
-                "{}; redirects are not followed, expected the final address",
+                "{}; redirects are not followed, expected the URL that the redirect points to",
                 answer.describe(words)
             ))),
             StatusClass::Delivered | StatusClass::Again | StatusClass::Refused => Ok(()),

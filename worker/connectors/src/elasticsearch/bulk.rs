@@ -88,7 +88,7 @@ impl WebService for Bulk {
             return ResponseVerdict::Whole(StatusClass::Delivered, String::new());
         }
         let Some(items) = parsed_body["items"].as_array().filter(|items| items.len() == rows.len()) else {
-            return ResponseVerdict::Whole(StatusClass::Again, "the answer is not a bulk response".into());
+            return ResponseVerdict::Whole(StatusClass::Again, "the server's answer is not a bulk response".into());
         };
         let status = |(item, row): (&Value, &usize)| match self.verdict(item) {
             StatusClass::Delivered => (StatusClass::Delivered, String::new()),

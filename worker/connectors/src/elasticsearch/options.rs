@@ -48,7 +48,8 @@ const DELAY: OptionSpec =
 const GUARANTEE: OptionSpec = OptionSpec::new(
     "sink.delivery-guarantee",
     "'none', 'at-least-once', or 'exactly-once' with a PRIMARY KEY",
-    "Accepted as in Flink: with any value, a checkpoint waits until its rows are written.",
+    "Accepted for Flink compatibility. Whatever the value, a checkpoint waits until all preceding rows are \
+     written.",
 )
 .or("at-least-once");
 const NO_EFFECT: &str = "Accepted as in Flink, but has no effect.";
@@ -196,7 +197,7 @@ fn id_format(table: &TableDeclaration<'_>, options: &mut TableOptions) -> Result
     {
         Some(field) if format == DocumentIdFormat::Flink => {
             let what = format!(
-                "option '{}': Flink has no id for key column `{}` of type {}",
+                "option '{}': Flink defines no document id format for key column `{}` of type {}",
                 ID_FORMAT.name, field.name, field.ty
             );
             Err(ID_FORMAT.error(options, what))

@@ -77,7 +77,8 @@ impl FilesystemSource {
                 KnownFileOutcome::Replaced(f) => {
                     let file = &found[f].file;
                     tracing::warn!(
-                        "table \"{}\": file \"{}\" was replaced by one of {} bytes that begins with the same row; it is read as a new file",
+                        "table \"{}\": file \"{}\" was replaced by a file of {} bytes that begins with the \
+                         same row; it is read as a new file",
                         self.table,
                         file.path,
                         file.size
@@ -363,7 +364,7 @@ fn has_name(input: &InputFile) -> bool {
 fn refused(input: &InputFile, file: &ListedFile) -> Error {
     let (read, path) = (input.read_to(), &file.path);
     let what = match file.size < read {
-        true => format!("file \"{path}\" was cut back to {} bytes of the {read} that had been read", file.size),
+        true => format!("file \"{path}\" was truncated to {} bytes of the {read} that had been read", file.size),
         false => format!("file \"{path}\" was changed within the {read} bytes that had been read"),
     };
     Error::invalid(format!(

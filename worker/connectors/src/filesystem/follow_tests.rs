@@ -417,7 +417,7 @@ fn a_file_that_was_changed_within_what_was_read_is_refused() {
     fs::write(followed.path("a"), rows(0..900)).unwrap();
     (0..10).for_each(|_| assert_eq!(followed.scan(), NONE));
     let message = followed.problem();
-    assert!(message.contains("was cut back to"), "{message}");
+    assert!(message.contains("was truncated to"), "{message}");
 }
 
 #[test]

@@ -79,7 +79,9 @@ impl PendingFile {
                     self.name
                 ))),
                 None => Err(Error::corrupt(format!(
-                    "lost pending file: neither `{}` nor `{}` exists, and the checkpoint of epoch {} needs it; either the sink's path now means another directory, or files were removed before they were published",
+                    "lost pending file: neither `{}` nor `{}` exists, and the checkpoint of epoch {} needs \
+                     it; either the sink's path now refers to another directory, or files were removed \
+                     before they were published",
                     hidden.display(),
                     visible.display(),
                     self.epoch

@@ -113,7 +113,7 @@ impl FileSink {
             // The planner rejects these formats for file sinks.
             TableFormat::Protobuf(_) | TableFormat::Avro(_) | TableFormat::AvroConfluent(_) => {
                 let what = format!(
-                    "table `{}`: format '{}' is for messages and cannot be written to files",
+                    "table `{}`: format '{}' is only for message-based connectors and cannot be written to files",
                     place.table,
                     format.name()
                 );

@@ -348,7 +348,7 @@ impl RecordParser for ConfluentAvroParser {
         let (id, datum) = match payload {
             [MAGIC, a, b, c, d, datum @ ..] => (u32::from_be_bytes([*a, *b, *c, *d]), datum),
             [] => return Err(problem("the message is empty, expected a byte 0 and the id of a schema")),
-            [MAGIC, ..] => return Err(problem("the message is cut off in the id of its schema")),
+            [MAGIC, ..] => return Err(problem("the message is cut off in the middle of its schema id")),
             [first, ..] => {
                 let what = format!(
                     "the message begins with the byte {first}, expected 0 and the id of a schema; was it \

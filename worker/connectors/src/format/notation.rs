@@ -286,9 +286,9 @@ impl ValueNotation {
                     .into()
             }
             (Some(TimeRejection::Unit), _) if self.debezium => {
-                "a number whose unit is given by the message's schema ('debezium-json.schema-include' = 'true') \
-             or by 'debezium-json.epoch-unit' = 'ms', 'us' or 'ns': it follows from Debezium's \
-             'time.precision.mode'"
+                "a number whose unit is given by the message's schema ('debezium-json.schema-include' = \
+                 'true') or by 'debezium-json.epoch-unit' = 'ms', 'us' or 'ns': the unit depends on \
+                 Debezium's 'time.precision.mode'"
                     .into()
             }
             (Some(TimeRejection::Order), None) => format!(
@@ -313,10 +313,10 @@ impl ValueNotation {
 fn other_than_number(text: &[u8]) -> &'static str {
     let day = scalar::decimal(text, 38, 9).is_some_and(|scaled| SHEET_DAYS.contains(&(scaled / 1_000_000_000)));
     if day {
-        ", or a date: this looks like the number that a spreadsheet has for a date; format the cells as \
-         dates to export them as such"
+        ", or a date: this looks like a spreadsheet's serial number for a date; format the cells as dates to \
+         export them as such"
     } else if digits_of_day(text) {
-        ", or a date with marks between its parts, as in 2026-03-14 07:00"
+        ", or a date with separators between its parts, as in 2026-03-14 07:00"
     } else {
         ""
     }

@@ -150,7 +150,7 @@ fn shown(payload: &[u8]) -> String {
 /// A hint for the user if the payload is text where a binary number is expected.
 fn hint(payload: &[u8]) -> &'static str {
     match looks_written_out(payload) {
-        true => "; 'raw.encoding' = 'text' reads numbers that are written out",
+        true => "; 'raw.encoding' = 'text' reads numbers that are written as text",
         false => "",
     }
 }

@@ -128,7 +128,7 @@ impl HttpBodyBuilder {
 
     /// Called at a barrier, after all buffered rows were taken.
     pub fn barrier(&mut self, epoch: Epoch) {
-        debug_assert!(self.is_empty(), "rows in front of a barrier belong to its epoch");
+        debug_assert!(self.is_empty(), "rows before a checkpoint barrier must be flushed before the next epoch starts");
         self.numbers.begin(epoch);
         self.restored = false;
     }

@@ -83,7 +83,10 @@ impl RequestRowEncoder for LineProtocolEncoder {
         // InfluxDB unescapes this name more than once: the point would get another name, or no query would find it.
         if *server == Some(LineProtocolDialect::InfluxDb) && plain.contains(&b'\\') {
             let name = String::from_utf8_lossy(plain);
-            return Err(format!("'measurement' is {name:?}, and InfluxDB cannot read a backslash there"));
+            return Err(format!(
+                "'measurement' is {name:?}, and InfluxDB cannot read a backslash at this position of a \
+             measurement name"
+            ));
         }
         write_plain(plain, b", ", *server, out).map_err(|what| format!("'measurement' {what}"))?;
         for (column, key) in tags {
@@ -119,10 +122,10 @@ impl RequestRowEncoder for LineProtocolEncoder {
             }
         }
         if before == b' ' {
-            return Err("a row of NULLs has no field, and so is not a valid point".into());
+            return Err("a row whose fields are all NULL is not a valid InfluxDB point".into());
         }
         let TypedValuesView::Timestamp(ticks, ..) = &views[*time].values else {
-            unreachable!("the planner has checked the type")
+            unreachable!("the planner has checked the type of the time column")
         };
         if views[*time].is_null(row) {
             return Err(wrong(*time, "is not a valid timestamp for an InfluxDB point"));
@@ -139,9 +142,10 @@ fn write_integer(value: impl itoa::Integer, out: &mut Vec<u8>) {
     out.push(b'i');
 }
 
-const BACKSLASH: &str =
-    "has a backslash, which servers read in different ways, expected 'server' among the table's options";
-const LINE_END: &str = "has a line end, which not every server reads, expected 'server' among the table's options";
+const BACKSLASH: &str = "has a backslash, which servers read in different ways, expected the table option 'server' to specify \
+     the kind of server";
+const LINE_END: &str =
+    "has a line end, which not every server reads, expected the table option 'server' to specify the kind of server";
 const NEVER: &str = "has a line end, which this server cannot read";
 
 /// Writes an unquoted string. `special`: the characters to escape with a backslash.

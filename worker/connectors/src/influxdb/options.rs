@@ -21,7 +21,7 @@ const TIME: OptionSpec = OptionSpec::new(
     "time",
     "a column of type TIMESTAMP",
     "Column with the timestamp of each point; defaults to the TIMESTAMP column of the PRIMARY KEY, or the \
-     table's only one.",
+     table's only TIMESTAMP column.",
 );
 const DATABASE: OptionSpec = OptionSpec::new("database", OptionSpec::TEXT, "Database of InfluxDB 1 (`/write?db=`).");
 const BUCKET: OptionSpec =

@@ -146,7 +146,9 @@ impl<D: JournalStorage> DurableLog<D> {
                 Action::Write => None,
                 Action::Full => return Ok(None),
                 Action::Refuse => {
-                    return Err(io::Error::other("a rewind of the log has failed: repeat it, or open the log again"));
+                    return Err(io::Error::other(
+                        "a rewind of the log has failed: repeat the rewind, or open the log again",
+                    ));
                 }
                 Action::Sync | Action::Cut { .. } | Action::Delete { .. } => {
                     unreachable!("{action:?} is not an action that writes a chunk to the log")

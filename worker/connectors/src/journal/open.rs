@@ -99,7 +99,8 @@ fn scan<D: JournalStorage>(
             let rest = disk.read(&name, at, (length - at) as usize).unavailable(failed)?;
             let Some(durable) = durable_in(&rest, last.end, syncs) else { break };
             return Err(Error::corrupt(format!(
-                "{}: damaged at byte {at}, before a whole chunk; records {} to {} were durable and cannot be read",
+                "{}: damaged at byte {at}, ahead of an intact chunk; records {} to {} were durable and \
+                 cannot be read",
                 failed(),
                 last.end,
                 durable - 1

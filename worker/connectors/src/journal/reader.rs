@@ -40,7 +40,7 @@ impl JournalReader {
             }
         }
         let place = self.directory.display();
-        Err(Error::corrupt(format!("log `{place}`: record {next} was durable and is not in its file")))
+        Err(Error::corrupt(format!("log `{place}`: record {next} was synced to disk but is not in its file")))
     }
 
     /// The first record of the file after the one that should have record `next`.

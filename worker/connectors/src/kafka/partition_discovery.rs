@@ -183,7 +183,7 @@ impl PartitionDiscovery {
             match topics.contains(&of.topic) {
                 true => drop(found.insert(of.clone(), *progress)),
                 false => tracing::warn!(
-                    "{}: topic {} is not read any more; the offset {} of its partition {} is forgotten",
+                    "{}: topic {} is not read any more; the saved offset {} of its partition {} is discarded",
                     self.name,
                     of.topic,
                     progress.next,
@@ -305,7 +305,9 @@ impl PartitionDiscovery {
                     );
                 }
                 if all.is_empty() && first.is_some() && self.options.discovery_ms.is_none() {
-                    let KafkaTopics::Pattern(pattern) = &self.options.topics else { unreachable!("it is one") };
+                    let KafkaTopics::Pattern(pattern) = &self.options.topics else {
+                        unreachable!("only a topic pattern can match no topic")
+                    };
                     let what = format!("no topic at {} matches 'topic-pattern' '{pattern}'", ask.bootstrap);
                     return Err(Error::new(ErrorCode::NotFound, what));
                 }
@@ -438,8 +440,8 @@ impl PartitionDiscovery {
         let Some(first) = missing.first() else { return Ok(offsets) };
         let Some(reset) = reset else {
             return Err(Error::invalid(format!(
-                "{what} has committed no offset of topic {} partition {}; set 'properties.auto.offset.reset' to \
-                 'earliest' or 'latest', or choose another mode than 'group-offsets'",
+                "{what} has committed no offset of topic {} partition {}; set 'properties.auto.offset.reset' \
+                 to 'earliest' or 'latest', or choose a startup mode other than 'group-offsets'",
                 first.topic, first.number
             )));
         };

@@ -165,7 +165,10 @@ mod tests {
     fn other_versions_and_damaged_blobs_are_reported() {
         let blob = br#"{"version":7,"index":0,"parallelism":1,"started":true,"partitions":[]}"#;
         let error = RestoredKafkaState::read(&[blob.to_vec()]).expect_err("another version");
-        assert_eq!(error.message, "the checkpointed position of a Kafka source has version 7, this build reads 1");
+        assert_eq!(
+            error.message,
+            "the checkpointed position of a Kafka source has version 7, this build reads only version 1"
+        );
         assert!(RestoredKafkaState::read(&[b"{".to_vec()]).is_err());
     }
 

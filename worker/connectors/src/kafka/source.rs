@@ -378,8 +378,8 @@ impl KafkaSourceReader {
                     Err(_) => format!("offset {wanted} is out of range, {reason}"),
                 };
                 Err(Error::invalid(format!(
-                    "{what}: {why}; to continue elsewhere set 'properties.auto.offset.reset' to 'earliest' \
-                     or 'latest'"
+                    "{what}: {why}; to continue at another offset, set 'properties.auto.offset.reset' to \
+                     'earliest' or 'latest'"
                 )))
             }
             E::BadMessage | E::BadCompression | E::InvalidMessage => {

@@ -252,7 +252,9 @@ impl Http {
             body => {
                 let why = match body {
                     ResponseBodyKind::Later => "; the service has not prepared the rows yet",
-                    _ if status.is_success() => "; expected a whole answer, like 200 OK, with the rows of the key",
+                    _ if status.is_success() => {
+                        "; expected a complete response, like 200 OK, with the rows for the lookup key"
+                    }
                     _ if status.is_redirection() => "; redirects are not followed",
                     _ => "",
                 };

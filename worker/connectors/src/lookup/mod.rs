@@ -81,7 +81,7 @@ impl LookupByteCount {
         if self.0.fetch_add(bytes, Ordering::Relaxed) + bytes <= ANSWER_BYTES_MAX {
             return Ok(());
         }
-        let what = format!("the answers for one batch of keys are more than {} MiB", ANSWER_BYTES_MAX >> 20);
+        let what = format!("the lookup results for one batch of keys are more than {} MiB", ANSWER_BYTES_MAX >> 20);
         Err(Error::new(ErrorCode::Unavailable, what))
     }
 }

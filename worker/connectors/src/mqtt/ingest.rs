@@ -427,7 +427,8 @@ impl Connection {
                 let lost = std::mem::take(&mut self.qos0) + std::mem::take(&mut self.writing_qos0);
                 if lost > 0 {
                     tracing::error!(
-                        "{}: {lost} messages of QoS 0 are lost with the chunk that could not be written",
+                        "{}: {lost} messages of QoS 0 are lost, because they could not be written to the \
+                         ingest log",
                         self.name
                     );
                 }

@@ -215,7 +215,7 @@ impl MqttDialler {
             None => {
                 roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
                 if roots.is_empty() {
-                    let what = "this machine has no root certificates; name the broker's in 'tls.ca.pem'";
+                    let what = "this machine has no root certificates; put the broker's CA certificate in 'tls.ca.pem'";
                     return Err(Error::new(ErrorCode::NotFound, what));
                 }
             }
@@ -361,8 +361,9 @@ fn encrypt(
     assert!(Feature::Tls.is_built(), "a build without TLS has no TLS configuration");
     Box::pin(async move {
         let name = ServerName::try_from(host.to_owned());
-        let name =
-            name.map_err(|_| MqttConnectionError::Lasting(format!("`{host}` is not a name that TLS can check")))?;
+        let name = name.map_err(|_| {
+            MqttConnectionError::Lasting(format!("`{host}` is not a valid host name for TLS certificate verification"))
+        })?;
         let connected = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
         Ok(Box::new(connected.map_err(tls_error)?) as Box<dyn BrokerStream>)
     })

@@ -236,7 +236,7 @@ pub fn read<'a>(version: MqttVersion, frame: FixedHeader, body: &'a [u8]) -> Par
             let text = if bytes.0.is_empty() { None } else { text_of(bytes.properties()?)? };
             MqttPacket::Disconnect { reason, text }
         }
-        _ => return Err(MalformedPacket("a packet that no broker sends")),
+        _ => return Err(MalformedPacket("a packet type that is not valid from a broker")),
     })
 }
 

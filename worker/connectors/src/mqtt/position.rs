@@ -80,7 +80,8 @@ pub fn read(blobs: &[Vec<u8>], ack: MqttAckMode) -> Result<RestoredMqttState> {
         check_version("an mqtt source", position.version, VERSION)?;
         if position.ack != ack {
             return Err(Error::invalid(
-                "option 'ack' was changed since the checkpoint; start fresh, or leave it as it was",
+                "option 'ack' was changed since the checkpoint; start fresh, or restore the option's \
+                 previous value",
             ));
         }
         for filter in position.filters {

@@ -296,7 +296,7 @@ fn open_log(
     let size = JournalLimits { limit: options.log_bytes, file_bytes: place.room.file_bytes(options.log_bytes) };
     let (mut log, opened) = IngestLog::open(disk, id, size).map_err(in_log)?;
     if opened.cut > 0 {
-        tracing::warn!("{}: {} bytes at its end were not synced, and are cut off", shown(), opened.cut);
+        tracing::warn!("{}: {} bytes at the end of the log were not synced, and are cut off", shown(), opened.cut);
     }
     let Some(old) = old else { return Ok(log) };
     let is_successor = opened.files > 0 && log.journal.id() == begun;
@@ -313,15 +313,15 @@ fn open_log(
             format!("this worker has log {:016x}", log.journal.id())
         };
         Some(format!(
-            "the checkpoint reads log {wanted:016x} from message {} on, and {what}: that log is on the disk \
-             of the worker that ran this subtask before, and holds the only copy of messages that were \
-             acknowledged after the checkpoint",
+            "the checkpoint reads log {wanted:016x} from message {} on, and {what}: the checkpoint's log is \
+             on the disk of the worker that ran this subtask before, and holds the only copy of messages \
+             that were acknowledged after the checkpoint",
             old.next
         ))
     } else if next < log.journal.first() {
         Some(format!(
-            "the checkpoint reads from message {next} on, and the log begins with {}: {} messages are gone, because a later \
-             checkpoint had completed",
+            "the checkpoint reads from message {next} on, and the ingest log begins with message {}: {} \
+             messages are gone, because a later checkpoint had completed",
             log.journal.first(),
             log.journal.first() - next
         ))
@@ -383,8 +383,9 @@ fn orphan(options: &Options, place: &SubtaskContext, slot: u32) -> Option<orphan
     taken
         .inspect_err(|error| {
             tracing::warn!(
-                "the client id of this process cannot be kept for the next one ({error}); if it is killed, its session gets its \
-                 share of the messages of group `{group}` until it expires"
+                "the client id of this process cannot be kept for the next process ({error}); if this \
+                 process is killed, its MQTT session keeps receiving a share of the messages of group \
+                 `{group}` until the session expires"
             );
         })
         .ok()
@@ -428,8 +429,8 @@ fn session(
         (Some(client), _) => {
             tracing::warn!(
                 "the savepoint was taken while its job ran. Messages that have arrived since wait at the \
-                 broker in the session `{client}`, which is left to that job; 'client.id' names a session to \
-                 resume"
+                 broker in the session `{client}`, which still belongs to that job; set 'client.id' to \
+                 resume a specific session"
             );
             own
         }

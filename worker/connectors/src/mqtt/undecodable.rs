@@ -70,8 +70,8 @@ impl UndecodableMessages {
         if !self.kept && !std::mem::replace(&mut self.logged, true) {
             tracing::warn!(
                 "table \"{table}\": {name}: message {number} on topic `{topic}`, {}, is not a valid row: \
-                 {error}. It is skipped, and so are others of its kind; they are counted as rows that could \
-                 not be decoded. An 'error.table' keeps them",
+                 {error}. It is skipped, and so are other invalid messages; they are counted as rows that \
+                 could not be decoded. An 'error.table' keeps them",
                 shown(record)
             );
         }

@@ -71,7 +71,7 @@ pub fn run<D: JournalStorage>(
                             break;
                         }
                         IngestAppendResult::Full => {
-                            (SubtaskStallKind::Room, "its log is full ('ingest.log.max-size')".into())
+                            (SubtaskStallKind::Room, "the ingest log is full ('ingest.log.max-size')".into())
                         }
                         // The failed write has left the log unchanged.
                         IngestAppendResult::Failed(_, error) if error.kind() == ErrorKind::StorageFull => {
@@ -80,7 +80,7 @@ pub fn run<D: JournalStorage>(
                         IngestAppendResult::Failed(next, error) => {
                             tracing::error!("{name}: cannot write the ingest log: {error}; nothing is acknowledged");
                             broken = true;
-                            disk.meets(SubtaskStallKind::Disk, format!("its ingest log cannot be written: {error}"));
+                            disk.meets(SubtaskStallKind::Disk, format!("the ingest log cannot be written: {error}"));
                             let outstanding = log.outstanding().clone();
                             if reports.blocking_send(LogWriterReport::Lost { next, outstanding }).is_err() {
                                 return;
@@ -97,8 +97,8 @@ pub fn run<D: JournalStorage>(
                 // Logged more and more rarely: a disk may be full for days, with a little space after each checkpoint.
                 if times_full.is_power_of_two() {
                     tracing::warn!(
-                        "{name}: {lack}; nothing is acknowledged until a checkpoint has covered its oldest \
-                         messages, or space is freed elsewhere"
+                        "{name}: {lack}; nothing is acknowledged until a checkpoint has covered the log's \
+                         oldest messages, or space is freed elsewhere"
                     );
                 }
             }

@@ -42,10 +42,10 @@ pub fn client(
 pub fn address(text: &str, guard: AddressGuard) -> std::result::Result<Url, String> {
     let url = Url::parse(text.trim()).map_err(|error| error.to_string())?;
     if !matches!(url.scheme(), "http" | "https") {
-        return Err("found another scheme in the URL, expected http or https".into());
+        return Err("found an unsupported scheme in the URL, expected http or https".into());
     }
     if !url.username().is_empty() || url.password().is_some() {
-        return Err("found a user before the host, expected 'headers.Authorization'".into());
+        return Err("found a user before the host in the URL, expected the option 'headers.Authorization'".into());
     }
     let host = url.host_str().unwrap_or_default();
     if let Ok(number) = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {

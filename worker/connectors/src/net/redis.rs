@@ -177,7 +177,9 @@ impl std::fmt::Display for RedisServerError {
             "MOVED" | "ASK" | "CROSSSLOT" => {
                 f.write_str("; a Redis Cluster is not supported, expected a single server")
             }
-            "NOAUTH" | "NOPERM" | "WRONGPASS" => f.write_str("; expected a 'username' and 'password' that may do this"),
+            "NOAUTH" | "NOPERM" | "WRONGPASS" => {
+                f.write_str("; expected a 'username' and 'password' with permission for this command")
+            }
             "WRONGTYPE" => f.write_str("; expected a 'key.prefix' under which no other client writes"),
             _ => Ok(()),
         }

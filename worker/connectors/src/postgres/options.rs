@@ -57,13 +57,14 @@ const MARKS: OptionSpec = OptionSpec::new(
 .or("edgeflow_marks");
 const RETRIES: OptionSpec = OptionSpec::new(
     "sink.max-retries",
-    "an integer, or nothing to retry forever",
+    "an integer, or unset to retry forever",
     "Maximum number of retries per batch while the server is unreachable.",
 );
 const SCAN_COLUMN: OptionSpec = OptionSpec::new(
     "scan.column",
     "the name of a column",
-    "An increasing column that determines the read order. By default it is chosen by the PRIMARY KEY and the WATERMARK.",
+    "An increasing column that determines the read order. By default the column is derived from the PRIMARY \
+     KEY and the WATERMARK.",
 );
 const SCAN_INTERVAL: OptionSpec = OptionSpec::new(
     "scan.interval",
@@ -152,7 +153,10 @@ pub struct PostgresSettings {
 
 /// The options for connecting to a PostgreSQL server: address, TLS, login and timeouts.
 #[derive(Clone, Debug)]
-#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "nothing is opened without the client library"))]
+#[cfg_attr(
+    not(feature = "postgres"),
+    expect(dead_code, reason = "without the PostgreSQL client library, no connection is ever opened")
+)]
 pub struct PostgresServerOptions {
     pub host: String,
     pub port: u16,
@@ -171,7 +175,10 @@ pub struct PostgresServerOptions {
 
 /// The options for writing a PostgreSQL table: batching, retries and delivery guarantee.
 #[derive(Clone, Debug)]
-#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "nothing is opened without the client library"))]
+#[cfg_attr(
+    not(feature = "postgres"),
+    expect(dead_code, reason = "without the PostgreSQL client library, no connection is ever opened")
+)]
 pub struct SinkSettings {
     pub flush_rows: usize,
     pub flush_bytes: usize,
@@ -185,7 +192,10 @@ pub struct SinkSettings {
 
 /// The options for reading a PostgreSQL table: its ordering column and polling.
 #[derive(Clone, Debug)]
-#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "nothing is opened without the client library"))]
+#[cfg_attr(
+    not(feature = "postgres"),
+    expect(dead_code, reason = "without the PostgreSQL client library, no connection is ever opened")
+)]
 pub struct ScanSettings {
     /// None: the column is chosen when the table is opened.
     pub column: Option<String>,
@@ -302,7 +312,8 @@ impl PostgresServerOptions {
         let url = URL.text(options)?;
         // The part before an `@` may be a password, so the error does not quote the URL.
         if url.contains('@') || url.contains("password=") {
-            let what = "option 'url': found a user in the URL, expected 'username' and 'password' = '${secret:name}'";
+            let what = "option 'url': found a user in the URL, expected the options 'username' and 'password' = \
+             '${secret:name}'";
             return Err(options.error(URL.name, what.into()));
         }
         let parsed = PostgresUrl::parse(&url).map_err(|expected| options.unaccepted(URL.name, &url, &expected))?;

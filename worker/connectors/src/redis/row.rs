@@ -218,7 +218,10 @@ impl RedisRowEncoder {
         let RedisRowEncoder { fields, ttl_ms, maxlen, scratch: Scratch { key, value, values }, .. } = self;
         let present = if whole { 1 } else { values.iter().flatten().count() };
         if present == 0 {
-            return Err("a row whose values are all NULL has no fields for a Redis stream entry, expected a 'format'");
+            return Err(
+                "a row whose values are all NULL has no fields for a Redis stream entry, expected the 'format' \
+             option to be set",
+            );
         }
         into.add(key, |out| {
             begin(out, 3 + 2 * present + if maxlen.is_some() { 3 } else { 0 });

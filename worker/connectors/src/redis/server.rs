@@ -111,7 +111,7 @@ impl RedisSinkClient {
                     return Err(self.dialler.sort(&error));
                 }
                 if !std::mem::replace(&mut self.unfenced, true) {
-                    let what = format!("Redis connections of this job's earlier deployments cannot be ended: {error}");
+                    let what = format!("Redis connections of this job's earlier deployments cannot be closed: {error}");
                     tracing::warn!("{}", self.dialler.with_server(what));
                 }
                 Ok(())

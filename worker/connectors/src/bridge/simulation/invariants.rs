@@ -16,7 +16,10 @@ impl World {
         // dropped that record to free space.
         for next in self.kept.iter().filter_map(|kept| next(site, kept)) {
             if next.max(site.dropped) < site.first {
-                return Err(format!("a checkpoint that is kept needs record {next}, deleted below {}", site.first));
+                return Err(format!(
+                    "a retained checkpoint needs record {next}, but the site's log is deleted below {}",
+                    site.first
+                ));
             }
             if next > site.committed() {
                 return Err(format!(
@@ -54,7 +57,7 @@ impl World {
         }
         let lost = &site.rows[*from as usize..*to as usize];
         if let Some(row) = lost.iter().find(|row| !self.committed.contains_key(row)) {
-            return Err(format!("row {row} is lost before its checkpoint"));
+            return Err(format!("row {row} is lost before its checkpoint has completed"));
         }
         if lost.iter().filter(|row| **row & SILENT == 0).count() as u64 != *rows {
             return Err(format!("{rows} rows are counted as lost of {lost:?}"));

@@ -73,7 +73,7 @@ fn non_bulk_response_is_not_a_delivery() {
     let (sent, _, error) =
         write(|_, _| MockResponse::Responds(200, "", "<html>".into()), &[("sink.bulk-flush.backoff.max-retries", "1")]);
     assert_eq!(sent.len(), 2);
-    assert!(error.expect("it gives up").contains("the answer is not a bulk response"));
+    assert!(error.expect("it gives up").contains("answer is not a bulk response"));
 }
 
 #[test]

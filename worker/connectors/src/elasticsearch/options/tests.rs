@@ -42,7 +42,7 @@ fn flink_options_are_accepted_and_invalid_ones_refused() {
         (&[("hosts", "http://h"), ("index", "i"), ("tls.ca.pem", "x")], "'hosts' has no TLS"),
         (&[("hosts", "http://h")], "option 'index' is missing"),
         (&[("hosts", "http://h"), ("index", "a-{x}")], "no column `x`"),
-        (&[("hosts", "http://h"), ("index", "a-{ts")], "has no '}'"),
+        (&[("hosts", "http://h"), ("index", "a-{ts")], "has no closing '}'"),
         (&[("hosts", "http://h"), ("index", "a-{ts|nonsense}")], "option 'index'"),
         (&[("hosts", "http://h"), ("index", "i"), ("format", "csv")], "found 'csv', expected 'json'"),
         (&[("hosts", "http://h"), ("index", "i"), ("failure-handler", "x")], "'fail', 'ignore' or 'retry-rejected'"),

@@ -186,7 +186,7 @@ impl Parser {
             }
             "fixed" => {
                 let size = object.get("size").and_then(Value::as_u64).and_then(|size| usize::try_from(size).ok());
-                let size = size.ok_or("the schema has a fixed without a 'size'")?;
+                let size = size.ok_or("the schema has a 'fixed' type without a 'size'")?;
                 let logical = if (size, logical) == (16, AvroLogicalType::Uuid) { logical } else { logical.decimal() };
                 AvroNamedType::Fixed(size, logical)
             }

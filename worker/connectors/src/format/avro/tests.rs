@@ -377,7 +377,7 @@ fn messages_that_do_not_resolve_say_which_schema_of_which_registry() {
         (framed(6, &[2, 1]), "column \"must\": a length of -1 bytes is invalid"),
         (framed(6, &[0xff, 0xff, 0xff, 0xff, 0x7f, 0]), "column \"id\": -17179869184 is not an int"),
         (vec![], "the message is empty, expected a byte 0 and the id of a schema"),
-        (vec![0, 0, 0], "the message is cut off in the id of its schema"),
+        (vec![0, 0, 0], "the message is cut off in the middle of its schema id"),
         (b"{\"id\":1}".to_vec(), "the message begins with the byte 123, expected 0 and the id of a schema"),
     ] {
         let error = read(decoder.as_mut(), &payload).expect_err(says);

@@ -50,7 +50,7 @@ impl<'a> AvroWireReader<'a> {
             problem(if self.left() >= 10 {
                 "a number has more than 64 bits"
             } else {
-                "the message is cut off in a number"
+                "the message is cut off in the middle of a number"
             })
         })?;
         self.at += length;

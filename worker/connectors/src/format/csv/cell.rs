@@ -45,7 +45,8 @@ pub(super) fn other_cell(
         match number::respelled(word, decimal) {
             NormalizedNumber::Plain(text) if scalar::append(column, &text) => return CsvCellResult::Read,
             NormalizedNumber::Ambiguous => {
-                let hint = "its separator may mark a fraction or thousands: set 'csv.decimal-separator' to '.' or ','";
+                let hint = "the number's separator may be a decimal or a thousands separator: set \
+                 'csv.decimal-separator' to '.' or ','";
                 return CsvCellResult::Bad(Some(hint.into()));
             }
             NormalizedNumber::No if matches!(number::respelled(word, None), NormalizedNumber::Plain(_)) => {
@@ -61,13 +62,14 @@ pub(super) fn other_cell(
             && is_unit(unit)
             && !matches!(number::respelled(value.as_bytes(), decimal), NormalizedNumber::No)
         {
-            let hint = "a unit may change from row to row: export numbers without it, or declare a STRING column";
+            let hint =
+                "a unit may change from row to row: export the numbers without their unit, or declare a STRING column";
             return CsvCellResult::Bad(Some(hint.into()));
         }
     }
     let word = String::from_utf8_lossy(word);
     let null = options.null_literal.is_none() && is_null_word(&word);
-    CsvCellResult::Bad(null.then(|| format!("if it stands for no value, set 'csv.null-literal' to '{word}'")))
+    CsvCellResult::Bad(null.then(|| format!("if this text means NULL, set 'csv.null-literal' to '{word}'")))
 }
 
 /// Reads an ARRAY or a ROW from a CSV field whose scalar values are separated by `mark`. Returns false, leaving the

@@ -194,7 +194,13 @@ impl CsvLayoutDetector<'_> {
                 Some(end) => start += end + 1,
                 None if !head.last => return Ok(None),
                 None if head.whole => start = text.len(),
-                None => return Err(refuse(text, text.len(), "the lines of 'csv.skip-lines' are longer than 64 KiB")),
+                None => {
+                    return Err(refuse(
+                        text,
+                        text.len(),
+                        "the lines skipped by 'csv.skip-lines' are longer than 64 KiB",
+                    ));
+                }
             }
         }
         let mut notes = Vec::new();
@@ -233,7 +239,8 @@ impl CsvLayoutDetector<'_> {
                 Some((sample, header)) => {
                     let names = sample.lines[header.line].names().join(", ");
                     notes.push(format!(
-                        "the header names other columns than the table ({names}): they are taken in order, as {}",
+                        "the header names other columns than the table ({names}): the fields are read by \
+                         position, as {}",
                         self.names().join(", ")
                     ));
                     (sample, Some(header))
@@ -257,7 +264,8 @@ impl CsvLayoutDetector<'_> {
             layout.padded = rows.len() > 1 && rows.iter().all(|line| line.padded);
             if !self.options.header {
                 notes.push(
-                    "the first line names the columns and is not a row ('csv.header' = 'false' makes it one)".into(),
+                    "the first line names the columns and is not a row ('csv.header' = 'false' reads it as a row)"
+                        .into(),
                 );
             }
             if at > 0 {
@@ -453,7 +461,8 @@ impl CsvLayoutDetector<'_> {
                 if let Some((column, first, second)) = places.twofold {
                     let found = line.names();
                     let reason = format!(
-                        "column \"{}\" could be \"{}\" or \"{}\" of the header; name it in the table like the one that is meant",
+                        "column \"{}\" could be \"{}\" or \"{}\" of the header; give the table column the \
+                         exact name of the intended header field",
                         names[column], found[first], found[second]
                     );
                     return refuse(text, line.start, &reason);

@@ -104,15 +104,15 @@ impl CsvDecoder {
     fn enter(&mut self, layout: CsvLayout, record: &[u8]) {
         if layout.places == self.layout.places && layout.delimiter == self.layout.delimiter {
             self.note(SkippedLineKind::Header, || {
-                "skipped a line that repeats the header, as in files that were joined".into()
+                "skipped a line that repeats the header, as in files that were concatenated".into()
             });
         } else {
             self.agrees = false;
             let shown: String = String::from_utf8_lossy(record).trim().chars().take(200).collect();
             self.note(SkippedLineKind::Table, || {
                 format!(
-                    "the file holds several tables; columns are mapped by each new header, the first of which is \
-                 {shown}"
+                    "the file holds several tables; columns are mapped by each new header, and the first new \
+                     header is {shown}"
                 )
             });
         }

@@ -62,7 +62,7 @@ impl CsvDecoder {
         let bad = |column, reason| Box::new(DecodeError::new(0, 0, column, reason, payload));
         if payload[found.preamble..].trim_ascii().is_empty() && found.layout.places.is_some() {
             let reason = "the message is a header with other columns than the table, or in another order; messages \
-                          without a header have the table's columns in their order";
+             without a header must have the table's columns in the declared order";
             return Some(Err(bad(None, reason.into())));
         }
         let (rows, delimiter, mut at) = (self.rows, self.marks.delimiter, found.preamble);

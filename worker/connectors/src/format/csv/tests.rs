@@ -162,7 +162,7 @@ fn detected_dialect_is_noted_but_plain_file_is_not() {
     assert_eq!(notes(&open(), "2026-03-14 06:59:00,Inlet,21.5\n"), Vec::<String>::new());
     assert_eq!(notes(&with_header(), "name,ts,value\nInlet,2026-03-14 06:59:00,21.5\n"), Vec::<String>::new());
     let found = notes(&with_header(), "Zeit;Ort;Wert\n2026-03-14 06:59:00;Inlet;21,5\n\nEnde;;\n").join("\n");
-    for part in ["(Zeit, Ort, Wert)", "taken in order, as ts, name, value", "';'", "decimal comma", "\"Ende;;\""] {
+    for part in ["(Zeit, Ort, Wert)", "by position, as ts, name, value", "';'", "decimal comma", "\"Ende;;\""] {
         assert!(found.contains(part), "{part} is not in {found}");
     }
     let found = notes(&open(), "Report\nts,name,value\n2026-03-14 06:59:00,Inlet,21.5\n").join("\n");
@@ -192,7 +192,7 @@ fn what_is_ambiguous_or_missing_is_refused_with_its_cause() {
         (
             open(),
             format!("{row};Inlet;1,234\n"),
-            "found \"1,234\"; its separator may mark a fraction or thousands: set 'csv.decimal-separator'",
+            "found \"1,234\"; the number's separator may be a decimal or a thousands separator: set 'csv.decimal-separator'",
         ),
         (open(), format!("{row};a;2.5\n{row};b;1,5\n{row};c;1,234\n"), "'csv.decimal-separator'"),
         (
@@ -203,7 +203,7 @@ fn what_is_ambiguous_or_missing_is_refused_with_its_cause() {
         (
             open(),
             format!("{row},Inlet,n/a\n"),
-            "found \"n/a\"; if it stands for no value, set 'csv.null-literal' to 'n/a'",
+            "found \"n/a\"; if this text means NULL, set 'csv.null-literal' to 'n/a'",
         ),
         (open(), format!("{row},Inlet,about 21\n"), "line 1: column \"value\": expected a number, found \"about 21\""),
         (

@@ -141,7 +141,7 @@ impl DebeziumParser {
                 None => {
                     return Err(problem(
                         "the Debezium message has no `payload`; with 'debezium-json.schema-include' = \
-                         'true', one is expected beside the `schema`",
+                         'true', a `payload` is expected beside the `schema`",
                     ));
                 }
                 Some(payload) if payload.is_empty() => return Ok(0),
@@ -208,10 +208,10 @@ impl DebeziumParser {
         if at.is_empty() {
             let why = match kind {
                 RowKind::UpdateBefore | RowKind::Delete => {
-                    "the row image is null or missing, and the change retracts a row; a PostgreSQL table \
-                     needs REPLICA IDENTITY FULL"
+                    "the Debezium change retracts a row, but the old row (`before`) is null or missing; a \
+                     PostgreSQL table needs REPLICA IDENTITY FULL"
                 }
-                _ => "the row image is null or missing, and the change adds a row",
+                _ => "the Debezium change adds a row, but the new row (`after`) is null or missing",
             };
             return Err(problem(why).within(name));
         }

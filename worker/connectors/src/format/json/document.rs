@@ -129,7 +129,7 @@ impl JsonDecoder {
                 if closed || input.is_empty() {
                     break DecodeStopReason::Input;
                 }
-                let reason = "the array that the file consists of is not closed: the file may be cut off".to_owned();
+                let reason = "the file's top-level JSON array is not closed: the file may be cut off".to_owned();
                 break DecodeStopReason::Bad(DecodeError::new(start, line_ends(input), None, reason, &input[rest..]));
             }
             if self.table.rows >= BATCH_ROWS || self.bytes + done >= BATCH_BYTES {

@@ -123,7 +123,7 @@ fn behind(
     }
     let end = cursor.at;
     let Some(next) = next else {
-        return Err(problem("the field is missing, and 'json.records' looks there for the rows").within(key));
+        return Err(problem("the field is missing, and 'json.records' expects the rows in this field").within(key));
     };
     cursor.at = next;
     // A JSON `null` at the rows' location means that there are no rows.

@@ -386,7 +386,7 @@ fn records_lie_behind_a_path_and_have_the_fields_around_them() {
     );
     assert_eq!(read(&["lines"], "[{\"lines\":{\"v\":1}},{\"lines\":[]}]"), Ok(vec![json!([null, null, null, "1"])]));
     for (message, expected) in [
-        ("{\"t\":1}", "column \"lines\": the field is missing, and 'json.records' looks there for the rows"),
+        ("{\"t\":1}", "column \"lines\": the field is missing, and 'json.records' expects the rows in this field"),
         ("{\"lines\":[{\"readings\":[7]}]}", "column \"lines[0].readings[0]\": expected a JSON object, found 7"),
         ("{\"lines\":7}", "column \"lines\": expected a JSON object, found 7"),
     ] {

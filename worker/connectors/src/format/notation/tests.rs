@@ -122,9 +122,9 @@ fn a_refusal_names_the_option_that_would_help() {
     );
     assert!(
         words(&unknown, &time, "2026031407")
-            .ends_with("or a date with marks between its parts, as in 2026-03-14 07:00")
+            .ends_with("or a date with separators between its parts, as in 2026-03-14 07:00")
     );
-    assert!(words(&unknown, &time, "41610.875").contains("the number that a spreadsheet has"));
+    assert!(words(&unknown, &time, "41610.875").contains("a spreadsheet's serial number"));
     assert_eq!(
         words(&by(Some(DateOrder::MonthFirst), None), &DataType::Date, "14/03/2026"),
         "a date with its month first, as 'json.date-order' specifies"

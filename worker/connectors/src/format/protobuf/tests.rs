@@ -422,8 +422,8 @@ fn bad_messages_are_reported_with_field_and_reason() {
     for (bytes, says) in [
         (&[0x0a, 5, b'a'][..], "column \"name\": the message is cut off: 5 bytes are announced and 1 are left"),
         (&[0x0a, 2, 0xff, 0xfe], "column \"name\": expected UTF-8: invalid utf-8 sequence"),
-        (&[0x08, 1], "column \"name\": expected a span of bytes, found a varint"),
-        (&[0x0b], "column \"name\": expected a span of bytes, found a group"),
+        (&[0x08, 1], "column \"name\": expected a length-delimited value, found a varint"),
+        (&[0x0b], "column \"name\": expected a length-delimited value, found a group"),
         (
             &[0x32, 3, 2, 0x80, 0x02],
             "column \"deltas[1]\": 128 does not fit TINYINT; BIGINT holds every value of this field",
@@ -433,14 +433,14 @@ fn bad_messages_are_reported_with_field_and_reason() {
             &[0x88, 0x02, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1],
             "column \"u64\": 18446744073709551615 does not fit BIGINT; DECIMAL(20, 0) holds every value of this field",
         ),
-        (&[0x42, 2, 0x10, 0x80], "column \"stock.value\": the message is cut off in a varint"),
-        (&[0xf3, 1], "column \"#30\": the message is cut off in a varint"),
+        (&[0x42, 2, 0x10, 0x80], "column \"stock.value\": the message is cut off in the middle of a varint"),
+        (&[0xf3, 1], "column \"#30\": the message is cut off in the middle of a varint"),
         (&[0xf4, 1], "column \"#30\": found the end of a group that has not begun"),
         (&[0xf3, 1, 0x5b, 0xf4, 1], "column \"#30\": found the end of group 30 within another group"),
         (&[0x5b; 200], "column \"#11\": groups nested deeper than 100"),
-        (&[0xf2, 1, 0x80], "column \"#30\": the message is cut off in a varint"),
+        (&[0xf2, 1, 0x80], "column \"#30\": the message is cut off in the middle of a varint"),
         (&[0x00], "0 is not a valid field number"),
-        (&[0x80], "the message is cut off in a varint"),
+        (&[0x80], "the message is cut off in the middle of a varint"),
         (&[0xff; 12], "a varint has more than 10 bytes"),
     ] {
         let error = read(decoder.as_mut(), bytes).expect_err(says);

@@ -63,7 +63,7 @@ impl<'a> ProtobufWireReader<'a> {
         let left = &self.input[self.at..self.end];
         let (value, length) = varint::read(left).ok_or_else(|| {
             problem(match left.get(9) {
-                None => "the message is cut off in a varint",
+                None => "the message is cut off in the middle of a varint",
                 Some(0..0x80) => "a varint has more than 64 bits",
                 Some(_) => "a varint has more than 10 bytes",
             })
@@ -170,7 +170,7 @@ pub fn other_type(found: u8, expected: u8) -> Box<FieldParseError> {
     let name = |wire_type| match wire_type {
         VARINT => "a varint",
         FIXED64 => "a fixed64",
-        SPAN => "a span of bytes",
+        SPAN => "a length-delimited value",
         GROUP | GROUP_END => "a group",
         FIXED32 => "a fixed32",
         _ => "an unknown wire type",

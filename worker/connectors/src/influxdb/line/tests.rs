@@ -248,7 +248,7 @@ fn unencodable_value_is_reported_with_column_and_value() {
         (Some("influxdb"), Row { tag: text("a\\ b"), ..plain.clone() }, "has a backslash before a space"),
         (Some("influxdb"), Row { tag: text("\n"), ..plain.clone() }, "column `tag`: \"\\n\" has a line end"),
         (None, Row { tag: text("\r"), ..plain.clone() }, "column `tag`: \"\\r\" has a line end"),
-        (None, Row { n: None, ..plain.clone() }, "a row of NULLs has no field"),
+        (None, Row { n: None, ..plain.clone() }, "fields are all NULL is not"),
     ] {
         let (mut lines, schema) = lines(server);
         let batch = batch(&schema, &[row]);

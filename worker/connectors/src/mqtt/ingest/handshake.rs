@@ -20,8 +20,8 @@ impl Connection {
         self.look_at(ack);
         if !ack.session_present && (self.welcome || seen > 0) {
             tracing::warn!(
-                "{}: the broker has lost this client's session; messages that it received while the client \
-                 was disconnected are lost",
+                "{}: the broker has lost this client's session; messages that the broker received while the \
+                 client was disconnected are lost",
                 self.name
             );
         }
@@ -79,8 +79,8 @@ impl Connection {
         if self.subscription.overlapping.is_some() && !ack.subscription_ids && !self.welcome {
             tracing::warn!(
                 "{name}: some topics are matched by several filters of 'topic', and the broker may send \
-                 their messages once for each; this connection has no subscription identifiers, which would \
-                 distinguish them"
+                 their messages once per filter; this connection has no subscription identifiers, which \
+                 would identify the duplicates"
             );
         }
     }

@@ -34,7 +34,10 @@ impl Connection {
             let oversize = frame.body > PACKET_BYTES;
             let needed = if oversize { FRONT_BYTES } else { frame.bytes() };
             if oversize && !frame.is_publish() {
-                break Err(MqttConnectionError::Passing(format!("the broker sent a packet of {} bytes", frame.body)));
+                break Err(MqttConnectionError::Passing(format!(
+                    "the broker sent a packet of {} bytes, which is too large",
+                    frame.body
+                )));
             }
             if rest.len() < needed {
                 break Ok(());
@@ -136,7 +139,8 @@ impl Connection {
                 }
                 if reason == 0x8e {
                     words += &format!(
-                        "; another client uses the id `{}`: is this job running twice, or 'client.id' given twice?",
+                        "; another client uses the id `{}`: is this job running twice, or is the same \
+                         'client.id' used twice?",
                         self.dialler.client_id
                     );
                 }

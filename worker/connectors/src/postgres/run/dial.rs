@@ -174,7 +174,9 @@ impl PostgresDialler {
     async fn encrypted(&self, config: &Config, socket: TcpStream, tls: Arc<ClientConfig>) -> CallResult<Client> {
         let host = &self.server.host;
         let name = ServerName::try_from(host.clone());
-        let name = name.map_err(|_| Error::invalid(format!("`{host}` is not a name that TLS can check")))?;
+        let name = name.map_err(|_| {
+            Error::invalid(format!("`{host}` is not a valid host name for TLS certificate verification"))
+        })?;
         let mut config = config.clone();
         config.ssl_mode(SslMode::Require).ssl_negotiation(SslNegotiation::Direct);
         let connected = config.connect_raw(socket, PostgresTlsConnector { config: tls, name }).await;

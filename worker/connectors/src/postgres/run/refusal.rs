@@ -56,7 +56,7 @@ fn words(message: &str, detail: Option<&str>, context: Option<&str>, column: Opt
             text += "; expected a 'username' that may log in, and an `sslmode` that the server's pg_hba.conf allows"
         }
         "28P01" => text += "; expected the 'username' and 'password' of a role that may log in",
-        "42501" => text += "; expected a 'username' that may do this",
+        "42501" => text += "; expected a 'username' with the privileges for this operation",
         _ => {}
     }
     text

@@ -116,7 +116,11 @@ fn restored(place: &SubtaskContext, restore: &SinkRestore<'_>) -> Result<Vec<Pos
     let file = |name: &str| {
         let paths = restore.files.iter().map(|old| old.directory.path().join(name));
         let path = paths.into_iter().find(|path| path.exists());
-        let path = path.ok_or_else(|| Error::corrupt(format!("the checkpoint has no file `{name}` of rows")))?;
+        let path = path.ok_or_else(|| {
+            Error::corrupt(format!(
+                "the checkpoint has no file `{name}`, which should hold the sink's uncommitted rows"
+            ))
+        })?;
         std::fs::read(&path).unavailable(|| format!("cannot read `{}`", path.display()))
     };
     let batches = mine.map(|blob| UncommittedEpochs::decode(blob, file)).collect::<Result<Vec<_>>>()?;

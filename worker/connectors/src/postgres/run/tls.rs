@@ -62,7 +62,7 @@ impl Trusted {
             }
         }
         if roots.is_empty() {
-            let what = "there are no root certificates; name the server's in 'tls.ca.pem'";
+            let what = "there are no root certificates; put the server's CA certificate in 'tls.ca.pem'";
             return Err(Error::new(ErrorCode::NotFound, what));
         }
         Ok(Trusted { roots, given })

@@ -16,7 +16,8 @@ pub fn check(table: &DatabaseTable, declared: &[Field], way: TransferDirection) 
     for field in declared {
         let found = table.column(&field.name)?;
         if !fits(&field.ty, &found.ty, way) {
-            let what = format!("column `{}` is {}, and {} has {}", field.name, field.ty, table.name, found.ty);
+            let what =
+                format!("column `{}` is {}, but in {} its type is {}", field.name, field.ty, table.name, found.ty);
             return Err(Error::invalid(format!("{what}, expected {}", counterpart(&field.ty))));
         }
     }
@@ -158,7 +159,7 @@ fn counterpart(ty: &DataType) -> String {
         DataType::Time => "time",
         DataType::Timestamp(TimestampUnit::Nano) | DataType::TimestampLtz(TimestampUnit::Nano) => {
             return format!(
-                "{} of at most 6 digits",
+                "{} with at most 6 fractional digits",
                 if matches!(ty, DataType::Timestamp(_)) { "TIMESTAMP" } else { "TIMESTAMP_LTZ" }
             );
         }
@@ -228,8 +229,8 @@ mod tests {
         let table = DatabaseTable::of("plant.readings", &[("v", "numeric(5,1)")]);
         let field = |name: &str| Field::new(name, DataType::Decimal { precision: 10, scale: 2 }, true);
         let error = check(&table, &[field("v")], TransferDirection::Written).expect_err("too narrow");
-        let expected =
-            "column `v` is DECIMAL(10, 2), and \"plant\".\"readings\" has numeric(5,1), expected numeric(10,2)";
+        let expected = "column `v` is DECIMAL(10, 2), but in \"plant\".\"readings\" its type is \
+                        numeric(5,1), expected numeric(10,2)";
         assert_eq!(error.message, expected);
         let error = check(&table, &[field("w")], TransferDirection::Written).expect_err("missing");
         assert_eq!(error.message, "\"plant\".\"readings\" has no column `w`, expected one of v");

@@ -147,8 +147,8 @@ impl PostgresWriter {
         write.session.execute("ROLLBACK").await?;
         let table = DatabaseTable::describe(write.session, &self.table).await?;
         let target = WriteTarget::new(&table, write.layout, is_pooled).map_err(|error| {
-            let what =
-                "the checkpoint has unwritten rows with the job's earlier columns, which the table must keep for them";
+            let what = "the checkpoint has unwritten rows with the job's earlier columns, so the table must keep \
+                 those columns until the rows are written";
             error.with_message(format!("{what}: {}", error.message))
         })?;
         write.in_parts(&target).await

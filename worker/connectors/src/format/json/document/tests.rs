@@ -142,7 +142,7 @@ fn bad_row_of_a_document_is_reported_and_others_are_read() {
         for cut in ["[{\"n\": 1},\n{\"n\": 2}", "[{\"n\": 1},\n{\"n\": 2}\n", "[{\"n\": 1},\n{\"n\": 2},"] {
             let (rows, errors) = told(cut, JsonFileLayout::Items);
             assert_eq!((rows, errors.len()), (2, 1), "{cut:?} {errors:?}");
-            assert!(errors[0].contains("the array that the file consists of is not closed"), "{errors:?}");
+            assert!(errors[0].contains("the file's top-level JSON array is not closed"), "{errors:?}");
         }
         let (rows, errors) = told("{\n\"n\": 1\n}\n{\n\"n\":", JsonFileLayout::Values);
         assert_eq!((rows, errors.len()), (1, 2), "{errors:?}");
