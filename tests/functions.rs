@@ -197,12 +197,12 @@ fn wrong_calls_are_refused_with_what_is_accepted() {
     let work = tempfile::tempdir().expect("a temporary directory");
     for (call, expected) in [
         ("JSON_OBJECT('a', 1)", "JSON_OBJECT(KEY 'a' VALUE x"),
-        ("JSON_OBJECT('a' VALUE INTERVAL '1' DAY)", "all types but INTERVAL"),
-        ("JSON_OBJECT('a' VALUE MAP[1, 2])", "with strings as keys"),
+        ("JSON_OBJECT('a' VALUE INTERVAL '1' DAY)", "any type except INTERVAL"),
+        ("JSON_OBJECT('a' VALUE MAP[1, 2])", "must have string keys"),
         ("JSON_OBJECT(1 VALUE 1)", "string VALUE value"),
         ("JSON_ARRAY(JSON('{'))", "is not JSON"),
         ("PARSE_JSON('{\"a\":1,\"a\":2}')", "key 'a' occurs twice"),
-        ("PARSE_JSON('[1]')['a']", "expected an object for a key"),
+        ("PARSE_JSON('[1]')['a']", "expected an object for access by key"),
         ("'text'['a']", "variant"),
         ("MAP_FROM_ARRAYS(ARRAY['a', 'b'], ARRAY[1])", "2 keys and 1 values"),
         ("OBJECT_UPDATE(OBJECT_OF('A', 'x', 1), 'z', 5)", "field names of its row (x), not `z`"),

@@ -92,7 +92,7 @@ fn rows_are_judged_while_nothing_fails_and_swapped_classes_end_in_the_shadow() {
     let (cluster, _) = start(work.path(), &failures, &[model(1.0), model(-1.0)]);
     cluster.efctl(&["model", "rollout", "m", "2", "--every", "1ms", "--min-rows", "200"]).success();
     let change = outcome(&cluster);
-    assert!(change["message"].as_str().is_some_and(|text| text.contains("in the shadow, guard `alerts`")), "{change}");
+    assert!(change["message"].as_str().is_some_and(|text| text.contains("in shadow mode, guard `alerts`")), "{change}");
     let model = cluster.json(&["model", "describe", "m"]);
     let (shadow, differing) = (rows(&model, 2, "errors"), rows(&model, 2, "shadow.disagrees"));
     assert!(shadow > 0 && shadow == differing, "{model}");

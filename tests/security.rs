@@ -249,7 +249,7 @@ fn new_certificate_files_are_used_and_broken_ones_are_not() {
     let owner = EfctlClient::owner(work.path(), &work.path().join("data"));
     assert!(owner.workers_listed().is_some(), "the owner of the data directory is let in");
     std::fs::write(&files[0], "no certificate").expect("writable");
-    let told = || process.tail(50).contains("the old ones stay in force");
+    let told = || process.tail(50).contains("the old certificates remain in use");
     assert!(wait::until(PATIENCE, told), "{}", process.tail(50));
     std::fs::copy(made.server(), &files[0]).expect("writable");
     assert!(owner.workers_listed().is_some());

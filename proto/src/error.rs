@@ -111,10 +111,10 @@ impl Error {
     pub fn not_built(what: &str) -> Error {
         if cfg!(feature = "lean") {
             return Error::invalid(format!(
-                "{what} is not in this binary's runtime; `efctl build --runtime full` has it"
+                "{what} is not in this binary's runtime; `efctl build --runtime full` includes it"
             ));
         }
-        Error::invalid(format!("{what} is not in this small build of EdgeFlow; `make build` makes the full one"))
+        Error::invalid(format!("{what} is not in this small build of EdgeFlow; `make build` creates the full build"))
     }
 
     pub fn corrupt(message: impl Into<String>) -> Error {

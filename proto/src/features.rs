@@ -50,7 +50,7 @@ features! {
     Protobuf "protobuf" "the format Protobuf";
     Ranks "ranks" "OVER, Top-N and deduplication";
     Readings "readings" "time-series aggregates, RESAMPLE and the bit functions";
-    Site "site" "bridges and the link to a parent";
+    Site "site" "bridges and the link to a parent coordinator";
     Tls "tls" "TLS to MQTT brokers";
     Trees "trees" "models";
     Zones "zones" "the rules of named time zones";

@@ -152,7 +152,7 @@ impl Builtin {
         };
         let fits = args.len().checked_sub(needed).is_some_and(repeats) && args.iter().enumerate().all(fit);
         fits.then(|| (row.gives)(args)).flatten().ok_or_else(|| {
-            let with = " with values of all types but INTERVAL, and of maps those with strings as keys";
+            let with = " with values of any type except INTERVAL; maps must have string keys";
             let is_json = row.kinds.iter().any(|kind| kind & kinds::JSON != 0);
             format!("{}{}", row.takes, if is_json { with } else { "" })
         })

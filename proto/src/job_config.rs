@@ -128,7 +128,7 @@ impl CheckpointOptions {
                 accepted: "one of them".into(),
             });
         }
-        options.read(CONCURRENT, "'1': a checkpoint starts when the last one has ended", |text| {
+        options.read(CONCURRENT, "'1': a checkpoint starts only after the previous checkpoint has ended", |text| {
             (text.parse() == Ok(1)).then_some(())
         })?;
         options.read(MODE, "EXACTLY_ONCE", |text| text.eq_ignore_ascii_case("EXACTLY_ONCE").then_some(()))?;

@@ -42,7 +42,7 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
         let dropped = mine.iter().filter_map(|load| load.backlog).map(|backlog| backlog.dropped_rows).sum();
         let buffer_full =
             " were deleted before they were sent, because the buffer was full; 'offline.max-size' sets its size";
-        let gone = " were gone before they could be read";
+        let gone = " were deleted before they could be read";
         for (what, count, why) in [("dropped rows", dropped, buffer_full), ("lost rows", sum(Counter::LostRows), gone)]
         {
             if count > 0 {
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn rows_dropped_at_a_full_site_are_always_reported_at_both_ends() {
         let above = messages(&[load(1, 1000).with(Counter::LostRows, 3)], 100);
-        assert!(above.len() == 1 && above[0].starts_with("lost rows of table `a`: 3 were gone"), "{above:?}");
+        assert!(above.len() == 1 && above[0].starts_with("lost rows of table `a`: 3 were deleted"), "{above:?}");
         let backlog = Some(SinkBacklog { dropped_rows: 7, ..SinkBacklog::default() });
         let below = messages(&[SubtaskLoad { backlog, ..load(3, 0) }], 100);
         assert!(below.len() == 1 && below[0].starts_with("dropped rows of table `a`: 7 were deleted"), "{below:?}");

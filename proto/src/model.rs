@@ -80,7 +80,8 @@ pub fn check_name(what: &str, name: &str) -> Result<(), String> {
     }
     let shown: String = name.chars().take(NAME_BYTES_MAX + 1).collect();
     Err(format!(
-        "the {what} is named `{}`; accepted: a letter, then letters, digits, `_` and `-`, at most {NAME_BYTES_MAX} in all",
+        "the {what} is named `{}`; accepted: a letter, then letters, digits, `_` and `-`, at most \
+         {NAME_BYTES_MAX} characters in total",
         shown.escape_debug()
     ))
 }

@@ -147,7 +147,7 @@ impl SiteSelector {
                 }
                 _ => {
                     return Err(format!(
-                        "`{term}` is not LABEL=VALUE; `plant=a,line=*` is a selector that would be accepted"
+                        "`{term}` is not LABEL=VALUE; a valid selector is, for example, `plant=a,line=*`"
                     ));
                 }
             }

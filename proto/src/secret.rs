@@ -65,10 +65,12 @@ pub enum TemplateError {
     Open(String, &'static str),
     #[error(
         "'{0}' cannot be named here as a site label; letters, digits, '.', '-' and '_' are accepted in the \
-         name of a label, at most 128"
+         name of a label, at most 128 characters"
     )]
     Label(String),
-    #[error("'{0}' is not the name of a secret; letters, digits, '.', '-' and '_' are accepted, at most 128")]
+    #[error(
+        "'{0}' is not the name of a secret; letters, digits, '.', '-' and '_' are accepted, at most 128 characters"
+    )]
     Name(String),
 }
 

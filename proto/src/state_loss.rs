@@ -91,8 +91,11 @@ impl OperatorGroup<'_> {
         if self.is_lost {
             let is = verb("is", "are", count);
             let unknown = StateSummary { at_least: true, ..StateSummary::default() };
-            let why =
-                if *holds == unknown { ", which an older version has not counted, so its size is unknown" } else { "" };
+            let why = if *holds == unknown {
+                "; its size is unknown, because an older version of EdgeFlow did not count this state"
+            } else {
+                ""
+            };
             return left.lost.push(format!("{of} {is} lost{places}{why}"));
         }
         if !gone.is_empty() {
@@ -118,8 +121,8 @@ impl OperatorGroup<'_> {
         let sites = if self.sites.len() == 1 { "site" } else { "sites" };
         let away = match self.away.len() {
             0 => String::new(),
-            1 => format!("; `{}` is offline and may have more by now", self.away[0]),
-            count => format!("; {count} of the sites are offline and may have more by now"),
+            1 => format!("; `{}` is offline and may have more state by now", self.away[0]),
+            count => format!("; {count} of the sites are offline and may have more state by now"),
         };
         let more = self.sites.len().saturating_sub(NAMED_MAX);
         let named = list(&self.sites[..self.sites.len() - more]);
@@ -164,12 +167,12 @@ mod tests {
             (
                 vec![at("oslo", false, one()), at("bergen", true, one())],
                 "32 open windows of 4 keys of `WindowAggregate(x)` are lost at sites `oslo`, `bergen`; `bergen` is offline and may \
-                 have more by now",
+                 have more state by now",
             ),
             (
                 ["a", "b", "c", "d", "e"].map(|site| at(site, true, held("W", 1, 1))).to_vec(),
                 "5 open windows of 5 keys of `W` are lost at sites `a`, `b`, `c` and 2 more; 5 of the sites are offline \
-                 and may have more by now",
+                 and may have more state by now",
             ),
         ];
         for (mapping, expected) in cases {
@@ -183,7 +186,8 @@ mod tests {
         let old = StateMapping { holds: Some((&holds).into()), ..held("W", 0, 0) };
         assert_eq!(
             left(&[old]).lost,
-            ["some state of `W` is lost, which an older version has not counted, so its size is unknown"]
+            ["some state of `W` is lost; its size is unknown, because an older version of EdgeFlow did not count \
+              this state"]
         );
     }
 

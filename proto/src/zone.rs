@@ -35,7 +35,7 @@ impl ZoneRules {
             return Ok(ZoneRules::Named(zone));
         }
         let unknown = || match Feature::Zones.is_built() {
-            true => format!("time zone '{name}' is not known; expected a name as Europe/Berlin, or GMT+01:00"),
+            true => format!("time zone '{name}' is not known; expected a name such as Europe/Berlin, or GMT+01:00"),
             false => format!("time zone '{name}': {}", Feature::Zones.missing().message),
         };
         let distance = ["GMT", "UTC", ""].iter().find_map(|prefix| name.strip_prefix(prefix)).ok_or_else(unknown)?;

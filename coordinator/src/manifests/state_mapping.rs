@@ -232,7 +232,8 @@ mod tests {
         };
         let lost = |held: &Manifest, plan: &Plan| left(&mapping(held, plan)).lost;
         let older = [
-            "some state of `WindowAggregate(by key)` is lost, which an older version has not counted, so its size is unknown",
+            "some state of `WindowAggregate(by key)` is lost; its size is unknown, because an older version of \
+             EdgeFlow did not count this state",
         ];
         assert_eq!(lost(&held, &plan(&[])), older);
         let one = held.operators[0].subtasks[0].clone();

@@ -54,8 +54,8 @@ impl ModelChangeBuilder {
         state.learner_paused |= pauses;
         if has_learner && state.learner_paused != was_paused {
             entry.message.push_str(match was_paused {
-                false => "; learned versions are only registered until the next promotion, not rolled out",
-                true => "; learned versions are published again",
+                false => "; until the next promotion, newly learned versions are registered but not rolled out",
+                true => "; publishing of learned versions resumes",
             });
         }
         Ok(entry)
@@ -139,8 +139,8 @@ impl ModelChangeBuilder {
                 if self.state.learner_paused && champion != version =>
             {
                 let message = format!(
-                    "version {version} is only registered, because a user has rolled the model back; `efctl model \
-                     promote` resumes publishing"
+                    "version {version} is only registered, not rolled out, because a user has rolled the \
+                     model back; `efctl model promote` resumes publishing"
                 );
                 self.entry("REGISTER", message)
             }

@@ -175,7 +175,7 @@ impl ModelRegistry {
     /// Stores a file, which must have the version's sha256 and length.
     pub async fn put_file(&self, version: &ModelVersion, bytes: Bytes) -> Result<()> {
         if bytes.len() as u64 != version.bytes || hashed(bytes.clone()).await? != version.sha256 {
-            return Err(Error::corrupt(format!("the file of model `{}` has arrived damaged", version.model)));
+            return Err(Error::corrupt(format!("the file of model `{}` was damaged in transfer", version.model)));
         }
         let path = blob_path(&version.sha256)?;
         if self.root.create(&path, bytes.clone()).await? == CreateOutcome::Theirs {

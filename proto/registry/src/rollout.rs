@@ -109,7 +109,7 @@ pub fn harm(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_>) -> 
     let stays = plan.stages.iter().all(|stage| stage.share == 0);
     guards.iter().find_map(of_guard).or_else(|| {
         let difference = shadow::difference(rollout, champion, evidence).filter(|_| !stays)?;
-        Some(format!("{difference}; if that is intended, roll the version out with steps that have no shadow"))
+        Some(format!("{difference}; if that is intended, roll the version out with steps that do not include `shadow`"))
     })
 }
 

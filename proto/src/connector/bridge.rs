@@ -16,7 +16,7 @@ const RATE_MIN: u64 = 1 << 10;
 const STREAM: OptionSpec = OptionSpec::new(
     "stream",
     NAME,
-    "Name of the bridge's stream; the sending and the receiving table must use the same.",
+    "Name of the bridge's stream; the sending and the receiving table must use the same name.",
 )
 .required();
 const SITE: OptionSpec = OptionSpec::new("site", NAME, "At the site: the name under which this site sends its rows.");
@@ -40,9 +40,12 @@ const ON_GAP: OptionSpec = OptionSpec::new(
 /// All options of the connector.
 pub const OPTIONS: &[&OptionSpec] = &[&STREAM, &SITE, &SITE_ADDRESS, &LOG_SIZE, &LISTEN, &ON_GAP];
 
-pub(super) const OFFLINE_SIZE: OptionSpec =
-    OptionSpec::new("offline.max-size", LOG, "Disk space at a site for rows that are buffered for its parent.")
-        .or("1 gb");
+pub(super) const OFFLINE_SIZE: OptionSpec = OptionSpec::new(
+    "offline.max-size",
+    LOG,
+    "Disk space at a site for rows that are buffered for sending to the parent coordinator.",
+)
+.or("1 gb");
 pub(super) const OFFLINE_ON_FULL: OptionSpec = OptionSpec::new(
     "offline.on-full",
     "'wait' or 'drop-oldest'",
@@ -51,13 +54,13 @@ pub(super) const OFFLINE_ON_FULL: OptionSpec = OptionSpec::new(
 .or("wait");
 pub(super) const RATE_LIMIT: OptionSpec = OptionSpec::new(
     "link.rate-limit",
-    "bytes a second, at least 1 kb, like '64 kb', '1 mb'",
+    "bytes per second, at least 1 kb, like '64 kb', '1 mb'",
     "Maximum bytes per second that a site sends.",
 );
 pub(super) const PRIORITY: OptionSpec = OptionSpec::new(
     "link.priority",
     "'normal' or 'high'",
-    "With high, a site sends this table's rows to its parent before those of other tables.",
+    "With high, a site sends this table's rows to the parent coordinator before those of other tables.",
 )
 .or("normal");
 

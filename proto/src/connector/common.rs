@@ -10,8 +10,8 @@ const LATE_TABLE: OptionSpec = OptionSpec::new("late.table", "the name of a tabl
 pub(super) const ERROR_TABLE: OptionSpec = OptionSpec::new(
     "error.table",
     "the name of a table",
-    "Table that receives rows that cannot be decoded, or that a sink's server rejects, in any of the columns \
-     table_name, file, line, raw and error.",
+    "Table that receives rows that cannot be decoded, or that a sink's server rejects; it may have any of \
+     the columns table_name, file, line, raw and error.",
 );
 const IDLE_TIMEOUT: OptionSpec = OptionSpec::new(
     "scan.watermark.idle-timeout",
@@ -25,7 +25,7 @@ const IDLE_TIMEOUT: OptionSpec = OptionSpec::new(
 const MAX_AHEAD: OptionSpec = OptionSpec::new(
     "watermark.max-ahead",
     "a duration like '1 h', or 'off'",
-    "A row that is further ahead of the clock than this does not advance event time.",
+    "A row whose timestamp is more than this far ahead of the system clock does not advance event time.",
 )
 .or("1 d");
 const EMIT_STRATEGY: OptionSpec = OptionSpec::new(
@@ -58,8 +58,11 @@ const SELECTOR: OptionSpec = OptionSpec::new(
     "labels with their values like 'plant=a,line=*'",
     "Labels that select the workers and sites on which the table is read or written.",
 );
-const SITE_KEY: OptionSpec =
-    OptionSpec::new("site.key", "the name of a column", "A column in which each value belongs to a single site.");
+const SITE_KEY: OptionSpec = OptionSpec::new(
+    "site.key",
+    "the name of a column",
+    "A column whose values each occur at only one site, such as a machine id.",
+);
 const RESIDENCY_COLUMNS: OptionSpec = OptionSpec::new(
     "residency.columns",
     "names of columns like 'name,plate'",
@@ -69,12 +72,12 @@ const RESIDENCY_ROWS: OptionSpec = OptionSpec::new(
     "residency.min-rows",
     "a number of rows, at least 2",
     "Aggregates of residency.columns may leave the table's tier if they cover at least this many rows; if \
-     unset, only counts may.",
+     unset, only counts may leave the tier.",
 );
 const MAX_HOLD: OptionSpec = OptionSpec::new(
     "offline.max-hold",
     "a duration like '30 min', '1 h'",
-    "How long windows in the cloud wait for an offline site; without it, until it reconnects.",
+    "How long windows in the cloud wait for an offline site; if unset, they wait until the site reconnects.",
 );
 
 /// Options of every table. Sinks use only `error.table`, `sink.parallelism`, `tier`, `site.selector` and `link.priority`.

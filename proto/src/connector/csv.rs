@@ -36,7 +36,8 @@ const NULL_LITERAL: OptionSpec = OptionSpec::new("null-literal", OptionSpec::TEX
 const QUOTE: OptionSpec = OptionSpec::new("quote-character", CHARACTER, "Character around fields.").or("\"");
 const DISABLE_QUOTE: OptionSpec =
     OptionSpec::new("disable-quote-character", OptionSpec::FLAG, "Disables quoting of fields.").or("false");
-const ESCAPE: OptionSpec = OptionSpec::new("escape-character", CHARACTER, "Character that escapes the next one.");
+const ESCAPE: OptionSpec =
+    OptionSpec::new("escape-character", CHARACTER, "Character that escapes the character after it.");
 const ITEMS: OptionSpec =
     OptionSpec::new("array-element-delimiter", CHARACTER, "Character between the items of an ARRAY or ROW column.")
         .or(";");
@@ -149,7 +150,10 @@ pub(super) fn csv(options: &mut TableOptions, schema: &Schema, usage: TableUsage
     let escape = own(ESCAPE).read(options, byte)?;
     for (option, other) in [(own(QUOTE), quote), (own(ESCAPE), escape)] {
         if other == Some(delimiter) {
-            let what = format!("option '{}' is the field delimiter too; choose another character", option.name);
+            let what = format!(
+                "option '{}' is the same character as the field delimiter; choose another character",
+                option.name
+            );
             return Err(option.error(options, what));
         }
     }

@@ -20,9 +20,9 @@ const START: OptionSpec = OptionSpec::new("fields.X.start", OptionSpec::NUMBER, 
 const END: OptionSpec =
     OptionSpec::new("fields.X.end", OptionSpec::NUMBER, "Last number of a sequence, after which the table ends.");
 const MIN: OptionSpec =
-    OptionSpec::new("fields.X.min", "a number", "Minimum random number; without it, the minimum of the type.");
+    OptionSpec::new("fields.X.min", "a number", "Minimum random number; defaults to the minimum of the column's type.");
 const MAX: OptionSpec =
-    OptionSpec::new("fields.X.max", "a number", "Maximum random number; without it, the maximum of the type.");
+    OptionSpec::new("fields.X.max", "a number", "Maximum random number; defaults to the maximum of the column's type.");
 const DISTINCT: OptionSpec = OptionSpec::new(
     "fields.X.distinct",
     OptionSpec::COUNT,
@@ -125,7 +125,7 @@ fn parse_field(options: &mut TableOptions, field: &Field) -> Result<DatagenField
         of_nulls.get(options, |text| units::parse_number(text).filter(|rate| (0.0..=1.0).contains(rate)))?;
     if null_rate > 0.0 && !field.nullable {
         let what =
-            format!("option '{}': column `{}` is NOT NULL, so its share of NULLs must be 0", of_nulls.name, field.name);
+            format!("option '{}': column `{}` is NOT NULL, so its null rate must be 0", of_nulls.name, field.name);
         return Err(of_nulls.error(options, what));
     }
     let (min, max) = (own(MIN), own(MAX));

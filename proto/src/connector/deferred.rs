@@ -240,7 +240,7 @@ impl DeferredOptions {
             {
                 error.message = match self.is_revealed(key) {
                     true => error.message.replace(&found(text), &found(written)),
-                    false => format!("{}; the table has '{written}'", error.message),
+                    false => format!("{}; the table definition has '{written}'", error.message),
                 };
             }
             error
@@ -286,8 +286,8 @@ impl DeferredOptions {
         if is_same {
             return Ok(());
         }
-        let what = "the value substituted for the placeholder would change how the job is planned; such an option \
-             has to be the same everywhere";
+        let what = "the value substituted for the placeholder would change how the job is planned; such an option has \
+         to be the same everywhere the job runs";
         let message = format!("table `{}`: {}: {what}", self.table, self.describe());
         Err(OptionError::new("connector", message))
     }

@@ -15,13 +15,14 @@ const FORMAT: OptionSpec = format::FORMAT;
 const COMPRESSION: OptionSpec = OptionSpec::new(
     "compression",
     "'auto', 'none', 'gzip' or 'zstd'",
-    "Compression of the files; with auto, a source goes by the file extension and a sink does not compress.",
+    "Compression of the files; with auto, a source detects it from the file extension and a sink does not \
+     compress.",
 )
 .or("auto");
 const MONITOR_INTERVAL: OptionSpec = OptionSpec::new(
     "source.monitor-interval",
     "a duration of at least 1 ms like '500 ms', '5 s'",
-    "How often to look for new files and rows; without it, the table ends after the existing files.",
+    "How often to look for new files and rows; if unset, the table ends after the existing files.",
 );
 const SIZE: &str = "a size of at least 1 kb like '64 kb', '128 mb', '1 gb'";
 const SPLIT_SIZE: OptionSpec = OptionSpec::new(

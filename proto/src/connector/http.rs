@@ -63,8 +63,8 @@ pub(super) fn url(options: &mut TableOptions, option: &OptionSpec) -> Result<Sec
     // The URL's text before an `@` may be a password, so the error message does not repeat it.
     let authority = rest.map_or(text, |rest| rest.split(['/', '?', '#']).next().unwrap_or(rest));
     if authority.contains('@') {
-        let what = "option 'url': found a user before the host; put credentials in 'headers.Authorization' as a \
-         '${secret:name}', not in the URL";
+        let what = "option 'url': found a user before the host (user@host); put credentials in \
+                    'headers.Authorization' as a '${secret:name}', not in the URL";
         return Err(option.error(options, what));
     }
     let gap = |c: char| c.is_whitespace() || c.is_control();
@@ -82,7 +82,7 @@ pub(super) fn ca(options: &mut TableOptions, url: &SecretTemplate) -> Result<Opt
     if ca.is_some() && url.as_str().starts_with("http://") {
         return Err(CA.error(
             options,
-            "option 'tls.ca.pem' is set and 'url' has no TLS; use 'https://…' or remove the certificate",
+            "option 'tls.ca.pem' is set, but 'url' does not use TLS; use 'https://…' or remove the certificate",
         ));
     }
     Ok(ca)

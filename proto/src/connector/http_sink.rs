@@ -43,7 +43,8 @@ pub(super) const MAX_RETRIES: OptionSpec = OptionSpec::new(
 pub(super) const ON_CLIENT_ERROR: OptionSpec = OptionSpec::new(
     "sink.on-client-error",
     "'fail' or 'drop'",
-    "How a rejected row is handled without an 'error.table': it fails the job, or is dropped, counted and logged.",
+    "How a row that the server rejects is handled if no 'error.table' is set: it fails the job, or is \
+     dropped, counted and logged.",
 )
 .or("fail");
 pub(super) const IDEMPOTENCY_HEADER: OptionSpec = OptionSpec::new(

@@ -11,12 +11,16 @@ use serde::{Deserialize, Serialize};
 pub(super) const TIMESTAMPS: OptionSpec = OptionSpec::new(
     "timestamp-format.standard",
     "'SQL' or 'ISO-8601'",
-    "How timestamps are written: 2026-03-14 07:00:00, or with a T; both are read.",
+    "How timestamps are written: as 2026-03-14 07:00:00 (SQL) or 2026-03-14T07:00:00 (ISO-8601); a source \
+     accepts both.",
 )
 .or("SQL");
-pub(super) const FAIL_ON_MISSING: OptionSpec =
-    OptionSpec::new("fail-on-missing-field", OptionSpec::FLAG, "A record without one of the columns is an error.")
-        .or("false");
+pub(super) const FAIL_ON_MISSING: OptionSpec = OptionSpec::new(
+    "fail-on-missing-field",
+    OptionSpec::FLAG,
+    "A record that lacks a field for any column of the table is an error.",
+)
+.or("false");
 const RECORDS: OptionSpec = OptionSpec::new(
     "records",
     "a path like '$.readings[*]'",

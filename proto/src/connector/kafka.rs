@@ -26,7 +26,7 @@ const BOOTSTRAP: OptionSpec = OptionSpec::new(
 const CLIENT: OptionSpec = OptionSpec::new(
     "properties.NAME",
     OptionSpec::TEXT,
-    "A property of the client, such as linger.ms, under its name in the Java client.",
+    "A Kafka client property, such as linger.ms, named as in Kafka's Java client.",
 );
 pub(super) const FORMAT: OptionSpec =
     OptionSpec { help: "Format of the record's value; value.format is an alias.", ..format::FORMAT };
@@ -50,7 +50,7 @@ pub(super) const KEY_FIELDS: OptionSpec = OptionSpec::new(
 pub(super) const KEY_PREFIX: OptionSpec = OptionSpec::new(
     "key.fields-prefix",
     OptionSpec::TEXT,
-    "Prefix that the key's columns have in the table, but not in the key.",
+    "Prefix of the key columns' names in the table; field names in the Kafka record key omit it.",
 );
 pub(super) const VALUE_FIELDS: OptionSpec = OptionSpec::new(
     "value.fields-include",
@@ -259,25 +259,31 @@ const OF_SOURCES: [OptionSpec; 2] = [source::GROUP, source::RESET];
 
 /// Kafka client properties that users commonly try but a table may not set, each with a hint for the error message.
 const REFUSED: &[(&str, &str)] = &[
-    ("enable.auto.commit", "offsets are kept in checkpoints and committed to the group when one completes"),
-    ("auto.commit.interval.ms", "offsets are kept in checkpoints and committed to the group when one completes"),
-    ("enable.auto.offset.store", "offsets are kept in checkpoints and committed to the group when one completes"),
+    (
+        "enable.auto.commit",
+        "offsets are kept in checkpoints and committed to the consumer group when a checkpoint completes",
+    ),
+    (
+        "auto.commit.interval.ms",
+        "offsets are kept in checkpoints and committed to the consumer group when a checkpoint completes",
+    ),
+    (
+        "enable.auto.offset.store",
+        "offsets are kept in checkpoints and committed to the consumer group when a checkpoint completes",
+    ),
     ("partition.assignment.strategy", "the engine assigns partitions to its subtasks without Kafka's group protocol"),
     ("group.instance.id", "the engine assigns partitions to its subtasks without Kafka's group protocol"),
     ("group.protocol", "the engine assigns partitions to its subtasks without Kafka's group protocol"),
     ("partition.discovery.interval.ms", "use 'scan.topic-partition-discovery.interval'"),
-    ("enable.partition.eof", "the engine sets it, so remove this property"),
-    ("enable.idempotence", "the property's value follows from 'sink.delivery-guarantee'"),
+    ("enable.partition.eof", "the engine sets this property itself, so remove it"),
+    ("enable.idempotence", "the property's value is determined by 'sink.delivery-guarantee'"),
     ("transactional.id", "use 'sink.transactional-id-prefix'"),
     ("key.serializer", "use 'key.format'"),
     ("value.serializer", "use 'value.format'"),
     ("key.deserializer", "use 'key.format'"),
     ("value.deserializer", "use 'value.format'"),
-    ("interceptor.classes", "no code of yours runs in the client, so Kafka plugins and interceptors are not supported"),
-    (
-        "plugin.library.paths",
-        "no code of yours runs in the client, so Kafka plugins and interceptors are not supported",
-    ),
+    ("interceptor.classes", "the Kafka client runs no user code, so Kafka plugins and interceptors are not supported"),
+    ("plugin.library.paths", "the Kafka client runs no user code, so Kafka plugins and interceptors are not supported"),
     ("ssl.ca.location", "table options cannot name files; give the certificates as 'properties.ssl.ca.pem'"),
     ("ssl.truststore.location", "table options cannot name files; give the certificates as 'properties.ssl.ca.pem'"),
     ("ssl.truststore.password", "give the certificates as 'properties.ssl.ca.pem'"),
@@ -288,7 +294,7 @@ const REFUSED: &[(&str, &str)] = &[
     ),
     (
         "ssl.key.location",
-        "table options cannot name files; give the key as 'properties.ssl.key.pem' by a secret reference",
+        "table options cannot name files; give the key as 'properties.ssl.key.pem' with a secret reference",
     ),
     (
         "ssl.keystore.location",
@@ -311,8 +317,8 @@ impl KafkaClientOptions {
             for (to, value) in translate(options, &name, &text)? {
                 if properties.iter().any(|(known, _)| *known == to) {
                     let what = format!(
-                        "option '{PREFIX}{name}' duplicates another name of '{to}'; set this Kafka property \
-                         only once"
+                        "option '{PREFIX}{name}' sets '{to}', which is already set under another name; set \
+                         this Kafka property only once"
                     );
                     return Err(options.error(&format!("{PREFIX}{name}"), what));
                 }

@@ -25,8 +25,8 @@ pub(super) const PARTITIONER: OptionSpec = OptionSpec::new(
 /// All transactional ids of one installation share this prefix, so that ACLs can match them.
 pub(super) const ID_PREFIX: OptionSpec = OptionSpec::new(
     "sink.transactional-id-prefix",
-    "letters, digits, '.', '-' and '_', at most 100",
-    "Prefix of transactional ids and groups.",
+    "letters, digits, '.', '-' and '_', at most 100 characters",
+    "Prefix of the sink's transactional ids and consumer groups.",
 )
 .or("edgeflow");
 pub(super) const SPOOL_SIZE: OptionSpec = OptionSpec::new(
@@ -38,7 +38,8 @@ pub(super) const SPOOL_SIZE: OptionSpec = OptionSpec::new(
 pub(super) const MARKER_LOST: OptionSpec = OptionSpec::new(
     "sink.marker-lost",
     "'fail', 'assume-committed' or 'assume-lost'",
-    "What to do with rows that may already be in Kafka, when Kafka has lost the sink's progress marker.",
+    "What to do with rows that may already be in Kafka, when Kafka has lost the marker that records which of \
+     the sink's transactions were committed.",
 )
 .or("fail");
 pub(super) const ALLOW_REWIND: OptionSpec = OptionSpec::new(
@@ -129,7 +130,8 @@ impl KafkaSinkOptions {
                 return Err(KEY_FIELDS.error(options, what));
             }
             (None, true) if primary_key.is_empty() => {
-                let what = "connector 'upsert-kafka' needs PRIMARY KEY (…) NOT ENFORCED, by which rows are replaced";
+                let what = "connector 'upsert-kafka' needs PRIMARY KEY (…) NOT ENFORCED to identify the row that an \
+                 update replaces";
                 return Err(options.error("connector", what.into()));
             }
             (None, true) => primary_key.to_vec(),
@@ -201,7 +203,8 @@ impl KafkaSinkOptions {
             ],
         )?;
         if upsert && partitioner != SinkPartitioner::Default {
-            let what = "option 'sink.partitioner': rows of one key belong in one partition for upserts; use 'default'";
+            let what = "option 'sink.partitioner': upserts require all rows with the same key to go to the same \
+             partition; use 'default'";
             return Err(PARTITIONER.error(options, what));
         }
         let id_prefix = ID_PREFIX.get(options, |text| {

@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 pub(super) const PATTERN: OptionSpec = OptionSpec::new(
     "topic-pattern",
     "a regular expression",
-    "Reads all topics whose whole names match, instead of topic.",
+    "Reads all topics whose whole names match this pattern; use it instead of the option 'topic'.",
 );
 pub(super) const GROUP: OptionSpec = OptionSpec::new(
     "properties.group.id",
     OptionSpec::TEXT,
-    "Group to which the offsets of completed checkpoints are committed.",
+    "Consumer group to which the offsets of completed checkpoints are committed.",
 );
 pub(super) const RESET: OptionSpec = OptionSpec::new(
     "properties.auto.offset.reset",
@@ -387,7 +387,8 @@ impl OffsetOptionGroup {
 /// The key of 'upsert-kafka' is the PRIMARY KEY.
 fn upsert_key(options: &mut TableOptions, primary_key: &[String]) -> Result<String, OptionError> {
     if primary_key.is_empty() {
-        let what = "connector 'upsert-kafka' needs PRIMARY KEY (…) NOT ENFORCED, by which rows are replaced";
+        let what =
+            "connector 'upsert-kafka' needs PRIMARY KEY (…) NOT ENFORCED to identify the row that an update replaces";
         return Err(options.error("connector", what.into()));
     }
     if KEY_FIELDS.take(options).is_some() {
@@ -437,8 +438,10 @@ fn formats(
     for name in names.iter().flat_map(|names| names.split(';')).map(str::trim) {
         let Some(column) = physical.index_of(name) else {
             let known: Vec<String> = physical.fields.iter().map(|field| format!("'{}'", field.name)).collect();
-            let what =
-                format!("option 'key.fields': there is no column '{name}', expected some of {}", known.join(", "));
+            let what = format!(
+                "option 'key.fields': there is no column '{name}', expected one or more of {}",
+                known.join(", ")
+            );
             return Err(KEY_FIELDS.error(options, what));
         };
         if !name.starts_with(&prefix) {

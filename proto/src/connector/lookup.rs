@@ -50,13 +50,19 @@ const CACHE_MISSING: OptionSpec = OptionSpec::new(
 const OLD_CACHE_ROWS: OptionSpec = OptionSpec::new(
     "lookup.cache.max-rows",
     OptionSpec::NUMBER,
-    "Flink's older name for a PARTIAL cache with this many rows; needs lookup.cache.ttl.",
+    "Flink's legacy option that enables a PARTIAL cache of at most this many rows; needs lookup.cache.ttl.",
 );
-const OLD_CACHE_TTL: OptionSpec =
-    OptionSpec::new("lookup.cache.ttl", OptionSpec::DURATION, "Flink's older name for expire-after-write.");
-const OLD_CACHE_MISSING: OptionSpec =
-    OptionSpec::new("lookup.cache.caching-missing-key", OptionSpec::FLAG, "Flink's older name for cache-missing-key.")
-        .or("true");
+const OLD_CACHE_TTL: OptionSpec = OptionSpec::new(
+    "lookup.cache.ttl",
+    OptionSpec::DURATION,
+    "Flink's older name for lookup.partial-cache.expire-after-write.",
+);
+const OLD_CACHE_MISSING: OptionSpec = OptionSpec::new(
+    "lookup.cache.caching-missing-key",
+    OptionSpec::FLAG,
+    "Flink's older name for lookup.partial-cache.cache-missing-key.",
+)
+.or("true");
 const MAX_RETRIES: OptionSpec =
     OptionSpec::new("lookup.max-retries", "an integer of at least 0", "Maximum number of retries of a failed lookup.")
         .or("3");
@@ -79,7 +85,7 @@ const MISSING_RETRIES: OptionSpec = OptionSpec::new(
 const MISSING_DELAY: OptionSpec = OptionSpec::new(
     "lookup.missing.retry-delay",
     OptionSpec::DURATION,
-    "Delay before the lookup of a key without a row is retried.",
+    "Delay before a lookup that found no row is retried.",
 )
 .or("1 s");
 
@@ -428,7 +434,7 @@ pub fn url_pieces(url: &str) -> Result<Vec<UrlPiece>, String> {
     let mut rest = url;
     while let Some(at) = rest.find('{') {
         let Some(end) = rest[at..].find('}').map(|end| at + end) else {
-            return Err(format!("the URL '{url}' does not close its '{{'"));
+            return Err(format!("the URL '{url}' has a '{{' without a closing '}}'"));
         };
         if rest[..at].ends_with('$') {
             text.push_str(&rest[..=end]);

@@ -35,7 +35,8 @@ const URL: OptionSpec = OptionSpec::new(
 const TOPIC: OptionSpec = OptionSpec::new(
     "topic",
     "a topic, or filters like 'plants/+/temperature;alerts/#'",
-    "Filters of the topics that are read, or the topic that is written, in which {column} stands for a column's value.",
+    "For a source, the topic filters to subscribe to; for a sink, the topic to publish to, in which {column} \
+     stands for a column's value.",
 )
 .required();
 const QOS: OptionSpec =
@@ -44,9 +45,9 @@ const VERSION: OptionSpec = OptionSpec::new("protocol.version", "'5' or '3.1.1'"
 const CLIENT_ID: OptionSpec = OptionSpec::new(
     "client.id",
     "1 to 65000 bytes of text",
-    "Name of the client at the broker; without it, a name derived from job and operator.",
+    "MQTT client identifier; if unset, it is derived from the job and the operator.",
 );
-const USERNAME: OptionSpec = OptionSpec::new("username", OptionSpec::TEXT, "Name of the user at the broker.");
+const USERNAME: OptionSpec = OptionSpec::new("username", OptionSpec::TEXT, "User name for logging in to the broker.");
 const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "The user's password, as a secret.");
 const CA: OptionSpec = OptionSpec::new(
     "tls.ca.pem",
@@ -55,7 +56,7 @@ const CA: OptionSpec = OptionSpec::new(
 );
 const CERTIFICATE: OptionSpec = OptionSpec::new("tls.cert.pem", "PEM text", "Certificate of the client.");
 const KEY: OptionSpec =
-    OptionSpec::new("tls.key.pem", OptionSpec::SECRET, "Key of the client's certificate, as a secret.");
+    OptionSpec::new("tls.key.pem", OptionSpec::SECRET, "Private key of the client's certificate, as a secret.");
 const SESSION_EXPIRY: OptionSpec = OptionSpec::new(
     "session.expiry",
     "a duration of 1 s to 49710 d, like '7 d'",
@@ -372,7 +373,7 @@ impl MqttCommonOptions {
             return Err(missing.error(options, what));
         }
         if (ca.is_some() || key.is_some()) && !brokers.iter().any(|broker| broker.tls) {
-            let what = "option 'url': no broker is reached by TLS, but a 'tls.…' option is given; use 'mqtts://…'";
+            let what = "option 'url': no broker address uses TLS, but a 'tls.…' option is given; use 'mqtts://…'";
             return Err(URL.error(options, what));
         }
         let seconds = |text: &str, most: u64| units::parse_duration_ms(text).filter(|ms| (1_000..=most).contains(ms));
@@ -415,8 +416,8 @@ impl MqttCommonOptions {
         if dedup.is_some() && log_bytes < least {
             let what = format!(
                 "option 'ingest.log.max-size': with 'mqtt.dedup.key' the log needs at least {} mb, because \
-                 half of the log must hold twice the {} messages that the broker may send again (set by \
-                 'max.inflight', which MQTT 3.1.1 lacks)",
+                 half of the log must hold twice the {} messages that the broker may redeliver \
+                 ('max.inflight' sets that number, except with MQTT 3.1.1)",
                 least >> 20,
                 connection.redelivered(),
             );
@@ -531,8 +532,8 @@ fn ingest(options: &mut TableOptions, physical: Option<&Schema>) -> Result<Inges
         (Some(key), Some(physical)) => {
             let key = dedup_key(options, &key, physical)?;
             if ack == MqttAckMode::Checkpoint {
-                let what = "option 'mqtt.dedup.key': the keys are kept in the ingest log on disk, which requires 'ack' \
-                 = 'log'";
+                let what = "option 'mqtt.dedup.key': deduplication keys are kept in the ingest log on disk, which \
+                 requires 'ack' = 'log'";
                 return Err(DEDUP_KEY.error(options, what));
             }
             Some(MqttDedup { key, window_ms, bytes })
@@ -590,7 +591,7 @@ fn brokers(options: &mut TableOptions) -> Result<Vec<MqttBroker>, OptionError> {
         None if text.contains('@') => {
             let expected = URL.accepts;
             let what = format!(
-                "option 'url': found a user in the URL, expected {expected}; give the credentials in \
+                "option 'url': found a user name in the URL, expected {expected}; give the credentials in \
                  'username' and 'password'"
             );
             Err(URL.error(options, what))

@@ -8,13 +8,13 @@ use crate::schema::{DataType, Field, Schema, TimestampUnit};
 const TABLE: OptionSpec = OptionSpec::new(
     "nexmark.table",
     "'person', 'auction' or 'bid'",
-    "Kind of event whose columns the table has; if unset, the table has event_type and a ROW column for each \
-     kind.",
+    "Kind of Nexmark event that the table contains; if unset, the table has event_type and a ROW column for \
+     each kind.",
 );
 const EVENTS: OptionSpec = OptionSpec::new(
     "events.num",
     OptionSpec::NUMBER,
-    "The table ends after this many events, including those of the other tables.",
+    "The table ends after this many events, counting persons, auctions and bids together.",
 );
 const EVENT_RATE: OptionSpec =
     OptionSpec::new("first-event.rate", OptionSpec::COUNT, "Number of events per second of event time.").or("10000");

@@ -184,7 +184,7 @@ impl TableOptions {
         }
         let what = format!(
             "option '{key}': found '{text}', but a placeholder is not allowed here: the option decides how \
-             the job is planned, for all sites"
+             the job is planned, and all sites share one plan"
         );
         Err(self.error(key, what))
     }

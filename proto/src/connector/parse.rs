@@ -16,8 +16,12 @@ use crate::schema::Schema;
 
 const PREFIX: OptionSpec = OptionSpec::new("print-identifier", OptionSpec::TEXT, "Prefix printed before each row.");
 /// The only option of the connector `model-guard`, which counts a model's bad predictions: the name of that model.
-const MODEL: OptionSpec =
-    OptionSpec::new("model", OptionSpec::TEXT, "The registry name of the model that the guard evaluates.").required();
+const MODEL: OptionSpec = OptionSpec::new(
+    "model",
+    OptionSpec::TEXT,
+    "Name, in the model registry, of the model whose rollouts this guard table checks.",
+)
+.required();
 
 pub const GUARD_OPTIONS: &[&OptionSpec] = &[&MODEL];
 pub const PRINT_OPTIONS: &[&OptionSpec] = &[&PREFIX];

@@ -28,8 +28,12 @@ const ENCODING: OptionSpec = OptionSpec::new(
 /// All options of `raw`, without the format's prefix.
 pub const RAW_OPTIONS: &[&OptionSpec] = &[&ENCODING, &ENDIANNESS, &RAW_CHARSET];
 
-const SCHEMA_INCLUDE: OptionSpec =
-    OptionSpec::new("schema-include", OptionSpec::FLAG, "Each message has its schema beside the payload.").or("false");
+const SCHEMA_INCLUDE: OptionSpec = OptionSpec::new(
+    "schema-include",
+    OptionSpec::FLAG,
+    "Each message contains a schema field in addition to the payload field.",
+)
+.or("false");
 pub const DEBEZIUM_OPTIONS: &[&OptionSpec] =
     &[&SCHEMA_INCLUDE, &IGNORE_ERRORS, &FAIL_ON_MISSING, &CHARSET, &DATE_ORDER, &EPOCH_UNIT, &TIMESTAMPS];
 
@@ -42,7 +46,8 @@ const MESSAGE: OptionSpec = OptionSpec::new(
 const DESCRIPTOR_FILE: OptionSpec = OptionSpec::new(
     "descriptor-file",
     "a file made by protoc --include_imports --descriptor_set_out=FILE",
-    "File that protoc --include_imports --descriptor_set_out=FILE has written; efctl reads it.",
+    "Protobuf descriptor set, created with protoc --include_imports --descriptor_set_out=FILE; efctl reads \
+     the file.",
 )
 .required();
 /// The internal table option in which the planner stores the contents of the protobuf descriptor file.
@@ -50,7 +55,8 @@ const DESCRIPTOR: &str = "protobuf.descriptor";
 const READ_DEFAULTS: OptionSpec = OptionSpec::new(
     "read-default-values",
     OptionSpec::FLAG,
-    "An unset field has its default value; otherwise it is NULL, except for plain fields of proto3.",
+    "If true, an unset field is read as its default value; if false, as NULL, except for proto3 scalars \
+     without `optional`.",
 )
 .or("false");
 const NULL_STRING: OptionSpec =
@@ -64,7 +70,8 @@ const AVRO_ENCODING: OptionSpec =
 const LEGACY_TIMESTAMPS: OptionSpec = OptionSpec::new(
     "timestamp_mapping.legacy",
     OptionSpec::FLAG,
-    "A TIMESTAMP is a timestamp-millis or -micros, as in older versions of Flink, instead of a local-timestamp.",
+    "Maps TIMESTAMP to Avro's timestamp-millis or timestamp-micros, as older versions of Flink do, instead \
+     of a local-timestamp type.",
 )
 .or("true");
 pub const AVRO_OPTIONS: &[&OptionSpec] = &[&LEGACY_TIMESTAMPS, &AVRO_ENCODING];
@@ -308,7 +315,7 @@ pub(super) fn confluent(
         (None, Some(token)) => SchemaRegistryAuth::Bearer(token),
         (Some(_), Some(_)) => {
             let what = format!(
-                "option '{}' is set and '{}' too; only one kind of authentication is allowed",
+                "option '{}' is set and so is '{}'; only one kind of authentication is allowed",
                 bearer.name, basic.name
             );
             return Err(bearer.error(options, what));

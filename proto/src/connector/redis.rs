@@ -12,7 +12,8 @@ const URL: OptionSpec = OptionSpec::new(
     "Address of the server, and the number of a database.",
 )
 .required();
-const USERNAME: OptionSpec = OptionSpec::new("username", OptionSpec::TEXT, "Name of the user at the server.");
+const USERNAME: OptionSpec =
+    OptionSpec::new("username", OptionSpec::TEXT, "User name for logging in to the Redis server.");
 const PASSWORD: OptionSpec = OptionSpec::new("password", OptionSpec::SECRET, "The user's password, as a secret.");
 const CONNECT: OptionSpec =
     OptionSpec::new("connect.timeout", OptionSpec::DURATION, "Timeout for connecting.").or("10 s");
@@ -73,8 +74,8 @@ impl RedisServerOptions {
         let url = URL.text(options)?;
         // The URL's text before an `@` may be a password, so the error message does not repeat it.
         if url.contains('@') {
-            let what = "option 'url': found a user before the host; put credentials in 'username' and 'password' = \
-             '${secret:name}', not in the URL";
+            let what = "option 'url': found a user before the host (user@host); put credentials in 'username' and \
+                        'password' = '${secret:name}', not in the URL";
             return Err(URL.error(options, what));
         }
         let Some((tls, host, port, database)) = address(&url) else {

@@ -18,7 +18,7 @@ pub(super) const MODE: OptionSpec = OptionSpec::new(
 pub(super) const KEY: OptionSpec = OptionSpec::new(
     "key",
     "a name",
-    "The one stream or channel that all rows go to, instead of one for each PRIMARY KEY.",
+    "Name of a single Redis stream or channel for all rows; if unset, each PRIMARY KEY value has its own.",
 );
 pub(super) const TTL: OptionSpec = OptionSpec::new(
     "ttl",
@@ -45,7 +45,7 @@ pub(super) const FLUSH_INTERVAL: OptionSpec = OptionSpec::new(
 pub(super) const GUARANTEE: OptionSpec = OptionSpec::new(
     "sink.delivery-guarantee",
     "'at-least-once' or 'exactly-once'",
-    "With exactly-once, strings and hashes appear when their checkpoint has completed.",
+    "With exactly-once, Redis strings and hashes become visible only when their checkpoint has completed.",
 )
 .or("at-least-once");
 

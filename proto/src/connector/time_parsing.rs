@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 pub(super) const DATE_ORDER: OptionSpec = OptionSpec::new(
     "date-order",
     "'day-first' or 'month-first'",
-    "Which comes first in 01/02/2026; without it, the order is detected from unambiguous dates.",
+    "Whether the day or the month comes first in a date like 01/02/2026; if unset, the order is detected \
+     from unambiguous dates.",
 );
 pub(super) const EPOCH_UNIT: OptionSpec = OptionSpec::new(
     "epoch-unit",

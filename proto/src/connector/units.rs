@@ -46,7 +46,7 @@ pub fn parse_memory_bytes(text: &str) -> Option<u64> {
 pub const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 /// Describes the values that [`parse_state_memory`] accepts.
-pub const MEMORY_ACCEPTED: &str = "a size like '512 mb', 1 mb at least, or a share of the machine's memory like '50 %'";
+pub const MEMORY_ACCEPTED: &str = "a size like '512 mb', at least 1 mb, or a share of the machine's memory like '50 %'";
 
 /// Parses the state memory of `--memory` and `SET 'worker.memory'`. A percentage refers to `machine_bytes`.
 pub fn parse_state_memory(text: &str, machine_bytes: u64) -> Option<u64> {

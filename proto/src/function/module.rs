@@ -101,7 +101,7 @@ pub fn is_native(module: &[u8]) -> bool {
 pub fn read(module: &[u8]) -> Result<Vec<UdfDeclaration>, String> {
     if module.len() > MODULE_BYTES_MAX {
         return Err(format!(
-            "the WebAssembly module has {} bytes, and a module has at most {MODULE_BYTES_MAX}; build it for \
+            "the WebAssembly module has {} bytes, but the maximum is {MODULE_BYTES_MAX}; build it for \
              size (opt-level = \"s\", lto, strip)",
             module.len()
         ));
@@ -140,7 +140,7 @@ pub fn read(module: &[u8]) -> Result<Vec<UdfDeclaration>, String> {
         let ends: &[&str] = if function.form == UdfKind::Aggregate { &[ADD, MERGE, RESULT] } else { &[""] };
         if let Some(end) = ends.iter().find(|end| !has(end) && !is_native(module)) {
             return Err(format!(
-                "the function `{0}` is declared, and `{0}{end}` is not exported by its WebAssembly module",
+                "the function `{0}` is declared, but `{0}{end}` is not exported by its WebAssembly module",
                 function.name
             ));
         }
@@ -182,7 +182,7 @@ fn declaration(line: &str) -> Option<UdfDeclaration> {
 }
 
 fn cut_short() -> String {
-    "the module is cut short: its WebAssembly code is incomplete".into()
+    "the module is truncated: its WebAssembly code is incomplete".into()
 }
 
 /// Reads a length-prefixed byte string.

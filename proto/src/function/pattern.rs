@@ -116,7 +116,7 @@ impl RegexTranslator<'_> {
     /// Translates the start of a regex group: `(`, and any group type or flags after `(?`.
     fn open(&mut self) -> Result<(), String> {
         if self.outside.len() == LEVELS_MAX {
-            return self.wrong(&format!("more than {LEVELS_MAX} groups inside one another"));
+            return self.wrong(&format!("more than {LEVELS_MAX} levels of nested groups"));
         }
         if self.rest.peek() != Some(&'?') {
             self.outside.push(self.flags);
@@ -144,7 +144,7 @@ impl RegexTranslator<'_> {
                             return self.put("(?:");
                         }
                         Some(')') => return Ok(()),
-                        _ => return self.wrong("(? without a known flag; accepted: i, u, s, m, x and d"),
+                        _ => return self.wrong("`(?` is not followed by a known flag; accepted: i, u, s, m, x and d"),
                     }
                 }
             }
@@ -255,7 +255,7 @@ impl RegexTranslator<'_> {
     /// Translates a character class `[…]`, starting after the opening bracket.
     fn class(&mut self, level: usize) -> Result<(), String> {
         if level > LEVELS_MAX {
-            return self.wrong(&format!("more than {LEVELS_MAX} classes inside one another"));
+            return self.wrong(&format!("more than {LEVELS_MAX} levels of nested character classes"));
         }
         self.out.push('[');
         if self.rest.next_if_eq(&'^').is_some() {

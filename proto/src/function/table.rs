@@ -39,9 +39,10 @@ functions! {
         // The character with the number's lowest byte as its code; empty for a negative number.
         Chr "ef_chr" ["CHR"] "(integer)" [WHOLE] -> String;
         Overlay "ef_overlay" ["OVERLAY"] "(string, replacement, start [, length])" [TEXT, TEXT, WHOLE, OPT | WHOLE] -> String;
-        Locate "ef_locate" ["LOCATE"] "(part, string [, from])" [TEXT, TEXT, OPT | WHOLE] -> Int32;
+        Locate "ef_locate" ["LOCATE"] "(substring, string [, start position])" [TEXT, TEXT, OPT | WHOLE] -> Int32;
         // The planner maps INSTR with two arguments to DataFusion's `strpos`; this function handles the longer forms.
-        Instr "ef_instr" [] "(string, part [, from [, which]])" [TEXT, TEXT, WHOLE, OPT | WHOLE] -> Int32;
+        Instr "ef_instr" [] "(string, substring [, start position [, occurrence]])"
+            [TEXT, TEXT, WHOLE, OPT | WHOLE] -> Int32;
         Elt "ef_elt" ["ELT"] "(index, string, …)" [WHOLE, TEXT, MANY | TEXT] -> String;
     }
     Codec {
@@ -92,7 +93,7 @@ functions! {
         RegexpInstr "ef_regexp_instr" ["REGEXP_INSTR"] "(string, pattern)" [TEXT, REGEX] -> Int32;
         RegexpSubstr "ef_regexp_substr" ["REGEXP_SUBSTR"] "(string, pattern)" [TEXT, REGEX] -> String;
         Split "ef_split" ["SPLIT"] "(string, delimiter)" [TEXT, TEXT] -> Array(Box::new(String)), LATER;
-        StrToMap "ef_str_to_map" ["STR_TO_MAP"] "(string [, pattern between pairs, pattern in a pair])"
+        StrToMap "ef_str_to_map" ["STR_TO_MAP"] "(string [, pair delimiter pattern, key-value delimiter pattern])"
             [TEXT, OPT | REGEX, OPT | REGEX] => |a| (a.len() != 2).then(|| Map(Box::new(String), Box::new(String))), LATER;
     }
     Json {
@@ -185,16 +186,21 @@ functions! {
         }, INNER;
         Cardinality "ef_cardinality" ["CARDINALITY"] "(array or map)" [ARRAY | MAP] -> Int32;
         // NULL is matched like any other value.
-        ArrayContains "ef_array_contains" ["ARRAY_CONTAINS"] "(array, value of its type)" [ARRAY, ITEM] -> Boolean;
+        ArrayContains "ef_array_contains" ["ARRAY_CONTAINS"] "(array, value of the array's element type)"
+            [ARRAY, ITEM] -> Boolean;
         // The planner replaces the call with the type's name.
         TypeOf "ef_typeof" ["TYPEOF"] "(value)" [ANY, OPT | BOOLEAN] -> String, LATER;
     }
     Arrays {
-        ArrayAppend "ef_array_append" ["ARRAY_APPEND"] "(array, value of its type)" [ARRAY, ITEM] => first;
-        ArrayPrepend "ef_array_prepend" ["ARRAY_PREPEND"] "(array, value of its type)" [ARRAY, ITEM] => first;
-        ArrayRemove "ef_array_remove" ["ARRAY_REMOVE"] "(array, value of its type)" [ARRAY, ITEM] => first;
+        ArrayAppend "ef_array_append" ["ARRAY_APPEND"] "(array, value of the array's element type)"
+            [ARRAY, ITEM] => first;
+        ArrayPrepend "ef_array_prepend" ["ARRAY_PREPEND"] "(array, value of the array's element type)"
+            [ARRAY, ITEM] => first;
+        ArrayRemove "ef_array_remove" ["ARRAY_REMOVE"] "(array, value of the array's element type)"
+            [ARRAY, ITEM] => first;
         // The position, starting at 1; 0 if the value is not found.
-        ArrayPosition "ef_array_position" ["ARRAY_POSITION"] "(array, value of its type)" [ARRAY, ITEM] -> Int32;
+        ArrayPosition "ef_array_position" ["ARRAY_POSITION"] "(array, value of the array's element type)"
+            [ARRAY, ITEM] -> Int32;
         ArrayConcat "ef_array_concat" ["ARRAY_CONCAT"] "(array, …), all of one type"
             [SAME_ARRAYS, MANY | SAME_ARRAYS] => first;
         ArrayUnion "ef_array_union" ["ARRAY_UNION"] TWO_ARRAYS [SAME_ARRAYS, SAME_ARRAYS] => first;
@@ -205,7 +211,8 @@ functions! {
         ArraySort "ef_array_sort" ["ARRAY_SORT"] "(array [, ascending [, nulls first]])"
             [ARRAY, OPT | BOOLEAN, OPT | BOOLEAN] => first;
         // Positions from 1; negative ones count from the end.
-        ArraySlice "ef_array_slice" ["ARRAY_SLICE"] "(array, from [, to])" [ARRAY, WHOLE, OPT | WHOLE] => first;
+        ArraySlice "ef_array_slice" ["ARRAY_SLICE"] "(array, start position [, end position])"
+            [ARRAY, WHOLE, OPT | WHOLE] => first;
         ArrayMax "ef_array_max" ["ARRAY_MAX"] SINGLE_ITEMS [ARRAY] => |a| item(a).filter(|item| !item.is_nested());
         ArrayMin "ef_array_min" ["ARRAY_MIN"] SINGLE_ITEMS [ARRAY] => |a| item(a).filter(|item| !item.is_nested());
         // Returns the only item of an array.
@@ -221,13 +228,15 @@ functions! {
     // Functions that build a ROW with named fields. The names cannot be derived from the argument types, so the planner
     // fills them in.
     Objects {
-        ObjectOf "ef_object_of" ["OBJECT_OF"] "(class, name, value, …)" [TEXT, MANY | TEXT, MANY | ANY]
+        ObjectOf "ef_object_of" ["OBJECT_OF"] "(class name, field name, value, …)" [TEXT, MANY | TEXT, MANY | ANY]
             => |a| Some(row(a[1..].iter().skip(1).step_by(2))), LATER;
-        ObjectUpdate "ef_object_update" ["OBJECT_UPDATE"] "(row, name, value, …)" [ROW, MANY | TEXT, MANY | ANY] => first, LATER;
+        ObjectUpdate "ef_object_update" ["OBJECT_UPDATE"] "(row, field name, value, …)"
+            [ROW, MANY | TEXT, MANY | ANY] => first, LATER;
     }
     Percentile {
         // The final step of the aggregate PERCENTILE. Its argument is a MAP from the aggregated values to their frequencies.
-        Percentile "ef_percentile" ["PERCENTILE"] "(number, share from 0 to 1 or an array of them [, frequency])" [MAP, SHARES]
+        Percentile "ef_percentile" ["PERCENTILE"] "(number, fraction from 0 to 1 or an array of fractions [, frequency])"
+            [MAP, SHARES]
             => |a| match &a[0] {
                 Map(value, times) if **times == Int32 && (value.is_numeric() || **value == Bytes) => Some(a[1].clone()),
                 _ => None,
@@ -284,17 +293,21 @@ functions! {
         FromUnixtime "ef_from_unixtime" ["FROM_UNIXTIME"] "(seconds [, pattern])" [WHOLE, OPT | DATES, OPT | TEXT] -> String;
         ConvertTz "ef_convert_tz" ["CONVERT_TZ"] "(string, from zone, to zone)" [TEXT, TEXT, TEXT] -> String;
         // EXTRACT(unit FROM t), YEAR(t)…
-        Extract "ef_extract" [] "(unit, date, time, timestamp or interval)" [TEXT, TIME | INTERVAL] -> Int64;
+        Extract "ef_extract" [] "(time unit, value), where the value is a date, time, timestamp or interval"
+            [TEXT, TIME | INTERVAL] -> Int64;
         // FLOOR and CEIL of a time to a unit, such as HOUR. With a time zone, the local time is rounded and then
         // converted back to an instant, as in Flink.
-        FloorTime "ef_floor_time" ["FLOOR"] "(unit, date, time or timestamp)" [TEXT, TIME, OPT | TEXT] => |a| first(&a[1..]), INNER;
-        CeilTime "ef_ceil_time" ["CEIL"] "(unit, date, time or timestamp)" [TEXT, TIME, OPT | TEXT] => |a| first(&a[1..]), INNER;
+        FloorTime "ef_floor_time" ["FLOOR"] "(time unit, value), where the value is a date, time or timestamp"
+            [TEXT, TIME, OPT | TEXT] => |a| first(&a[1..]), INNER;
+        CeilTime "ef_ceil_time" ["CEIL"] "(time unit, value), where the value is a date, time or timestamp"
+            [TEXT, TIME, OPT | TEXT] => |a| first(&a[1..]), INNER;
         TimestampDiff "ef_timestamp_diff" ["TIMESTAMPDIFF"] "(unit, timestamp, timestamp)" [TEXT, TIME, TIME] -> Int32;
         // The clock is read once per batch.
         CurrentTimestamp "ef_current_timestamp" ["CURRENT_TIMESTAMP", "CURRENT_ROW_TIMESTAMP", "NOW", "PROCTIME"]
             "()" [] -> TimestampLtz(Milli), VOLATILE;
         // The watermark when the row arrives; NULL until the first watermark.
-        CurrentWatermark "ef_current_watermark" ["CURRENT_WATERMARK"] "(the column of a watermark)" [TIME] => |a| match a[0] {
+        CurrentWatermark "ef_current_watermark" ["CURRENT_WATERMARK"] "(a time column that has a watermark)"
+            [TIME] => |a| match a[0] {
             Timestamp(_) => Some(Timestamp(Milli)),
             TimestampLtz(_) => Some(TimestampLtz(Milli)),
             _ => None,
@@ -315,7 +328,8 @@ const OPERANDS: &str = "exact numbers, times with intervals, or intervals with i
 const SINGLE_ITEMS: &str = "(array of numbers, strings, booleans, dates or times)";
 const TWO_ARRAYS: &str = "(array, array), both of one type";
 
-const FIELD: &str = "(bytes or an array of INT registers, offset in bits, bits [, order])";
+const FIELD: &str =
+    "(bytes or an array of 16-bit device (Modbus) registers as INT, offset in bits, length in bits [, byte order])";
 
 fn field(args: &[DataType], number: DataType) -> Option<DataType> {
     item(args).is_none_or(|item| item == Int32).then_some(number)

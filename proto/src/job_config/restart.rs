@@ -102,7 +102,7 @@ impl RestartStrategy {
                         "this option together with the restart strategy {}, which does not use it",
                         kind.name()
                     ),
-                    accepted: format!("SET '{TYPE}' = '{}', or leave it out", of.name()),
+                    accepted: format!("SET '{TYPE}' = '{}', or remove this option", of.name()),
                 });
             }
         }
@@ -130,9 +130,11 @@ impl RestartStrategy {
             let (key, other) = if options.is_set(INITIAL) { (INITIAL, MAX) } else { (MAX, INITIAL) };
             return Err(ConfigError {
                 key: key.into(),
-                found: format!("a first delay of {initial_ms} ms and a longest one of {max_ms} ms between restarts"),
+                found: format!(
+                    "an initial delay of {initial_ms} ms and a maximum delay of {max_ms} ms between restarts"
+                ),
                 accepted: format!(
-                    "a first delay that is no longer than the longest; SET '{other}' sets the other delay"
+                    "an initial delay that does not exceed the maximum delay; SET '{other}' sets the other delay"
                 ),
             });
         }

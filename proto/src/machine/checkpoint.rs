@@ -451,7 +451,7 @@ impl CheckpointMachine {
             let failures = self.failures_in_a_row;
             let reason = match failures {
                 1 => format!("checkpoint {epoch} failed: {reason}"),
-                _ => format!("{failures} checkpoints failed in a row; the last, {epoch}: {reason}"),
+                _ => format!("{failures} checkpoints failed in a row; the last was checkpoint {epoch}: {reason}"),
             };
             actions.push(Action::FailJob { reason });
         }

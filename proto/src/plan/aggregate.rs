@@ -143,7 +143,7 @@ aggregates! {
     // Each non-NULL value with its count.
     Collect = 13 ["COLLECT"] "(value)" |arg| Some(DataType::Map(Box::new(arg.clone()), Box::new(DataType::Int32))), |_| vec![];
     // Stands for any user-defined aggregate from a WebAssembly module. Its arguments, including NULLs, are packed into one ROW.
-    Own = 14 ["OWN"] "what its module declares" |_| None, |_| vec![], BLENDED | INNER;
+    Own = 14 ["OWN"] "the arguments that the function's module declares" |_| None, |_| vec![], BLENDED | INNER;
     // Collects the input numbers into a bitmap.
     BitmapBuild = 15 ["BITMAP_BUILD_AGG"] "(INT)"
         |arg| matches!(arg, DataType::Int8 | DataType::Int16 | DataType::Int32).then_some(DataType::Bytes),

@@ -93,7 +93,7 @@ impl DescribeOperator for LookupJoin {
                     let ty = column(left, *index, "key")?;
                     if *ty != field.ty {
                         return Err(format!(
-                            "the lookup key `{}` is {}, and column {index} is {ty}",
+                            "the lookup key `{}` is {}, but column {index} is {ty}",
                             field.name, field.ty
                         ));
                     }
@@ -103,7 +103,7 @@ impl DescribeOperator for LookupJoin {
                     let literal = Expr::literal(scalar.clone(), field.ty.clone());
                     expression(&literal, left, "key")?;
                     if *scalar == LiteralValue::Null {
-                        return Err(format!("the lookup key `{}` is NULL, which no row has", field.name));
+                        return Err(format!("the lookup key `{}` is NULL, which never matches a row", field.name));
                     }
                 }
             }

@@ -48,14 +48,13 @@ impl ModelSpec {
         for (arg, field) in args.iter().zip(&self.inputs.fields) {
             let ty = column(input, *arg, "argument")?;
             if *ty != field.ty {
-                return Err(format!("the model's input `{}` is {}, and column {arg} is {ty}", field.name, field.ty));
+                return Err(format!("the model's input `{}` is {}, but column {arg} is {ty}", field.name, field.ty));
             }
         }
         if self.bindings.iter().collect::<HashSet<_>>().len() > self.outputs.len() {
-            return Err(
-                "the prediction has more bindings than the model has outputs: each output column needs a model output"
-                    .into(),
-            );
+            return Err("the prediction refers to more distinct outputs than the model has: each output column needs \
+                 a model output"
+                .into());
         }
         let scored =
             |field: &Field| OutputColumn::made(field.ty.clone(), args.to_vec(), format!("{}({{}})", self.name));

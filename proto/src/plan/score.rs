@@ -80,7 +80,9 @@ impl DescribeOperator for Score {
         let mut scored = self.model.columns(input, &self.args)?.into_iter();
         OutputColumn::picked(input, &self.split_keys, "split key")?;
         let declared = self.metadata.iter().map(|key| match key.as_str() {
-            "" => scored.next().ok_or_else(|| "more declared outputs than the model has".to_string()),
+            "" => {
+                scored.next().ok_or_else(|| "more output columns are declared than the model has outputs".to_string())
+            }
             Score::VERSION => Ok(OutputColumn::new(DataType::Int64)),
             Score::VARIANT => Ok(OutputColumn::new(DataType::String)),
             other => Err(format!("the model's output metadata `{other}` is not known")),

@@ -90,9 +90,9 @@ impl DescribeOperator for Source {
         let behind_rows = self.metadata.len() + usize::from(changelog);
         let first_metadata = self.physical.len().saturating_sub(behind_rows);
         if self.metadata.iter().enumerate().any(|(i, (column, _))| *column != first_metadata + i) {
-            return Err(
-                "metadata columns are not the last of the physical ones: a source must list them at the end".into()
-            );
+            return Err("metadata columns do not come after all other physical columns: a source must list them at \
+                 the end"
+                .into());
         }
         self.project.iter().try_for_each(|expr| expression(expr, &self.physical, "column"))?;
         if changelog {

@@ -95,7 +95,7 @@ impl Plan {
     ) -> ValidationResult {
         let find = |id: OperatorId| {
             let position =
-                *positions.get(&id).ok_or_else(|| format!("an edge names operator {id}, which is not there"))?;
+                *positions.get(&id).ok_or_else(|| format!("an edge names operator {id}, which is not in the plan"))?;
             Ok::<_, String>((position, &self.operators[position]))
         };
         let (from_position, from) = find(edge.from)?;
@@ -121,9 +121,9 @@ impl Plan {
         };
         if made.is_some_and(|made| made != edge.changelog) {
             let is = if edge.changelog {
-                "a changelog, and its rows are not updates"
+                "a changelog, but its upstream operator emits no updates"
             } else {
-                "append-only, and its rows are updates"
+                "append-only, but its upstream operator emits updates"
             };
             return Err(format!("{here}: is marked {is}"));
         }
@@ -191,10 +191,10 @@ impl Plan {
         for (input, (_, changelog)) in needs.iter().zip(&inputs) {
             match input.changelog {
                 Some(false) if *changelog => {
-                    return Err("the operator does not take a changelog, and its input is one".into());
+                    return Err("the operator does not take a changelog, but its input is a changelog".into());
                 }
                 Some(true) if !*changelog => {
-                    return Err("the operator takes a changelog, and its input is not one".into());
+                    return Err("the operator takes a changelog, but its input is append-only".into());
                 }
                 _ => {}
             }
@@ -275,7 +275,11 @@ pub(super) fn column<'a>(schema: &'a Schema, index: usize, what: &str) -> Result
 
 pub(super) fn expression(expr: &Expr, input: &Schema, what: &str) -> ValidationResult {
     if expr.depth() > expr::DEPTH_MAX {
-        return Err(format!("{what}: the expression nests {} deep, {} at most", expr.depth(), expr::DEPTH_MAX));
+        return Err(format!(
+            "{what}: the expression nests {} deep, but at most {} levels are allowed",
+            expr.depth(),
+            expr::DEPTH_MAX
+        ));
     }
     expr.validate(input).map_err(|error| format!("{what} {expr}: {error}"))
 }

@@ -30,13 +30,13 @@ impl MessageFraming {
         let MessageFraming { what, magic, version } = self;
         let (content, crc) = bytes
             .split_last_chunk::<CRC_BYTES>()
-            .ok_or_else(|| format!("a {what} of {} bytes is cut short", bytes.len()))?;
+            .ok_or_else(|| format!("a {what} of {} bytes is truncated", bytes.len()))?;
         let (written, found) = (u32::from_le_bytes(*crc), crc32fast::hash(content));
         let Some([of, body @ ..]) = content.strip_prefix(magic.as_bytes()) else {
             return Err(format!("not a {what}: it does not start with `{magic}`"));
         };
         if written != found {
-            return Err(format!("the {what}'s crc32 is {found:08x}, but {written:08x} was written with it"));
+            return Err(format!("the {what}'s crc32 is {found:08x}, but the stored checksum is {written:08x}"));
         }
         if of != version {
             return Err(format!("{what} version {of} is not known; this version of EdgeFlow reads version {version}"));

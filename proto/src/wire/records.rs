@@ -36,7 +36,7 @@ impl TryFrom<wire::AvroConfluent> for AvroConfluentOptions {
             (Some(_), Some(_)) => {
                 return Err(WireError::new(
                     "bearer",
-                    "is set beside basic, but only one kind of authentication is allowed",
+                    "is set together with basic authentication, but only one kind of authentication is allowed",
                 ));
             }
         };

@@ -286,7 +286,7 @@ fn a_deep_expression_is_refused_here_and_there() {
     let OperatorKind::Calc(Calc { filter, .. }) = &mut plan.operators[1].kind else { panic!("a Calc is second") };
     *filter = Some(Expr { kind: ExprKind::Cast { input: Box::new(deep(expr::DEPTH_MAX)), safe: false }, ..deep(1) });
     let error = plan.validate().expect_err("the planner refuses it too");
-    assert_eq!(error.to_string(), "Calc(2): filter: the expression nests 257 deep, 256 at most");
+    assert_eq!(error.to_string(), "Calc(2): filter: the expression nests 257 deep, but at most 256 levels are allowed");
 }
 
 #[test]

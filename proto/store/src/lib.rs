@@ -165,7 +165,7 @@ impl StoreRoot {
             #[cfg(not(feature = "remote-stores"))]
             StoreLocation::Remote(_) => {
                 let _ = (options, patience);
-                Err(Error::not_built(&format!("`{location}`: the client of object stores")))
+                Err(Error::not_built(&format!("`{location}`: the object store client")))
             }
         }
     }

@@ -60,8 +60,8 @@ impl StoreLocation {
         let user = bucket.split_once('@').map(|(user, _)| user);
         if rest.contains(['?', '#']) || user.is_some_and(|user| user.contains(':') || cloud != CloudProvider::Azure) {
             return Err(Error::invalid(format!(
-                "the `{scheme}://` URL of the state store carries a query or a user; credentials come from the \
-                 environment or from SET 'state.store.secret-key'"
+                "the `{scheme}://` URL of the state store contains a query string or a user name; \
+                 credentials come from the environment or from SET 'state.store.secret-key'"
             )));
         }
         if bucket.is_empty() {

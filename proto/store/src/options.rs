@@ -93,7 +93,7 @@ impl CredentialSource {
             Some(("env", name)) if !name.is_empty() => Ok(CredentialSource::Environment(name.into())),
             Some(("file", path)) if !path.is_empty() => Ok(CredentialSource::File(path.into())),
             _ => Err(Error::invalid(format!(
-                "SET '{key}' is neither `env:NAME` nor `file:PATH`; a secret itself does not belong into SQL"
+                "SET '{key}' is neither `env:NAME` nor `file:PATH`; the secret itself must not be written in SQL"
             ))),
         }
     }

@@ -94,7 +94,8 @@ fn key_pair(options: &StoreOptions) -> Result<Option<(String, String)>, Error> {
         (given, _) => {
             let missing = if given.is_some() { options::SECRET_KEY } else { options::ACCESS_KEY };
             Err(Error::invalid(format!(
-                "SET '{missing}' is missing; S3 needs both keys, or none to use the environment's"
+                "SET '{missing}' is missing; S3 needs both the access key and the secret key, or neither to \
+                 use credentials from the environment"
             )))
         }
     }
@@ -128,7 +129,7 @@ fn plain_http(endpoint: Option<&str>, options: &StoreOptions) -> Result<bool, Er
     let expected = "`https://host:port` is expected";
     let url = Url::parse(endpoint).map_err(|e| Error::invalid(format!("{key} is not a URL: {e}; {expected}")))?;
     if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
-        return Err(Error::invalid(format!("{key} carries a user or a query; {expected}")));
+        return Err(Error::invalid(format!("{key} contains a user name or a query string; {expected}")));
     }
     let loopback = match url.host() {
         Some(Host::Domain(name)) => name == "localhost",
@@ -142,7 +143,8 @@ fn plain_http(endpoint: Option<&str>, options: &StoreOptions) -> Result<bool, Er
         "http" => {
             let allow = options::ALLOW_HTTP;
             Err(Error::invalid(format!(
-                "{key} `{endpoint}` is without TLS and not on this machine; use https, or SET '{allow}' = 'true'"
+                "{key} `{endpoint}` does not use TLS and is not on this machine; use https, or SET '{allow}' \
+                 = 'true'"
             )))
         }
         scheme => Err(Error::invalid(format!("{key} has the scheme `{scheme}`; {expected}"))),

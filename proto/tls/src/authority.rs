@@ -144,7 +144,7 @@ impl CertificateAuthority {
     /// Starts a root rotation: a new root signs from now on.
     pub fn begin_replacement(&mut self, now_ms: u64) -> Result<(), Error> {
         if self.old_root()?.is_some() {
-            return Err(Error::new(ErrorCode::Conflict, "the root certificate is being replaced already"));
+            return Err(Error::new(ErrorCode::Conflict, "the root certificate is already being replaced"));
         }
         let old = self.signing();
         let new = RootCertificate::new(&self.cluster, old.number + 1, now_ms, Some(old))?;

@@ -36,11 +36,11 @@ impl TlsFiles {
             match self.look(&current, fits, &mut last) {
                 Ok(false) => {}
                 Ok(true) => {
-                    tracing::info!("new certificates are in force; connections that are open keep the old ones")
+                    tracing::info!("new certificates are in use; open connections keep the old certificates")
                 }
                 Err(error) => {
                     failures.fetch_add(1, Ordering::Relaxed);
-                    tracing::error!(%error, "new certificates cannot be used; the old ones stay in force");
+                    tracing::error!(%error, "new certificates cannot be used; the old certificates remain in use");
                 }
             }
         }

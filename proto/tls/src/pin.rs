@@ -13,8 +13,8 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The error for a token that belongs to a different coordinator.
-pub const OTHER_ROOT: &str = "the root that the token names is not this coordinator's: the coordinator belongs to \
-     another cluster, or its root certificate was replaced";
+pub const OTHER_ROOT: &str = "the root certificate that the token names is not this coordinator's: the coordinator \
+                              belongs to another cluster, or its root certificate was replaced";
 
 /// The pinned root certificate by which a user's tools verify the coordinator. If the coordinator has a new root that
 /// the old one cross-signed, `newest` holds it, so that the pin can be updated before the old root is dropped.

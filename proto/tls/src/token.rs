@@ -93,8 +93,8 @@ impl AccessToken {
     pub fn parse(text: &str) -> Result<AccessToken, Error> {
         let wrong = |what: &str| {
             Error::invalid(format!(
-                "this is not a token: {what}; `efctl token create` prints one, such as {VERSION}.….….…, and \
-                 all of it is needed"
+                "this is not a token: {what}; `efctl token create` prints a token of the form \
+                 {VERSION}.….….…, which must be given in full"
             ))
         };
         let parts: Vec<&str> = text.trim().split('.').collect();

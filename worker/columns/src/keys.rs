@@ -353,7 +353,7 @@ impl KeyTable {
 
     /// Decodes keys written by [`KeyTable::encode`] into columns.
     pub fn decode(&self, keys: &[&[u8]]) -> Result<Vec<ArrayRef>> {
-        let broken = || Error::corrupt("a key in the state does not decode");
+        let broken = || Error::corrupt("a key in the state cannot be decoded");
         match &self.keys {
             KeyStorage::None => Ok(Vec::new()),
             KeyStorage::Int { .. } => {
@@ -385,7 +385,7 @@ impl KeyTable {
                 let parser = converter.parser();
                 converter
                     .convert_rows(keys.iter().map(|key| parser.parse(key)))
-                    .corrupt(|| "a key in the state does not decode".into())
+                    .corrupt(|| "a key in the state cannot be decoded".into())
             }
         }
     }

@@ -35,7 +35,8 @@ impl WorkerDataDir {
         let path = directory.join("lock");
         let lock = FileLock::take_at_start(&path).unavailable(failed)?.ok_or_else(|| {
             let message = format!(
-                "another worker uses the data directory `{shown}`: `{}` is locked; give each its own --data-dir",
+                "another worker uses the data directory `{shown}`: `{}` is locked; give each worker its own \
+                 --data-dir",
                 path.display()
             );
             Error::new(ErrorCode::Conflict, message)

@@ -16,8 +16,8 @@ pub fn startup_notice(plan: &Plan) -> Option<String> {
     let waits = |sink: &&&Sink| matches!(&sink.connector, SinkConnector::Bridge(bridge) if !bridge.drops_oldest);
     let (up, here) = (up.iter().find(waits)?, here.first()?);
     Some(format!(
-        "when the disk has no space for more rows of `{}`, the job waits, including table `{}`; \
-         'offline.on-full' = 'drop-oldest' lets the job continue",
+        "when the disk has no space for more rows of `{}`, the job waits and also stops writing to table \
+         `{}`; 'offline.on-full' = 'drop-oldest' lets the job continue",
         up.table, here.table
     ))
 }
@@ -47,7 +47,7 @@ mod tests {
         plan.operators.push(up(bridge(true)));
         assert_eq!(startup_notice(&plan), None);
         plan.operators.push(up(bridge(false)));
-        assert!(startup_notice(&plan).expect("it waits").contains("the job waits, including table `out`"));
+        assert!(startup_notice(&plan).expect("it waits").contains("also stops writing to table `out`"));
         assert_eq!(startup_notice(&testing::plan(bridge(false))), None, "nothing is written here");
     }
 }

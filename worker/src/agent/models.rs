@@ -90,7 +90,7 @@ impl DeploymentModels {
                     ModelVersionPublisher::new(self.registry.clone(), publish, (&plan.name, job, op.id), server);
                 Box::new(LearnOperator::new(spec, Some(publisher), (input, &op.schema), plan.max_parallelism)?)
             }
-            _ => return Err(Error::new(ErrorCode::Internal, "the operator does not use the registry of models")),
+            _ => return Err(Error::new(ErrorCode::Internal, "the operator does not use the model registry")),
         })
     }
 }

@@ -488,7 +488,7 @@ fn memory_is_a_size_or_a_share_that_efctl_run_takes() {
     }
     for refused in ["0 %", "101%", "lots"] {
         let error = plan(refused).expect_err(refused);
-        assert!(error.contains("SET 'worker.memory'") && error.contains("1 mb at least"), "{error}");
+        assert!(error.contains("SET 'worker.memory'") && error.contains("at least 1 mb"), "{error}");
     }
 }
 

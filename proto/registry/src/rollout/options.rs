@@ -38,10 +38,14 @@ pub fn plan(options: &BTreeMap<String, String>) -> Result<RolloutPlan, String> {
     let step = |step: &str| if step.trim() == "shadow" { Some(0) } else { share(step) };
     let steps: Option<Vec<u32>> = text("steps", default_steps).split(',').map(step).collect();
     let steps = steps.filter(|steps| steps.is_sorted_by(|a, b| a < b) && (holds || steps[..] != [0]));
-    let steps = steps.ok_or_else(|| wrong("steps", "growing shares from 0.01% to 100%, as in shadow,10%,100%"))?;
+    let steps =
+        steps.ok_or_else(|| wrong("steps", "increasing percentages from 0.01% to 100%, as in shadow,10%,100%"))?;
     let mut waves: Vec<&str> = text("sites", "").split(';').map(str::trim).filter(|wave| !wave.is_empty()).collect();
     if !waves.iter().all(|wave| share(wave).is_some() || !wave.ends_with('%') && SiteSelector::parse(wave).is_ok()) {
-        return Err(wrong("sites", "waves of sites, each a share or a selector, as in plant=a;50%"));
+        return Err(wrong(
+            "sites",
+            "groups of sites in rollout order, each a percentage or a label selector, as in plant=a;50%",
+        ));
     }
     // A rollout that ends in a promotion must end with a wave (a group of sites) that covers all sites.
     if waves.is_empty() || !holds && waves.last().is_some_and(|wave| share(wave) != Some(BUCKETS)) {
@@ -62,7 +66,7 @@ pub fn plan(options: &BTreeMap<String, String>) -> Result<RolloutPlan, String> {
         every_ms: every.and_then(parse_duration_ms).ok_or_else(|| wrong("every", "a duration, as in 30min"))?,
         min_rows: min_rows.ok_or_else(|| wrong("min-rows", "an integer greater than 0"))?,
         guards,
-        harm: harm.ok_or_else(|| wrong("harm", "a share from 0.01% to 100%"))?,
+        harm: harm.ok_or_else(|| wrong("harm", "a percentage from 0.01% to 100%"))?,
         holds,
     })
 }

@@ -31,15 +31,17 @@ pub fn difference(rollout: &Rollout, champion: u32, evidence: RolloutEvidence<'_
     }
     if is_far(new, old) {
         return Some(format!(
-            "in the shadow, guard `{}` counts {new} for the candidate, and {old} for the champion, version {champion}",
+            "in shadow mode, guard `{}` counts {new} for the candidate, and {old} for the champion, version \
+             {champion}",
             Score::ALERTS
         ));
     }
     // With two equally frequent classes, swapping them does not change the share of alerts.
     let differing = rate_during(rollout, rollout.candidate, Score::DISAGREES, evidence.tallies);
     let half = BadRowRate { bad: differing.rows / 2, ..differing };
-    is_worse(differing, half, EFFECT, TESTS)
-        .then(|| format!("in the shadow, the candidate predicts another class than version {champion} for {differing}"))
+    is_worse(differing, half, EFFECT, TESTS).then(|| {
+        format!("in shadow mode, the candidate predicts a different class than version {champion} for {differing}")
+    })
 }
 
 fn is_far(new: BadRowRate, old: BadRowRate) -> bool {

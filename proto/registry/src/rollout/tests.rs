@@ -203,7 +203,7 @@ fn shadow_ends_a_candidate_whose_predictions_are_far_from_the_champions() {
             });
             let found = trial.look(5_000);
             match options[0].0 {
-                "mode" => assert_eq!(found.contains("; in the shadow"), verdict == "ROLLBACK", "{found}"),
+                "mode" => assert_eq!(found.contains("; in shadow mode"), verdict == "ROLLBACK", "{found}"),
                 _ => assert_eq!(found, verdict, "{champion} and {candidate} alerts"),
             }
             assert!(!trial.entry.message.contains("`wrong`"), "it has seen no row: {}", trial.entry.message);

@@ -58,7 +58,7 @@ fn leaders_are_asked_for_as_often_as_by_javas_client() {
 fn unsafe_and_reserved_properties_are_refused_with_an_alternative() {
     for (name, hint) in [
         ("ssl.ca.location", "properties.ssl.ca.pem"),
-        ("plugin.library.paths", "no code of yours"),
+        ("plugin.library.paths", "runs no user code"),
         ("enable.auto.commit", "kept in checkpoints"),
         ("transactional.id", "sink.transactional-id-prefix"),
         ("ssl.engine.location", "not among the client properties"),
@@ -106,7 +106,7 @@ fn values_are_checked_where_they_are_written() {
         (&[("properties.ssl.ca.pem", "PEM")], "unless 'properties.security.protocol' is 'SSL'"),
         (
             &[("properties.request.timeout.ms", "1"), ("properties.socket.timeout.ms", "2")],
-            "duplicates another name of 'socket.timeout.ms'",
+            "sets 'socket.timeout.ms', which is already set under another name",
         ),
     ] {
         let error = with(more).expect_err(expected);

@@ -110,7 +110,7 @@ fn errors_name_the_option_what_was_found_and_what_is_expected() {
         (&[("key.fields", "value")], "option 'key.format' is missing"),
         (
             &[("key.format", "json"), ("key.fields", "device")],
-            "there is no column 'device', expected some of 'k_device'",
+            "there is no column 'device', expected one or more of 'k_device'",
         ),
         (&[("key.format", "yaml"), ("key.fields", "value")], "option 'key.format': found 'yaml', expected 'json'"),
         (

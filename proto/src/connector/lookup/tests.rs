@@ -97,7 +97,7 @@ fn bad_options_are_named_with_what_would_be_accepted() {
         (&REDIS, ("url", "redis://u:hunter2@localhost"), "found a user before the host"),
         (&HTTP, ("url", "https://{site}/d"), "only after the host name"),
         (&HTTP, ("url", "https://{site}.example/d"), "only after the host name"),
-        (&HTTP, ("url", "https://h/{room"), "does not close its '{'"),
+        (&HTTP, ("url", "https://h/{room"), "has a '{' without a closing '}'"),
         (&HTTP, ("url", "https://h/{rum}"), "found '{rum}', expected one of id, site, room, tags"),
         (&HTTP, ("url", "https://h/{tags}"), "column `tags` is ARRAY<STRING>, which has no text"),
         (&HTTP, ("url", "ftp://h/{id}"), "'https://host/path/{column}'"),

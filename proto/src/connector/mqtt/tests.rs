@@ -178,7 +178,7 @@ fn bad_options_say_what_was_found_and_what_would_be_accepted() {
         ("password", "s3cret", "plain text", "${secret:name}"),
         ("tls.key.pem", "-----BEGIN PRIVATE KEY-----", "plain text", "${secret:name}"),
         ("tls.cert.pem", "x", "'tls.key.pem' is missing", "together"),
-        ("tls.ca.pem", "x", "no broker is reached by TLS", "'mqtts://…'"),
+        ("tls.ca.pem", "x", "no broker address uses TLS", "'mqtts://…'"),
         ("session.expiry", "10 ms", "'10 ms'", "'7 d'"),
         ("max.inflight", "0", "'0'", "1 to 65535"),
         ("shared.group", "a/b", "'a/b'", "without '/'"),

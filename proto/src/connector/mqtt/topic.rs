@@ -14,10 +14,10 @@ pub(super) fn wrong_filter(filter: &str) -> Option<&'static str> {
     let levels: Vec<&str> = filter.split('/').collect();
     for (at, level) in levels.iter().enumerate() {
         if level.contains('#') && (*level != "#" || at + 1 != levels.len()) {
-            return Some("has '#' elsewhere than as its last level; a valid filter is 'plants/#'");
+            return Some("has '#' in a position other than the whole last level; a valid filter is 'plants/#'");
         }
         if level.contains('+') && *level != "+" {
-            return Some("has '+' beside other text in a level; a valid filter is 'plants/+/temperature'");
+            return Some("has '+' mixed with other text in one topic level; a valid filter is 'plants/+/temperature'");
         }
     }
     None

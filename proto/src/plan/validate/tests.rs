@@ -60,7 +60,7 @@ fn inconsistent_graphs_are_refused() {
             edge(plan, 3, 7).exchange = ExchangeStrategy::Hash(vec![9])
         }),
         ("is a changelog without", |plan| edge(plan, 1, 2).changelog = true),
-        ("append-only, and its rows are updates", |plan| edge(plan, 7, 10).changelog = false),
+        ("append-only, but its upstream operator emits updates", |plan| edge(plan, 7, 10).changelog = false),
         ("has no output Late", |plan| edge(plan, 1, 2).output = EdgeOutput::Late),
         ("has no output Errors", |plan| edge(plan, 2, 3).output = EdgeOutput::Errors),
         ("a sink has no output", |plan| edge(plan, 11, 12).from = OperatorId(10)),
@@ -76,9 +76,9 @@ fn inconsistent_graphs_are_refused() {
 #[test]
 fn changelogs_reach_only_operators_that_accept_them() {
     refused(&[
-        ("takes a changelog, and its input is not one", |plan| kind!(plan, 9, Sink).changelog = true),
-        ("does not take a changelog, and its input is one", |plan| kind!(plan, 10, Sink).changelog = false),
-        ("takes a changelog, and its input is not one", |plan| kind!(plan, 7, GroupAggregate).retracting = true),
+        ("takes a changelog, but its input is append-only", |plan| kind!(plan, 9, Sink).changelog = true),
+        ("does not take a changelog, but its input is a changelog", |plan| kind!(plan, 10, Sink).changelog = false),
+        ("takes a changelog, but its input is append-only", |plan| kind!(plan, 7, GroupAggregate).retracting = true),
         ("key: column 20 does not exist", |plan| kind!(plan, 9, Sink).keys = vec![20]),
         ("its columns are", |plan| at(plan, 2).schema.fields[1].ty = DataType::Int32),
     ]);
@@ -101,7 +101,7 @@ fn keyed_operators_get_the_rows_of_a_key_in_one_subtask() {
 #[test]
 fn sources_and_calcs_with_wrong_expressions_are_refused() {
     refused(&[
-        ("metadata columns are not the last", |plan| {
+        ("metadata columns do not come after", |plan| {
             kind!(plan, 1, Source).metadata = vec![(0, "file.path".into())];
         }),
         ("not a timestamp", |plan| {
@@ -184,15 +184,15 @@ fn joins_lookups_and_models_that_do_not_fit_are_refused() {
         ("a lookup cannot be a Semi join", |plan| kind!(plan, 11, LookupJoin).kind = JoinKind::Semi),
         ("the lookup join has no key", |plan| kind!(plan, 11, LookupJoin).keys.clear()),
         ("key `id` twice", |plan| kind!(plan, 11, LookupJoin).keys[1].field.name = "id".into()),
-        ("key `id` is STRING, and column 1 is BIGINT", |plan| {
+        ("key `id` is STRING, but column 1 is BIGINT", |plan| {
             kind!(plan, 11, LookupJoin).keys[0].value = LookupKeyValue::Column(1);
         }),
-        ("which no row has", |plan| {
+        ("which never matches a row", |plan| {
             kind!(plan, 11, LookupJoin).keys[1].value = LookupKeyValue::Constant(expr::LiteralValue::Null);
         }),
         ("0 columns for the 1 inputs of the model", |plan| kind!(plan, 6, Predict).args.clear()),
-        ("and column 0 is STRING", |plan| kind!(plan, 6, Predict).args = vec![0]),
-        ("more bindings than the model has outputs", |plan| {
+        ("but column 0 is STRING", |plan| kind!(plan, 6, Predict).args = vec![0]),
+        ("more distinct outputs than the model has", |plan| {
             kind!(plan, 6, Predict).model.bindings = vec!["a".into(), "b".into()];
         }),
     ]);

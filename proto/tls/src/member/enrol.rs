@@ -100,7 +100,7 @@ impl Enrolment<'_> {
         let Some(root) = self.token.root else {
             return Err(Error::invalid(format!(
                 "--join: this coordinator uses externally issued certificates and issues none to {kind}s; \
-                 give this {kind} its own by --tls-cert, --tls-key and --tls-ca"
+                 give this {kind} its own certificate with --tls-cert, --tls-key and --tls-ca"
             )));
         };
         let way = PinnedTransport::new(root)?.way;

@@ -89,13 +89,14 @@ impl CoordinatorFlags<'_> {
         }
         match uri.scheme_str() {
             Some("https") if !known => Err(Error::invalid(format!(
-                "{flag} {text}: this {role} has no certificate to prove itself with; join the cluster with --join TOKEN, which \
-                 `efctl token create --role {role}` prints, or give --tls-cert, --tls-key and --tls-ca"
+                "{flag} {text}: this {role} has no certificate to authenticate with; join the cluster with \
+                 --join TOKEN, which `efctl token create --role {role}` prints, or give --tls-cert, \
+                 --tls-key and --tls-ca"
             ))),
             Some("http") if !self.insecure && !is_loopback(host) => Err(Error::invalid(format!(
                 "{flag} {text}: the coordinator is on another machine, and the connection is not encrypted; \
                  join the cluster with --join TOKEN, which `efctl token create --role {role}` prints, or \
-                 give --insecure if the network between is trusted"
+                 give --insecure if the network between the machines is trusted"
             ))),
             Some(scheme @ ("http" | "https")) => Ok(format!("{scheme}://{host}:{port}")),
             _ => Err(malformed()),

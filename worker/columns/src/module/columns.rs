@@ -106,7 +106,8 @@ pub fn read(memory: &[u8], at: u32, rows: usize, ty: &DataType) -> Result<ArrayR
     let [count, columns] = numbers(memory, at as usize)?;
     if columns as usize != fields.len() + 1 {
         return Err(format!(
-            "the function returned {columns} columns; expected: {} and their ends (one more column, of row offsets)",
+            "the function returned {columns} columns; expected: {} value columns and one column of row end \
+             offsets",
             fields.len()
         ));
     }

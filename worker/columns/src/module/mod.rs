@@ -59,7 +59,11 @@ impl LoadedModules {
             known.retain(|_, module| module.strong_count() > 0);
             let module = match known.get(digest).and_then(Weak::upgrade) {
                 Some(module) if module.is(code) => module,
-                Some(_) => return Err(Error::invalid(format!("two modules of functions have the digest {digest}"))),
+                Some(_) => {
+                    return Err(Error::invalid(format!(
+                        "two user-defined function modules have the same digest {digest}"
+                    )));
+                }
                 None => Arc::new(Module::new(code)?),
             };
             known.insert(digest.clone(), Arc::downgrade(&module));

@@ -73,8 +73,8 @@ struct Instance {
 impl Sandbox {
     pub fn compile(code: &[u8]) -> Result<Sandbox> {
         let engine = ENGINE.as_ref().map_err(|error| Error::new(crate::error::ErrorCode::Internal, error.clone()))?;
-        let module =
-            wasmtime::Module::new(engine, code).invalid(|| "cannot load a WebAssembly module of functions".into())?;
+        let module = wasmtime::Module::new(engine, code)
+            .invalid(|| "cannot load a WebAssembly module of user-defined functions".into())?;
         let mut linker: Linker<MemoryLimiter> = Linker::new(engine);
         let fail = |mut caller: Caller<'_, MemoryLimiter>, at: u32, length: u32| -> wasmtime::Result<()> {
             let memory = caller.get_export("memory").and_then(Extern::into_memory);
@@ -88,14 +88,15 @@ impl Sandbox {
         let allowed = |import: &wasmtime::ImportType<'_>| (import.module(), import.name()) == ("edgeflow", "fail");
         if let Some(import) = module.imports().find(|import| !allowed(import)) {
             return Err(Error::invalid(format!(
-                "a module of functions asks for `{}.{}`; a module gets no files, no network and no clock (in \
-                 Rust build for wasm32-unknown-unknown)",
+                "a user-defined function module imports `{}.{}`; a module gets no files, no network and no \
+                 clock (in Rust build for wasm32-unknown-unknown)",
                 import.module(),
                 import.name()
             )));
         }
-        let ready =
-            linker.instantiate_pre(&module).invalid(|| "cannot load a WebAssembly module of functions".into())?;
+        let ready = linker
+            .instantiate_pre(&module)
+            .invalid(|| "cannot load a WebAssembly module of user-defined functions".into())?;
         let module = Sandbox { code: code.to_vec(), ready, idle: Mutex::default() };
         let first = module.instance().map_err(Error::invalid)?;
         module.idle.lock().unwrap_or_else(PoisonError::into_inner).push(first);
@@ -161,7 +162,7 @@ impl Instance {
         let available = memory.len().checked_sub(at as usize);
         if available.is_none_or(|available| available < bytes) || !at.is_multiple_of(8) {
             return Err(format!(
-                "`edgeflow_reserve` answered {at} for {bytes} bytes; expected: the address of free space at \
+                "`edgeflow_reserve` returned {at} for {bytes} bytes; expected: the address of free space at \
                  a multiple of 8"
             ));
         }

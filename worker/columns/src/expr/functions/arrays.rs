@@ -250,7 +250,7 @@ impl ArrayArguments {
             chosen.clear();
             let is_there = choose(self, row, &mut chosen).is_some();
             if is_there && chosen.len() > 1 {
-                return Err(format!("ELEMENT takes an array of one item, found {}", chosen.len()));
+                return Err(format!("ELEMENT takes an array of one item, found {} items", chosen.len()));
             }
             // Record which argument column and item each result value is copied from. A NULL result refers to an extra
             // column that holds one NULL.

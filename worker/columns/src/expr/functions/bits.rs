@@ -144,7 +144,7 @@ fn width(bits: i64, order: BitOrder, ty: &DataType) -> Result<usize, String> {
         (_, BitOrder::Swapped) => (matches!(bits, 16 | 32 | 48 | 64), "16, 32, 48 or 64 with 'swapped'"),
         _ => ((1..=64).contains(&bits), "1 to 64"),
     };
-    fits.then_some(bits as usize).ok_or_else(|| format!("the number has {bits} bits, expected {expected}"))
+    fits.then_some(bits as usize).ok_or_else(|| format!("the number to read has {bits} bits, expected {expected}"))
 }
 
 /// The kernel of a function that reads a number from a bit field of a binary frame. `number` converts a field's raw

@@ -38,7 +38,7 @@ pub(super) fn compile(
     let lower = name.to_ascii_lowercase();
     let function = FUNCTIONS
         .get(&lower)
-        .ok_or_else(|| wrong("no function of this name, neither EdgeFlow's nor DataFusion's".into()))?
+        .ok_or_else(|| wrong("neither EdgeFlow nor DataFusion has a function of this name".into()))?
         .clone();
     let nodes = args.iter().map(node).collect::<Result<Vec<_>>>()?;
     let given: Vec<_> = args.iter().map(|a| Arc::new(arrow_schema::Field::new("arg", a.ty.to_arrow(), true))).collect();

@@ -111,7 +111,7 @@ fn loss(metric: &str, (label, prediction): (f64, f64)) -> Result<f64, String> {
         "ML_MAE" => (label - prediction).abs(),
         "ML_RMSE" => (label - prediction).powi(2),
         _ if !(0.0..=1.0).contains(&prediction) => {
-            return Err(format!("{metric} has the probability {prediction}; accepted: 0 to 1"));
+            return Err(format!("{metric} has the probability {prediction} in its input; accepted: 0 to 1"));
         }
         _ => {
             let right = if is_positive(metric, label)? { prediction } else { 1.0 - prediction };
@@ -126,7 +126,9 @@ fn cell(metric: &str, (label, prediction): (f64, f64)) -> Result<i64, String> {
     }
     let class = |value: f64| match f64::from(value as i32) == value {
         true => Ok(value as i32),
-        false => Err(format!("{metric} has the class {value}; accepted: booleans, strings, and integers that fit INT")),
+        false => Err(format!(
+            "{metric} has the class {value} in its input; accepted: booleans, strings, and integers that fit INT"
+        )),
     };
     Ok(i64::from(class(label)?) << 32 | i64::from(class(prediction)? as u32))
 }

@@ -241,7 +241,7 @@ fn regex_kernel(
 
 #[cfg(not(feature = "regex"))]
 fn without_regex() -> String {
-    Error::not_built("the library of regular expressions (cargo feature `regex`)").message
+    Error::not_built("the regular expression library (cargo feature `regex`)").message
 }
 
 #[cfg(not(feature = "functions"))]

@@ -42,7 +42,7 @@ fn checked(share: f64) -> Result<f64, String> {
     if (0.0..=1.0).contains(&share) {
         Ok(share)
     } else {
-        Err(format!("PERCENTILE takes shares from 0 to 1, found {share}"))
+        Err(format!("PERCENTILE takes fractions from 0 to 1, found {share}"))
     }
 }
 
@@ -84,7 +84,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
             let shares = shares.as_primitive::<Float64Type>();
             return build::<Float64Type>(rows, &DataType::Float64, |row| {
                 if shares.is_null(row) {
-                    return Err("PERCENTILE takes shares from 0 to 1, found NULL".into());
+                    return Err("PERCENTILE takes fractions from 0 to 1, found NULL".into());
                 }
                 let share = checked(shares.value(row))?;
                 Ok(counted(row).map(|counted| counted.at(share)))

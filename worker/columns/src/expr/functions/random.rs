@@ -73,7 +73,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Kernel {
         build::<Int32Type>(rows, &DataType::Int32, |row| {
             let Some(bound) = bounds.get(row) else { return Ok(None) };
             let Some(bound) = i32::try_from(bound).ok().filter(|bound| *bound > 0) else {
-                return Err(format!("RAND_INTEGER has the bound {bound}, expected one from 1 to {}", i32::MAX));
+                return Err(format!("RAND_INTEGER has the bound {bound}, expected a bound from 1 to {}", i32::MAX));
             };
             let mut number = None;
             generated(row, &mut |generator| number = Some(generator.below(bound)));

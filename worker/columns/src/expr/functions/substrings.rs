@@ -55,7 +55,10 @@ pub(super) fn kernel(function: Builtin, types: &[DataType]) -> Result<Kernel, St
                     return Ok(false);
                 };
                 if old.is_empty() && (text.chars().count() + 1).saturating_mul(new.len()) > BYTES_MAX {
-                    return Err(too_long(format!("a string with {} bytes between all characters", new.len())));
+                    return Err(too_long(format!(
+                        "a string with {} bytes inserted between every two characters",
+                        new.len()
+                    )));
                 }
                 out.extend_from_slice(text.replace(old, new).as_bytes());
                 Ok(true)

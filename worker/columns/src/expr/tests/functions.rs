@@ -391,7 +391,7 @@ fn json() {
     }
     check(value("no json", "lax $.a", defaults), "empty");
     check(value("no json", "strict $.a", defaults), "error");
-    check_fails(value("{}", "$.a", ["NULL", "", "ERROR", ""]), "there is no single value at '$.a' of {}");
+    check_fails(value("{}", "$.a", ["NULL", "", "ERROR", ""]), "there is no scalar value at '$.a' of {}");
     let query = |path: &str, clauses: [&str; 3]| {
         let json = text(r#"{"l": [{"n": 1}, {"n": 2.50}], "s": "x"}"#);
         call(JsonQuery, [vec![json, text(path)], clauses.map(text).to_vec()].concat())

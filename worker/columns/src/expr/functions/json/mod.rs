@@ -71,7 +71,7 @@ fn value(literals: &LiteralArguments) -> Result<Kernel, String> {
                     return Ok(true);
                 }
                 Err(Miss::Empty) => (2, "there is nothing"),
-                Err(Miss::Wrong) => (4, "there is no single value"),
+                Err(Miss::Wrong) => (4, "there is no scalar value"),
             };
             match word(args, clause, row, "NULL") {
                 "ERROR" => Err(format!("{what} at '{path}' of {}", excerpt(text))),

@@ -107,7 +107,8 @@ pub(crate) fn element(key: &DataType) -> Kernel {
                     place.and_then(|place| document::items(value).get(place).copied())
                 }
                 _ => {
-                    let wanted = if names.is_some() { "an object for a key" } else { "an array for a position" };
+                    let wanted =
+                        if names.is_some() { "an object for access by key" } else { "an array for access by position" };
                     return Err(format!("expected {wanted}, found {}", super::excerpt(text)));
                 }
             };
