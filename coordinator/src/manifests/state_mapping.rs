@@ -231,10 +231,9 @@ mod tests {
             Plan { heirs: vec![heir], ..plan(&[(8, aggregate(), 2)]) }
         };
         let lost = |held: &Manifest, plan: &Plan| left(&mapping(held, plan)).lost;
-        let older = [
-            "some state of `WindowAggregate(by key)` is lost; its size is unknown, because an older version of \
-             EdgeFlow did not count this state",
-        ];
+        let older =
+            ["some state of `WindowAggregate(by key)` is lost; its size is unknown, because an older version of \
+             EdgeFlow did not count this state"];
         assert_eq!(lost(&held, &plan(&[])), older);
         let one = held.operators[0].subtasks[0].clone();
         let counted = |windows| Some(StateSummary { windows, keys: 2, ..StateSummary::default() });
