@@ -413,7 +413,7 @@ fn columns_that_must_stay_at_a_site_do_and_results_name_the_site() {
     let leaks = text("\nINSERT INTO seen SELECT UPPER(k), 1 FROM input;");
     let file = fleet.cloud.ctl.write_sql("leaks", &leaks);
     let refused = fleet.cloud.ctl.efctl(&["submit", &file]);
-    let said = "`UPPER(k)` would leave tier gateway for table `seen` at tier cloud, and column `k` of table `input` must not leave it";
+    let said = "`UPPER(k)` would leave tier gateway for table `seen` at tier cloud, and column `k` of table `input` must not leave its tier";
     assert!(refused.code != Some(0) && refused.stderr.contains(said), "{}", refused.stderr);
     assert_eq!(fleet.cloud.ctl.jobs().map(|jobs| jobs.len()), Some(0));
 
