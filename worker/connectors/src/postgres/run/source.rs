@@ -145,7 +145,7 @@ impl Source for PostgresSource {
             }
             Phase::Running(reading) => {
                 let page = match reading.pages.recv_timeout(Duration::from_millis(5)) {
-                    Ok(ScanEvent::Page(page)) => page,
+                    Ok(ScanEvent::Page(page)) => *page,
                     Ok(ScanEvent::Failed(error)) => return Err(error),
                     Ok(ScanEvent::Notice(what)) => {
                         tracing::warn!("table `{}`: {what}", self.table);

@@ -34,7 +34,7 @@ pub struct TableScanner {
 
 /// A message from the thread that reads a PostgreSQL table to its task.
 pub enum ScanEvent {
-    Page(ScanPage),
+    Page(Box<ScanPage>),
     /// A warning for the user.
     Notice(String),
     Failed(Error),
@@ -69,7 +69,8 @@ impl TableScanner {
                     if !notices.is_empty() {
                         warned = notices;
                     }
-                    let mut all = fresh.into_iter().map(ScanEvent::Notice).chain(page.map(ScanEvent::Page));
+                    let mut all =
+                        fresh.into_iter().map(ScanEvent::Notice).chain(page.map(Box::new).map(ScanEvent::Page));
                     if all.any(|event| events.send(event).is_err()) {
                         return;
                     }
