@@ -189,7 +189,7 @@ mod tests {
         store.change(keep).expect("writable");
         std::fs::set_permissions(&store.0, std::fs::Permissions::from_mode(0o640)).expect("it is ours");
         let error = store.read().map(|_| ()).expect_err("the group may read it");
-        let (_, command) = error.message.split_once("(mode 640): ").expect("it is told");
+        let (_, command) = error.message.split_once("(mode 640): restrict access with ").expect("it is told");
         let ended = std::process::Command::new("sh").args(["-c", command]).status().expect("a shell");
         assert!(ended.success() && store.read().is_ok(), "{command}");
     }
