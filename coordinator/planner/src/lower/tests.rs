@@ -409,7 +409,7 @@ fn what_is_not_supported_is_rejected_by_name() {
         ("SELECT MEDIAN(`value`) FROM nab;", "MEDIAN"),
         (
             "INSERT INTO json_out SELECT device_id, COUNT(*) FROM nab GROUP BY device_id;",
-            "takes only inserted rows, but this query updates rows",
+            "takes only inserted rows and this query updates rows",
         ),
         ("SET 'table.local-time-zone' = 'Europe/Berln'; SELECT * FROM nab;", "'Europe/Berlin'"),
         ("SET 'execution.runtime-mode' = 'stream'; SELECT * FROM nab;", "'streaming', 'batch' or 'automatic'"),

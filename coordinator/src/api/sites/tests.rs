@@ -148,7 +148,7 @@ async fn refused_or_misbehaving_site_gets_the_reason() {
     let mut twice = rig.dial("plant-a").await;
     twice.say(Report::Hello(SiteHello::default())).await;
     twice.hears_all(&["welcome"]).await;
-    assert!(twice.hears().await.is_err_and(|end| end.message.contains("with its state")));
+    assert!(twice.hears().await.is_err_and(|end| end.message.contains("report of its state")));
 }
 
 #[tokio::test]
