@@ -49,6 +49,9 @@ pub struct TreeEnsemble {
     roots: Vec<u32>,
     /// The outputs of all leaves, each as the index of a class or regression target and the weight to add to its score.
     weights: Vec<(u32, f32)>,
+    /// The weight of each leaf at the node's index, if a row has one score that is the sum of one weight per tree, as in
+    /// most models. Otherwise empty.
+    summands: Vec<f32>,
     /// The minimum number of features in a row.
     features: usize,
     aggregate: Aggregate,
@@ -110,6 +113,10 @@ impl TreeEnsemble {
                 let walked = flat.map_or(0, |flat| flat.walk(tree, *root, rows, columns, leaves));
                 for (leaf, row) in leaves[walked..].iter_mut().zip(rows[walked * columns..].chunks_exact(columns)) {
                     *leaf = self.leaf(*root, row);
+                }
+                if !self.summands.is_empty() {
+                    scores.iter_mut().zip(&*leaves).for_each(|(score, leaf)| *score += self.summands[*leaf as usize]);
+                    continue;
                 }
                 for (row, leaf) in leaves.iter().enumerate() {
                     let leaf = &self.nodes[*leaf as usize];

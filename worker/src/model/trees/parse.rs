@@ -70,10 +70,13 @@ impl TreeEnsemble {
         let wide_thresholds = if is_wide { trees.rank_thresholds()? } else { Vec::new() };
         let depths = trees.depths()?;
         let TreeBuilder { nodes, roots, weights, .. } = trees;
+        let aggregate = aggregate(node)?;
+        let is_one_sum = scores == 1 && matches!(aggregate, Aggregate::Sum | Aggregate::Average);
         Ok(TreeEnsemble {
             features: nodes.iter().map(|node| node.feature as usize + 1).max().unwrap_or(1),
             flat: BranchFreeTrees::new(&nodes, depths),
-            aggregate: aggregate(node)?,
+            summands: if is_one_sum { single_weights(&nodes, &weights).unwrap_or_default() } else { Vec::new() },
+            aggregate,
             transform: ScoreTransform::parse(node)?,
             nodes,
             roots,
@@ -84,6 +87,18 @@ impl TreeEnsemble {
             wide_thresholds,
         })
     }
+}
+
+/// The weight of each leaf, and 0 for the other nodes. None if a leaf does not have exactly one weight.
+fn single_weights(nodes: &[Node], weights: &[(u32, f32)]) -> Option<Vec<f32>> {
+    let weight = |node: &Node| match node.mode {
+        SplitMode::Leaf => match weights.get(node.yes as usize..node.no as usize)? {
+            [(_, weight)] => Some(*weight),
+            _ => None,
+        },
+        _ => Some(0.0),
+    };
+    nodes.iter().map(weight).collect()
 }
 
 fn aggregate(node: &OnnxNode) -> Result<Aggregate, String> {
