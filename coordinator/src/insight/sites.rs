@@ -80,19 +80,19 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
         ));
     }
     if is_offline {
-        let mend = "Check the site's network link and power; its rows wait there. Delete the site only if it will not \
+        let remedy = "Check the site's network link and power; its rows wait there. Delete the site only if it will not \
          come back.";
         let commands = [describe(), format!("efctl delete site {}", quoted(name))];
-        return Some(subject.finds(FindingSeverity::Warning, "site_away", offline_for() + ".", mend, &commands));
+        return Some(subject.finds(FindingSeverity::Warning, "site_away", offline_for() + ".", remedy, &commands));
     }
     let logs = jobs.iter().filter_map(|job| job.backlog).filter(|log| log.limit_bytes > 0);
     let filled = logs.map(|log| log.bytes as f64 / log.limit_bytes as f64).fold(0.0, f64::max);
     if filled >= FILLED {
         let text =
             format!("The disk of site `{name}` is filling up: its log of waiting rows is {} full.", percent(filled));
-        let mend =
+        let remedy =
             format!("The site's link is too slow, or the job in this cluster does not accept the rows. {disk_remedy}");
-        return Some(subject.finds(FindingSeverity::Warning, "site_disk", text, &mend, &[describe()]));
+        return Some(subject.finds(FindingSeverity::Warning, "site_disk", text, &remedy, &[describe()]));
     }
     if (1..FREE_BYTES_MIN).contains(&site.free_bytes) {
         let text = format!("The disk of site `{name}` is filling up: {} are free.", size(site.free_bytes));
@@ -106,7 +106,7 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     }
     (site.state == "CLONED").then(|| {
         let text = format!("Two machines connect as site `{name}`.");
-        let mend = "Give one of the two machines a different --site name and an empty data directory.";
-        subject.finds(FindingSeverity::Warning, "site_cloned", text, mend, &[describe()])
+        let remedy = "Give one of the two machines a different --site name and an empty data directory.";
+        subject.finds(FindingSeverity::Warning, "site_cloned", text, remedy, &[describe()])
     })
 }

@@ -37,14 +37,14 @@ fn unreachable_brokers_are_reported_until_one_answers_without_new_records() {
     let table = world.table(&[("topic", "t")]);
     let mut source = table.open(0, 1, &[]).expect("opens");
     read(source.as_mut(), |batches| count(batches) == 1).expect("reads");
-    let told = || table.stall_reasons.worst();
-    assert_eq!(told(), None);
+    let stall_reason = || table.stall_reasons.worst();
+    assert_eq!(stall_reason(), None);
     world.cluster.broker_down(1).expect("the mock obeys");
-    read(source.as_mut(), |_| told().is_some()).expect("it waits");
+    read(source.as_mut(), |_| stall_reason().is_some()).expect("it waits");
     let expected = format!("Kafka: topic \"t\": no broker of {} answered", world.cluster.bootstrap_servers());
-    assert!(told().expect("as before").what.starts_with(&expected), "{:?}", told());
+    assert!(stall_reason().expect("as before").what.starts_with(&expected), "{:?}", stall_reason());
     world.cluster.broker_up(1).expect("the mock obeys");
-    read(source.as_mut(), |_| told().is_none()).expect("it goes on");
+    read(source.as_mut(), |_| stall_reason().is_none()).expect("the source resumes");
 }
 
 #[test]
@@ -55,12 +55,12 @@ fn leaderless_partition_stalls_only_its_readers() {
         let table = world.table(&[topics]);
         let mut source = table.open(0, 1, &[]).expect("opens");
         read(source.as_mut(), |batches| count(batches) == 1).expect("reads");
-        let told = || table.stall_reasons.worst().map(|obstacle| obstacle.what);
+        let stall_reason = || table.stall_reasons.worst().map(|stall| stall.what);
         world.cluster.partition_leader("u", 0, None).expect("the mock obeys");
         world.cluster.broker_down(1).expect("the mock obeys");
-        read(source.as_mut(), |_| told().is_some()).expect("it waits");
+        read(source.as_mut(), |_| stall_reason().is_some()).expect("it waits");
         world.cluster.broker_up(1).expect("the mock obeys");
         let expected = is_read.then_some("Kafka: topic \"u\": the broker of partition 0 is unreachable");
-        read(source.as_mut(), |_| told().as_deref() == expected).expect("it goes on");
+        read(source.as_mut(), |_| stall_reason().as_deref() == expected).expect("the source resumes");
     }
 }
