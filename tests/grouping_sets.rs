@@ -1,8 +1,8 @@
 //! Subqueries beside ROLLUP, CUBE and GROUPING SETS: in a subtotal, only the outer query's grouping columns are NULL.
 //! Subqueries over an aggregate of no rows, which such a NULL causes.
 
-use ef_tests::EfctlRun;
 use ef_tests::table::{add_up, changes};
+use ef_tests::{EfctlRun, FinishedRun};
 use serde_json::{Value, json};
 
 const TABLES: &str = "
@@ -10,12 +10,16 @@ CREATE TABLE t (k STRING, g STRING, v INT) WITH ('connector' = 'filesystem', 'pa
 CREATE TABLE u (k STRING, w INT) WITH ('connector' = 'filesystem', 'path' = 'u.csv', 'format' = 'csv');
 CREATE VIEW seen AS SELECT k, w FROM u;";
 
-/// The final rows of a query as `[k, m]`, sorted by their JSON.
-fn result(query: &str) -> Value {
+fn run(query: &str) -> FinishedRun {
     let work = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(work.path().join("t.csv"), "a,x,1\na,y,2\nb,x,4\n").expect("writable");
     std::fs::write(work.path().join("u.csv"), "a,10\nc,20\nc,30\n").expect("writable");
-    let done = EfctlRun::sql(work.path(), &format!("{TABLES}{query};")).done().success();
+    EfctlRun::sql(work.path(), &format!("{TABLES}{query};")).done()
+}
+
+/// The final rows of a query as `[k, m]`, sorted by their JSON.
+fn result(query: &str) -> Value {
+    let done = run(query).success();
     let rows = add_up(changes(&done.stdout)).expect("a valid changelog");
     let mut rows: Vec<Value> = rows.iter().map(|row| json!([row["k"], row["m"]])).collect();
     rows.sort_by_key(Value::to_string);
@@ -89,10 +93,25 @@ fn a_division_by_a_count_that_is_still_0_does_not_fail_the_job() {
         for query in [
             format!("SELECT k, v / {count} AS m FROM t WHERE v = 4"),
             format!(
+                "SELECT a.k, a.v / b.n AS m FROM t a JOIN (SELECT v, {count} AS n FROM t) b ON a.v = b.v AND a.v = 4"
+            ),
+            format!(
                 "SELECT k, CAST(4.0 / MAX(n) AS INT) AS m FROM (SELECT k, {count} AS n FROM t WHERE v = 4) GROUP BY k"
             ),
         ] {
             assert_eq!(result(&query), json!([["b", quotient]]), "{query}");
         }
+    }
+}
+
+#[test]
+fn a_division_by_zero_fails_even_if_a_count_has_the_name_of_the_divisor() {
+    let (zeros, counts) = ("(SELECT k, v - v AS n FROM t)", "(SELECT k, (SELECT COUNT(*) FROM u) AS n FROM t)");
+    for query in [
+        format!("SELECT 10 / a.n AS m, b.n FROM {zeros} a JOIN {counts} b ON a.k = b.k"),
+        format!("SELECT k, n FROM {counts} UNION ALL SELECT k, 10 / n FROM {zeros}"),
+    ] {
+        let done = run(&query);
+        assert!(done.code == Some(1) && done.stderr.contains("division by zero"), "{query}: {done:?}");
     }
 }

@@ -69,7 +69,7 @@ fn join_as(plan: LogicalPlan, prefix: &str) -> Result<Transformed<LogicalPlan>> 
         }
         LogicalPlanBuilder::from(node).project(columns.into_iter().map(Expr::Column))?.build().map(Transformed::yes)
     })?;
-    if counts.is_empty() { Ok(joined) } else { joined.map_data(|plan| divisors::null_if_zero(plan, counts)) }
+    if counts.is_empty() { Ok(joined) } else { joined.map_data(|plan| divisors::null_if_zero(plan, &counts)) }
 }
 
 /// A subquery that computes at most one row from a global aggregate.
