@@ -142,6 +142,23 @@ fn null_in_not_null_column_fails_or_is_dropped_as_configured() {
 }
 
 #[test]
+fn a_chain_of_queries_may_be_deeper_than_one_expression() {
+    let work = work();
+    let chain = |levels: usize, last: &str| {
+        let steps: String =
+            (0..levels).map(|at| format!(", v{} AS (SELECT b + i AS b, i FROM v{at})", at + 1)).collect();
+        format!("WITH v0 AS (SELECT b, i FROM t){steps} {last} FROM v{levels}")
+    };
+    let sums: Vec<Value> = rows(work.path(), &chain(400, "SELECT b")).iter().map(|row| row["b"].clone()).collect();
+    assert_eq!(sums, [json!(5_000_000_400i64), json!(807), json!(-2395)]);
+
+    // The argument of an aggregate is not split from the expressions below it.
+    let sum = format!("SELECT SUM(b{})", " + i".repeat(100));
+    let refused = EfctlRun::sql(work.path(), &format!("{TABLE}{};", chain(200, &sum))).done();
+    assert!(refused.code != Some(0) && refused.stderr.contains("nested too deeply"), "{}", refused.stderr);
+}
+
+#[test]
 fn a_timestamp_keeps_its_precision_through_views_and_aggregates() {
     let work = work();
     let literal = "TIMESTAMP '2025-12-31 00:00:00'";

@@ -158,6 +158,7 @@ pub fn explosive_but_valid() -> Vec<String> {
         select(nested("REPLACE(@, 'a', 'aaaaaaaaaa')", "'a'", 12)),
         layered(false, &["SELECT s || s AS s FROM @"; 40], "SELECT s FROM @"),
         layered(false, &["SELECT a + a AS a FROM @"; 40], "SELECT a FROM @"),
+        layered(false, &["SELECT a / CHAR_LENGTH(s) AS a, s FROM @"; 300], "SELECT a FROM @"),
     ]
 }
 

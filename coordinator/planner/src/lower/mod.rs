@@ -16,10 +16,12 @@ use crate::contract::options::PlanOptions;
 use crate::replace::bridges::PlannedBridges;
 use crate::replace::meaning::StateMeanings;
 use crate::text::error::{PlannerError, SqlSpan, internal};
+use crate::text::limits;
 use ef_proto::connector::DeferredOptions;
+use ef_proto::expr::DEPTH_MAX;
 use ef_proto::function::module;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{Guard, Plan};
+use ef_proto::plan::{Guard, OperatorKind, Plan};
 use graph::{OperatorGraph, id, labels, narrow, time_zone};
 use place::cut;
 use relation::RelationLowering;
@@ -127,9 +129,18 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         heirs: Vec::new(),
         earlier: Vec::new(),
     };
+    if plan.operators.iter().any(|operator| is_too_deep(&operator.kind)) {
+        return Err(limits::too_deep(SqlSpan::UNKNOWN));
+    }
     plan.validate().map_err(internal)?;
     let cut::JobPartGraph { tiers, bridges, meanings, .. } = part;
     Ok(LoweredPlan { plan, tiers, bridges, meanings, notices })
+}
+
+/// Whether an expression exceeds the workers' depth limit. Keys and arguments can, once the projections below are inlined.
+fn is_too_deep(kind: &OperatorKind) -> bool {
+    let OperatorKind::Calc(calc) = kind else { return false };
+    calc.filter.iter().chain(&calc.project).any(|expr| expr.depth() > DEPTH_MAX)
 }
 
 fn digest_of(reference: &str) -> String {

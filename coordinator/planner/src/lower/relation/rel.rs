@@ -2,7 +2,7 @@
 //!
 //! Projections and filters are merged into the pending Calc by substitution. It is materialized as one operator when a
 //! node needs real columns. Costly expressions are never computed twice: if a projection or filter would repeat one,
-//! the pending Calc is materialized first.
+//! the pending Calc is materialized first. The same happens if a merged expression would be too deep for a worker.
 
 use super::expr::is_cheap;
 use super::numbering::PendingRowNumber;
@@ -10,7 +10,7 @@ use super::roles::{ColumnTimeRole, RelationWindowing};
 use crate::lower::graph::columns::{below, column_of, identity};
 use crate::lower::graph::{OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
-use ef_proto::expr::{Expr, ExprKind};
+use ef_proto::expr::{DEPTH_MAX, Expr, ExprKind};
 use ef_proto::plan::{Calc, OperatorKind, TimeDomain, WindowAssign, WindowKind};
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeSet;
@@ -168,6 +168,14 @@ impl PendingRelation {
         self.numbering.as_ref().is_some_and(PendingRowNumber::waits) && repeated() <= REPEATED_MAX
     }
 
+    /// The depth of an expression over the output columns once the pending projection is inlined.
+    fn merged_depth(&self, expr: &Expr) -> usize {
+        match expr.kind {
+            ExprKind::Column(index) => self.columns[index].depth(),
+            _ => 1 + expr.children().into_iter().map(|child| self.merged_depth(child)).max().unwrap_or(0),
+        }
+    }
+
     /// Applies a projection: the given expressions over the current output columns become the new output columns.
     pub fn project(
         &mut self,
@@ -179,6 +187,9 @@ impl PendingRelation {
         exprs.iter().for_each(|expr| expr.visit_columns(&mut |column| uses[column] += 1));
         let repeats = uses.iter().zip(&self.columns).any(|(uses, column)| *uses > 1 && !is_cheap(column));
         if repeats && !self.waits_for_bound(&uses) {
+            self.make_costly(graph)?;
+        }
+        if exprs.iter().any(|expr| self.merged_depth(expr) > DEPTH_MAX) {
             self.make_costly(graph)?;
         }
         self.columns = exprs.into_iter().map(|expr| self.over_base(expr)).collect();
