@@ -2,24 +2,26 @@
 
 use std::time::{Duration, Instant};
 
-/// The polling interval. It is not shorter because a poll may start a process (`efctl get`), which takes CPU from the
-/// system under test.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// The polling interval is an eighth of the time waited so far, within these bounds. A poll may start a process
+/// (`efctl get`), which takes CPU time from the system under test.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(300);
 
 /// A timeout that is long enough for anything that will happen at all, even on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Polls `look` until it returns a value; None after `limit`.
 pub fn found<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + limit;
+    let start = Instant::now();
     loop {
         if let Some(found) = look() {
             return Some(found);
         }
-        if Instant::now() >= deadline {
+        let waited = start.elapsed();
+        if waited >= limit {
             return None;
         }
-        nap(LOOK_EVERY);
+        nap((waited / 8).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX).min(limit - waited));
     }
 }
 
