@@ -90,21 +90,22 @@ fn column_that_has_gone_back_is_noticed() {
         [("TRUNCATE t RESTART IDENTITY", 120), ("DELETE FROM t WHERE id > 90; SELECT setval('t_id_seq', 90)", 5)]
     {
         let work = tempfile::tempdir().expect("a temporary directory");
-        postgres.ask(&format!("DROP TABLE IF EXISTS t; CREATE TABLE t (id serial PRIMARY KEY); {}", add(90)));
+        postgres.ask(&format!("DROP TABLE IF EXISTS t; CREATE TABLE t (id serial PRIMARY KEY); {}", add(80)));
         let sql = copying(postgres, "t", KEYED, FOLLOWS);
         let mut running = start(work.path(), &sql);
-        until_answer(&mut running, postgres, COPIED, "90");
-        for harmless in [
-            "UPDATE t SET id = id",
-            "VACUUM FULL t",
-            "ALTER TABLE t ALTER id TYPE bigint",
-            "DELETE FROM t WHERE id = 90",
+        until_answer(&mut running, postgres, COPIED, "80");
+        for (harmless, copied) in [
+            ("UPDATE t SET id = id", "85"),
+            ("VACUUM FULL t", "90"),
+            ("ALTER TABLE t ALTER id TYPE bigint", "95"),
+            ("DELETE FROM t WHERE id = 95", "100"),
         ] {
             postgres.ask(harmless);
             wait::lasting(Duration::from_millis(60));
+            // New rows prove a poll between two changes, which together could be a reset.
+            postgres.ask(&add(5));
+            until_answer(&mut running, postgres, COPIED, copied);
         }
-        postgres.ask(&add(10));
-        until_answer(&mut running, postgres, COPIED, "100");
         assert!(!running.logged().contains("gone back"), "{}", running.logged());
         postgres.ask(&format!("{reset}; {}", add(rows)));
         assert_fails(&running.wait().expect("it ends"), &["`id` of \"t\" has gone back", "'scan.on-reset'"]);

@@ -74,11 +74,14 @@ impl ResetEvidence {
         if self.has_risen && self.is_behind || has_moved && self.is_sequence_behind == Some(true) {
             return ResetVerdict::Yes;
         }
+        // Rewriting the table and deleting its last row between two polls looks the same, except that the sequence stays ahead.
+        let looks_truncated = is_rewritten && has_new_files && has_moved && self.is_behind;
         // Altering an identity column gives new versions, files and a new sequence, exactly as RESTART IDENTITY does.
-        if is_rewritten && (has_new_sequence && !is_altered || has_new_files && has_moved && self.is_behind) {
+        if is_rewritten && has_new_sequence && !is_altered || looks_truncated && self.is_sequence_behind != Some(false)
+        {
             return ResetVerdict::Yes;
         }
-        let may_be_refilled = is_rewritten && has_new_files && files.sequences.is_empty();
+        let may_be_refilled = looks_truncated || is_rewritten && has_new_files && files.sequences.is_empty();
         let may_be_restored = has_moved && self.is_behind && self.is_sequence_behind.is_none();
         let may_be_restarted = has_new_sequence && (is_rewritten || versioned.is_none());
         let is_doubtful = self.has_risen || may_be_refilled || may_be_restored || may_be_restarted;
@@ -139,6 +142,7 @@ mod tests {
             ("ALTER COLUMN TYPE", serial, ["100", "y", "u", "s"], None, No),
             ("ALTER SEQUENCE", serial, ["100", "x", "t", "r"], None, No),
             ("DELETE", serial, ["97", "w", "t", "s"], Some(false), No),
+            ("VACUUM FULL and DELETE, or TRUNCATE and COPY", serial, ["97", "w", "u", "s"], Some(false), Possibly),
             ("DELETE or a restored backup", plain, ["97", "w", "t", ""], None, Possibly),
             ("the same at the next poll", ["97", "w", "t", ""], ["97", "w", "t", ""], None, No),
             ("a new row below the position", ["97", "w", "t", ""], ["98", "z", "t", ""], None, Yes),
