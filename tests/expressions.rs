@@ -152,10 +152,8 @@ fn a_chain_of_queries_may_be_deeper_than_one_expression() {
     let sums: Vec<Value> = rows(work.path(), &chain(400, "SELECT b")).iter().map(|row| row["b"].clone()).collect();
     assert_eq!(sums, [json!(5_000_000_400i64), json!(807), json!(-2395)]);
 
-    // The argument of an aggregate is not split from the expressions below it.
-    let sum = format!("SELECT SUM(b{})", " + i".repeat(100));
-    let refused = EfctlRun::sql(work.path(), &format!("{TABLE}{};", chain(200, &sum))).done();
-    assert!(refused.code != Some(0) && refused.stderr.contains("nested too deeply"), "{}", refused.stderr);
+    let total = rows(work.path(), &chain(200, &format!("SELECT SUM(b{}) AS total", " + i".repeat(100))));
+    assert_eq!(total.last().expect("a row")["total"], 5_000_000_012i64 + 300 * (1 + 2 - 6));
 }
 
 #[test]

@@ -137,7 +137,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     Ok(LoweredPlan { plan, tiers, bridges, meanings, notices })
 }
 
-/// Whether an expression exceeds the workers' depth limit. Keys and arguments can, once the projections below are inlined.
+/// Whether an expression exceeds the workers' depth limit. Only chains of projections are split to stay within it.
 fn is_too_deep(kind: &OperatorKind) -> bool {
     let OperatorKind::Calc(calc) = kind else { return false };
     calc.filter.iter().chain(&calc.project).any(|expr| expr.depth() > DEPTH_MAX)
