@@ -17,7 +17,7 @@ pub fn java() -> Result<PathBuf, String> {
 pub fn small(java: &Path, heap_mb: u32) -> Command {
     let mut command = Command::new(java);
     command.args(["-Xms64m", &format!("-Xmx{heap_mb}m"), "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]);
-    // Verifying the classes takes a quarter of a server's start.
+    // Skip class verification, which slows down a server's start.
     command.args(["-XX:-UsePerfData", "-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]);
     command
 }
