@@ -321,3 +321,25 @@ fn after_hundreds_of_checkpoints_the_store_holds_what_the_last_one_needs() {
     assert!(enough, "EDGEFLOW_SEED={seed}: {:#}", following.describe()["checkpoints"]);
     following.finish();
 }
+
+#[test]
+fn job_with_oversized_batches_fails_and_its_neighbour_keeps_running() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::patient(1));
+    let sql = |rate: u32, value: &str| {
+        format!(
+            "SET 'restart-strategy.type' = 'none'; SET 'execution.checkpointing.interval' = '200 ms';
+             CREATE TABLE src (k INT, v STRING, pt AS PROCTIME()) WITH ('connector' = 'datagen', 'rows-per-second' = '{rate}',
+               'fields.k.min' = '1', 'fields.k.max' = '1', 'fields.v.length' = '100');
+             CREATE TABLE o (k INT, v STRING) WITH ('connector' = 'blackhole');
+             INSERT INTO o SELECT k, {value} FROM src;"
+        )
+    };
+    let neighbour = cluster.submit("neighbour", &sql(10, "v"), &[]);
+    let whole_history = "LISTAGG(v) OVER (PARTITION BY k ORDER BY pt ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW)";
+    let greedy = cluster.submit("greedy", &sql(100_000, whole_history), &[]);
+    let failed = cluster.wait_state(&greedy, "FAILED", PATIENCE).to_string();
+    assert!(failed.contains("Over") && failed.contains("one batch of the operator's results"), "{failed}");
+    let checkpoint = cluster.wait_checkpoint(&neighbour, 0)["last_checkpoint"].as_u64().expect("a number");
+    assert_eq!(cluster.wait_checkpoint(&neighbour, checkpoint)["restarts"], 0);
+}

@@ -64,6 +64,7 @@ mod operators;
 mod package;
 mod page;
 mod partitions;
+mod planned_moves;
 mod postgres;
 mod preview;
 mod random_queries;

@@ -256,7 +256,12 @@ async fn run_async(
     let (leave, left) = oneshot::channel::<()>();
     let working = tokio::spawn(async move {
         // Ignore the error: a closed channel, like a stop signal, means that the job has ended.
-        worker.run(&mut || {}, async { drop(left.await) }).await
+        worker
+            .run(&mut || {}, async {
+                let _ = left.await;
+                std::time::Duration::ZERO
+            })
+            .await
     });
     #[expect(clippy::disallowed_methods, reason = "elapsed time for the person who runs the job")]
     let started = Instant::now();
@@ -303,6 +308,7 @@ fn identity(plan: &Plan, boot: u64, memory_bytes: u64) -> WorkerHello {
         data_address: String::new(),
         term: 0,
         deployments: Vec::new(),
+        prefetches: false,
     }
 }
 

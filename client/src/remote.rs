@@ -60,6 +60,8 @@ pub const ENDED: [&str; 3] = [JobState::Finished.name(), JobState::Cancelled.nam
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// A submission includes copying its savepoint. A coordinator that has stopped responding is noticed by the keep-alive.
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// A connection that is silent for this long is considered dead: a broken network link does not close it.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// How long to wait for an election when coordinators are reachable but none is the leader.
@@ -75,6 +77,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 enum CallKind {
     Read,
     Change,
+    /// A change that may take as long as copying a job's state.
+    Submit,
 }
 
 /// A client for a cluster's coordinators. Cheap to clone; clones share the connections.
@@ -153,6 +157,7 @@ impl Client {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let deadline = Instant::now() + ELECTION;
+        let limit = if kind == CallKind::Submit { SUBMIT_TIMEOUT } else { CALL_TIMEOUT };
         let mut pause = PAUSE_MIN;
         // A connection may have gone stale since the last call, so a read is retried once.
         let mut once_more = kind == CallKind::Read;
@@ -161,20 +166,20 @@ impl Client {
             let mut faults = vec![];
             for index in (0..self.peers.len()).map(|offset| (first + offset) % self.peers.len()) {
                 let peer = &self.peers[index];
-                let found = match timeout(CALL_TIMEOUT, call(peer.connection.clone())).await {
+                let found = match timeout(limit, call(peer.connection.clone())).await {
                     Ok(Ok(response)) => {
                         self.current.store(index, Ordering::Relaxed);
                         return Ok(response.into_inner());
                     }
                     Ok(Err(status)) => peer.fault(&status).await,
-                    Err(_) => CallFailure::Lost(format!("no answer within {} s", CALL_TIMEOUT.as_secs())),
+                    Err(_) => CallFailure::Lost(format!("no answer within {} s", limit.as_secs())),
                 };
                 match found {
                     CallFailure::Answer(error) => {
                         self.current.store(index, Ordering::Relaxed);
                         return Err(error);
                     }
-                    CallFailure::Lost(reason) if kind == CallKind::Change => {
+                    CallFailure::Lost(reason) if kind != CallKind::Read => {
                         let what = "the connection to the coordinator at";
                         let then = "the request may or may not have been carried out";
                         return Err(Error::new(
@@ -217,7 +222,7 @@ macro_rules! calls {
 
 calls! { control:
     /// Submits a job, which runs as soon as workers have free slots for it. With `dry_run`, no job is created.
-    Change submit(SubmitRequest) -> SubmitResponse;
+    Submit submit(SubmitRequest) -> SubmitResponse;
     Read explain(ExplainRequest) -> ExplainResponse;
     Read list_jobs(ListJobsRequest) -> ListJobsResponse;
     Read describe_job(JobRequest) -> JobDescription;

@@ -84,6 +84,13 @@ pub struct StateFile {
     pub crc32: u32,
 }
 
+impl StateFile {
+    /// Whether this is one of RocksDB's sorted files, which later checkpoints reuse and which are never written to.
+    pub fn is_sst(&self) -> bool {
+        self.name.ends_with(".sst")
+    }
+}
+
 /// Paths relative to a job's root (`<state-dir>/jobs/<job>/`, or the same in an object store).
 pub mod path {
     use super::*;
@@ -128,9 +135,13 @@ pub mod path {
 }
 
 impl Manifest {
-    /// Every object that must exist for this manifest to be restored.
+    /// Every object that must exist for this manifest to be restored, once: after scaling out, subtasks share objects.
     pub fn files(&self) -> impl Iterator<Item = &StateFile> {
-        self.operators.iter().flat_map(|op| &op.subtasks).flat_map(|subtask| &subtask.keyed)
+        let subtasks = self.operators.iter().flat_map(|op| &op.subtasks);
+        let mut files: Vec<&StateFile> = subtasks.flat_map(|subtask| &subtask.keyed).collect();
+        let mut seen = std::collections::HashSet::new();
+        files.retain(|file| seen.insert(&file.path));
+        files.into_iter()
     }
 
     /// Reassigns the state written by an older revision of the job's SQL to the operators of `plan` that inherit it.

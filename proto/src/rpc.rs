@@ -5,10 +5,10 @@
 //! worker lists its deployments in its [`WorkerHello`]. A worker rejects commands of an older term, and those for an older
 //! incarnation of a region that it runs.
 
-use crate::checkpoint::{Manifest, SubtaskState};
+use crate::checkpoint::{Manifest, StateFile, SubtaskState};
 use crate::counters::{Counter, CounterValues};
 use crate::error::{Error, ErrorKind};
-use crate::ids::{DeploymentId, Epoch, OperatorId, SubtaskId, WorkerId};
+use crate::ids::{DeploymentId, Epoch, JobId, OperatorId, SubtaskId, WorkerId};
 use crate::model::ModelAssignment;
 use crate::placement::Tier;
 use crate::plan::Plan;
@@ -31,6 +31,16 @@ pub enum WorkerMessage {
         /// Number of log lines that were dropped because the worker's buffer was full.
         lost: u64,
     },
+    /// The worker will exit, and asks the coordinator to move its tasks first. After `within_ms` it cancels those that it
+    /// still has.
+    ShuttingDown {
+        within_ms: u64,
+    },
+    /// The worker has finished a [`PrefetchRequest`], successfully or not.
+    Prefetched {
+        job: JobId,
+        epoch: Epoch,
+    },
 }
 
 /// A worker's first message to the coordinator: its identity, its capacity, and the jobs' tasks that it is running.
@@ -51,6 +61,9 @@ pub struct WorkerHello {
     /// The highest election term of a leading coordinator that the worker has seen.
     pub term: u64,
     pub deployments: Vec<HeldDeployment>,
+    /// Whether the worker understands a [`PrefetchRequest`]. Older versions do not.
+    #[serde(default)]
+    pub prefetches: bool,
 }
 
 /// A group of one job's tasks that were started together on a worker, with their lifecycle phase, as the worker reports it.
@@ -266,6 +279,8 @@ pub enum CoordinatorMessageBody {
         /// an offline site is really down, rather than cut off by a network outage on the coordinator's side. Always
         /// false from older versions.
         site_connected: bool,
+        /// Whether the coordinator understands [`WorkerMessage::ShuttingDown`]. Older versions do not.
+        drains: bool,
     },
     /// The coordinator rejects the worker's connection, and the stream ends.
     Refused(Error),
@@ -273,6 +288,20 @@ pub enum CoordinatorMessageBody {
         deployment: DeploymentId,
         command: AgentCommand,
     },
+    Prefetch(Box<PrefetchRequest>),
+}
+
+/// The coordinator's request to a worker to download state files for tasks that it is about to get, while the job still runs.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PrefetchRequest {
+    pub job: JobId,
+    /// The checkpoint that the files belong to.
+    pub epoch: Epoch,
+    /// The job's encoded plan, for its options of the checkpoint store.
+    pub plan: Vec<u8>,
+    /// Where the cluster keeps checkpoints, as in a [`DeployRequest`].
+    pub state: String,
+    pub files: Vec<StateFile>,
 }
 
 /// A command from the coordinator to a worker about one job's running tasks, such as to start a checkpoint or to stop.

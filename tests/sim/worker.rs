@@ -114,6 +114,7 @@ fn hello(id: &WorkerId, number: usize, boot: u64, slots: u32, term: u64) -> Work
         data_address: net::address(number, boot),
         term,
         deployments: Vec::new(),
+        prefetches: false,
     }
 }
 
@@ -273,6 +274,7 @@ impl SimCluster {
                     None
                 }
                 Action::Sites { .. } | Action::DeleteJobs(_) => None,
+                Action::Prefetch(request) => Some(Step::Prefetched { job: request.job, epoch: request.epoch }),
                 Action::Hangup(why) => {
                     note!(self, "w{worker} hangs up: {why}");
                     self.stream_hung_up(worker);
@@ -323,6 +325,7 @@ impl SimCluster {
 fn words(order: &CoordinatorMessage) -> String {
     match &order.body {
         rpc::CoordinatorMessageBody::Welcome { .. } => format!("term {}: welcome", order.term),
+        rpc::CoordinatorMessageBody::Prefetch(request) => format!("term {}: prefetch {}", order.term, request.epoch),
         rpc::CoordinatorMessageBody::Refused(error) => format!("term {}: refused: {error}", order.term),
         rpc::CoordinatorMessageBody::Command { deployment, command } => match command {
             rpc::AgentCommand::Deploy(deploy) => {
@@ -336,6 +339,8 @@ fn words(order: &CoordinatorMessage) -> String {
 
 fn said(report: &WorkerMessage) -> String {
     match report {
+        WorkerMessage::ShuttingDown { within_ms } => format!("shuts down within {within_ms} ms"),
+        WorkerMessage::Prefetched { epoch, .. } => format!("prefetched {epoch}"),
         WorkerMessage::Hello(hello) => format!("hello, boot {}, {:?}", hello.boot, hello.deployments),
         WorkerMessage::Heartbeat(_) => "heartbeat".into(),
         WorkerMessage::Event { deployment, event: rpc::DeploymentReport::Acked { epoch, subtask, state } } => {

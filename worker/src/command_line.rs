@@ -85,6 +85,9 @@ struct Args {
     /// `EDGEFLOW_SECRET_<NAME>`
     #[arg(long, value_name = "DIR")]
     secrets_dir: Option<PathBuf>,
+    /// After SIGTERM, how long to wait for the tasks to move to other workers before cancelling them; 0s exits at once
+    #[arg(long, value_name = "DURATION", default_value = "25s", value_parser = config::shutdown_timeout)]
+    shutdown_timeout: Duration,
     /// Allow connections to other machines without encryption
     #[arg(long)]
     insecure: bool,
@@ -142,7 +145,7 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
         .unavailable(|| "cannot start the runtime for async tasks (tokio)".into())?;
     let left = runtime.block_on(async {
         // Install the signal handlers first, so that a signal during startup is handled too.
-        let mut shutdown = std::pin::pin!(shutdown()?);
+        let mut shutdown = std::pin::pin!(shutdown(args.shutdown_timeout)?);
         let files = match (args.tls_cert, args.tls_key, args.tls_ca) {
             (Some(certificate), Some(key), Some(roots)) => Some(TlsFiles { certificate, key, roots }),
             _ => None,
@@ -160,7 +163,7 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
         };
         let ResolvedWorkerSetup { home, worker, tier, site, urls, coordinator, exchange } = tokio::select! {
             ready = given.settle(&clock) => ready?,
-            () = &mut shutdown => return Ok(0),
+            _ = &mut shutdown => return Ok(0),
         };
         let identity = WorkerHello {
             worker: worker.clone(),
@@ -174,6 +177,7 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
             data_address: config::data_address(args.data_address.as_deref(), exchange.local_addr())?,
             term: 0,
             deployments: Vec::new(),
+            prefetches: true,
         };
         let line = format!("ready worker={worker} data={}", identity.data_address);
         tracing::info!(worker = %worker, slots = identity.slots, memory_bytes, "connecting to {}", urls.join(", "));
@@ -217,18 +221,19 @@ fn print_line(line: &str) {
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 
-/// Resolves at SIGTERM or SIGINT. The handlers are in place when this returns.
-fn shutdown() -> Result<impl Future<Output = ()> + Send> {
+/// Resolves at SIGTERM or SIGINT, to the time that the tasks have to move. The handlers are in place when this returns.
+fn shutdown(timeout: Duration) -> Result<impl Future<Output = Duration> + Send> {
     let handler = |kind| signal(kind).unavailable(|| "cannot handle signals".into());
     let (mut terminate, mut interrupt) = (handler(SignalKind::terminate())?, handler(SignalKind::interrupt())?);
     // With a SIGXFSZ handler, exceeding the file size limit fails the write instead of killing the process.
     drop(handler(SignalKind::from_raw(libc::SIGXFSZ))?);
     Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
+        let within = tokio::select! {
+            _ = terminate.recv() => timeout,
+            _ = interrupt.recv() => Duration::ZERO,
+        };
         tracing::info!("shutting down");
+        within
     })
 }
 

@@ -59,6 +59,13 @@ pub fn backend(config: &BTreeMap<String, String>) -> Result<StateBackendKind, Er
     }
 }
 
+/// Parses `--shutdown-timeout`. A unit is required, because a plain number would mean milliseconds.
+pub fn shutdown_timeout(text: &str) -> std::result::Result<std::time::Duration, String> {
+    let ms = ef_proto::connector::parse_duration_ms(text).filter(|ms| *ms == 0 || text.contains(char::is_alphabetic));
+    ms.map(std::time::Duration::from_millis)
+        .ok_or_else(|| "expected a duration with a unit, such as 25s or 5min".into())
+}
+
 /// Parses `--memory` or `SET 'worker.memory'`: a size, or a share of the machine's memory. The default is half of that
 /// memory, at most [`MEMORY_BYTES_MAX_DEFAULT`].
 pub fn memory_bytes(text: Option<&str>, machine_bytes: u64) -> Result<u64, Error> {

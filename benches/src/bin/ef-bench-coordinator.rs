@@ -235,6 +235,7 @@ async fn worker(url: String, number: u32, slots: u32) -> Result<()> {
         data_address: format!("127.0.0.1:{}", 20_000 + number),
         term: 0,
         deployments: Vec::new(),
+        prefetches: false,
     };
     reports.send((&WorkerMessage::Hello(hello)).into()).await?;
     let mut client = AgentsClient::new(channel).max_decoding_message_size(64 << 20);

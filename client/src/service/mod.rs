@@ -10,6 +10,7 @@ use disk::Disk;
 use ef_coordinator::leader::{LeaderConfig, LeaderHandle};
 use ef_coordinator::uplink::UplinkConfig;
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::features::CLUSTER;
 use ef_proto::rpc::WorkerHello;
 use ef_tls::member::RenewalClocks;
 use ef_worker::agent::{LogBufferLayer, WorkerDataDir, WorkerHost, nonce};
@@ -56,6 +57,9 @@ pub fn run(runtime: &mut Builder, service: impl Future<Output = Result<(), Error
         _ => Exit::Failed(error.message),
     })
 }
+
+/// After SIGTERM, how long the jobs of `efctl serve` have for a last checkpoint.
+const LAST_CHECKPOINT: Duration = Duration::from_secs(10);
 
 /// The resource limits of the worker in `efctl serve` or on a fleet device, from the command line.
 pub struct Budget<'a> {
@@ -142,6 +146,7 @@ impl Service {
             data_address: String::new(),
             term: 0,
             deployments: Vec::new(),
+            prefetches: false,
         };
         let time = clock.clone();
         let worker = WorkerHost {
@@ -164,11 +169,12 @@ impl Service {
         };
         let mut failure = None;
         let ended = worker.run(ready, async {
-            failure = tokio::select! {
-                _ = terminate.recv() => None,
-                _ = interrupt.recv() => None,
-                error = fails => Some(error),
-            };
+            tokio::select! {
+                _ = terminate.recv() => return if CLUSTER { LAST_CHECKPOINT } else { Duration::ZERO },
+                _ = interrupt.recv() => {}
+                error = fails => failure = Some(error),
+            }
+            Duration::ZERO
         });
         let left = ended.await?;
         if left > 0 {

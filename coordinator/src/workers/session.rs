@@ -146,6 +146,7 @@ async fn greeting(reports: &mut Streaming<wire::Report>) -> Result<WorkerHello, 
         WorkerMessage::Heartbeat(_) => Err(refused("not a heartbeat")),
         WorkerMessage::Event { .. } => Err(refused("not an event")),
         WorkerMessage::Log { .. } => Err(refused("not log lines")),
+        WorkerMessage::ShuttingDown { .. } | WorkerMessage::Prefetched { .. } => Err(refused("not a report")),
     }
 }
 

@@ -29,6 +29,7 @@ pub(crate) fn hello(worker: &str) -> WorkerHello {
         data_address: "127.0.0.1:7000".into(),
         term: 3,
         deployments: Vec::new(),
+        prefetches: true,
     }
 }
 

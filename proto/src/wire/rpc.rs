@@ -63,6 +63,12 @@ impl From<&WorkerMessage> for wire::Report {
             WorkerMessage::Log { lines, lost } => {
                 report::Body::Log(wire::Log { lines: lines.iter().map(Into::into).collect(), lost: *lost })
             }
+            WorkerMessage::ShuttingDown { within_ms } => {
+                report::Body::ShuttingDown(wire::ShuttingDown { within_ms: *within_ms })
+            }
+            WorkerMessage::Prefetched { job, epoch } => {
+                report::Body::Prefetched(wire::Prefetched { job: job.0.clone(), epoch: epoch.0 })
+            }
         };
         wire::Report { body: Some(body) }
     }
@@ -72,7 +78,7 @@ impl TryFrom<wire::Report> for WorkerMessage {
     type Error = WireError;
 
     fn try_from(report: wire::Report) -> Result<WorkerMessage, WireError> {
-        Ok(match chosen(report.body, "body", "hello, heartbeat, event, log")? {
+        Ok(match chosen(report.body, "body", "hello, heartbeat, event, log, shutting_down, prefetched")? {
             report::Body::Hello(hello) => WorkerMessage::Hello(nested(hello, "hello")?),
             report::Body::Heartbeat(load) => WorkerMessage::Heartbeat(nested(load, "heartbeat")?),
             report::Body::Event(event) => WorkerMessage::Event {
@@ -85,6 +91,10 @@ impl TryFrom<wire::Report> for WorkerMessage {
                 .map_err(|fault| fault.within("event"))?,
             },
             report::Body::Log(log) => WorkerMessage::Log { lines: list(log.lines, "log.lines")?, lost: log.lost },
+            report::Body::ShuttingDown(wire::ShuttingDown { within_ms }) => WorkerMessage::ShuttingDown { within_ms },
+            report::Body::Prefetched(wire::Prefetched { job, epoch }) => {
+                WorkerMessage::Prefetched { job: JobId(job), epoch: Epoch(epoch) }
+            }
         })
     }
 }
@@ -101,6 +111,7 @@ message!(WorkerHello as Hello {
     data_address,
     term,
     deployments: list,
+    prefetches,
 });
 message!(HeldDeployment as Held { deployment: required, phase: known });
 message!(WorkerLoad as Load { cpu_millis, resident_bytes, subtasks: list });
@@ -298,14 +309,17 @@ impl From<&CoordinatorMessage> for wire::Order {
                 deleted_sites,
                 ended_jobs,
                 site_connected,
+                drains,
             } => order::Body::Welcome(wire::Welcome {
                 heartbeat_interval_ms: *heartbeat_interval_ms,
                 heartbeat_timeout_ms: *heartbeat_timeout_ms,
                 deleted_sites: deleted_sites.clone(),
                 ended_jobs: ended_jobs.clone(),
                 site_connected: *site_connected,
+                drains: *drains,
             }),
             CoordinatorMessageBody::Refused(error) => order::Body::Refused(error.into()),
+            CoordinatorMessageBody::Prefetch(request) => order::Body::Prefetch(request.as_ref().into()),
             CoordinatorMessageBody::Command { deployment, command } => order::Body::Command(wire::DeploymentCommand {
                 deployment: Some(deployment.into()),
                 command: Some(command.into()),
@@ -319,15 +333,17 @@ impl TryFrom<wire::Order> for CoordinatorMessage {
     type Error = WireError;
 
     fn try_from(order: wire::Order) -> Result<CoordinatorMessage, WireError> {
-        let body = match chosen(order.body, "body", "welcome, refused, command")? {
+        let body = match chosen(order.body, "body", "welcome, refused, command, prefetch")? {
             order::Body::Welcome(welcome) => CoordinatorMessageBody::Welcome {
                 heartbeat_interval_ms: welcome.heartbeat_interval_ms,
                 heartbeat_timeout_ms: welcome.heartbeat_timeout_ms,
                 deleted_sites: welcome.deleted_sites,
                 ended_jobs: welcome.ended_jobs,
                 site_connected: welcome.site_connected,
+                drains: welcome.drains,
             },
             order::Body::Refused(fault) => CoordinatorMessageBody::Refused(nested(fault, "refused")?),
+            order::Body::Prefetch(request) => CoordinatorMessageBody::Prefetch(Box::new(nested(request, "prefetch")?)),
             order::Body::Command(command) => CoordinatorMessageBody::Command {
                 deployment: required(command.deployment, "command.deployment")?,
                 command: AgentCommand::try_from(chosen(
@@ -398,6 +414,7 @@ message!(DeployRequest as Deploy {
     registry,
     models: or_default(nested),
 });
+message!(PrefetchRequest as Prefetch { job: id(JobId), epoch: id(Epoch), plan, state, files: list });
 message!(drain: bool => Stop { drain });
 
 impl From<&RegionPlacement> for wire::Placement {

@@ -99,6 +99,7 @@ impl SimCloudCoordinator {
             data_address: "w:1".into(),
             term: self.term,
             deployments: Vec::new(),
+            prefetches: false,
         };
         self.step(LeaderEvent::Connected { session: SessionId(self.session), hello }, now);
     }
@@ -150,6 +151,7 @@ impl SimCloudCoordinator {
         match effect {
             LeaderEffect::Propose { id, command } => return Some(LeaderEvent::Applied { id, command }),
             LeaderEffect::Send { session, order, .. } if session.0 == self.session => match order.body {
+                CoordinatorMessageBody::Prefetch(_) => unreachable!("the simulated worker does not offer to prefetch"),
                 CoordinatorMessageBody::Welcome { deleted_sites, site_connected, .. } => {
                     (self.deleted, self.site_connected) = (deleted_sites.into_iter().collect(), site_connected);
                 }

@@ -20,6 +20,8 @@ pub struct WorkerDataDir {
     pub work: PathBuf,
     /// Directory for connector data that must survive restarts of a job and of this process. Created on first use.
     pub durable: Option<PathBuf>,
+    /// Directory for the local copies of checkpoint files. Created on first use. None: no copies are kept.
+    pub state_copies: Option<PathBuf>,
     /// The free-space budget of the disk that holds this worker's work directories and durable connector data.
     pub room: DiskBudget,
     /// The directory lock, held for the lifetime of the process.
@@ -48,15 +50,22 @@ impl WorkerDataDir {
         }
         create_directory(&work).unavailable(failed)?;
         let durable = Some(directory.join("durable"));
-        let room = DiskBudget::on(directory, None);
-        Ok(WorkerDataDir { directory: Some(directory.to_path_buf()), work, durable, room, _lock: Some(lock) })
+        let (room, state_copies) = (DiskBudget::on(directory, None), Some(directory.join("state-copies")));
+        Ok(WorkerDataDir {
+            directory: Some(directory.to_path_buf()),
+            work,
+            durable,
+            state_copies,
+            room,
+            _lock: Some(lock),
+        })
     }
 
     /// Creates a data directory without a lock or a stored id, for an embedded worker that lives only as long as its
     /// coordinator. No other process may use the directories.
     pub fn passing(work: PathBuf, durable: Option<PathBuf>) -> WorkerDataDir {
         let room = DiskBudget::on(&work, None);
-        WorkerDataDir { directory: None, work, durable, room, _lock: None }
+        WorkerDataDir { directory: None, work, durable, state_copies: None, room, _lock: None }
     }
 
     /// Returns the worker's id, which is generated at its first start.

@@ -14,8 +14,10 @@ use crate::exchange::{GateRegistration, KeyGroupPartitioner, NetworkExchange, Ou
 use crate::expr::CompiledCalc;
 use crate::metrics::{LabelledMetrics, OperatorMetrics, OperatorRole, StallReasons, runs_task};
 use crate::module::LoadedModules;
-use crate::operator::{self, StateMigration, lookup_join::LookupJoinOperator};
-use crate::state::{DownloadedState, KeyedStateStore, StateStoreFactory, StoreRoot, download, rewrite, tempdir};
+use crate::operator::{self, BatchBudget, StateMigration, lookup_join::LookupJoinOperator};
+use crate::state::{
+    DownloadedState, JobStateCopies, KeyedStateStore, StateStoreFactory, StoreRoot, download, rewrite, tempdir,
+};
 use crate::task::{
     ExchangeOutput, InputGateTask, OperatorOrSink, OperatorOutputs, OutputEdge, OutputTarget, ParkedLateRows,
     ProcessingTimeClock, SourceEventTime, SourceTask, TaskControlMessage, TaskEventSender, TaskExit, TaskNode,
@@ -25,7 +27,7 @@ use crate::time::IdleEventTime;
 use ef_proto::checkpoint::{Manifest, OperatorState, SubtaskState};
 use ef_proto::connector::SinkConnector;
 use ef_proto::features::{CLUSTER, Feature};
-use ef_proto::ids::{DeploymentId, OperatorId, SubtaskId};
+use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
 use ef_proto::job_config::JobConfig;
 use ef_proto::keys::range_of;
 use ef_proto::plan::{self, Calc, EdgeOutput, OperatorKind, Plan, PlanOperator, Source, StateInheritance};
@@ -44,6 +46,8 @@ pub(super) struct DeploymentContext {
     pub clock: ProcessingTimeClock,
     /// The location of the job's checkpoints.
     pub root: StoreRoot,
+    /// This worker's copies of the files in `root`. None if it keeps none.
+    pub copies: Option<JobStateCopies>,
     /// The network exchange with other workers. None: all tasks run on this worker.
     pub exchange: Option<Arc<NetworkExchange>>,
     pub bridges: BridgeRegistry,
@@ -109,14 +113,16 @@ pub(super) async fn deploy(
     let held = Arc::new(held);
     let heirs = command.restore.as_mut().map(|manifest| manifest.inherit(&plan)).unwrap_or_default();
     let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
+    let copies = with.copies.clone().zip(command.restore.as_ref().map(|manifest| manifest.epoch));
     for (subtask, old) in to_download(&command, &plan, &wiring) {
         let name = format!("restore-{}-{}-{}", subtask.operator, subtask.index, old.index);
-        let part = download_boxed(with.root.clone(), old, held.scratch.path().join(name)).await;
+        let part = download_boxed(with.root.clone(), old, held.scratch.path().join(name), copies.clone()).await;
         restored
             .entry(subtask)
             .or_default()
             .push(part.map_err(|e| (subtask.operator, e.or_kind(ErrorKind::StateStore)))?);
     }
+    with.copies.iter().for_each(|copies| copies.pin(&[]));
     // Opening stores and reading model files blocks, so keep it off the async runtime's threads.
     let build = move || Builder::new(&with, &command, &plan, wiring, held, restored, heirs)?.build();
     let built = tokio::task::spawn_blocking(build).await;
@@ -130,8 +136,9 @@ fn download_boxed(
     root: StoreRoot,
     old: SubtaskState,
     directory: PathBuf,
+    copies: Option<(JobStateCopies, Epoch)>,
 ) -> Pin<Box<dyn Future<Output = Result<DownloadedState>> + Send>> {
-    Box::pin(async move { download(&root, old, directory).await })
+    Box::pin(async move { download(&root, old, directory, copies).await })
 }
 
 /// Lists the checkpointed state to download: pairs each subtask on this worker with each checkpointed subtask whose key
@@ -180,6 +187,7 @@ struct Builder<'a> {
     heirs: Vec<StateInheritance>,
     stores: StateStoreFactory,
     memory_share: usize,
+    batch_budget: BatchBudget,
     /// The number of completed checkpoints that the job retains.
     retained: usize,
     metered: Vec<LabelledMetrics>,
@@ -224,6 +232,7 @@ impl<'a> Builder<'a> {
             heirs,
             stores,
             memory_share,
+            batch_budget: BatchBudget::of_job(memory_bytes),
             retained,
             metered,
             stall_reasons,
@@ -471,7 +480,8 @@ impl<'a> Builder<'a> {
         };
         let outputs = self.outputs(op, subtask, subtasks)?;
         let restored = self.command.restore.as_ref().map(|manifest| manifest.epoch);
-        let node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
+        let mut node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
+        node.batch_budget = self.batch_budget;
         Ok(node.keyed(op.kind.has_state()).restored(restored))
     }
 

@@ -10,6 +10,7 @@ mod tests;
 
 use super::data_directory::WorkerDataDir;
 use super::link::{self, CoordinatorEndpoint, ReportStream};
+use super::local_recovery::LocalRecovery;
 use super::logs::LogBufferLayer;
 use super::run::{AgentContext, DeploymentAgent};
 use super::scratch::job_name;
@@ -82,12 +83,12 @@ pub struct WorkerHost {
 pub type SharedTaskMetrics = Arc<Mutex<BTreeMap<(JobId, u32), Arc<Mutex<Vec<LabelledMetrics>>>>>>;
 
 impl WorkerHost {
-    /// Runs the worker until `shutdown`, calling `ready` when the coordinator first accepts it. Returns the number of
-    /// deployed jobs (or parts of jobs) whose tasks did not stop in time.
+    /// Runs the worker until `shutdown`, calling `ready` when the coordinator first accepts it. `shutdown` yields how long
+    /// the coordinator may take to move the tasks. Returns the number of deployments whose tasks did not stop in time.
     pub async fn run(
         mut self,
         ready: &mut (dyn FnMut() + Send),
-        shutdown: impl Future<Output = ()> + Send,
+        shutdown: impl Future<Output = Duration> + Send,
     ) -> Result<usize> {
         self.identity.term = self.home.term()?;
         let boot = self.identity.boot;
@@ -95,19 +96,23 @@ impl WorkerHost {
         let (mut run, coordinator) = HostLoop::new(self, events, ready);
         let mut link = link::dial(coordinator, boot);
         let mut shutdown = std::pin::pin!(shutdown);
-        let mut leave_by = None;
+        let (mut is_draining, mut leave_by) = (false, None);
         while leave_by.is_none() || run.session.agents() > 0 {
             let (reports, wake_at) = (run.waiting_reports(), run.wake_at());
             tokio::select! {
-                () = &mut shutdown, if leave_by.is_none() => {
-                    leave_by = Some(Instant::now() + LEAVE);
-                    run.step(session::Event::Shutdown).await;
+                within = &mut shutdown, if !is_draining => {
+                    is_draining = true;
+                    run.step(session::Event::Drain { within_ms: within.as_millis() as u64 }).await;
                 }
+                (job, epoch) = run.recovery.prefetched() => run.step(session::Event::Prefetched { job, epoch }).await,
                 () = at(leave_by) => break,
                 Some(event) = link.recv() => run.link(event).await,
                 Some(event) = agents.recv() => run.agent(event).await,
                 permit = reserve_report(reports) => run.report(permit).await,
                 () = at(wake_at) => run.wake().await,
+            }
+            if run.session.is_shut_down() {
+                leave_by.get_or_insert_with(|| Instant::now() + LEAVE);
             }
         }
         let left = run.session.agents();
@@ -175,6 +180,7 @@ struct HostLoop<'a> {
     logs: LogBufferLayer,
     session: CoordinatorSession,
     agents: BTreeMap<DeploymentId, RunningAgent>,
+    recovery: LocalRecovery,
     /// The number of agents (controllers of one job's tasks) started so far.
     started: u64,
     events: mpsc::Sender<AgentEvent>,
@@ -210,12 +216,18 @@ impl<'a> HostLoop<'a> {
             bugs: host.bugs,
         };
         let run = HostLoop {
+            recovery: LocalRecovery::new(
+                host.home.state_copies.clone(),
+                host.home.work.clone(),
+                host.clock.steady_ms(),
+            ),
             home: Arc::new(host.home),
             agent_context: AgentContext {
                 config,
                 clock: host.task_clock,
                 exchange: host.exchange,
                 bridges: host.bridges,
+                copies: None,
             },
             session: CoordinatorSession::new(host.identity),
             used: (resources::usage().cpu_seconds, host.clock.steady_ms()),
@@ -259,6 +271,12 @@ impl<'a> HostLoop<'a> {
                 }
                 Action::StartAgent { deployment, deploy } => self.start(deployment, deploy),
                 Action::Command { deployment, command } => self.command(deployment, command),
+                Action::Prefetch(request) => {
+                    if CLUSTER {
+                        self.recovery.prefetch(*request, self.clock.steady_ms());
+                    }
+                    None
+                }
                 Action::DropAgent(deployment) => {
                     self.drop_agent(&deployment);
                     None
@@ -384,6 +402,7 @@ impl<'a> HostLoop<'a> {
         if self.heartbeat_at.is_some_and(|at| at <= now) {
             self.heartbeat_at = Some(now + self.heartbeat);
             self.heartbeat();
+            self.recovery.expire(self.clock.steady_ms());
         }
         self.step(session::Event::Tick).await;
     }
@@ -428,7 +447,8 @@ impl<'a> HostLoop<'a> {
         let number = self.started;
         let (region, incarnation) = (id.region, id.incarnation);
         tracing::info!(job = %id.job, region, %incarnation, slots = deploy.slots, "a deployment starts");
-        let mut agent = DeploymentAgent::start(id.clone(), self.agent_context.clone());
+        let copies = self.recovery.take_over(&id.job, self.clock.steady_ms());
+        let mut agent = DeploymentAgent::start(id.clone(), AgentContext { copies, ..self.agent_context.clone() });
         let (events, of) = (self.events.clone(), id.clone());
         tokio::spawn(async move {
             while let Some(event) = agent.events.recv().await {

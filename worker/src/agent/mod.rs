@@ -8,6 +8,7 @@ mod deploy;
 mod full_disk_notice;
 mod host;
 mod link;
+mod local_recovery;
 mod logs;
 mod models;
 mod run;

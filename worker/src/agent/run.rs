@@ -16,12 +16,12 @@ use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::exchange::NetworkExchange;
 use crate::metrics::{LabelledMetrics, StallReporter};
 use crate::model::ModelGeneration;
-use crate::state::{StagedSnapshot, StoreRoot, UploadOrigin, upload};
+use crate::state::{JobStateCopies, StagedSnapshot, StoreRoot, UploadOrigin, upload};
 use crate::task::{ProcessingTimeClock, SubtaskSnapshot, TaskControlMessage, TaskToAgentEvent};
 use ef_proto::checkpoint::SubtaskState;
 use ef_proto::counters::Counter;
 use ef_proto::features::{CLUSTER, Feature};
-use ef_proto::ids::{DeploymentId, Epoch, OperatorId};
+use ef_proto::ids::{DeploymentId, Epoch, JobId, OperatorId};
 use ef_proto::model::ModelAssignment;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::{AgentCommand, DeployRequest, DeploymentReport, SubtaskStallKind};
@@ -53,6 +53,8 @@ pub struct AgentContext {
     /// The network exchange with other workers, shared by all jobs. None if there are no other workers.
     pub exchange: Option<Arc<NetworkExchange>>,
     pub bridges: BridgeRegistry,
+    /// This worker's copies of the job's state files. None if it keeps none.
+    pub copies: Option<JobStateCopies>,
 }
 
 /// Controls one run of a job's tasks on this worker: starts and cancels them, relays checkpoint messages and uploads snapshots.
@@ -173,8 +175,12 @@ impl DeploymentAgent {
                 }
                 self.control(&TaskControlMessage::Trigger(epoch, generation));
             }
-            AgentCommand::Complete { epoch } => self.control(&TaskControlMessage::Complete(epoch)),
+            AgentCommand::Complete { epoch } => {
+                self.control(&TaskControlMessage::Complete(epoch));
+                self.prune(move |copies| copies.completed(epoch));
+            }
             AgentCommand::Abort { epoch } => {
+                self.prune(move |copies| copies.aborted(epoch));
                 self.abandon(epoch);
                 self.control(&TaskControlMessage::Abort(epoch));
             }
@@ -187,10 +193,23 @@ impl DeploymentAgent {
             AgentCommand::Cancel => self.cancel(),
             AgentCommand::End => {
                 self.last.store(true, Ordering::Release);
+                self.prune(|copies| copies.completed(Epoch(u64::MAX)));
                 self.cancel();
             }
         }
         Vec::new()
+    }
+
+    /// The local copies of the job's state files, if the job can have any.
+    fn copies(&self) -> Option<JobStateCopies> {
+        self.agent_context.copies.clone().filter(|_| cfg!(feature = "rocksdb"))
+    }
+
+    /// Deletes obsolete local copies of state files, in the background because that can block.
+    fn prune(&self, delete: impl FnOnce(&JobStateCopies) + Send + 'static) {
+        if let Some(copies) = self.copies().filter(|copies| !copies.is_empty()) {
+            tokio::task::spawn_blocking(move || delete(&copies));
+        }
     }
 
     /// Starts loading the ML model versions that the coordinator has newly assigned to the job, replacing any other
@@ -242,12 +261,22 @@ impl DeploymentAgent {
         // A duplicate `DeployRequest` is ignored.
         let Some(tasks) = self.tasks.take() else { return };
         let (id, last) = (self.id.clone(), self.last.clone());
-        let AgentContext { config, clock, exchange, bridges } = self.agent_context.clone();
+        let AgentContext { config, clock, exchange, bridges, .. } = self.agent_context.clone();
+        let copies = self.copies();
         self.stage = AgentStage::Starting(tokio::spawn(async move {
-            let root =
-                open(&command, &id).await.map_err(|error| (OperatorId(0), error.or_kind(ErrorKind::StateStore)))?;
-            let with =
-                DeploymentContext { id, config, clock, root: root.clone(), exchange, bridges, events: tasks, last };
+            let root = open_job_root(command.plan.clone(), command.state.clone(), &id.job).await;
+            let root = root.map_err(|error| (OperatorId(0), error.or_kind(ErrorKind::StateStore)))?;
+            let with = DeploymentContext {
+                id,
+                config,
+                clock,
+                root: root.clone(),
+                copies,
+                exchange,
+                bridges,
+                events: tasks,
+                last,
+            };
             let (started, metered, models) = deploy(with, command).await?;
             Ok(DeployedTasks { root, started, metered, models: models.map(Box::new) })
         }));
@@ -296,6 +325,7 @@ impl DeploymentAgent {
     /// Acknowledges a subtask's snapshot: at once if it has no state files (any state is small enough to be sent with the ack),
     /// otherwise after its files are uploaded.
     fn acknowledge(&mut self, epoch: Epoch, node: SubtaskSnapshot) -> Option<DeploymentReport> {
+        let copies = self.copies();
         let AgentStage::Deployed { job, uploads } = &mut self.stage else { return None };
         let SubtaskSnapshot { subtask, blob, staged, contents } = node;
         let Some(staged) = staged else {
@@ -315,7 +345,7 @@ impl DeploymentAgent {
         };
         let upload = tokio::spawn(async move {
             let sequence = staged.sequence;
-            let upload = upload_boxed(root.clone(), staged, origin);
+            let upload = upload_boxed(root.clone(), staged, origin, copies);
             let event = match reporting_stalls(upload, || root.last_error(), &server).await {
                 Ok(mut state) => {
                     // Send the uploaded files' names to the task before acknowledging the checkpoint: its state store
@@ -339,14 +369,14 @@ impl DeploymentAgent {
 }
 
 /// Opens the job's checkpoint location, as given by the coordinator.
-async fn open(command: &DeployRequest, id: &DeploymentId) -> Result<StoreRoot> {
-    let (plan, state, job) = (command.plan.clone(), command.state.clone(), id.job.0.clone());
+pub(super) async fn open_job_root(plan: Vec<u8>, state: String, job: &JobId) -> Result<StoreRoot> {
+    let (shown, job) = (state.clone(), job.0.clone());
     // Opening a directory on a network file system can block.
     let opening = tokio::task::spawn_blocking(move || {
         let options = StoreOptions::parse(&Plan::decode(&plan)?.config)?;
         Ok(StoreRoot::open(&StoreLocation::parse(&state)?, &options, RetryBudget::Full)?.below("jobs").below(&job))
     });
-    opening.await.map_err(|e| Error::new(ErrorCode::Internal, format!("opening `{}`: {e}", command.state)))?
+    opening.await.map_err(|e| Error::new(ErrorCode::Internal, format!("opening `{shown}`: {e}")))?
 }
 
 /// Waits until the tasks have started or failed to start. Never resolves in any other stage.
@@ -403,8 +433,9 @@ fn upload_boxed(
     root: StoreRoot,
     staged: StagedSnapshot,
     origin: UploadOrigin,
+    copies: Option<JobStateCopies>,
 ) -> Pin<Box<dyn Future<Output = Result<SubtaskState>> + Send>> {
-    Box::pin(async move { upload(&root, staged, origin).await })
+    Box::pin(async move { upload(&root, staged, origin, copies).await })
 }
 
 /// Converts a task's panic, which is a bug in EdgeFlow, to an error that fails the job.

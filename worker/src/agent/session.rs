@@ -12,6 +12,8 @@
 //!   the job have exited, or after [`LEAVE_MS`], because a task that hangs in a system call may never exit.
 //! - A deployment is forgotten only once it was cancelled and its tasks have exited: a failure is resent until the
 //!   coordinator has cancelled the deployment.
+//! - A draining worker shuts down as soon as it has no deployments, or nothing can move them: the coordinator is
+//!   unreachable or too old, or the time is up.
 
 mod deployment;
 #[cfg(test)]
@@ -21,8 +23,8 @@ use deployment::{DeploymentStage, TrackedDeployment};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId};
 use ef_proto::rpc::{
-    self, AgentCommand, CoordinatorMessage, CoordinatorMessageBody, DeployRequest, HeldDeployment, WorkerHello,
-    WorkerMessage,
+    self, AgentCommand, CoordinatorMessage, CoordinatorMessageBody, DeployRequest, HeldDeployment, PrefetchRequest,
+    WorkerHello, WorkerMessage,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -45,6 +47,15 @@ pub enum Event {
     },
     /// The controller (agent) of a job's tasks ended without reporting `Stopped`, which is a bug.
     AgentLost(DeploymentId),
+    /// The download that `Action::Prefetch` requested has ended.
+    Prefetched {
+        job: JobId,
+        epoch: Epoch,
+    },
+    /// The process is to exit within this time. The coordinator is asked to move the tasks first.
+    Drain {
+        within_ms: u64,
+    },
     /// The process is shutting down: all tasks are cancelled and further commands are ignored.
     Shutdown,
     /// Timer event; must be delivered at [`CoordinatorSession::wake_at`].
@@ -78,6 +89,8 @@ pub enum Action {
         deployment: DeploymentId,
         command: AgentCommand,
     },
+    /// Download these state files in the background, then respond with `Event::Prefetched`.
+    Prefetch(Box<PrefetchRequest>),
     /// Drop the controller (agent) of a job's tasks, which have all exited.
     DropAgent(DeploymentId),
     /// Log a warning.
@@ -99,6 +112,11 @@ enum QueuedReport {
     Stopped(DeploymentId),
     CheckpointWanted(DeploymentId),
     Prepared(DeploymentId),
+    /// Neither of these is resent on a new stream: a prefetch is optional, and a draining worker does not reconnect.
+    Prefetched(JobId, Epoch),
+    ShuttingDown {
+        within_ms: u64,
+    },
 }
 
 /// The progress of the handshake on the worker's stream to the coordinator.
@@ -126,6 +144,10 @@ pub struct CoordinatorSession {
     deployments: BTreeMap<DeploymentId, TrackedDeployment>,
     outbox: VecDeque<QueuedReport>,
     queued: BTreeSet<QueuedReport>,
+    /// Whether the coordinator moves the tasks of a worker that is shutting down.
+    coordinator_drains: bool,
+    /// While the worker is draining: when it shuts down at the latest.
+    drain_by_ms: Option<u64>,
     shutdown: bool,
     /// The names of the deleted edge sites, and whether any edge site is connected.
     sites: (Vec<String>, bool),
@@ -142,6 +164,8 @@ impl CoordinatorSession {
             deployments: BTreeMap::new(),
             outbox: VecDeque::new(),
             queued: BTreeSet::new(),
+            coordinator_drains: false,
+            drain_by_ms: None,
             shutdown: false,
             sites: (Vec::new(), false),
         }
@@ -166,15 +190,31 @@ impl CoordinatorSession {
             }
             Event::Agent { deployment, event } => self.agent(&deployment, event, now_ms, &mut out),
             Event::AgentLost(deployment) => self.agent_lost(&deployment, now_ms, &mut out),
+            Event::Prefetched { job, epoch } => self.queue_report(QueuedReport::Prefetched(job, epoch)),
+            Event::Drain { within_ms } => {
+                self.drain_by_ms = Some(now_ms.saturating_add(within_ms));
+                if self.coordinator_drains && within_ms > 0 {
+                    self.queue_report(QueuedReport::ShuttingDown { within_ms });
+                }
+            }
             Event::Shutdown => self.shut_down(now_ms, &mut out),
             Event::Tick => self.tick(now_ms, &mut out),
+        }
+        let can_move = self.coordinator_drains && self.stream == HandshakeState::Welcomed;
+        if self.drain_by_ms.is_some_and(|by_ms| self.deployments.is_empty() || !can_move || now_ms >= by_ms) {
+            self.shut_down(now_ms, &mut out);
         }
         out
     }
 
+    /// Whether all tasks have been cancelled for good. The process may exit once they have stopped.
+    pub fn is_shut_down(&self) -> bool {
+        self.shutdown
+    }
+
     /// When a `Tick` is needed next.
     pub fn wake_at(&self) -> Option<u64> {
-        self.deployments.values().filter_map(TrackedDeployment::late_at).min()
+        self.deployments.values().filter_map(TrackedDeployment::late_at).chain(self.drain_by_ms).min()
     }
 
     /// The number of deployed jobs (or parts of jobs) whose tasks have not exited yet.
@@ -225,6 +265,8 @@ impl CoordinatorSession {
     fn report(&self, item: QueuedReport) -> Option<WorkerMessage> {
         let held = |id: &DeploymentId| self.deployments.get(id).map(|held| &held.said);
         let (deployment, event) = match item {
+            QueuedReport::Prefetched(job, epoch) => return Some(WorkerMessage::Prefetched { job, epoch }),
+            QueuedReport::ShuttingDown { within_ms } => return Some(WorkerMessage::ShuttingDown { within_ms }),
             QueuedReport::Running(id) => held(&id)?.running.then_some((id, rpc::DeploymentReport::Running))?,
             QueuedReport::Ended(id, subtask) => {
                 let ended = held(&id)?.ended.contains(&subtask);
@@ -288,6 +330,7 @@ impl CoordinatorSession {
                 CoordinatorMessageBody::Command { deployment, .. } => {
                     Action::Warn { job: Some(deployment.job), message }
                 }
+                CoordinatorMessageBody::Prefetch(request) => Action::Warn { job: Some(request.job), message },
                 CoordinatorMessageBody::Refused(_) => unreachable!("handled above"),
             });
         }
@@ -318,8 +361,10 @@ impl CoordinatorSession {
                 deleted_sites,
                 mut ended_jobs,
                 site_connected,
+                drains,
                 ..
             } => {
+                self.coordinator_drains = drains;
                 self.stream = HandshakeState::Welcomed;
                 self.queue_all_reports();
                 out.push(Action::Welcomed { heartbeat_interval_ms });
@@ -336,6 +381,7 @@ impl CoordinatorSession {
                 }
             }
             CoordinatorMessageBody::Refused(error) => self.refused(error, now_ms, out),
+            CoordinatorMessageBody::Prefetch(request) => out.push(Action::Prefetch(request)),
             CoordinatorMessageBody::Command { deployment, command } => match command {
                 AgentCommand::Deploy(deploy) => self.deploy(deployment, deploy, now_ms, out),
                 AgentCommand::Cancel | AgentCommand::End => self.cancel_by(command, &deployment, now_ms, out),
@@ -449,8 +495,7 @@ impl CoordinatorSession {
     }
 
     fn shut_down(&mut self, now_ms: u64, out: &mut Vec<Action>) {
-        self.shutdown = true;
-        self.waiting = None;
+        (self.shutdown, self.drain_by_ms, self.waiting) = (true, None, None);
         let ids: Vec<DeploymentId> = self.deployments.keys().cloned().collect();
         for id in ids {
             let held = &self.deployments[&id];

@@ -2,7 +2,7 @@
 
 use super::state::AnyKeyedState;
 use crate::connector::PublishProgress;
-use crate::error::{ErrorContext, Result};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
 use crate::time::IdleEventTime;
@@ -25,6 +25,48 @@ pub trait OutputCollector {
     /// Sends rows to the main output. Empty batches are dropped by the receiver, so operators need not check for them.
     fn emit(&mut self, batch: RecordBatch) -> Result<()> {
         self.emit_to(EdgeOutput::Main, batch)
+    }
+
+    /// The limit for one batch of this operator's output. An operator whose results can be far larger than its state checks
+    /// it while building them.
+    fn budget(&self) -> BatchBudget {
+        BatchBudget::UNLIMITED
+    }
+}
+
+/// The memory that one output batch may take, in bytes. A job that exceeds it fails, before it exhausts the worker's memory.
+#[derive(Clone, Copy, Debug)]
+pub struct BatchBudget(usize);
+
+impl BatchBudget {
+    pub const UNLIMITED: BatchBudget = BatchBudget(usize::MAX);
+
+    /// The budget in a job that has this much of the worker's memory. A small share still allows an ordinary batch.
+    pub fn of_job(memory_bytes: u64) -> BatchBudget {
+        BatchBudget(usize::try_from(memory_bytes).unwrap_or(usize::MAX).max(64 << 20))
+    }
+
+    /// Raises the budget for an operator that receives a batch of this size: passing rows on is not its fault.
+    pub fn admit_input(&mut self, bytes: usize) {
+        self.0 = self.0.max(bytes.saturating_mul(2));
+    }
+
+    pub fn check(self, bytes: usize) -> Result<()> {
+        if bytes <= self.0 {
+            return Ok(());
+        }
+        let message = format!(
+            "one batch of the operator's results takes more than the job's share of worker.memory ({} MB); make its rows \
+             smaller, for example by bounding the frame of LISTAGG or ARRAY_AGG, or give the worker more memory",
+            self.0 >> 20
+        );
+        Err(Error::new(ErrorCode::Unavailable, message))
+    }
+
+    /// Takes the memory of these columns out of the budget, which `used` has already drawn on.
+    pub fn spend(self, used: &mut usize, columns: &[ArrayRef]) -> Result<()> {
+        *used += columns.iter().map(|column| column.get_buffer_memory_size()).sum::<usize>();
+        self.check(*used)
     }
 }
 

@@ -52,7 +52,9 @@ pub mod window_assign;
 pub mod window_join;
 pub mod window_top_n;
 
-pub use contract::{CheckpointPublisher, OperatorContext, OutputCollector, StreamOperator, UntimelyRowCounts};
+pub use contract::{
+    BatchBudget, CheckpointPublisher, OperatorContext, OutputCollector, StreamOperator, UntimelyRowCounts,
+};
 pub use state_migration::StateMigration;
 
 use broadcast_join::BroadcastJoinOperator;

@@ -3,7 +3,9 @@
 //! Keys start with the key group as u16 big endian, so that a range of key groups is a range of keys. State is only
 //! ever rebuilt from a completed checkpoint, never from a live directory.
 
+mod download;
 pub mod durable;
+mod local_copies;
 pub mod memory;
 pub mod restore;
 mod rewrite;
@@ -13,12 +15,14 @@ pub mod snapshot;
 mod stores;
 pub mod upload;
 
+pub use download::{download, prefetch};
 pub use ef_connectors::staged::{DiskSyncStatus, DownloadedState, StagedContent, StagedFile, StagedSnapshot, tempdir};
 pub use ef_store::StoreRoot;
+pub use local_copies::{JobStateCopies, LocalStateCopies};
 pub use memory::MemoryStore;
 pub use rewrite::rewrite;
 pub use stores::StateStoreFactory;
-pub use upload::{UploadOrigin, download, upload};
+pub use upload::{UploadOrigin, upload};
 
 use crate::error::Result;
 

@@ -6,45 +6,29 @@
 
 use super::{
     DiskSyncStatus, DownloadedState, KeyedStateStore, StagedContent, StagedFile, StagedSnapshot, StateStoreKind,
-    StoreVisitor, restore, tempdir,
+    StoreVisitor, tempdir,
 };
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{
-    BlockBasedOptions, Cache, DB, DBCompressionType, LogLevel, Options, ReadOptions, SstFileWriter, WriteBatch,
-    WriteBufferManager, WriteOptions,
-};
+use rocksdb::{DB, Options, ReadOptions, WriteBatch, WriteOptions};
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
+mod options;
+mod recovery;
 #[cfg(test)]
 mod tests;
+
+pub use options::RocksSharedMemory;
+use options::options;
 
 /// The size at which a write batch is passed to RocksDB.
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of keys per multi-get, which bounds the number of pinned blocks.
 const LOOKUPS: usize = 512;
-/// The target SST size: small enough for a single-part upload, with a margin for what compaction adds.
-const SST_BYTES: u64 = 32 << 20;
-
-/// The memory shared by all RocksDB databases of a worker: one block cache, to which the memtables are also charged.
-pub struct RocksSharedMemory {
-    cache: Cache,
-    buffers: WriteBufferManager,
-    memtable_bytes: usize,
-}
-
-impl RocksSharedMemory {
-    /// `memory_bytes` bounds memtables, blocks, indexes and filters together.
-    pub fn new(memory_bytes: usize) -> RocksSharedMemory {
-        let cache = Cache::new_lru_cache(memory_bytes);
-        let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(memory_bytes / 2, false, cache.clone());
-        RocksSharedMemory { cache, buffers, memtable_bytes: (memory_bytes / 8).clamp(1 << 20, 64 << 20) }
-    }
-}
 
 /// One subtask's keyed state in its own RocksDB database.
 pub struct RocksStore {
@@ -97,71 +81,6 @@ impl RocksStore {
             unconfirmed: BTreeMap::new(),
             synced: DiskSyncStatus::default(),
         })
-    }
-
-    /// Restores a store from the state of the checkpointed subtasks (`parents`), limited to `key_groups`. If a single
-    /// subtask had exactly these key groups, its files are opened as they are and reused by the next checkpoint.
-    /// Otherwise the entries are rewritten.
-    pub fn restore(
-        directory: PathBuf,
-        db_uid: String,
-        key_groups: Range<u16>,
-        shared: Arc<RocksSharedMemory>,
-        parents: &[DownloadedState],
-    ) -> Result<RocksStore> {
-        let mut parents: Vec<&DownloadedState> =
-            parents.iter().filter(|parent| !parent.state.keyed.is_empty()).collect();
-        if let [parent] = parents[..]
-            && parent.state.layout == KeyedStateLayout::RocksDb
-            && parent.state.key_groups == key_groups
-        {
-            let db = directory.join("db");
-            link_files(parent, &db)?;
-            let mut store = RocksStore::open(directory, db_uid, key_groups, shared)?;
-            store.confirmed = by_name(parent.state.keyed.clone());
-            return Ok(store);
-        }
-        let mut store = RocksStore::open(directory, db_uid, key_groups.clone(), shared)?;
-        // The checkpointed subtasks (`parents`) hold disjoint key groups, so sorting them yields sorted entries.
-        parents.sort_by_key(|parent| parent.state.key_groups.start);
-        if parents.iter().all(|parent| parent.state.layout == KeyedStateLayout::RocksDb) {
-            store.ingest(&parents, &key_groups)?;
-        } else {
-            for parent in parents {
-                restore::entries(parent, &key_groups, &mut |key, value| store.put(key, value).map(|()| true))?;
-            }
-        }
-        Ok(store)
-    }
-
-    /// Writes sorted entries straight into SSTs: no memtable, no compaction.
-    fn ingest(&mut self, parents: &[&DownloadedState], key_groups: &Range<u16>) -> Result<()> {
-        let options = options(&self.shared);
-        let failed = || "cannot rewrite restored state".to_string();
-        let mut paths: Vec<PathBuf> = Vec::new();
-        let mut writer: Option<SstFileWriter<'_>> = None;
-        for parent in parents {
-            restore::entries(parent, key_groups, &mut |key, value| {
-                if writer.as_ref().is_some_and(|writer| writer.file_size() >= SST_BYTES) {
-                    writer.take().map_or(Ok(()), |mut full| full.finish()).unavailable(failed)?;
-                }
-                if writer.is_none() {
-                    paths.push(self.directory.path().join(format!("{:06}.ingest", paths.len())));
-                    let next = SstFileWriter::create(&options);
-                    next.open(paths.last().expect("just pushed")).unavailable(failed)?;
-                    writer = Some(next);
-                }
-                writer.as_mut().expect("just opened").put(key, value).unavailable(failed)?;
-                Ok(true)
-            })?;
-        }
-        writer.take().map_or(Ok(()), |mut last| last.finish()).unavailable(failed)?;
-        if paths.is_empty() {
-            return Ok(());
-        }
-        let mut ingestion = rocksdb::IngestExternalFileOptions::default();
-        ingestion.set_move_files(true);
-        self.db.ingest_external_file_opts(&ingestion, paths).unavailable(failed)
     }
 
     fn flush_batch(&mut self) -> Result<()> {
@@ -284,21 +203,8 @@ impl KeyedStateStore for RocksStore {
 
 /// Indexes the reusable files by name. Only SSTs are immutable; MANIFEST and CURRENT keep changing.
 fn by_name(files: Vec<StateFile>) -> HashMap<String, StateFile> {
-    let ssts = files.into_iter().filter(|file| file.name.ends_with(".sst"));
+    let ssts = files.into_iter().filter(StateFile::is_sst);
     ssts.map(|file| (file.name.clone(), file)).collect()
-}
-
-/// Moves downloaded files into the database directory: SSTs are immutable and hard-linked, other files are copied.
-fn link_files(parent: &DownloadedState, db: &Path) -> Result<()> {
-    let failed = || format!("cannot restore RocksDB's files to `{}`", db.display());
-    std::fs::create_dir_all(db).unavailable(failed)?;
-    for file in &parent.state.keyed {
-        let (from, to) = (parent.directory.path().join(&file.name), db.join(&file.name));
-        if !(file.name.ends_with(".sst") && std::fs::hard_link(&from, &to).is_ok()) {
-            std::fs::copy(&from, &to).unavailable(failed)?;
-        }
-    }
-    Ok(())
 }
 
 /// Visits the entries of a downloaded RocksDB that belong to `key_groups`, in key order.
@@ -326,39 +232,4 @@ fn scan(db: &DB, from: &[u8], to: &[u8], visit: StoreVisitor<'_>) -> Result<()> 
         entries.next();
     }
     entries.status().unavailable(|| "cannot scan state in RocksDB".into())
-}
-
-fn options(shared: &RocksSharedMemory) -> Options {
-    let mut tables = BlockBasedOptions::default();
-    tables.set_block_cache(&shared.cache);
-    // An uncached lookup reads and searches one block, so use small blocks, as long as their index fits in the cache.
-    tables.set_block_size(4 << 10);
-    tables.set_format_version(6);
-    tables.set_bloom_filter(10.0, false);
-    tables.set_optimize_filters_for_memory(true);
-    // Count indexes and filters against the block cache's capacity, and pin those of the newest files.
-    tables.set_cache_index_and_filter_blocks(true);
-    tables.set_cache_index_and_filter_blocks_with_high_priority(true);
-    tables.set_pin_l0_filter_and_index_blocks_in_cache(true);
-
-    let mut options = Options::default();
-    options.create_if_missing(true);
-    options.set_block_based_table_factory(&tables);
-    options.set_write_buffer_manager(&shared.buffers);
-    options.set_write_buffer_size(shared.memtable_bytes);
-    options.set_max_write_buffer_number(4);
-    options.set_memtable_prefix_bloom_ratio(0.05);
-    options.set_memtable_whole_key_filtering(true);
-    // Only one thread writes to each database.
-    options.set_allow_concurrent_memtable_write(false);
-    options.set_max_background_jobs(2);
-    options.set_level_compaction_dynamic_level_bytes(true);
-    options.set_target_file_size_base(SST_BYTES);
-    // Disable compression: keys and counters compress poorly, and each point lookup would have to decompress a block.
-    options.set_compression_type(DBCompressionType::None);
-    options.set_max_open_files(256);
-    options.set_keep_log_file_num(1);
-    options.set_log_level(LogLevel::Warn);
-    options.set_stats_dump_period_sec(0);
-    options
 }

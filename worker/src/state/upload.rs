@@ -1,12 +1,12 @@
-//! Uploads snapshots to the object store and downloads them, with create-only puts and a CRC32 and length for every object.
+//! Uploads snapshots to the object store, with create-only puts and a CRC32 and length for every object.
 //!
 //! Objects are never overwritten or deleted here; the leader's garbage collection finds the leftovers of failed
 //! checkpoints by name. Once `upload` returns, the objects survive a power loss. `ef_store` limits concurrent transfers
 //! and their memory for the whole worker.
 
-use super::{DownloadedState, StagedContent, StagedFile, StagedSnapshot, durable, tempdir};
+use super::{JobStateCopies, StagedContent, StagedFile, StagedSnapshot, durable};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
-use ef_proto::checkpoint::{StateFile, SubtaskState, path};
+use ef_proto::checkpoint::{KeyedStateLayout, StateFile, SubtaskState, path};
 use ef_proto::ids::{Epoch, Incarnation, OperatorId};
 use ef_store::{CreateOutcome, StoreRoot};
 use futures::{StreamExt, TryStreamExt};
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 mod tests;
 
 /// The number of a subtask's files in flight at once: enough to keep a link busy with small files.
-const PARALLEL: usize = 4;
+pub(super) const PARALLEL: usize = 4;
 
 /// The subtask and checkpoint that uploaded state files belong to, which become part of their paths in the object store.
 #[derive(Clone, Copy, Debug)]
@@ -30,9 +30,24 @@ pub struct UploadOrigin {
 }
 
 /// Uploads the new files of a snapshot. The caller must add the operator's non-keyed state to the result, and notify
-/// the state store of the upload.
-pub async fn upload(root: &StoreRoot, staged: StagedSnapshot, origin: UploadOrigin) -> Result<SubtaskState> {
-    upload_with(root, staged, origin, durable::sync).await
+/// the state store of the upload. RocksDB's SSTs are also kept in `copies`.
+pub async fn upload(
+    root: &StoreRoot,
+    mut staged: StagedSnapshot,
+    origin: UploadOrigin,
+    copies: Option<JobStateCopies>,
+) -> Result<SubtaskState> {
+    let copies = copies.filter(|_| staged.layout == KeyedStateLayout::RocksDb);
+    let directory = staged.directory.take();
+    let state = upload_with(root, staged, origin, durable::sync).await?;
+    let (Some(copies), Some(directory)) = (copies, directory) else { return Ok(state) };
+    blocking(move || {
+        for file in state.keyed.iter().filter(|file| file.is_sst()) {
+            copies.keep(&directory.path().join(&file.name), file, origin.epoch);
+        }
+        Ok(state)
+    })
+    .await
 }
 
 async fn upload_with(
@@ -122,7 +137,7 @@ fn link(from: &Path, target: &Path) -> Result<Option<(u64, u32)>> {
 }
 
 /// Length and crc32 of a file.
-fn checksum(path: &Path) -> Result<(u64, u32)> {
+pub(super) fn checksum(path: &Path) -> Result<(u64, u32)> {
     let failed = || format!("cannot read `{}`", path.display());
     let mut file = File::open(path).unavailable(failed)?;
     let (mut crc, mut length, mut buffer) = (crc32fast::Hasher::new(), 0, vec![0; 256 << 10]);
@@ -137,60 +152,7 @@ fn checksum(path: &Path) -> Result<(u64, u32)> {
     }
 }
 
-/// Downloads a subtask's keyed files into `directory`, which is created.
-pub async fn download(root: &StoreRoot, state: SubtaskState, directory: PathBuf) -> Result<DownloadedState> {
-    std::fs::create_dir_all(&directory).unavailable(|| format!("cannot create `{}`", directory.display()))?;
-    let directory = tempdir::OwnedTempDir::new(directory);
-    for file in &state.keyed {
-        let plain = !file.name.is_empty() && !file.name.contains(['/', '\\']) && !file.name.starts_with('.');
-        if !plain {
-            return Err(Error::corrupt(format!(
-                "the checkpoint names a state file `{}`; a plain name is expected, not a path",
-                file.name
-            )));
-        }
-    }
-    // Each download owns its data: the compiler cannot prove that a stream of borrowing futures is `Send`.
-    let downloads = state.keyed.clone().into_iter().map(|file| {
-        let (root, target) = (root.clone(), directory.path().join(&file.name));
-        async move {
-            // Hard-link local SSTs: they are immutable, and RocksDB deletes only its own link.
-            if let Some(local) = root.local.clone()
-                && file.name.ends_with(".sst")
-            {
-                let (from, to, file) = (local.join(&file.path), target.clone(), file.clone());
-                if blocking(move || linked(&from, &to, &file)).await? {
-                    return Ok(());
-                }
-            }
-            ef_store::fetch(&root, &file, &target).await.map_err(|error| match error.code {
-                // The checkpoint manifest lists the file, so a missing file means a corrupt checkpoint.
-                ErrorCode::NotFound => Error::corrupt(error.message),
-                code => Error::new(code, error.message),
-            })
-        }
-    });
-    futures::stream::iter(downloads).buffer_unordered(PARALLEL).try_collect::<()>().await?;
-    Ok(DownloadedState { state, directory })
-}
-
-/// Hard-links the object `from` to `to` and verifies its checksum. Returns false if linking is not possible.
-fn linked(from: &Path, to: &Path, file: &StateFile) -> Result<bool> {
-    if std::fs::hard_link(from, to).is_err() {
-        return Ok(false); // fall back to a copy, which reports any real error
-    }
-    let found = checksum(to)?;
-    if found != (file.bytes, file.crc32) {
-        let ((bytes, crc32), from) = (found, from.display());
-        return Err(Error::corrupt(format!(
-            "state file `{from}` is damaged: it has {bytes} bytes with the crc32 {crc32:08x} instead of {} with {:08x}",
-            file.bytes, file.crc32
-        )));
-    }
-    Ok(true)
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work)
         .await
         .internal(|| "the thread that reads state files ended unexpectedly".into())?

@@ -9,7 +9,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::exchange::InputGate;
 use crate::frame::{CheckpointBarrier, END_OF_TIME};
 use crate::metrics::OperatorMetrics;
-use crate::operator::{CheckpointPublisher, OperatorContext, StreamOperator, UntimelyRowCounts};
+use crate::operator::{BatchBudget, CheckpointPublisher, OperatorContext, StreamOperator, UntimelyRowCounts};
 use crate::state::{KeyedStateStore, StateStoreKind};
 use arrow_array::RecordBatch;
 use ef_proto::checkpoint::{StateFile, StateSummary};
@@ -37,6 +37,7 @@ pub struct TaskNode {
     pub outputs: OperatorOutputs,
     /// The operator's memory limit in bytes. Above it, the operator spills (disk store) or fails (memory store).
     pub memory_share: usize,
+    pub batch_budget: BatchBudget,
     /// Bytes that new rows may add to the state before it is measured again.
     growth_allowance: usize,
     /// Whether the operator has keyed state in `store` ([`ef_proto::plan::OperatorKind::has_state`]).
@@ -79,6 +80,7 @@ impl TaskNode {
             store,
             outputs,
             memory_share,
+            batch_budget: BatchBudget::UNLIMITED,
             growth_allowance: 0,
             keyed: false,
             over: false,
@@ -121,7 +123,7 @@ impl TaskNode {
     ) -> TaskResult {
         self.outputs.now_ms = now_ms;
         if let OperatorOrSink::Operator(operator) = &mut self.body {
-            let mut below = DownstreamCollector { outputs: &mut self.outputs, exit: None };
+            let mut below = DownstreamCollector { outputs: &mut self.outputs, budget: self.batch_budget, exit: None };
             let called =
                 f(operator.as_mut(), &mut OperatorContext { out: &mut below, store: self.store.as_mut(), now_ms });
             // An error after the task was cancelled is not a failure.
@@ -156,7 +158,9 @@ impl TaskNode {
             return self.emit_rejected(now_ms);
         }
         // Estimate how much the state can grow. Include the batch's bytes, because the operator may store large strings in full.
-        let growth = batch.num_rows() * STATE_ROW_BYTES + batch.get_array_memory_size();
+        let bytes = batch.get_array_memory_size();
+        let growth = batch.num_rows() * STATE_ROW_BYTES + bytes;
+        self.batch_budget.admit_input(bytes);
         self.call(now_ms, |operator, scope| operator.on_batch(input, batch, scope))?;
         self.check_memory(growth)
     }

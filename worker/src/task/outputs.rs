@@ -7,7 +7,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::exchange::{KeyGroupPartitioner, OutputChannel as AnyChannel, SendError};
 use crate::frame::{CheckpointBarrier, StreamElement};
 use crate::metrics::OperatorMetrics;
-use crate::operator::OutputCollector;
+use crate::operator::{BatchBudget, OutputCollector};
 use arrow_array::RecordBatch;
 use ef_proto::counters::Counter;
 use ef_proto::ids::OperatorId;
@@ -97,15 +97,21 @@ fn ended() -> Error {
 /// and `exit` has the reason.
 pub(super) struct DownstreamCollector<'a> {
     pub outputs: &'a mut OperatorOutputs,
+    pub budget: BatchBudget,
     pub exit: Option<TaskExit>,
 }
 
 impl OutputCollector for DownstreamCollector<'_> {
     fn emit_to(&mut self, output: EdgeOutput, batch: RecordBatch) -> Result<()> {
+        self.budget.check(batch.get_array_memory_size())?;
         self.outputs.send(output, batch).map_err(|exit| {
             self.exit = Some(exit);
             ended()
         })
+    }
+
+    fn budget(&self) -> BatchBudget {
+        self.budget
     }
 }
 

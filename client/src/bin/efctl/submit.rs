@@ -77,7 +77,7 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
             return Err(Exit::Failed("nothing has changed".into()));
         }
     }
-    let response = session.client.submit(request).await?;
+    let response = submit(request, session).await?;
     response.notices.iter().filter(|notice| !printed_notices.contains(notice)).for_each(ef_client::output::tell);
     if args.dry_run && !response.unchanged {
         return session.print(&shown(&response, args.output, |found| dry_run(found, args.from_savepoint.as_deref())));
@@ -101,6 +101,19 @@ pub async fn run(args: SubmitArgs, session: &mut CliSession) -> Result<(), Exit>
         "FINISHED" => session.line(format_args!("job {} finished", wait::named(&job))),
         _ => Err(wait::not_as_wanted(&job)),
     }
+}
+
+/// Submits the job, and explains a long wait for the copy of its savepoint.
+async fn submit(request: SubmitRequest, session: &mut CliSession) -> Result<SubmitResponse, Exit> {
+    let (client, copies) = (session.client.clone(), !request.from_savepoint.is_empty() && !request.dry_run);
+    let mut submitted = std::pin::pin!(client.submit(request));
+    if let Ok(response) = tokio::time::timeout(std::time::Duration::from_secs(5), &mut submitted).await {
+        return Ok(response?);
+    }
+    if copies {
+        session.tell("copying the savepoint to the job's checkpoints; the job starts afterwards, even if this command is interrupted");
+    }
+    Ok(submitted.await?)
 }
 
 /// A job's SQL and files, ready to be sent to a coordinator.

@@ -3,6 +3,7 @@
 use super::exit::Exit;
 use super::session::CliSession;
 use super::wait::{self, WaitArgs};
+use ef_client::remote::ENDED;
 use ef_proto::wire::generated::control::*;
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -53,5 +54,20 @@ pub async fn drain(args: DrainArgs, session: &mut CliSession) -> Result<(), Exit
         format!("worker {id} stays cordoned and continues to drain; `efctl uncordon {id}` undoes this");
     let waited = session.unless_interrupted(pending_message, done).await?;
     wait::reached(waited, wait, |tasks| format!("worker {id} still has {tasks} tasks"))?;
+    // A job stays RUNNING for a moment after its tasks have left the worker, so ask for its placement too.
+    let redeployed = client.until(wait.limit(), async |client| {
+        for job in &response.jobs {
+            let described = client.describe_job(JobRequest { job: job.clone() }).await?;
+            let state = described.job.map(|job| job.state).unwrap_or_default();
+            let is_placed = described.operators.iter().flat_map(|op| &op.workers).all(|worker| !worker.is_empty());
+            if !(ENDED.contains(&state.as_str()) || state == "RUNNING" && is_placed) {
+                return Ok(Continue(job.clone()));
+            }
+        }
+        Ok(Break(String::new()))
+    });
+    let waited =
+        session.unless_interrupted(format!("worker {id} is drained, and its jobs are starting"), redeployed).await?;
+    wait::reached(waited, wait, |job| format!("worker {id} is drained, but job {job} is not running again"))?;
     session.line(format_args!("worker {id} drained"))
 }

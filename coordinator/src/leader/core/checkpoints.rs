@@ -77,7 +77,8 @@ impl LeaderCore {
         let Some(meta) = self.meta.jobs.get(job) else { return };
         // A pending rescale or SQL change starts from this checkpoint, unless it is the job's final one, after which
         // nothing is redeployed.
-        if meta.pending.is_some() && run.change == ChangePhase::None && cause != CheckpointCause::Terminal {
+        let is_ready = meta.pending.is_some() && run.prefetch.is_none();
+        if is_ready && run.change == ChangePhase::None && cause != CheckpointCause::Terminal {
             run.change = ChangePhase::AwaitsCheckpoint(epoch);
         }
         let reserved = meta.reserved;

@@ -21,6 +21,7 @@ mod observe;
 mod overview;
 mod parts;
 mod pending;
+mod prefetch;
 mod preview;
 mod regions;
 mod replace;
@@ -28,6 +29,7 @@ mod requests;
 mod run;
 mod savepoints;
 mod scheduling;
+mod shutdown;
 mod site_validation;
 mod sites;
 mod stall_detection;
@@ -479,6 +481,9 @@ impl LeaderCore {
         }
         self.allow_for_sleep(now);
         self.lose_silent_workers(now);
+        if CLUSTER {
+            self.move_off_stopping_workers(now);
+        }
         self.sweep_after_leaders(now);
         self.retry_copies(now);
         let jobs: Vec<JobId> = self.runs.keys().cloned().collect();
@@ -506,6 +511,9 @@ impl LeaderCore {
             self.region_failed(job, number, JobFailure::worker_lost(&worker, cause), now);
         }
         self.step_machine(job, ef_proto::machine::checkpoint::Event::Tick, now);
+        if CLUSTER {
+            self.advance_prefetch(job, now);
+        }
         self.steer(job, now);
         self.end_publishing(job, now);
         self.end_trial(job, now);

@@ -4,6 +4,7 @@
 use super::LeaderCore;
 use super::run::{ChangePhase, RegionExecution, RegionPhase, sinks, subtasks};
 use crate::meta::MetaCommand;
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
 use ef_proto::machine::checkpoint::Event as Step;
 use ef_proto::plan::Plan;
@@ -11,12 +12,20 @@ use ef_proto::rpc::{self, CoordinatorMessageBody};
 use std::sync::Arc;
 
 impl LeaderCore {
-    /// Starts a committed job change, such as a rescale. It normally waits for a checkpoint. It starts immediately if
+    /// Takes up a committed job change, such as a rescale. The future workers prefetch the job's state first.
+    pub(super) fn begin_pending(&mut self, job: &JobId, now: u64) {
+        let Some(run) = self.runs.get_mut(job) else { return };
+        run.rescaling = false;
+        if !(CLUSTER && self.start_prefetch(job, now)) {
+            self.start_change(job, now);
+        }
+    }
+
+    /// Starts the job's pending change, if it has one. It normally waits for a checkpoint. It starts immediately if
     /// none of the affected failover regions is running, because the job may only fit on the workers after the change.
     /// New SQL for a partly running job also starts immediately, because such a job takes no checkpoints.
-    pub(super) fn begin_pending(&mut self, job: &JobId, now: u64) {
+    pub(super) fn start_change(&mut self, job: &JobId, now: u64) {
         let (Some(run), Some(meta)) = (self.runs.get_mut(job), self.meta.jobs.get(job)) else { return };
-        run.rescaling = false;
         let Some(pending) = &meta.pending else { return };
         let epoch = meta.newest().map_or(Epoch(0), |record| record.epoch);
         if run.machine.is_ending() {

@@ -10,7 +10,7 @@ use super::{LeaderCore, stall_detection};
 use crate::meta::{JobState, MetaCommand};
 use ef_proto::error::ErrorKind;
 use ef_proto::failure::JobFailure;
-use ef_proto::features::Feature;
+use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, Epoch, JobId, SubtaskId, WorkerId};
 use ef_proto::job_config::{JobConfig, RestartTracker};
 use ef_proto::machine::checkpoint::{CheckpointMachine, Event as Step};
@@ -94,6 +94,8 @@ impl LeaderCore {
             loading: false,
             load_at_ms: 0,
             change: ChangePhase::None,
+            prefetch: None,
+            planned: BTreeMap::new(),
             end: JobEndPhase::None,
             suspension: SuspendPhase::None,
             deploying: None,
@@ -125,6 +127,7 @@ impl LeaderCore {
             Some(old) => JobExecution {
                 manifest: old.manifest,
                 loading: old.loading,
+                planned: old.planned,
                 reserving: old.reserving,
                 savepoints: old.savepoints,
                 history: old.history,
@@ -234,7 +237,10 @@ impl LeaderCore {
     /// Restarts failed failover regions. `blamed` means that the job's SQL may be the cause. If so, new SQL that has
     /// not completed a checkpoint yet is rolled back to the previous SQL.
     pub(super) fn regions_failed(&mut self, job: &JobId, numbers: &[u32], cause: JobFailure, blamed: bool, now: u64) {
-        self.restart(job, numbers, cause, RestartReason::Failure { blamed }, now);
+        // Tasks that could not move before their worker's shutdown restart even if the restart strategy allows no failure.
+        let is_planned = CLUSTER && !blamed && self.move_by_ms(job).is_some();
+        let why = if is_planned { RestartReason::After(0) } else { RestartReason::Failure { blamed } };
+        self.restart(job, numbers, cause, why, now);
     }
 
     pub(super) fn restart(&mut self, job: &JobId, numbers: &[u32], cause: JobFailure, why: RestartReason, now: u64) {

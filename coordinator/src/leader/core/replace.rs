@@ -16,6 +16,7 @@ use crate::meta::{
 use crate::planner::VERSION;
 use ef_proto::connector::SourceConnector;
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::machine::checkpoint::Event as Step;
 use ef_proto::plan::{self, OperatorKind, Plan};
@@ -127,6 +128,7 @@ impl LeaderCore {
     /// is checked again, because the job may meanwhile have gained state that the new SQL cannot restore.
     pub(super) fn starts_change(&mut self, job: &JobId, epoch: Epoch, now: u64) -> bool {
         let awaited = ChangePhase::AwaitsCheckpoint(epoch);
+        let will_wait = CLUSTER && self.will_wait_for_slots(job);
         let Some(run) = self.runs.get_mut(job).filter(|run| run.change == awaited) else { return false };
         let Some(meta) = self.meta.jobs.get(job) else { return false };
         let phase = |publishes: bool| match publishes {
@@ -136,8 +138,8 @@ impl LeaderCore {
         let pending = meta.pending.as_ref();
         let Some((change, text)) = pending.and_then(|pending| Some((pending.rescale.as_ref()?, pending.text()?)))
         else {
-            // If the job is being paused, let its sinks commit first, because it may never resume.
-            run.change = phase(meta.parts == SitePartsMode::Held);
+            // If the job is being paused or has nowhere to move, let its sinks commit first, because it may never resume.
+            run.change = phase(meta.parts == SitePartsMode::Held || will_wait);
             return true;
         };
         let plan = Plan::decode(&change.plan).and_then(|plan| match &run.manifest {
@@ -203,19 +205,23 @@ impl LeaderCore {
 
     /// Stops waiting for sinks that have not committed in time because their server is unreachable.
     pub(super) fn end_publishing(&mut self, job: &JobId, now: u64) {
+        let is_move =
+            self.meta.jobs.get(job).and_then(|job| job.pending.as_ref()).is_some_and(|it| it.text().is_none());
+        let is_hurried = CLUSTER && is_move && self.move_by_ms(job).is_some_and(|by_ms| by_ms <= now);
         let Some(run) = self.runs.get_mut(job) else { return };
         let ChangePhase::Publishes { epoch, until_ms } = run.change else { return };
-        if now < until_ms {
+        if now < until_ms && !is_hurried {
             return;
         }
         run.change = ChangePhase::Proceeds;
         let is_held = self.meta.jobs.get(job).is_some_and(|job| job.parts == SitePartsMode::Held);
-        let (which, then) = match is_held {
+        let (which, then) = match is_held || is_move {
             true => ("sinks", "they publish the rest when the job resumes"),
             false => ("sinks that the new revision does not have", "the unpublished rows are lost"),
         };
-        let message =
-            format!("{which} have not published all rows of checkpoint {epoch} within {PUBLISH_MS} ms; {then}");
+        let within =
+            if is_hurried { "before their worker's shutdown".into() } else { format!("within {PUBLISH_MS} ms") };
+        let message = format!("{which} have not published all rows of checkpoint {epoch} {within}; {then}");
         self.propose(MetaCommand::Note { job: job.clone(), at_ms: now, kind: "REPLACE".into(), message });
         self.propose(MetaCommand::Proceed { job: job.clone(), at_ms: now, epoch });
     }

@@ -264,6 +264,10 @@ impl LeaderCore {
     ) {
         let mut mapping = Vec::new();
         if let LeaderResponse::Submit(response) = &mut response {
+            match self.namesake(&submitted) {
+                Ok(notice) => response.notices.extend(notice),
+                Err(error) => return self.reply(id, Err(error)),
+            }
             response.at_sites.iter_mut().for_each(|lost| lost.away = self.is_offline(&lost.site));
             response.notices.extend(self.idle_workers(submitted.part.as_ref()));
             mapping.clone_from(&response.mapping);
@@ -277,6 +281,32 @@ impl LeaderCore {
         if let Some(epoch) = restored {
             self.note_new_revision(&job, epoch, &mapping, at_ms);
         }
+    }
+
+    /// Returns a notice if an active job has the submitted job's name. If that job has also started from the same savepoint,
+    /// with the same SQL, this is a repeated request, and would write every row a second time.
+    fn namesake(&self, submitted: &SubmittedJob) -> Result<Option<String>> {
+        if !CLUSTER || self.caller.name == PARENT || submitted.job.is_preview() {
+            return Ok(None);
+        }
+        let is_active = |job: &&JobRecord| !job.state.has_ended() && !job.id.is_preview() && job.id != submitted.job;
+        let namesakes = || self.meta.jobs.values().filter(is_active).filter(|job| job.name == submitted.name);
+        let from = submitted.restore.as_ref().map(|(from, _)| from);
+        let is_twin = |job: &&JobRecord| {
+            from == Some(&job.restored_from) && job.sql == submitted.sql && job.vars == submitted.vars
+        };
+        if let Some(twin) = namesakes().find(is_twin) {
+            let message = format!(
+                "job `{}` has already started from this savepoint with this SQL; to run a second one, give it another --name",
+                twin.id
+            );
+            return Err(Error::new(ErrorCode::Conflict, message));
+        }
+        Ok(namesakes().next().map(|JobRecord { id, name, .. }| {
+            format!(
+                "job `{id}` is also named `{name}`, and both will run; to change its SQL instead, use --replace {id}"
+            )
+        }))
     }
 
     fn stop_job(&mut self, id: RequestId, request: StopJobRequest, now: u64) -> Result<()> {

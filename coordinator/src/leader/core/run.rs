@@ -3,6 +3,7 @@
 
 use super::models::ModelSwitch;
 use super::observe::JobDiagnostics;
+use super::prefetch::PrefetchRound;
 use crate::meta::DeployedRegion;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::counters::{Counter, CounterValues};
@@ -33,6 +34,10 @@ pub struct JobExecution {
     pub regions: Vec<RegionExecution>,
     /// The progress of the job's pending rescale, SQL change or move to other workers.
     pub change: ChangePhase,
+    /// The downloads that the pending change waits for, before it takes its checkpoint.
+    pub prefetch: Option<PrefetchRound>,
+    /// The workers that have prefetched the state of these tasks. The next placement prefers them.
+    pub planned: BTreeMap<SubtaskId, WorkerId>,
     pub end: JobEndPhase,
     pub suspension: SuspendPhase,
     pub switch: ModelSwitch,

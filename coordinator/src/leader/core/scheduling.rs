@@ -85,7 +85,8 @@ impl LeaderCore {
             if !matches!(region.phase, RegionPhase::Waiting { .. }) {
                 continue;
             }
-            let placed = place_region(&run.tasks, number, &mut taken, &region.previous)?;
+            let preferred = region.previous.clone().into_iter().chain(run.planned.clone()).collect();
+            let placed = place_region(&run.tasks, number, &mut taken, &preferred)?;
             incarnation = Incarnation(incarnation.0 + 1);
             for (worker, taken) in &placed.slots {
                 *slots.entry(worker.clone()).or_default() += taken;
@@ -119,6 +120,7 @@ impl LeaderCore {
             run.change = ChangePhase::None; // stop waiting: a restarted sink commits its pending rows
         }
         run.reported_reason.clear();
+        run.planned.clear();
         // Give the workers a deadline to connect, because one may have been lost while the placement was being committed.
         let by_ms = now + self.config.heartbeat_timeout_ms;
         for (number, deployed) in &regions {
@@ -215,7 +217,7 @@ impl LeaderCore {
     }
 }
 
-fn place_region(
+pub(super) fn place_region(
     tasks: &TaskGraph,
     region: u32,
     views: &mut [WorkerView],

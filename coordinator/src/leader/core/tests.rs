@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod parts;
+mod planned_moves;
 mod recovery;
 mod replace;
 mod requests;

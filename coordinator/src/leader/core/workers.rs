@@ -1,5 +1,6 @@
 //! The workers that have connected to this leader: identity, connection, and load.
 
+use super::shutdown::WorkerShutdown;
 use super::{LeaderCore, LeaderEffect};
 use crate::leader::SessionId;
 use crate::scheduler::WorkerView;
@@ -45,6 +46,8 @@ pub struct RegisteredWorker {
     pub seen_ms: u64,
     /// The worker's heartbeat has timed out, and its tasks were declared failed.
     pub lost: bool,
+    /// Set once the worker has reported that it is shutting down. It gets no more tasks.
+    pub shutdown: Option<WorkerShutdown>,
     pub load: WorkerLoad,
     pub loaded_ms: u64,
     /// Rows per second that the worker's sources read between its last two heartbeats.
@@ -116,7 +119,7 @@ impl LeaderCore {
             labels: worker.hello.labels.clone(),
             slots: worker.hello.slots,
             taken: taken.get(id).copied().unwrap_or(0),
-            cordoned: self.meta.cordoned.contains(id),
+            cordoned: self.meta.cordoned.contains(id) || worker.shutdown.is_some(),
         };
         there.map(view).collect()
     }
@@ -162,6 +165,7 @@ impl LeaderCore {
             session: Some(session),
             seen_ms: now,
             lost: false,
+            shutdown: None,
             load,
             loaded_ms: now,
             rows_in_per_second,
@@ -185,6 +189,7 @@ impl LeaderCore {
             deleted_sites: self.meta.all_deleted_sites().into_iter().cloned().collect(),
             ended_jobs: abandoned.map(|job| job.id.0.clone()).collect(),
             site_connected,
+            drains: CLUSTER,
         };
         self.send(worker, welcome);
     }
@@ -228,6 +233,9 @@ impl LeaderCore {
             WorkerMessage::Heartbeat(load) => self.heartbeat(&worker, load, now),
             WorkerMessage::Log { lines, lost } => self.workers.log(&worker, lines, lost),
             WorkerMessage::Event { deployment, event } => self.deployment_event(&worker, &deployment, event, now),
+            WorkerMessage::ShuttingDown { within_ms } if CLUSTER => self.worker_shuts_down(&worker, within_ms, now),
+            WorkerMessage::Prefetched { job, epoch } if CLUSTER => self.prefetched(&job, &worker, epoch, now),
+            WorkerMessage::ShuttingDown { .. } | WorkerMessage::Prefetched { .. } => {}
         }
     }
 

@@ -108,8 +108,11 @@ fn error(g: &mut RandomPlanGenerator) -> Error {
 }
 
 fn report(g: &mut RandomPlanGenerator) -> WorkerMessage {
-    match g.below(4) {
+    match g.below(6) {
+        4 => WorkerMessage::ShuttingDown { within_ms: g.number() },
+        5 => WorkerMessage::Prefetched { job: JobId(g.text()), epoch: Epoch(g.number()) },
         0 => WorkerMessage::Hello(WorkerHello {
+            prefetches: g.flag(),
             worker: WorkerId(g.text()),
             boot: g.number(),
             version: g.text(),
@@ -215,7 +218,20 @@ fn order(g: &mut RandomPlanGenerator) -> CoordinatorMessage {
             deleted_sites: g.list(3, RandomPlanGenerator::text),
             ended_jobs: g.list(3, RandomPlanGenerator::text),
             site_connected: g.flag(),
+            drains: g.flag(),
         },
+        2 => CoordinatorMessageBody::Prefetch(Box::new(PrefetchRequest {
+            job: JobId(g.text()),
+            epoch: Epoch(g.number()),
+            plan: g.text().into_bytes(),
+            state: g.text(),
+            files: g.list(3, |g| crate::checkpoint::StateFile {
+                path: g.text(),
+                name: g.text(),
+                bytes: g.number(),
+                crc32: g.bits() as u32,
+            }),
+        })),
         1 => CoordinatorMessageBody::Refused(error(g)),
         _ => CoordinatorMessageBody::Command { deployment: deployment(g), command: command(g) },
     };

@@ -118,7 +118,10 @@ fn agent(work_dir: &std::path::Path, exchange: Option<Arc<NetworkExchange>>) -> 
         resumable: true,
         bugs: crate::config::PlantedWorkerBugs::default(),
     };
-    DeploymentAgent::start(id(), AgentContext { config, clock: Arc::new(|| 0), exchange, bridges: Default::default() })
+    DeploymentAgent::start(
+        id(),
+        AgentContext { config, clock: Arc::new(|| 0), exchange, bridges: Default::default(), copies: None },
+    )
 }
 
 async fn next(agent: &mut AgentHandle) -> DeploymentReport {

@@ -104,6 +104,7 @@ impl Stream {
                 deleted_sites: vec![],
                 ended_jobs: vec![],
                 site_connected: false,
+                drains: true,
             },
         )
         .await;
@@ -165,6 +166,7 @@ impl Worker {
             data_address: "127.0.0.1:1".into(),
             term: 0,
             deployments: Vec::new(),
+            prefetches: true,
         };
         let clock = Arc::new(ForwardOnlyClock::new());
         let logs = LogBufferLayer::new(clock.clone());
@@ -188,7 +190,7 @@ impl Worker {
         let mut say = Some(say);
         let running = tokio::spawn(async move {
             let mut ready = move || say.take().expect("once").send(()).expect("the test waits");
-            host.run(&mut ready, async move { told.await.expect("the test says so") }).await
+            host.run(&mut ready, async move { told.await.map(|()| Duration::ZERO).expect("the test says so") }).await
         });
         Worker { scratch, shutdown, ready, running }
     }
@@ -228,6 +230,7 @@ async fn connector_data_of_cancelled_jobs_is_deleted() {
         deleted_sites: vec![],
         ended_jobs,
         site_connected: false,
+        drains: true,
     };
     stream.send(1, welcome).await;
     // The worker executes commands in order, so its response to this one proves that it has handled the previous one.

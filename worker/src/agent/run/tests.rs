@@ -33,7 +33,7 @@ fn start(scratch: &Path) -> AgentHandle {
     };
     DeploymentAgent::start(
         id,
-        AgentContext { config, clock: Arc::new(|| NOW_MS), exchange: None, bridges: Default::default() },
+        AgentContext { config, clock: Arc::new(|| NOW_MS), exchange: None, bridges: Default::default(), copies: None },
     )
 }
 

@@ -21,6 +21,7 @@ fn identity(term: u64) -> WorkerHello {
         data_address: "127.0.0.1:1".into(),
         term,
         deployments: Vec::new(),
+        prefetches: true,
     }
 }
 
@@ -80,6 +81,7 @@ impl SessionFixture {
             deleted_sites: vec![],
             ended_jobs: vec![],
             site_connected: false,
+            drains: true,
         };
         let actions = self.step(Event::Order(CoordinatorMessage { term: 5, body: welcome }));
         assert_eq!(actions, [Action::Welcomed { heartbeat_interval_ms: 1000 }]);
@@ -273,6 +275,7 @@ fn older_term_is_refused_and_a_new_term_is_persisted_first() {
         deleted_sites: vec![],
         ended_jobs: vec![],
         site_connected: false,
+        drains: true,
     };
     assert!(matches!(&talk.step(Event::Order(CoordinatorMessage { term: 6, body: old }))[..], [Action::Hangup(_)]));
     assert_eq!(talk.session.hello().term, 7);
@@ -288,6 +291,7 @@ fn cancelled_job_is_deleted_once_it_has_no_deployments() {
         deleted_sites: vec![],
         ended_jobs: vec!["j".into(), "other".into()],
         site_connected: false,
+        drains: true,
     };
     let welcomed = Action::Welcomed { heartbeat_interval_ms: 1 };
     let actions = talk.step(Event::Order(CoordinatorMessage { term: 5, body: welcome() }));
@@ -308,6 +312,7 @@ fn sites_are_reported_only_on_change() {
             deleted_sites: deleted.iter().map(|site| site.to_string()).collect(),
             ended_jobs: vec![],
             site_connected: connected,
+            drains: true,
         };
         let actions = talk.step(Event::Order(CoordinatorMessage { term: 5, body: welcome }));
         actions.into_iter().find(|action| matches!(action, Action::Sites { .. }))
@@ -378,4 +383,36 @@ fn lost_agent_is_a_failure() {
     talk.running(1);
     assert_eq!(talk.step(Event::AgentLost(id(1))), [Action::DropAgent(id(1))]);
     assert!(matches!(&talk.said()[..], [rpc::DeploymentReport::Failed { .. }, rpc::DeploymentReport::Stopped]));
+}
+
+#[test]
+fn draining_worker_runs_its_tasks_until_the_coordinator_has_moved_them() {
+    let mut talk = SessionFixture::new();
+    talk.order(1, deploy());
+    assert_eq!(talk.step(Event::Drain { within_ms: 25_000 }), []);
+    assert_eq!(talk.session.pull(), Some(WorkerMessage::ShuttingDown { within_ms: 25_000 }));
+    talk.order(1, AgentCommand::Cancel);
+    assert!(!talk.session.is_shut_down());
+    talk.event(1, rpc::DeploymentReport::Stopped);
+    assert!(talk.session.is_shut_down());
+    assert_eq!(talk.said(), [rpc::DeploymentReport::Stopped], "no failure");
+}
+
+#[test]
+fn drain_ends_when_nothing_can_move_the_tasks() {
+    let cancel = [Action::Command { deployment: id(1), command: AgentCommand::Cancel }];
+    let draining = |coordinator_drains| {
+        let mut talk = SessionFixture::new();
+        talk.session.coordinator_drains = coordinator_drains;
+        talk.order(1, deploy());
+        let actions = talk.step(Event::Drain { within_ms: 25_000 });
+        (talk, actions)
+    };
+    let (mut old_coordinator, actions) = draining(false);
+    assert_eq!(actions, cancel);
+    assert!(matches!(old_coordinator.said()[..], [rpc::DeploymentReport::Failed { .. }]), "only what it understands");
+    assert_eq!(draining(true).0.step(Event::Disconnected), cancel);
+    let (mut late, _) = draining(true);
+    late.now = late.session.wake_at().expect("the deadline");
+    assert_eq!((late.now, late.step(Event::Tick)), (25_000, cancel.to_vec()));
 }

@@ -142,7 +142,7 @@ impl NonTimeOverOperator {
     }
 
     /// Computes the results of all rows of a key, in Arrow's row format.
-    fn compute(&mut self, id: u32) -> Result<Vec<Box<[u8]>>> {
+    fn compute(&mut self, id: u32, budget: crate::operator::BatchBudget) -> Result<Vec<Box<[u8]>>> {
         let held = &self.sorted.entry(id).rows;
         if held.is_empty() {
             return Ok(vec![]);
@@ -152,7 +152,7 @@ impl NonTimeOverOperator {
         for frame in &mut self.frames {
             frame.reset(0);
             let mut parts: Vec<Vec<ArrayRef>> = vec![Vec::with_capacity(held.len()); frame.calls.len()];
-            let mut from = 0;
+            let (mut from, mut bytes) = (0, 0);
             while from < held.len() {
                 // In a RANGE frame, peers (rows with equal sort keys) share one result.
                 let peers = |next: &SortedOverRow| frame.unit() == FrameUnit::Range && next.order == held[from].order;
@@ -160,6 +160,7 @@ impl NonTimeOverOperator {
                 let rows: Vec<ArrayRef> = columns.iter().map(|column| column.slice(from, to - from)).collect();
                 frame.update(&vec![0; to - from], &rows, &[])?;
                 let found = frame.finish(&[0])?;
+                budget.spend(&mut bytes, &found)?;
                 for (part, found) in parts.iter_mut().zip(found) {
                     part.extend(std::iter::repeat_n(found, to - from));
                 }
@@ -220,7 +221,7 @@ impl StreamOperator for NonTimeOverOperator {
             for SortedOverRow { row, result, .. } in gone {
                 changes.extend(result.map(|result| OverOutputChange { kind: RowKind::Delete, row, result }));
             }
-            let results = self.compute(id)?;
+            let results = self.compute(id, scope.out.budget())?;
             self.sorted.change(id, |sorted| {
                 for (held, result) in sorted.rows.iter_mut().zip(results) {
                     let row = || held.row.clone();

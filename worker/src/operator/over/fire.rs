@@ -5,8 +5,8 @@ use super::frames::{FrameState, OverFrameStep};
 use super::stored::{OverRowPosition, OverWindowValues};
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
-use crate::operator::OperatorContext;
 use crate::operator::batches::spread;
+use crate::operator::{BatchBudget, OperatorContext};
 use arrow_array::{Array, ArrayRef, UInt32Array};
 use arrow_select::concat::concat;
 use arrow_select::take::take;
@@ -65,7 +65,7 @@ impl OverWindowOperator {
         let mut frames = std::mem::take(&mut groups.frames);
         for frame in &mut frames {
             let steps = groups.steps(frame, ids, until_ms);
-            groups.aggregate(frame, steps, &order, &columns, &mut results)?;
+            groups.aggregate(frame, steps, &order, &columns, &mut results, scope.out.budget())?;
         }
         groups.frames = frames;
         columns.extend(results.into_iter().flatten());
@@ -117,6 +117,7 @@ impl OverWindowValues {
         order: &[u32],
         columns: &[ArrayRef],
         results: &mut [Option<ArrayRef>],
+        budget: BatchBudget,
     ) -> Result<()> {
         let merged = || "cannot combine the results of an OVER window".into();
         let mut position = vec![0; order.len()];
@@ -140,7 +141,7 @@ impl OverWindowValues {
             let all = concat(&[&columns[*column], &earlier[*column]]).internal(merged)?;
             changes[*column] = take(&all, &rows, None).internal(merged)?;
         }
-        let (mut from, mut finished) = (0, Vec::new());
+        let (mut from, mut finished, mut bytes) = (0, Vec::new(), 0);
         // For each row to emit, the index of its aggregate result.
         let (mut found, mut count) = (vec![0; order.len()], 0);
         for wave in steps.chunk_by(|a, b| a.number == b.number) {
@@ -150,7 +151,9 @@ impl OverWindowValues {
             frame.update(&groups[from..to], &slices, &signs[from..to])?;
             from = to;
             let ids: Vec<u32> = wave.iter().map(|step| step.group).collect();
-            finished.push(frame.finish(&ids)?);
+            let wave_results = frame.finish(&ids)?;
+            budget.spend(&mut bytes, &wave_results)?;
+            finished.push(wave_results);
             for step in wave {
                 step.adds.clone().filter_map(|row| step.leaving(row)).for_each(|number| found[number] = count);
                 count += 1;

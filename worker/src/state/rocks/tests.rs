@@ -44,7 +44,7 @@ impl World {
             .iter()
             .map(|state| {
                 let to = work.join(format!("in{}", state.index));
-                self.runtime.block_on(download(&self.root, state.clone(), to)).expect("downloads")
+                self.runtime.block_on(download(&self.root, state.clone(), to, None)).expect("downloads")
             })
             .collect();
         RocksStore::restore(work.join("store"), uid, key_groups, self.shared.clone(), &downloaded).expect("restores")
@@ -53,7 +53,7 @@ impl World {
     fn upload(&self, staged: StagedSnapshot, subtask: u32, epoch: u64) -> SubtaskState {
         let (operator, incarnation) = (OperatorId(1), Incarnation(1));
         let origin = UploadOrigin { operator, subtask, incarnation, epoch: Epoch(epoch) };
-        self.runtime.block_on(upload(&self.root, staged, origin)).expect("uploads")
+        self.runtime.block_on(upload(&self.root, staged, origin, None)).expect("uploads")
     }
 }
 
@@ -240,4 +240,120 @@ fn no_checkpoint_is_made_of_files_that_could_not_be_synced() {
     staged.synced.fail();
     let error = store.snapshot().expect_err("the kernel would call them synced");
     assert!(error.message.contains("could not be synced"), "{error}");
+}
+
+/// Takes a checkpoint once compactions have finished. Returns its state, and the bytes that it has uploaded.
+fn checkpoint(world: &World, store: &mut RocksStore, subtask: u32, epoch: u64) -> (SubtaskState, u64) {
+    store.flush_batch().expect("writes");
+    store.db.flush().expect("flushes");
+    store.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).expect("compacts");
+    let staged = store.snapshot().expect("snapshots");
+    let is_new = |file: &&StagedFile| !matches!(file.content, StagedContent::Reused(_));
+    let new: Vec<String> = staged.files.iter().filter(is_new).map(|file| file.name.clone()).collect();
+    let sequence = staged.sequence;
+    let state = world.upload(staged, subtask, epoch);
+    store.uploaded(sequence, state.keyed.clone());
+    store.confirm(sequence);
+    let uploaded = state.keyed.iter().filter(|file| new.contains(&file.name)).map(|file| file.bytes).sum();
+    (state, uploaded)
+}
+
+const ENTRIES: u32 = 16_000;
+const VALUE: [u8; 1_000] = [7; 1_000];
+
+fn numbered_key(number: u32) -> Vec<u8> {
+    [&(number as u16 % GROUPS).to_be_bytes()[..], &number.to_be_bytes()].concat()
+}
+
+/// A store with 16 MB of state in one sorted run, and its first checkpoint.
+fn filled(world: &mut World) -> (RocksStore, SubtaskState) {
+    let mut store = world.open(0..GROUPS, &[]);
+    (0..ENTRIES).for_each(|number| store.put(&numbered_key(number), &VALUE).expect("writes"));
+    store.flush_batch().expect("writes");
+    store.db.compact_range(None::<&[u8]>, None::<&[u8]>);
+    let (state, _) = checkpoint(world, &mut store, 0, 1);
+    (store, state)
+}
+
+#[test]
+fn hundred_checkpoints_upload_less_than_ten_times_their_changes() {
+    let mut world = World::new();
+    let (mut store, _) = filled(&mut world);
+    let mut random = SmallRng::seed_from_u64(1);
+    let (mut changed, mut uploaded) = (0, 0);
+    for epoch in 2..=101 {
+        for _ in 0..ENTRIES / 200 {
+            store.put(&numbered_key(random.random_range(0..ENTRIES)), &VALUE).expect("writes");
+            changed += VALUE.len() as u64;
+        }
+        uploaded += checkpoint(&world, &mut store, 0, epoch).1;
+    }
+    println!("{uploaded} bytes were uploaded for {changed} changed");
+    assert!(uploaded < 10 * changed);
+}
+
+#[test]
+fn deleted_state_leaves_the_checkpoints() {
+    let mut world = World::new();
+    let (mut store, _) = filled(&mut world);
+    store.delete_range(&[0, 0], &GROUPS.to_be_bytes()).expect("writes");
+    let mut bytes = u64::MAX;
+    for epoch in 2..12 {
+        store.put(&numbered_key(0), &VALUE).expect("writes");
+        bytes = checkpoint(&world, &mut store, 0, epoch).0.keyed.iter().map(|file| file.bytes).sum();
+    }
+    assert!(bytes < 1 << 20, "{bytes}");
+}
+
+#[test]
+fn scaling_out_uploads_no_entries_again() {
+    let mut world = World::new();
+    let (_, whole) = filled(&mut world);
+    for (index, groups) in [0..3, 3..GROUPS].into_iter().enumerate() {
+        let mut store = world.open(groups.clone(), std::slice::from_ref(&whole));
+        let (_, uploaded) = checkpoint(&world, &mut store, index as u32, 2);
+        assert!(uploaded < 100_000, "{uploaded}");
+        assert_eq!(contents(&mut store).len(), (ENTRIES / u32::from(GROUPS)) as usize * groups.len());
+    }
+}
+
+/// Entries that a subtask changed or deleted must not come back from the files that it once shared with another.
+#[test]
+fn state_that_changes_between_rescales_matches_a_sorted_map() {
+    for seed in 0..3 {
+        let (mut world, mut random) = (World::new(), SmallRng::seed_from_u64(seed));
+        let (mut model, mut states) = (Model::new(), Vec::<SubtaskState>::new());
+        for epoch in 1..10 {
+            let parts = random.random_range(1..=5);
+            let mut next = Vec::new();
+            for (index, groups) in (0..parts).map(|i| GROUPS * i / parts..GROUPS * (i + 1) / parts).enumerate() {
+                let overlaps =
+                    |old: &&SubtaskState| old.key_groups.start < groups.end && groups.start < old.key_groups.end;
+                let parents: Vec<SubtaskState> = states.iter().filter(overlaps).cloned().collect();
+                let mut store = world.open(groups.clone(), &parents);
+                let is_own = |key: &[u8]| groups.contains(&u16::from_be_bytes([key[0], key[1]]));
+                let own: Model = model.clone().into_iter().filter(|(key, _)| is_own(key)).collect();
+                assert!(contents(&mut store) == own, "seed {seed}, epoch {epoch}, {groups:?}");
+                // A key group alone is the key of an aggregate without GROUP BY.
+                let alone = groups.start.to_be_bytes().to_vec();
+                for key in
+                    (0..400).map(|_| key(&mut random)).filter(|key| is_own(key)).chain([alone]).collect::<Vec<_>>()
+                {
+                    if random.random_bool(0.3) {
+                        store.delete(&key).expect("writes");
+                        model.remove(&key);
+                    } else {
+                        store.put(&key, &[epoch as u8]).expect("writes");
+                        model.insert(key, vec![epoch as u8]);
+                    }
+                }
+                if random.random_bool(0.3) {
+                    store.flush_batch().expect("writes");
+                    store.db.compact_range(None::<&[u8]>, None::<&[u8]>);
+                }
+                next.push(checkpoint(&world, &mut store, index as u32, epoch).0);
+            }
+            states = next;
+        }
+    }
 }

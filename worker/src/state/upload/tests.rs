@@ -1,8 +1,8 @@
 //! Tests uploads: each file is uploaded once and shared by later checkpoints, and no partial file is referenced.
 
 use super::*;
-use crate::state::KeyedStateStore;
 use crate::state::memory::MemoryStore;
+use crate::state::{KeyedStateStore, download};
 use object_store::ObjectStoreExt;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
@@ -43,8 +43,8 @@ fn keys(store: &mut MemoryStore) -> Vec<u16> {
 async fn restored_memory_state_is_limited_to_its_key_groups() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     for root in [in_memory(), local(scratch.path())] {
-        let state = upload(&root, snapshot(128), origin(1)).await.expect("uploads");
-        let parent = download(&root, state, scratch.path().join("in")).await.expect("downloads");
+        let state = upload(&root, snapshot(128), origin(1), None).await.expect("uploads");
+        let parent = download(&root, state, scratch.path().join("in"), None).await.expect("downloads");
         let mut store = MemoryStore::restore("uid2".into(), 32..64, &[parent]).expect("restores");
         assert!(!scratch.path().join("in").exists(), "what was downloaded goes once the store has it");
         assert_eq!(keys(&mut store), (32..64).collect::<Vec<_>>());
@@ -65,7 +65,7 @@ async fn restored_memory_state_is_limited_to_its_key_groups() {
 async fn damaged_missing_and_short_objects_are_named() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let root = in_memory();
-    let state = upload(&root, snapshot(10), origin(1)).await.expect("uploads");
+    let state = upload(&root, snapshot(10), origin(1), None).await.expect("uploads");
     let object = root.object(&state.keyed[0].path);
     let good = root.store.get(&object).await.expect("is there").bytes().await.expect("is there");
     let mut damaged = good.to_vec();
@@ -77,7 +77,7 @@ async fn damaged_missing_and_short_objects_are_named() {
             Some(bytes) => drop(root.store.put(&object, bytes.into()).await.expect("memory only")),
             None => root.store.delete(&object).await.expect("memory only"),
         }
-        let error = download(&root, state.clone(), scratch.path().join("in")).await.expect_err(complaint);
+        let error = download(&root, state.clone(), scratch.path().join("in"), None).await.expect_err(complaint);
         assert_eq!(error.code, ErrorCode::Corrupt);
         assert!(!scratch.path().join("in").exists(), "nor does a failed download leave anything behind");
         assert!(error.message.contains(complaint) && error.message.contains(object.as_ref()), "{error}");
@@ -88,9 +88,9 @@ async fn damaged_missing_and_short_objects_are_named() {
 async fn repeated_upload_is_accepted_and_another_content_is_not() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     for root in [in_memory(), local(scratch.path())] {
-        let first = upload(&root, snapshot(10), origin(1)).await.expect("uploads");
-        assert_eq!(upload(&root, snapshot(10), origin(1)).await, Ok(first));
-        let error = upload(&root, snapshot(11), origin(1)).await.expect_err("another content");
+        let first = upload(&root, snapshot(10), origin(1), None).await.expect("uploads");
+        assert_eq!(upload(&root, snapshot(10), origin(1), None).await, Ok(first));
+        let error = upload(&root, snapshot(11), origin(1), None).await.expect_err("another content");
         assert_eq!(error.code, ErrorCode::Conflict, "{error}");
     }
 }
@@ -100,7 +100,7 @@ async fn file_names_that_leave_the_directory_are_refused() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let file = StateFile { path: "shared/x".into(), name: "../x".into(), bytes: 0, crc32: 0 };
     let state = SubtaskState { keyed: vec![file], ..SubtaskState::default() };
-    let error = download(&in_memory(), state, scratch.path().join("in")).await.expect_err("leaves the directory");
+    let error = download(&in_memory(), state, scratch.path().join("in"), None).await.expect_err("leaves the directory");
     assert!(error.message.contains("../x"), "{error}");
 }
 
@@ -116,7 +116,7 @@ async fn store_learns_that_its_files_could_not_be_synced() {
     };
     let good = staged("000001.sst");
     let synced = good.synced.clone();
-    upload(&root, good, origin(1)).await.expect("uploads");
+    upload(&root, good, origin(1), None).await.expect("uploads");
     assert_eq!(synced.check(), Ok(()));
     let bad = staged("000001.sst");
     let synced = bad.synced.clone();

@@ -7,7 +7,7 @@ use crate::leader::SessionId;
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::{JobRecord, JobRevision, JobState, MetaCommand, PlanChange, SubmittedJob, TierSplit};
 use crate::planner::{self, JobPartSpec, ModelInspector, PlanOptions, VERSION};
-use ef_proto::checkpoint::{Manifest, StateSummary, SubtaskState};
+use ef_proto::checkpoint::{Manifest, StateFile, StateSummary, SubtaskState};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use ef_proto::placement::{PlacementConstraint, Tier};
@@ -79,6 +79,8 @@ pub struct ScriptedWorker {
     /// The state that every subtask reports in a checkpoint.
     pub state: Vec<u8>,
     pub contents: Option<StateSummary>,
+    /// Whether each stateful subtask reports one RocksDB file, named after its index.
+    pub has_files: bool,
 }
 
 const STEP_MS: u64 = 250;
@@ -342,6 +344,10 @@ impl ScriptedCluster {
                 return self.transcript.push(format!("{to}: welcome, without {}", ended_jobs.join(", ")));
             }
             CoordinatorMessageBody::Refused(error) => return self.transcript.push(format!("{to}: refused: {error}")),
+            CoordinatorMessageBody::Prefetch(request) => {
+                let names: Vec<&str> = request.files.iter().map(|file| file.name.as_str()).collect();
+                return self.transcript.push(format!("{to}: prefetch {} {}", request.epoch, names.join(" ")));
+            }
             CoordinatorMessageBody::Command { deployment, command } => (deployment, command),
         };
         let what = match &command {
@@ -399,6 +405,7 @@ impl ScriptedCluster {
             data_address: format!("{id}:{}", worker.boot),
             term: worker.term,
             deployments: worker.held.iter().map(held).collect(),
+            prefetches: true,
         }
     }
 
@@ -449,6 +456,11 @@ impl ScriptedCluster {
     pub fn reports_event_of(&mut self, id: &'static str, deployment: DeploymentId, event: rpc::DeploymentReport) {
         let Some(session) = self.workers[id].session else { return };
         let report = WorkerMessage::Event { deployment, event };
+        self.step(LeaderEvent::Report { worker: WorkerId(id.into()), session, report });
+    }
+
+    pub fn reports(&mut self, id: &'static str, report: WorkerMessage) {
+        let session = self.workers[id].session.expect("it is connected");
         self.step(LeaderEvent::Report { worker: WorkerId(id.into()), session, report });
     }
 
@@ -568,8 +580,16 @@ impl ScriptedWorker {
                 let Some((_, deploy)) = self.held.get(id) else { return Vec::new() };
                 let ack = |subtask: SubtaskId| {
                     let blob = self.state.clone();
-                    let state =
+                    let mut state =
                         SubtaskState { index: subtask.index, blob, contents: self.contents, ..SubtaskState::default() };
+                    let plan = self.has_files.then(|| Plan::decode(&deploy.plan).expect("the leader's"));
+                    let op =
+                        plan.as_ref().and_then(|plan| Some((plan.operator(subtask.operator)?, plan.max_parallelism)));
+                    if let Some((op, key_groups)) = op.filter(|(op, _)| op.kind.has_state()) {
+                        let name = format!("{}.sst", subtask.index);
+                        state.key_groups = ef_proto::keys::range_of(subtask.index, op.parallelism, key_groups);
+                        state.keyed = vec![StateFile { path: format!("{subtask}/{name}"), name, bytes: 1, crc32: 0 }];
+                    }
                     rpc::DeploymentReport::Acked { epoch, subtask, state }
                 };
                 here(deploy, id.region).into_iter().map(ack).collect()

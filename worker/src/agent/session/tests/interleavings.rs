@@ -107,6 +107,7 @@ impl World {
                 | Action::Welcomed { .. }
                 | Action::Sites { .. }
                 | Action::DeleteJobs(_)
+                | Action::Prefetch(_)
                 | Action::Hangup(_)
                 | Action::Warn { .. } => {}
             }
@@ -174,7 +175,7 @@ proptest! {
                 Op::Welcome { term } => {
                     // The coordinator sends a `Welcome` only after it has received the `WorkerHello`.
                     while world.pull(&mut session) {}
-                    let body = CoordinatorMessageBody::Welcome { heartbeat_interval_ms: 1, heartbeat_timeout_ms: 1, deleted_sites: vec![], ended_jobs: vec![], site_connected: false };
+                    let body = CoordinatorMessageBody::Welcome { heartbeat_interval_ms: 1, heartbeat_timeout_ms: 1, deleted_sites: vec![], ended_jobs: vec![], site_connected: false, drains: true };
                     let mut actions = session.step(Event::Order(CoordinatorMessage { term, body }), world.now);
                     if actions == [Action::KeepTerm(term)] {
                         world.term = term;

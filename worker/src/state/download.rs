@@ -1,0 +1,117 @@
+//! Brings a checkpoint's files to local disk: from the worker's own copies, by a hard link from a local store, or by a
+//! download. Each file's length and CRC32 are verified.
+
+use super::upload::{PARALLEL, blocking, checksum};
+use super::{DownloadedState, JobStateCopies, tempdir};
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use ef_proto::checkpoint::{StateFile, SubtaskState};
+use ef_proto::ids::Epoch;
+use ef_store::StoreRoot;
+use futures::{StreamExt, TryStreamExt};
+use std::path::{Path, PathBuf};
+
+/// Downloads a subtask's keyed files into `directory`, which is created. `copies` are the job's files on this worker, with
+/// the checkpoint that is being restored.
+pub async fn download(
+    root: &StoreRoot,
+    state: SubtaskState,
+    directory: PathBuf,
+    copies: Option<(JobStateCopies, Epoch)>,
+) -> Result<DownloadedState> {
+    let directory = create(directory)?;
+    for file in &state.keyed {
+        let plain = !file.name.is_empty() && !file.name.contains(['/', '\\']) && !file.name.starts_with('.');
+        if !plain {
+            return Err(Error::corrupt(format!(
+                "the checkpoint names a state file `{}`; a plain name is expected, not a path",
+                file.name
+            )));
+        }
+    }
+    // Each download owns its data: the compiler cannot prove that a stream of borrowing futures is `Send`.
+    let downloads = state.keyed.clone().into_iter().map(|file| {
+        let target = directory.path().join(&file.name);
+        obtain(root.clone(), file, target, copies.clone())
+    });
+    let downloaded = futures::stream::iter(downloads).buffer_unordered(PARALLEL).try_collect::<()>().await;
+    // The checkpoint manifest lists the files, so a missing one means a corrupt checkpoint.
+    downloaded.map_err(|error| match error.code {
+        ErrorCode::NotFound => Error::corrupt(error.message),
+        _ => error,
+    })?;
+    Ok(DownloadedState { state, directory })
+}
+
+/// Adds the missing SSTs of checkpoint `epoch` to `copies`, by way of the temporary `directory`. The job is still running
+/// elsewhere, so a file that has meanwhile been garbage collected is skipped.
+pub async fn prefetch(
+    root: &StoreRoot,
+    mut files: Vec<StateFile>,
+    directory: PathBuf,
+    copies: &JobStateCopies,
+    epoch: Epoch,
+) -> Result<()> {
+    copies.pin(&files);
+    files.retain(|file| !copies.path(file).exists());
+    let directory = create(directory)?;
+    let downloads =
+        files.into_iter().enumerate().map(|(number, file)| {
+            let target = directory.path().join(number.to_string());
+            let obtained = obtain(root.clone(), file, target, Some((copies.clone(), epoch)));
+            async move {
+                obtained.await.or_else(|error| if error.code == ErrorCode::NotFound { Ok(()) } else { Err(error) })
+            }
+        });
+    futures::stream::iter(downloads).buffer_unordered(PARALLEL).try_collect().await
+}
+
+fn create(directory: PathBuf) -> Result<tempdir::OwnedTempDir> {
+    std::fs::create_dir_all(&directory).unavailable(|| format!("cannot create `{}`", directory.display()))?;
+    Ok(tempdir::OwnedTempDir::new(directory))
+}
+
+async fn obtain(
+    root: StoreRoot,
+    file: StateFile,
+    target: PathBuf,
+    copies: Option<(JobStateCopies, Epoch)>,
+) -> Result<()> {
+    // Only SSTs are hard-linked: they are immutable, and RocksDB deletes only its own link.
+    let copies = copies.filter(|_| file.is_sst());
+    let in_store = root.local.as_ref().filter(|_| file.is_sst()).map(|local| local.join(&file.path));
+    let (own, to, wanted) = (copies.clone(), target.clone(), file.clone());
+    let is_linked = blocking(move || {
+        if let Some((copies, _)) = own {
+            if linked(&copies.path(&wanted), &to, &wanted).unwrap_or(false) {
+                return Ok(true);
+            }
+            copies.discard(&wanted);
+        }
+        in_store.map_or(Ok(false), |from| linked(&from, &to, &wanted))
+    });
+    if !is_linked.await? {
+        ef_store::fetch(&root, &file, &target).await.map_err(|error| Error::new(error.code, error.message))?;
+    }
+    if let Some((copies, epoch)) = copies {
+        copies.keep(&target, &file, epoch);
+    }
+    Ok(())
+}
+
+/// Hard-links `from` to `to` and verifies its checksum. Returns false if linking is not possible.
+fn linked(from: &Path, to: &Path, file: &StateFile) -> Result<bool> {
+    if std::fs::hard_link(from, to).is_err() {
+        return Ok(false); // fall back to a copy, which reports any real error
+    }
+    let verified = checksum(to).and_then(|(bytes, crc32)| match (bytes, crc32) == (file.bytes, file.crc32) {
+        true => Ok(true),
+        false => Err(Error::corrupt(format!(
+            "state file `{}` is damaged: it has {bytes} bytes with the crc32 {crc32:08x} instead of {} with {:08x}",
+            from.display(),
+            file.bytes,
+            file.crc32
+        ))),
+    });
+    // Remove the link, or a download to the same path would write into the linked file.
+    verified.inspect_err(|_| drop(std::fs::remove_file(to)))
+}

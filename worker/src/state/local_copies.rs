@@ -1,0 +1,140 @@
+//! Local recovery: a worker's copies of the RocksDB files in its jobs' checkpoints, so that a restore downloads only what
+//! is missing.
+//!
+//! A copy is a hard link, so it takes disk space only after its database has deleted the file. The checkpoint store stays
+//! the truth: a copy is verified before each use, and any failure here only costs a download.
+//!
+//! A job's copies are those of its last completed checkpoint, of the checkpoint in flight, and of its latest prefetch. They
+//! outlive the worker process, and are deleted once the job has had no tasks here for [`UNUSED_MS`].
+
+use crate::connector::sync::lock;
+use ef_proto::checkpoint::StateFile;
+use ef_proto::ids::Epoch;
+use std::collections::{HashMap, HashSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+#[cfg(test)]
+mod tests;
+
+/// How long a job's files are kept without tasks: enough for a restart of the worker, or for a job that waits for slots.
+pub const UNUSED_MS: u64 = 10 * 60_000;
+
+/// The local copies of state files of all jobs on a worker, with one directory per job.
+pub struct LocalStateCopies {
+    directory: PathBuf,
+    /// By directory name: each job's copies, and when it last had tasks here.
+    jobs: HashMap<String, (JobStateCopies, u64)>,
+}
+
+/// The local copies of one job's state files.
+#[derive(Clone, Debug)]
+pub struct JobStateCopies {
+    directory: PathBuf,
+    index: Arc<Mutex<CopyIndex>>,
+}
+
+#[derive(Debug, Default)]
+struct CopyIndex {
+    /// By file name: the first and the last checkpoint that included the file.
+    epochs: HashMap<String, (Epoch, Epoch)>,
+    /// The files that the job's next deployment here will need.
+    prefetched: HashSet<String>,
+}
+
+impl LocalStateCopies {
+    /// Adopts the copies that an earlier process has left in `directory`.
+    pub fn open(directory: PathBuf, now_ms: u64) -> LocalStateCopies {
+        let mut copies = LocalStateCopies { directory, jobs: HashMap::new() };
+        for name in names(&copies.directory) {
+            let job = copies.job(&name, now_ms);
+            lock(&job.index).epochs.extend(names(&job.directory).map(|file| (file, (Epoch(0), Epoch(0)))));
+        }
+        copies
+    }
+
+    /// Returns a job's copies and marks them as used. `name` must be safe as a path component.
+    pub fn job(&mut self, name: &str, now_ms: u64) -> JobStateCopies {
+        let empty = || (JobStateCopies { directory: self.directory.join(name), index: Arc::default() }, now_ms);
+        let (job, used_ms) = self.jobs.entry(name.into()).or_insert_with(empty);
+        *used_ms = now_ms;
+        job.clone()
+    }
+
+    /// Forgets the jobs that no deployment or prefetch has used for long. Returns their directories, for the caller to delete.
+    pub fn expire(&mut self, now_ms: u64) -> Vec<PathBuf> {
+        let unused = self.jobs.extract_if(|_, (job, used_ms)| {
+            if Arc::strong_count(&job.index) > 1 {
+                *used_ms = now_ms;
+            }
+            now_ms.saturating_sub(*used_ms) >= UNUSED_MS
+        });
+        unused.map(|(_, (job, _))| job.directory).collect()
+    }
+}
+
+impl JobStateCopies {
+    /// The path at which the copy of `file` is, if there is one.
+    pub fn path(&self, file: &StateFile) -> PathBuf {
+        self.directory.join(name(file))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        lock(&self.index).epochs.is_empty()
+    }
+
+    /// Keeps `from`, which has the content of `file`, for as long as checkpoint `epoch` is the job's latest.
+    pub fn keep(&self, from: &Path, file: &StateFile, epoch: Epoch) {
+        let (name, mut index) = (name(file), lock(&self.index));
+        if let Some((_, last)) = index.epochs.get_mut(&name) {
+            *last = epoch.max(*last);
+        } else if std::fs::create_dir_all(&self.directory)
+            .and_then(|()| std::fs::hard_link(from, self.path(file)))
+            .is_ok()
+        {
+            index.epochs.insert(name, (epoch, epoch));
+        }
+    }
+
+    /// Deletes a copy that has turned out to be damaged or missing.
+    pub fn discard(&self, file: &StateFile) {
+        lock(&self.index).epochs.remove(&name(file));
+        let _ = std::fs::remove_file(self.path(file));
+    }
+
+    /// Protects these files, instead of those of an earlier prefetch, from checkpoints that complete before they are needed.
+    pub fn pin(&self, files: &[StateFile]) {
+        lock(&self.index).prefetched = files.iter().map(name).collect();
+    }
+
+    /// Deletes the files that only checkpoints before the completed one include.
+    pub fn completed(&self, epoch: Epoch) {
+        self.delete(|(_, last)| last < epoch);
+    }
+
+    /// Deletes the files that were uploaded for an aborted checkpoint, which no later one reuses.
+    pub fn aborted(&self, epoch: Epoch) {
+        self.delete(|(first, _)| first == epoch);
+    }
+
+    fn delete(&self, is_obsolete: impl Fn((Epoch, Epoch)) -> bool) {
+        let CopyIndex { epochs, prefetched } = &mut *lock(&self.index);
+        for (name, _) in epochs.extract_if(|name, epochs| is_obsolete(*epochs) && !prefetched.contains(name)) {
+            // A file that stays is deleted with the job's directory.
+            let _ = std::fs::remove_file(self.directory.join(name));
+        }
+    }
+}
+
+/// The name of a copy. It contains nothing of the manifest's strings, so it is safe as a path component.
+fn name(file: &StateFile) -> String {
+    format!("{:08x}-{:08x}-{}", crc32fast::hash(file.path.as_bytes()), file.crc32, file.bytes)
+}
+
+fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
+    std::fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| entry.file_name().into_string().ok())
+}
