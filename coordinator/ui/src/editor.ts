@@ -4,6 +4,7 @@ import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
 import { SQLDialect, StandardSQL } from "@codemirror/lang-sql";
 import { bracketMatching, HighlightStyle, syntaxHighlighting } from "@codemirror/language";
 import { setDiagnostics } from "@codemirror/lint";
+import { EditorState } from "@codemirror/state";
 import { drawSelection, EditorView, keymap, lineNumbers } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
 import type { Refusal } from "./api/client";
@@ -45,6 +46,20 @@ function range(view: EditorView, { line, column, width }: NonNullable<Refusal["p
   const { from, text } = view.state.doc.line(Math.min(Math.max(line, 1), view.state.doc.lines));
   const offset = (characters: number): number => from + [...text].slice(0, characters).join("").length;
   return { from: offset(column - 1), to: offset(column - 1 + width) };
+}
+
+/** Shows SQL read-only. Returns a function that removes it. */
+export function createListing(parent: HTMLElement, text: string): () => void {
+  const extensions = [
+    lineNumbers(),
+    dialect.language,
+    syntaxHighlighting(colours),
+    EditorView.lineWrapping,
+    EditorState.readOnly.of(true),
+    EditorView.contentAttributes.of({ "aria-label": "SQL of the job", tabindex: "0" }),
+  ];
+  const view = new EditorView({ parent, doc: text, extensions });
+  return () => view.destroy();
 }
 
 export function createEditor(

@@ -3,12 +3,14 @@
 import type { JSX } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
-import { useTopic } from "../api/stream";
-import type { Charts } from "../api/types";
-import { type Known, moment } from "../format";
+import { path } from "../api/client";
+import { now, useTopic } from "../api/stream";
+import type { Charts, JobEvent, JobEvents } from "../api/types";
+import { type Known, moment, words } from "../format";
 import { useSignal } from "../signal";
 import { isDark } from "../theme";
 import { useTurn } from "../turn";
+import { rangeMinutes, TimeRange } from "./time-range";
 
 export interface Line {
   name: string;
@@ -26,6 +28,8 @@ interface Props {
   /** The axis begins at 0, and reaches at least this. Without it the axis fits the values. */
   reaches?: number;
   height?: number;
+  /** Events to mark on the time axis. */
+  events?: JobEvent[];
 }
 
 export const LINES_MAX = 8;
@@ -85,7 +89,10 @@ function options({ lines, show, isTime = true, reaches, height = HEIGHT }: Props
 }
 
 export function Chart(props: Props): JSX.Element {
-  const { title, lines, show, isTime = true } = props;
+  const { title, lines, show, isTime = true, events = [] } = props;
+  const [marks, setMarks] = useState<{ event: JobEvent; left: number }[]>([]);
+  const newest = useRef(events);
+  newest.current = events;
   const element = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot>();
   const [pointed, setPointed] = useState<number | null>(null);
@@ -95,7 +102,15 @@ export function Chart(props: Props): JSX.Element {
   useEffect(() => {
     const box = element.current;
     if (!box || !isDrawn) return;
-    const hooks = { setCursor: [({ cursor, data }: uPlot) => setPointed(data[0][cursor.idx ?? -1] ?? null)] };
+    const place = (drawn: uPlot): void => {
+      const placed = newest.current.map((event) => ({ event, x: drawn.valToPos(event.at_ms, "x") }));
+      const inside = placed.filter(({ x }) => x >= 0 && x <= drawn.over.clientWidth);
+      setMarks(inside.map(({ event, x }) => ({ event, left: drawn.over.offsetLeft + x })));
+    };
+    const hooks = {
+      draw: [place],
+      setCursor: [({ cursor, data }: uPlot) => setPointed(data[0][cursor.idx ?? -1] ?? null)],
+    };
     const made = new uPlot({ ...options(props, box), hooks }, [[], ...lines.map(() => [])], box);
     const observer = new ResizeObserver(() => {
       if (box.clientWidth !== made.width) made.setSize({ width: box.clientWidth, height: made.height });
@@ -110,7 +125,7 @@ export function Chart(props: Props): JSX.Element {
   const ends = lines.map(({ name, x, y }) => [name, x.length, x[0], x.at(-1), y.at(-1)]).join();
   useEffect(() => {
     if (isDrawn) plot.current?.setData(uPlot.join(lines.map(({ x, y }) => [x, y])));
-  }, [dark, isDrawn, ends, isTime]);
+  }, [dark, isDrawn, ends, isTime, events.at(-1)?.sequence]);
   return (
     <figure class="chart">
       <figcaption>
@@ -118,12 +133,23 @@ export function Chart(props: Props): JSX.Element {
         {lines.map(({ name, x, y }, index) => (
           <span key={name}>
             <i style={{ borderTop: `3px ${index % 2 ? "dotted" : "solid"} var(--series-${index})` }} />
-            {name} <b>{show(pointed === null ? y.at(-1) : y[x.indexOf(pointed)])}</b>
+            {name && `${name}: `}
+            <b>{show(pointed === null ? y.at(-1) : y[x.indexOf(pointed)])}</b>
           </span>
         ))}
       </figcaption>
       {hasPoints ? (
-        <div ref={element} style={{ height: props.height ?? HEIGHT }} aria-hidden="true" />
+        <div aria-hidden="true">
+          <div ref={element} style={{ height: props.height ?? HEIGHT }} />
+          {marks.map(({ event: { sequence, at_ms, kind, message }, left }) => (
+            <span
+              key={sequence}
+              class={`mark ${["FAILURE", "LOSS"].includes(kind) ? "critical" : "notice"}`}
+              style={{ left }}
+              title={`${moment(at_ms)} ${words(kind)}: ${message}`}
+            />
+          ))}
+        </div>
       ) : (
         <p class="empty">No data</p>
       )}
@@ -144,9 +170,14 @@ export interface Figure {
 /** Points that are further apart have a gap between them. */
 const GAP_MS = 70_000;
 
-/** Charts of the last hour, from a `charts` topic. */
-export function History({ topic, figures }: { topic: string; figures: Figure[] }): JSX.Element {
-  const charts = useTopic<Charts>(topic).value?.charts ?? [];
+/** Charts of the chosen time range, from a `charts` topic. They mark the events of `job`. */
+export function History({ topic, figures, job }: { topic: string; figures: Figure[]; job?: string }): JSX.Element {
+  const since = now() - useSignal(rangeMinutes) * 60_000;
+  const charts = (useTopic<Charts>(topic).value?.charts ?? []).map(({ name, at_ms, values }) => {
+    const first = at_ms.filter((ms) => ms < since).length;
+    return { name, at_ms: at_ms.slice(first), values: values.slice(first) };
+  });
+  const events = useTopic<JobEvents>(job ? path`jobs/${job}/events` : null).value?.events;
   const line = ([series, name]: [string, string]): Line => {
     const { at_ms = [], values = [] } = charts.find((chart) => chart.name === series) ?? {};
     const isAfterGap = (index: number): boolean => (at_ms[index] ?? 0) - (at_ms[index - 1] ?? Infinity) > GAP_MS;
@@ -157,15 +188,21 @@ export function History({ topic, figures }: { topic: string; figures: Figure[] }
     };
   };
   return (
-    <div class="charts">
-      {figures.map(({ title, series, show, reaches = 1, isOptional }) => {
-        const lines = Object.entries(series).map(line);
-        return (
-          (!isOptional || lines.some(({ y }) => y.some(Boolean))) && (
-            <Chart key={title} {...{ title, lines, show, reaches }} />
-          )
-        );
-      })}
-    </div>
+    <>
+      <div class="fields">
+        <TimeRange />
+        {job && <span class="muted">Vertical lines mark events; point at one to read it.</span>}
+      </div>
+      <div class="charts">
+        {figures.map(({ title, series, show, reaches = 1, isOptional }) => {
+          const lines = Object.entries(series).map(line);
+          return (
+            (!isOptional || lines.some(({ y }) => y.some(Boolean))) && (
+              <Chart key={title} {...{ title, lines, show, reaches, events }} />
+            )
+          );
+        })}
+      </div>
+    </>
   );
 }

@@ -53,7 +53,7 @@ function gathered(known: Row[], { rows, first }: TableRows): Row[] {
 function lines(rows: Row[], value: string, time?: string, key?: string): Line[] {
   const points = new Map<string, Map<number, number>>();
   for (const { number, values } of rows) {
-    const name = key === undefined ? value : text(values.get(key));
+    const name = key === undefined ? value : `${key} = ${text(values.get(key))}`;
     const x =
       time === undefined
         ? number + 1

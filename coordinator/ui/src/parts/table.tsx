@@ -78,8 +78,8 @@ export function Table<T>({ label, rows, columns, id, empty, isMarked, pageRows =
             {shown.map((row, index) => (
               <tr key={id?.(row) ?? index} class={isMarked?.(row) ? "marked" : undefined}>
                 {columns.map(({ name, value, show = value, kind }) => (
-                  <td key={name} class={kind}>
-                    {show(row)}
+                  <td key={name} class={kind} data-label={name}>
+                    <div>{show(row)}</div>
                   </td>
                 ))}
               </tr>

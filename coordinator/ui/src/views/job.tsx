@@ -14,11 +14,16 @@ import { Failures } from "./job/failures";
 import { Load } from "./job/load";
 import { Results } from "./job/results";
 import { Text } from "./job/text";
+import { Tiers } from "./job/tiers";
 
 export const hasEnded = (state: string): boolean => ["FINISHED", "CANCELLED", "FAILED"].includes(state);
 
+/** Whether the job is a part of a job of the parent coordinator, which alone may change it. */
+const isFromParent = ({ id, part }: Described): boolean => !!part && id.startsWith(`${part.job}.`);
+
 const TABS = [
   ["", "Graph"],
+  ["tiers", "Tiers"],
   ["results", "Results"],
   ["checkpoints", "Checkpoints"],
   ["failures", "Failures and logs"],
@@ -78,21 +83,23 @@ export function Job({ job: named, tab }: { job: string; tab: string }): JSX.Elem
   const isOver = hasEnded(job.state);
   return (
     <>
-      <Title text={job.name} actions={mayOperate() && !isOver && <Actions job={job} />}>
+      <Title text={job.name} actions={mayOperate() && !isOver && !isFromParent(job) && <Actions job={job} />}>
         <Badge state={job.state} />
         <span class="muted">
           for {age(job.since_ms)} · {job.id}
+          {isFromParent(job) && " · managed by the parent coordinator"}
         </span>
       </Title>
       <FindingList findings={graph.findings} here={job.id} />
       <nav class="tabs" aria-label="Job views">
-        {TABS.map(([name, label]) => (
+        {TABS.filter(([name]) => name !== "tiers" || (job.part && !isFromParent(job))).map(([name, label]) => (
           <a key={name} href={href("jobs", named, name)} aria-current={name === tab ? "page" : undefined}>
             {label}
           </a>
         ))}
       </nav>
       {tab === "" && <Load job={job} graph={graph} />}
+      {tab === "tiers" && <Tiers description={description} job={job} graph={graph} />}
       {tab === "results" && <Results graph={graph} isOver={isOver} />}
       {tab === "checkpoints" && <Checkpoints description={description} job={job} graph={graph} />}
       {tab === "failures" && <Failures job={job.id} />}

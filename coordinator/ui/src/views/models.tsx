@@ -17,6 +17,7 @@ import { Action } from "../parts/action";
 import { Badge, Card, Note, Sentence, Title, Waiting } from "../parts/bits";
 import { type Column, numbers, Table } from "../parts/table";
 import { href } from "../route";
+import { Comparison, guardLabel } from "./model/comparison";
 
 const version = (number: number | null | undefined): string => (number ? `v${number}` : NOTHING);
 
@@ -83,10 +84,10 @@ const USES: Column<ModelUse>[] = [
 ];
 
 const TALLIES: Column<Tally>[] = [
-  { name: "Guard", value: (tally) => tally.guard },
+  { name: "Guard", value: (tally) => guardLabel(tally.guard) },
   numbers("Version", (tally) => tally.version, version),
   numbers("Evaluated rows", (tally) => tally.rows, count),
-  numbers("Bad rows", (tally) => tally.bad, count),
+  numbers("Flagged rows", (tally) => tally.bad, count),
   numbers(
     "Rate",
     (tally) => (tally.rows ? tally.bad / tally.rows : null),
@@ -145,6 +146,7 @@ export function Model({ name }: { name: string }): JSX.Element {
       Reason (saved in the history) <input name="reason" />
     </label>
   );
+  const canRollBack = !!rollout(model) || !!model.change?.state?.earlier.length;
   const actions = (
     <>
       <Action label="Promote" question="Make a version the champion?" run={change("promote")}>
@@ -161,10 +163,12 @@ export function Model({ name }: { name: string }): JSX.Element {
         </label>
         {reason}
       </Action>
-      <Action label="Roll back" question={`Roll ${name} back?`} run={change("rollback")}>
-        <p>Aborts the rollout in progress. If there is none, restores the previous champion.</p>
-        {reason}
-      </Action>
+      {canRollBack && (
+        <Action label="Roll back" question={`Roll ${name} back?`} run={change("rollback")}>
+          <p>Aborts the rollout in progress. If there is none, restores the previous champion.</p>
+          {reason}
+        </Action>
+      )}
     </>
   );
   return (
@@ -177,11 +181,10 @@ export function Model({ name }: { name: string }): JSX.Element {
       {rollout(model) && (
         <Note severity="notice">
           <p class="lead">Rollout of {rollout(model)}.</p>
-          <p>
-            <Sentence text={model.waits} />
-          </p>
+          <p>{model.waits && <Sentence text={`Waiting for ${model.waits}.`} />}</p>
         </Note>
       )}
+      <Comparison model={model} />
       <Card title="Versions">
         <Table
           label="Versions"

@@ -43,12 +43,9 @@ const COLUMNS: Column<JobRow>[] = [
 
 const FIGURES: Figure[] = [
   { title: "Rows", series: { rows_in: "read", rows_out: "written" }, show: rate },
-  {
-    title: "Running",
-    series: { jobs_running: "jobs", workers_ready: "workers", sites_connected: "sites" },
-    show: count,
-    reaches: 4,
-  },
+  { title: "Jobs running", series: { jobs_running: "" }, show: count, reaches: 4 },
+  { title: "Workers ready", series: { workers_ready: "" }, show: count, reaches: 4 },
+  { title: "Sites connected", series: { sites_connected: "" }, show: count, reaches: 4, isOptional: true },
 ];
 
 /** Sorts jobs by severity, with ended jobs last; ties go to the newest. */

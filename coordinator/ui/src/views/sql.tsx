@@ -6,12 +6,14 @@ import { get, path, post, type Refusal, refusalOf } from "../api/client";
 import type { ExplainResponse, JobDescription, SubmitResponse } from "../api/types";
 import type { Editor } from "../editor";
 import { type EditorModule, loadEditor } from "../editor-module";
+import { PlanGraph } from "../graph/plan-graph";
 import { Card, Code, Note, Sentence, Title, Waiting } from "../parts/bits";
 import { go } from "../route";
 import { store, stored } from "../storage";
 import { Changes } from "./sql/changes";
-import { type Draft, EXAMPLE, requestOf } from "./sql/draft";
+import { type Draft, EXAMPLE, requestOf, type SqlRequest } from "./sql/draft";
 import { Preview } from "./sql/preview";
+import { rememberVariables, variableLines } from "./sql/variables";
 
 /** The SQL is planned after this pause in typing. */
 const TYPING_MS = 500;
@@ -48,10 +50,11 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
       sql: old?.sql ?? EXAMPLE,
       name: old?.job?.name ?? "rooms",
       parallelism: "",
-      vars: "",
+      vars: old ? variableLines(old) : "",
     };
   const [draft, setDraft] = useState(first);
   const [plan, setPlan] = useState("");
+  const [format, setFormat] = useState<"dot" | "text">("dot");
   const [error, setError] = useState<Refusal | null>(null);
   const [preview, setPreview] = useState("");
   const [isBusy, setBusy] = useState(false);
@@ -63,7 +66,7 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
     setDraft(newest.current);
   };
   const running = useRef(false);
-  const attempt = async (work: (request: object) => Promise<void>): Promise<void> => {
+  const attempt = async (work: (request: SqlRequest) => Promise<void>): Promise<void> => {
     // A second click must not submit a second job.
     if (running.current) return;
     running.current = true;
@@ -81,7 +84,8 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
     attempt(async (request) => setPreview((await post<SubmitResponse>("previews", request)).job));
   const submit = (more: object, tab: string) =>
     attempt(async (request) => {
-      const { job } = await post<SubmitResponse>("jobs", { ...request, ...more });
+      const { job, revision } = await post<SubmitResponse>("jobs", { ...request, ...more });
+      rememberVariables(job, revision || 1, request.vars);
       if (old) store("sessionStorage", key, null);
       go("jobs", job, tab);
     });
@@ -99,18 +103,32 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
     if (box.current) editor.current = module.createEditor(box.current, draft.sql, (sql) => edit({ sql }), startPreview);
     return () => editor.current?.destroy();
   }, []);
+  useEffect(() => {
+    // The editor fills the window, so results appear below it.
+    if (preview || changes) window.scrollBy({ top: (box.current?.getBoundingClientRect().bottom ?? 0) - 160 });
+  }, [preview, changes]);
   useEffect(() => editor.current?.mark(error), [error]);
   useEffect(() => {
+    let isCurrent = true;
     const explain = async (): Promise<void> => {
-      const answer = await (async () => post<ExplainResponse>("explain", requestOf(draft)))().catch(refusalOf);
-      if (draft !== newest.current) return;
+      const answer = await (async () => post<ExplainResponse>("explain", { ...requestOf(draft), format }))().catch(
+        refusalOf,
+      );
+      if (draft !== newest.current || !isCurrent) return;
       setPlan("text" in answer ? answer.text : "");
       setError("text" in answer ? null : answer);
     };
     const timer = setTimeout(explain, TYPING_MS);
-    return () => clearTimeout(timer);
-  }, [draft]);
+    return () => {
+      isCurrent = false;
+      clearTimeout(timer);
+    };
+  }, [draft, format]);
 
+  const switchFormat = (): void => {
+    setPlan("");
+    setFormat(format === "dot" ? "text" : "dot");
+  };
   const field = (name: keyof Draft) => ({
     value: draft[name],
     onInput: (event: { currentTarget: { value: string } }) => edit({ [name]: event.currentTarget.value }),
@@ -138,7 +156,8 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
               />
             </label>
             <label>
-              Variables <textarea {...field("vars")} rows={1} placeholder="key=value" />
+              Variables{" "}
+              <textarea {...field("vars")} rows={Math.min(draft.vars.split("\n").length, 4)} placeholder="key=value" />
             </label>
             <span class="actions">
               <button type="button" aria-disabled={isBusy} aria-keyshortcuts="Control+Enter" onClick={startPreview}>
@@ -155,9 +174,20 @@ function Form({ module, old }: { module: EditorModule; old?: JobDescription }): 
             </span>
           </div>
         </Card>
-        <Card title="Plan">
+        <Card
+          title="Plan"
+          actions={
+            <button type="button" onClick={switchFormat}>
+              {format === "dot" ? "Show as text" : "Show as graph"}
+            </button>
+          }
+        >
           {plan ? (
-            <Code label="Plan">{plan}</Code>
+            format === "dot" ? (
+              <PlanGraph dot={plan} />
+            ) : (
+              <Code label="Plan">{plan}</Code>
+            )
           ) : (
             <p class="empty">{error ? "The SQL could not be planned." : "Planning…"}</p>
           )}

@@ -74,7 +74,7 @@ export function Checkpoints({
       show: (it) => (it.reason ? <Sentence text={it.reason} /> : it.path),
     },
   ];
-  const mayAct = mayOperate() && job.state === "RUNNING";
+  const mayAct = mayOperate() && job.state === "RUNNING" && graph.operators.length > 0;
   const checkpoint = (
     <Action label="Take a checkpoint" question="Take a checkpoint now?" run={() => post(`${route}/checkpoints`)}>
       <p>Sinks commit their rows when it completes.</p>
@@ -103,7 +103,7 @@ export function Checkpoints({
           ["Interval", duration(graph.checkpoint_interval_ms)],
         ]}
       />
-      <History topic={`${route}/charts`} figures={FIGURES} />
+      <History topic={`${route}/charts`} figures={FIGURES} job={job.id} />
       {trace && (
         <Card
           title={`Steps of checkpoint ${trace.epoch}`}

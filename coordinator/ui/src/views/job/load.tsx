@@ -6,9 +6,10 @@ import { path } from "../../api/client";
 import { now, useTopic } from "../../api/stream";
 import type { GraphOperator, Job, JobGraph, SubtaskRow, Subtasks, TaskTime } from "../../api/types";
 import { ago, count, duration, type Known, moment, NOTHING, percent, rate, size, words } from "../../format";
+import { Graph } from "../../graph/job-graph";
+import { caption } from "../../graph/names";
 import { Card, Facts, Meter } from "../../parts/bits";
 import { type Figure, History } from "../../parts/chart";
-import { Graph } from "../../parts/graph";
 import { type Column, numbers, Table } from "../../parts/table";
 import { href } from "../../route";
 import { SiteTable } from "../sites";
@@ -60,7 +61,7 @@ function Operator({ graph, operator }: { graph: JobGraph; operator: GraphOperato
   const { counters } = operator;
   const others = Object.entries(counters).filter(([name]) => !PLACED.test(name));
   return (
-    <Card title={operator.name}>
+    <Card title={operator.kind === "Calc" ? `Calc: ${caption(operator.description).title}` : operator.name}>
       <p class="description">
         <code>{operator.description}</code>
       </p>
@@ -116,24 +117,22 @@ export function Load({ job, graph }: { job: Job; graph: JobGraph }): JSX.Element
         </Card>
       )}
       {operator && (
-        <div class="split">
+        <>
           <Card title="Operators" actions={<span class="muted">Each outline is one task</span>}>
             <Graph graph={graph} selected={operator.id} select={choose} />
           </Card>
-          <div class="stack">
-            <Operator key={operator.id} graph={graph} operator={operator} />
-            <Facts
-              tiles
-              facts={[
-                ["Rows read", count(job.rows_in)],
-                ["Rows written", count(job.rows_out)],
-                ["Restarts", job.restarts],
-                ["Last checkpoint", ago(job.last_checkpoint_at_ms)],
-              ]}
-            />
-            <History topic={path`jobs/${job.id}/charts`} figures={FIGURES} />
-          </div>
-        </div>
+          <Operator key={operator.id} graph={graph} operator={operator} />
+          <Facts
+            tiles
+            facts={[
+              ["Rows read", count(job.rows_in)],
+              ["Rows written", count(job.rows_out)],
+              ["Restarts", job.restarts],
+              ["Last checkpoint", ago(job.last_checkpoint_at_ms)],
+            ]}
+          />
+          <History topic={path`jobs/${job.id}/charts`} figures={FIGURES} job={job.id} />
+        </>
       )}
     </>
   );

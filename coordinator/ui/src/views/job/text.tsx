@@ -7,6 +7,7 @@ import type { JobDescription, Traces } from "../../api/types";
 import { moment } from "../../format";
 import { Card, Code, Note, Sentence } from "../../parts/bits";
 import { Waterfall } from "../../parts/waterfall";
+import { SqlListing } from "./sql-listing";
 
 export function Text({ description, job }: { description: JobDescription; job: string }): JSX.Element {
   const changes = useTopic<Traces>(path`jobs/${job}/traces`).value?.traces.filter((trace) => trace.epoch === 0) ?? [];
@@ -28,7 +29,7 @@ export function Text({ description, job }: { description: JobDescription; job: s
         </Card>
       ))}
       <Card title={`SQL, revision ${description.job?.revision}`}>
-        <Code label="SQL">{description.sql.trim()}</Code>
+        <SqlListing sql={description.sql.trimEnd()} />
       </Card>
       <Card title="Plan">
         <Code label="Plan">{description.plan}</Code>

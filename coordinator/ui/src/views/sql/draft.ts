@@ -1,6 +1,7 @@
 // The unsubmitted contents of the editor and its fields.
 
 import { ApiError } from "../../api/client";
+import type { SubmitRequest } from "../../api/types";
 
 export interface Draft {
   sql: string;
@@ -26,11 +27,13 @@ FROM TABLE(TUMBLE(TABLE readings, DESCRIPTOR(ts), INTERVAL '1' SECOND))
 GROUP BY room, window_start, window_end;
 `;
 
+export type SqlRequest = Pick<SubmitRequest, "sql" | "name" | "parallelism" | "vars">;
+
 function invalid(message: string): never {
   throw new ApiError({ code: "invalid", message });
 }
 
-export function requestOf({ sql, name, parallelism, vars }: Draft): object {
+export function requestOf({ sql, name, parallelism, vars }: Draft): SqlRequest {
   const pair = (line: string): string[] =>
     /^\s*([^=\s]+)\s*=(.*)$/.exec(line)?.slice(1) ?? invalid(`The variable \`${line}\` has no value; write key=value.`);
   const subtasks = parallelism === "" ? null : Number(parallelism);

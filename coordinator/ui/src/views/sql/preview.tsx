@@ -23,11 +23,7 @@ export function Preview({ job }: { job: string }): JSX.Element {
   }, [job]);
   if (!topic.value) return <Waiting topic={topic} />;
   const lead =
-    state === "FAILED"
-      ? "The preview has failed"
-      : hasEnded(state)
-        ? "The preview has ended"
-        : "The preview is waiting";
+    state === "FAILED" ? "The preview has failed" : hasEnded(state) ? "Stopped reading" : "The preview is waiting";
   return (
     <>
       <div role="status">

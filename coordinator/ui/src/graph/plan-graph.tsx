@@ -1,0 +1,61 @@
+// A plan as a graph with one band per tier. For a running job, it adds the backlog of each tier and the local operators' load.
+
+import type { JSX } from "preact";
+import { useMemo, useState } from "preact/hooks";
+import type { JobGraph, SiteRow } from "../api/types";
+import { count, size } from "../format";
+import { Badge } from "../parts/bits";
+import { Diagram, type DiagramNode } from "./diagram";
+import { loadedNode } from "./job-graph";
+import { edgeLabel } from "./names";
+import { readPlan } from "./plan";
+
+function TierStatus({ sites }: { sites: SiteRow[] }): JSX.Element {
+  const offline = sites.filter((site) => site.state === "AWAY").length;
+  const sum = (part: "rows" | "bytes"): number => sites.reduce((sum, site) => sum + (site.backlog?.[part] ?? 0), 0);
+  const about = sites.some((site) => site.is_estimated) ? "about " : "";
+  return (
+    <>
+      {sites.length > 0 && (
+        <Badge state={`${sites.length - offline} of ${sites.length} connected`} severity={offline ? "warning" : "ok"} />
+      )}
+      <span>
+        {sites.some((site) => site.backlog)
+          ? `backlog ${about}${count(sum("rows"))} rows, ${size(sum("bytes"))}`
+          : "backlog not reported to this coordinator"}
+      </span>
+    </>
+  );
+}
+
+export function PlanGraph({ dot, graph }: { dot: string; graph?: JobGraph }): JSX.Element {
+  const { operators, edges } = useMemo(() => readPlan(dot), [dot]);
+  const [selected, select] = useState("");
+  const top = operators.at(-1)?.tier;
+  const isLocal = (tier: string): boolean => tier === top && !!graph?.operators.length;
+  const nodes = operators.map(({ id, tier, description, parallelism }): DiagramNode => {
+    const running = isLocal(tier) && graph?.operators.find((operator) => id === `${tier} ${operator.id}`);
+    return graph && running ? { ...loadedNode(graph, running), id } : { id, description, footer: `×${parallelism}` };
+  });
+  const shape = {
+    groups: operators.map(({ id, tier }): [string, string] => [id, tier]),
+    edges: edges.map((edge) => ({ ...edge, text: edgeLabel(edge.description) })),
+  };
+  const heading = (tier: string): JSX.Element => (
+    <>
+      <b>{tier}</b>
+      {graph && !isLocal(tier) && <TierStatus sites={graph.sites.filter((site) => site.tier === tier)} />}
+    </>
+  );
+  const chosen = operators.find(({ id }) => id === selected);
+  return (
+    <>
+      <Diagram label="Plan graph" heading={top ? heading : undefined} {...{ shape, nodes, selected, select }} />
+      {chosen && (
+        <p class="description">
+          <code>{chosen.description}</code>
+        </p>
+      )}
+    </>
+  );
+}
