@@ -5,6 +5,7 @@ import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import type { JobGraph, Subtasks } from "../src/api/types";
 import { type Stage, timed } from "./stage";
+import { fitsZoomsAndPans } from "./views";
 
 /** `device`: an expression over `n`, which is evenly spread. */
 const text = (port: number, device: string): string => `
@@ -34,6 +35,8 @@ export async function bottleneck(stage: Stage): Promise<void> {
   );
   assert.match(await page.locator(".node.blamed").innerText(), /^LookupJoin/);
   await stage.ask("cooling");
+  assert.doesNotMatch((await page.locator(".node").allInnerTexts()).join(), /Calc/);
+  await fitsZoomsAndPans(stage, "Graph");
   await stage.check("job-bottleneck");
 
   await stage.api("jobs", { name: "presses", sql: text(port, "IF(n < 9800, 0, n)"), parallelism: 4 });

@@ -6,7 +6,7 @@ WITH ('connector' = 'datagen', 'rows-per-second' = '10', 'fields.store.min' = '1
   'fields.${value}.min' = '0', 'fields.${value}.max' = '${max}', 'tier' = '${tier}');`;
 
 const sink = (name: string, tier: string, query: string): string => `
-CREATE TABLE ${name} (store INT, reading DOUBLE) WITH ('connector' = 'blackhole', 'tier' = '${tier}');
+CREATE TABLE ${name} (store INT, reading DOUBLE) WITH ('connector' = 'blackhole'${tier === "cloud" ? "" : `, 'tier' = '${tier}'`});
 INSERT INTO ${name} ${query};`;
 
 const windowed = (table: string, value: string): string =>
@@ -24,5 +24,7 @@ export const COLD_STORES = [
   sink("open_doors", "regional", "SELECT store, open_s FROM doors WHERE open_s > 60"),
   sink("door_time", "cloud", windowed("doors", "SUM(open_s)")),
   sink("energy", "cloud", windowed("meters", "SUM(watts) / 1000")),
+  sink("spikes", "gateway", "SELECT store, watts FROM meters WHERE watts > 850"),
+  sink("cargo_peaks", "cloud", windowed("trucks", "MAX(cargo)")),
   sink("warm_trucks", "cloud", "SELECT store, cargo FROM trucks WHERE cargo > 10"),
 ].join("\n");

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import type { JobGraph, Overview } from "../src/api/types";
 import type { Stage } from "./stage";
+import { keepsVariables, marksEventsInItsRange } from "./views";
 
 export async function editor(stage: Stage): Promise<void> {
   const { page } = stage;
@@ -34,6 +35,7 @@ export async function editor(stage: Stage): Promise<void> {
   await rows.nth(11).waitFor();
   assert.match(await rows.first().innerText(), /^[123]\s+\d{4}-\d\d-\d\d [\d:.]+Z?\s+\d+\s+[12]\d/);
   await stage.sees("mean by window_end");
+  await stage.sees(/room = 1: [12]\d/);
   await stage.check("job-results");
   await stage.reach(page.getByRole("combobox", { name: "Table" }));
   await keyboard.press("ArrowDown");
@@ -70,7 +72,9 @@ export async function editor(stage: Stage): Promise<void> {
   await stage.use("button", /^WindowAggregate/);
   await page.getByRole("heading", { name: /^WindowAggregate/ }).waitFor();
   assert.equal((await stage.api<JobGraph>("jobs/rooms/graph")).tasks.length, 1);
+  await marksEventsInItsRange(stage);
   await stage.use("button", "Cancel job");
   await stage.use("button", "Cancel job", dialog);
   await stage.sees("The job is cancelled");
+  await keepsVariables(stage);
 }

@@ -38,6 +38,14 @@ export async function fleet(stage: Stage): Promise<void> {
   await stage.sees("wear");
   await stage.check("models");
   await stage.use("link", "wear");
+  await stage.sees("Versions");
+  assert.equal(await page.getByRole("button", { name: "Roll back" }).count(), 0, "there is no earlier champion");
+  await stage.api("models/wear/changes", { action: "rollout", version: 2 });
+  await page
+    .getByRole("region", { name: "Comparison" })
+    .filter({ hasText: /Champion v1Candidate v2.*Guard errors.*% of/ })
+    .waitFor();
+  await stage.check("model-rollout");
   await stage.use("button", "Promote");
   await stage.use("button", "Promote", page.getByRole("dialog"));
   await page.getByRole("region", { name: "Uses" }).getByText("v2").first().waitFor();
@@ -53,6 +61,10 @@ export async function fleet(stage: Stage): Promise<void> {
     first.getByText(/Site plant-a has been offline .* its disk fills/).waitFor(),
   );
   await stage.check("job-site");
+  await stage.use("link", "Tiers");
+  await stage.sees(/gateway1 of 2 connectedbacklog about \d/);
+  assert.equal(await page.locator(".uplink").count(), 1);
+  await stage.check("job-site-tiers");
   await staysText("sites", markup);
   await stage.sees("1 of 2 connected");
   await stage.check("sites");

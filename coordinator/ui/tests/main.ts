@@ -9,8 +9,9 @@ import { login } from "./login";
 import { scale } from "./scale";
 import { Stage } from "./stage";
 import { tabs } from "./tabs";
+import { tiers } from "./tiers";
 
-const SCENES = { bottleneck, editor, fleet, flink, login, scale, tabs };
+const SCENES = { bottleneck, editor, fleet, flink, login, scale, tabs, tiers };
 
 const { scene, chromium, given } = JSON.parse(process.argv[2] ?? "");
 const stage = await Stage.open(chromium, given);

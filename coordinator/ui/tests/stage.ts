@@ -121,6 +121,10 @@ export class Stage {
         this.faults.push(`${name}: ${id}: ${nodes[0]?.html} ${nodes[0]?.failureSummary}`);
       const overhang = await page.evaluate(() => document.documentElement.scrollWidth - window.innerWidth);
       if (overhang > 0) this.faults.push(`${name} is ${overhang} px wider than its window`);
+      const cut = await page.evaluate(
+        () => [...document.querySelectorAll(".scroll")].filter((table) => table.scrollWidth > table.clientWidth).length,
+      );
+      if (size === TELEPHONE && cut > 0) this.faults.push(`${name} has ${cut} tables with hidden columns`);
       await this.picture(name);
     }
     await page.emulateMedia({ colorScheme: "light" });

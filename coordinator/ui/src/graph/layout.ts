@@ -2,7 +2,7 @@
 
 import { Graph as Dagre, layout } from "@dagrejs/dagre";
 
-export const NODE = { width: 196, height: 84 };
+export const NODE = { width: 204, height: 84 };
 
 type Point = { x: number; y: number };
 export type Box = Point & { width: number; height: number };
@@ -93,7 +93,7 @@ export function banded(shape: Shape): Drawing {
   graph.setNode("root", { width: 0, height: 0 });
   for (const [id, rank] of ranks) {
     const isFed = shape.edges.some(({ to }) => to === id);
-    if (!isFed) graph.setEdge("root", id, { minlen: rank + 2, weight: 0 }, "root");
+    if (!isFed) graph.setEdge("root", id, { minlen: rank + 2 }, "root");
   }
   const drawing = finish(graph, shape, (from, to) => Math.max((ranks.get(to) ?? 0) - (ranks.get(from) ?? 0), 1));
   const band = (name: string): [string, Box] => {

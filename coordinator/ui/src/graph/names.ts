@@ -13,6 +13,9 @@ function items(list: string): string[] {
   return found.map((item) => item.trim()).filter(Boolean);
 }
 
+/** An input column that is named after the aggregate that computed it. */
+const AGGREGATE = /^(COUNT|SUM|AVG|MIN|MAX)\([^()]*\)$/;
+
 export interface Caption {
   title: string;
   summary: string;
@@ -27,9 +30,9 @@ export function caption(description: string): Caption {
   if (kind === "Calc") {
     if (list("where")) return { title: "Filter", summary: list("where").replace(/^\(([^()]*)\)$/, "$1") };
     const columns = items(list("select")).map((column) => column.replace(/ AS [^()']+$/, ""));
-    const computed = columns.filter((column) => /[ (]/.test(column));
+    const computed = columns.filter((column) => /[ (]/.test(column) && !AGGREGATE.test(column));
     return computed.length > 0
-      ? { title: "Compute", summary: computed.join(", ") }
+      ? { title: "Compute", summary: computed.join(", ").replace(/\bef_(?=\w+\()/g, "") }
       : { title: "Project", summary: columns.join(", ") };
   }
   if (kind === "Source" || kind === "Sink") {
@@ -38,7 +41,10 @@ export function caption(description: string): Caption {
     return { title: `${kind}(${table})`, summary: connector };
   }
   const keys = list("by") && `by ${list("by")}`;
-  return { title: kind, summary: [plain[0], keys, list("on"), list("select")].filter(Boolean).join(" · ") };
+  return {
+    title: kind,
+    summary: [plain[0]?.replace(/^window=/, ""), keys, list("on"), list("select")].filter(Boolean).join(" · "),
+  };
 }
 
 /** The label of an edge: its exchange and side output. Forwarding is the default, and has no label. */

@@ -7,7 +7,7 @@ import { count, size } from "../format";
 import { Badge } from "../parts/bits";
 import { Diagram, type DiagramNode } from "./diagram";
 import { loadedNode } from "./job-graph";
-import { edgeLabel } from "./names";
+import { caption, edgeLabel } from "./names";
 import { readPlan } from "./plan";
 
 function TierStatus({ sites }: { sites: SiteRow[] }): JSX.Element {
@@ -22,7 +22,7 @@ function TierStatus({ sites }: { sites: SiteRow[] }): JSX.Element {
       <span>
         {sites.some((site) => site.backlog)
           ? `backlog ${about}${count(sum("rows"))} rows, ${size(sum("bytes"))}`
-          : "backlog not reported to this coordinator"}
+          : "backlog: see the parent site"}
       </span>
     </>
   );
@@ -35,7 +35,9 @@ export function PlanGraph({ dot, graph }: { dot: string; graph?: JobGraph }): JS
   const isLocal = (tier: string): boolean => tier === top && !!graph?.operators.length;
   const nodes = operators.map(({ id, tier, description, parallelism }): DiagramNode => {
     const running = isLocal(tier) && graph?.operators.find((operator) => id === `${tier} ${operator.id}`);
-    return graph && running ? { ...loadedNode(graph, running), id } : { id, description, footer: `×${parallelism}` };
+    return graph && running
+      ? { ...loadedNode(graph, running), id }
+      : { id, description, footer: `parallelism ${parallelism}` };
   });
   const shape = {
     groups: operators.map(({ id, tier }): [string, string] => [id, tier]),
@@ -51,6 +53,24 @@ export function PlanGraph({ dot, graph }: { dot: string; graph?: JobGraph }): JS
   return (
     <>
       <Diagram label="Plan graph" heading={top ? heading : undefined} {...{ shape, nodes, selected, select }} />
+      {top && (
+        <div class="tier-lists">
+          {[...new Set(operators.map(({ tier }) => tier))].map((tier) => (
+            <details key={tier}>
+              <summary>{heading(tier)}</summary>
+              <ul>
+                {operators
+                  .filter((operator) => operator.tier === tier)
+                  .map(({ id, description }) => (
+                    <li key={id}>
+                      <b>{caption(description).title}</b> {caption(description).summary}
+                    </li>
+                  ))}
+              </ul>
+            </details>
+          ))}
+        </div>
+      )}
       {chosen && (
         <p class="description">
           <code>{chosen.description}</code>
