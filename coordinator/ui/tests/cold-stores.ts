@@ -2,7 +2,7 @@
 
 const source = (name: string, value: string, max: number, tier: string): string => `
 CREATE TABLE ${name} (store INT, ${value} DOUBLE, ts AS LOCALTIMESTAMP, WATERMARK FOR ts AS ts - INTERVAL '1' SECOND)
-WITH ('connector' = 'datagen', 'rows-per-second' = '10', 'fields.store.min' = '1', 'fields.store.max' = '4',
+WITH ('connector' = 'datagen', 'rows-per-second' = '\${rate}', 'fields.store.min' = '1', 'fields.store.max' = '4',
   'fields.${value}.min' = '0', 'fields.${value}.max' = '${max}', 'tier' = '${tier}');`;
 
 const sink = (name: string, tier: string, query: string): string => `

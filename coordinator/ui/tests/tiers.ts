@@ -7,8 +7,10 @@ import { fitsZoomsAndPans } from "./views";
 
 export async function tiers(stage: Stage): Promise<void> {
   const { page } = stage;
-  await stage.api("jobs", { name: "cold-stores", sql: COLD_STORES });
+  await stage.api("jobs", { name: "cold-stores", sql: COLD_STORES, vars: { rate: "10" } });
   await stage.go("jobs/cold-stores/tiers");
+  await page.getByRole("textbox", { name: "Variables" }).fill("rate=10");
+  await stage.use("button", "Draw");
   await stage.sees(/regional1 of 1 connectedbacklog \d/);
   assert.deepEqual(await page.locator(".tier > b").allTextContents(), ["gateway", "regional", "cloud"]);
   assert.ok((await page.locator(".node").count()) >= 40);

@@ -34,7 +34,7 @@ export async function fitsZoomsAndPans(stage: Stage, name: string): Promise<void
 
 export async function marksEventsInItsRange(stage: Stage): Promise<void> {
   const { page } = stage;
-  // The chart's points end ten minutes apart, so that the range decides whether the older one is drawn.
+  // A mocked stream has points and events from ten minutes ago and from now.
   const now = Date.now();
   const charts = {
     charts: [{ name: "rows_in", at_ms: [now - 600_000, now - 590_000, now - 5000, now], values: [1, 1, 2, 2] }],
@@ -57,7 +57,7 @@ export async function marksEventsInItsRange(stage: Stage): Promise<void> {
       name,
       { value: /\/(charts|events)$/.test(name) ? value : await stage.api(name) },
     ]);
-    const data = JSON.stringify({ now_ms: now, topics: Object.fromEntries(await Promise.all(answers)) });
+    const data = JSON.stringify({ now_ms: Date.now(), topics: Object.fromEntries(await Promise.all(answers)) });
     await route.fulfill({ body: `data: ${data}\n\n` });
   });
   await page.reload();

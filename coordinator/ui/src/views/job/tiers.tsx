@@ -8,19 +8,38 @@ import type { ExplainResponse, Job, JobDescription, JobGraph } from "../../api/t
 import { PlanGraph } from "../../graph/plan-graph";
 import { Card, Note, Waiting } from "../../parts/bits";
 import { SiteTable } from "../sites";
-import { variablesOf } from "../sql/variables";
+import { parseVariables } from "../sql/draft";
+import { variableLines } from "../sql/variables";
 
 function Planned({ description, job, graph }: Props): JSX.Element {
   const [plan, setPlan] = useState<Topic<ExplainResponse>>({});
-  useEffect(() => {
+  const [variables, setVariables] = useState(() => variableLines(description));
+  const explain = async (): Promise<void> => {
     const { name, parallelism } = job;
-    const request = { sql: description.sql, name, parallelism, vars: variablesOf(description), format: "dot" };
-    post<ExplainResponse>("explain", request).then(
-      (value) => setPlan({ value }),
-      (error) => setPlan({ error: refusalOf(error) }),
-    );
-  }, [job.revision]);
-  return plan.value ? <PlanGraph dot={plan.value.text} graph={graph} /> : <Waiting topic={plan} />;
+    try {
+      const request = { sql: description.sql, name, parallelism, vars: parseVariables(variables), format: "dot" };
+      setPlan({ value: await post<ExplainResponse>("explain", request) });
+    } catch (error) {
+      setPlan({ error: refusalOf(error) });
+    }
+  };
+  useEffect(() => void explain(), []);
+  if (plan.value) return <PlanGraph dot={plan.value.text} graph={graph} />;
+  return (
+    <>
+      <Waiting topic={plan} />
+      {plan.error && variableLines(description) && (
+        <div class="fields">
+          <label>
+            Variables <textarea value={variables} onInput={(event) => setVariables(event.currentTarget.value)} />
+          </label>
+          <button type="button" onClick={explain}>
+            Draw
+          </button>
+        </div>
+      )}
+    </>
+  );
 }
 
 interface Props {
@@ -34,7 +53,7 @@ export function Tiers(props: Props): JSX.Element {
     <>
       <Card title="Operators by tier" actions={<span class="muted">Dashed lines are links between tiers</span>}>
         {mayOperate() ? (
-          <Planned {...props} />
+          <Planned key={props.job.revision} {...props} />
         ) : (
           <Note severity="notice">Planning the parts at sites requires the operator role.</Note>
         )}

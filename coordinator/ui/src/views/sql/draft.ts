@@ -33,13 +33,21 @@ function invalid(message: string): never {
   throw new ApiError({ code: "invalid", message });
 }
 
-export function requestOf({ sql, name, parallelism, vars }: Draft): SqlRequest {
+export function parseVariables(lines: string): Record<string, string> {
   const pair = (line: string): string[] =>
     /^\s*([^=\s]+)\s*=(.*)$/.exec(line)?.slice(1) ?? invalid(`The variable \`${line}\` has no value; write key=value.`);
+  return Object.fromEntries(
+    lines
+      .split("\n")
+      .filter((line) => line.trim())
+      .map(pair),
+  );
+}
+
+export function requestOf({ sql, name, parallelism, vars }: Draft): SqlRequest {
   const subtasks = parallelism === "" ? null : Number(parallelism);
   if (subtasks !== null && !(Number.isInteger(subtasks) && subtasks >= 1 && subtasks <= 1024)) {
     invalid(`Parallelism must be an integer from 1 to 1024, not ${parallelism}.`);
   }
-  const lines = vars.split("\n").filter((line) => line.trim());
-  return { sql, name: name.trim(), parallelism: subtasks, vars: Object.fromEntries(lines.map(pair)) };
+  return { sql, name: name.trim(), parallelism: subtasks, vars: parseVariables(vars) };
 }
