@@ -48,7 +48,7 @@ export async function fleet(stage: Stage): Promise<void> {
   await stage.check("model-rollout");
   await stage.use("button", "Promote");
   await stage.use("button", "Promote", page.getByRole("dialog"));
-  await page.getByRole("region", { name: "Uses" }).getByText("v2").first().waitFor();
+  await page.getByRole("region", { name: "Uses" }).locator('[data-label="Version"]').getByText("v2").first().waitFor();
   await stage.check("model");
 
   await stage.go("jobs/pumps");

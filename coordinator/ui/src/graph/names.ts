@@ -16,6 +16,9 @@ function items(list: string): string[] {
 /** An input column that is named after the aggregate that computed it. */
 const AGGREGATE = /^(COUNT|SUM|AVG|MIN|MAX)\([^()]*\)$/;
 
+/** An input column that is named after its OVER window. */
+const OVER = /^\w+\([^()]*\) (PARTITION|ORDER) BY \[.*(ROW|FOLLOWING)$/;
+
 export interface Caption {
   title: string;
   summary: string;
@@ -30,16 +33,22 @@ export function caption(description: string): Caption {
   if (kind === "Calc") {
     if (list("where")) return { title: "Filter", summary: list("where").replace(/^\(([^()]*)\)$/, "$1") };
     const columns = items(list("select")).map((column) => column.replace(/ AS [^()']+$/, ""));
-    const computed = columns.filter((column) => /[ (]/.test(column) && !AGGREGATE.test(column));
+    const computed = columns.filter((column) => /[ (]/.test(column) && !AGGREGATE.test(column) && !OVER.test(column));
     return computed.length > 0
       ? { title: "Compute", summary: computed.join(", ").replace(/\bef_(?=\w+\()/g, "") }
-      : { title: "Project", summary: columns.join(", ") };
+      : {
+          title: "Project",
+          summary: items(list("select"))
+            .map((column) => column.split(" AS ").at(-1))
+            .join(", "),
+        };
   }
   if (kind === "Source" || kind === "Sink") {
     const [table = "", connector = ""] = parts;
     if (connector.startsWith("bridge")) return { title: kind === "Sink" ? "Send" : "Receive", summary: table };
     return { title: `${kind}(${table})`, summary: connector };
   }
+  if (kind === "LookupJoin") return { title: kind, summary: `${plain[1]} on ${list("on")}` };
   const keys = list("by") && `by ${list("by")}`;
   return {
     title: kind,
