@@ -1,6 +1,7 @@
 // The unsubmitted contents of the editor and its fields.
 
 import { ApiError } from "../../api/client";
+import type { SubmitRequest } from "../../api/types";
 
 export interface Draft {
   sql: string;
@@ -26,17 +27,27 @@ FROM TABLE(TUMBLE(TABLE readings, DESCRIPTOR(ts), INTERVAL '1' SECOND))
 GROUP BY room, window_start, window_end;
 `;
 
+export type SqlRequest = Pick<SubmitRequest, "sql" | "name" | "parallelism" | "vars">;
+
 function invalid(message: string): never {
   throw new ApiError({ code: "invalid", message });
 }
 
-export function requestOf({ sql, name, parallelism, vars }: Draft): object {
+export function parseVariables(lines: string): Record<string, string> {
   const pair = (line: string): string[] =>
     /^\s*([^=\s]+)\s*=(.*)$/.exec(line)?.slice(1) ?? invalid(`The variable \`${line}\` has no value; write key=value.`);
+  return Object.fromEntries(
+    lines
+      .split("\n")
+      .filter((line) => line.trim())
+      .map(pair),
+  );
+}
+
+export function requestOf({ sql, name, parallelism, vars }: Draft): SqlRequest {
   const subtasks = parallelism === "" ? null : Number(parallelism);
   if (subtasks !== null && !(Number.isInteger(subtasks) && subtasks >= 1 && subtasks <= 1024)) {
     invalid(`Parallelism must be an integer from 1 to 1024, not ${parallelism}.`);
   }
-  const lines = vars.split("\n").filter((line) => line.trim());
-  return { sql, name: name.trim(), parallelism: subtasks, vars: Object.fromEntries(lines.map(pair)) };
+  return { sql, name: name.trim(), parallelism: subtasks, vars: parseVariables(vars) };
 }
