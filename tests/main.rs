@@ -24,6 +24,7 @@ mod failover;
 mod files;
 mod findings;
 mod fleet;
+mod fleet_clocks;
 mod fleet_disk;
 mod fleet_ends;
 mod fleet_faults;

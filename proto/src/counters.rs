@@ -70,6 +70,7 @@ counters! {
     UnscoredRows, "unscored_rows", Rows, Notice, "Rows with NULL outputs, because an input was NULL, or their model had no version or failed.";
     UnlearnedRows, "unlearned_rows", Rows, Notice, "Rows not used for learning, because of an unknown class, a NULL input or a non-finite value.";
     AheadRows, "ahead_rows", Rows, Notice, "Rows too far in the future to advance event time.";
+    TimeJumps, "time_jumps", Count, Notice, "Values of sensors that were not carried across a jump of event time by years.";
     Duplicates, "duplicates", Rows, Notice, "Messages skipped as duplicates of an earlier key.";
     Tombstones, "tombstones", Rows, Notice, "Messages without a value, which produce no rows.";
     ConnectionErrors, "connection_errors", Count, Notice, "Errors that sources recovered from.";

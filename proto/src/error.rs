@@ -41,6 +41,10 @@ pub enum ErrorKind {
     /// A change to a job would drop state, and the user has not permitted that with `--allow-non-restored-state`.
     StateLoss,
     CoordinatorUnreachable,
+    /// Event time waits for a site that is offline.
+    SiteOffline,
+    /// Event time waits for a site that sends rows with old times.
+    SiteBehind,
     /// Any other cause, including kinds of error that a newer release has added.
     #[serde(other)]
     Other,

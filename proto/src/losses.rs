@@ -11,6 +11,9 @@ use std::collections::BTreeSet;
 /// Users are warned if more than one in this many of a source's rows is late, bad or without a time.
 const SHARE: u64 = 20;
 
+/// A row that is late by more than this, a year, is attributed to a wrong clock instead of disorder.
+const WRONG_CLOCK_MS: i64 = 365 * 86_400_000;
+
 /// A warning to users that many of a table's rows contribute to no result, for example because they are late.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LossNotice {
@@ -43,8 +46,13 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
         let buffer_full =
             " were deleted before they were sent, because the buffer was full; 'offline.max-size' sets its size";
         let gone = " were deleted before they could be read";
-        for (what, count, why) in [("dropped rows", dropped, buffer_full), ("lost rows", sum(Counter::LostRows), gone)]
-        {
+        let jumped =
+            " values were not carried across a gap of years, so the gap has no results; a clock may have been set";
+        for (what, count, why) in [
+            ("dropped rows", dropped, buffer_full),
+            ("lost rows", sum(Counter::LostRows), gone),
+            ("jump in the event time", sum(Counter::TimeJumps), jumped),
+        ] {
             if count > 0 {
                 let key = format!("{what} of table {}", tables.join(", "));
                 let message = format!("{key}: {count}{why}");
@@ -71,6 +79,8 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
             continue;
         }
         let first_late = mine.iter().find_map(|load| load.first_late);
+        let is_of_clock =
+            first_late.is_some_and(|late| late.event_time_ms.saturating_sub(late.window_end_ms) > WRONG_CLOCK_MS);
         let first_late = first_late.map(|late| (shown(late.window_end_ms), shown(late.event_time_ms)));
         let is_in_order =
             matches!(op.kind, OperatorKind::Over(_) | OperatorKind::Figures(_) | OperatorKind::Resample(_));
@@ -83,7 +93,9 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
                     true => ("newer rows had been emitted", "keeps such rows"),
                     false => ("rows that they would have matched may have been emitted", "avoids that"),
                 };
-                format!(" arrived after {what} ({}){first}; a greater delay in WATERMARK FOR {helps}", op.name)
+                let advice =
+                    if is_of_clock { String::new() } else { format!("; a greater delay in WATERMARK FOR {helps}") };
+                format!(" arrived after {what} ({}){first}{advice}", op.name)
             }
             (_, Some((end, reached))) => format!(
                 " are in no window ({}); the last window of the first late row had ended at {end}, and event \
@@ -92,6 +104,7 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
             ),
             (_, None) => format!(" are in no window ({})", op.name),
         };
+        let late = if is_of_clock { late + "; check the clocks of the senders" } else { late };
         notice("late rows", sum(Counter::LateRows), late);
         let null_time = sum(Counter::NullTimeRows);
         notice("rows without a time", null_time, format!(" are in no window ({})", op.name));

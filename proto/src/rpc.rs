@@ -185,10 +185,13 @@ pub struct LaggingSite {
     /// How far this site's event time lags behind that of another site sending to the same source. 0: unknown, or none is ahead.
     #[serde(default)]
     pub behind_ms: u64,
+    /// How old the site's watermark was when it arrived. 0: unknown.
+    #[serde(default)]
+    pub age_ms: u64,
 }
 
 /// A notice about a child site that has been offline for long, has joined a running job, or has sent late rows.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteAbsence {
     pub site: String,
     /// When the site went offline. For a site that joined a running job, it is instead the event time of joining,
@@ -201,6 +204,9 @@ pub struct SiteAbsence {
     /// Number of rows or partial results that arrived late, because event time had advanced without the site.
     #[serde(default)]
     pub late_rows: u64,
+    /// The site's clock is far in the past. `since_ms` is then its event time when that was detected.
+    #[serde(default)]
+    pub slow_clock: bool,
 }
 
 /// The size and age of the backlog of rows that a sink has buffered on disk and not yet delivered to the parent site.

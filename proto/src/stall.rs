@@ -36,6 +36,9 @@ const LONGER_MS: u64 = 3_000;
 /// Sites whose event times differ by less than this count as advancing together.
 const SITES_APART_MS: u64 = 10_000;
 
+/// A site whose watermarks arrive this far behind both the clock and the job's other inputs is named as the cause of a stall.
+const SITE_BEHIND_MS: u64 = 600_000;
+
 /// The kind of problem that stalls a job. The variants are ordered from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StallKind {
@@ -120,6 +123,13 @@ impl StallReason {
 /// Formats a time for a stall message: `2026-03-14 06:59:00`, in UTC.
 pub fn since(ms: u64) -> String {
     shown((ms - ms % 1000) as i64)
+}
+
+/// Formats a duration of several minutes or more in its largest unit, so that a message rarely changes: `56 years`.
+fn roughly(ms: u64) -> String {
+    let units = [(31_557_600_000, "years"), (86_400_000, "days"), (3_600_000, "hours")];
+    let (unit_ms, name) = units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms).unwrap_or((60_000, "minutes"));
+    format!("{} {name}", ms / unit_ms)
 }
 
 /// Reduces a stall message to its cause, by removing times, checkpoint ids and other numbers.
@@ -237,10 +247,19 @@ pub fn event_time(
         };
         // A site's rows may be relayed by one of its ancestors, which then also reports that site's stall reason.
         let reported = |site: &str| sites.iter().find(|(name, _)| is_within(site, name));
+        // A site that is merely silent falls behind too, but its last watermark was recent when it arrived.
+        let lead_ms = holding().map(|(other, ..)| other.abs_diff(at)).max().unwrap_or(0);
+        let lag_ms = waits_for.map_or(0, |site| site.age_ms.min(site.behind_ms.max(lead_ms)));
+        let mut cause = ErrorKind::Other;
         let why = match waits_for {
             Some(LaggingSite { site, away_since_ms: Some(offline_ms), .. }) => {
+                cause = ErrorKind::SiteOffline;
                 let lasts = now_ms.abs_diff(*offline_ms) >= LASTS_MS;
                 lasts.then(|| format!("site `{site}` is offline since {}", since(*offline_ms)))?
+            }
+            Some(LaggingSite { site, .. }) if lag_ms >= SITE_BEHIND_MS && reported(site).is_none() => {
+                cause = ErrorKind::SiteBehind;
+                format!("the event time of site `{site}` is {} behind", roughly(lag_ms))
             }
             _ if !is_silent => return None,
             Some(LaggingSite { site, .. }) if let Some((name, why)) = reported(site) => format!("site `{name}`: {why}"),
@@ -254,7 +273,7 @@ pub fn event_time(
         let table = plan.operator(*source).map_or("?", table);
         let about = format!("{table} {} {}", waits_for.map_or("", |site| &site.site), gist(&why));
         let text = format!("waits for event time of table `{table}`: {why}");
-        Some(StallReason::new(StallKind::EventTime, &about, text))
+        Some(StallReason::new(StallKind::EventTime, &about, text).caused_by(cause))
     })
 }
 

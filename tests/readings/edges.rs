@@ -130,3 +130,47 @@ fn wrong_calls_are_refused_with_what_is_accepted() {
         assert!(done.code != Some(0) && done.stderr.contains(message), "{query}: {}", done.stderr);
     }
 }
+
+#[test]
+fn no_value_is_carried_across_a_jump_from_1970() {
+    // Sensor 2 reports no more after the clock is set.
+    let input = "1,1970-01-01 00:00:01,4\n2,1970-01-01 00:00:02,5\n1,2026-03-14 07:00:01,6\n1,2026-03-14 07:00:21,8\n";
+    let t = table("k INT, ts TIMESTAMP(3), v DOUBLE, WATERMARK FOR ts AS ts", "'format' = 'csv'");
+    let means = "SELECT k, YEAR(window_start) AS y, TIME_WEIGHTED_AVG(v, ts) AS v
+        FROM TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '10' SECOND) GROUP BY k, window_start, window_end;";
+    let points = "SELECT k, YEAR(ts) AS y FROM RESAMPLE(TABLE t PARTITION BY k, DESCRIPTOR(ts), INTERVAL '10' SECOND);";
+    for mode in ["automatic", "streaming", "batch"] {
+        let found = |query| rows(input, &format!("SET 'execution.runtime-mode' = '{mode}'; {t}{query}"), &["k", "y"]);
+        assert_eq!(found(means), json!([[1, 1970], [1, 2026], [1, 2026], [1, 2026], [2, 1970]]), "{mode}");
+        assert_eq!(found(points), json!([[1, 1970], [1, 2026], [1, 2026], [2, 1970]]), "{mode}");
+    }
+    assert!(summary(input, &format!("{t}{means}")).contains("time jumps: 2."));
+}
+
+#[test]
+fn gap_of_two_years_in_a_history_is_filled() {
+    let t = table("ts TIMESTAMP(3), v DOUBLE, WATERMARK FOR ts AS ts", "'format' = 'csv'");
+    let sql = t + "SELECT TIME_WEIGHTED_AVG(v, ts) AS v FROM TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '2' HOUR)
+        GROUP BY window_start, window_end;";
+    let found = rows("2021-01-01 00:00:00,4\n2023-01-01 00:00:00,4\n", &sql, &["v"]);
+    assert_eq!(found.as_array().map(Vec::len), Some(730 * 12 + 1));
+}
+
+#[test]
+fn row_that_is_late_for_both_kinds_of_aggregate_is_counted_once() {
+    let input = "2026-03-14 07:00:01,6\n2026-03-14 07:00:21,8\n1970-01-01 00:00:01,4\n";
+    let sql = table("ts TIMESTAMP(3), v DOUBLE, WATERMARK FOR ts AS ts", "'format' = 'csv'")
+        + "SET 'execution.runtime-mode' = 'streaming';
+           SELECT COUNT(*) AS n, TIME_WEIGHTED_AVG(v, ts) AS v FROM TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '10' SECOND)
+           GROUP BY window_start, window_end;";
+    let summary = summary(input, &sql);
+    assert!(summary.contains("late rows: 1 ("), "{summary}");
+}
+
+/// Runs `sql` and returns what it prints on standard error. `input`: the contents of the file `in`.
+fn summary(input: &str, sql: &str) -> String {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    std::fs::write(work.path().join("in"), input).expect("it is ours");
+    std::fs::write(work.path().join("job.sql"), sql).expect("it is ours");
+    EfctlRun::new(work.path(), &["run", "job.sql", "-p", "1"]).done().success().stderr
+}

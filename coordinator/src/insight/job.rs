@@ -26,6 +26,8 @@ pub struct JobDiagnosisInput<'a> {
     pub loads: Option<&'a JobLoad<'a>>,
     /// The counters of lost rows that have grown recently, each as (counter, total, first bad row).
     pub losses: Vec<(Counter, u64, Option<&'a str>)>,
+    /// The sites whose clocks are far in the past, each with its event time when that was detected.
+    pub slow_clocks: Vec<(&'a str, i64)>,
     /// The problems diagnosed at the edge sites that run parts of this job.
     pub sites: Vec<Finding>,
 }
@@ -40,6 +42,7 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     let is_moving = facts.state == JobState::Running && facts.waits.is_none_or(|kind| kind >= StallKind::Checkpoint);
     found.extend(facts.loads.filter(|_| is_moving).and_then(|loads| loads.finding(facts.job)));
     found.extend(facts.waits.filter(|_| !is_explained).map(|kind| waits(&facts, kind)));
+    found.extend(facts.slow_clocks.iter().map(|(site, time_ms)| slow_clock(facts.job, site, *time_ms)));
     found.extend(facts.losses.iter().map(|(counter, sum, first)| loss(facts.job, *counter, *sum, *first)));
     if facts.is_changing && found.iter().any(|found| matches!(found.kind.as_str(), "bottleneck" | "skew")) {
         let text = "A change of the job waits for a checkpoint, whose barrier is queued behind the rows at the \
@@ -154,6 +157,18 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
             &["efctl describe job JOB"],
         ),
         StallKind::Checkpoint => ("completes no checkpoint", store_remedy(cause), &["efctl get checkpoints JOB"]),
+        StallKind::EventTime if cause == ErrorKind::SiteOffline => (
+            "holds results back",
+            "Bring the site back, or delete it if it will not return. To limit the wait, give the table an \
+             'offline.max-hold'; the site's rows are then late.",
+            &["efctl get sites -o wide"],
+        ),
+        StallKind::EventTime if cause == ErrorKind::SiteBehind => (
+            "holds results back",
+            "If the site is sending history or a backlog, wait. Otherwise set the clock of the site or its devices; \
+             'watermark.max-behind' limits how far behind a clock may be.",
+            &["efctl describe job JOB"],
+        ),
         StallKind::EventTime => (
             "holds results back",
             "Restore the source or site that sends no rows, or give the table a 'scan.watermark.idle-timeout'.",
@@ -179,6 +194,13 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
     job.finds(severity, kind.name(), format!("The job {lead}: {reason}"), mend, &commands)
 }
 
+fn slow_clock(job: FindingSubject<'_>, site: &str, time_ms: i64) -> Finding {
+    let text = format!("The job skips some input: {}.", super::sites::slow_clock_message(site, time_ms));
+    let mend = "Set the clock of the site or its devices. If the old times are correct, give the table \
+         'watermark.max-behind' = 'off'.";
+    job.finds(FindingSeverity::Warning, "site_clock", text, mend, &[format!("efctl events {}", job.id)])
+}
+
 fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>) -> Finding {
     let first = first.map(|first| format!(" The first: {first}")).unwrap_or_default();
     let mend = match counter {
@@ -190,7 +212,11 @@ fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>
             "The job's events and log show which rows are skipped. A sink's 'error.table' keeps the rows \
              that its server rejects; if the sink has an error table, look for the rows there."
         }
-        Counter::LateRows => "Allow more out-of-orderness in WATERMARK FOR, or keep late rows in a 'late.table'.",
+        Counter::LateRows => {
+            "The job's events show how late the rows are. If by years, set the sender's clock. If their site was \
+             offline, raise 'offline.max-hold'. Otherwise allow more out-of-orderness in WATERMARK FOR. A \
+             'late.table' keeps late rows."
+        }
         _ => "The job's events and log show which rows are skipped.",
     };
     let text = format!("The job skips some input: {sum} {counter}. {}{first}", counter.help());

@@ -53,6 +53,15 @@ pub fn rows(sites: &[Site], now_ms: u64) -> Vec<SiteRow> {
     sites.iter().flat_map(with_those_below).collect()
 }
 
+/// Describes a site whose clock is far in the past. `time_ms`: its event time when that was detected.
+pub fn slow_clock_message(site: &str, time_ms: i64) -> String {
+    format!(
+        "the clock of site `{site}` is far in the past: its event time was {}. Windows do not wait for the site \
+         ('watermark.max-behind'), and its rows are late until the clock is set",
+        ef_proto::losses::shown(time_ms.saturating_sub(time_ms.rem_euclid(1000)))
+    )
+}
+
 /// Returns the most severe problem of a site, considering only the given jobs.
 pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     let (name, subject, is_offline) = (&site.name, FindingSubject::named("site", &site.name), site.state == "AWAY");

@@ -116,6 +116,9 @@ pub struct BridgeSourceOptions {
     /// time. `None`: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_hold_ms: Option<u64>,
+    /// `'watermark.max-behind'` of the table at the sites. `None`: the default. 0: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_behind_ms: Option<u64>,
     /// The child sites whose watermarks the source waits for from the job's start. The coordinator sets them when it
     /// deploys the job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -188,6 +191,7 @@ impl BridgeSourceOptions {
             listen: LISTEN.get(options, loopback)?,
             on_gap,
             max_hold_ms: None,
+            max_behind_ms: None,
             sites: Vec::new(),
             excluded: Vec::new(),
         })

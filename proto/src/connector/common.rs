@@ -28,6 +28,11 @@ const MAX_AHEAD: OptionSpec = OptionSpec::new(
     "A row whose timestamp is more than this far ahead of the system clock does not advance event time.",
 )
 .or("1 d");
+const MAX_BEHIND: OptionSpec = OptionSpec::new(
+    "watermark.max-behind",
+    "a duration like '1 d', or 'off'",
+    "Windows in the cloud do not wait for a site whose clock is more than this far behind; if unset, a year.",
+);
 const EMIT_STRATEGY: OptionSpec = OptionSpec::new(
     "scan.watermark.emit.strategy",
     "'on-event' or 'on-periodic'",
@@ -86,6 +91,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &ERROR_TABLE,
     &IDLE_TIMEOUT,
     &MAX_AHEAD,
+    &MAX_BEHIND,
     &EMIT_STRATEGY,
     &EMIT_GAP,
     &PARALLELISM,
@@ -115,6 +121,10 @@ pub struct CommonTableOptions {
     /// `'watermark.max-ahead'`: a timestamp further in the future than this does not advance the watermark. The default
     /// is one day. `None`: no limit.
     pub max_ahead_ms: Option<u64>,
+    /// `'watermark.max-behind'`: a site whose clock is further in the past does not hold back its parent's event time.
+    /// `None`: the default. 0: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_behind_ms: Option<u64>,
     /// `'scan.parallelism'`: subtasks of the source. None: as many as the job has.
     pub parallelism: Option<u32>,
     /// `'sink.parallelism'`: subtasks of the sink. None: as many as its input has.
@@ -175,9 +185,11 @@ impl CommonTableOptions {
         let late_table = LATE_TABLE.take(options);
         let error_table = ERROR_TABLE.take(options);
         let idle_timeout_ms = IDLE_TIMEOUT.read(options, units::parse_duration_ms)?.filter(|ms| *ms > 0);
-        let max_ahead = MAX_AHEAD.get(options, |text| {
+        let limit = |text: &str| {
             if text.trim().eq_ignore_ascii_case("off") { Some(0) } else { units::parse_duration_ms(text) }
-        })?;
+        };
+        let max_ahead = MAX_AHEAD.get(options, limit)?;
+        let max_behind_ms = MAX_BEHIND.read(options, limit)?;
         let max_ahead_ms = Some(max_ahead).filter(|ms| *ms > 0);
         let subtasks = |text: &str| units::parse_number(text).filter(|subtasks| *subtasks > 0);
         let parallelism = PARALLELISM.read(options, subtasks)?;
@@ -193,6 +205,7 @@ impl CommonTableOptions {
             error_table,
             idle_timeout_ms,
             max_ahead_ms,
+            max_behind_ms,
             parallelism,
             sink_parallelism,
             constraint,

@@ -37,6 +37,7 @@ fn sites() -> SourceConnector {
         listen: String::new(),
         on_gap: BridgeGapPolicy::Continue,
         max_hold_ms: None,
+        max_behind_ms: None,
         sites: vec![],
         excluded: vec![],
     })
@@ -78,7 +79,7 @@ fn idle(operator: u64) -> SubtaskLoad {
 }
 
 fn waits(site: &str, away_since_ms: Option<u64>, behind_ms: u64) -> SubtaskLoad {
-    let waits_for = Some(LaggingSite { site: site.into(), away_since_ms, behind_ms });
+    let waits_for = Some(LaggingSite { site: site.into(), away_since_ms, behind_ms, age_ms: 0 });
     SubtaskLoad { waits_for, ..reads(OSLO, 100, Some(5)) }
 }
 
@@ -325,4 +326,15 @@ fn stalled_sites_are_reported_by_the_first() {
     assert_eq!(at_sites(&sites).expect("one").text, "site `b`: no broker");
     sites.insert("a".to_string(), "no disk".to_string());
     assert_eq!(at_sites(&sites).expect("two").text, "site `a`: no disk (and 1 more site)");
+}
+
+#[test]
+fn site_that_sends_old_times_is_named_at_once() {
+    let reason = |behind_ms, age_ms| {
+        let waits_for = Some(LaggingSite { site: "moss".into(), away_since_ms: None, behind_ms, age_ms });
+        after(0, &fleet(), &[SubtaskLoad { waits_for, ..reads(OSLO, 100, Some(5)) }, idle(BERGEN)])
+    };
+    assert_eq!(reason(START, START).as_deref(), Some("`readings`: the event time of site `moss` is 56 years behind"));
+    assert_eq!(reason(SECOND, START), None, "all sites replay history");
+    assert_eq!(reason(START, SECOND), None, "its last rows were recent");
 }

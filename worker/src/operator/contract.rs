@@ -103,6 +103,9 @@ pub trait StreamOperator: Send {
         Ok(())
     }
 
+    /// Announces the input's next watermark, before the task approaches it in the steps of [`StreamOperator::next_stop`].
+    fn approach(&mut self, _watermark: i64) {}
+
     /// For an operator that generates rows to fill gaps in time: the next watermark at which it does so. The task
     /// advances a large watermark jump in such steps, so that downstream operators need not buffer all generated rows
     /// at once.

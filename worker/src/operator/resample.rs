@@ -6,20 +6,22 @@
 
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
-use super::slice_boundaries::{EventTimeProgress, SliceBoundaries, timestamps};
+use super::slice_boundaries::{EventTimeProgress, SliceBoundaries, TimeJumps, timestamps};
 use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
+use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
 use crate::time::IdleEventTime;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
 use arrow_array::{ArrayRef, BooleanArray, Float64Array, RecordBatch};
 use arrow_schema::SchemaRef;
-use ef_proto::plan::{self, WindowKind};
+use ef_proto::counters::Counter;
+use ef_proto::plan::{self, SILENT_STEPS_MAX, WindowKind};
 use ef_proto::schema::Schema;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -79,6 +81,13 @@ impl ResampleKeyState {
         (before, self.rows.get(after).unwrap_or(before))
     }
 
+    /// Whether event time jumps by years after the next output time, which has no row of its own.
+    fn is_before_jump(&self, jumps: &TimeJumps) -> bool {
+        let before = self.around().0;
+        let next = self.rows.iter().find(|row| row.time_ms > self.next_ms);
+        before.point_ms < self.next_ms && jumps.is_jump(self.next_ms, next.map_or(i64::MAX, |row| row.time_ms))
+    }
+
     fn age_ms(&self) -> i64 {
         self.next_ms.saturating_sub(self.around().0.time_ms)
     }
@@ -128,6 +137,7 @@ pub struct ResampleOperator {
     output: SchemaRef,
     tracks: KeyedEntryState<ResampleKeyState>,
     reached: EventTimeProgress,
+    jumps: TimeJumps,
     untimely: UntimelyRowCounts,
 }
 
@@ -140,7 +150,10 @@ impl ResampleOperator {
     ) -> Result<ResampleOperator> {
         let points =
             SliceBoundaries::of(&WindowKind::Tumble { size_ms: plan.step_ms, offset_ms: 0 }, plan.zone.as_deref())?;
+        // An explicit `forget_after` applies to gaps of any length.
+        let is_default = plan.forget_ms == plan.step_ms.saturating_mul(SILENT_STEPS_MAX);
         Ok(ResampleOperator {
+            jumps: TimeJumps::new(is_default.then_some(plan.step_ms)),
             points: points.ok_or_else(|| {
                 Error::new(ErrorCode::Internal, "cannot derive the time grid of RESAMPLE from its TUMBLE window")
             })?,
@@ -156,8 +169,12 @@ impl ResampleOperator {
     /// Emits the rows of all sample points up to this time.
     fn send_until(&mut self, until_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.reached.sent_ms = self.reached.sent_ms.max(until_ms);
+        self.jumps.approach(until_ms);
         while let Some(due) = self.tracks.due(until_ms, scope.store)? {
-            let is_known = |track: &ResampleKeyState| track.age_ms() <= self.plan.forget_ms;
+            let jumped = due.iter().filter(|slot| self.tracks.entry(**slot).is_before_jump(&self.jumps)).count();
+            self.jumps.count += jumped as u64;
+            let is_known =
+                |track: &ResampleKeyState| track.age_ms() <= self.plan.forget_ms && !track.is_before_jump(&self.jumps);
             let tracks = due.iter().map(|slot| self.tracks.entry(*slot));
             self.send(&tracks.filter(|track| is_known(track)).collect::<Vec<_>>(), scope)?;
             for slot in due {
@@ -250,6 +267,14 @@ impl StreamOperator for ResampleOperator {
             END_OF_TIME => self.send_until(self.reached.newest_ms, scope),
             _ => self.send_until(watermark.saturating_sub(self.plan.delay_ms()), scope),
         }
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::TimeJumps, self.jumps.count);
+    }
+
+    fn approach(&mut self, watermark: i64) {
+        self.jumps.approach(watermark);
     }
 
     fn next_stop(&self) -> Option<i64> {

@@ -10,19 +10,22 @@ mod tally;
 
 use super::keyed::KeyedEntryState;
 use super::row_format::RowFormat;
-use super::slice_boundaries::{EventTimeProgress, SliceBoundaries, timestamps};
+use super::slice_boundaries::{EventTimeProgress, SliceBoundaries, TimeJumps, timestamps};
 use super::state::AnyKeyedState;
+use super::window_aggregate::slicer::WindowSlicer;
 use super::window_assign::times_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
+use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
-use crate::time::IdleEventTime;
+use crate::time::{IdleEventTime, WindowTimeZone};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Float64Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, Float64Array, RecordBatch, new_null_array};
 use arrow_schema::{DataType as Arrow, SchemaRef};
+use ef_proto::counters::Counter;
 use ef_proto::keys::hash_bytes;
 use ef_proto::plan::{self, SILENT_STEPS_MAX, WindowKind};
 use ef_proto::schema::{Field, Schema};
@@ -38,6 +41,9 @@ pub struct TimeSeriesOperator {
     output: SchemaRef,
     series: KeyedEntryState<TimeSeriesState>,
     reached: EventTimeProgress,
+    jumps: TimeJumps,
+    /// The windows of the downstream aggregate, if it receives the readings too, and so counts those of closed windows as late.
+    windows: Option<(WindowSlicer, WindowTimeZone)>,
     untimely: UntimelyRowCounts,
 }
 
@@ -61,7 +67,11 @@ impl TimeSeriesOperator {
                 aggregate.max_age_ms.or(grid.map(|grid| grid.step_ms.saturating_mul(SILENT_STEPS_MAX)));
         }
         let delay_ms = i64::from(grid.is_some() && figures.iter().any(|aggregate| aggregate.measure.is_counter()));
+        let slicer = plan.window.as_ref().and_then(WindowSlicer::of).filter(|_| plan.passes);
+        let zone = WindowTimeZone::of(plan.zone.as_deref())?;
         Ok(TimeSeriesOperator {
+            jumps: TimeJumps::new(grid.map(|grid| grid.step_ms)),
+            windows: slicer.map(|slicer| (slicer, zone)),
             rules: TimeSeriesSettings { figures, periods, delay_ms },
             input: input.clone(),
             output: output.to_arrow(),
@@ -70,6 +80,14 @@ impl TimeSeriesOperator {
             untimely: UntimelyRowCounts::default(),
             plan: plan.clone(),
         })
+    }
+
+    /// Whether the downstream aggregate counts a reading with this time as late, so that this operator must not.
+    fn is_late_downstream(&mut self, time_ms: i64) -> bool {
+        let passed_ms = self.reached.watermark.saturating_sub(self.rules.delay_ms);
+        let Some((slicer, zone)) = self.windows.as_mut().filter(|_| passed_ms != i64::MIN) else { return false };
+        let end = slicer.last_window_end(slicer.slice_end(zone.of_row(time_ms)));
+        end.is_some_and(|end| end.saturating_sub(1) <= zone.passed(passed_ms))
     }
 
     /// Advances event time to `time` and emits what is due.
@@ -86,6 +104,7 @@ impl TimeSeriesOperator {
     /// Emits the partial results that are due by `until_ms`. A key's last reading counts as still valid until `last_ms` at most.
     fn send_until(&mut self, until_ms: i64, last_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.series.tick(scope.now_ms);
+        self.jumps.approach(until_ms.min(last_ms));
         while let Some(due) = self.series.due(until_ms, scope.store)? {
             let (mut slots, mut times, mut tallies) = (Vec::new(), Vec::new(), Vec::<TimeSeriesTally>::new());
             for slot in due {
@@ -94,7 +113,10 @@ impl TimeSeriesOperator {
                     times.push(time_ms);
                     tallies.extend_from_slice(sent);
                 };
-                self.series.change(slot, |series| series.close(&self.rules, until_ms, last_ms, send));
+                self.series.change(slot, |series| {
+                    series.close(&self.rules, until_ms, last_ms, send);
+                    series.stop_at_jump(&self.rules, &self.plan.figures, &mut self.jumps);
+                });
                 self.series.touch(slot);
             }
             self.send(&slots, times, &tallies, scope)?;
@@ -173,7 +195,9 @@ impl StreamOperator for TimeSeriesOperator {
             };
             self.reached.newest_ms = self.reached.newest_ms.max(time_ms);
             let values = values.iter().map(|of_figure| of_figure[row]);
-            if !self.series.change(slot, |series| series.add(&self.rules, time_ms, values, passed)) {
+            if !self.series.change(slot, |series| series.add(&self.rules, time_ms, values, passed))
+                && !self.is_late_downstream(time_ms)
+            {
                 self.untimely.count_late(1, time_ms, self.reached.watermark);
             }
         }
@@ -199,6 +223,14 @@ impl StreamOperator for TimeSeriesOperator {
         // The sources have no more rows for now, but more with this time may follow. So only aggregates without windows
         // can emit; windows and sessions must wait for the watermark.
         if matches!(self.rules.periods, TimeSeriesPeriods::Whole) { self.pass(time, scope) } else { Ok(()) }
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::TimeJumps, self.jumps.count);
+    }
+
+    fn approach(&mut self, watermark: i64) {
+        self.jumps.approach(watermark);
     }
 
     fn next_stop(&self) -> Option<i64> {

@@ -163,6 +163,9 @@ impl TaskNode {
 
     /// Handles a watermark from the input.
     pub fn on_watermark(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
+        if let OperatorOrSink::Operator(operator) = &mut self.body {
+            operator.approach(watermark);
+        }
         let mut reached = i64::MIN;
         while let OperatorOrSink::Operator(operator) = &self.body
             && watermark != END_OF_TIME

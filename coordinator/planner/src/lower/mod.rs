@@ -95,6 +95,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         site_keys: &sources.site_keys(),
         residency: &sources.residency(),
         max_holds_ms: &sources.max_holds_ms(),
+        max_behinds_ms: &sources.max_behinds_ms(),
         job: settings.tier,
         drops_nulls: nulls.is_some_and(|set| set.value.eq_ignore_ascii_case("DROP")),
         inserts: &bound.inserts,

@@ -44,12 +44,13 @@ impl LeaderCore {
     ) -> Vec<Finding> {
         let run = self.runs.get(&job.id);
         let (reason, waits) = self.reason(job, run);
-        let mut losses = Vec::new();
+        let (mut losses, mut slow_clocks) = (Vec::new(), Vec::new());
         if let Some(run) = run.filter(|_| !job.state.has_ended()) {
+            slow_clocks.extend(run.slow_clocks().into_iter().take(SITE_FINDINGS_MAX));
             for (counter, _) in run.observed.lost_at_ms.iter().filter(|(_, at_ms)| now < *at_ms + LOSS_MS) {
                 let first = run.loads.values().find_map(|load| load.first_bad.as_deref());
                 let is_bad = matches!(counter, Counter::BadRows | Counter::FailedFields);
-                losses.push((*counter, run.lost()[*counter], first.filter(|_| is_bad)));
+                losses.push((*counter, self.losses_of(job, Some(run)).0.counts()[*counter], first.filter(|_| is_bad)));
             }
         }
         let last = job.newest().filter(|_| job.state == JobState::Failed);
@@ -63,6 +64,7 @@ impl LeaderCore {
             checkpoint: last.map(|record| view::checkpoint_path(job, record.epoch)),
             loads,
             losses,
+            slow_clocks,
             sites,
         })
     }

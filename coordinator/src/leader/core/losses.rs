@@ -10,7 +10,7 @@ use super::LeaderCore;
 use super::run::JobExecution;
 use crate::manifests::savepoint;
 use crate::meta::{JobRecord, MetaCommand};
-use ef_proto::counters::{Counter, CounterValues};
+use ef_proto::counters::{Counter, CounterKind, CounterValues};
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
 use ef_proto::losses::{self, LossNotice};
 use ef_proto::rpc::SubtaskLoad;
@@ -104,6 +104,17 @@ impl LeaderCore {
         }
     }
 
+    /// Records which counters of lost rows have just grown at an edge site, so that `efctl why` reports them here too.
+    pub(super) fn note_growth_at_site(&mut self, grown: Vec<(String, Counter)>, now: u64) {
+        for (line, counter) in grown {
+            let has_part =
+                |job: &&JobRecord| !job.state.has_ended() && job.offered().is_some_and(|(_, part)| part.job.0 == line);
+            if let Some(run) = self.meta.jobs.values().find(has_part).and_then(|job| self.runs.get_mut(&job.id)) {
+                run.observed.lost_at_ms.insert(counter, now);
+            }
+        }
+    }
+
     /// Records a job event about the state that the job's new SQL drops. Called just before the new SQL's first
     /// checkpoint completes, which makes the loss final.
     pub(super) fn note_dropped_state(&mut self, id: &JobId, now: u64) {
@@ -168,6 +179,19 @@ pub(super) fn add_up(before: &[SiteJob], now: &mut [SiteJob]) {
         sum.add(&counts(old.kept.as_ref()).with(&counts(job.kept.as_ref()), kept_since));
         job.losses = Some(Losses { said: counted.said.clone(), ..Losses::new(&sum) });
     }
+}
+
+/// Returns the counters of lost rows whose totals are higher in an edge site's report `now` than in its previous one.
+/// Each is paired with the job's original id.
+pub(super) fn grown_losses(before: &[SiteJob], now: &[SiteJob]) -> Vec<(String, Counter)> {
+    let mut grown = Vec::new();
+    for job in now {
+        let old = counts(before.iter().find(|old| old.job == job.job).and_then(|old| old.losses.as_ref()));
+        let new = counts(job.losses.as_ref());
+        let counters = Counter::of(CounterKind::Loss).filter(|counter| new[*counter] > old[*counter]);
+        grown.extend(counters.map(|counter| (job.job.clone(), counter)));
+    }
+    grown
 }
 
 fn said(job: &SiteJob) -> &[String] {

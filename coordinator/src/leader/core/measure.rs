@@ -1,7 +1,8 @@
 //! Evaluates a job's counters once a second: rows per second, and sites that have been offline for long.
 
 use super::LeaderCore;
-use super::run::JobRowRates;
+use super::run::{JobExecution, JobRowRates};
+use crate::insight::sites::slow_clock_message;
 use crate::meta::MetaCommand;
 use ef_proto::ids::JobId;
 use ef_proto::losses;
@@ -10,6 +11,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The kind of job events that concern sites.
 const SITE: &str = "SITE";
+
+impl JobExecution {
+    /// The sites that the job's windows do not wait for because their clocks are far in the past, each with its event
+    /// time when that was detected.
+    pub(super) fn slow_clocks(&self) -> BTreeMap<&str, i64> {
+        let waits = self.plan.operators.iter().any(waits_for_time);
+        let reports = self.loads.values().flat_map(|load| &load.absent);
+        reports.filter(|site| waits && site.slow_clock).map(|site| (site.site.as_str(), site.since_ms)).collect()
+    }
+}
 
 impl LeaderCore {
     /// Computes a job's rows per second, and checks for losses, offline sites and stalls.
@@ -39,7 +50,8 @@ impl LeaderCore {
         // Combine the reports about each offline site by taking the maximum, not the sum, because the same rows may
         // arrive in several streams.
         let mut absent: BTreeMap<(&str, bool, bool, bool), (i64, u64)> = BTreeMap::new();
-        for absence in run.loads.values().flat_map(|load| &load.absent).filter(|_| waits) {
+        let reports = run.loads.values().flat_map(|load| &load.absent).filter(|_| waits);
+        for absence in reports.filter(|absence| !absence.slow_clock) {
             let key = (&*absence.site, absence.let_go, absence.joined, absence.late_rows > 0);
             let (since_ms, late_rows) = absent.entry(key).or_insert((absence.since_ms, 0));
             (*since_ms, *late_rows) = (absence.since_ms.min(*since_ms), absence.late_rows.max(*late_rows));
@@ -66,7 +78,8 @@ impl LeaderCore {
                 ),
             }
         };
-        let messages: BTreeSet<String> = absent.into_iter().map(message).collect();
+        let mut messages: BTreeSet<String> = absent.into_iter().map(message).collect();
+        messages.extend(run.slow_clocks().into_iter().map(|(site, time_ms)| slow_clock_message(site, time_ms)));
         let is_known = |message: &&String| job.events.iter().any(|event| event.message == **message);
         let new: Vec<String> =
             messages.difference(&run.absences_noted).filter(|message| !is_known(message)).cloned().collect();

@@ -167,6 +167,7 @@ fn subtask_load(g: &mut RandomPlanGenerator) -> SubtaskLoad {
             since_ms: g.signed(),
             let_go: g.flag(),
             joined: g.flag(),
+            slow_clock: g.flag(),
             late_rows: g.number(),
         }),
         obstacle: g.option(|g| SubtaskStall {
@@ -180,6 +181,7 @@ fn subtask_load(g: &mut RandomPlanGenerator) -> SubtaskLoad {
             site: g.text(),
             away_since_ms: g.option(RandomPlanGenerator::number),
             behind_ms: g.number(),
+            age_ms: g.number(),
         }),
     }
 }

@@ -10,7 +10,7 @@
 //! and `uplink` drive the sending end, `source` and `listener` the receiving end; `rows` and `columns` encode rows.
 //! [`BridgeRegistry`] connects ends that have no address of their own, and [`bucket`] decides which of its sinks sends next.
 //! [`shortage`] decides what a log does without free space, and [`dropped`] counts the rows that were deleted to free
-//! some.
+//! some. [`slow_clock`] recognises a site whose clock is far in the past.
 
 mod absence;
 mod bridges;
@@ -31,6 +31,7 @@ mod shortage;
 mod simulation;
 mod sink;
 mod site_watermarks;
+mod slow_clock;
 mod source;
 #[cfg(test)]
 mod tests;

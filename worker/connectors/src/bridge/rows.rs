@@ -281,6 +281,7 @@ mod tests {
                 listen,
                 on_gap: BridgeGapPolicy::Fail,
                 max_hold_ms: None,
+                max_behind_ms: None,
                 sites: Vec::new(),
                 excluded: Vec::new(),
             }),

@@ -3,7 +3,7 @@
 //!
 //! Each site is one partition. It holds back the watermark unless the site reports that its input is idle, was
 //! disconnected for longer than `'offline.max-hold'`, or lags far behind after such a timeout or after joining a
-//! running job. If the table declares a WATERMARK, the task computes the watermarks itself and only learns which
+//! running job, or has a clock that is far in the past. If the table declares a WATERMARK, the task computes the watermarks itself and only learns which
 //! partitions are open.
 //!
 //! A job may read several such inputs, each with its own sites, and they wait for each other. An input without an open
@@ -13,6 +13,7 @@
 
 use super::absence::{OfflineSites, OfflineTime};
 use super::rows::SiteEventTime;
+use super::slow_clock::{EventTimePace, PastTimeLimit};
 use crate::PollResult;
 use crate::frame::END_OF_TIME;
 use crate::time::WatermarkMerger;
@@ -54,6 +55,10 @@ pub struct SiteTimeSnapshot {
     /// those of the job's other sources.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     apart: bool,
+    /// Set while the site's clock is far in the past, so that event time does not wait for it: its watermark when that
+    /// was detected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    slow_clock: Option<i64>,
 }
 
 /// The state of a child site's connection to the parent site.
@@ -95,12 +100,15 @@ struct SitePartition {
     overdue: u64,
     /// When late rows of the site were last reported, and how many it has sent since it reconnected.
     came_late: Option<(i64, u64)>,
+    pace: EventTimePace,
+    /// How old the site's watermark was when it arrived.
+    age_ms: u64,
 }
 
 impl SitePartition {
     /// Whether event time waits for this partition.
     fn counts(&self) -> bool {
-        self.number.is_some() && !self.kept.behind
+        self.number.is_some() && !self.kept.behind && self.kept.slow_clock.is_none()
     }
 
     /// Counts the late rows of a site that has reconnected behind the others. `passed_ms`: event time of the other sites.
@@ -157,6 +165,7 @@ pub struct SiteWatermarks {
     rests: bool,
     /// This source is catching up on old rows, so the event time of the job's other sources does not wait for it.
     apart: bool,
+    past_limit: PastTimeLimit,
 }
 
 impl SiteWatermarks {
@@ -182,6 +191,7 @@ impl SiteWatermarks {
             settled_ms,
             rests: false,
             apart: kept.values().any(|kept| kept.apart),
+            past_limit: PastTimeLimit::new(None),
         };
         for (site, mut kept) in kept {
             let joined_ms = (kept.behind && kept.watermark.is_none()).then_some(now_ms);
@@ -195,6 +205,11 @@ impl SiteWatermarks {
         let sites: Vec<String> = partitions.partitions.keys().cloned().collect();
         sites.iter().for_each(|site| partitions.report(site));
         partitions
+    }
+
+    /// Applies the table option `'watermark.max-behind'`: None for the default, and 0 for no limit.
+    pub fn limit_past(&mut self, max_behind_ms: Option<u64>) {
+        self.past_limit = PastTimeLimit::new(max_behind_ms);
     }
 
     /// Restores the deadline until which a new job's event time waits for child sites that have not connected yet.
@@ -280,6 +295,9 @@ impl SiteWatermarks {
     /// job's other inputs.
     pub fn hear(&mut self, site: &str, time: SiteEventTime, has_backlog: bool, now_ms: i64, others_ms: Option<i64>) {
         let reached = self.reached.current();
+        if let Some(watermark) = time.watermark.filter(|_| self.hears) {
+            self.check_clock(site, watermark, has_backlog, now_ms, reached.max(self.reached.lead()).max(others_ms));
+        }
         let returns =
             self.partitions.get(site).is_some_and(|partition| partition.kept.behind || partition.joined_ms.is_some());
         let holds = |(name, partition): (&String, &SitePartition)| {
@@ -317,6 +335,25 @@ impl SiteWatermarks {
         let is_near = partition.counts() && partition.lag_ms(others_ms).is_some_and(|lag_ms| lag_ms <= NEAR_MS);
         self.catch_up(is_near, others_ms);
         self.report(site);
+    }
+
+    /// Decides from a site's next watermark whether its clock is far in the past. `lead_ms`: the job's highest watermark.
+    fn check_clock(&mut self, site: &str, watermark: i64, has_backlog: bool, now_ms: i64, lead_ms: Option<i64>) {
+        let Some(partition) = self.partitions.get_mut(site) else { return };
+        if Some(watermark) <= partition.kept.watermark {
+            return;
+        }
+        partition.age_ms = now_ms.saturating_sub(watermark).max(0).unsigned_abs();
+        let is_left = lead_ms.is_some_and(|lead_ms| self.past_limit.is_left_behind(watermark, lead_ms, now_ms));
+        if !is_left || has_backlog {
+            partition.pace = EventTimePace::default();
+        } else if partition.pace.advance(watermark, now_ms) {
+            partition.kept.slow_clock.get_or_insert(watermark);
+        }
+        if !self.past_limit.is_exceeded(watermark, now_ms) && partition.kept.slow_clock.take().is_some() {
+            // The clock was set. Like a site that has timed out, this one counts again when it is near the others.
+            (partition.kept.behind, partition.lag) = (true, None);
+        }
     }
 
     /// Ends this source's catch-up on old rows, so that the job's event time waits for it again. That happens when one
@@ -390,8 +427,9 @@ impl SiteWatermarks {
     fn report(&mut self, site: &str) {
         let Some(partition) = self.partitions.get_mut(site).filter(|_| self.hears) else { return };
         let Some(number) = partition.number else { return };
-        let SiteTimeSnapshot { watermark, idle, behind, .. } = partition.kept;
-        let rests = behind || idle && partition.is_read;
+        let SiteTimeSnapshot { watermark, idle, behind, slow_clock, .. } = partition.kept;
+        // The watermark of a site with a slow clock is still reported, so that windows over its rows alone fire.
+        let rests = behind || slow_clock.is_some() || idle && partition.is_read;
         let is = (watermark.filter(|_| !behind), rests);
         if std::mem::replace(&mut partition.reported, is) == is {
             return;
@@ -438,15 +476,25 @@ impl SiteWatermarks {
     /// Sites to report to the user: they are disconnected, have joined with old rows, or have sent rows too late.
     pub fn absent(&self, now_ms: i64) -> Vec<SiteAbsence> {
         let absence = |(site, partition): (&String, &SitePartition)| {
+            if let Some(since_ms) = partition.kept.slow_clock {
+                let site = site.clone();
+                return Some(SiteAbsence { site, since_ms, let_go: true, slow_clock: true, ..SiteAbsence::default() });
+            }
             let let_go = partition.kept.behind;
             let joined = partition.late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms));
             let away = self.absences.of(site).filter(|away| let_go || away.waited_ms >= LONG_MS as u64);
             let since_ms = joined.map(|(_, reached)| reached).or(away.map(|away| away.since_ms))?;
-            Some(SiteAbsence { site: site.clone(), since_ms, let_go, joined: joined.is_some(), late_rows: 0 })
+            Some(SiteAbsence {
+                site: site.clone(),
+                since_ms,
+                let_go,
+                joined: joined.is_some(),
+                ..SiteAbsence::default()
+            })
         };
         let came_late = |(site, partition): (&String, &SitePartition)| {
             let (since_ms, late_rows) = partition.came_late.filter(|(at_ms, _)| is_recent(*at_ms, now_ms))?;
-            Some(SiteAbsence { site: site.clone(), since_ms, let_go: false, joined: false, late_rows })
+            Some(SiteAbsence { site: site.clone(), since_ms, late_rows, ..SiteAbsence::default() })
         };
         let absent = self.partitions.iter().filter_map(absence).take(REPORTED_MAX);
         absent.chain(self.partitions.iter().filter_map(came_late).take(REPORTED_MAX)).collect()
@@ -463,7 +511,7 @@ impl SiteWatermarks {
         let (site, last) = self.partitions.iter().filter(holds).min_by_key(rank)?;
         let first = self.partitions.values().filter_map(|partition| partition.kept.watermark).max();
         let behind_ms = first.zip(last.kept.watermark).map_or(0, |(first, last)| first.abs_diff(last));
-        Some(LaggingSite { site: site.clone(), away_since_ms: away(site), behind_ms })
+        Some(LaggingSite { site: site.clone(), away_since_ms: away(site), behind_ms, age_ms: last.age_ms })
     }
 }
 

@@ -121,6 +121,7 @@ impl BridgeSource {
         let now_ms = clock();
         let mut partitions =
             SiteWatermarks::new(source.watermark.is_none(), options.max_hold_ms, kept, &options.sites, now_ms);
+        partitions.limit_past(options.max_behind_ms);
         if let Some(settled_ms) = settled_ms {
             partitions.settle_at(settled_ms, now_ms);
         }

@@ -145,6 +145,7 @@ impl Above {
             listen: at.address.clone(),
             on_gap,
             max_hold_ms,
+            max_behind_ms: None,
             sites: vec![],
             excluded: vec![],
         };

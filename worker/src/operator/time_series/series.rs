@@ -4,7 +4,7 @@
 use super::tally::{TimeSeriesTally, take_f64};
 use crate::error::Result;
 use crate::operator::keyed::{KeyedStateEntry, take_i64, take_u32};
-use crate::operator::slice_boundaries::SliceBoundaries;
+use crate::operator::slice_boundaries::{SliceBoundaries, TimeJumps};
 use ef_proto::plan::TimeSeriesCall;
 
 /// When a key's partial time-series aggregates are emitted.
@@ -177,6 +177,26 @@ impl TimeSeriesState {
             (self.counted_ms, self.tallies) = (i64::MIN, vec![TimeSeriesTally::EMPTY; rules.figures.len()]);
         }
         self.due_ms = self.least_ms.min(self.session_end(rules));
+    }
+
+    /// Called after [`TimeSeriesState::close`]: ends the validity of the key's values if event time jumps by years before
+    /// its next reading. `declared`: the aggregates as in the SQL. Those with their own `max_age` keep it.
+    pub fn stop_at_jump(&mut self, rules: &TimeSeriesSettings, declared: &[TimeSeriesCall], jumps: &mut TimeJumps) {
+        if self.due_ms == NEVER || !jumps.is_jump(self.due_ms, self.least_ms) {
+            return;
+        }
+        let (mut expired, mut holds) = (false, false);
+        for ((tally, aggregate), declared) in self.tallies.iter_mut().zip(&rules.figures).zip(declared) {
+            if declared.max_age_ms.is_some() {
+                holds |= aggregate.measure.holds();
+            } else if tally.holds_at(aggregate, self.due_ms) {
+                (tally.read_ms, expired) = (i64::MIN, true);
+            }
+        }
+        jumps.count += u64::from(expired);
+        if expired && !holds {
+            self.due_ms = self.first_due(rules, self.due_ms);
+        }
     }
 
     /// Closes the open window slice and returns its last millisecond.

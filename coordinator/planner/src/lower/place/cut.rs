@@ -79,6 +79,7 @@ pub fn part(
         cut,
         bridges: &bridges,
         max_holds_ms: placement.max_holds_ms.iter().map(|(node, ms)| (placed[node.0], *ms)).collect(),
+        max_behinds_ms: placement.max_behinds_ms.iter().map(|(node, ms)| (placed[node.0], *ms)).collect(),
         uplinks: uplink::uplinks(&graph, placement.catalog, &crossings),
         columns: BridgeColumnNamer::new(&graph, &ids, &cut.columns, placement.drops_nulls)?,
         part: OperatorGraph::default(),
@@ -117,6 +118,7 @@ struct JobPartBuilder<'a> {
     cut: &'a JobPartSpec,
     bridges: &'a BTreeMap<TierCrossing, OperatorId>,
     max_holds_ms: BTreeMap<NodeId, u64>,
+    max_behinds_ms: BTreeMap<NodeId, u64>,
     uplinks: BTreeMap<TierCrossing, UplinkOptions>,
     columns: BridgeColumnNamer<'a>,
     part: OperatorGraph,
@@ -184,6 +186,7 @@ impl JobPartBuilder<'_> {
                 // are not held up.
                 on_gap: BridgeGapPolicy::Continue,
                 max_hold_ms: self.max_hold_ms(port),
+                max_behind_ms: self.max_behind_ms(port),
                 sites: Vec::new(),
                 excluded: Vec::new(),
             }),
@@ -236,6 +239,13 @@ impl JobPartBuilder<'_> {
     fn max_hold_ms(&self, port: OutputPort) -> Option<u64> {
         let inputs = self.whole.nodes[port.node.0].inputs.iter().flatten();
         inputs.filter_map(|port| self.max_hold_ms(*port)).chain(self.max_holds_ms.get(&port.node).copied()).min()
+    }
+
+    /// The most lenient `'watermark.max-behind'` that an upstream source table sets. 0 means no limit.
+    fn max_behind_ms(&self, port: OutputPort) -> Option<u64> {
+        let inputs = self.whole.nodes[port.node.0].inputs.iter().flatten();
+        let limits = inputs.filter_map(|port| self.max_behind_ms(*port));
+        limits.chain(self.max_behinds_ms.get(&port.node).copied()).max_by_key(|ms| (*ms == 0, *ms))
     }
 
     /// A display label for the rows of an output, which names the source tables they come from.

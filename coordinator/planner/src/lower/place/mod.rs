@@ -42,6 +42,8 @@ pub struct PlacementInput<'a> {
     pub residency: &'a BTreeMap<NodeId, DataResidency>,
     /// The `'offline.max-hold'` of each source table.
     pub max_holds_ms: &'a BTreeMap<NodeId, u64>,
+    /// The `'watermark.max-behind'` of each source table.
+    pub max_behinds_ms: &'a BTreeMap<NodeId, u64>,
     /// The job's default tier, from `SET 'tier'`.
     pub job: Option<Tier>,
     /// Whether `'table.exec.sink.not-null-enforcer'` is set to `'DROP'`.

@@ -263,6 +263,11 @@ impl SourceLowering {
         self.tables.values().filter_map(|used| Some((used.port?.node, used.common.max_hold_ms?))).collect()
     }
 
+    /// The `'watermark.max-behind'` of each source table that sets it.
+    pub fn max_behinds_ms(&self) -> BTreeMap<NodeId, u64> {
+        self.tables.values().filter_map(|used| Some((used.port?.node, used.common.max_behind_ms?))).collect()
+    }
+
     /// The sources created so far.
     pub fn made(&self) -> impl Iterator<Item = SourceSideTables<'_>> {
         self.tables.values().filter_map(|used| {

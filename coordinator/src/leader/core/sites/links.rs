@@ -4,7 +4,7 @@
 //! known start, the site is another machine: a copy of the disk, or a duplicate name. It is refused while the original
 //! is connected, because their reports and rows would get mixed up.
 
-use super::super::losses::{add_up, must_be_logged, new_loss_messages};
+use super::super::losses::{add_up, grown_losses, must_be_logged, new_loss_messages};
 use super::super::site_validation::sites_below;
 use super::super::{LeaderCore, LeaderEffect};
 use super::{KnownSite, Result, SiteConnections};
@@ -105,6 +105,7 @@ impl LeaderCore {
         let before = known.state.as_ref().map_or(&known.site.jobs, |before| &before.jobs);
         add_up(before, &mut state.jobs);
         let new_losses = new_loss_messages(before, &state.jobs);
+        let grown = grown_losses(before, &state.jobs);
         let hour_ms = now - now % HOUR_MS;
         let is_due = site.seen_ms < hour_ms
             || site.jobs.iter().map(stage).ne(state.jobs.iter().map(stage))
@@ -118,6 +119,7 @@ impl LeaderCore {
             self.propose(MetaCommand::Site { name: name.into(), site });
         }
         self.note_losses_at(name, new_losses, now);
+        self.note_growth_at_site(grown, now);
         // Send the site its job list again, because its report may name a job that has already ended at this coordinator.
         self.notify_site(name);
         Ok(())

@@ -55,6 +55,7 @@ impl RandomPlanGenerator {
                 stream: self.text(),
                 listen: self.text(),
                 on_gap: self.any(),
+                max_behind_ms: None,
                 max_hold_ms: self.option(RandomPlanGenerator::number),
                 sites: self.list(3, RandomPlanGenerator::text),
                 excluded: self.list(3, RandomPlanGenerator::text),

@@ -1,5 +1,6 @@
 //! Tests with sites that connect and disconnect, and the task at the parent site.
 
+mod clocks;
 mod histories;
 
 use super::*;

@@ -234,8 +234,7 @@ fn long_site_outage_is_one_event_per_outage() {
         (run.regions[0].deployment.clone().expect("deployed"), run.subtasks(Some(0)).pop_first().expect("one"))
     };
     let mut said = |since_ms: Option<i64>, let_go| {
-        let absence =
-            |since_ms| rpc::SiteAbsence { site: "plant-a".into(), since_ms, let_go, joined: false, late_rows: 0 };
+        let absence = |since_ms| rpc::SiteAbsence { site: "plant-a".into(), since_ms, let_go, ..Default::default() };
         let load = SubtaskLoad {
             absent: since_ms.into_iter().map(absence).collect(),
             ..SubtaskLoad::new(deployment.clone(), subtask)
@@ -251,8 +250,7 @@ fn long_site_outage_is_one_event_per_outage() {
     assert_eq!(said(Some(90_000), false), 3, "it is away again");
 
     // Report that an edge site's late rows have arrived in two separate row streams.
-    let late =
-        |late_rows| rpc::SiteAbsence { site: "plant-a".into(), since_ms: 0, let_go: false, joined: false, late_rows };
+    let late = |late_rows| rpc::SiteAbsence { site: "plant-a".into(), late_rows, ..Default::default() };
     let load = SubtaskLoad { absent: vec![late(3), late(7)], ..SubtaskLoad::new(deployment.clone(), subtask) };
     let session = cluster.worker("w1").session.expect("connected");
     let report = WorkerMessage::Heartbeat(WorkerLoad { subtasks: vec![load], ..WorkerLoad::default() });

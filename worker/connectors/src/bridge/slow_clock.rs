@@ -1,0 +1,62 @@
+//! Distinguishes a site whose clock is far in the past from one that replays history or sends a backlog. No I/O and no
+//! clock.
+//!
+//! Old times alone prove nothing. But a replay gains on the present or pauses, whereas the times of a wrong clock advance
+//! at the pace of real time, and so never catch up.
+
+/// The default of `'watermark.max-behind'`: a year.
+const LIMIT_MS: u64 = 365 * 86_400_000;
+
+/// A site's event time must keep the pace of real time for this long, and over this many watermarks.
+const STEADY_MS: i64 = 10_000;
+const STEADY_WATERMARKS: u32 = 2;
+
+/// Watermarks arrive with a site's checkpoints, so they may be this much off the pace.
+const JITTER_MS: i64 = 2_000;
+
+/// How far a site's event time may be in the past: the table option `'watermark.max-behind'`.
+#[derive(Clone, Copy, Debug)]
+pub struct PastTimeLimit(i64);
+
+impl PastTimeLimit {
+    /// `option_ms`: None for the default, and 0 for no limit.
+    pub fn new(option_ms: Option<u64>) -> PastTimeLimit {
+        let limit_ms = Some(option_ms.unwrap_or(LIMIT_MS)).filter(|ms| *ms > 0);
+        PastTimeLimit(limit_ms.and_then(|ms| i64::try_from(ms).ok()).unwrap_or(i64::MAX))
+    }
+
+    /// Whether `time_ms` is more than the limit before `reference_ms`.
+    pub fn is_exceeded(self, time_ms: i64, reference_ms: i64) -> bool {
+        reference_ms.saturating_sub(time_ms) > self.0
+    }
+
+    /// Whether a site is too far behind the job's fastest input, which is at `lead_ms`. That input must be live, and
+    /// counts only up to the present, so that neither history nor a clock that is ahead puts a site in the past.
+    pub fn is_left_behind(self, watermark: i64, lead_ms: i64, now_ms: i64) -> bool {
+        !self.is_exceeded(lead_ms, now_ms) && self.is_exceeded(watermark, lead_ms.min(now_ms))
+    }
+}
+
+/// Measures whether a site's event time advances at the pace of real time.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct EventTimePace {
+    /// The first watermark of the measurement, and when it arrived.
+    first: Option<(i64, i64)>,
+    /// Number of later watermarks, all of which kept the pace.
+    steady: u32,
+}
+
+impl EventTimePace {
+    /// Records a higher watermark, and returns whether event time has kept the pace of real time for long enough.
+    pub fn advance(&mut self, watermark: i64, now_ms: i64) -> bool {
+        if let Some((first, first_ms)) = self.first {
+            let (advanced_ms, passed_ms) = (watermark.saturating_sub(first), now_ms.saturating_sub(first_ms));
+            if advanced_ms.abs_diff(passed_ms) <= (passed_ms / 2).max(JITTER_MS).unsigned_abs() {
+                self.steady = self.steady.saturating_add(1);
+                return passed_ms >= STEADY_MS && self.steady >= STEADY_WATERMARKS;
+            }
+        }
+        *self = EventTimePace { first: Some((watermark, now_ms)), steady: 0 };
+        false
+    }
+}
