@@ -126,9 +126,8 @@ fn check(fleet: &TestFleet, job: &str, seed: u64, report: &FleetFaultReport) {
     let odd: Vec<_> = kept.iter().filter(|(row, times)| **times != 1 || !lost.contains(row)).take(5).collect();
     assert!(odd.is_empty(), "{what}rows that were not there once: {odd:?}");
 
-    // Compute bounds for each window's sum. It may lack rows that were lost with a disk, and may count rows twice if a
-    // site resent them after being restored from an old disk image.
-    let (least, lost) = (sums(fed.iter().copied()), sums(report.lost.iter().chain(&report.repeated)));
+    // Compute bounds for each window's sum. It may have any part of the rows that were lost with a disk.
+    let (least, lost) = (sums(fed.iter().copied()), sums(&report.lost));
     let mut found = WindowSums::new();
     for row in objects(&directory(&above.join("sums"))) {
         let text = |name: &str| row[name].as_str().expect("a text").to_owned();

@@ -29,6 +29,7 @@ mod fleet_disk;
 mod fleet_ends;
 mod fleet_faults;
 mod fleet_gone;
+mod fleet_restore;
 mod fleet_revisions;
 mod fleet_soak;
 mod fleet_stop;

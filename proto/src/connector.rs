@@ -36,7 +36,9 @@ mod redis;
 mod redis_sink;
 mod time_parsing;
 mod units;
-pub use bridge::{BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeSinkOptions, BridgeSourceOptions, UplinkOptions};
+pub use bridge::{
+    BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeRowTime, BridgeSinkOptions, BridgeSourceOptions, UplinkOptions,
+};
 pub use charset::TextCharset;
 pub use common::{CommonTableOptions, DataResidency};
 pub use crossing::{crossing, crossing_name, sent_as};

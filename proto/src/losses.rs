@@ -4,7 +4,7 @@
 use crate::counters::Counter;
 use crate::ids::OperatorId;
 use crate::plan::{AggregationPhase, OperatorKind, Plan};
-use crate::rpc::SubtaskLoad;
+use crate::rpc::{SiteAbsence, SiteRewind, SubtaskLoad};
 use chrono::DateTime;
 use std::collections::BTreeSet;
 
@@ -42,6 +42,7 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
             .filter(|load| sources.iter().any(|(source, _)| *source == load.subtask.operator))
             .map(|load| load.counts[Counter::RowsIn] + load.counts[Counter::BadRows])
             .sum();
+        notices.extend(mine.iter().flat_map(|load| &load.absent).filter_map(|site| rewound(site, &tables.join(", "))));
         let dropped = mine.iter().filter_map(|load| load.backlog).map(|backlog| backlog.dropped_rows).sum();
         let buffer_full =
             " were deleted before they were sent, because the buffer was full; 'offline.max-size' sets its size";
@@ -110,6 +111,27 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
         notice("rows without a time", null_time, format!(" are in no window ({})", op.name));
     }
     notices
+}
+
+/// The warning about a site that has lost state, if it has.
+fn rewound(SiteAbsence { site, since_ms, rewind, .. }: &SiteAbsence, table: &str) -> Option<LossNotice> {
+    let SiteRewind { is_new_disk, arrived_ms } = (*rewind)?;
+    let (what, lost) = match is_new_disk {
+        true => {
+            ("has started from scratch", "Its open windows and unsent rows are lost, unless it reads their input again")
+        }
+        false => (
+            "has gone back to an older state, such as a copy of its disk",
+            "Input that it had read since that state and cannot read again, as from MQTT, is missing from its open \
+             windows and unsent rows",
+        ),
+    };
+    let repeats = match arrived_ms {
+        Some(ms) => format!("Its rows up to event time {} had arrived, and are dropped if they come again", shown(ms)),
+        None => "Its rows have no usable event time, so those that come again count twice".into(),
+    };
+    let key = format!("table {table}: site `{site}` {what}, as noticed at {}", shown(*since_ms));
+    Some(LossNotice { message: format!("{key}. {repeats}. {lost}"), key })
 }
 
 /// The sources whose rows reach an operator, with their tables.

@@ -207,6 +207,17 @@ pub struct SiteAbsence {
     /// The site's clock is far in the past. `since_ms` is then its event time when that was detected.
     #[serde(default)]
     pub slow_clock: bool,
+    /// Set if the site has lost state. `since_ms` is then when that was detected.
+    #[serde(default)]
+    pub rewind: Option<SiteRewind>,
+}
+
+/// A notice that a child site has gone back to an older state, or has started from scratch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteRewind {
+    pub is_new_disk: bool,
+    /// The event time up to which its rows had arrived, and are dropped if they come again. `None`: they are not recognised.
+    pub arrived_ms: Option<i64>,
 }
 
 /// The size and age of the backlog of rows that a sink has buffered on disk and not yet delivered to the parent site.

@@ -119,6 +119,9 @@ pub struct BridgeSourceOptions {
     /// `'watermark.max-behind'` of the table at the sites. `None`: the default. 0: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_behind_ms: Option<u64>,
+    /// `None`: the rows have no known event time, so those that a restored site sends again are not recognised.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub row_time: Option<BridgeRowTime>,
     /// The child sites whose watermarks the source waits for from the job's start. The coordinator sets them when it
     /// deploys the job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -126,6 +129,18 @@ pub struct BridgeSourceOptions {
     /// Sites that do not, or no longer, take part in the job. The coordinator sets them when it deploys the job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub excluded: Vec<String>,
+}
+
+/// The column of a bridge's rows that relates them to their site's watermark: a site has sent a row when its watermark
+/// has passed the column's time plus `offset_ms`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BridgeRowTime {
+    pub column: usize,
+    pub offset_ms: i64,
+    /// The time zone whose local time the column holds. `None`: it compares directly with watermarks.
+    pub zone: Option<String>,
+    /// If the rows are partial aggregates: the greatest length of their window slices.
+    pub slice_ms: Option<i64>,
 }
 
 /// A job's policy for when a child site no longer has rows that the job has not yet read (the option `'on-gap'`).
@@ -192,6 +207,7 @@ impl BridgeSourceOptions {
             on_gap,
             max_hold_ms: None,
             max_behind_ms: None,
+            row_time: None,
             sites: Vec::new(),
             excluded: Vec::new(),
         })

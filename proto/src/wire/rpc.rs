@@ -180,7 +180,8 @@ impl TryFrom<wire::SubtaskLoad> for SubtaskLoad {
 message!(RowSample as Sample { rows, skipped });
 message!(SubtaskStall as Obstacle { kind: known, what, since_ms, is_state_store });
 message!(LaggingSite as WaitsFor { site, away_since_ms, behind_ms, age_ms });
-message!(SiteAbsence as Absence { site, since_ms, let_go, joined, late_rows, slow_clock });
+message!(SiteAbsence as Absence { site, since_ms, let_go, joined, late_rows, slow_clock, rewind: optional(nested) });
+message!(SiteRewind as Rewind { is_new_disk, arrived_ms });
 message!(SinkBacklog as Backlog { rows, bytes, since_ms, limit_bytes, free_bytes, dropped_rows, rows_per_hour, bytes_per_hour });
 
 /// Converts a sink's backlog to the control API's protobuf message.

@@ -8,7 +8,7 @@ use crate::faults::{LinkCut, apply};
 use crate::missing::missing;
 use crate::proxy::ProxyDirection;
 use crate::wait::{self, PATIENCE};
-use crate::workload::{WINDOW_MS, WorkloadRow};
+use crate::workload::WorkloadRow;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -66,9 +66,6 @@ pub struct FleetFaultReport {
     pub log: String,
     /// Rows that were lost with a disk, whether or not the cloud had received them.
     pub lost: Vec<WorkloadRow>,
-    /// Rows that may be counted twice: a site was restored from a disk image in which their partial window results were
-    /// still unsent, so it may send those again.
-    pub repeated: Vec<WorkloadRow>,
     /// Number of injected faults by kind.
     pub faults: BTreeMap<String, usize>,
 }
@@ -278,11 +275,6 @@ impl FleetFaultInjector<'_> {
                 let lost = image.put_back(&mut self.fleet.sites[site]);
                 self.say(&format!("  {} rows are gone with the disk", lost.len()));
                 self.report.lost.extend(lost);
-                // Work out which windows may still be open at the site: the watermark is 3 s behind the newest row, and
-                // a due window may not fire until more rows arrive.
-                let fed = &self.fleet.sites[site].feeder.fed;
-                let closed_ms = fed.iter().map(|row| row.ts).max().unwrap_or_default() - 3000 - 2 * WINDOW_MS;
-                self.report.repeated.extend(fed.iter().filter(|row| row.window() >= closed_ms).cloned());
                 self.site(site).place.restart();
                 // Take a new image of the site's disk, for the next fault that restores an old image.
                 self.take_image(site);

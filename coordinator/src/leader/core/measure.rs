@@ -51,7 +51,7 @@ impl LeaderCore {
         // arrive in several streams.
         let mut absent: BTreeMap<(&str, bool, bool, bool), (i64, u64)> = BTreeMap::new();
         let reports = run.loads.values().flat_map(|load| &load.absent).filter(|_| waits);
-        for absence in reports.filter(|absence| !absence.slow_clock) {
+        for absence in reports.filter(|absence| !absence.slow_clock && absence.rewind.is_none()) {
             let key = (&*absence.site, absence.let_go, absence.joined, absence.late_rows > 0);
             let (since_ms, late_rows) = absent.entry(key).or_insert((absence.since_ms, 0));
             (*since_ms, *late_rows) = (absence.since_ms.min(*since_ms), absence.late_rows.max(*late_rows));

@@ -168,6 +168,10 @@ fn subtask_load(g: &mut RandomPlanGenerator) -> SubtaskLoad {
             let_go: g.flag(),
             joined: g.flag(),
             slow_clock: g.flag(),
+            rewind: g.option(|g| crate::rpc::SiteRewind {
+                is_new_disk: g.flag(),
+                arrived_ms: g.option(RandomPlanGenerator::signed),
+            }),
             late_rows: g.number(),
         }),
         obstacle: g.option(|g| SubtaskStall {

@@ -10,7 +10,8 @@
 //! and `uplink` drive the sending end, `source` and `listener` the receiving end; `rows` and `columns` encode rows.
 //! [`BridgeRegistry`] connects ends that have no address of their own, and [`bucket`] decides which of its sinks sends next.
 //! [`shortage`] decides what a log does without free space, and [`dropped`] counts the rows that were deleted to free
-//! some. [`slow_clock`] recognises a site whose clock is far in the past.
+//! some. [`slow_clock`] recognises a site whose clock is far in the past, and [`replay`] and
+//! `replay_rows` the rows that a restored site sends again.
 
 mod absence;
 mod bridges;
@@ -24,6 +25,8 @@ mod open_log;
 mod rate;
 mod read_order;
 mod receiver;
+mod replay;
+mod replay_rows;
 mod rows;
 mod sender;
 mod shortage;

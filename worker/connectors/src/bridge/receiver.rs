@@ -37,6 +37,18 @@ pub struct SiteCursor {
     /// Number of rows that the child site deleted before the parent site could read them.
     #[serde(default)]
     pub lost: u64,
+    /// Set when the site has rewritten records that were already read, until the source has taken note of that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewrite: Option<LogRewrite>,
+}
+
+/// Why a child site's log no longer has records that the parent site has read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LogRewrite {
+    /// The site has resumed from an older state.
+    Restored,
+    /// The site has started a new log.
+    New,
 }
 
 impl SiteCursor {
@@ -50,12 +62,18 @@ impl SiteCursor {
     /// records from `end` on are new.
     fn turn_to(&mut self, own: Vec<Start>, end: u64) {
         let next = self.next_of(&own).min(end);
+        let is_there = |read: &LogReadPosition| read.common(&own).is_some_and(|common| common.min(end) == read.next);
+        // A copy of the site's disk that continues where it was last read repeats nothing.
+        let continues = self.given_up.iter().any(is_there);
         // Remember the position in the previous version of the log, even if the new version continues at the same
         // record: two copies of a site's disk can take turns connecting.
         if agreed(&own, &self.read.starts, self.read.next).min(end) < self.read.next {
             self.given_up.push(self.read.clone());
+            if !continues {
+                let is_copy = is_related(&own, &self.read.starts);
+                self.rewrite = Some(if is_copy { LogRewrite::Restored } else { LogRewrite::New });
+            }
         }
-        let is_there = |read: &LogReadPosition| read.common(&own).is_some_and(|common| common.min(end) == read.next);
         self.given_up.retain(|read| !is_there(read));
         self.given_up.drain(..self.given_up.len().saturating_sub(GIVEN_UP));
         remember(&mut self.read.starts, own);
@@ -178,6 +196,12 @@ impl BridgeReceiver {
         self.sites.iter().map(|(name, site)| (name, &site.cursor))
     }
 
+    /// Returns the sites that have rewritten records which were already read, once for each time. Must be called before
+    /// [`BridgeReceiver::take`], because the next chunk may repeat rows.
+    pub fn take_rewrites(&mut self) -> impl Iterator<Item = (&String, LogRewrite)> {
+        self.sites.iter_mut().filter_map(|(name, site)| Some((name, site.cursor.rewrite.take()?)))
+    }
+
     /// Number of rows that child sites deleted before this source could read them.
     pub fn lost(&self) -> u64 {
         self.sites.values().map(|site| site.cursor.lost).sum()
@@ -268,7 +292,7 @@ impl BridgeReceiver {
             // the log has sent rows elsewhere before.
             let next = if hello.generation == 0 { hello.starts[0].from } else { hello.first };
             let read = LogReadPosition { starts: vec![last], next };
-            Site::new(SiteCursor { generation: 0, read, given_up: Vec::new(), lost: 0 })
+            Site::new(SiteCursor { generation: 0, read, given_up: Vec::new(), lost: 0, rewrite: None })
         });
         let say = |answer| Action::Say { session, answer };
         let known = &mut site.cursor;
@@ -425,7 +449,7 @@ mod tests {
         for (retained, expected) in [(1, 1), (2, 1), (5, 4)] {
             let start = Start { id: 7, from: 0 };
             let read = LogReadPosition { starts: vec![start], next: 0 };
-            let cursor = SiteCursor { generation: 1, read, given_up: vec![], lost: 0 };
+            let cursor = SiteCursor { generation: 1, read, given_up: vec![], lost: 0, rewrite: None };
             let cursors = BTreeMap::from([("plant-a".to_string(), cursor)]);
             let mut receiver = BridgeReceiver::new(cursors, BridgeGapPolicy::Fail, 1).retaining(retained);
             let hello =

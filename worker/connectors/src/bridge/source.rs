@@ -5,7 +5,9 @@
 use super::bridges::SourceRegistration;
 use super::listener::{BridgeListener, ReceiverHub, SharedReceiverHub};
 use super::read_order;
-use super::receiver::{BridgeReceiver, Event, ReceivedChunk, SiteCursor};
+use super::receiver::{BridgeReceiver, Event, LogRewrite, ReceivedChunk, SiteCursor};
+use super::replay::ReplayFilter;
+use super::replay_rows::RepeatedRowDropper;
 use super::rows::ChunkDecoder;
 use super::site_watermarks::{SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks};
 use crate::error::{Error, ErrorContext, Result};
@@ -18,7 +20,7 @@ use ef_proto::connector::BridgeSourceOptions as Options;
 use ef_proto::counters::Counter;
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
-use ef_proto::rpc::{LaggingSite, SiteAbsence};
+use ef_proto::rpc::{LaggingSite, SiteAbsence, SiteRewind};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -27,6 +29,8 @@ use std::sync::{Arc, Mutex};
 const VERSION: u32 = 1;
 /// How long `poll` waits when there are no rows.
 const WAIT_MS: u64 = 10;
+/// Number of recent notices about restored sites that are reported with each heartbeat.
+const REWINDS_MAX: usize = 20;
 
 /// The checkpointed state of a source that receives rows from child sites.
 #[derive(Debug, Serialize, Deserialize)]
@@ -49,6 +53,8 @@ struct SitePosition {
     cursor: SiteCursor,
     #[serde(flatten)]
     lane: SiteTimeSnapshot,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replay: Option<ReplayFilter>,
 }
 
 /// A replayable source that receives rows from child sites, with one partition for each site.
@@ -57,6 +63,11 @@ pub struct BridgeSource {
     stream: String,
     rows: ChunkDecoder,
     partitions: SiteWatermarks,
+    /// None: the rows have no known event time, so repeated ones are not recognised.
+    repeats: Option<RepeatedRowDropper>,
+    replays: BTreeMap<String, ReplayFilter>,
+    /// The most recent notices about sites that have lost state.
+    rewinds: Vec<SiteAbsence>,
     /// The site that was read last. Sites with the same watermark are read round-robin after it.
     last: String,
     notes: Vec<SourceNotice>,
@@ -79,6 +90,7 @@ impl BridgeSource {
         clock: ProcessingClock,
     ) -> Result<BridgeSource> {
         let (mut cursors, mut kept, mut settled_ms) = (BTreeMap::new(), None, None);
+        let mut replays = BTreeMap::new();
         for blob in restored.iter().filter(|_| place.index == 0) {
             let position: Position = serde_json::from_slice(blob).corrupt(|| {
                 "cannot encode or decode the checkpointed state of the source that receives rows from child sites"
@@ -106,7 +118,8 @@ impl BridgeSource {
             let unmet = || options.sites.iter().map(|site| (site.clone(), SiteTimeSnapshot::default())).collect();
             let partitions = kept.get_or_insert_with(BTreeMap::new);
             partitions.extend(position.unmet.unwrap_or_else(unmet));
-            for (site, SitePosition { cursor, lane }) in position.sites {
+            for (site, SitePosition { cursor, lane, replay }) in position.sites {
+                replays.extend(replay.filter(|_| options.row_time.is_some()).map(|replay| (site.clone(), replay)));
                 partitions.insert(site.clone(), lane);
                 cursors.insert(site, cursor);
             }
@@ -130,6 +143,9 @@ impl BridgeSource {
             stream: options.stream.clone(),
             rows: ChunkDecoder::new(source),
             partitions,
+            repeats: options.row_time.as_ref().map(RepeatedRowDropper::new).transpose()?,
+            replays,
+            rewinds: Vec::new(),
             last: String::new(),
             notes: Vec::new(),
             others: Vec::new(),
@@ -149,11 +165,22 @@ impl BridgeSource {
         }
     }
 
+    /// Prepares for the rows that restored sites send again, and reports these sites.
+    fn note_rewrites(&mut self, receiver: &mut BridgeReceiver, now_ms: i64) {
+        for (site, rewrite) in receiver.take_rewrites() {
+            let arrived_ms = self.replays.get_mut(site).and_then(ReplayFilter::rewind);
+            let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms });
+            self.rewinds.drain(..self.rewinds.len().saturating_sub(REWINDS_MAX - 1));
+            self.rewinds.push(SiteAbsence { site: site.clone(), since_ms: now_ms, rewind, ..SiteAbsence::default() });
+        }
+    }
+
     fn position_at(&self, receiver: &BridgeReceiver) -> Result<Vec<u8>> {
         let mut partitions: BTreeMap<String, SiteTimeSnapshot> =
             self.partitions.kept().map(|(site, lane)| (site.clone(), lane)).collect();
         let site = |(site, cursor): (&String, &SiteCursor)| {
-            (site.clone(), SitePosition { cursor: cursor.clone(), lane: partitions.remove(site).unwrap_or_default() })
+            let (lane, replay) = (partitions.remove(site).unwrap_or_default(), self.replays.get(site).cloned());
+            (site.clone(), SitePosition { cursor: cursor.clone(), lane, replay })
         };
         let sites = receiver.cursors().map(site).collect();
         let settled_ms = self.partitions.settles_ms((self.clock)());
@@ -208,6 +235,7 @@ impl Source for BridgeSource {
         }
         self.meet(&hub.receiver);
         let now_ms = (self.clock)();
+        self.note_rewrites(&mut hub.receiver, now_ms);
         self.partitions.look(now_ms, hub.others_connected, |site| SiteLinkStatus {
             is_connected: hub.receiver.is_connected(site),
             has_backlog: hub.receiver.has_backlog(site),
@@ -242,6 +270,13 @@ impl Source for BridgeSource {
                 return Ok(PollResult::Wait(WAIT_MS));
             }
         };
+        let batch = match &mut self.repeats {
+            Some(repeats) => {
+                let (sites, filter) = (self.replays.len(), self.replays.entry(site.clone()).or_default());
+                repeats.apply(filter, batch, time.watermark, sites, now_ms)?
+            }
+            None => batch,
+        };
         self.partitions.read(&site, batch.num_rows() as u64);
         self.partitions.hear(&site, time, has_backlog, now_ms, self.others_ms());
         Ok(PollResult::Batch(SourceBatch {
@@ -267,6 +302,8 @@ impl Source for BridgeSource {
         // Hold the lock during the whole snapshot, so that no message of a child site is handled in between.
         let mut hub = lock(&hub);
         self.meet(&hub.receiver);
+        // A site that connects under a deleted name counts as new, so none of its rows are repeats.
+        self.replays.retain(|site, _| !hub.is_gone(site));
         let position = self.position_at(&hub.receiver)?;
         hub.step(Event::Snapshot(epoch));
         Ok(position)
@@ -289,7 +326,7 @@ impl Source for BridgeSource {
     }
 
     fn absent(&self) -> Vec<SiteAbsence> {
-        self.partitions.absent((self.clock)())
+        [self.partitions.absent((self.clock)()), self.rewinds.clone()].concat()
     }
 
     fn waits_for(&self) -> Option<LaggingSite> {
@@ -298,5 +335,6 @@ impl Source for BridgeSource {
 
     fn count(&self, to: &OperatorMetrics) {
         to.set(Counter::LostRows, lock(&self.hub).receiver.lost());
+        to.set(Counter::Duplicates, self.repeats.as_ref().map_or(0, |repeats| repeats.dropped));
     }
 }

@@ -4,7 +4,9 @@
 
 use super::bridge::{self, BridgeColumnNamer, TierCrossing};
 use super::placed::PlacedGraph;
-use super::{OperatorPlacement, PlacementInput, feeds, is_changelog_adapter, places, residency, tiers, uplink};
+use super::{
+    OperatorPlacement, PlacementInput, feeds, is_changelog_adapter, places, residency, row_time, tiers, uplink,
+};
 use crate::contract::options::JobPartSpec;
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, columns, meaning, sink_targets};
 use crate::replace::bridges::{PlannedBridge, PlannedBridges};
@@ -185,6 +187,7 @@ impl JobPartBuilder<'_> {
                 // If one site has lost rows, continue after the gap instead of failing, so that the rows of other sites
                 // are not held up.
                 on_gap: BridgeGapPolicy::Continue,
+                row_time: row_time::columns(self.whole, port).into_iter().next(),
                 max_hold_ms: self.max_hold_ms(port),
                 max_behind_ms: self.max_behind_ms(port),
                 sites: Vec::new(),

@@ -8,6 +8,7 @@ pub mod bridge;
 pub mod cut;
 pub mod placed;
 pub mod residency;
+pub mod row_time;
 pub mod tiers;
 pub mod uplink;
 

@@ -1,0 +1,128 @@
+//! Applies a site's [`ReplayFilter`] to its batches: reads the rows' times, hashes them, and drops the repeated ones.
+
+use super::replay::{AHEAD_MS, ReplayFilter};
+use crate::error::{ErrorContext, Result};
+use crate::time::WindowTimeZone;
+use arrow_array::{Array, BooleanArray, RecordBatch};
+use arrow_schema::{DataType, TimeUnit};
+use arrow_select::filter::filter_record_batch;
+use ef_columns::keys::{as_i64, hash_rows};
+use ef_proto::connector::BridgeRowTime;
+
+/// Number of row hashes that the sites of a source share, and the least that each gets. Every checkpoint stores them,
+/// with about 30 bytes each.
+const HASHES: usize = 4096;
+const SITE_HASHES_MIN: usize = 8;
+
+/// Drops repeated rows from the batches of a source's sites.
+pub struct RepeatedRowDropper {
+    time: BridgeRowTime,
+    zone: WindowTimeZone,
+    /// Number of rows dropped since the source started.
+    pub dropped: u64,
+}
+
+impl RepeatedRowDropper {
+    pub fn new(time: &BridgeRowTime) -> Result<RepeatedRowDropper> {
+        Ok(RepeatedRowDropper { time: time.clone(), zone: WindowTimeZone::of(time.zone.as_deref())?, dropped: 0 })
+    }
+
+    /// Returns the rows that have not arrived before. `watermark`: the site's, after these rows. `sites`: how many the source has.
+    pub fn apply(
+        &mut self,
+        filter: &mut ReplayFilter,
+        batch: RecordBatch,
+        watermark: Option<i64>,
+        sites: usize,
+        now_ms: i64,
+    ) -> Result<RecordBatch> {
+        let column = batch.column(self.time.column);
+        let per_milli = match column.data_type() {
+            DataType::Timestamp(TimeUnit::Microsecond, _) => 1_000,
+            DataType::Timestamp(TimeUnit::Nanosecond, _) => 1_000_000,
+            _ => 1,
+        };
+        let (mut wide, mut hashes) = (Vec::new(), Vec::new());
+        let ticks = as_i64(column, &mut wide);
+        let time = |row: usize| {
+            column.is_valid(row).then(|| ticks[row].div_euclid(per_milli).saturating_add(self.time.offset_ms))
+        };
+        let mut is_new = vec![true; batch.num_rows()];
+        if filter.is_replaying() {
+            hash_rows(batch.columns(), &mut hashes)?;
+            for (row, is_new) in is_new.iter_mut().enumerate() {
+                *is_new = time(row).is_none_or(|time_ms| !filter.is_repeat(time_ms, hashes[row] as u32));
+            }
+        }
+        let watermark = watermark.filter(|watermark| *watermark <= now_ms.saturating_add(AHEAD_MS));
+        let passed_ms = watermark.map(|watermark| self.zone.passed(watermark.saturating_sub(1)));
+        let until_ms = filter.pass(passed_ms);
+        // Rows are nearly in time order, so only the last ones of a batch need hashes.
+        let is_ahead = |row: &usize| is_new[*row] && time(*row) > until_ms;
+        if let Some(first) = (0..is_new.len()).find(is_ahead) {
+            hash_rows(batch.slice(first, is_new.len() - first).columns(), &mut hashes)?;
+            let ahead = (first..is_new.len()).filter(is_ahead);
+            let ahead = ahead.filter_map(|row| Some((time(row)?, hashes[row - first] as u32)));
+            // A partial aggregate may come again with other values, so only its time identifies it.
+            let capacity = if self.time.slice_ms.is_some() { 0 } else { (HASHES / sites.max(1)).max(SITE_HASHES_MIN) };
+            let reach_ms = AHEAD_MS.max(self.time.slice_ms.unwrap_or(0));
+            filter.remember(ahead, capacity, passed_ms.map(|passed_ms| passed_ms.saturating_add(reach_ms)));
+        }
+        let repeats = is_new.iter().filter(|is_new| !**is_new).count();
+        if repeats == 0 {
+            return Ok(batch);
+        }
+        self.dropped += repeats as u64;
+        filter_record_batch(&batch, &BooleanArray::from(is_new))
+            .internal(|| "cannot drop a site's repeated rows".into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow_array::cast::AsArray;
+    use arrow_array::types::Int64Type;
+    use arrow_array::{ArrayRef, Int64Array};
+    use std::sync::Arc;
+
+    /// Sends rows of a time and a value, and returns the values that are not dropped.
+    fn send(filter: &mut ReplayFilter, slice_ms: Option<i64>, rows: &[(i64, i64)], watermark: i64) -> Vec<i64> {
+        let times: ArrayRef = Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| row.0)));
+        let values: ArrayRef = Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| row.1)));
+        let batch = RecordBatch::try_from_iter([("t", times), ("v", values)]).expect("two columns");
+        let time = BridgeRowTime { column: 0, offset_ms: 0, zone: None, slice_ms };
+        let mut dropper = RepeatedRowDropper::new(&time).expect("UTC");
+        let kept = dropper.apply(filter, batch, Some(watermark), 1, 0).expect("integers");
+        *filter = serde_json::from_slice(&serde_json::to_vec(filter).expect("encodes")).expect("decodes");
+        kept.column(1).as_primitive::<Int64Type>().values().to_vec()
+    }
+
+    #[test]
+    fn only_rows_that_had_arrived_are_dropped_after_a_restore() {
+        let filter = &mut ReplayFilter::default();
+        assert_eq!(send(filter, None, &[(10, 1), (30, 2), (25, 3), (25, 3)], 20), [1, 2, 3, 3]);
+        assert_eq!(send(filter, None, &[(10, 1)], 20), [1], "a late row of a site that has not gone back");
+        assert_eq!(filter.rewind(), Some(19));
+        assert_eq!(send(filter, None, &[(10, 1), (25, 3), (25, 4)], 15), [4]);
+        assert_eq!(send(filter, None, &[(30, 2), (25, 3), (25, 3), (22, 5), (50, 6)], 40), [3, 5, 6]);
+        assert!(!filter.is_replaying());
+        assert_eq!(send(filter, None, &[(10, 7)], 40), [7]);
+    }
+
+    #[test]
+    fn slice_that_was_sent_early_is_dropped_whatever_its_values() {
+        let filter = &mut ReplayFilter::default();
+        assert_eq!(send(filter, Some(10), &[(9, 1), (19, 2), (9 * AHEAD_MS, 3)], 12), [1, 2, 3]);
+        assert_eq!(filter.rewind(), Some(19));
+        assert_eq!(send(filter, Some(10), &[(9, 4), (19, 5), (29, 6)], 30), [6]);
+    }
+
+    #[test]
+    fn clock_that_was_years_ahead_covers_no_rows() {
+        let filter = &mut ReplayFilter::default();
+        send(filter, None, &[(999 * AHEAD_MS, 1)], 999 * AHEAD_MS);
+        assert_eq!(filter.rewind(), None);
+        assert_eq!(send(filter, None, &[(10, 2)], 10), [2]);
+    }
+}
