@@ -3,8 +3,8 @@
 
 use ef_tests::EfctlRun;
 use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions};
-use ef_tests::fleet::TestFleet;
-use ef_tests::fleet::jobs::await_sites;
+use ef_tests::fleet::jobs::{await_site, await_sites};
+use ef_tests::fleet::{ServeProcess, TestFleet};
 use ef_tests::onnx;
 use ef_tests::process::ready_line;
 use ef_tests::scene::UiSceneRunner;
@@ -71,6 +71,18 @@ fn page_names_the_site_whose_disk_fills_and_keeps_markup_text() {
             other => nothing_asked(other),
         }
     });
+}
+
+#[test]
+fn job_is_drawn_across_three_tiers() {
+    let Some(scenes) = UiSceneRunner::find("the tiers") else { return };
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let cloud = ServeProcess::start(&work.path().join("cloud"), &[]);
+    let north = cloud.child(&work.path().join("north"), "regional", "north");
+    let _moss = north.child(&work.path().join("moss"), "gateway", "north/moss");
+    await_site(&cloud, "north/moss", "its connection", |site| site["state"] == "CONNECTED");
+    let given = json!({ "url": format!("http://{}/", cloud.http()), "regional": format!("http://{}/", north.http()) });
+    scenes.play("tiers", given, nothing_asked);
 }
 
 #[test]

@@ -150,6 +150,7 @@ pub fn place() -> SubtaskContext {
         last: Default::default(),
         keeps_errors: false,
         retained: 1,
+        debloat_target_ms: 0,
         bridges: Default::default(),
         stall_reasons: Default::default(),
     }

@@ -244,6 +244,8 @@ calls! { control:
     Change drain_worker(DrainWorkerRequest) -> DrainWorkerResponse;
     Read cluster(ClusterRequest) -> ClusterResponse;
     Read list_sites(ListSitesRequest) -> ListSitesResponse;
+    /// Forgets a lost worker, and revokes its certificate.
+    Change delete_worker(DeleteWorkerRequest) -> Worker;
     /// Deletes a site, and returns its last known state.
     Change delete_site(DeleteSiteRequest) -> Site;
 }

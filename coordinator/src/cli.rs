@@ -35,6 +35,9 @@ struct Args {
     /// Where checkpoints are stored: a directory that all workers can access, or s3://, gs://, az://, abfs://
     #[arg(long, value_name = "DIR|URL")]
     state: PathBuf,
+    /// Start with a new data directory although --state has checkpoints of jobs
+    #[arg(long)]
+    new_cluster: bool,
     /// How often workers send a heartbeat
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
     heartbeat_interval: u64,
@@ -125,6 +128,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         lives: args.tls.lives(),
         names: args.tls.name,
         data_dir: args.data_dir,
+        new_cluster: args.new_cluster,
         config,
         clock: Arc::new(clock()),
         wall: Arc::new(wall_ms),

@@ -51,7 +51,7 @@ impl DeviceCoordinator {
         let relay = BridgeRelay::new(handle.clone(), None, None, connected);
         let bridges = BridgeServer::new(relay).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         tokio::spawn(Server::builder().serve_with_incoming(bridges, inside));
-        let uplink = uplink::start(parent, &handle, clocks, up);
+        let uplink = uplink::start(parent, &handle, clocks, up, watch::Sender::new(None));
         Ok(DeviceCoordinator {
             handle,
             leading: tokio::spawn(leader.run(std::future::pending())),

@@ -8,6 +8,8 @@ mod audit;
 pub mod cli;
 pub mod device;
 mod file_log;
+#[cfg(feature = "cluster")]
+mod first_start;
 pub mod flags;
 pub mod insight;
 pub mod leader;

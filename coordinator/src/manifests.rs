@@ -243,6 +243,20 @@ fn job_root(state: &StoreRoot, job: &JobId) -> Result<StoreRoot> {
     Ok(state.below("jobs").below(&job.0))
 }
 
+/// The jobs in this store that have a checkpoint to resume from, sorted.
+pub async fn unfinished_jobs(state: &StoreRoot) -> Result<Vec<JobId>> {
+    let mut unfinished = Vec::new();
+    for job in jobs(state).await? {
+        let store = ManifestStore::open_shared(state, job.clone())?;
+        if let Some(epoch) = store.list().await?.last()
+            && !store.is_finished(*epoch).await?
+        {
+            unfinished.push(job);
+        }
+    }
+    Ok(unfinished)
+}
+
 /// The jobs that have state in this store, sorted.
 pub async fn jobs(state: &StoreRoot) -> Result<Vec<JobId>> {
     let names = state.directories("jobs").await?.into_iter();

@@ -8,7 +8,7 @@ use crate::leader::{LeaderClock, LeaderConfig, LeaderHandle, LeaderLoop, LeaderO
 use crate::models::{ModelCoordinator, ModelServiceSettings};
 use crate::security::{CertificateLifetimes, CoordinatorCertificates, guards_loopback, had_login, machine_names};
 use crate::uplink::{self, BridgeRelay, UplinkConfig};
-use crate::{api, raft};
+use crate::{api, first_start, raft};
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::bridge::bridge_server::BridgeServer;
@@ -45,6 +45,8 @@ pub struct CoordinatorOptions {
     pub lives: CertificateLifetimes,
     /// The directory for the replicated log, the certificate authority, the audit log, and the admin socket.
     pub data_dir: PathBuf,
+    /// Start with an empty data directory even if the state store has jobs.
+    pub new_cluster: bool,
     pub config: LeaderConfig,
     /// A monotonic clock, for timeouts.
     pub clock: LeaderClock,
@@ -84,6 +86,10 @@ impl RunningCoordinator {
             return Err(Error::invalid(format!(
                 "`{shown}` is the directory of a device's standalone binary; give another --data-dir"
             )));
+        }
+        // A site gets its jobs from its parent again.
+        if !options.new_cluster && parent.is_none() && !data_dir.join("log").exists() {
+            first_start::check(&data_dir, &config.state).await?;
         }
         // Open the Raft log before binding ports, so that a second coordinator on the same data directory fails on the
         // log's lock.
@@ -139,7 +145,8 @@ impl RunningCoordinator {
         if let Some(inside) = inside {
             tokio::spawn(Server::builder().add_service(bridges.clone()).serve_with_incoming(inside));
         }
-        let uplink = parent.map(|parent| uplink::start(parent, &handle, clocks, up));
+        let (outage, parent_outage) = watch::channel(None);
+        let uplink = parent.map(|parent| uplink::start(parent, &handle, clocks, up, outage));
         let (bridges, models) = (Some(Routes::new(bridges)), Some(models));
         let (audit, data_dir, log_writes) = (Some(record), Some(data_dir), Some(log_writes));
         let api_config = api::ApiConfig {
@@ -151,6 +158,7 @@ impl RunningCoordinator {
             models,
             data_dir,
             log_writes,
+            parent_outage: Some(parent_outage),
             ..api::ApiConfig::default()
         };
         let (stop, stopped) = watch::channel(false);

@@ -19,10 +19,16 @@ pub enum BacklogAccuracy {
     Nothing,
 }
 
+impl Site {
+    pub fn is_connected(&self) -> bool {
+        matches!(self.state.as_str(), "CONNECTED" | "CLONED")
+    }
+}
+
 /// Estimates how many unsent rows a site holds by now. While it is offline, each job keeps buffering rows until its
 /// buffer is full.
 pub fn by_now(site: &Site, jobs: &[SiteJob], now_ms: u64) -> (Backlog, BacklogAccuracy) {
-    let mut known = BacklogAccuracy::Reported;
+    let mut known = if site.state == "UNKNOWN" { BacklogAccuracy::Nothing } else { BacklogAccuracy::Reported };
     let hours = now_ms.saturating_sub(site.seen_at_ms) as f64 / HOUR_MS;
     let grown = jobs.iter().map(|job| {
         let Some(mut log) = job.backlog.filter(|_| site.state == "AWAY" && job.state == "RUNNING") else {

@@ -27,6 +27,10 @@ const DIR: &str = "execution.checkpointing.dir";
 const SAVEPOINT_DIR: &str = "execution.checkpointing.savepoint-dir";
 const COMPRESSION: &str = "exchange.compression";
 const TIER: &str = "tier";
+const MERGE_TIER: &str = "table.optimizer.merge-tier";
+const DEBLOAT: &str = "taskmanager.network.memory.buffer-debloat.enabled";
+const DEBLOAT_TARGET: &str = "taskmanager.network.memory.buffer-debloat.target";
+const DEBLOAT_TARGET_MS_DEFAULT: u64 = 1_000;
 
 /// The keys of all `SET` options that this module parses.
 pub const KEYS: &[&str] = &[
@@ -51,6 +55,9 @@ pub const KEYS: &[&str] = &[
     restart::ATTEMPTS,
     COMPRESSION,
     TIER,
+    MERGE_TIER,
+    DEBLOAT,
+    DEBLOAT_TARGET,
 ];
 
 const DURATION: &str = "a duration like '200 ms', '5 s', '10 min', '1 h'";
@@ -81,13 +88,23 @@ pub struct JobConfig {
     pub compression: ExchangeCompression,
     /// `SET 'tier'`: the tier (device to cloud) that runs operators whose placement does not follow from any table.
     pub tier: Option<Tier>,
+    /// The tier whose sites merge the partial aggregates of their descendants before they send them on.
+    pub merge_tier: Option<Tier>,
+    /// The time to which buffer debloating limits the rows in flight between two tasks. 0: debloating is off.
+    pub debloat_target_ms: u64,
 }
 
 impl JobConfig {
     /// Parses the `SET` options that apply while the job runs, and ignores all others.
     pub fn parse(config: &BTreeMap<String, String>) -> Result<JobConfig, ConfigError> {
         let options = RawSettings(config);
+        let debloats = options.read(DEBLOAT, "true or false", |text| text.to_ascii_lowercase().parse::<bool>().ok())?;
+        let target_ms = options.read(DEBLOAT_TARGET, DURATION, parse_duration_ms)?;
+        let is_between = |tier: &Tier| matches!(tier, Tier::Gateway | Tier::Regional);
         Ok(JobConfig {
+            merge_tier: options
+                .read(MERGE_TIER, "'gateway' or 'regional'", |text| Tier::parse(text).filter(is_between))?,
+            debloat_target_ms: if debloats == Some(false) { 0 } else { target_ms.unwrap_or(DEBLOAT_TARGET_MS_DEFAULT) },
             checkpoints: CheckpointOptions::read(options)?,
             restart: RestartStrategy::read(options)?,
             compression: options

@@ -253,9 +253,14 @@ pub fn event_time(
         let mut cause = ErrorKind::Other;
         let why = match waits_for {
             Some(LaggingSite { site, away_since_ms: Some(offline_ms), .. }) => {
-                cause = ErrorKind::SiteOffline;
-                let lasts = now_ms.abs_diff(*offline_ms) >= LASTS_MS;
-                lasts.then(|| format!("site `{site}` is offline since {}", since(*offline_ms)))?
+                (now_ms.abs_diff(*offline_ms) >= LASTS_MS).then_some(())?;
+                match sites.get(site) {
+                    Some(why) => format!("site `{site}`: {why}"),
+                    None => {
+                        cause = ErrorKind::SiteOffline;
+                        format!("site `{site}` is offline since {}", since(*offline_ms))
+                    }
+                }
             }
             Some(LaggingSite { site, .. }) if lag_ms >= SITE_BEHIND_MS && reported(site).is_none() => {
                 cause = ErrorKind::SiteBehind;

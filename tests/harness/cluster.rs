@@ -41,7 +41,9 @@ pub enum StateLocation {
 impl StateLocation {
     /// Stores state under `prefix` in the server's bucket. The job's SQL also needs [`TestS3Server::options`].
     pub fn in_s3(server: &TestS3Server, prefix: &str) -> StateLocation {
-        let environment = server.environment().map(|(key, value)| (key.to_string(), value.to_string())).to_vec();
+        let mut environment = server.environment().map(|(key, value)| (key.to_string(), value.to_string())).to_vec();
+        // A coordinator lists the store at its first start, before any job has named the endpoint.
+        environment.push(("AWS_ENDPOINT".into(), format!("http://{}", server.address())));
         StateLocation::S3 { url: format!("s3://{BUCKET}/{prefix}"), environment, files: server.file(prefix) }
     }
 

@@ -46,6 +46,19 @@ impl ServeProcess {
         place
     }
 
+    /// Starts a site that connects directly to this process.
+    #[track_caller]
+    pub fn child(&self, directory: &Path, tier: &str, name: &str) -> ServeProcess {
+        ServeProcess::start(
+            directory,
+            &["--tier", tier, "--site", name, "--parent", &format!("http://{}", self.address)],
+        )
+    }
+
+    pub fn signal(&self, signal: i32) {
+        self.process.as_ref().expect("it runs").signal(signal);
+    }
+
     /// Restarts the process, killing it if it is running, and waits until it accepts requests.
     #[track_caller]
     pub fn restart(&mut self) {

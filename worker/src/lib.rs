@@ -18,6 +18,6 @@ pub mod task;
 #[cfg(test)]
 mod testing;
 
-pub use ef_columns::{error, expr, frame, keys, module, time};
+pub use ef_columns::{debloat, error, expr, frame, keys, module, time};
 pub use ef_connectors as connector;
 pub use ef_connectors::{codec, disk_budget, format, journal, lookup, metrics, resources, secrets};

@@ -1,8 +1,10 @@
 //! Planning on the machine that has the job's files: its models, modules and descriptors.
 
-use ef_coordinator::planner::{self, PlanOptions, PlannedJob, PlannerEdition};
+use ef_coordinator::planner::{self, JobPartSpec, PlanOptions, PlannedJob, PlannerEdition};
 use ef_proto::connector::protobuf;
 use ef_proto::function::module::MODULE_BYTES_MAX;
+use ef_proto::ids::OperatorId;
+use ef_proto::placement::Tier;
 use ef_proto::plan::{ModelSpec, Plan};
 use ef_proto::schema::Schema;
 use ef_proto::wire::generated;
@@ -86,6 +88,24 @@ pub fn plan_editions(
     };
     let earlier = PlannerEdition::EARLIER.into_iter().filter(|_| is_corrected).filter_map(in_edition);
     Ok(([newest].into_iter().chain(earlier).collect(), Files { notices, ..unpoisoned(models.0.into_inner()) }))
+}
+
+/// The ids of the operators that run in the cloud of a fleet that has sites in `tier`.
+#[doc(hidden)]
+pub fn cloud_operators(sql: &str, vars: &BTreeMap<String, String>, tier: Tier) -> Result<Vec<OperatorId>, String> {
+    let cut = JobPartSpec {
+        job: "job".into(),
+        tiers: Tier::ALL.iter().copied().filter(|other| *other >= tier).collect(),
+        here: Tier::Cloud,
+        site: String::new(),
+        labels: BTreeMap::new(),
+        slices: false,
+        continued: BTreeMap::new(),
+        columns: BTreeMap::new(),
+    };
+    let options = PlanOptions { cut: Some(cut), ..PlanOptions::default() };
+    let planned = planner::plan_part(sql, vars, options, &RecordingInspector::default()).map_err(|e| e.to_string())?;
+    Ok(planned.plan.operators.iter().map(|op| op.id).collect())
 }
 
 /// The planner's access to local model, descriptor and module files. It records what it reads, for submission with the job.

@@ -565,6 +565,13 @@ impl Control for Service {
         Ok(Response::new(DrainWorkerResponse { worker: found.worker.clone(), jobs }))
     }
 
+    async fn delete_worker(&self, request: Request<DeleteWorkerRequest>) -> Answer<Worker> {
+        let world = self.shared.called("delete_worker", request.get_ref())?;
+        let found =
+            world.workers.iter().flat_map(|worker| &worker.worker).find(|worker| worker.id == request.get_ref().worker);
+        Ok(Response::new(found.cloned().ok_or_else(|| Status::not_found("there is no such worker"))?))
+    }
+
     async fn delete_site(&self, request: Request<DeleteSiteRequest>) -> Answer<Site> {
         let DeleteSiteRequest { site: name, dry_run } = request.get_ref();
         let mut world = self.shared.called("delete_site", request.get_ref())?;

@@ -74,8 +74,19 @@ pub fn event(event: &JobEvent) -> String {
 }
 
 pub fn job(description: &JobDescription, now_ms: u64) -> String {
-    let JobDescription { job, plan, operators, checkpoints, events, sql: _, config, restored_from, backlog, slowest } =
-        description;
+    let JobDescription {
+        job,
+        plan,
+        operators,
+        checkpoints,
+        events,
+        sql: _,
+        vars: _,
+        config,
+        restored_from,
+        backlog,
+        slowest,
+    } = description;
     let job = &job.clone().unwrap_or_default();
     let Job { id, name, state, reason, cause, .. } = job;
     let mut page = DescriptionBuilder::default();

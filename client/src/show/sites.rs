@@ -126,6 +126,7 @@ pub fn site(site: &Site, now_ms: u64) -> String {
         ("Name", site.name.clone()),
         ("State", site.state.clone()),
         ("Tier", site.tier.clone()),
+        ("Parent", or_nothing(&site.parent)),
         ("Labels", views::labels(&site.labels)),
         ("Version", or_nothing(&site.version)),
         ("Seen", moment(now_ms, site.seen_at_ms)),

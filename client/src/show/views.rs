@@ -147,7 +147,7 @@ pub fn savepoints(savepoints: &[Savepoint], now_ms: u64, wide: bool) -> Table {
             fixed("NAME", &savepoint.job_name),
             fixed("STATE", &savepoint.state),
             fixed("EPOCH", epoch(savepoint.epoch)),
-            fixed("SIZE", size(savepoint.bytes)),
+            fixed("SIZE", if savepoint.state == "IN_PROGRESS" { or_nothing("") } else { size(savepoint.bytes) }),
             moving("AGE", since(now_ms, savepoint.created_at_ms)),
             fixed("PATH", or_nothing(&savepoint.path)),
         ];

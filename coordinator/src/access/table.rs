@@ -75,7 +75,8 @@ pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
             "/edgeflow.access.v1.Access/RevokeToken",
             "/edgeflow.access.v1.Access/ListMembers",
             "/edgeflow.access.v1.Access/RevokeMember",
-            // Deleting an edge site needs this permission because it also revokes the site's certificate.
+            // Deleting a worker or site needs this permission because it also revokes its certificate.
+            "/edgeflow.control.v1.Control/DeleteWorker",
             "/edgeflow.control.v1.Control/DeleteSite",
             "/edgeflow.access.v1.Access/ReplaceRoot",
             "/edgeflow.access.v1.Access/Audit",

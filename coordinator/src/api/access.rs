@@ -137,7 +137,7 @@ impl access_server::Access for AccessService {
     async fn create_token(&self, request: Request<CreateTokenRequest>) -> Result<CreateTokenResponse> {
         let (handle, request) = self.open(request);
         let security = self.security()?;
-        let CreateTokenRequest { role: named, tier, site, uses, lifetime_ms, name, jobs } = request;
+        let CreateTokenRequest { role: named, tier, site, uses, lifetime_ms, name, jobs, takeover } = request;
         limits::name("name", &name)?;
         limits::name("site", &site)?;
         let grants = match (UserRole::parse(&named), MemberRole::parse(&named)) {
@@ -172,7 +172,7 @@ impl access_server::Access for AccessService {
                     Error::invalid(format!("unknown tier `{tier}`; device, gateway, regional and cloud are accepted"))
                 };
                 let tier = if tier.is_empty() { None } else { Some(Tier::parse(&tier).ok_or_else(unknown)?) };
-                TokenGrant::Join { role, tier, site }
+                TokenGrant::Join { role, tier, site, takeover }
             }
             _ => {
                 let message = format!("unknown role `{named}`; viewer, operator, admin, worker and site are accepted");

@@ -185,6 +185,12 @@ impl control_server::Control for ControlService {
         Ok(Response::new(ask!(handle, Ask::DrainWorker(request), Answer::DrainWorker(answer) => answer)?))
     }
 
+    async fn delete_worker(&self, request: Request<DeleteWorkerRequest>) -> Result<Worker> {
+        let (handle, request) = self.open(request);
+        limits::named("worker", &request.worker)?;
+        Ok(Response::new(ask!(handle, Ask::DeleteWorker(request), Answer::Worker(answer) => answer)?))
+    }
+
     async fn cluster(&self, request: Request<ClusterRequest>) -> Result<ClusterResponse> {
         let (handle, _) = self.open(request);
         Ok(Response::new(ask!(handle, Ask::Cluster, Answer::Cluster(answer) => answer)?))

@@ -323,10 +323,12 @@ fn workers(page: &mut MetricsWriter, workers: &[Worker]) {
 }
 
 fn sites(page: &mut MetricsWriter, sites: &[Site], now_ms: u64) {
+    // While a site is offline its descendants have no metrics, so that one outage raises one alert.
+    let sites = sites.iter().filter(|site| site.state != "UNKNOWN");
     let mut family = |name: &str, help: &str, value: &dyn Fn(&Site) -> String| {
         let name = format!("edgeflow_site_{name}");
         page.family(&name, "gauge", help);
-        for site in sites {
+        for site in sites.clone() {
             page.sample(&name, &[("site", &site.name), ("tier", &site.tier)], value(site));
         }
     };
@@ -351,7 +353,7 @@ fn sites(page: &mut MetricsWriter, sites: &[Site], now_ms: u64) {
     page.family(name, "gauge", "1 while a job of a connected site makes no progress for this reason, else 0.");
     for site in sites {
         for kind in stall::StallKind::ALL.map(stall::StallKind::name) {
-            let waits = site.state != "AWAY" && site.jobs.iter().any(|job| job.waits == kind);
+            let waits = site.is_connected() && site.jobs.iter().any(|job| job.waits == kind);
             page.sample(name, &[("site", &site.name), ("tier", &site.tier), ("for", kind)], u64::from(waits));
         }
     }

@@ -118,6 +118,8 @@ pub struct ApiConfig {
     /// The coordinator's data directory. Without one, the chart history is lost when the process exits.
     pub data_dir: Option<PathBuf>,
     pub log_writes: Option<LogWriteStatsFn>,
+    /// Why this site is not connected to its parent, while it is not.
+    pub parent_outage: Option<tokio::sync::watch::Receiver<Option<crate::uplink::ParentOutage>>>,
     /// The metrics of the last hour, for charts.
     pub history: Arc<Mutex<MetricHistory>>,
 }

@@ -7,7 +7,8 @@
 use super::{guard, limits};
 use crate::access::CallerRole;
 use crate::leader::{
-    LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, SiteChannel, SiteJobListUpdate, plan_here,
+    LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer, SITE_HEARTBEAT_MS, SiteChannel, SiteJobListUpdate,
+    plan_here,
 };
 use crate::workers::closed;
 use ef_proto::error::{Error, ErrorCode};
@@ -169,7 +170,11 @@ impl Session {
         link: &SiteChannel,
         wanted_updates: watch::Receiver<SiteJobListUpdate>,
     ) -> Result<(), Error> {
-        let welcome = SiteWelcome { report_interval_ms: REPORT_INTERVAL_MS, streams: super::SITE_STREAMS };
+        let welcome = SiteWelcome {
+            report_interval_ms: REPORT_INTERVAL_MS,
+            streams: super::SITE_STREAMS,
+            heartbeat_interval_ms: SITE_HEARTBEAT_MS,
+        };
         self.send(Order::Welcome(welcome)).await?;
         let publish_state = |state| self.handle.call(Ask::SiteState { site: site.into(), link: link.clone(), state });
         let Some(Report::State(first)) = next(&mut reports).await? else {

@@ -13,6 +13,9 @@ pub const DISK_REMEDY: &str = "Free up space on the disk of --data-dir; `du` sho
  output files of tables to another disk, or dispose of old savepoints. Delete nothing else in the data \
  directory. Jobs resume automatically.";
 
+/// A site is expected to reconnect to its parent within this time.
+const RECONNECT_MS: u64 = 10_000;
+
 /// `efctl why` reports refused API calls for this long after the last one.
 const REFUSED_MS: u64 = 300_000;
 
@@ -22,10 +25,19 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 
 pub fn lost_worker(id: &str, silent_ms: u64) -> Finding {
     let text = format!("Worker `{id}` has not reported for {}.", span(silent_ms));
-    let remedy = "Check the worker's machine and log, and start the worker again. If it is gone for good, cordon it so \
-     that it gets no new tasks.";
-    let commands = [format!("efctl describe worker {}", quoted(id)), format!("efctl cordon {}", quoted(id))];
+    let remedy = "Check the worker's machine and log, and start the worker again. If it is gone for good, delete it.";
+    let commands = [format!("efctl describe worker {}", quoted(id)), format!("efctl delete worker {}", quoted(id))];
     FindingSubject::named("worker", id).finds(FindingSeverity::Warning, "worker_lost", text, remedy, &commands)
+}
+
+/// Reports that this site has not been connected to its parent for some time.
+pub fn no_parent(since_ms: u64, reason: &str, now_ms: u64) -> Option<Finding> {
+    let lasted_ms = Some(now_ms.saturating_sub(since_ms)).filter(|ms| *ms >= RECONNECT_MS)?;
+    let text = format!("This site has had no connection to its parent for {}: {reason}.", span(lasted_ms));
+    let remedy = "Jobs keep running, and their rows wait here. Check the link and the parent. If the parent has lost its data \
+     directory or has revoked this site, certificates are no longer accepted: create a token there, and restart this site \
+     with --join TOKEN.";
+    Some(FindingSubject::COORDINATOR.finds(FindingSeverity::Warning, "no_parent", text, remedy, &[]))
 }
 
 /// Reports machines whose version differs from the coordinator's. `machines` are the connected workers and sites with

@@ -24,7 +24,7 @@ pub fn row(site: &Site, jobs: &[SiteJob], now_ms: u64) -> SiteRow {
         name: site.name.clone(),
         tier: site.tier.clone(),
         state: site.state.clone(),
-        parent: String::new(),
+        parent: site.parent.clone(),
         labels: site.labels.clone(),
         version: site.version.clone(),
         away_since_ms: if is_offline { site.seen_at_ms } else { 0 },
@@ -36,21 +36,6 @@ pub fn row(site: &Site, jobs: &[SiteJob], now_ms: u64) -> SiteRow {
         free_bytes: (site.free_bytes > 0).then_some(site.free_bytes),
         reason: wanted().find_map(reason).unwrap_or_default(),
     }
-}
-
-/// Flattens all sites into one list, each followed by its child sites.
-pub fn rows(sites: &[Site], now_ms: u64) -> Vec<SiteRow> {
-    let with_those_below = |site: &Site| {
-        let below = site.below.iter().map(|below| SiteRow {
-            name: below.name.clone(),
-            tier: below.tier.clone(),
-            labels: below.labels.clone(),
-            parent: site.name.clone(),
-            ..SiteRow::default()
-        });
-        std::iter::once(row(site, &site.jobs, now_ms)).chain(below).collect::<Vec<_>>()
-    };
-    sites.iter().flat_map(with_those_below).collect()
 }
 
 /// Describes a site whose clock is far in the past. `time_ms`: its event time when that was detected.
@@ -67,6 +52,17 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     let (name, subject, is_offline) = (&site.name, FindingSubject::named("site", &site.name), site.state == "AWAY");
     let describe = || format!("efctl describe site {}", quoted(name));
     let offline_for = || format!("Site `{name}` has been offline for {}", span(now_ms.saturating_sub(site.seen_at_ms)));
+    match site.state.as_str() {
+        // The finding about its parent explains this.
+        "UNKNOWN" => return None,
+        "SILENT" => {
+            let text =
+                format!("Site `{name}` has sent no heartbeat for {}.", span(now_ms.saturating_sub(site.seen_at_ms)));
+            let remedy = "Check whether the site's process is frozen, or its link is down or overloaded.";
+            return Some(subject.finds(FindingSeverity::Warning, "site_away", text, remedy, &[describe()]));
+        }
+        _ => {}
+    }
     let disk_remedy = "Free up space on the site's disk, or give the table a greater 'offline.max-size'.";
     let full = jobs.iter().find(|job| [StallKind::Disk, StallKind::Room].iter().any(|kind| job.waits == kind.name()));
     if let Some(job) = full.filter(|_| !is_offline) {
@@ -91,7 +87,9 @@ pub fn finding(site: &Site, jobs: &[SiteJob], now_ms: u64) -> Option<Finding> {
     if is_offline {
         let remedy = "Check the site's network link and power; its rows wait there. Delete the site only if it will not \
          come back.";
-        let commands = [describe(), format!("efctl delete site {}", quoted(name))];
+        // A site can be deleted only at its own parent.
+        let delete = site.parent.is_empty().then(|| format!("efctl delete site {}", quoted(name)));
+        let commands: Vec<String> = [describe()].into_iter().chain(delete).collect();
         return Some(subject.finds(FindingSeverity::Warning, "site_away", offline_for() + ".", remedy, &commands));
     }
     let logs = jobs.iter().filter_map(|job| job.backlog).filter(|log| log.limit_bytes > 0);

@@ -70,6 +70,7 @@ pub enum LeaderRequest {
     ListWorkers,
     DescribeWorker(WorkerRequest),
     CordonWorker(CordonWorkerRequest),
+    DeleteWorker(DeleteWorkerRequest),
     DrainWorker(DrainWorkerRequest),
     Cluster,
     ListSites,

@@ -10,7 +10,7 @@ mod planning;
 pub mod single_job;
 mod stores;
 
-pub use self::core::{JobProgress, LeaderConfig};
+pub use self::core::{JobProgress, LeaderConfig, SITE_HEARTBEAT_MS};
 pub use driver::{LeaderClock, LeaderLoop, LeaderOptions};
 pub use mailbox::{
     DesiredModelVersions, InsightQuery, InsightResponse, LeaderHandle, LeaderMessage, LeaderRequest, LeaderResponse,

@@ -53,6 +53,9 @@ pub enum TokenGrant {
         tier: Option<Tier>,
         /// The pattern of site names that a machine may join under with this token. Empty allows any site.
         site: String,
+        /// Whether a machine may take over the name of a member that is not connected, as after a lost disk.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        takeover: bool,
     },
     Call {
         name: String,
@@ -224,15 +227,24 @@ impl AccessState {
         if known.is_some_and(|known| known.key == member.key && !known.revoked) {
             return Ok(());
         }
+        let token = self.tokens.get(&member.token);
+        // A token replaces only members of the tier and sites that it is for.
+        let replaces = |known: &MemberRecord| {
+            token.is_some_and(|token| matches!(token.grants, TokenGrant::Join { takeover: true, .. }))
+                && (known.tier, &known.site) == (member.tier, &member.site)
+        };
         if let Some(known) = known
             && !known.revoked
+            && !replaces(known)
             && known.expires_at_ms + GRACE_MS > member.issued_at_ms
         {
             let (role, name) = (member.role.name(), &member.name);
-            let message = format!("there is a {role} `{name}` already; `efctl revoke {role} {name}` frees the name");
+            let message = format!(
+                "there is a {role} `{name}` already; `efctl revoke {role} {name}` frees the name, or use a token that was created with --takeover"
+            );
             return Err(Error::new(ErrorCode::Conflict, message));
         }
-        let token = self.tokens.get(&member.token).ok_or_else(unknown_token)?;
+        let token = token.ok_or_else(unknown_token)?;
         if token.is_used_up() {
             return Err(denied(format!("token `{}` has been used up", token.id)));
         }
@@ -310,7 +322,7 @@ mod tests {
         TokenRecord {
             id: id.into(),
             hash: format!("hash of {id}"),
-            grants: TokenGrant::Join { role: MemberRole::Worker, tier: None, site: String::new() },
+            grants: TokenGrant::Join { role: MemberRole::Worker, tier: None, site: String::new(), takeover: false },
             created_by: "anna".into(),
             created_at_ms: 0,
             expires_at_ms: DAY,

@@ -64,8 +64,8 @@ impl ClusterMetadata {
                     job.incarnation = job.incarnation.max(deployed.incarnation);
                     job.regions.insert(region, deployed);
                 }
-                let from = restore.map_or("empty".to_string(), |epoch| format!("from checkpoint {epoch}"));
-                job.event(at_ms, "DEPLOY", format!("region {} is deployed {from}", numbers.join(", ")));
+                let from = restore.map_or("without state".to_string(), |epoch| format!("from checkpoint {epoch}"));
+                job.event(at_ms, "DEPLOY", format!("failover region {} is deployed {from}", numbers.join(", ")));
                 job.detail_event(EventDetail::Deployed { epoch: restore.map_or(0, |epoch| epoch.0) });
                 if job.state != JobState::Stopping {
                     set(job, at_ms, JobState::Deploying, String::new());

@@ -78,6 +78,9 @@ pub struct TierSplit {
     /// older version.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub origins: BTreeMap<OperatorId, PlacementConstraint>,
+    /// The tier that reads each bridge, unless that is the top tier.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub targets: BTreeMap<OperatorId, Tier>,
     /// For each site label that a table option refers to, the placement constraints of the tables that need it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, BTreeSet<PlacementConstraint>>,
@@ -120,6 +123,17 @@ impl TierSplit {
     /// Whether a site runs a part of the job, or may have descendants that do.
     pub fn concerns(&self, name: &str, site: &SiteRecord) -> bool {
         reach(&self.places, name, site.tier, &site.labels)
+    }
+
+    /// Why the rows of a direct child site cannot be delivered, if they are meant for a tier between it and `here`.
+    pub fn stranded(&self, name: &str, site: &SiteRecord, here: Tier) -> Option<String> {
+        let sends = |place: &PlacementConstraint| {
+            place.matches(site.tier, name, &site.labels)
+                || site.sites.iter().any(|(name, site)| place.matches(site.tier, name, &site.labels))
+        };
+        let mut skipped = self.targets.iter().filter(|(_, tier)| site.tier < **tier && **tier < here);
+        let (_, tier) = skipped.find(|(bridge, _)| self.origins(**bridge).iter().any(sends))?;
+        Some(format!("its rows go to tier {tier}, but it has no parent in that tier, so they stay at the site"))
     }
 
     /// Whether tables at a site refer to a label that the site lacks. It then cannot run its part and sends no rows.

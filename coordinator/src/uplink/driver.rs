@@ -1,7 +1,8 @@
 //! Executes the actions of the [`SiteReconciler`]: writes the desired jobs to disk, calls the leader, and passes
 //! reports to the connection to the parent.
 
-use super::link::ParentLink;
+use super::descendants;
+use super::link::{ParentLink, ParentOutage};
 use super::parent::UplinkConfig;
 use super::reconciler::{
     DesiredJobs, SiteActionResult, SiteReconciler, SiteReconcilerAction, SiteReconcilerEvent, SiteReportDetails,
@@ -11,10 +12,9 @@ use crate::access::{ApiCaller, PARENT};
 use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
-use ef_proto::wire::generated::control::{CancelJobRequest, Site, SiteBelow, StopJobRequest};
+use ef_proto::wire::generated::control::{CancelJobRequest, StopJobRequest};
 use ef_tls::member::RenewalClocks;
 use ef_tls::write_private;
-use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,12 +29,13 @@ const TICK: Duration = Duration::from_secs(1);
 const EVENTS: usize = 16;
 
 /// Runs the jobs that the parent requests until the returned tasks are dropped. `up` holds the connection to the parent
-/// while that is reachable.
+/// while that is reachable, and `outage` the reason while it is not.
 pub fn start(
     parent: UplinkConfig,
     handle: &LeaderHandle,
     clocks: RenewalClocks,
     up: watch::Sender<Option<ParentConnection>>,
+    outage: watch::Sender<Option<ParentOutage>>,
 ) -> JoinSet<()> {
     let path = parent.directory.join(WANTED);
     let reconciler = SiteReconciler::new(&parent.site, load(&path));
@@ -44,7 +45,7 @@ pub fn start(
     let handle = handle.by(Arc::new(ApiCaller::local(PARENT)));
     let steady = clocks.steady.clone();
     let mut tasks = JoinSet::new();
-    tasks.spawn(ParentLink { parent, clocks, events, reports: reported, up }.run());
+    tasks.spawn(ParentLink { parent, clocks, events, reports: reported, up, outage }.run());
     tasks.spawn(async move {
         let (mut reconciler, mut heard) = (reconciler, heard);
         let mut tick = interval(TICK);
@@ -127,16 +128,7 @@ async fn ask(action: SiteReconcilerAction, handle: LeaderHandle, path: PathBuf) 
             let LeaderResponse::Sites(sites) = handle.call(LeaderRequest::ListSites).await? else {
                 return Err(other());
             };
-            let deleted = sites.deleted;
-            let (mut tiers, mut below) = (BTreeSet::new(), Vec::new());
-            for Site { name, tier, labels, tiers: more, below: deeper, .. } in sites.sites {
-                tiers.extend(more.into_iter().chain([tier.clone()]));
-                below.extend([SiteBelow { name, tier, labels }].into_iter().chain(deeper));
-            }
-            Ok(SiteActionResult::Jobs(
-                jobs.jobs,
-                SiteReportDetails { backlogs, tiers: tiers.into_iter().collect(), deleted, below },
-            ))
+            Ok(SiteActionResult::Jobs(jobs.jobs, SiteReportDetails { backlogs, ..descendants::report(sites) }))
         }
         SiteReconcilerAction::Submit(request) => {
             let (name, submitted) = (request.name.clone(), handle.call(LeaderRequest::Submit(request)).await);

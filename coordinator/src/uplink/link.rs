@@ -8,6 +8,7 @@ use super::parent::UplinkConfig;
 use super::reconciler::SiteReconcilerEvent;
 use super::relay::ParentConnection;
 use ef_proto::error::{Error, ErrorCode, causes};
+use ef_proto::placement::Tier;
 use ef_proto::wire::generated::access::WhoAmIRequest;
 use ef_proto::wire::generated::access::access_client::AccessClient;
 use ef_proto::wire::generated::control::site_order::Body as Order;
@@ -46,6 +47,13 @@ const REPORTS: usize = 1;
 /// Maximum size of a command: a job's SQL with the metadata of its model files. The parent accepts 16 MiB from users.
 const ORDER_BYTES_MAX: usize = 32 << 20;
 
+/// Since when, and why, a site is not connected to its parent.
+#[derive(Clone, Debug)]
+pub struct ParentOutage {
+    pub since_ms: u64,
+    pub reason: String,
+}
+
 /// A site's control connection to its parent coordinator, which reconnects forever.
 pub(super) struct ParentLink {
     pub parent: UplinkConfig,
@@ -54,13 +62,22 @@ pub(super) struct ParentLink {
     /// The site's state reports. Only the latest one is sent.
     pub reports: watch::Receiver<Option<SiteState>>,
     pub up: watch::Sender<Option<ParentConnection>>,
+    pub outage: watch::Sender<Option<ParentOutage>>,
 }
 
 impl ParentLink {
+    fn note_outage(&self, reason: &str) {
+        self.outage.send_modify(|outage| {
+            let since_ms = outage.as_ref().map_or_else(|| (self.clocks.wall)(), |outage| outage.since_ms);
+            *outage = Some(ParentOutage { since_ms, reason: reason.into() });
+        });
+    }
+
     pub async fn run(mut self) {
         let member = match self.parent.member(&self.clocks).await {
             Ok(member) => member,
             Err(error) => {
+                self.note_outage(&error.message);
                 return tracing::error!(%error, "cannot join the parent coordinator; this site continues without its parent until the site is \
              restarted");
             }
@@ -84,6 +101,7 @@ impl ParentLink {
                 }
                 // Log each reason for a failed connection only once, until the parent has been reached again.
                 let reason = ended.message;
+                self.note_outage(&reason);
                 if logged_reasons.get(&url) != Some(&reason) {
                     tracing::warn!(
                         "not connected with the parent at {url}: {reason}; this site keeps running and tries \
@@ -145,6 +163,7 @@ impl ParentLink {
         };
         tracing::info!("connected with the parent at {url} as the site `{}`", self.parent.site);
         *welcomed = true;
+        self.outage.send_replace(None);
         let stream_permits = Arc::new(Semaphore::new((welcome.streams as usize).min(Semaphore::MAX_PERMITS)));
         self.up.send_replace(Some(ParentConnection {
             way,
@@ -170,9 +189,24 @@ impl ParentLink {
             Ok(())
         };
         let states = &mut self.reports;
+        // Only a regional site sends heartbeats: the links of lower tiers may be metered.
+        let beats = welcome.heartbeat_interval_ms > 0 && self.parent.tier == Tier::Regional;
+        let interval = if beats { Duration::from_millis(welcome.heartbeat_interval_ms) } else { Duration::MAX };
+        let heartbeat = || report(Body::State(SiteState { is_heartbeat: true, ..SiteState::default() }));
         let up = async {
-            let mut below = None;
-            while states.changed().await.is_ok() {
+            let (mut below, mut has_reported) = (None, false);
+            loop {
+                match timeout(interval, states.changed()).await {
+                    Ok(Ok(())) => {}
+                    Ok(Err(_)) => break,
+                    Err(_) => {
+                        // The parent expects a full report first.
+                        if has_reported {
+                            reports.send(heartbeat()).await.map_err(gone)?;
+                        }
+                        continue;
+                    }
+                }
                 let state = states.borrow_and_update().clone();
                 if let Some(mut state) = state {
                     // Omit the list of child sites from the status report if it is unchanged: it may be long, and rarely changes.
@@ -182,6 +216,10 @@ impl ParentLink {
                         below.clone_from(&state.below);
                     }
                     reports.send(report(Body::State(state))).await.map_err(gone)?;
+                    if beats && !std::mem::replace(&mut has_reported, true) {
+                        // From the first heartbeat on, the parent expects more.
+                        reports.send(heartbeat()).await.map_err(gone)?;
+                    }
                 }
             }
             Err(unavailable("this site is shutting down"))

@@ -2,6 +2,7 @@
 //! that it should run, runs them through its own leader, and reports their state. The jobs' rows are sent to the parent
 //! over the same connection.
 
+mod descendants;
 mod driver;
 mod embedded_job;
 mod link;
@@ -14,6 +15,7 @@ mod tests;
 
 pub use driver::start;
 pub use embedded_job::DeviceEmbeddedJob;
+pub use link::ParentOutage;
 pub use parent::{ParentFlags, UplinkConfig};
 pub use planner::planner;
 pub use relay::{BridgeRelay, ParentConnection};

@@ -10,8 +10,8 @@
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::{
-    Backlog, Job, Losses, Replacement, SiteBelow, SiteJob, SiteRevision, SiteState, SiteText, SiteWanted, SitesBelow,
-    SubmitRequest,
+    Backlog, Job, Losses, Replacement, Site, SiteBelow, SiteJob, SiteRevision, SiteState, SiteText, SiteWanted,
+    SitesBelow, SubmitRequest,
 };
 use ef_proto::{job_state, rpc};
 use serde::{Deserialize, Serialize};
@@ -101,6 +101,7 @@ pub struct SiteReportDetails {
     pub deleted: Vec<String>,
     /// The existing descendant sites.
     pub below: Vec<SiteBelow>,
+    pub statuses: Vec<Site>,
 }
 
 /// An I/O action that a site must perform to run its parent's jobs: store the desired jobs, call the local leader, or
@@ -433,9 +434,17 @@ impl SiteReconciler {
         let leaving = jobs.iter().filter(|here| !has_ended(here) && !self.kept.jobs.contains_key(above(here)));
         let leaving = leaving.map(|here| self.describe(above(here), &DesiredRevision::default(), Some(here)));
         let free_bytes = self.standing.backlogs.values().map(|backlog| backlog.free_bytes).min().unwrap_or_default();
-        let SiteReportDetails { tiers, deleted, below, .. } = self.standing.clone();
+        let SiteReportDetails { tiers, deleted, below, statuses, .. } = self.standing.clone();
         let below = (!below.is_empty()).then_some(SitesBelow { sites: below });
-        SiteState { jobs: wanted.chain(leaving).collect(), free_bytes, tiers, deleted, below }
+        SiteState {
+            jobs: wanted.chain(leaving).collect(),
+            free_bytes,
+            tiers,
+            deleted,
+            below,
+            statuses,
+            is_heartbeat: false,
+        }
     }
 
     fn describe(&self, job: &str, text: &DesiredRevision, here: Option<&Job>) -> SiteJob {
@@ -496,7 +505,7 @@ fn without_drift(state: &SiteState) -> SiteState {
         let backlog = job.backlog.map(|backlog| Backlog { rows_per_hour: 0, bytes_per_hour: 0, ..backlog });
         SiteJob { backlog, ..job.clone() }
     };
-    SiteState { jobs: state.jobs.iter().map(job).collect(), free_bytes: 0, ..state.clone() }
+    with_jobs(state, job)
 }
 
 /// Returns a site's status without the counters that change with every row, so that they do not trigger a report to the
@@ -505,9 +514,17 @@ fn without_numbers(state: &SiteState) -> SiteState {
     let said = |losses: &Losses| Losses { said: losses.said.clone(), ..Losses::default() };
     let job = |job: &SiteJob| {
         let counted = Some(job.counted.as_ref().map(said).unwrap_or_default());
-        SiteJob { backlog: None, counted, kept: None, holdings: None, ..job.clone() }
+        SiteJob { backlog: None, losses: None, counted, kept: None, holdings: None, ..job.clone() }
     };
-    SiteState { jobs: state.jobs.iter().map(job).collect(), free_bytes: 0, ..state.clone() }
+    with_jobs(state, job)
+}
+
+/// Returns a site's status with each of its own and its descendants' jobs changed, and without free disk space.
+fn with_jobs(state: &SiteState, job: impl Fn(&SiteJob) -> SiteJob) -> SiteState {
+    let jobs = |jobs: &[SiteJob]| jobs.iter().map(&job).collect();
+    let status = |site: &Site| Site { jobs: jobs(&site.jobs), free_bytes: 0, ..site.clone() };
+    let statuses = state.statuses.iter().map(status).collect();
+    SiteState { jobs: jobs(&state.jobs), statuses, free_bytes: 0, ..state.clone() }
 }
 
 /// The lost rows counted here since this site's leader started. The parent accumulates them.

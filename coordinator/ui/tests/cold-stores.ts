@@ -22,6 +22,7 @@ export const COLD_STORES = [
   sink("alarms", "gateway", "SELECT store, celsius FROM freezers WHERE celsius > 8"),
   sink("temperatures", "cloud", windowed("freezers", "ROUND(AVG(celsius), 1)")),
   sink("open_doors", "regional", "SELECT store, open_s FROM doors WHERE open_s > 60"),
+  sink("regional_energy", "regional", windowed("meters", "SUM(watts) / 1000")),
   sink("door_time", "cloud", windowed("doors", "SUM(open_s)")),
   sink("energy", "cloud", windowed("meters", "SUM(watts) / 1000")),
   sink("spikes", "gateway", "SELECT store, watts FROM meters WHERE watts > 850"),

@@ -9,8 +9,7 @@ export async function tiers(stage: Stage): Promise<void> {
   const { page } = stage;
   await stage.api("jobs", { name: "cold-stores", sql: COLD_STORES, vars: { rate: "10" } });
   await stage.go("jobs/cold-stores/tiers");
-  await page.getByRole("textbox", { name: "Variables" }).fill("rate=10");
-  await stage.use("button", "Draw");
+  await stage.sees(/gateway1 of 1 connectedbacklog \d/);
   await stage.sees(/regional1 of 1 connectedbacklog \d/);
   assert.deepEqual(await page.locator(".tier > b").allTextContents(), ["gateway", "regional", "cloud"]);
   assert.ok((await page.locator(".node").count()) >= 40);

@@ -158,7 +158,8 @@ pub fn step(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Opti
     }
     let left_ms = rollout.since_ms.saturating_add(every_ms).saturating_sub(next.at_ms);
     if left_ms > 0 {
-        return Some(RolloutStep::Wait(format!("the end of this stage in {} s", left_ms.div_ceil(1000))));
+        let (unit_ms, unit) = if left_ms > 120_000 { (60_000, "min") } else { (1_000, "s") };
+        return Some(RolloutStep::Wait(format!("the end of this stage in {} {unit}", left_ms.div_ceil(unit_ms))));
     }
     let counts: Vec<String> = deciding().map(|(guard, rows)| format!("{rows} rows of `{guard}`")).collect();
     let why = format!("the guards found no harm in {}", counts.join(", "));

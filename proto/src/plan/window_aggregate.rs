@@ -40,12 +40,24 @@ pub enum AggregationPhase {
     /// Pre-aggregates at a site, before rows are sent to its parent. Keeps each time slice of a window by key, across
     /// checkpoints, until the watermark has passed its end. Late rows are dropped here.
     Slices,
+    /// Like `Slices`, at a site between others and the top tier: its input is their partial results.
+    Merge,
 }
 
 impl AggregationPhase {
     /// Whether the output consists of partial results rather than final windows.
     pub const fn is_partial(self) -> bool {
-        matches!(self, AggregationPhase::Local | AggregationPhase::Slices)
+        matches!(self, AggregationPhase::Local) || self.keeps_slices()
+    }
+
+    /// Whether the input consists of partial results rather than rows.
+    pub const fn merges(self) -> bool {
+        matches!(self, AggregationPhase::Global | AggregationPhase::Merge)
+    }
+
+    /// Whether the operator runs at a site, and emits each slice when the watermark has passed it.
+    pub const fn keeps_slices(self) -> bool {
+        matches!(self, AggregationPhase::Slices | AggregationPhase::Merge)
     }
 
     /// The prefix of the operator's name.
@@ -55,6 +67,7 @@ impl AggregationPhase {
             AggregationPhase::Local => "Local",
             AggregationPhase::Global => "Global",
             AggregationPhase::Slices => "Slice",
+            AggregationPhase::Merge => "Merge",
         }
     }
 }
@@ -86,8 +99,8 @@ impl DescribeOperator for WindowAggregate {
         let mut out = OutputColumn::picked(input, &self.keys, "key")?;
         let states = self.aggregates.iter().flat_map(AggregateCall::state_types);
         let partial = states.chain([DataType::Int64, DataType::Int64]);
-        if self.phase == AggregationPhase::Global {
-            let expected: Vec<DataType> = out.iter().map(|key| key.ty.clone()).chain(partial).collect();
+        if self.phase.merges() {
+            let expected: Vec<DataType> = out.iter().map(|key| key.ty.clone()).chain(partial.clone()).collect();
             if self.keys.iter().copied().ne(0..self.keys.len()) || types(input) != expected {
                 return Err(format!(
                     "the global phase's input is {}, not the local phase's ({})",
@@ -103,10 +116,10 @@ impl DescribeOperator for WindowAggregate {
                 return Err("the window columns and the time column differ in time zone".into());
             }
             self.aggregates.iter().try_for_each(|call| call.check(input))?;
-            if self.phase.is_partial() {
-                out.extend(partial.map(OutputColumn::new));
-                return Ok(out);
-            }
+        }
+        if self.phase.is_partial() {
+            out.extend(partial.map(OutputColumn::new));
+            return Ok(out);
         }
         out.extend(self.aggregates.iter().map(|call| OutputColumn::new(call.ty.clone())));
         let time = match (&self.window, self.phase) {
@@ -137,10 +150,11 @@ impl DescribeOperator for WindowAggregate {
     fn text(&self, inputs: &[Schema], output: &Schema, _: Option<String>) -> String {
         let (phase, input) = (self.phase.prefix(), &inputs[0]);
         let mut window = self.window.text(input, self.zone.as_deref());
-        let calls = if self.phase == AggregationPhase::Global {
+        let calls = if self.phase.merges() {
             // The global phase receives only partial results, so show the names of the result columns instead of the
             // calls' arguments.
-            let names = output.fields.iter().skip(self.keys.len()).take(self.aggregates.len());
+            let bounds = if self.phase.is_partial() { 2 } else { 3 };
+            let names = output.fields.iter().take(output.len().saturating_sub(bounds)).skip(self.keys.len());
             names.map(|field| format!("merge({})", field.name)).collect::<Vec<_>>().join(", ")
         } else {
             if !matches!(self.window, WindowKind::Attached { .. }) {

@@ -10,7 +10,7 @@ use crate::plan::{
     WindowKind,
 };
 
-enumeration!(AggregationPhase as Phase: Single, Local, Global, Slices);
+enumeration!(AggregationPhase as Phase: Single, Local, Global, Slices, Merge);
 
 impl WireEnum for AggregateFunction {
     const ALL: &'static [Self] = AggregateFunction::ALL;

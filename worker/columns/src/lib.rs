@@ -1,5 +1,6 @@
 //! Columnar data: batches and other stream elements, event time, keys, and expressions over columns.
 
+pub mod debloat;
 pub mod error;
 pub mod expr;
 pub mod frame;

@@ -129,6 +129,7 @@ pub(super) struct GeneratorSource<R> {
     pace: Option<f64>,
     paced_from: Option<i64>,
     paced: u64,
+    rows_max: u64,
     clock: ProcessingClock,
     phase: Phase,
 }
@@ -152,22 +153,27 @@ impl<R: RowGenerator> GeneratorSource<R> {
     ) -> Result<GeneratorSource<R>> {
         let pace = rows_per_second.map(|rate| rate as f64 / 1000.0 / place.parallelism.max(1) as f64);
         let share = AssignedRows::restored(place, blobs)?;
-        Ok(GeneratorSource { rows, share, total, pace, paced_from: None, paced: 0, clock, phase: Phase::Unopened })
+        let (rows_max, phase) = (BATCH_ROWS as u64, Phase::Unopened);
+        Ok(GeneratorSource { rows, share, total, pace, paced_from: None, paced: 0, rows_max, clock, phase })
     }
 
     /// Ok: the number of rows that are due. Err: milliseconds until one is.
     fn due(&mut self, now_ms: i64) -> std::result::Result<u64, u64> {
-        let Some(pace) = self.pace else { return Ok(BATCH_ROWS as u64) };
+        let Some(pace) = self.pace else { return Ok(self.rows_max) };
         let elapsed = now_ms - *self.paced_from.get_or_insert(now_ms);
         let due = (elapsed as f64 * pace) as u64 + 1;
         if due > self.paced {
-            return Ok((due - self.paced).min(BATCH_ROWS as u64));
+            return Ok((due - self.paced).min(self.rows_max));
         }
         Err(SLICE_MILLIS)
     }
 }
 
 impl<R: RowGenerator> Source for GeneratorSource<R> {
+    fn limit_rows(&mut self, rows: usize) {
+        self.rows_max = rows.min(BATCH_ROWS) as u64;
+    }
+
     fn poll(&mut self, _watermarks: &[i64]) -> Result<PollResult> {
         match self.phase {
             Phase::Unopened => {
@@ -252,6 +258,7 @@ pub(super) mod tests {
             last: Default::default(),
             keeps_errors: false,
             retained: 1,
+            debloat_target_ms: 0,
             bridges: Default::default(),
             stall_reasons: Default::default(),
         }

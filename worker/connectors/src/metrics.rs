@@ -8,7 +8,7 @@ mod work;
 
 pub use stall_reasons::{StallReasons, StallReporter};
 pub use tap::SampleTap;
-pub use task::{TaskClock, TaskThreadGuard, checkpoint_passed, runs_task, waits};
+pub use task::{TaskClock, TaskThreadGuard, checkpoint_passed, runs_task, steady_ms, waits};
 pub use work::WorkClock;
 
 use crate::sync::lock;

@@ -100,6 +100,10 @@ pub trait Source: Send {
     /// that is furthest behind, so that files of the same time range do not make each other late.
     fn poll(&mut self, watermarks: &[i64]) -> Result<PollResult>;
 
+    /// Asks for at most this many rows in the next batches, because a checkpoint cannot start in the middle of one. A source
+    /// may exceed it for rows that share a position, such as those of one message.
+    fn limit_rows(&mut self, _rows: usize) {}
+
     /// The position after the rows returned so far, as opaque bytes. A restored job passes the positions of all old
     /// subtasks to `connector::source`, and each new subtask takes its share.
     fn position(&self) -> Result<Vec<u8>>;

@@ -220,6 +220,7 @@ pub(super) mod tests {
             last: Default::default(),
             keeps_errors: false,
             retained: 1,
+            debloat_target_ms: 0,
             bridges: Default::default(),
             stall_reasons: Default::default(),
         }

@@ -42,6 +42,8 @@ pub struct SubtaskContext {
     pub keeps_errors: bool,
     /// Number of retained completed checkpoints: the job may start from any of them.
     pub retained: usize,
+    /// The job's target for buffer debloating. 0: debloating is off.
+    pub debloat_target_ms: u64,
     pub bridges: BridgeRegistry,
     /// Where the connector and its threads report why the subtask is stalled.
     pub stall_reasons: StallReasons,

@@ -9,6 +9,7 @@ use super::wiring::{TaskControlHandle, TaskWiring, input_schemas, operator};
 use crate::config::{self, WorkerConfig};
 use crate::connector::sync::lock;
 use crate::connector::{self, BridgeRegistry, CommitPermit, SinkRestore, SubtaskContext};
+use crate::debloat::BufferDebloater;
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::exchange::{GateRegistration, KeyGroupPartitioner, NetworkExchange, OutputChannel, RemoteSendQueue};
 use crate::expr::CompiledCalc;
@@ -333,6 +334,7 @@ impl<'a> Builder<'a> {
         let stall_reasons = self.no_stall_reasons();
         self.stall_reasons.insert(SubtaskId { operator: op.id, index }, stall_reasons.clone());
         SubtaskContext {
+            debloat_target_ms: self.wiring.debloat_target_ms,
             table: table.to_string(),
             index,
             parallelism: op.parallelism,
@@ -414,6 +416,7 @@ impl<'a> Builder<'a> {
             clock: self.with.clock.clone(),
             events: self.with.events.clone(),
             stop: self.command.stop,
+            debloater: BufferDebloater::new(self.wiring.debloat_target_ms),
         })
     }
 

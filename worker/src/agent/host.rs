@@ -31,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc::{self, OwnedPermit};
@@ -82,7 +83,15 @@ pub struct WorkerHost {
 /// independently deployed part).
 pub type SharedTaskMetrics = Arc<Mutex<BTreeMap<(JobId, u32), Arc<Mutex<Vec<LabelledMetrics>>>>>>;
 
+static HAS_STUCK_TASKS: AtomicBool = AtomicBool::new(false);
+
 impl WorkerHost {
+    /// Whether a worker in this process has ended while threads of its tasks were still running. The process must then skip
+    /// its exit handlers, which destroy the locks that these threads use in RocksDB.
+    pub fn has_stuck_tasks() -> bool {
+        HAS_STUCK_TASKS.load(Ordering::Relaxed)
+    }
+
     /// Runs the worker until `shutdown`, calling `ready` when the coordinator first accepts it. `shutdown` yields how long
     /// the coordinator may take to move the tasks. Returns the number of deployments whose tasks did not stop in time.
     pub async fn run(
@@ -116,6 +125,7 @@ impl WorkerHost {
             }
         }
         let left = run.session.agents();
+        HAS_STUCK_TASKS.fetch_or(left > 0, Ordering::Relaxed);
         run.goodbye(&mut link).await;
         Ok(left)
     }

@@ -13,6 +13,7 @@ use crate::exchange::{
 use crate::task::TaskControlMessage;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{OperatorId, SubtaskId, WorkerId};
+use ef_proto::job_config::JobConfig;
 use ef_proto::plan::{self, EdgeOutput, Plan, PlanEdge, PlanOperator, TaskGraph};
 use ef_proto::rpc::RegionPlacement;
 use ef_proto::schema::Schema;
@@ -31,6 +32,8 @@ pub(super) struct TaskWiring {
     gates: BTreeMap<SubtaskId, TaskGate>,
     /// A sender into each task's input gate, which stays valid after the task has taken the gate.
     senders: HashMap<SubtaskId, GateSender<TaskControlMessage>>,
+    /// 0: buffer debloating is off.
+    pub debloat_target_ms: u64,
 }
 
 /// A handle for sending control messages to a task and cancelling it, even while it is blocked on a channel to another worker.
@@ -61,12 +64,16 @@ impl TaskWiring {
         plan: &Plan,
         placement: RegionPlacement,
     ) -> Result<(TaskWiring, Option<GateRegistration>)> {
-        let mut wiring = TaskWiring { tasks: plan.tasks(), placement, gates: BTreeMap::new(), senders: HashMap::new() };
+        let job = JobConfig::parse(&plan.config).map_err(|error| Error::invalid(error.to_string()))?;
+        let (tasks, debloat_target_ms) = (plan.tasks(), job.debloat_target_ms);
+        let mut wiring =
+            TaskWiring { tasks, placement, gates: BTreeMap::new(), senders: HashMap::new(), debloat_target_ms };
         let mut inbound = HashMap::new();
         let roots: Vec<SubtaskId> = wiring.tasks.tasks.iter().flat_map(plan::PlanTask::subtasks).collect();
         for root in roots.into_iter().filter(|root| wiring.placement.is_here(*root)) {
             let (inputs, channels) = wiring.channels(plan, root)?;
             let gate = gate(inputs.len(), CHANNEL_CREDIT_BYTES);
+            gate.debloat(debloat_target_ms);
             if channels.iter().any(Option::is_some) {
                 inbound.insert(root, InboundGate { inlet: gate.inlet(), channels });
             }
@@ -193,6 +200,7 @@ impl TaskWiring {
                 name: format!("{}/{target} on worker {worker}", to.name),
             };
             let remote = exchange.dial(dial, encoder);
+            remote.outlet().debloat(self.debloat_target_ms);
             outlets.push(remote.outlet());
             channels.push(OutputChannel::Remote(remote));
         }

@@ -1,14 +1,15 @@
 //! A task's input gate, with one bounded queue per sender, and the in-process senders.
 //!
-//! Queues are bounded by credit in bytes, not by rows. A sender blocks while its own queue exceeds its credit, so a
+//! Queues are bounded by credit in bytes, and in rows by buffer debloating. A sender blocks while its own queue is full, so a
 //! slow or blocked (aligning) channel stalls only its own sender. An empty queue accepts a frame of any size. Control
 //! messages bypass the credit, so that a full gate can still be cancelled. The cancel message closes the gate, so that
 //! no sender waits for a cancelled task. Frames from other workers arrive through `inlet`.
 
 use crate::connector::sync::{lock, unpoisoned};
+use crate::debloat::BufferDebloater;
 use crate::error::Error;
 use crate::frame::StreamElement;
-use crate::metrics::waits;
+use crate::metrics::{steady_ms, waits};
 use ef_proto::counters::Counter;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,6 +36,9 @@ pub enum GateInput<C> {
 pub(super) struct ChannelQueue {
     pub frames: VecDeque<(StreamElement, usize)>,
     pub bytes: usize,
+    /// The queued rows of a sender in this process. A remote sender limits its rows itself.
+    rows: usize,
+    debloater: BufferDebloater,
     sender_waits: bool,
     /// The credit and status to report to the channel's sender. None if the sender is in this process.
     pub line: Option<RemoteSenderState>,
@@ -91,7 +95,7 @@ impl<C> GateState<C> {
         let mut wakers = Vec::new();
         for queue in &mut self.queues {
             queue.frames.clear();
-            queue.bytes = 0;
+            (queue.bytes, queue.rows) = (0, 0);
             wakers.extend(queue.line.as_mut().and_then(|line| line.waker.take()));
         }
         wakers
@@ -150,7 +154,9 @@ impl<C> Clone for GateSender<C> {
 
 /// Creates an input gate with `channels` queues of `credit_bytes` each. [`InputGate::sender`] returns the sender for a channel.
 pub fn gate<C>(channels: usize, credit_bytes: usize) -> InputGate<C> {
-    let queue = || ChannelQueue { frames: VecDeque::new(), bytes: 0, sender_waits: false, line: None };
+    let debloater = BufferDebloater::default();
+    let queue =
+        || ChannelQueue { frames: VecDeque::new(), bytes: 0, rows: 0, debloater, sender_waits: false, line: None };
     InputGate {
         shared: Arc::new(SharedGate {
             state: Mutex::new(GateState {
@@ -178,6 +184,13 @@ pub(super) fn frame_bytes(frame: &StreamElement) -> usize {
     }
 }
 
+fn frame_rows(frame: &StreamElement) -> usize {
+    match frame {
+        StreamElement::Data(batch) => batch.num_rows(),
+        _ => 0,
+    }
+}
+
 impl<C> GateSender<C> {
     /// Returns a sender for another channel of the same input gate.
     pub fn on_channel(&self, channel: usize) -> GateSender<C> {
@@ -186,15 +199,17 @@ impl<C> GateSender<C> {
 
     /// Blocks until the receiver has credit. Err: the receiving task has ended.
     pub fn send(&self, frame: StreamElement) -> Result<(), GateClosed> {
-        let bytes = frame_bytes(&frame);
+        let (bytes, rows) = (frame_bytes(&frame), frame_rows(&frame));
         let mut state = self.shared.lock();
         loop {
             if state.closed {
                 return Err(GateClosed);
             }
             let queue = &mut state.queues[self.channel];
-            if queue.bytes == 0 || queue.bytes + bytes <= self.shared.credit_bytes {
+            let is_short = || rows == 0 || queue.rows + rows <= queue.debloater.queue_rows(steady_ms());
+            if queue.bytes == 0 || queue.bytes + bytes <= self.shared.credit_bytes && is_short() {
                 queue.bytes += bytes;
+                queue.rows += rows;
                 queue.frames.push_back((frame, bytes));
                 self.shared.wake(&mut state);
                 return Ok(());
@@ -239,6 +254,11 @@ impl<C> GateSender<C> {
 }
 
 impl<C> InputGate<C> {
+    /// Turns on buffer debloating for the senders in this process.
+    pub fn debloat(&self, target_ms: u64) {
+        self.shared.lock().queues.iter_mut().for_each(|queue| queue.debloater = BufferDebloater::new(target_ms));
+    }
+
     /// The flag that is set when the task is cancelled, for code that cannot poll the input gate for control messages.
     pub fn cancelled(&self) -> Arc<AtomicBool> {
         self.shared.cancelled.clone()
@@ -284,6 +304,10 @@ impl<C> InputGate<C> {
                 let queue = &mut state.queues[channel];
                 if let Some((frame, bytes)) = queue.frames.pop_front() {
                     let waker = queue.taken(bytes, self.shared.credit_bytes);
+                    if let (rows @ 1.., None) = (frame_rows(&frame), &queue.line) {
+                        queue.rows = queue.rows.saturating_sub(rows);
+                        queue.debloater.record(rows, steady_ms());
+                    }
                     // Wake a blocked sender only once half its credit is free, rather than at the first free byte, to
                     // reduce context switches.
                     if queue.sender_waits && queue.bytes <= self.shared.credit_bytes / 2 {

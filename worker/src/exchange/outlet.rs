@@ -9,9 +9,10 @@ use super::channel::SendError;
 use super::local::frame_bytes;
 use crate::codec::{EncodedBatch, IpcBatchEncoder};
 use crate::connector::sync::{lock, unpoisoned};
+use crate::debloat::BufferDebloater;
 use crate::error::Error;
 use crate::frame::{CheckpointBarrier, StreamElement};
-use crate::metrics::waits;
+use crate::metrics::{steady_ms, waits};
 use arrow_array::RecordBatch;
 use ef_proto::counters::Counter;
 use ef_proto::wire::generated::exchange::frame::Body;
@@ -54,6 +55,10 @@ struct State {
     /// The total bytes of all frames accepted for sending. The next field counts those that the receiving task has consumed.
     sent: u64,
     taken: u64,
+    /// For each batch in flight: `sent` after it, and its rows. The next field is the sum of these rows.
+    batches: VecDeque<(u64, usize)>,
+    rows: usize,
+    debloater: BufferDebloater,
     /// Whether the receiving worker has found the target task's input gate. No frame is sent before that, so that
     /// worker need not buffer any.
     accepted: bool,
@@ -89,15 +94,15 @@ impl RemoteSender {
         let bytes = frame_bytes(&frame);
         match frame {
             StreamElement::Data(batch) => self.data(batch, bytes),
-            StreamElement::Watermark(at) => self.outlet.put(Body::WatermarkMs(at), 0),
+            StreamElement::Watermark(at) => self.outlet.put(Body::WatermarkMs(at)),
             StreamElement::Settled(at) => {
-                self.outlet.put_frame(wire::Frame { body: Some(Body::WatermarkMs(at)), settled: true }, 0)
+                self.outlet.put_frame(wire::Frame { body: Some(Body::WatermarkMs(at)), settled: true }, 0, 0)
             }
             StreamElement::Barrier(CheckpointBarrier { epoch, completed, generation }) => {
-                self.outlet.put(Body::Barrier(wire::Barrier { epoch: epoch.0, completed: completed.0, generation }), 0)
+                self.outlet.put(Body::Barrier(wire::Barrier { epoch: epoch.0, completed: completed.0, generation }))
             }
-            StreamElement::Idle(silent_ms) => self.outlet.put(Body::Idle(wire::Idle { silent_ms }), 0),
-            StreamElement::End => self.outlet.put(Body::End(Nothing {}), 0),
+            StreamElement::Idle(silent_ms) => self.outlet.put(Body::Idle(wire::Idle { silent_ms })),
+            StreamElement::End => self.outlet.put(Body::End(Nothing {})),
         }
     }
 
@@ -120,7 +125,7 @@ impl RemoteSender {
         }
         // The in-memory size of a split batch is only an estimate, so count at least its size on the wire against the credit.
         let credit_bytes = bytes.max(body.len()) as u64;
-        self.outlet.put(Body::Data(Data { metadata, body, credit_bytes }), credit_bytes)
+        self.outlet.put_frame(plain(Body::Data(Data { metadata, body, credit_bytes })), credit_bytes, rows)
     }
 }
 
@@ -146,11 +151,16 @@ impl RemoteSendQueue {
         lock(&self.state)
     }
 
-    fn put(&self, body: Body, bytes: u64) -> Result<(), SendError> {
-        self.put_frame(plain(body), bytes)
+    /// Turns on buffer debloating. Must be called before the task runs.
+    pub fn debloat(&self, target_ms: u64) {
+        self.lock().debloater = BufferDebloater::new(target_ms);
     }
 
-    fn put_frame(&self, frame: wire::Frame, bytes: u64) -> Result<(), SendError> {
+    fn put(&self, body: Body) -> Result<(), SendError> {
+        self.put_frame(plain(body), 0, 0)
+    }
+
+    fn put_frame(&self, frame: wire::Frame, bytes: u64, rows: usize) -> Result<(), SendError> {
         let mut state = self.lock();
         loop {
             match &state.phase {
@@ -159,13 +169,18 @@ impl RemoteSendQueue {
                 Phase::Broken(error) => return Err(SendError::Failed(error.clone())),
                 Phase::Ended => unreachable!("a task must not send to another worker after it has ended the channel"),
             }
-            if state.admits(bytes, self.credit_bytes) {
+            if state.admits(bytes, rows, self.credit_bytes) {
                 break;
             }
             state.sender_waits = true;
             state = unpoisoned(waits(Counter::Blocked, || self.writable.wait(state)));
         }
         state.sent += bytes;
+        if bytes > 0 {
+            let sent = state.sent;
+            state.batches.push_back((sent, rows));
+            state.rows += rows;
+        }
         if matches!(frame.body, Some(Body::End(_))) {
             state.phase = Phase::Ended;
         }
@@ -204,7 +219,12 @@ impl RemoteSendQueue {
     /// Records the total bytes that the receiving task has consumed.
     pub(super) fn taken(&self, bytes: u64) {
         let mut state = self.lock();
-        state.taken = bytes.clamp(state.taken, state.sent);
+        let taken = bytes.clamp(state.taken, state.sent);
+        state.taken = taken;
+        while let Some((_, rows)) = state.batches.pop_front_if(|(sent, _)| *sent <= taken) {
+            state.rows -= rows;
+            state.debloater.record(rows, steady_ms());
+        }
         // Wake a blocked sender only once half its credit is free, as an in-process input gate does.
         if state.sender_waits && state.in_flight() <= self.credit_bytes / 2 {
             state.sender_waits = false;
@@ -291,8 +311,9 @@ impl State {
         self.sent - self.taken
     }
 
-    fn admits(&self, bytes: u64, credit_bytes: u64) -> bool {
-        bytes == 0 || self.in_flight() == 0 || self.in_flight() + bytes <= credit_bytes
+    fn admits(&self, bytes: u64, rows: usize, credit_bytes: u64) -> bool {
+        let is_short = || self.rows + rows <= self.debloater.queue_rows(steady_ms());
+        bytes == 0 || self.in_flight() == 0 || self.in_flight() + bytes <= credit_bytes && is_short()
     }
 
     /// Enqueues a frame. Watermarks and idle-status messages at the end of the queue are coalesced: only the last

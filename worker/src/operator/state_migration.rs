@@ -34,7 +34,7 @@ impl StateMigration {
                 (StoredValueLayout::Sessions, false)
             }
             OperatorKind::WindowAggregate(window) => {
-                if window.phase == AggregationPhase::Slices {
+                if window.phase.keeps_slices() {
                     written.push(ROWS);
                     now.push(ROWS);
                     from.push(written.len());

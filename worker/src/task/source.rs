@@ -12,6 +12,7 @@ use super::{
 use crate::config::ReachedPositions;
 use crate::connector::sync::lock;
 use crate::connector::{PollResult, Source, SourceBatch};
+use crate::debloat::BufferDebloater;
 use crate::error::Result;
 use crate::exchange::{GateInput, InputGate};
 use crate::expr::{CompiledCalc, EvalContext};
@@ -44,6 +45,8 @@ pub struct SourceTask {
     /// Set if the job was restarted while it was being stopped, in which case the source reads nothing. True means stop
     /// with drain: the open windows fire.
     pub stop: Option<bool>,
+    /// Sizes the batches by the pace at which the outputs accept rows.
+    pub debloater: BufferDebloater,
 }
 
 /// How often a paused source checks whether its sinks have buffer space again.
@@ -171,6 +174,7 @@ impl SourceTask {
     }
 
     fn step(&mut self, now_ms: i64) -> TaskResult<SourceLoopStep> {
+        self.source.limit_rows(self.debloater.batch_rows(now_ms));
         let polled = self.source.poll(self.event_time.watermarks());
         for note in self.source.notes() {
             if self.outputs.metrics.note(&note) {
@@ -206,6 +210,7 @@ impl SourceTask {
 
     /// Computes all table columns for a batch; None if it is empty. Undecodable rows are sent to the error table.
     fn rows(&mut self, batch: &mut SourceBatch, now_ms: i64) -> TaskResult<Option<RecordBatch>> {
+        self.debloater.record(batch.batch.num_rows(), now_ms);
         let metrics = &self.outputs.metrics;
         metrics.add(Counter::Bytes, batch.bytes);
         metrics.add(Counter::RowsIn, batch.batch.num_rows() as u64);

@@ -70,7 +70,16 @@ pub fn run(args: BuildArgs) -> Result<(), Exit> {
     let planned = variables::plan(&sql, &name, &args.job.vars(), args.job.parallelism).map_err(Exit::Usage)?;
     let variables::BuildPlans { editions, files, with_defaults, free, fixed } = planned;
     files.notices.iter().map(|notice| ef_client::program::variables::as_written(notice)).for_each(tell);
-    let operators = required_features::operators(&with_defaults, args.tier).map_err(Exit::Usage)?;
+    let mut operators = required_features::operators(&with_defaults, args.tier).map_err(Exit::Usage)?;
+    if let Some(tier) = args.tier.filter(|tier| *tier < Tier::Cloud) {
+        // In the plan of the whole job, a table without a tier follows its input. In a fleet it is in the cloud.
+        let placeholders =
+            free.iter().map(|free| (free.name.clone(), ef_client::program::variables::placeholder(&free.name)));
+        let vars = fixed.clone().into_iter().chain(placeholders).collect();
+        // The SQL may be meant for a fleet with other tiers, so an error here does not stop the build.
+        let in_cloud = ef_client::embedded::cloud_operators(&sql, &vars, tier).unwrap_or_default();
+        operators.retain(|op| !in_cloud.contains(&op.id));
+    }
     let mut models = BTreeMap::new();
     for model in required_features::models(&operators) {
         models.insert(model.digest.clone(), ImportedModel::of_plan(model)?.onnx);

@@ -1,11 +1,11 @@
-//! `efctl delete site NAME`: removes a site that will not reconnect, so that event time advances without it.
+//! `efctl delete site|worker NAME`: removes a site or a worker that will not reconnect.
 
 use super::exit::Exit;
 use super::session::CliSession;
 use super::wait::dry;
 use clap::Subcommand;
 use ef_client::show::{human, sites};
-use ef_proto::wire::generated::control::DeleteSiteRequest;
+use ef_proto::wire::generated::control::{DeleteSiteRequest, DeleteWorkerRequest};
 
 #[derive(clap::Args)]
 pub struct DeleteArgs {
@@ -23,10 +23,24 @@ enum DeleteCommand {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Delete a lost worker, and revoke its certificate
+    #[command(visible_alias = "workers")]
+    Worker {
+        worker: String,
+        /// Check that the worker can be deleted without deleting it
+        #[arg(long)]
+        dry_run: bool,
+    },
 }
 
 pub async fn run(args: DeleteArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let DeleteCommand::Site { site, dry_run } = args.what;
+    let (site, dry_run) = match args.what {
+        DeleteCommand::Site { site, dry_run } => (site, dry_run),
+        DeleteCommand::Worker { worker, dry_run } => {
+            let deleted = session.client.delete_worker(DeleteWorkerRequest { worker, dry_run }).await?;
+            return session.line(format_args!("worker {} deleted{}", human::line(&deleted.id), dry(dry_run)));
+        }
+    };
     let deleted = session.client.delete_site(DeleteSiteRequest { site, dry_run }).await?;
     session.tell(format_args!("{}", sites::lost(&deleted, session.now_ms())));
     session.line(format_args!("site {} deleted{}", human::line(&deleted.name), dry(dry_run)))

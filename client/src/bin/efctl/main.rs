@@ -165,7 +165,7 @@ enum RemoteCommand {
     Drain(worker::DrainArgs),
     /// Create, list or revoke join tokens for machines and login tokens for users
     Token(token::TokenArgs),
-    /// Delete a site that will not reconnect
+    /// Delete a site or a worker that will not reconnect
     Delete(delete::DeleteArgs),
     /// Revoke the membership of a lost or stolen machine
     Revoke(revoke::RevokeArgs),
@@ -288,7 +288,14 @@ fn main() -> ExitCode {
         Command::Version => version::run(),
         Command::Completion(args) => completion::run(args),
     };
-    ended.err().unwrap_or(Exit::Done).report()
+    let code = ended.err().unwrap_or(Exit::Done).report();
+    #[cfg(feature = "embedded")]
+    if ef_worker::agent::WorkerHost::has_stuck_tasks() {
+        let status = (0..=u8::MAX).find(|status| ExitCode::from(*status) == code).unwrap_or(1);
+        // SAFETY: ends the process; standard output is flushed line by line.
+        unsafe { libc::_exit(status.into()) }
+    }
+    code
 }
 
 /// Runs an async command on the calling thread, not on a pool thread: the kernel kills the processes of a local cluster

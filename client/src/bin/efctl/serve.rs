@@ -30,6 +30,9 @@ pub struct ServeArgs {
     /// Checkpoint storage: a directory, or s3://, gs://, az://, abfs:// (default: state in the data directory)
     #[arg(long, value_name = "DIR|URL")]
     state: Option<String>,
+    /// Start with a new data directory although --state has checkpoints of jobs
+    #[arg(long)]
+    new_cluster: bool,
     /// Address that efctl connects to; port 0 picks a free port
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7070")]
     listen: SocketAddr,
@@ -105,6 +108,7 @@ async fn serve(args: ServeArgs, clock: Arc<ForwardOnlyClock>, logs: LogBufferLay
         lives: args.tls.lives(),
         names: args.tls.name,
         data_dir: args.data_dir,
+        new_cluster: args.new_cluster,
         config: config.clone(),
         clock: clocks.steady,
         wall: clocks.wall,

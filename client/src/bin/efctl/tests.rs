@@ -187,6 +187,7 @@ async fn a_dry_run_is_passed_on_to_the_coordinator() {
         ("rescale_job", &["rescale", "pumps", "-p", "3"]),
         ("stop_job", &["stop", "pumps", "--savepoint"]),
         ("cancel_job", &["cancel", "pumps"]),
+        ("delete_worker", &["delete", "worker", "w1"]),
         ("cordon_worker", &["cordon", "w1"]),
         ("cordon_worker", &["uncordon", "w1"]),
         ("drain_worker", &["drain", "w1"]),

@@ -50,6 +50,9 @@ struct CreateTokenArgs {
     /// Pattern of the sites that the machine may be in, such as hall-*
     #[arg(long, value_name = "PATTERN")]
     site: Option<String>,
+    /// Let a machine take over the name of a member that is not connected and joined for the same tier and sites
+    #[arg(long)]
+    takeover: bool,
     /// How many times the token may be used; 0 for unlimited [default: 1 for machines, unlimited for users]
     #[arg(long, value_name = "N")]
     uses: Option<u32>,
@@ -121,7 +124,7 @@ pub async fn run(args: TokenArgs, session: &mut CliSession) -> Result<(), Exit> 
 }
 
 async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let CreateTokenArgs { role, tier, site, uses, expires, name, jobs, dry_run } = args;
+    let CreateTokenArgs { role, tier, site, takeover, uses, expires, name, jobs, dry_run } = args;
     let machine = matches!(role, Role::Worker | Role::Site);
     let role_name = role.to_possible_value().expect("no role is hidden").get_name().to_string();
     if machine && (name.is_some() || !jobs.is_empty()) {
@@ -129,9 +132,9 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
             "--name and --jobs are for users; a {role_name} token takes --tier and --site"
         )));
     }
-    if !machine && (tier.is_some() || site.is_some()) {
+    if !machine && (tier.is_some() || site.is_some() || takeover) {
         return Err(Exit::Usage(format!(
-            "--tier and --site are for machines; a token of role {role_name} takes --name and --jobs"
+            "--takeover, --tier and --site are for machines; a token of role {role_name} takes --name and --jobs"
         )));
     }
     let uses = uses.unwrap_or(u32::from(machine));
@@ -149,6 +152,7 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
         lifetime_ms: lifetime.as_millis() as u64,
         name: name.unwrap_or_default(),
         jobs,
+        takeover,
     };
     let text = session.client.create_token(request).await?.text;
     session.line(&text)?;

@@ -78,6 +78,8 @@ pub struct PlannerSettings {
     pub events_duplicate: bool,
     /// The tier for operators whose placement no table determines.
     pub tier: Option<Tier>,
+    /// The tier that merges the partial aggregates of lower tiers.
+    pub merge_tier: Option<Tier>,
     /// Defaults for lookup tables that do not set these options: keys per request, and request timeout.
     pub lookup_capacity: u32,
     pub lookup_timeout_ms: u64,
@@ -129,6 +131,7 @@ impl PlannerSettings {
             progress: get(RUNTIME_MODE).and_then(mode).flatten(),
             events_duplicate: get(EVENTS_DUPLICATE).is_some_and(|text| text.eq_ignore_ascii_case("true")),
             tier: job.tier,
+            merge_tier: job.merge_tier,
             lookup_capacity: get("table.exec.async-lookup.buffer-capacity")
                 .and_then(|n| n.parse().ok())
                 .unwrap_or(CAPACITY_DEFAULT),

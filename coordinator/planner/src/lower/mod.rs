@@ -97,6 +97,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         max_holds_ms: &sources.max_holds_ms(),
         max_behinds_ms: &sources.max_behinds_ms(),
         job: settings.tier,
+        merge_tier: settings.merge_tier,
         drops_nulls: nulls.is_some_and(|set| set.value.eq_ignore_ascii_case("DROP")),
         inserts: &bound.inserts,
         statements: &statements,

@@ -3,7 +3,7 @@
 
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
-use ef_proto::placement::PlacementConstraint;
+use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::StateInheritance;
 use ef_proto::schema::{Field, Schema};
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,9 @@ pub struct PlannedBridge {
     /// The sites that send rows over the bridge (stream between tiers). A new revision of the job may change them
     /// without replacing the bridge.
     pub place: PlacementConstraint,
+    /// The tier that reads the rows, if it is not the top tier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ends_at: Option<Tier>,
 }
 
 /// A hash of the ids and columns of a job's bridges (streams between tiers), to check that parent and site agree on

@@ -142,7 +142,7 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
             "Explain" | "Submit" | "StopJob" | "CancelJob" | "RescaleJob" | "TriggerCheckpoint" | "CreateSavepoint"
             | "DisposeSavepoint" => "..xx...---",
             "CreateToken" | "ListTokens" | "RevokeToken" | "ListMembers" | "RevokeMember" | "ReplaceRoot" | "Audit"
-            | "DeleteSite" => "...x...---",
+            | "DeleteSite" | "DeleteWorker" => "...x...---",
             "Link" | "Plan" if method.contains("Sites") => "......x---",
             "Link" => ".....xx---",
             // The coordinator does not implement the gRPC method `Channel`, so every caller that can connect gets that

@@ -47,7 +47,7 @@ pub async fn part(
         }
         tiers.push(cut.here);
     }
-    let (places, wants) = places(text, cut, &tiers).await?;
+    let (places, wants) = places(text, cut, &tiers, &planned.bridges).await?;
     let fingerprint = bridges::fingerprint(&planned.bridges);
     let (bridges, version) = match given {
         Some(given) => (given.bridges, given.version.clone()),
@@ -67,7 +67,10 @@ pub async fn part(
     for RequiredLabel { place, label, .. } in &wants {
         labels.entry(label.clone()).or_default().insert(place.clone());
     }
-    let part = TierSplit { job, tiers, places, slices, bridges, version, continued, columns, origins, labels };
+    let targets = planned.bridges.iter().filter_map(|(id, bridge)| Some((*id, bridge.ends_at?))).collect();
+    let part = TierSplit { job, tiers, places, slices, bridges, version, continued, columns, origins, targets, labels };
+    let stranded = sites.iter().find_map(|(name, site)| Some((name, part.stranded(name, site, cut.here)?)));
+    planned.notices.extend(stranded.map(|(name, why)| format!("site `{name}`: {why}")));
     for place in &part.places {
         let alone = TierSplit { places: vec![place.clone()], ..part.clone() };
         if !sites.iter().any(|(name, site)| alone.concerns(name, site)) {
@@ -119,6 +122,7 @@ async fn places(
     text: &PlanInput,
     cut: &JobPartSpec,
     tiers: &[Tier],
+    bridges: &PlannedBridges,
 ) -> Result<(Vec<PlacementConstraint>, Vec<RequiredLabel>)> {
     let mut places = Vec::new();
     if tiers.first().is_none_or(|lowest| *lowest >= cut.here) {
@@ -140,7 +144,9 @@ async fn places(
             label: label.to_owned(),
         }));
     }
-    for place in whole.operators.into_iter().map(|op| op.constraint).collect::<BTreeSet<_>>() {
+    // A tier that only merges partial results has no table.
+    let senders = bridges.values().map(|bridge| bridge.place.clone());
+    for place in whole.operators.into_iter().map(|op| op.constraint).chain(senders).collect::<BTreeSet<_>>() {
         let is_below = place.tier.is_some_and(|tier| tier < cut.here && tiers.contains(&tier));
         if is_below && !plan_at(text, &place, cut).await?.operators.is_empty() {
             places.push(place);

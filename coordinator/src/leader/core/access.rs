@@ -138,7 +138,7 @@ impl LeaderCore {
                     let message = format!("token `{}` is for the site `{site}`, not for `{}`", token.id, member.name);
                     return Err(Error::new(ErrorCode::Denied, message));
                 }
-                TokenGrant::Join { role, tier, site } if *role == member.role => {
+                TokenGrant::Join { role, tier, site, .. } if *role == member.role => {
                     (member.tier, member.site) = (*tier, site.clone());
                 }
                 _ => {
@@ -149,8 +149,23 @@ impl LeaderCore {
             }
         }
         self.meta.access.check_enrol(&member)?;
+        self.check_takeover(&member)?;
         let response = LeaderResponse::Enrolled(Box::new(member.clone()));
         self.propose_and_reply(MetaCommand::Access(Box::new(AccessChange::Enrol(member))), id, response);
+        Ok(())
+    }
+
+    /// Refuses to give the name of a connected member to another machine.
+    fn check_takeover(&self, member: &MemberRecord) -> Result<(), Error> {
+        let known = self.meta.access.members.get(&member.id()).filter(|known| !known.revoked);
+        let is_connected = match member.role {
+            MemberRole::Site => !self.is_offline(&member.name),
+            _ => self.workers.session(&WorkerId(member.name.clone())).is_some(),
+        };
+        if is_connected && !member.token.is_empty() && known.is_some_and(|known| known.key != member.key) {
+            let message = format!("`{}` is connected; its name can be taken over only when it is not", member.id());
+            return Err(Error::new(ErrorCode::Conflict, message));
+        }
         Ok(())
     }
 
@@ -244,7 +259,8 @@ fn show_token(token: &TokenRecord, now: u64) -> wire::Token {
         ..wire::Token::default()
     };
     match &token.grants {
-        TokenGrant::Join { role, tier, site } => {
+        TokenGrant::Join { role, tier, site, takeover } => {
+            shown.takeover = *takeover;
             shown.role = role.name().into();
             shown.tier = tier.map(|tier| tier.name().to_string()).unwrap_or_default();
             shown.site = site.clone();

@@ -36,7 +36,10 @@ impl LeaderCore {
                 InsightResponse::Traces(self.traces(self.listed_jobs(), |end_ms| within.contains(&end_ms)))
             }
             InsightQuery::Fleet => {
-                InsightResponse::Fleet(Fleet { sites: sites::rows(&self.list_sites(now).sites, now) })
+                let all = self.list_sites(now).sites;
+                InsightResponse::Fleet(Fleet {
+                    sites: all.iter().map(|site| sites::row(site, &site.jobs, now)).collect(),
+                })
             }
         })
     }

@@ -39,9 +39,11 @@ mod tasks;
 mod tests;
 mod view;
 mod worker_commands;
+mod worker_requests;
 mod workers;
 
 pub use run::CheckpointView;
+pub use sites::SITE_HEARTBEAT_MS;
 pub use view::JobProgress;
 
 use super::mailbox::{LeaderRequest, LeaderResponse, SessionId, SiteChannel, SiteJobListUpdate};

@@ -57,7 +57,7 @@ impl LeaderCore {
         Overview {
             workers: self.workers.known.len() as u32,
             sites: sites.len() as u32,
-            sites_connected: sites.iter().filter(|site| site.state != "AWAY").count() as u32,
+            sites_connected: sites.iter().filter(|site| site.is_connected()).count() as u32,
             rows_in_per_second: rounded(all.rows_in_per_second),
             rows_out_per_second: rounded(all.rows_out_per_second),
             findings: Some(Findings { findings, more: 0 }),
@@ -107,10 +107,12 @@ impl LeaderCore {
             .filter(|(_, worker)| worker.lost || (worker.session.is_none() && now >= worker.seen_ms + MOMENT_MS));
         let mut found: Vec<Finding> =
             lost.map(|(id, worker)| cluster::lost_worker(&id.0, now.saturating_sub(worker.seen_ms))).collect();
+        let missing = self.missing_workers().filter(|id| !self.meta.cordoned.contains(id));
+        found.extend(missing.map(|id| cluster::lost_worker(&id.0, now.saturating_sub(self.sites.since_ms))));
         found.extend(sites.iter().filter_map(|site| sites::finding(site, &site.jobs, now)));
         let ready = self.workers.known.iter().filter(|(_, worker)| worker.session.is_some());
         let ready = ready.map(|(id, worker)| (FindingSubject::named("worker", &id.0), worker.hello.version.as_str()));
-        let connected = sites.iter().filter(|site| site.state != "AWAY");
+        let connected = sites.iter().filter(|site| site.is_connected());
         let connected = connected.map(|site| (FindingSubject::named("site", &site.name), site.version.as_str()));
         found.extend(cluster::versions(env!("CARGO_PKG_VERSION"), ready.chain(connected)));
         let members = self.meta.access.members.values().filter(|member| !member.revoked);
@@ -153,7 +155,7 @@ impl LeaderCore {
             ));
         }
         let ready = self.workers.known.values().filter(|worker| worker.session.is_some()).count();
-        let connected = sites.iter().filter(|site| site.state != "AWAY").count();
+        let connected = sites.iter().filter(|site| site.is_connected()).count();
         let point = [all_in, all_out, running.into(), ready as f64, connected as f64];
         points.push((history::CLUSTER.into(), values(&point.map(Some))));
         points

@@ -39,7 +39,7 @@ impl LeaderCore {
         let has_rows =
             |rows: &crate::insight::rows::SampledRows| rows.skipped > 0 || rows.rows.len() >= RowSample::ROWS as usize;
         let reason = match sinks.all(|op| run.observed.rows.get(&op.id).is_some_and(has_rows)) {
-            true => "the preview has its first rows".to_string(),
+            true => "the first rows have arrived".to_string(),
             false if now >= job.submitted_at_ms + PREVIEW_MS => {
                 format!("time limit reached: a preview ends after {} s", PREVIEW_MS / 1000)
             }

@@ -149,6 +149,7 @@ impl LeaderCore {
             }
             LeaderRequest::CordonWorker(request) => return self.cordon(id, request),
             LeaderRequest::DrainWorker(request) => return self.drain(id, request, now),
+            LeaderRequest::DeleteWorker(request) => return self.delete_worker(id, request),
             LeaderRequest::Cluster => LeaderResponse::Cluster(self.cluster()),
             request @ (LeaderRequest::ListSites
             | LeaderRequest::DeleteSite(_)
@@ -490,66 +491,6 @@ impl LeaderCore {
         let message = format!("rescaled from parallelism {} to {}", widest(&old), widest(&new));
         let pending = PendingJobChange { regions, rescale: Some(change), message };
         self.decide(id, job_id, pending, LeaderResponse::RescaleJob(response), now);
-        Ok(())
-    }
-
-    pub(super) fn worker(&self, named: &str) -> Result<WorkerId> {
-        let id = WorkerId(named.to_string());
-        if self.workers.known.contains_key(&id) || self.meta.cordoned.contains(&id) {
-            return Ok(id);
-        }
-        let known: Vec<String> = self.workers.known.keys().map(|id| format!("`{id}`")).collect();
-        let known = if known.is_empty() { "none is known".into() } else { format!("there are {}", known.join(", ")) };
-        Err(Error::new(ErrorCode::NotFound, format!("there is no worker `{named}`; {known}")))
-    }
-
-    fn cordon(&mut self, id: RequestId, request: CordonWorkerRequest) -> Result<()> {
-        let worker = self.worker(&request.worker)?;
-        let mut shown = self.show_worker(&worker);
-        shown.cordoned = request.cordoned;
-        if request.dry_run {
-            self.reply(id, Ok(LeaderResponse::Worker(shown)));
-            return Ok(());
-        }
-        let command = MetaCommand::Cordon { worker, cordoned: request.cordoned };
-        self.propose_and_reply(command, id, LeaderResponse::Worker(shown));
-        Ok(())
-    }
-
-    /// Drains a worker: stops placing tasks on it, and moves its running tasks to other workers.
-    fn drain(&mut self, id: RequestId, request: DrainWorkerRequest, now: u64) -> Result<()> {
-        let worker = self.worker(&request.worker)?;
-        let mut moves: BTreeMap<JobId, Vec<u32>> = BTreeMap::new();
-        for (job, region) in self.regions_on(&worker) {
-            moves.entry(job).or_default().push(region);
-        }
-        for (job, regions) in &moves {
-            let Some(run) = self.runs.get(job) else { continue };
-            let mut views = self.worker_views(Some((job, regions)));
-            views.retain(|view| view.id != worker);
-            for region in regions {
-                let tasks: Vec<_> = run.tasks.in_region(*region).collect();
-                if let Err(crate::scheduler::PlacementError(reason)) =
-                    crate::scheduler::place(&tasks, &views, &BTreeMap::new())
-                {
-                    let message = format!("job `{job}` would not fit on the other workers: {reason}");
-                    return Err(Error::new(ErrorCode::Conflict, message));
-                }
-            }
-        }
-        let mut shown = self.show_worker(&worker);
-        shown.cordoned = true;
-        let jobs = moves.keys().map(|job| job.0.clone()).collect();
-        let response = LeaderResponse::DrainWorker(DrainWorkerResponse { worker: Some(shown), jobs });
-        if request.dry_run {
-            self.reply(id, Ok(response));
-            return Ok(());
-        }
-        self.propose_and_reply(MetaCommand::Cordon { worker: worker.clone(), cordoned: true }, id, response);
-        for (job, regions) in moves {
-            let reason = format!("worker `{worker}` is drained");
-            self.propose(MetaCommand::Move { job, at_ms: now, regions, reason });
-        }
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! Sites: the child coordinators of this one. Each connects, receives the list of jobs to run, and reports their state.
 //! The list is derived from [`ClusterMetadata`](crate::meta::ClusterMetadata) alone.
 
+mod descendants;
 mod job_end;
 mod job_lists;
 mod links;
@@ -20,6 +21,10 @@ type Result<T> = std::result::Result<T, Error>;
 
 /// A site is shown as CLONED for this long after another machine has connected under its name.
 const CLONE_MS: u64 = 60_000;
+
+/// The interval at which regional sites send heartbeats. A site that misses three is shown as SILENT, but stays connected,
+/// because on a slow link they may just be queued behind its rows.
+pub const SITE_HEARTBEAT_MS: u64 = 4_000;
 
 /// Sites are expected to connect within this time after the coordinator starts.
 const DIAL_MS: u64 = 60_000;
@@ -53,6 +58,16 @@ struct KnownSite {
     state: Option<SiteState>,
     /// When a different machine last tried to connect under this site's name and was refused.
     refused_ms: Option<u64>,
+    /// Whether the site has sent a heartbeat on its current connection.
+    sends_heartbeats: bool,
+    /// The status of the site's descendants in its last report, by name.
+    statuses: BTreeMap<String, Site>,
+}
+
+impl KnownSite {
+    fn is_silent(&self, now: u64) -> bool {
+        self.link.is_some() && self.sends_heartbeats && now > self.seen_ms + 3 * SITE_HEARTBEAT_MS
+    }
 }
 
 impl SiteConnections {
@@ -121,6 +136,7 @@ impl LeaderCore {
                 name: name.clone(),
                 state: match known {
                     Some(known) if is_cloned(known) => "CLONED",
+                    Some(known) if known.is_silent(now) => "SILENT",
                     Some(KnownSite { link: Some(_), .. }) => "CONNECTED",
                     _ => "AWAY",
                 }
@@ -130,30 +146,32 @@ impl LeaderCore {
                 version: site.version.clone(),
                 // A connected site counts as seen now, because it rarely reports while nothing changes.
                 seen_at_ms: match known {
-                    Some(KnownSite { link: Some(_), .. }) => now,
+                    Some(known) if known.link.is_some() && !known.is_silent(now) => now,
                     _ => self.seen_ms(name),
                 },
                 jobs: named.filter(|job| self.caller.sees(&job.name)).collect(),
                 free_bytes,
                 tiers: site.below.iter().map(|tier| tier.name().into()).collect(),
                 below: site.sites.iter().map(show_below).collect(),
+                parent: String::new(),
             }
         };
         let deleted = self.meta.all_deleted_sites().into_iter().cloned().collect();
-        ListSitesResponse { sites: self.meta.sites.iter().map(show).collect(), deleted }
+        let with_descendants = |site: Site| {
+            let descendants = self.descendants(&site);
+            std::iter::once(site).chain(descendants)
+        };
+        ListSitesResponse { sites: self.meta.sites.iter().map(show).flat_map(with_descendants).collect(), deleted }
     }
 
     fn delete_site(&mut self, id: RequestId, request: DeleteSiteRequest, now: u64) -> Result<()> {
         let DeleteSiteRequest { site: name, dry_run } = request;
         let site = self.list_sites(now).sites.into_iter().find(|site| site.name == name);
-        let site = site.ok_or_else(|| {
-            let above = self.meta.sites.iter().find(|(_, site)| site.sites.contains_key(&name));
-            let message = match above {
-                Some((above, _)) => format!("site `{name}` is a child of site `{above}`: delete it there"),
-                None => format!("there is no site `{name}`"),
-            };
-            Error::new(ErrorCode::NotFound, message)
-        })?;
+        let site = site.ok_or_else(|| Error::new(ErrorCode::NotFound, format!("there is no site `{name}`")))?;
+        if !site.parent.is_empty() {
+            let message = format!("site `{name}` is a child of site `{}`: delete it there", site.parent);
+            return Err(Error::new(ErrorCode::NotFound, message));
+        }
         if site.state != "AWAY" {
             let message = format!(
                 "site `{name}` is connected; stop EdgeFlow there first. If you cannot reach the site and it \
@@ -208,12 +226,13 @@ impl LeaderCore {
         offered.map_or(Vec::new(), |(_, part)| self.sites_with(part).collect())
     }
 
-    /// How many sites should run a job, and how many of them are connected and running it.
+    /// How many sites of all tiers should run a job, and how many of them are connected and running it.
     pub(super) fn sites_of(&self, job: &JobRecord) -> (u32, u32) {
         let parts = self.parts_at_sites(job);
         let runs = |(name, reported): &&(&str, Option<&SiteJob>)| {
             !self.is_offline(name) && reported.is_some_and(|reported| reported.state == "RUNNING")
         };
-        (parts.len() as u32, parts.iter().filter(runs).count() as u32)
+        let (below, running_below) = self.descendants_with(job, parts.iter().map(|(name, _)| *name));
+        (parts.len() as u32 + below, parts.iter().filter(runs).count() as u32 + running_below)
     }
 }

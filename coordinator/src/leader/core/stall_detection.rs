@@ -34,7 +34,9 @@ const FAILURE_CHARS_MAX: usize = 300;
 impl LeaderCore {
     pub(super) fn note_stall(&mut self, id: &JobId, now: u64) {
         let Some(job) = self.meta.jobs.get(id) else { return };
-        let sites = self.reasons_at_sites(job);
+        let sites = self.reasons_at_sites(job, now);
+        let mut holding = self.reasons_without_stream(id, now);
+        holding.extend(sites.clone());
         let (away, unsent) = (self.all_sites_offline(job, now), self.sites_hold_rows(job, now));
         let Some(run) = self.runs.get_mut(id) else { return };
         if job.is_held() || job.state.has_ended() {
@@ -56,7 +58,7 @@ impl LeaderCore {
         let here = || met.or_else(|| checkpoints(run, job, now));
         let found = match job.state {
             JobState::Running => here()
-                .or_else(|| event_time(&run.plan, &loads, &clocks, &sites, interval_ms, now))
+                .or_else(|| event_time(&run.plan, &loads, &clocks, &holding, interval_ms, now))
                 .or_else(|| at_sites(&sites))
                 .or(away)
                 .or_else(|| run.switch.stall(&job.scoring.current)),
@@ -81,9 +83,20 @@ impl LeaderCore {
     }
 
     /// The reason why the job is stalled at each connected site.
-    fn reasons_at_sites(&self, job: &JobRecord) -> BTreeMap<String, String> {
-        let site_report = self.parts_at_sites(job).into_iter().filter(|(name, _)| !self.is_offline(name));
-        site_report.filter_map(|(name, site_report)| Some((name.to_string(), why(site_report?)?))).collect()
+    fn reasons_at_sites(&self, job: &JobRecord, now: u64) -> BTreeMap<String, String> {
+        let stranded = |name: &str| job.part.as_ref()?.stranded(name, self.meta.sites.get(name)?, self.config.tier);
+        let reason = |(name, site_report): (&str, Option<&SiteJob>)| {
+            let reason = self.silence(name, now).or_else(|| stranded(name)).or_else(|| why(site_report?))?;
+            Some((name.to_string(), reason))
+        };
+        self.parts_at_sites(job).into_iter().filter(|(name, _)| !self.is_offline(name)).filter_map(reason).collect()
+    }
+
+    /// The sites that hold back event time without a row stream, but are not offline themselves, each with the reason.
+    fn reasons_without_stream(&self, job: &JobId, now: u64) -> BTreeMap<String, String> {
+        let loads = self.runs.get(job).into_iter().flat_map(|run| run.loads.values());
+        let awaited = loads.filter_map(|load| load.waits_for.as_ref()).filter(|site| site.away_since_ms.is_some());
+        awaited.filter_map(|awaited| Some((awaited.site.clone(), self.without_stream(&awaited.site, now)?))).collect()
     }
 
     /// Returns a stall reason if the job is stopping but waits for offline edge sites that still hold its rows.

@@ -4,6 +4,7 @@ use super::checkpoints::cause_name;
 use super::run::{CheckpointView, JobExecution, SuspendPhase};
 use super::sites::show_part;
 use super::{LeaderCore, parts, tasks};
+use crate::access::{CallerRole, UserRole};
 use crate::manifests::contents;
 use crate::meta::{self, CheckpointRecord, JobState};
 use ef_proto::checkpoint::{Manifest, OperatorState, path};
@@ -11,6 +12,7 @@ use ef_proto::counters::Counter;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::{Epoch, JobId, SubtaskId, WorkerId};
 use ef_proto::plan::{self, Plan};
+use ef_proto::secret::looks_like_credential;
 use ef_proto::stall::{StallKind, StallReason, failure};
 use ef_proto::wire::generated::control::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -204,11 +206,20 @@ impl LeaderCore {
             checkpoints: Some(checkpoints),
             events,
             sql: job.sql.clone(),
+            vars: self.shown_variables(job),
             config: plan.config.clone(),
             restored_from: job.restored_from.clone(),
             backlog: run.and_then(parts::backlog).as_ref().map(Into::into),
             slowest: run.and_then(|run| run.slowest.clone()),
         })
+    }
+
+    /// The variables that the caller needs to edit a job's SQL. Credentials belong in `${secret:…}`, but may be here too.
+    fn shown_variables(&self, job: &meta::JobRecord) -> BTreeMap<String, String> {
+        let may_edit =
+            matches!(self.caller.right, CallerRole::Local | CallerRole::Person(UserRole::Operator | UserRole::Admin));
+        let shown = job.vars.iter().filter(|(name, value)| may_edit && !looks_like_credential(name, value));
+        shown.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
     fn show_operator(
@@ -271,7 +282,8 @@ impl LeaderCore {
     pub(super) fn list_workers(&self) -> ListWorkersResponse {
         let placed = self.placed();
         let show = |id| self.show_worker_with(id, placed.get(id).copied().unwrap_or_default());
-        ListWorkersResponse { workers: self.workers.known.keys().map(show).collect() }
+        let missing: Vec<WorkerId> = self.missing_workers().collect();
+        ListWorkersResponse { workers: self.workers.known.keys().chain(&missing).map(show).collect() }
     }
 
     /// The number of slots and subtasks that jobs use on each worker.

@@ -24,7 +24,7 @@ const LOG_LINES_MAX: usize = 20_000;
 const SLEEP_MS: u64 = 500;
 
 /// A lost worker is forgotten after this time.
-const FORGET_MS: u64 = 24 * 3_600_000;
+pub(super) const FORGET_MS: u64 = 24 * 3_600_000;
 
 /// Maximum number of characters of a task's error that are stored in the decision log.
 const CAUSE_CHARS_MAX: usize = 600;

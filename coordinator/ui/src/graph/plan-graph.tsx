@@ -11,7 +11,7 @@ import { caption, edgeLabel } from "./names";
 import { readPlan } from "./plan";
 
 function TierStatus({ sites }: { sites: SiteRow[] }): JSX.Element {
-  const offline = sites.filter((site) => site.state === "AWAY").length;
+  const offline = sites.filter((site) => site.state !== "CONNECTED" && site.state !== "CLONED").length;
   const sum = (part: "rows" | "bytes"): number => sites.reduce((sum, site) => sum + (site.backlog?.[part] ?? 0), 0);
   const about = sites.some((site) => site.is_estimated) ? "about " : "";
   return (
@@ -22,7 +22,7 @@ function TierStatus({ sites }: { sites: SiteRow[] }): JSX.Element {
       <span>
         {sites.some((site) => site.backlog)
           ? `backlog ${about}${count(sum("rows"))} rows, ${size(sum("bytes"))}`
-          : "backlog: see the parent site"}
+          : "no backlog reported"}
       </span>
     </>
   );

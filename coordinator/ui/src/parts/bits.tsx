@@ -42,6 +42,7 @@ const SEVERITIES: Record<string, string> = {
   RESTARTING: "critical",
   FAILED: "critical",
   LOST: "critical",
+  SILENT: "warning",
   REFUSED: "critical",
   ERROR: "critical",
 };

@@ -17,8 +17,9 @@ const about = (site: SiteRow, text: string): string => (site.is_estimated ? `abo
 const fullIn = (atMs: number | null | undefined): string =>
   atMs == null ? NOTHING : atMs <= now() ? "now" : duration(Math.ceil((atMs - now()) / 1000) * 1000);
 
+const isConnected = (site: SiteRow): boolean => site.state === "CONNECTED" || site.state === "CLONED";
+
 function Link({ site }: { site: SiteRow }): JSX.Element {
-  if (site.parent) return <span class="muted">via {site.parent}</span>;
   return (
     <>
       <Badge state={site.state} />
@@ -32,15 +33,18 @@ const COLUMNS: Column<SiteRow>[] = [
     name: "Site",
     kind: "text",
     value: (site) => `${site.name} ${pairs(site.labels)}`,
-    show: (site) =>
-      site.parent ? <span class="below">{site.name}</span> : <a href={href("sites", site.name)}>{site.name}</a>,
+    show: (site) => (
+      <a class={site.parent ? "below" : undefined} href={href("sites", site.name)}>
+        {site.name}
+      </a>
+    ),
   },
   { name: "Tier", value: (site) => site.tier },
   { name: "Link", value: (site) => site.state, show: (site) => <Link site={site} /> },
   {
     name: "Jobs",
     value: (site) => site.jobs,
-    show: (site) => (site.parent ? NOTHING : `${site.jobs_running} of ${site.jobs} running`),
+    show: (site) => (site.state === "UNKNOWN" ? NOTHING : `${site.jobs_running} of ${site.jobs} running`),
   },
   {
     name: "Backlog",
@@ -55,10 +59,15 @@ const COLUMNS: Column<SiteRow>[] = [
   { name: "Reason", kind: "text", value: (site) => site.reason, show: (site) => <Sentence text={site.reason} /> },
 ];
 
-/** Lists unhealthy sites first, each followed by its children. */
+/** Lists sites with a problem, their own or a descendant's, first. Each is followed by its descendants. */
 export function SiteTable({ sites, pageRows }: { sites: SiteRow[]; pageRows?: number }): JSX.Element {
-  const well = new Set(sites.filter((site) => site.state === "CONNECTED" && !site.reason).map((site) => site.name));
-  const isWell = (site: SiteRow): boolean => well.has(site.parent || site.name);
+  const parents = new Map(sites.map((site) => [site.name, site.parent]));
+  const root = (name: string): string => {
+    const parent = parents.get(name);
+    return parent && parent.length < name.length ? root(parent) : name;
+  };
+  const unwell = new Set(sites.filter((site) => site.state !== "CONNECTED" || site.reason).map((site) => root(site.name)));
+  const isWell = (site: SiteRow): boolean => !unwell.has(root(site.name));
   const rows = [...sites.filter((site) => !isWell(site)), ...sites.filter(isWell)];
   const empty = (
     <>
@@ -79,13 +88,13 @@ function SiteFindings({ name }: { name?: string }): JSX.Element | null {
 
 export function Sites(): JSX.Element {
   const topic = useTopic<Fleet>("fleet");
-  const own = topic.value?.sites.filter((site) => !site.parent) ?? [];
+  const all = topic.value?.sites ?? [];
   return (
     <>
       <Title text="Sites" />
       <SiteFindings />
       {topic.value ? (
-        <Card title={`${own.filter((site) => site.state !== "AWAY").length} of ${own.length} connected`}>
+        <Card title={`${all.filter(isConnected).length} of ${all.length} connected`}>
           <SiteTable sites={topic.value.sites} />
         </Card>
       ) : (
@@ -140,6 +149,7 @@ export function Site({ name }: { name: string }): JSX.Element {
         <Facts
           facts={[
             ["Tier", site.tier],
+            ["Parent", site.parent],
             ["Labels", pairs(site.labels)],
             ["Version", site.version],
             ["Free disk", size(site.free_bytes || null)],

@@ -1,5 +1,5 @@
 //! Delivery from a sink's subtask to a server that may be slow or unreachable. Payloads of rows wait in a queue that is
-//! bounded in bytes, and a dedicated thread sends them one by one, retrying each until it is delivered.
+//! bounded in bytes and time, and a dedicated thread sends them one by one, retrying each until it is delivered.
 //!
 //! Order is preserved: one payload is in flight at a time. While the server is unreachable the queue fills, then the
 //! task blocks (back-pressure), and so does a checkpoint; the checkpoint's timeout decides how long that may last. A
@@ -54,10 +54,6 @@ use crate::error::Error;
 pub(super) trait DeliveryPayload: Default + Send + 'static {
     /// Memory use in bytes.
     fn bytes(&self) -> usize;
-    #[cfg_attr(
-        not(feature = "http"),
-        allow(dead_code, reason = "only requests to web services are split in half when they are rejected")
-    )]
     fn rows(&self) -> u64;
 }
 

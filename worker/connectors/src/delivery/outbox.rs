@@ -3,9 +3,10 @@
 use super::{DeliveryClient, DeliveryOutcome, DeliveryPayload};
 use crate::SubtaskContext;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
-use crate::metrics::StallReporter;
+use crate::metrics::{StallReporter, steady_ms};
 use crate::net::retry::{RetryAttempts, RetryPolicy, jitter};
 use crate::sync::{lock, unpoisoned};
+use ef_columns::debloat::BufferDebloater;
 use ef_proto::rpc::SubtaskStallKind;
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -21,9 +22,11 @@ const WAITING_BYTES_MAX: usize = 4 << 20;
 #[derive(Default)]
 struct State<P> {
     waiting: VecDeque<P>,
-    /// Number of payloads that are queued or in flight, and their bytes.
+    /// Number of payloads that are queued or in flight, and their bytes and rows.
     open: usize,
     bytes: usize,
+    rows: usize,
+    debloater: BufferDebloater,
     /// The error that has stopped delivery permanently.
     failed: Option<Error>,
     /// Why the last attempt has failed. None: the server has answered.
@@ -31,6 +34,14 @@ struct State<P> {
     /// The task has ended or was cancelled: no call blocks any more.
     left: bool,
     retries: u64,
+}
+
+impl<P> State<P> {
+    /// Whether a payload of this size may be queued. However slow the server is, one may wait behind the one in flight.
+    fn admits(&self, bytes: usize) -> bool {
+        let is_short = || self.open < 2 || self.rows < self.debloater.queue_rows(steady_ms());
+        self.bytes == 0 || self.bytes + bytes <= WAITING_BYTES_MAX && is_short()
+    }
 }
 
 /// The queue and condition variables that a sink's task shares with its delivery thread.
@@ -63,7 +74,8 @@ pub(crate) fn start<C: DeliveryClient>(
     place: &SubtaskContext,
     what: &str,
 ) -> Result<DeliveryQueue<C::Parcel>> {
-    let state = State { last_error: Some("no answer".into()), ..State::default() };
+    let debloater = BufferDebloater::new(place.debloat_target_ms);
+    let state = State { last_error: Some("no answer".into()), debloater, ..State::default() };
     let shared = Arc::new(Shared { state: Mutex::new(state), delivered: Condvar::new(), filled: Condvar::new() });
     let courier = DeliveryThread {
         shared: shared.clone(),
@@ -102,8 +114,9 @@ impl<P: DeliveryPayload> DeliveryQueue<P> {
     /// Queues a payload, blocking while the queue is full.
     pub fn push(&self, parcel: P) -> Result<()> {
         let bytes = parcel.bytes();
-        let mut state = self.wait(|state| state.bytes == 0 || state.bytes + bytes <= WAITING_BYTES_MAX)?;
+        let mut state = self.wait(|state| state.admits(bytes))?;
         state.open += 1;
+        state.rows += parcel.rows() as usize;
         state.bytes += bytes;
         state.waiting.push_back(parcel);
         drop(state);
@@ -116,6 +129,7 @@ impl<P: DeliveryPayload> DeliveryQueue<P> {
     pub fn preload(&self, parcels: Vec<P>) {
         let mut state = lock(&self.shared.state);
         state.open += parcels.len();
+        state.rows += parcels.iter().map(DeliveryPayload::rows).sum::<u64>() as usize;
         state.bytes += parcels.iter().map(DeliveryPayload::bytes).sum::<usize>();
         state.waiting.extend(parcels);
         drop(state);
@@ -139,8 +153,7 @@ impl<P: DeliveryPayload> DeliveryQueue<P> {
 
     /// Whether a payload of this size can be queued without blocking. Err: delivery has stopped permanently.
     pub fn has_capacity(&self, bytes: usize) -> Result<bool> {
-        let state = self.wait(|_| true)?;
-        Ok(state.bytes == 0 || state.bytes + bytes <= WAITING_BYTES_MAX)
+        Ok(self.wait(|_| true)?.admits(bytes))
     }
 
     #[cfg(test)]
@@ -176,7 +189,7 @@ impl<C: DeliveryClient> DeliveryThread<C> {
     fn run(mut self) {
         while let Some(mut parcel) = self.next() {
             // Measure the size first: the client may remove delivered rows from the payload.
-            let bytes = parcel.bytes();
+            let (bytes, rows) = (parcel.bytes(), parcel.rows() as usize);
             if let Err(error) = self.deliver(&mut parcel) {
                 lock(&self.shared.state).failed.get_or_insert(error);
                 self.shared.delivered.notify_all();
@@ -187,6 +200,8 @@ impl<C: DeliveryClient> DeliveryThread<C> {
             state.last_error = None;
             state.open -= 1;
             state.bytes -= bytes;
+            state.rows -= rows;
+            state.debloater.record(rows, steady_ms());
             drop(state);
             self.shared.delivered.notify_all();
         }

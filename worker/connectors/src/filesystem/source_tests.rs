@@ -79,6 +79,7 @@ impl FileSourceFixture {
             last: Default::default(),
             keeps_errors: false,
             retained: 1,
+            debloat_target_ms: 0,
             bridges: Default::default(),
             stall_reasons: Default::default(),
         };

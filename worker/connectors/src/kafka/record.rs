@@ -59,6 +59,8 @@ pub struct KafkaRecordDecoder {
     tombstones: u64,
     /// Number of Kafka records consumed for the current batch, including those that produced no row.
     passed: usize,
+    /// The number of rows at which a batch is full.
+    rows_max: usize,
 }
 
 /// The current batch is emitted early after this many Kafka records without rows, so that the task can handle control messages.
@@ -137,6 +139,7 @@ impl KafkaRecordDecoder {
             bytes: 0,
             tombstones: 0,
             passed: 0,
+            rows_max: BATCH_ROWS,
         })
     }
 
@@ -145,10 +148,14 @@ impl KafkaRecordDecoder {
         self.tombstones
     }
 
+    pub fn limit_rows(&mut self, rows: usize) {
+        self.rows_max = rows.min(BATCH_ROWS);
+    }
+
     /// Whether the open batch is full.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.value.rows() >= BATCH_ROWS
+        self.value.rows() >= self.rows_max
             || self.bytes >= BATCH_BYTES as u64
             || self.errors.len() >= ERRORS_MAX
             || self.passed >= PASSED_MAX

@@ -396,6 +396,10 @@ impl KafkaSourceReader {
 }
 
 impl Source for KafkaSourceReader {
+    fn limit_rows(&mut self, rows: usize) {
+        self.rows.limit_rows(rows);
+    }
+
     fn poll(&mut self, watermarks: &[i64]) -> Result<PollResult> {
         let polled = self.next(watermarks);
         polled.map_err(|error| within(&self.name, error))

@@ -150,6 +150,7 @@ impl Table {
             last: Default::default(),
             keeps_errors: false,
             retained: 1,
+            debloat_target_ms: 0,
             bridges: Default::default(),
             stall_reasons: self.stall_reasons.clone(),
         };

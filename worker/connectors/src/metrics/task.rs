@@ -6,7 +6,7 @@ use super::OperatorMetrics;
 use crate::sync::lock;
 use ef_proto::counters::{Counter, CounterValues};
 use std::cell::RefCell;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Instant;
 
 thread_local! {
@@ -131,7 +131,16 @@ impl Times {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "these times are only shown to users; no decision depends on them")]
+/// A monotonic clock for the throughput of queues, in milliseconds since its first use.
+pub fn steady_ms() -> i64 {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(now);
+    now().saturating_duration_since(*ORIGIN).as_millis() as i64
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "these times are shown to users or size buffers; no result depends on them"
+)]
 fn now() -> Instant {
     Instant::now()
 }

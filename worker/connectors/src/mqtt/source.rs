@@ -88,6 +88,8 @@ pub struct MqttSourceReader {
     asked: bool,
     retained: usize,
     clock: SharedClock,
+    /// The number of rows at which a batch is full.
+    rows_max: usize,
 }
 
 impl MqttSourceReader {
@@ -184,6 +186,7 @@ impl MqttSourceReader {
             asked: false,
             retained: place.retained.max(RETAINED),
             clock,
+            rows_max: BATCH_ROWS,
         })
     }
 
@@ -191,11 +194,12 @@ impl MqttSourceReader {
     fn read(&mut self, at: usize, bytes: &mut u64) -> Result<bool> {
         let slot = &mut self.slots[at];
         let mut any = false;
-        while self.rows.len() < BATCH_ROWS && *bytes < BATCH_BYTES as u64 && self.odd.rows.len() < ERRORS_MAX {
+        while self.rows.len() < self.rows_max && *bytes < BATCH_BYTES as u64 && self.odd.rows.len() < ERRORS_MAX {
             let Some((chunk, mut from)) = slot.take_chunk()? else { break };
             any = true;
             while let Some((record, behind)) = record::record(&chunk, from) {
-                if self.rows.len() >= BATCH_ROWS || *bytes >= BATCH_BYTES as u64 || self.odd.rows.len() >= ERRORS_MAX {
+                if self.rows.len() >= self.rows_max || *bytes >= BATCH_BYTES as u64 || self.odd.rows.len() >= ERRORS_MAX
+                {
                     break;
                 }
                 if self.ack == MqttAckMode::Checkpoint {
@@ -365,6 +369,10 @@ fn with_key<T>(column: &dyn Array, row: usize, take: impl FnOnce(&[u8]) -> T) ->
 }
 
 impl Source for MqttSourceReader {
+    fn limit_rows(&mut self, rows: usize) {
+        self.rows_max = rows.min(BATCH_ROWS);
+    }
+
     fn poll(&mut self, _watermarks: &[i64]) -> Result<PollResult> {
         if let Some(event) = self.events.pop_front() {
             return Ok(event);

@@ -183,7 +183,7 @@ impl StreamOperator for WindowAggregateOperator {
         self.watermark = self.watermark.max(watermark);
         match (self.plan.phase, self.processing()) {
             (AggregationPhase::Local, _) => self.flush(self.wall.passed(watermark), scope),
-            (AggregationPhase::Slices, _) => {
+            (AggregationPhase::Slices | AggregationPhase::Merge, _) => {
                 let time = self.wall.passed(watermark);
                 self.progress = self.progress.max(time);
                 self.flush(time, scope)
@@ -224,7 +224,7 @@ impl StreamOperator for WindowAggregateOperator {
     fn before_barrier(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         // Emit the partial results when the input becomes idle, because downstream windows no longer wait for this operator.
         let rests = std::mem::take(&mut self.rests);
-        if self.plan.phase == AggregationPhase::Local || self.plan.phase == AggregationPhase::Slices && rests {
+        if self.plan.phase == AggregationPhase::Local || self.plan.phase.keeps_slices() && rests {
             self.flush(END_OF_TIME, scope)?;
         }
         Ok(())

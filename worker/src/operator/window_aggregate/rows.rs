@@ -67,7 +67,7 @@ impl WindowAggregateOperator {
             }
         };
         match (&self.plan.window, self.plan.phase, self.plan.time) {
-            (_, AggregationPhase::Global, _) => {
+            (_, AggregationPhase::Global | AggregationPhase::Merge, _) => {
                 let slicer = self.slicer.ok_or_else(|| {
                     Error::new(
                         ErrorCode::Internal,
@@ -194,7 +194,7 @@ impl WindowAggregateOperator {
     /// The non-key columns that `add_slice` reads.
     fn read_columns(&self, batch: &RecordBatch) -> Vec<usize> {
         match self.plan.phase {
-            AggregationPhase::Global => (self.plan.keys.len()..batch.num_columns()).collect(),
+            AggregationPhase::Global | AggregationPhase::Merge => (self.plan.keys.len()..batch.num_columns()).collect(),
             _ => GroupAccumulators::columns(&self.plan.aggregates),
         }
     }
@@ -218,6 +218,12 @@ impl WindowAggregateOperator {
         pane.intern(keys, hashes, rows, groups)?;
         match self.plan.phase {
             AggregationPhase::Global => pane.accumulators.merge_states(groups, &columns[self.plan.keys.len()..])?,
+            AggregationPhase::Merge => {
+                // The row count is an accumulator here, and follows `slice_end`.
+                let mut states = columns[self.plan.keys.len()..].to_vec();
+                states.remove(states.len() - 2);
+                pane.accumulators.merge_states(groups, &states)?;
+            }
             _ => pane.accumulators.update(groups, columns, None, first, rows)?,
         }
         if self.disk {

@@ -151,6 +151,7 @@ impl Job<'_> {
             last: Default::default(),
             keeps_errors: false,
             retained: 1,
+            debloat_target_ms: 0,
             bridges: Default::default(),
             stall_reasons: Default::default(),
         };
@@ -211,6 +212,7 @@ fn task(
     let out = OutputEdge { output: EdgeOutput::Main, target: OutputTarget::Node(Box::new(below)) };
     let calc = Calc { filter: None, project: plan.project.clone() };
     SourceTask {
+        debloater: Default::default(),
         subtask,
         name: "source".into(),
         source,

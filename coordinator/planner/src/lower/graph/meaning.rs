@@ -118,6 +118,7 @@ impl MeaningBuilder<'_> {
                 flow.columns.extend(new.map(|(at, field)| brief(format!("item {at} {} of {items}", field.name))));
             }),
             OperatorKind::Sink(_) => Vec::new(),
+            OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Merge => first(),
             // The global phase of a two-phase window aggregate merges the sites' partial results, and ends up with the
             // same windows as a single-phase aggregate.
             OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global => each(&|flow| {
@@ -179,9 +180,13 @@ impl MeaningBuilder<'_> {
 
     fn meaning(&self, node: &GraphNode) -> StateMeaning {
         if let OperatorKind::WindowAggregate(window) = &node.kind
-            && window.phase == AggregationPhase::Global
+            && window.phase.merges()
         {
-            return self.of_slices(node);
+            let all = self.of_slices(node);
+            return match window.phase.is_partial() {
+                true => StateMeaning { what: format!("slices slices {}", all.what), is_partial: true, ..all },
+                false => all,
+            };
         }
         let (grouped, time) = (node.kind.grouped(), node.kind.about().facts().time);
         let (keys, calls) = grouped.unwrap_or_default();

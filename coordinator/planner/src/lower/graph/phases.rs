@@ -46,3 +46,12 @@ pub fn split(
     let first = WindowAggregate { phase: first, ..aggregate.clone() };
     (OperatorKind::WindowAggregate(first), Schema::new(fields), OperatorKind::WindowAggregate(global))
 }
+
+/// The phase between the two, which merges partial results into fewer ones.
+pub fn merging(global: &OperatorKind) -> OperatorKind {
+    let mut merging = global.clone();
+    if let OperatorKind::WindowAggregate(aggregate) = &mut merging {
+        aggregate.phase = AggregationPhase::Merge;
+    }
+    merging
+}

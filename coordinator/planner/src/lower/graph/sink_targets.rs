@@ -91,8 +91,7 @@ fn passed(graph: &OperatorGraph, node: &GraphNode, input: usize) -> Result<Vec<F
         _ => None,
     });
     // Skip the global phase of a two-phase aggregate: its arguments are partial results, not the original columns.
-    let is_global =
-        matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Global);
+    let is_global = matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase.merges());
     let (keys, calls) = node.kind.grouped().filter(|_| !is_global).unwrap_or_default();
     let aggregated = (keys.len()..).zip(calls).filter_map(|(to, call)| {
         Some(ForwardedColumn { from: call.arg?, to, keeps_null: call.function != AggregateFunction::Count })

@@ -3,9 +3,11 @@
 //! Coordinators do not negotiate: each plans the whole SQL, which determines the ids, names and columns of both ends of a bridge.
 
 use super::bridge::{self, BridgeColumnNamer, TierCrossing};
+use super::intermediate::{LevelLimit, TieredCopies};
 use super::placed::PlacedGraph;
 use super::{
-    OperatorPlacement, PlacementInput, feeds, is_changelog_adapter, places, residency, row_time, tiers, uplink,
+    OperatorPlacement, PlacementInput, feeds, is_changelog_adapter, places, residency, row_time, tiers,
+    unchecked_places, uplink,
 };
 use crate::contract::options::JobPartSpec;
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, columns, meaning, sink_targets};
@@ -42,23 +44,51 @@ pub fn part(
     placement: &PlacementInput,
     cut: Option<&JobPartSpec>,
 ) -> Result<JobPartGraph, PlannerError> {
-    let whole = |graph: OperatorGraph, ids: Vec<OperatorId>| {
-        let constraints = tiers::constraints(&graph, placement.tables, placement.job);
-        let meanings = meaning::meanings(&graph, &ids);
-        Ok(JobPartGraph { graph, ids, constraints, tiers: vec![], bridges: PlannedBridges::new(), meanings })
-    };
-    let Some((cut, top)) = cut.and_then(|cut| Some((cut, cut.tiers.len().checked_sub(1)?))) else {
+    let Some(cut) = cut.filter(|cut| !cut.tiers.is_empty()) else {
         residency::check(&graph, placement, None)?;
-        return whole(graph, ids);
+        return Ok(whole(graph, ids, placement));
     };
-    let places = places(&graph, placement, &cut.tiers)?;
+    let usual = unchecked_places(&graph, placement, &cut.tiers)?;
+    let Some(copies) = TieredCopies::new(&graph, &usual, placement) else {
+        return divided(graph, ids, placement, cut, &[]);
+    };
+    let placement = PlacementInput {
+        tables: &copies.map(placement.tables),
+        site_keys: &copies.map(placement.site_keys),
+        residency: &copies.map(placement.residency),
+        max_holds_ms: &copies.map(placement.max_holds_ms),
+        max_behinds_ms: &copies.map(placement.max_behinds_ms),
+        statements: &copies.list(placement.statements),
+        ..*placement
+    };
+    let ids = copies.list(&ids);
+    divided(copies.graph, ids, &placement, cut, &copies.limits)
+}
+
+fn whole(graph: OperatorGraph, ids: Vec<OperatorId>, placement: &PlacementInput) -> JobPartGraph {
+    let constraints = tiers::constraints(&graph, placement.tables, placement.job);
+    let meanings = meaning::meanings(&graph, &ids);
+    JobPartGraph { graph, ids, constraints, tiers: vec![], bridges: PlannedBridges::new(), meanings }
+}
+
+fn divided(
+    graph: OperatorGraph,
+    ids: Vec<OperatorId>,
+    placement: &PlacementInput,
+    cut: &JobPartSpec,
+    limits: &[LevelLimit],
+) -> Result<JobPartGraph, PlannerError> {
+    let top = cut.tiers.len() - 1;
+    let places = places(&graph, placement, &cut.tiers, limits)?;
     residency::check(&graph, placement, Some((&places, cut)))?;
-    let levels: BTreeSet<usize> = places.iter().map(|place| place.level).chain([top]).collect();
-    let is_divided = levels.len() > 1;
+    let is_divided = places.iter().any(|place| place.level < top);
     if !is_divided && cut.is_top() {
-        return whole(graph, ids);
+        return Ok(whole(graph, ids, placement));
     }
-    let PlacedGraph { graph, ids, places, moved: placed } = PlacedGraph::new(graph, ids, places, cut.slices);
+    let merge_level = cut.tiers.iter().position(|tier| Some(*tier) == placement.merge_tier);
+    let PlacedGraph { graph, ids, places, moved: placed } =
+        PlacedGraph::new(graph, ids, places, cut.slices, merge_level);
+    let levels: BTreeSet<usize> = places.iter().map(|place| place.level).chain([top]).collect();
     let meanings = meaning::meanings(&graph, &ids);
     let ends = sink_targets::tables(&graph);
     let mut crossings: BTreeMap<TierCrossing, BTreeSet<&str>> = BTreeMap::new();
@@ -95,7 +125,9 @@ pub fn part(
         let tables = crossings[crossing].iter().map(|table| table.to_string()).collect();
         let OperatorPlacement { level, sites } = &places[crossing.0.node.0];
         let place = PlacementConstraint { tier: Some(cut.tiers[*level]), selector: sites.clone() };
-        (bridges[crossing], PlannedBridge { columns: columns.crossing(crossing.0), from: from.clone(), tables, place })
+        let ends_at = Some(crossing.1).filter(|tier| *tier != cut.tiers[top]);
+        let (columns, from) = (columns.crossing(crossing.0), from.clone());
+        (bridges[crossing], PlannedBridge { columns, from, tables, place, ends_at })
     };
     let bridges = named.iter().map(bridge).collect();
     let constraints = match cut.is_top() {

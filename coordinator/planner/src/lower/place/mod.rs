@@ -2,10 +2,11 @@
 //!
 //! Tables declare their placement. An operator that handles one row at a time runs where its input is. One that
 //! combines rows runs in the top tier, which receives the rows of all sites, unless its key determines the site
-//! (`'site.key'`). Rows only move to higher tiers, and only insert-only rows can move.
+//! (`'site.key'`) or it feeds a table in an [`intermediate`] tier. Rows only move to higher tiers, and only insert-only rows can move.
 
 pub mod bridge;
 pub mod cut;
+pub mod intermediate;
 pub mod placed;
 pub mod residency;
 pub mod row_time;
@@ -21,6 +22,7 @@ use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
 use ef_proto::plan::{
     ColumnOrigin, EdgeOutput, InputDistribution, InputRequirement, OperatorKind, OutputColumn, TimeDomain,
 };
+use intermediate::LevelLimit;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Where an operator runs: a tier, and a selection of its sites.
@@ -33,6 +35,7 @@ pub struct OperatorPlacement {
 }
 
 /// Everything in the SQL that restricts where operators run.
+#[derive(Clone, Copy)]
 pub struct PlacementInput<'a> {
     pub catalog: &'a SqlCatalog,
     /// The placement of the tables that operators read, write and look up.
@@ -47,6 +50,8 @@ pub struct PlacementInput<'a> {
     pub max_behinds_ms: &'a BTreeMap<NodeId, u64>,
     /// The job's default tier, from `SET 'tier'`.
     pub job: Option<Tier>,
+    /// `SET 'table.optimizer.merge-tier'`.
+    pub merge_tier: Option<Tier>,
     /// Whether `'table.exec.sink.not-null-enforcer'` is set to `'DROP'`.
     pub drops_nulls: bool,
     pub inserts: &'a [BoundInsert],
@@ -54,21 +59,26 @@ pub struct PlacementInput<'a> {
     pub statements: &'a [SqlSpan],
 }
 
-/// Computes the placement of each operator. `tiers` is ordered from the lowest to the top tier.
+/// Computes the placement of each operator. `tiers` is ordered from the lowest to the top tier. `limits` has
+/// an entry for each operator, or is empty.
 pub fn places(
     graph: &OperatorGraph,
     placement: &PlacementInput,
     tiers: &[Tier],
+    limits: &[LevelLimit],
 ) -> Result<Vec<OperatorPlacement>, PlannerError> {
-    let mut rules = PlacementSolver { graph, placement, tiers, places: Vec::new(), site_columns: Vec::new() };
-    for (index, node) in graph.nodes.iter().enumerate() {
-        let place = rules.place(index, node)?;
-        let columns = rules.site_columns(index, node)?;
-        rules.places.push(place);
-        rules.site_columns.push(columns);
-    }
+    let rules = PlacementSolver::run(graph, placement, tiers, Some(limits))?;
     rules.check_crossings()?;
     Ok(rules.places)
+}
+
+/// Like [`places`] without limits, but accepts tables that rows cannot reach.
+pub fn unchecked_places(
+    graph: &OperatorGraph,
+    placement: &PlacementInput,
+    tiers: &[Tier],
+) -> Result<Vec<OperatorPlacement>, PlannerError> {
+    Ok(PlacementSolver::run(graph, placement, tiers, None)?.places)
 }
 
 /// The operator outputs that feed `node`, looking through any Calc that only converts insert-only rows to a changelog.
@@ -102,9 +112,47 @@ struct PlacementSolver<'a> {
     site_columns: Vec<BTreeSet<usize>>,
 }
 
-impl PlacementSolver<'_> {
+impl<'a> PlacementSolver<'a> {
+    /// Without `limits`, tables are placed as declared, even where their rows cannot reach them.
+    fn run(
+        graph: &'a OperatorGraph,
+        placement: &'a PlacementInput<'a>,
+        tiers: &'a [Tier],
+        limits: Option<&[LevelLimit]>,
+    ) -> Result<PlacementSolver<'a>, PlannerError> {
+        let mut rules = PlacementSolver { graph, placement, tiers, places: Vec::new(), site_columns: Vec::new() };
+        for (index, node) in graph.nodes.iter().enumerate() {
+            let mut place = match (rules.place(index, node), limits) {
+                (Err(_), None) => {
+                    let declared = rules.declared(rules.table(index));
+                    let fed = rules.meeting(node);
+                    if matches!(node.kind, OperatorKind::Sink(_)) || declared.level >= fed.level {
+                        declared
+                    } else {
+                        fed
+                    }
+                }
+                (place, _) => place?,
+            };
+            if let Some(Some(level)) = limits.and_then(|limits| limits.get(index).copied())
+                && place.level > level
+                && rules.inputs(node).all(|(_, from)| from.level <= level)
+            {
+                place = OperatorPlacement { level, sites: SiteSelector::default() };
+            }
+            let columns = rules.site_columns(index, node)?;
+            rules.places.push(place);
+            rules.site_columns.push(columns);
+        }
+        Ok(rules)
+    }
+
+    fn table(&self, index: usize) -> Option<&'a PlacementConstraint> {
+        self.placement.tables.get(&NodeId(index)).filter(|table| !table.is_any())
+    }
+
     fn place(&self, index: usize, node: &GraphNode) -> Result<OperatorPlacement, PlannerError> {
-        let table = self.placement.tables.get(&NodeId(index)).filter(|table| !table.is_any());
+        let table = self.table(index);
         let stays = match (&node.kind, table) {
             (OperatorKind::Source(_), _) => return Ok(self.declared(table)),
             (OperatorKind::Sink(sink), Some(_)) => return self.reached(self.declared(table), node, &sink.table),
@@ -283,8 +331,7 @@ impl PlacementSolver<'_> {
 
     fn updates_cross(&self, port: OutputPort, to: &OperatorPlacement) -> PlannerError {
         let (from, to) = (self.tiers[self.places[port.node.0].level], self.tiers[to.level]);
-        // Find the changelog source that the updates come from, to name it in the error. No other operator produces
-        // updates below the top tier.
+        // Find the changelog source that the updates come from, to name it in the error.
         let mut node = port.node;
         while let Some(input) =
             self.graph.nodes[node.0].inputs.iter().flatten().find(|input| is_changelog(self.graph, **input))

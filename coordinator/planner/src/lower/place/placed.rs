@@ -1,9 +1,10 @@
 //! A job's operators with their ids and placements.
 
 use super::OperatorPlacement;
-use crate::lower::graph::phases::{split, splits};
+use crate::lower::graph::phases::{merging, split, splits};
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, id};
 use ef_proto::ids::OperatorId;
+use ef_proto::placement::SiteSelector;
 use ef_proto::plan::{AggregationPhase, OperatorKind};
 
 /// A job's operators with their ids and placements.
@@ -18,12 +19,14 @@ pub struct PlacedGraph {
 
 impl PlacedGraph {
     /// Assigns the operators to tiers and sites. If `slices` is set, splits each window aggregate that reads rows from
-    /// other tiers or sites into two phases, so that those sites pre-aggregate their own rows.
+    /// other tiers or sites into two phases, so that those sites pre-aggregate their own rows. The sites at
+    /// `merge_level` merge the partial results that pass through them.
     pub fn new(
         graph: OperatorGraph,
         ids: Vec<OperatorId>,
         places: Vec<OperatorPlacement>,
         slices: bool,
+        merge_level: Option<usize>,
     ) -> PlacedGraph {
         let mut placed = PlacedGraph::default();
         for ((mut node, id), place) in graph.nodes.into_iter().zip(ids).zip(places) {
@@ -46,9 +49,26 @@ impl PlacedGraph {
                 let combine = |(number, (place, ports)): (usize, (OperatorPlacement, Vec<OutputPort>))| {
                     let (kind, schema) = (first.clone(), columns.clone());
                     let node = GraphNode { kind, inputs: vec![ports], schema, changelog: false };
-                    OutputPort::main(placed.push(node, id::derived(id, &format!("slices {number}")), place).0)
+                    let id = id::derived(id, &format!("slices {number}"));
+                    // The copies of a window in several tiers share their first phase.
+                    let shared = (0..placed.ids.len()).find(|at| placed.ids[*at] == id && placed.places[*at] == place);
+                    OutputPort::main(shared.unwrap_or_else(|| placed.push(node, id, place).0))
                 };
-                node.inputs = vec![from.into_iter().enumerate().map(combine).collect()];
+                let mut ports: Vec<OutputPort> = from.into_iter().enumerate().map(combine).collect();
+                if let Some(level) = merge_level.filter(|level| *level < place.level) {
+                    let below: Vec<_> = ports.extract_if(.., |port| placed.places[port.node.0].level < level).collect();
+                    if !below.is_empty() {
+                        let node = GraphNode {
+                            kind: merging(&global),
+                            inputs: vec![below],
+                            schema: columns,
+                            changelog: false,
+                        };
+                        let at = OperatorPlacement { level, sites: SiteSelector::default() };
+                        ports.push(OutputPort::main(placed.push(node, id::derived(id, "merge"), at).0));
+                    }
+                }
+                node.inputs = vec![ports];
                 node.kind = global;
             }
             let at = placed.push(node, id, place);

@@ -46,7 +46,7 @@ fn of_window(window: &WindowAggregate, width: usize) -> Vec<BridgeRowTime> {
     let bound = |column, offset_ms| BridgeRowTime { column, offset_ms, zone: window.zone.clone(), slice_ms: None };
     match window.phase {
         AggregationPhase::Local => Vec::new(),
-        AggregationPhase::Slices => {
+        AggregationPhase::Slices | AggregationPhase::Merge => {
             vec![BridgeRowTime { slice_ms: grid.map(|grid| grid.step_ms), ..bound(width - 2, -1) }]
         }
         AggregationPhase::Single | AggregationPhase::Global => {

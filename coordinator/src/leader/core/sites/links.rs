@@ -57,6 +57,8 @@ impl LeaderCore {
             sent: None,
             state: None,
             refused_ms: None,
+            sends_heartbeats: false,
+            statuses: BTreeMap::new(),
         });
         if !follows && known.link.is_some() {
             known.refused_ms = Some(now);
@@ -66,7 +68,7 @@ impl LeaderCore {
             );
             return Err(Error::new(ErrorCode::Conflict, message));
         }
-        known.refused_ms = None;
+        (known.refused_ms, known.sends_heartbeats) = (None, false);
         (known.site, known.linked_ms, known.seen_ms, known.sent) = (site.clone(), now, now, None);
         if let Some(old) = known.link.replace(link) {
             let told = Err(Error::new(ErrorCode::Unavailable, "the site has reconnected on a new stream"));
@@ -89,12 +91,18 @@ impl LeaderCore {
     ) -> Result<()> {
         let known = self.sites.known.get_mut(name).filter(|known| known.link.as_ref() == Some(link));
         let known = known.ok_or_else(|| Error::new(ErrorCode::Conflict, "the site has reconnected on a new stream"))?;
+        if state.is_heartbeat {
+            (known.seen_ms, known.sends_heartbeats) = (now, true);
+            return Ok(());
+        }
         let below: BTreeSet<Tier> = state.tiers.iter().filter_map(|tier| Tier::parse(tier)).collect();
         let sites = match state.below.take() {
             Some(reported) => sites_below(name, known.site.tier, reported),
             None if below.is_empty() => BTreeMap::new(),
             None => known.site.sites.clone(),
         };
+        let statuses = std::mem::take(&mut state.statuses).into_iter().filter(|site| sites.contains_key(&site.name));
+        known.statuses = statuses.map(|site| (site.name.clone(), site)).collect();
         let is_below = |deleted: &&String| *deleted != name && is_within(deleted, name);
         let mut site = meta::SiteRecord {
             below: below.into_iter().filter(|tier| *tier < known.site.tier).collect(),

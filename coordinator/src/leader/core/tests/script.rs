@@ -618,6 +618,7 @@ fn part(cut: &JobPartSpec) -> TierSplit {
         tiers,
         places,
         slices: cut.slices,
+        targets: BTreeMap::new(),
         bridges: 0,
         version,
         continued,

@@ -1,4 +1,4 @@
-// The values of a job's `${name}` variables. The API does not return them, so the tab remembers those that it submitted.
+// The values of a job's `${name}` variables. The API omits credentials, so the tab also remembers what it submitted.
 
 import type { JobDescription } from "../../api/types";
 import { store, stored } from "../../storage";
@@ -7,8 +7,8 @@ export function rememberVariables(job: string, revision: number, vars: Record<st
   store("sessionStorage", `variables ${job} ${revision}`, JSON.stringify(vars));
 }
 
-export function variablesOf({ job }: JobDescription): Record<string, string> {
-  return JSON.parse(stored("sessionStorage", `variables ${job?.id} ${job?.revision}`) ?? "{}");
+export function variablesOf({ job, vars }: JobDescription): Record<string, string> {
+  return { ...vars, ...JSON.parse(stored("sessionStorage", `variables ${job?.id} ${job?.revision}`) ?? "{}") };
 }
 
 /** The editor's Variables field for a job: a line for each variable, with its value if that is known. */

@@ -36,6 +36,7 @@ fn place(index: u32, parallelism: u32, incarnation: u64) -> SubtaskContext {
         last: Default::default(),
         keeps_errors: false,
         retained: 1,
+        debloat_target_ms: 0,
         bridges: Default::default(),
         stall_reasons: Default::default(),
     }
