@@ -1,10 +1,12 @@
 //! Routine operations are not failures, and do not wait for the job's whole state: SIGTERM, drain, rescale.
 
-use ef_tests::cluster::{ClusterProcessId, StateLocation, TestClusterOptions};
+use ef_tests::cluster::{ClusterProcessId, StateLocation, TestCluster, TestClusterOptions};
 use ef_tests::s3::TestS3Server;
 use ef_tests::seed::seed;
-use ef_tests::wait::PATIENCE;
+use ef_tests::servers::http::{MockHttpResponse, MockHttpServer};
+use ef_tests::wait::{self, PATIENCE};
 use ef_tests::workload_fixture::WorkloadFixture;
+use std::time::Duration;
 
 const NO_RESTARTS: &str = "SET 'restart-strategy.type' = 'none';";
 
@@ -78,4 +80,27 @@ fn repeated_start_from_a_savepoint_is_refused() {
     assert!(namesake.stderr.contains(&format!("--replace {}", job.id)), "{}", namesake.stderr);
     job.feed(2);
     job.finish();
+}
+
+/// Without buffer debloating, the first checkpoint would wait for megabytes of rows, which takes this sink an hour.
+#[test]
+fn checkpoints_and_a_rescale_pass_behind_a_slow_sink() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let cluster = TestCluster::start(work.path(), TestClusterOptions::patient(2));
+    let service = MockHttpServer::start(|_, _| {
+        wait::lasting(Duration::from_millis(30));
+        Some(MockHttpResponse::new(200, ""))
+    });
+    let sql = format!(
+        "SET 'execution.checkpointing.interval' = '200 ms';
+         CREATE TABLE numbers (k INT, pt AS PROCTIME()) WITH ('connector' = 'datagen', 'rows-per-second' = '100000');
+         CREATE TABLE hook (k INT, n BIGINT) WITH ('connector' = 'http', 'url' = '{}', 'format' = 'json', 'sink.batch.max-rows' = '1');
+         INSERT INTO hook SELECT k, COUNT(*) OVER (PARTITION BY k ORDER BY pt ROWS UNBOUNDED PRECEDING) FROM numbers;",
+        service.url()
+    );
+    let job = cluster.submit("slow", &sql, &["-p", "3"]);
+    cluster.wait_checkpoint(&job, 3);
+    cluster.efctl(&["rescale", &job, "-p", "4"]).success();
+    cluster.wait_job(&job, "the new parallelism", PATIENCE, |row| row["state"] == "RUNNING" && row["parallelism"] == 4);
+    assert!(service.requests().len() > 10);
 }

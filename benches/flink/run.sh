@@ -2,7 +2,8 @@
 # Runs a file of SQL with config.yaml in Apache Flink, and prints one line of figures.
 # Usage: run.sh FILE [NAME=VALUE]…: ${NAME} in the file becomes VALUE. The last statement is the job; its input is there, and it
 # ends where the input ended when it began. With BOOTSTRAP and IN_TOPIC the rows are those of the topic, else ROWS says how many.
-# Needs Java 17 and, for the first run, Maven. JAVA_OPTS wins over the options here.
+# Needs Java 17 and, for the first run, Maven. JAVA_OPTS wins over the options here, and FLINK_CONF_DIR names another
+# folder for config.yaml.
 set -eu
 
 if [ $# = 0 ]; then
@@ -22,7 +23,7 @@ scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 # shellcheck disable=SC2086 # several options
 "$java" -Xms2g -Xmx2g -XX:+UseParallelGC -Djava.io.tmpdir="$scratch" -Dorg.slf4j.simpleLogger.defaultLogLevel=error \
-	${JAVA_OPTS:-} -cp "$built/bench.jar:$built/lib/*" edgeflow.bench.Main "$here" "$@" &
+	${JAVA_OPTS:-} -cp "$built/bench.jar:$built/lib/*" edgeflow.bench.Main "${FLINK_CONF_DIR:-$here}" "$@" &
 pid=$!
 trap 'kill "$pid"; wait "$pid" || exit 1' INT TERM
 wait "$pid"

@@ -9,7 +9,7 @@ use crate::cluster_limit::ClusterPermit;
 use crate::ctl::EfctlClient;
 use crate::process::{TestHost, TestProcess, binary};
 use crate::proxy::LinkProxy;
-use crate::s3::{BUCKET, TestS3Server};
+use crate::s3::{ACCESS_KEY, BUCKET, SECRET_KEY, TestS3Server};
 use crate::servers::ports;
 use crate::wait::PATIENCE;
 use crate::workload_fixture::placement;
@@ -42,8 +42,11 @@ impl StateLocation {
     /// Stores state under `prefix` in the server's bucket. The job's SQL also needs [`TestS3Server::options`].
     pub fn in_s3(server: &TestS3Server, prefix: &str) -> StateLocation {
         let mut environment = server.environment().map(|(key, value)| (key.to_string(), value.to_string())).to_vec();
-        // A coordinator lists the store at its first start, before any job has named the endpoint.
-        environment.push(("AWS_ENDPOINT".into(), format!("http://{}", server.address())));
+        // A coordinator lists the store at its first start, before any job has named the endpoint and the keys.
+        let endpoint = format!("http://{}", server.address());
+        let own =
+            [("AWS_ENDPOINT", &*endpoint), ("AWS_ACCESS_KEY_ID", ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", SECRET_KEY)];
+        environment.extend(own.map(|(key, value)| (key.to_string(), value.to_string())));
         StateLocation::S3 { url: format!("s3://{BUCKET}/{prefix}"), environment, files: server.file(prefix) }
     }
 

@@ -2,6 +2,7 @@
 //! be cut, and its own input rows, which it reads from files in `in`.
 
 pub mod clock;
+pub mod cold_stores;
 pub mod factories;
 pub mod faults;
 mod image;
@@ -27,7 +28,8 @@ const TAIL_LINES: usize = 40;
 pub struct ServeProcess {
     pub ctl: EfctlClient,
     pub address: SocketAddr,
-    flags: Vec<String>,
+    /// Flags for the next start.
+    pub flags: Vec<String>,
     /// Environment variables for the next start.
     pub environment: Vec<(String, String)>,
     process: Option<TestProcess>,

@@ -15,7 +15,8 @@ use std::time::Duration;
 #[track_caller]
 pub fn binary(name: &str) -> PathBuf {
     let tests = std::env::current_exe().expect("a running test has a path");
-    let release = tests.parent().and_then(Path::parent).expect("target/<profile>/deps/<test>");
+    // Tests are in `deps`; benchmarks are beside the binaries.
+    let release = tests.ancestors().skip(1).find(|directory| !directory.ends_with("deps")).expect("target/<profile>");
     let path = release.join(name);
     assert!(path.exists(), "{} is missing: run the tests by `make test`, which builds it first", path.display());
     path

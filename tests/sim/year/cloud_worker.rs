@@ -3,15 +3,15 @@
 //! may delete.
 
 use super::totals::SimWindowTotals;
-use super::world::YearInjectedBug;
+use super::world::{SimSiteRecord, YearInjectedBug};
 use ef_proto::connector::SourceConnector;
 use ef_proto::counters::Counter;
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
 use ef_proto::plan::{AggregationPhase, OperatorKind, Plan};
-use ef_proto::rpc::{self, DeployRequest, SubtaskLoad, WorkerLoad};
+use ef_proto::rpc::{self, DeployRequest, SiteAbsence, SiteRewind, SubtaskLoad, WorkerLoad};
 use ef_worker::connector::PollResult;
 use ef_worker::connector::bridge_rules::above::{
-    BridgeReceiver, Event, SiteCursor, SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks, next,
+    BridgeReceiver, Event, LogRewrite, ReplayFilter, SiteCursor, SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks, next,
 };
 use ef_worker::connector::bridge_rules::below::SiteEventTime;
 use ef_worker::time::{WatermarkChange, WatermarkMerger};
@@ -26,6 +26,7 @@ struct CloudSourceState {
     cursors: BTreeMap<String, SiteCursor>,
     lanes: BTreeMap<String, SiteTimeSnapshot>,
     settles_ms: Option<i64>,
+    replays: BTreeMap<String, ReplayFilter>,
 }
 
 /// The state of the simulated cloud's job at one checkpoint. Each operator's state blob only points into this snapshot,
@@ -52,6 +53,9 @@ pub struct SimBridgeSource {
     pub watermark: i64,
     pub is_idle: bool,
     last: String,
+    replays: BTreeMap<String, ReplayFilter>,
+    /// The latest notice about a site that has lost state.
+    rewind: Option<SiteAbsence>,
     rows: u64,
 }
 
@@ -118,8 +122,10 @@ impl SimCloudDeployment {
             let OperatorKind::Source(source) = &op.kind else { continue };
             let SourceConnector::Bridge(options) = &source.connector else { continue };
             let position = blob(op.id).and_then(|(epoch, id)| snapshots.get(&epoch)?.sources.get(&id)).cloned();
-            let (cursors, kept, settles_ms) = match position {
-                Some(CloudSourceState { cursors, lanes, settles_ms }) => (cursors, Some(lanes), settles_ms),
+            let (cursors, kept, settles_ms, replays) = match position {
+                Some(CloudSourceState { cursors, lanes, settles_ms, replays }) => {
+                    (cursors, Some(lanes), settles_ms, replays)
+                }
                 None => Default::default(),
             };
             let receiver = BridgeReceiver::new(cursors, options.on_gap, deployment.incarnation.0);
@@ -128,7 +134,10 @@ impl SimCloudDeployment {
             if let Some(settles_ms) = settles_ms {
                 lanes.settle_at(settles_ms, now);
             }
+            lanes.limit_past(if bug == YearInjectedBug::WaitsForThePast { Some(0) } else { options.max_behind_ms });
             sources.push(SimBridgeSource {
+                replays,
+                rewind: None,
                 operator: op.id,
                 receiver,
                 lanes,
@@ -163,7 +172,12 @@ impl SimCloudDeployment {
                 cursors.values_mut().for_each(|cursor| cursor.given_up.retain(|read| read.next > cursor.read.next));
             }
             let lanes = source.lanes.kept().map(|(site, lane)| (site.clone(), lane)).collect();
-            let position = CloudSourceState { cursors, lanes, settles_ms: source.lanes.settles_ms(now) };
+            let position = CloudSourceState {
+                cursors,
+                lanes,
+                settles_ms: source.lanes.settles_ms(now),
+                replays: source.replays.clone(),
+            };
             (source.operator, position)
         };
         let sources = self.sources.iter_mut().map(position).collect();
@@ -203,6 +217,11 @@ impl SimCloudDeployment {
     /// Selects the site whose rows a source reads next, and opens its partition if needed.
     pub fn turn(&mut self, at: usize, now: i64, totals: &mut SimWindowTotals) -> Option<String> {
         let source = &mut self.sources[at];
+        for (site, rewrite) in source.receiver.take_rewrites() {
+            let arrived_ms = source.replays.get_mut(site).and_then(ReplayFilter::rewind);
+            let rewind = Some(SiteRewind { is_new_disk: rewrite == LogRewrite::New, arrived_ms });
+            source.rewind = Some(SiteAbsence { site: site.clone(), since_ms: now, rewind, ..SiteAbsence::default() });
+        }
         let site = next(&source.receiver, &source.lanes, &source.marks, &source.last)?.clone();
         source.last.clone_from(&site);
         if source.lanes.number(&site).is_none() {
@@ -211,6 +230,17 @@ impl SimCloudDeployment {
             self.listen(at, totals);
         }
         Some(site)
+    }
+
+    /// Passes a record through its site's filter of repeated rows. The record's number stands for the hash of its row.
+    pub fn is_repeat(&mut self, at: usize, site: &str, number: usize, record: &SimSiteRecord) -> bool {
+        let filter = self.sources[at].replays.entry(site.into()).or_default();
+        let is_repeat = record.is_row && filter.is_repeat(record.time_ms, number as u32);
+        let until_ms = filter.pass(record.says.watermark.map(|watermark| watermark - 1));
+        if record.is_row && !is_repeat && Some(record.time_ms) > until_ms {
+            filter.remember([(record.time_ms, number as u32)].into_iter(), 8, None);
+        }
+        is_repeat && self.bug != YearInjectedBug::CountsRepeats
     }
 
     /// Records that rows of a site were read, and the event time that the site reported after them.
@@ -288,6 +318,7 @@ impl SimCloudDeployment {
             said.idle = source.is_idle;
             said.waits_for = source.lanes.waits_for();
             said.absent = source.lanes.absent(now);
+            said.absent.extend(source.rewind.clone());
             said.counts[Counter::LostRows] = source.receiver.lost();
             subtasks.push(said);
         }

@@ -22,7 +22,10 @@ pub struct SimCloudBackup {
 impl SimFleet {
     pub fn begin(&mut self, number: usize, fault: YearFault) -> YearCheckResult {
         let YearFault { site, what, lasts_ms, .. } = fault;
-        let is_of_site = !matches!(what, YearFaultKind::NewText | YearFaultKind::OldCloud | YearFaultKind::Restart);
+        let is_of_site = !matches!(
+            what,
+            YearFaultKind::NewText | YearFaultKind::OldCloud | YearFaultKind::Restart | YearFaultKind::RegionOffline
+        );
         if is_of_site && self.places[site].is_gone {
             return Ok(());
         }
@@ -51,7 +54,12 @@ impl SimFleet {
                 place.revision = 0;
                 return Ok(());
             }
-            YearFaultKind::OldDisk => {
+            YearFaultKind::PastClock if self.places[site].machines[0].watermark == i64::MIN => {
+                self.places[site].is_in_1970 = true
+            }
+            YearFaultKind::PastClock => return Ok(()),
+            YearFaultKind::RegionOffline => self.cut_region(),
+            YearFaultKind::OldDisk | YearFaultKind::Replay => {
                 let place = &mut self.places[site];
                 place.image = Some(place.machines[place.at].copy());
             }
@@ -127,8 +135,22 @@ impl SimFleet {
                 place.machines.iter_mut().for_each(SimSiteMachine::clean);
                 Ok(())
             }
-            YearFaultKind::OldDisk => {
+            YearFaultKind::PastClock => {
+                place.is_in_1970 = false;
+                self.work(site)
+            }
+            YearFaultKind::RegionOffline => {
+                self.region.cuts -= 1;
+                (0..SITES).try_for_each(|site| self.dial(site))
+            }
+            YearFaultKind::OldDisk | YearFaultKind::Replay => {
                 let Some(image) = place.image.take().filter(|_| place.machines.len() == 1) else { return Ok(()) };
+                if what == YearFaultKind::Replay {
+                    for input in place.machines[0].input_since(&image).into_iter().rev() {
+                        self.records[input.record].is_replayed = true;
+                        place.broker.push_front((0, input));
+                    }
+                }
                 self.hang_up(site);
                 self.places[site].machines[0] = image;
                 self.start_machine(site, 0);
@@ -154,6 +176,10 @@ impl SimFleet {
     }
 
     fn delete(&mut self, site: usize) -> YearCheckResult {
+        if self.places[site].is_below_region() {
+            self.report_region();
+            return self.serve();
+        }
         let request = DeleteSiteRequest { site: self.places[site].name.clone(), dry_run: false };
         match self.cloud.ask(LeaderRequest::DeleteSite(request), self.now) {
             Ok(LeaderResponse::Site(_)) => self.serve(),
@@ -170,6 +196,7 @@ impl SimFleet {
         self.backups.retain(|_, other| other.at_ms <= at_ms);
         self.end_calls();
         self.places.iter_mut().for_each(|place| place.link = None);
+        self.region.link = None;
         (self.above, self.snapshots, self.text) = (None, snapshots, text);
         self.cloud.restore(&cloud, self.now);
         self.calm_from = self.scene + CHANGES;

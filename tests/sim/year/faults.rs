@@ -23,6 +23,12 @@ pub enum YearFaultKind {
     NewDisk,
     /// The site's disk is copied, and restored from that copy at the end of the fault.
     OldDisk,
+    /// Like `OldDisk`, but the site can read its input again, as from files, and so repeats rows and open windows.
+    Replay,
+    /// The site's clock starts in 1970, if it has had no rows yet. It reads rows without a pause.
+    PastClock,
+    /// The link between the regional site and the cloud is cut.
+    RegionOffline,
     /// The site's disk is cloned to a second machine, and the two connect to the cloud in turn until one is detected and removed.
     TwoDisks,
     /// The site's clock is off by this many milliseconds.
@@ -102,6 +108,21 @@ pub fn draw(seed: u64) -> YearScenario {
         for site in (0..SITES).filter(|site| region_of(*site) == REGIONS.len() - 2) {
             let lasts_ms = while_(chance, 5);
             faults.push(YearFault { at_ms: at_ms + while_(chance, 5), site, what: YearFaultKind::Gone, lasts_ms });
+        }
+    }
+    for (what, most, days) in
+        [(YearFaultKind::Replay, 8, 30), (YearFaultKind::RegionOffline, 4, 5), (YearFaultKind::PastClock, 2, 30)]
+    {
+        for _ in 0..chance.random_range(most / 2..=most) {
+            let (at_ms, site) = match what {
+                // Only the busy sites are likely to have rows to repeat.
+                YearFaultKind::Replay => {
+                    (chance.random_range(DAY_MS..YEAR_DAYS * DAY_MS), chance.random_range(0..5) * SITES / 5)
+                }
+                YearFaultKind::PastClock => (chance.random_range(DAY_MS..10 * DAY_MS), chance.random_range(0..SITES)),
+                _ => (chance.random_range(DAY_MS..YEAR_DAYS * DAY_MS), 0),
+            };
+            faults.push(YearFault { at_ms, site, what, lasts_ms: DAY_MS + while_(chance, days) });
         }
     }
     faults.sort_by_key(|fault| fault.at_ms);

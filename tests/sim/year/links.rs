@@ -42,6 +42,12 @@ impl SimFleet {
         if place.link.is_some() || place.cuts > 0 || place.is_gone {
             return Ok(());
         }
+        if place.is_below_region() {
+            let Some((link, told)) = self.dial_region() else { return Ok(()) };
+            self.places[site].link = Some(SimSiteConnection { link, told, call: None });
+            self.hear(site)?;
+            return self.call(site);
+        }
         let (link, told) = SiteChannel::new();
         let machine = &place.machines[place.at];
         let hello = SiteHello {
@@ -87,10 +93,10 @@ impl SimFleet {
         place.machines[machine].start("s", &place.name, start);
     }
 
-    /// Sends the site's status report, with the stall reason that the site determines itself.
-    pub fn say(&mut self, site: usize) {
+    /// The site's report on its job, with the stall reason that the site determines itself.
+    pub fn job_report(&self, site: usize) -> Option<SiteJob> {
         let place = &self.places[site];
-        let (Some(linked), Some(job)) = (&place.link, self.cloud.job()) else { return };
+        let job = self.cloud.job().filter(|_| place.revision > 0)?;
         let reason = place.stall.as_ref().and_then(|(since_ms, what)| {
             let above = self.above.as_ref()?;
             let operator = above.sources.first()?.operator;
@@ -100,15 +106,24 @@ impl SimFleet {
             load.obstacle = Some(SubtaskStall { is_state_store: false, kind, what, since_ms });
             stall::obstacle(&above.plan, &[&load], self.now.max(since_ms + 10_000))
         });
-        let said = SiteJob {
+        Some(SiteJob {
             job: job.id.0.clone(),
             revision: place.revision,
             state: "RUNNING".into(),
             waits: reason.as_ref().map_or(String::new(), |reason| reason.kind.name().into()),
             reason: reason.map_or(String::new(), |reason| reason.text),
             ..SiteJob::default()
-        };
-        let state = SiteState { jobs: if place.revision > 0 { vec![said] } else { vec![] }, ..SiteState::default() };
+        })
+    }
+
+    /// Sends the site's status report.
+    pub fn say(&mut self, site: usize) {
+        let place = &self.places[site];
+        if place.is_below_region() {
+            return self.report_region();
+        }
+        let Some(linked) = &place.link else { return };
+        let state = SiteState { jobs: self.job_report(site).into_iter().collect(), ..SiteState::default() };
         let asked = LeaderRequest::SiteState { site: place.name.clone(), link: linked.link.clone(), state };
         if let Err(error) = self.cloud.ask(asked, self.now) {
             self.note(Some(site), format!("is not heard: {error}"));
@@ -118,6 +133,9 @@ impl SimFleet {
     pub fn hang_up(&mut self, site: usize) {
         self.end_call(site);
         if let Some(SimSiteConnection { link, .. }) = self.places[site].link.take() {
+            if self.places[site].is_below_region() {
+                return self.report_region();
+            }
             let site = self.places[site].name.clone();
             // Ignore errors: the cloud may have noticed the disconnect first.
             let _ = self.cloud.ask(LeaderRequest::SiteLost { site, link }, self.now);
@@ -252,8 +270,9 @@ impl SimFleet {
             let what = format!("plant-{site}: {rows} rows are declared lost, and {} are", records.len());
             self.wrong(Some(site), what)?;
         }
-        let known =
-            records.iter().filter(|record| self.totals.fates.get(**record).copied().flatten().is_some()).count();
+        // The log of a restored site has rows that came from its earlier log.
+        let first_time = records.iter().filter(|record| !self.records[**record].is_replayed);
+        let known = first_time.filter(|record| self.totals.fates.get(**record).copied().flatten().is_some()).count();
         if known > 0 {
             self.wrong(Some(site), format!("plant-{site}: {known} rows that have come are declared lost"))?;
         }

@@ -119,6 +119,15 @@ impl SimSiteMachine {
         machine
     }
 
+    /// The input that this machine has accepted and that `image`, an earlier copy of it, has not read, in order.
+    pub fn input_since(&self, image: &SimSiteMachine) -> Vec<SimSiteInput> {
+        let common = self.log.iter().zip(&image.log).take_while(|(own, other)| own == other).count();
+        let rows = (common..self.log.len()).filter(|at| !self.silent.contains(&(*at as u64)));
+        rows.map(|at| SimSiteInput { record: self.log[at], bytes: self.sizes[at] })
+            .chain(self.inbox.iter().copied())
+            .collect()
+    }
+
     /// Starts the site's processes with a new boot id.
     pub fn boot(&mut self, chance: u64) {
         (self.before, self.boot) = (self.boot, chance);

@@ -1,5 +1,5 @@
 //! Simulates a year of a fleet in a few seconds: two hundred sites that are offline for weeks, with full, replaced and
-//! cloned disks and wrong clocks; new revisions, deleted sites, and a cloud that is restored from a backup. It runs the
+//! cloned disks and wrong clocks, a quarter of them below a regional site; new revisions, deleted sites, and a cloud that is restored from a backup. It runs the
 //! product's real logic: coordinator, planner, both ends of the bridges, watermarks, disk budgets, and stall reasons.
 //!
 //! After each day, nothing may wait for a site that is gone, and a stalled job must name the site that it waits for. In
@@ -15,6 +15,7 @@ mod faults;
 mod invariants;
 mod links;
 mod machine;
+mod regional;
 mod revisions;
 mod site_work;
 mod totals;
@@ -175,4 +176,14 @@ fn rows_of_copied_disks_that_are_asked_for_again_are_found() {
         &[(3, 0, YearFaultKind::TwoDisks, 10)],
         "rows that have come are declared lost",
     );
+}
+
+#[test]
+fn rows_of_a_restored_site_that_count_twice_are_found() {
+    is_found(YearInjectedBug::CountsRepeats, &[(3, 0, YearFaultKind::Replay, 10)], "a row comes again");
+}
+
+#[test]
+fn clock_in_1970_that_stops_all_totals_is_found() {
+    is_found(YearInjectedBug::WaitsForThePast, &[(3, 7, YearFaultKind::PastClock, 10)], "and nobody is away");
 }

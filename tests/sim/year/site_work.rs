@@ -2,7 +2,7 @@
 
 use super::machine::{SimSiteInput, SimSiteMachine};
 use super::revisions::WINDOW_MS;
-use super::world::{SITES, SimFleet, SimSiteRecord, YearCheckResult, YearInjectedBug};
+use super::world::{SITES, START_MS, SimFleet, SimSiteRecord, YearCheckResult, YearInjectedBug};
 use ef_worker::connector::bridge_rules::below::{self, SiteEventTime};
 use rand::Rng;
 use std::collections::VecDeque;
@@ -44,7 +44,7 @@ impl SimFleet {
         sites.dedup();
         for site in sites {
             let rows = chance.random_range(1..=2);
-            if !self.places[site].is_gone && !self.is_over {
+            if !self.places[site].is_gone && !self.places[site].is_in_1970 && !self.is_over {
                 self.measure(site, rows);
             }
         }
@@ -54,6 +54,9 @@ impl SimFleet {
     /// Runs the sites that have input to read or a stall to recover from.
     pub fn work_on(&mut self) -> YearCheckResult {
         for site in 0..SITES {
+            if self.places[site].is_in_1970 && !self.places[site].is_gone {
+                self.measure(site, 1);
+            }
             let place = &self.places[site];
             let waits =
                 !place.broker.is_empty() || place.machines.iter().any(SimSiteMachine::waits) || place.stall.is_some();
@@ -67,19 +70,27 @@ impl SimFleet {
     /// Adds new rows to the simulated MQTT broker of each of the site's machines.
     fn measure(&mut self, site: usize, rows: u64) {
         let place = &mut self.places[site];
-        let clock_ms = self.now as i64 + place.clock_ms;
+        let clock_ms = self.now as i64 + if place.is_in_1970 { -(START_MS as i64) } else { place.clock_ms };
         if place.clock_ms > 0 {
             self.ahead_ms = self.ahead_ms.max(clock_ms + WINDOW_MS);
         }
         // Rows may be late if the site's clock is behind, or if it has a cloned machine: the watermark does not wait
         // for a second machine with the same site name.
-        let may_be_late = place.clock_ms < 0 || place.machines.len() > 1;
+        let may_be_late = place.clock_ms < 0 || place.is_in_1970 || place.machines.len() > 1;
         for machine in 0..place.machines.len() {
             for row in 0..rows as i64 {
                 let time_ms = clock_ms + row * 600_000;
                 let says = SiteEventTime { watermark: Some(time_ms), idle: false };
-                self.records.push(SimSiteRecord { is_row: true, time_ms, says, scene: self.scene, may_be_late });
-                let input = SimSiteInput { record: self.records.len() - 1, bytes: MB };
+                self.records.push(SimSiteRecord {
+                    is_row: true,
+                    time_ms,
+                    says,
+                    scene: self.scene,
+                    may_be_late,
+                    is_replayed: false,
+                });
+                let input =
+                    SimSiteInput { record: self.records.len() - 1, bytes: if place.is_in_1970 { MB / 64 } else { MB } };
                 place.broker.push_back((machine, input));
             }
         }
@@ -111,9 +122,16 @@ impl SimFleet {
                 let mut is_done = works && waiting.is_empty();
                 if is_done {
                     let watermark = Some(machine.watermark).filter(|watermark| *watermark != i64::MIN);
-                    let says = SiteEventTime { watermark, idle: true };
+                    let says = SiteEventTime { watermark, idle: !place.is_in_1970 };
                     let (time_ms, scene) = (machine.watermark, self.scene);
-                    self.records.push(SimSiteRecord { is_row: false, time_ms, says, scene, may_be_late: false });
+                    self.records.push(SimSiteRecord {
+                        is_row: false,
+                        time_ms,
+                        says,
+                        scene,
+                        may_be_late: false,
+                        is_replayed: false,
+                    });
                     is_done = machine.write_time(self.records.len() - 1);
                 }
                 let has_room = machine.checkpoint();

@@ -7,6 +7,7 @@ use super::events::SimCloudBackup;
 use super::faults::{DAY_MS, YearScenario};
 use super::links::{SimBridgeMessage, SimSiteConnection};
 use super::machine::{SimSiteInput, SimSiteMachine};
+use super::regional::{BELOW_REGION, REGION, SimRegionalSite};
 use super::revisions::{self, REGIONS, region_of};
 use super::totals::{SimRowOutcome, SimWindowTotals};
 use ef_coordinator::leader::{LeaderRequest, rules};
@@ -55,6 +56,10 @@ pub enum YearInjectedBug {
     /// A deliberate bug: the cloud forgets how far it has read a site's rows when a cloned or restored disk resumes at
     /// the same sequence number.
     ForgetsCopies,
+    /// A deliberate bug: the cloud accepts the rows that a restored site sends again.
+    CountsRepeats,
+    /// A deliberate bug: the watermark waits for a site whose clock is in 1970.
+    WaitsForThePast,
 }
 
 /// A record that a simulated edge site logs and sends to the cloud: a row, or only a watermark.
@@ -68,6 +73,8 @@ pub struct SimSiteRecord {
     /// Whether the row may be late even if the watermark waits for all sites: it waited for disk space, its site's
     /// clock was behind, or two machines had the site's name.
     pub may_be_late: bool,
+    /// Whether its site has read it again after a restore.
+    pub is_replayed: bool,
 }
 
 /// An edge site in the year-long fleet simulation.
@@ -83,6 +90,7 @@ pub struct SimSite {
     pub is_gone: bool,
     pub is_deleted: bool,
     pub clock_ms: i64,
+    pub is_in_1970: bool,
     /// The job revision that the site runs.
     pub revision: u32,
     /// Generated input that is still at the broker, with the index of its machine.
@@ -95,6 +103,10 @@ pub struct SimSite {
 }
 
 impl SimSite {
+    pub fn is_below_region(&self) -> bool {
+        self.region == BELOW_REGION
+    }
+
     pub fn is_connected(&self) -> bool {
         self.link.is_some()
     }
@@ -114,6 +126,8 @@ pub struct YearStats {
     pub late: u64,
     pub lost: u64,
     pub dropped: u64,
+    /// Rows that the cloud has recognised as repeats.
+    pub repeats: u64,
     pub scenes: u64,
     pub stands: u64,
     pub texts: u64,
@@ -134,6 +148,7 @@ pub struct SimFleet {
     pub streams: BTreeMap<usize, usize>,
     pub snapshots: CloudSnapshotsByEpoch,
     pub places: Vec<SimSite>,
+    pub region: SimRegionalSite,
     pub records: Vec<SimSiteRecord>,
     pub totals: SimWindowTotals,
     pub calls: BTreeMap<u64, usize>,
@@ -165,7 +180,7 @@ impl SimFleet {
             let total = [24, 32, 48, 300][site % 4] * MB;
             let region = region_of(site);
             SimSite {
-                name: format!("plant-{site}"),
+                name: if region == BELOW_REGION { format!("{REGION}/plant-{site}") } else { format!("plant-{site}") },
                 region,
                 machines: vec![SimSiteMachine::new(total, region == 1, bug)],
                 at: 0,
@@ -174,6 +189,7 @@ impl SimFleet {
                 is_gone: false,
                 is_deleted: false,
                 clock_ms: 0,
+                is_in_1970: false,
                 revision: 0,
                 broker: VecDeque::new(),
                 stall: None,
@@ -192,6 +208,7 @@ impl SimFleet {
             streams: BTreeMap::new(),
             snapshots: CloudSnapshotsByEpoch::new(),
             places,
+            region: SimRegionalSite::default(),
             records: Vec::new(),
             totals: SimWindowTotals::default(),
             calls: BTreeMap::new(),
@@ -438,17 +455,31 @@ impl SimFleet {
                 let Some((chunk, _, taken)) = above.sources[at].receiver.take(&site) else { continue };
                 let number = u64::from_le_bytes(chunk.bytes[..].try_into().expect("eight bytes")) as usize;
                 let record = self.records[number];
-                let fate = record.is_row.then(|| self.totals.add(number, record.time_ms));
+                let is_repeat = above.is_repeat(at, &site, number, &record);
+                let fate = (record.is_row && !is_repeat).then(|| self.totals.add(number, record.time_ms));
                 above.late += u64::from(fate == Some(Ok(SimRowOutcome::Late)));
                 above.hear(at, &site, (u64::from(record.is_row), record.says), now, &mut self.totals);
                 self.answer([taken])?;
                 self.deliver()?;
                 if let Some(fate) = fate {
                     self.check_fate(&site, &record, fate)?;
+                } else if is_repeat {
+                    self.check_repeat(&site, number, &record)?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// A row that is dropped as a repeat must have arrived before, or be out of order, which the event about the restore
+    /// declares as a loss.
+    fn check_repeat(&mut self, site: &str, number: usize, record: &SimSiteRecord) -> YearCheckResult {
+        self.stats.repeats += 1;
+        if self.totals.lose(number).is_err() || record.may_be_late || record.time_ms <= self.ahead_ms {
+            return Ok(());
+        }
+        let at = self.places.iter().position(|place| place.name == site);
+        self.wrong(at, format!("{site}: a new row is dropped as a repeat"))
     }
 
     fn check_fate(
@@ -460,6 +491,8 @@ impl SimFleet {
         self.stats.rows += 1;
         let waits = self.holds && !record.may_be_late && record.time_ms > self.ahead_ms;
         let what = match fate {
+            // The restored site has a row again that it had been unable to send.
+            Err(SimRowOutcome::Lost) if record.is_replayed => return Ok(()),
             Err(before) => format!("{site}: a row comes again, which was {before:?}"),
             Ok(SimRowOutcome::Late) if waits => {
                 format!("{site}: a row is late, though event time waits for every site")

@@ -30,7 +30,6 @@ use ef_proto::rpc::{self, AgentCommand, DeployRequest, SubtaskLoad, WorkerHello,
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

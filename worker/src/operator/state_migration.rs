@@ -4,7 +4,7 @@ use super::accumulate::AccumulatorMigration;
 use super::session;
 use super::window_aggregate::ROWS;
 use crate::error::{Error, Result};
-use ef_proto::plan::{AggregationPhase, OperatorKind, StateInheritance, WindowKind};
+use ef_proto::plan::{OperatorKind, StateInheritance, WindowKind};
 
 /// Rewrites an aggregate's stored state into the format that it needs after the job's SQL was changed.
 pub struct StateMigration {

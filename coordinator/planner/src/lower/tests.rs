@@ -7,6 +7,7 @@ mod given;
 mod heirs;
 mod ids;
 mod parallelism;
+mod regional;
 mod rejected_rows;
 mod residency;
 mod site;

@@ -45,7 +45,8 @@ mod waiting;
 pub mod rules {
     pub mod above {
         pub use super::super::read_order::next;
-        pub use super::super::receiver::{Action, BridgeReceiver, Event, ReceivedChunk, SiteCursor};
+        pub use super::super::receiver::{Action, BridgeReceiver, Event, LogRewrite, ReceivedChunk, SiteCursor};
+        pub use super::super::replay::ReplayFilter;
         pub use super::super::site_watermarks::{SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks};
     }
     pub mod below {

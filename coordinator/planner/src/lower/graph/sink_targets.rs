@@ -5,7 +5,7 @@ use super::{GraphNode, OperatorGraph, OutputPort};
 use crate::text::error::PlannerError;
 use ef_proto::connector::SinkConnector;
 use ef_proto::expr::{Expr, ExprKind};
-use ef_proto::plan::{AggregateFunction, AggregationPhase, ColumnOrigin, OperatorKind};
+use ef_proto::plan::{AggregateFunction, ColumnOrigin, OperatorKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For each operator, the sink tables that its rows reach.

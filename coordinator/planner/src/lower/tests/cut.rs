@@ -47,7 +47,7 @@ pub fn halves(sql: &str) -> [Plan; 2] {
 }
 
 /// The names of a plan's operators, without Calcs.
-fn names(plan: &Plan) -> Vec<&str> {
+pub fn names(plan: &Plan) -> Vec<&str> {
     plan.operators.iter().map(|op| op.name.as_str()).filter(|name| *name != "Calc").collect()
 }
 
@@ -139,7 +139,7 @@ pub fn written(name: &str, place: &str) -> String {
 pub const GATEWAY: &str = ", 'tier' = 'gateway'";
 pub const KEYED: &str = ", 'tier' = 'gateway', 'site.key' = 'k'";
 const PLANT_A: &str = ", 'tier' = 'gateway', 'site.selector' = 'plant=a'";
-const REGIONAL: &str = ", 'tier' = 'regional'";
+pub const REGIONAL: &str = ", 'tier' = 'regional'";
 
 /// The SQL of a tumbling window over a test table.
 fn tumble(table: &str) -> String {
@@ -150,7 +150,7 @@ pub fn sums(table: &str) -> String {
     format!("SELECT k, SUM(v) FROM {} WHERE v > 1 GROUP BY k, window_start, window_end", tumble(table))
 }
 
-fn joined() -> String {
+pub fn joined() -> String {
     let side = |table: &str| format!("(SELECT k, v, window_start, window_end FROM {})", tumble(table));
     let on = "l.k = r.k AND l.window_start = r.window_start AND l.window_end = r.window_end";
     format!("SELECT l.k, r.v FROM {} AS l JOIN {} AS r ON {on}", side("g"), side("h"))

@@ -260,3 +260,34 @@ fn long_site_outage_is_one_event_per_outage() {
     let events: Vec<&str> = events.map(|event| event.message.as_str()).collect();
     assert!(events.len() == 1 && events[0].contains("it has sent 7 rows or partial results"), "{events:?}");
 }
+
+#[test]
+fn gateways_of_a_region_are_listed_with_the_status_that_it_relays() {
+    let mut cluster = ScriptedCluster::new();
+    let mut north = ScriptedSite::new("north", "regional", 1, 0);
+    north.dial(&mut cluster).expect("welcome");
+    let below = |name: &str| SiteBelow { name: name.into(), tier: "gateway".into(), ..SiteBelow::default() };
+    let status = |name: &str, state: &str| Site { name: name.into(), state: state.into(), ..Site::default() };
+    let state = SiteState {
+        tiers: vec!["gateway".into()],
+        below: Some(SitesBelow { sites: ["north/a", "north/b", "north/c"].map(below).to_vec() }),
+        statuses: vec![status("north/a", "CONNECTED"), status("north/b", "AWAY"), status("south/a", "CONNECTED")],
+        ..SiteState::default()
+    };
+    north.reports_event(&mut cluster, state).expect("heard");
+    let listed = |cluster: &mut ScriptedCluster| {
+        let lines: Vec<String> = sites(cluster).iter().map(|site| format!("{} {}", site.name, site.state)).collect();
+        lines.join(", ")
+    };
+    let connected = "north CONNECTED, north/a CONNECTED, north/b AWAY, north/c UNKNOWN";
+    assert_eq!(listed(&mut cluster), connected);
+    assert_eq!(sites(&mut cluster)[1].parent, "north");
+    let heartbeat = SiteState { is_heartbeat: true, ..SiteState::default() };
+    north.reports_event(&mut cluster, heartbeat.clone()).expect("heard");
+    cluster.now += 13_000;
+    assert_eq!(listed(&mut cluster), "north SILENT, north/a UNKNOWN, north/b UNKNOWN, north/c UNKNOWN");
+    north.reports_event(&mut cluster, heartbeat).expect("heard");
+    assert_eq!(listed(&mut cluster), connected);
+    north.hang_up(&mut cluster);
+    assert_eq!(listed(&mut cluster), "north AWAY, north/a UNKNOWN, north/b UNKNOWN, north/c UNKNOWN");
+}

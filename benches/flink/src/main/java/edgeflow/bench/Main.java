@@ -13,6 +13,7 @@ import org.apache.flink.configuration.CheckpointingOptions;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.GlobalConfiguration;
 import org.apache.flink.core.execution.JobClient;
+import org.apache.flink.core.fs.FileSystem;
 import org.apache.flink.table.api.EnvironmentSettings;
 import org.apache.flink.table.api.TableEnvironment;
 import org.apache.kafka.clients.admin.Admin;
@@ -36,8 +37,11 @@ public final class Main {
             sql = sql.replace("${" + parts[0] + "}", parts[1]);
         }
         Configuration config = GlobalConfiguration.loadConfiguration(home.toString());
-        String checkpoints = Files.createTempDirectory("checkpoints").toUri().toString();
-        config.set(CheckpointingOptions.CHECKPOINTS_DIRECTORY, checkpoints);
+        if (!config.contains(CheckpointingOptions.CHECKPOINTS_DIRECTORY)) {
+            String checkpoints = Files.createTempDirectory("checkpoints").toUri().toString();
+            config.set(CheckpointingOptions.CHECKPOINTS_DIRECTORY, checkpoints);
+        }
+        FileSystem.initialize(config, null);
 
         JobClient job = submit(config, sql);
         awaitRunning(job);
