@@ -337,7 +337,9 @@ fn job_with_oversized_batches_fails_and_its_neighbour_keeps_running() {
     };
     let neighbour = cluster.submit("neighbour", &sql(10, "v"), &[]);
     let whole_history = "LISTAGG(v) OVER (PARTITION BY k ORDER BY pt ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW)";
-    let greedy = cluster.submit("greedy", &sql(100_000, whole_history), &[]);
+    // With buffer debloating, a slow machine would read so few rows at once that their results fit.
+    let full_batches = "SET 'taskmanager.network.memory.buffer-debloat.enabled' = 'false';".to_string();
+    let greedy = cluster.submit("greedy", &(full_batches + &sql(100_000, whole_history)), &[]);
     let failed = cluster.wait_state(&greedy, "FAILED", PATIENCE).to_string();
     assert!(failed.contains("Over") && failed.contains("one batch of the operator's results"), "{failed}");
     let checkpoint = cluster.wait_checkpoint(&neighbour, 0)["last_checkpoint"].as_u64().expect("a number");

@@ -408,7 +408,7 @@ pub async fn replace(
         )));
     }
     let manifest = match (manifest, job.newest()) {
-        (None, Some(newest)) => Some(Arc::new(stores.manifest(&job.id, place, newest.epoch).await?)),
+        (None, Some(newest)) => Some(Arc::new(stores.manifest_or_later(&job.id, place, newest.epoch).await?)),
         (manifest, _) => manifest,
     };
     let mut lost = StateLossReport::default();

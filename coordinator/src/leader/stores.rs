@@ -135,6 +135,25 @@ impl CheckpointStores {
         Ok(manifests)
     }
 
+    /// Reads the manifest of a running job's checkpoint, or of a later one if that has replaced it in the meantime.
+    pub async fn manifest_or_later(
+        &self,
+        job: &JobId,
+        place: CheckpointLocation,
+        mut epoch: Epoch,
+    ) -> Result<Manifest> {
+        let manifests = self.job(job, place).await?;
+        loop {
+            match manifests.get(epoch).await {
+                Ok(manifest) => return Ok(manifest),
+                Err(error) => match manifests.list().await?.last() {
+                    Some(later) if error.code == ErrorCode::NotFound && *later > epoch => epoch = *later,
+                    _ => return Err(error),
+                },
+            }
+        }
+    }
+
     /// Fails if a location cannot store checkpoints safely. Each location is checked once.
     pub async fn check(&self, place: &CheckpointLocation) -> Result<()> {
         let shown = place.location.to_string();

@@ -52,13 +52,13 @@ pub fn sql(postgres: &PostgresDatabase, highest: &str) -> String {
              CREATE TABLE doors (door STRING, seq BIGINT)
              WITH ('connector' = 'filesystem', 'path' = 'in', 'format' = 'csv', 'source.monitor-interval' = '100 ms', 'tier' = 'device');
              CREATE TABLE alarms (kwh DOUBLE) WITH ('connector' = 'filesystem', 'path' = 'alarms', 'format' = 'json', 'tier' = 'gateway');
-             CREATE TABLE regional (s INT, n BIGINT, celsius BIGINT)
+             CREATE TABLE regional (s INT, n BIGINT, celsius BIGINT, lowest BIGINT)
              WITH ('connector' = 'filesystem', 'path' = 'totals', 'format' = 'json', 'tier' = 'regional');
              INSERT INTO alarms SELECT kwh FROM readings WHERE celsius > 8;
              INSERT INTO openings SELECT door, seq FROM doors;
              INSERT INTO rooms SELECT room, {second}, COUNT(*), COUNTER_INCREASE(kwh, ts), TIME_WEIGHTED_AVG(CAST(celsius AS DOUBLE), ts)
                FROM {windows} GROUP BY room, window_start, window_end;
-             INSERT INTO regional SELECT {second}, COUNT(*), SUM(celsius) FROM {windows} GROUP BY window_start, window_end;
+             INSERT INTO regional SELECT {second}, COUNT(*), SUM(celsius), MIN(celsius) FROM {windows} GROUP BY window_start, window_end;
              INSERT INTO totals SELECT {second}, COUNT(*), SUM(celsius), {highest} FROM {windows} GROUP BY window_start, window_end;"
         ),
     ]

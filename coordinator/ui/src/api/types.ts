@@ -235,6 +235,7 @@ export interface JobDescription {
   restored_from: string;
   backlog: Backlog | null;
   slowest: SlowestTask | null;
+  vars: Record<string, string>;
 }
 
 export interface JobEvent {
@@ -495,6 +496,7 @@ export interface Site {
   free_bytes: number;
   tiers: string[];
   below: SiteBelow[];
+  parent: string;
 }
 
 export interface SiteBelow {

@@ -66,7 +66,9 @@ export function SiteTable({ sites, pageRows }: { sites: SiteRow[]; pageRows?: nu
     const parent = parents.get(name);
     return parent && parent.length < name.length ? root(parent) : name;
   };
-  const unwell = new Set(sites.filter((site) => site.state !== "CONNECTED" || site.reason).map((site) => root(site.name)));
+  const unwell = new Set(
+    sites.filter((site) => site.state !== "CONNECTED" || site.reason).map((site) => root(site.name)),
+  );
   const isWell = (site: SiteRow): boolean => !unwell.has(root(site.name));
   const rows = [...sites.filter((site) => !isWell(site)), ...sites.filter(isWell)];
   const empty = (

@@ -340,14 +340,17 @@ impl SiteWatermarks {
     /// Decides from a site's next watermark whether its clock is far in the past. `lead_ms`: the job's highest watermark.
     fn check_clock(&mut self, site: &str, watermark: i64, has_backlog: bool, now_ms: i64, lead_ms: Option<i64>) {
         let Some(partition) = self.partitions.get_mut(site) else { return };
-        if Some(watermark) <= partition.kept.watermark {
+        if Some(watermark) < partition.kept.watermark {
             return;
         }
-        partition.age_ms = now_ms.saturating_sub(watermark).max(0).unsigned_abs();
+        if Some(watermark) > partition.kept.watermark {
+            partition.age_ms = now_ms.saturating_sub(watermark).max(0).unsigned_abs();
+        }
         let is_left = lead_ms.is_some_and(|lead_ms| self.past_limit.is_left_behind(watermark, lead_ms, now_ms));
-        if !is_left || has_backlog {
+        // One checkpoint of the site may send several chunks. Only the last shows its present event time.
+        if !is_left {
             partition.pace = EventTimePace::default();
-        } else if partition.pace.advance(watermark, now_ms) {
+        } else if !has_backlog && partition.pace.advance(watermark, now_ms) {
             partition.kept.slow_clock.get_or_insert(watermark);
         }
         if !self.past_limit.is_exceeded(watermark, now_ms) && partition.kept.slow_clock.take().is_some() {

@@ -44,11 +44,15 @@ pub struct EventTimePace {
     first: Option<(i64, i64)>,
     /// Number of later watermarks, all of which kept the pace.
     steady: u32,
+    last: Option<i64>,
 }
 
 impl EventTimePace {
-    /// Records a higher watermark, and returns whether event time has kept the pace of real time for long enough.
+    /// Records a watermark, and returns whether event time has kept the pace of real time for long enough.
     pub fn advance(&mut self, watermark: i64, now_ms: i64) -> bool {
+        if self.last.replace(watermark) == Some(watermark) {
+            return false;
+        }
         if let Some((first, first_ms)) = self.first {
             let (advanced_ms, passed_ms) = (watermark.saturating_sub(first), now_ms.saturating_sub(first_ms));
             if advanced_ms.abs_diff(passed_ms) <= (passed_ms / 2).max(JITTER_MS).unsigned_abs() {
@@ -56,7 +60,7 @@ impl EventTimePace {
                 return passed_ms >= STEADY_MS && self.steady >= STEADY_WATERMARKS;
             }
         }
-        *self = EventTimePace { first: Some((watermark, now_ms)), steady: 0 };
+        *self = EventTimePace { first: Some((watermark, now_ms)), steady: 0, ..*self };
         false
     }
 }
