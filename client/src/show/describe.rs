@@ -268,6 +268,7 @@ Tasks:
     #[test]
     fn job_description_shows_all_fields() {
         let description = JobDescription {
+            vars: Default::default(),
             job: Some(Job {
                 id: "pumps-1".into(),
                 name: "pumps".into(),

@@ -116,6 +116,7 @@ pub(super) fn echo(request: LeaderRequest) -> Result<LeaderResponse, Error> {
         LeaderRequest::DescribeWorker(r) => {
             LeaderResponse::WorkerDescription(WorkerDescription { worker: Some(worker(r.worker)), tasks: Vec::new() })
         }
+        LeaderRequest::DeleteWorker(r) => LeaderResponse::Worker(worker(r.worker)),
         LeaderRequest::CordonWorker(r) => LeaderResponse::Worker(worker(r.worker)),
         LeaderRequest::DrainWorker(r) => {
             LeaderResponse::DrainWorker(DrainWorkerResponse { worker: Some(worker(r.worker)), jobs: Vec::new() })
@@ -207,6 +208,8 @@ async fn every_method_forwards_to_the_leader_and_returns_its_response() {
     let r = DrainWorkerRequest { worker: "w".into(), dry_run: true };
     maps!(drain_worker(r.clone()) => LeaderRequest::DrainWorker(r), a if a.worker.is_some());
     maps!(cluster(ClusterRequest {}) => LeaderRequest::Cluster, a if a.term == 7);
+    let r = DeleteWorkerRequest { worker: "w".into(), dry_run: true };
+    maps!(delete_worker(r.clone()) => LeaderRequest::DeleteWorker(r), a if a.id == "w");
     let r = DeleteSiteRequest { site: "s".into(), dry_run: true };
     maps!(delete_site(r.clone()) => LeaderRequest::DeleteSite(r), a if a.name == "s");
     maps!(list_sites(ListSitesRequest {}) => LeaderRequest::ListSites, a if a.sites[0].name == "s");

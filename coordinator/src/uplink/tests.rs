@@ -145,13 +145,13 @@ async fn site_runs_the_jobs_of_its_parent_and_continues_without_it() {
         ..ParentFlags::default()
     };
     let (up, mut connected) = watch::channel(None);
-    let _running = start(settled(flags, directory.path()).await, &handle, clocks(), up);
+    let _running = start(settled(flags, directory.path()).await, &handle, clocks(), up, watch::Sender::new(None));
     let order = |body| Ok(SiteOrder { body: Some(body) });
     let hello = timeout(PATIENCE, heard.recv()).await.expect("in time");
     let Some(Report::Hello(hello)) = hello else { panic!("{hello:?}") };
     assert_eq!((hello.site.as_str(), hello.tier.as_str(), hello.boot), ("plant-a/line-3", "gateway", 7));
     orders
-        .send(order(Order::Welcome(SiteWelcome { report_interval_ms: 1_000, streams: 2 })))
+        .send(order(Order::Welcome(SiteWelcome { heartbeat_interval_ms: 0, report_interval_ms: 1_000, streams: 2 })))
         .await
         .expect("it listens");
     until(&mut connected, Option::is_some).await;
@@ -181,7 +181,7 @@ async fn site_runs_the_jobs_of_its_parent_and_continues_without_it() {
     let again = settled(ParentFlags::default(), directory.path()).await;
     assert_eq!((again.site.as_str(), again.labels["plant"].as_str()), ("plant-a/line-3", "a"));
     let (handle, mut given) = leader(true);
-    let _running = start(again, &handle, clocks(), watch::channel(None).0);
+    let _running = start(again, &handle, clocks(), watch::channel(None).0, watch::Sender::new(None));
     until(&mut given, |texts| *texts == ["INSERT"]).await;
 }
 

@@ -179,7 +179,7 @@ async fn a_dry_run_is_passed_on_to_the_coordinator() {
             .push(ef_proto::wire::generated::control::Savepoint { id: "sp-1".into(), ..Default::default() });
         world.sites.push(ef_proto::wire::generated::control::Site { name: "plant-a".into(), ..Default::default() });
     });
-    let commands: [(&str, &[&str]); 10] = [
+    let commands: [(&str, &[&str]); 11] = [
         ("delete_site", &["delete", "site", "plant-a"]),
         ("trigger_checkpoint", &["checkpoint", "pumps"]),
         ("create_savepoint", &["savepoint", "create", "pumps"]),

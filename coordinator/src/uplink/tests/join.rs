@@ -13,6 +13,7 @@ use ef_tls::{CertificateAuthority, MemberIdentity, MemberKeyPair, TlsFiles};
 async fn coordinator(directory: &Path) -> RunningCoordinator {
     let any = ([127, 0, 0, 1], 0).into();
     let options = CoordinatorOptions {
+        new_cluster: false,
         listen: any,
         http: Some(any),
         insecure: false,

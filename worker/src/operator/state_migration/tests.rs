@@ -7,6 +7,7 @@ use crate::operator::testing::*;
 use crate::operator::{StreamOperator, build};
 use crate::state::StateStoreKind;
 use ef_proto::ids::OperatorId;
+use ef_proto::plan::AggregationPhase;
 use ef_proto::plan::{AggregateCall, GroupAggregate, TimeDomain, WindowAggregate};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
 use rand::rngs::SmallRng;
