@@ -102,11 +102,12 @@ const COORDINATOR: &[(&str, &[&str])] = &[
     ("workers", &["access", "leader"]),
     ("api", &["access", "audit", "insight", "leader", "meta", "models", "security", "workers"]),
     ("models", &["leader", "uplink"]),
-    ("uplink", &["access", "leader", "meta", "planner", "security"]),
+    ("uplink", &["access", "insight", "leader", "meta", "planner", "security"]),
     ("flags", &["security", "uplink"]),
     ("file_log", &["log"]),
     ("device", &["file_log", "leader", "models", "uplink"]),
-    ("process", &["audit", "device", "flags", "leader", "models", "raft", "security", "api", "uplink"]),
+    ("first_start", &["manifests"]),
+    ("process", &["audit", "device", "first_start", "flags", "leader", "models", "raft", "security", "api", "uplink"]),
     ("cli", &["flags", "leader", "process"]),
 ];
 
@@ -128,6 +129,7 @@ const PLANNER: &[&str] = &[
 const COLUMNS: &[(&str, &[&str])] = &[
     ("error", &[]),
     ("frame", &["error"]),
+    ("debloat", &["frame"]),
     ("keys", &["error", "frame"]),
     ("time", &["error", "frame"]),
     ("module", &["error"]),

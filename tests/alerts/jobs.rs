@@ -88,7 +88,9 @@ fn job_faults_fire_alerts_and_fixes_resolve_them() {
             + "INSERT INTO hook SELECT * FROM big;"),
         &[],
     );
+    // With buffer debloating, the checkpoints would pass the slow sink.
     let hot = "SET 'execution.checkpointing.interval' = '1 s'; SET 'execution.checkpointing.timeout' = '2 s';
+        SET 'taskmanager.network.memory.buffer-debloat.enabled' = 'false';
         SET 'execution.checkpointing.tolerable-failed-checkpoints' = '1000';
         CREATE VIEW keyed AS SELECT *, IF(n < 950, 0, n) AS device FROM readings;
         INSERT INTO hook SELECT COUNT(*) OVER (PARTITION BY device ORDER BY proc ROWS 1 PRECEDING), '' FROM keyed;";

@@ -119,7 +119,7 @@ pub struct ApiConfig {
     pub data_dir: Option<PathBuf>,
     pub log_writes: Option<LogWriteStatsFn>,
     /// Why this site is not connected to its parent, while it is not.
-    pub parent_outage: Option<tokio::sync::watch::Receiver<Option<crate::uplink::ParentOutage>>>,
+    pub parent_outage: Option<tokio::sync::watch::Receiver<Option<crate::insight::cluster::ParentOutage>>>,
     /// The metrics of the last hour, for charts.
     pub history: Arc<Mutex<MetricHistory>>,
 }

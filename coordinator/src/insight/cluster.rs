@@ -30,6 +30,13 @@ pub fn lost_worker(id: &str, silent_ms: u64) -> Finding {
     FindingSubject::named("worker", id).finds(FindingSeverity::Warning, "worker_lost", text, remedy, &commands)
 }
 
+/// Since when, and why, a site is not connected to its parent.
+#[derive(Clone, Debug)]
+pub struct ParentOutage {
+    pub since_ms: u64,
+    pub reason: String,
+}
+
 /// Reports that this site has not been connected to its parent for some time.
 pub fn no_parent(since_ms: u64, reason: &str, now_ms: u64) -> Option<Finding> {
     let lasted_ms = Some(now_ms.saturating_sub(since_ms)).filter(|ms| *ms >= RECONNECT_MS)?;

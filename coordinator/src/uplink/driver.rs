@@ -2,13 +2,14 @@
 //! reports to the connection to the parent.
 
 use super::descendants;
-use super::link::{ParentLink, ParentOutage};
+use super::link::ParentLink;
 use super::parent::UplinkConfig;
 use super::reconciler::{
     DesiredJobs, SiteActionResult, SiteReconciler, SiteReconcilerAction, SiteReconcilerEvent, SiteReportDetails,
 };
 use super::relay::ParentConnection;
 use crate::access::{ApiCaller, PARENT};
+use crate::insight::cluster::ParentOutage;
 use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;

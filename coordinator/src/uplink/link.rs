@@ -7,6 +7,7 @@
 use super::parent::UplinkConfig;
 use super::reconciler::SiteReconcilerEvent;
 use super::relay::ParentConnection;
+use crate::insight::cluster::ParentOutage;
 use ef_proto::error::{Error, ErrorCode, causes};
 use ef_proto::placement::Tier;
 use ef_proto::wire::generated::access::WhoAmIRequest;
@@ -46,13 +47,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 const REPORTS: usize = 1;
 /// Maximum size of a command: a job's SQL with the metadata of its model files. The parent accepts 16 MiB from users.
 const ORDER_BYTES_MAX: usize = 32 << 20;
-
-/// Since when, and why, a site is not connected to its parent.
-#[derive(Clone, Debug)]
-pub struct ParentOutage {
-    pub since_ms: u64,
-    pub reason: String,
-}
 
 /// A site's control connection to its parent coordinator, which reconnects forever.
 pub(super) struct ParentLink {

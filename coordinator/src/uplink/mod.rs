@@ -15,7 +15,6 @@ mod tests;
 
 pub use driver::start;
 pub use embedded_job::DeviceEmbeddedJob;
-pub use link::ParentOutage;
 pub use parent::{ParentFlags, UplinkConfig};
 pub use planner::planner;
 pub use relay::{BridgeRelay, ParentConnection};

@@ -41,7 +41,7 @@ pub fn sql(postgres: &PostgresDatabase, highest: &str) -> String {
     let second = format!("TIMESTAMPDIFF(SECOND, TIMESTAMP '{}', window_start)", timestamp(BASE_MS));
     [
         table("totals", "s INT, n BIGINT, celsius BIGINT, highest BIGINT"),
-        table("rooms", "room STRING, s INT, n BIGINT, kwh DOUBLE, mean DOUBLE"),
+        table("rooms", "room STRING, s INT, started TIMESTAMP(3), n BIGINT, kwh DOUBLE, mean DOUBLE"),
         table("openings", "door STRING, seq BIGINT"),
         format!(
             "SET 'execution.checkpointing.interval' = '500 ms';
@@ -56,7 +56,7 @@ pub fn sql(postgres: &PostgresDatabase, highest: &str) -> String {
              WITH ('connector' = 'filesystem', 'path' = 'totals', 'format' = 'json', 'tier' = 'regional');
              INSERT INTO alarms SELECT kwh FROM readings WHERE celsius > 8;
              INSERT INTO openings SELECT door, seq FROM doors;
-             INSERT INTO rooms SELECT room, {second}, COUNT(*), COUNTER_INCREASE(kwh, ts), TIME_WEIGHTED_AVG(CAST(celsius AS DOUBLE), ts)
+             INSERT INTO rooms SELECT room, {second}, window_start, COUNT(*), COUNTER_INCREASE(kwh, ts), TIME_WEIGHTED_AVG(CAST(celsius AS DOUBLE), ts)
                FROM {windows} GROUP BY room, window_start, window_end;
              INSERT INTO regional SELECT {second}, COUNT(*), SUM(celsius), MIN(celsius) FROM {windows} GROUP BY window_start, window_end;
              INSERT INTO totals SELECT {second}, COUNT(*), SUM(celsius), {highest} FROM {windows} GROUP BY window_start, window_end;"
@@ -85,7 +85,7 @@ impl LinkedSite {
     }
 }
 
-/// A gateway with its broker. It reads one room, once per second of event time.
+/// A gateway with its broker. It reads one sensor, once per second of event time.
 pub struct ColdStore {
     pub site: LinkedSite,
     pub broker: MosquittoServer,
@@ -135,7 +135,7 @@ impl ColdStoreChain {
             (PostgresDatabase::create("cold_stores")?, tempfile::tempdir().expect("a temporary directory"));
         postgres.ask(
             "CREATE TABLE totals (s int, n bigint, celsius bigint, highest bigint); CREATE TABLE openings (door text, seq bigint);
-             CREATE TABLE rooms (room text, s int, n bigint, kwh double precision, mean double precision)",
+             CREATE TABLE rooms (room text, s int, started timestamp, n bigint, kwh double precision, mean double precision)",
         );
         let cloud = serve(&work.path().join("cloud"), &[]);
         let north = join(work.path(), &cloud, ("regional", "north"), &[]);

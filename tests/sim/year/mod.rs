@@ -1,6 +1,7 @@
 //! Simulates a year of a fleet in a few seconds: two hundred sites that are offline for weeks, with full, replaced and
-//! cloned disks and wrong clocks, a quarter of them below a regional site; new revisions, deleted sites, and a cloud that is restored from a backup. It runs the
-//! product's real logic: coordinator, planner, both ends of the bridges, watermarks, disk budgets, and stall reasons.
+//! cloned disks and wrong clocks, a quarter of them below a regional site; new revisions, deleted sites, and a cloud that is
+//! restored from a backup. It runs the product's real logic: coordinator, planner, both ends of the bridges, watermarks,
+//! disk budgets, and stall reasons.
 //!
 //! After each day, nothing may wait for a site that is gone, and a stalled job must name the site that it waits for. In
 //! the end each row is in one total, or was reported as late or lost.

@@ -174,7 +174,10 @@ impl SourceTask {
     }
 
     fn step(&mut self, now_ms: i64) -> TaskResult<SourceLoopStep> {
-        self.source.limit_rows(self.debloater.batch_rows(now_ms));
+        // Batch boundaries show in a changelog, and the results of a bounded input must not depend on timing.
+        if !self.source.bounded() {
+            self.source.limit_rows(self.debloater.batch_rows(now_ms));
+        }
         let polled = self.source.poll(self.event_time.watermarks());
         for note in self.source.notes() {
             if self.outputs.metrics.note(&note) {

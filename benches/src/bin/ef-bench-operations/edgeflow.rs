@@ -17,7 +17,7 @@ const JOB: &str = "counts";
 pub struct EdgeFlowJob {
     cluster: TestCluster,
     sql: String,
-    /// The worker that the current operation moves the job away from.
+    /// The worker that the job leaves in the current operation.
     leaving: usize,
     _service: MockHttpServer,
 }

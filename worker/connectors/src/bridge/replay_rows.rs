@@ -27,7 +27,8 @@ impl RepeatedRowDropper {
         Ok(RepeatedRowDropper { time: time.clone(), zone: WindowTimeZone::of(time.zone.as_deref())?, dropped: 0 })
     }
 
-    /// Returns the rows that have not arrived before. `watermark`: the site's, after these rows. `sites`: how many the source has.
+    /// Returns the rows that have not arrived before. `watermark`: the site's, after these rows. `sites`: how many the
+    /// source has.
     pub fn apply(
         &mut self,
         filter: &mut ReplayFilter,

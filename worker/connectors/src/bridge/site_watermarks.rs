@@ -3,8 +3,8 @@
 //!
 //! Each site is one partition. It holds back the watermark unless the site reports that its input is idle, was
 //! disconnected for longer than `'offline.max-hold'`, or lags far behind after such a timeout or after joining a
-//! running job, or has a clock that is far in the past. If the table declares a WATERMARK, the task computes the watermarks itself and only learns which
-//! partitions are open.
+//! running job, or has a clock that is far in the past. If the table declares a WATERMARK, the task computes the
+//! watermarks itself and only learns which partitions are open.
 //!
 //! A job may read several such inputs, each with its own sites, and they wait for each other. An input without an open
 //! partition is idle, and the other inputs do not wait for it. If the only sites of an input have returned with old

@@ -273,13 +273,6 @@ impl PartitionTimes for FilesystemSource {
 }
 
 impl Source for FilesystemSource {
-    fn limit_rows(&mut self, rows: usize) {
-        // Files are interleaved batch by batch. For a fixed set of files, the order of the rows must not depend on timing.
-        if self.monitor.is_some() || self.inputs.len() == 1 {
-            self.decoder.limit_rows(rows);
-        }
-    }
-
     fn partition_times(&mut self) -> Option<&mut dyn PartitionTimes> {
         Some(self)
     }

@@ -76,8 +76,6 @@ pub struct CsvDecoder {
     /// Log messages about skipped lines, one for each kind of line.
     notes: Vec<String>,
     noted: Vec<SkippedLineKind>,
-    /// The number of rows at which a batch is full.
-    rows_max: usize,
 }
 
 impl CsvDecoder {
@@ -114,7 +112,6 @@ impl CsvDecoder {
             record: CsvRecord::default(),
             notes: Vec::new(),
             noted: Vec::new(),
-            rows_max: BATCH_ROWS,
         })
     }
 
@@ -317,7 +314,7 @@ impl RowDecoder for CsvDecoder {
             if at == input.len() {
                 break DecodeStopReason::Input;
             }
-            let is_full = self.rows >= self.rows_max || self.bytes + at >= BATCH_BYTES;
+            let is_full = self.rows >= BATCH_ROWS || self.bytes + at >= BATCH_BYTES;
             if is_full && at != heading_to && !self.is_whole {
                 break DecodeStopReason::Full;
             }
@@ -432,10 +429,6 @@ impl RowDecoder for CsvDecoder {
 
     fn notes(&mut self) -> Vec<String> {
         std::mem::take(&mut self.notes)
-    }
-
-    fn limit_rows(&mut self, rows: usize) {
-        self.rows_max = rows.min(BATCH_ROWS);
     }
 
     fn rows(&self) -> usize {

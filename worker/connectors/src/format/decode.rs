@@ -216,9 +216,6 @@ pub trait RowDecoder: Send {
         Vec::new()
     }
 
-    /// Makes the batch count as full at this many rows, if that is below the usual limit.
-    fn limit_rows(&mut self, rows: usize);
-
     /// Number of rows in the batch that is being built.
     fn rows(&self) -> usize;
 

@@ -98,8 +98,6 @@ pub(crate) struct RecordDecoder<R> {
     rows: usize,
     bytes: usize,
     on_error: OnError,
-    /// The number of rows at which a batch is full.
-    rows_max: usize,
 }
 
 impl<R: RecordParser> RecordDecoder<R> {
@@ -111,7 +109,6 @@ impl<R: RecordParser> RecordDecoder<R> {
             rows: 0,
             bytes: 0,
             on_error,
-            rows_max: BATCH_ROWS,
         })
     }
 
@@ -146,7 +143,7 @@ impl<R: RecordParser> RowDecoder for RecordDecoder<R> {
             if let Err(reason) = R::LINES {
                 break DecodeStopReason::Bad(DecodeError { fatal: true, ..problem(reason).of_row(0, 0, b"") });
             }
-            if self.rows >= self.rows_max || self.bytes + at >= BATCH_BYTES {
+            if self.rows >= BATCH_ROWS || self.bytes + at >= BATCH_BYTES {
                 break DecodeStopReason::Full;
             }
             let rest = &input[at..];
@@ -186,10 +183,6 @@ impl<R: RecordParser> RowDecoder for RecordDecoder<R> {
             nulled.add(NulledFieldErrors { fields: fields.fields, first });
         }
         Ok(appended)
-    }
-
-    fn limit_rows(&mut self, rows: usize) {
-        self.rows_max = rows.min(BATCH_ROWS);
     }
 
     fn rows(&self) -> usize {

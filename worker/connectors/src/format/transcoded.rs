@@ -201,10 +201,6 @@ impl<D: RowDecoder> RowDecoder for TranscodingDecoder<D> {
         self.decoder.notes()
     }
 
-    fn limit_rows(&mut self, rows: usize) {
-        self.decoder.limit_rows(rows);
-    }
-
     fn rows(&self) -> usize {
         self.decoder.rows()
     }

@@ -2,8 +2,9 @@
 //!
 //! Coordinators do not negotiate: each plans the whole SQL, which determines the ids, names and columns of both ends of a bridge.
 
+use super::LevelLimit;
 use super::bridge::{self, BridgeColumnNamer, TierCrossing};
-use super::intermediate::{LevelLimit, TieredCopies};
+use super::intermediate::TieredCopies;
 use super::placed::PlacedGraph;
 use super::{
     OperatorPlacement, PlacementInput, feeds, is_changelog_adapter, places, residency, row_time, tiers,

@@ -4,14 +4,11 @@
 //! intermediate tier, it runs there instead, once per site of that tier, over the rows of that site's descendants. If
 //! tables in several tiers need it, each tier gets a copy. The copies keep the operator's id, since no plan has two of them.
 
-use super::{OperatorPlacement, PlacementInput, feeds};
+use super::{LevelLimit, OperatorPlacement, PlacementInput, feeds};
 use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort};
 use ef_proto::placement::Tier;
 use ef_proto::plan::{EdgeOutput, OperatorKind};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The level that a copy of an operator must not exceed. None: it is placed by the usual rules.
-pub type LevelLimit = Option<usize>;
 
 /// A job's operators, with a copy of each for every tier that needs it.
 pub struct TieredCopies {

@@ -2,7 +2,8 @@
 //!
 //! Tables declare their placement. An operator that handles one row at a time runs where its input is. One that
 //! combines rows runs in the top tier, which receives the rows of all sites, unless its key determines the site
-//! (`'site.key'`) or it feeds a table in an [`intermediate`] tier. Rows only move to higher tiers, and only insert-only rows can move.
+//! (`'site.key'`) or it feeds a table in an intermediate tier. Rows only move to higher tiers, and only insert-only rows
+//! can move.
 
 pub mod bridge;
 pub mod cut;
@@ -22,7 +23,6 @@ use ef_proto::placement::{PlacementConstraint, SiteSelector, Tier};
 use ef_proto::plan::{
     ColumnOrigin, EdgeOutput, InputDistribution, InputRequirement, OperatorKind, OutputColumn, TimeDomain,
 };
-use intermediate::LevelLimit;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Where an operator runs: a tier, and a selection of its sites.
@@ -33,6 +33,9 @@ pub struct OperatorPlacement {
     /// The selected sites; empty means all sites of the tier. Always empty for the top tier.
     pub sites: SiteSelector,
 }
+
+/// The level that a copy of an operator must not exceed. None: it is placed by the usual rules.
+pub type LevelLimit = Option<usize>;
 
 /// Everything in the SQL that restricts where operators run.
 #[derive(Clone, Copy)]

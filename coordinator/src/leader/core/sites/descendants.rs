@@ -1,4 +1,4 @@
-//! The sites below this coordinator's child sites, such as the gateways of a region. Their status is relayed by the child,
+//! The descendants of this coordinator's child sites, such as the gateways of a region. Their status is relayed by the child,
 //! and kept in memory only.
 
 use super::super::LeaderCore;

@@ -53,8 +53,6 @@ pub struct JsonDecoder {
     form: JsonFileLayout,
     /// Whether the key path of the rows within the JSON file was detected from its start, rather than set by the table's options.
     is_found: bool,
-    /// The number of rows at which a batch is full.
-    rows_max: usize,
 }
 
 impl JsonDecoder {
@@ -79,7 +77,6 @@ impl JsonDecoder {
             non_finite: options.non_finite,
             form: JsonFileLayout::Lines,
             is_found: false,
-            rows_max: BATCH_ROWS,
         })
     }
 
@@ -198,7 +195,7 @@ impl RowDecoder for JsonDecoder {
             if start >= end {
                 break DecodeStopReason::Input;
             }
-            if self.table.rows >= self.rows_max || self.bytes + start >= BATCH_BYTES {
+            if self.table.rows >= BATCH_ROWS || self.bytes + start >= BATCH_BYTES {
                 break DecodeStopReason::Full;
             }
             let rows = self.table.rows;
@@ -248,10 +245,6 @@ impl RowDecoder for JsonDecoder {
             nulled.add(NulledFieldErrors { fields: cursor.nulled, first });
         }
         Ok(self.table.rows - rows)
-    }
-
-    fn limit_rows(&mut self, rows: usize) {
-        self.rows_max = rows.min(BATCH_ROWS);
     }
 
     fn rows(&self) -> usize {
