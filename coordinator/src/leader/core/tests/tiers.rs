@@ -21,17 +21,18 @@ fn tier_with_a_site_runs_at_sites_regardless_of_workers() {
     // The regional site has gateways as children and forwards their SQL to them.
     let state = SiteState { tiers: vec!["gateway".into(), "cloud".into()], ..SiteState::default() };
     regional.reports_event(&mut cluster, state).expect("heard");
-    let response = submit(&mut cluster, text(SQL)).expect("planned");
+    let named = |name: &str| SubmitRequest { name: name.into(), ..text(SQL) };
+    let response = submit(&mut cluster, named("second")).expect("planned");
     assert_eq!(cluster.cut.take().expect("divided").tiers, [Tier::Gateway, Tier::Regional, Tier::Cloud]);
     assert!(regional.wanted().contains(&(response.job, 1)));
     let told = "tables in tier gateway run at the sites of this tier, and not on worker `w2`";
     assert_eq!(response.notices, [told]);
-    let dry_run = SubmitRequest { dry_run: true, ..text(SQL) };
+    let dry_run = SubmitRequest { dry_run: true, ..named("third") };
     assert_eq!(submit(&mut cluster, dry_run).expect("planned").notices, [told]);
     // The worker dies.
     cluster.kill("w2");
     cluster.pass(11_000);
-    assert_eq!(submit(&mut cluster, text(SQL)).expect("planned").notices, Vec::<String>::new());
+    assert_eq!(submit(&mut cluster, named("third")).expect("planned").notices, Vec::<String>::new());
     assert_eq!(cluster.cut.take().expect("divided").tiers, [Tier::Gateway, Tier::Regional, Tier::Cloud]);
 }
 
