@@ -164,7 +164,12 @@ fn holding(directory: &Path, texts: &[String]) -> Vec<(PathBuf, usize)> {
     let mut found = Vec::new();
     let mut folders = vec![directory.to_path_buf()];
     while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).expect("readable").flatten() {
+        let entries = match std::fs::read_dir(folder) {
+            // The cluster is running, and deletes the directories of old checkpoints.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            entries => entries.expect("readable"),
+        };
+        for entry in entries.flatten() {
             let path = entry.path();
             let kind = entry.file_type().expect("known");
             if kind.is_dir() {
