@@ -103,7 +103,7 @@ fn after(seconds: u64, plan: &Plan, loads: &[SubtaskLoad]) -> Option<String> {
 fn table_that_others_wait_for_is_named_with_the_cause() {
     let silent = "since 2026-01-01 00:00:00; 'scan.watermark.idle-timeout' lets event time advance";
     let away = Some(START - 3_600 * SECOND);
-    let cases: [(u64, Plan, Vec<SubtaskLoad>, String); 9] = [
+    let cases: [(u64, Plan, Vec<SubtaskLoad>, String); 10] = [
         (
             25,
             union(),
@@ -146,9 +146,16 @@ fn table_that_others_wait_for_is_named_with_the_cause() {
             factories(),
             vec![
                 waits("plant-a", None, 0),
-                SubtaskLoad { waits_for: waits("plant-b", away, 0).waits_for, ..reads(BERGEN, 100, Some(4)) },
+                SubtaskLoad { waits_for: waits("plant-c", away, 0).waits_for, ..reads(BERGEN, 100, Some(4)) },
             ],
-            "`bergen`: site `plant-b` is offline since 2025-12-31 23:00:00".into(),
+            "`bergen`: site `plant-c` is offline since 2025-12-31 23:00:00".into(),
+        ),
+        // Test case: a site without a row stream reports a reason, so it is not offline.
+        (
+            0,
+            fleet(),
+            vec![waits("plant-b", away, 0)],
+            "`readings`: site `plant-b`: table `b`: the disk of `data` is full".into(),
         ),
         // Test case: a site's rows are relayed to the coordinator by an intermediate site.
         (
