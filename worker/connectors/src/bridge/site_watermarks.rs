@@ -340,7 +340,12 @@ impl SiteWatermarks {
     /// Decides from a site's next watermark whether its clock is far in the past. `lead_ms`: the job's highest watermark.
     fn check_clock(&mut self, site: &str, watermark: i64, has_backlog: bool, now_ms: i64, lead_ms: Option<i64>) {
         let Some(partition) = self.partitions.get_mut(site) else { return };
-        if Some(watermark) < partition.kept.watermark {
+        // After a restart, a site's watermark may be a little lower than before. If it is far lower, its clock may be reset.
+        if partition
+            .kept
+            .watermark
+            .is_some_and(|kept| watermark < kept && !self.past_limit.is_exceeded(watermark, kept))
+        {
             return;
         }
         if Some(watermark) > partition.kept.watermark {

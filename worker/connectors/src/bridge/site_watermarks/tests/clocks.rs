@@ -41,6 +41,20 @@ fn site_with_a_clock_in_1970_holds_back_no_other_until_the_clock_is_set() {
 }
 
 #[test]
+fn site_that_reboots_into_1970_holds_back_no_other_until_the_clock_is_set() {
+    let mut world = World::new(None, None, NOW);
+    run(&mut world, 5, false, |now| [now, now]);
+    assert_eq!(run(&mut world, 5, false, |now| [now, now - NOW]), Some(NOW + 5_000));
+    assert_eq!(run(&mut world, 6, false, |now| [now, now - NOW]), Some(NOW + 16_000));
+    assert_eq!(slow_clocks(&world), ["b"]);
+    run(&mut world, 1, false, |now| [now, now]);
+    assert_eq!(run(&mut world, 5, false, |now| [now, now - 2_000]), Some(NOW + 20_000), "it counts again");
+    assert_eq!(slow_clocks(&world), [""; 0]);
+    let reached = run(&mut world, 30, false, |now| [now, now - HOUR]);
+    assert_eq!(reached, Some(NOW + 20_000), "a site that reads the last hour again is waited for");
+}
+
+#[test]
 fn history_backlog_and_clocks_that_are_ahead_make_no_site_late() {
     type Times = fn(i64) -> [i64; 2];
     let cases: [(&str, bool, Times); 7] = [
