@@ -47,7 +47,7 @@ pub use describe::{
     ColumnOrigin, DescribeOperator, InputDistribution, InputRequirement, OperatorProperties, OutputChangelogMode,
     OutputColumn,
 };
-pub use explain::{describe, dot, edge_text, text};
+pub use explain::{describe, dot, edge_text, text, with_column_names};
 pub use group_aggregate::GroupAggregate;
 pub use inheritance::StateInheritance;
 pub use join::{Join, JoinInterval, JoinKind};

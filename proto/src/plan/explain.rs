@@ -191,9 +191,12 @@ pub(super) fn projection(exprs: &[Expr], input: &Schema, output: &Schema) -> Str
     exprs.iter().enumerate().map(one).collect::<Vec<_>>().join(", ")
 }
 
-/// The expression's text with column names for `$i`. String literals are left alone.
 pub(super) fn in_names(expr: &Expr, input: &Schema) -> String {
-    let text = expr.to_string();
+    with_column_names(&expr.to_string(), input)
+}
+
+/// An expression's text with column names for `$i`. String literals are left alone.
+pub fn with_column_names(text: &str, input: &Schema) -> String {
     let mut out = String::with_capacity(text.len());
     let mut in_string = false;
     let mut chars = text.chars().peekable();

@@ -12,7 +12,9 @@ use std::collections::BTreeSet;
 /// Compiles `expr` for rows with the schema `input` into a tree of vectorized functions.
 pub(crate) fn program(expr: &Expr, input: &Schema) -> Result<ExprNode> {
     expr.validate(input).map_err(|e| Error::invalid(format!("{expr}: {e}")))?;
-    node(expr)
+    let mut root = node(expr)?;
+    root.name_columns(input);
+    Ok(root)
 }
 
 fn node(expr: &Expr) -> Result<ExprNode> {

@@ -68,6 +68,24 @@ impl ExprNode {
         }
     }
 
+    /// Makes error messages refer to the columns of `input` by name.
+    pub fn name_columns(&mut self, input: &ef_proto::schema::Schema) {
+        match self {
+            ExprNode::Apply { args, text, .. } => {
+                *text = ef_proto::plan::with_column_names(text, input);
+                args.iter_mut().for_each(|arg| arg.name_columns(input));
+            }
+            ExprNode::Logic { left, right, .. } => [left, right].into_iter().for_each(|side| side.name_columns(input)),
+            ExprNode::Case { branches, otherwise, .. } => {
+                for branch in branches.iter_mut().chain([&mut **otherwise]) {
+                    branch.when.name_columns(input);
+                    branch.then.name_columns(input);
+                }
+            }
+            ExprNode::Column(_) | ExprNode::Constant(_) | ExprNode::Now | ExprNode::Watermark(_) => {}
+        }
+    }
+
     pub fn evaluate(&self, rows: &EvalInput) -> Result<ColumnOrConstant> {
         match self {
             ExprNode::Column(index) => Ok(ColumnOrConstant::Array(rows.columns[*index].clone())),

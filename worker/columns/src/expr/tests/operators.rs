@@ -99,7 +99,7 @@ fn rows_that_a_branch_does_not_take_cannot_fail_in_it() {
     let result = evaluate(&case, &schema, &rows).unwrap();
     assert_eq!(shown(&result, &ty), ["-1", "2", "-1", "5"]);
     let error = evaluate(&quotient(), &schema, &rows).unwrap_err();
-    assert_eq!(error.message, "(10 / $0): 10 / 0: division by zero");
+    assert_eq!(error.message, format!("(10 / {}): 10 / 0: division by zero", schema.fields[0].name));
 }
 
 #[test]
