@@ -55,6 +55,16 @@ pub struct SchedulerPlacement {
 #[error("{0}")]
 pub struct PlacementError(pub String);
 
+impl PlacementError {
+    /// Adds that `taken` slots, which the workers still show as free, are reserved for the same job.
+    pub fn beside(self, taken: u32) -> PlacementError {
+        match taken {
+            0 => self,
+            _ => PlacementError(format!("{}, after {} for the job's other failover regions", self.0, slots(taken))),
+        }
+    }
+}
+
 /// Tasks with the same placement constraint, which share task slots.
 struct Group<'a> {
     constraint: &'a PlacementConstraint,

@@ -86,7 +86,8 @@ impl LeaderCore {
                 continue;
             }
             let preferred = region.previous.clone().into_iter().chain(run.planned.clone()).collect();
-            let placed = place_region(&run.tasks, number, &mut taken, &preferred)?;
+            let placed = place_region(&run.tasks, number, &mut taken, &preferred)
+                .map_err(|error| error.beside(slots.values().sum()))?;
             incarnation = Incarnation(incarnation.0 + 1);
             for (worker, taken) in &placed.slots {
                 *slots.entry(worker.clone()).or_default() += taken;
@@ -187,8 +188,10 @@ impl LeaderCore {
     /// gives the reason.
     pub(super) fn could_place(&self, job: &JobId, tasks: &TaskGraph, regions: &[u32]) -> Result<(), String> {
         let mut views = self.worker_views(Some((job, regions)));
+        let mut slots = 0;
         for region in regions {
-            place_region(tasks, *region, &mut views, &BTreeMap::new()).map_err(|PlacementError(reason)| reason)?;
+            let placed = place_region(tasks, *region, &mut views, &BTreeMap::new());
+            slots += placed.map_err(|error| error.beside(slots).0)?.slots.values().sum::<u32>();
         }
         Ok(())
     }

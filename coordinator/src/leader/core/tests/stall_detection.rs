@@ -167,6 +167,15 @@ fn job_without_free_slots_has_a_stall_metric() {
 }
 
 #[test]
+fn job_whose_regions_do_not_all_fit_names_the_slots_of_the_others() {
+    let mut cluster = ScriptedCluster::new();
+    cluster.start("w1", 1);
+    cluster.submit("j", &plan(EVERY_SECOND, 1, &[]));
+    let why = &cluster.job("j").reason;
+    assert!(why.contains("0 are free") && why.ends_with("after 1 slot for the job's other failover regions"), "{why}");
+}
+
+#[test]
 fn job_that_cannot_start_on_a_full_disk_reports_it() {
     let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 4);
