@@ -83,7 +83,8 @@ impl LeaderCore {
     pub(super) fn delete_worker(&mut self, id: RequestId, request: DeleteWorkerRequest) -> Result<()> {
         let worker = self.worker(&request.worker)?;
         // Until a worker is declared lost, its tasks may still run.
-        if self.workers.known.get(&worker).is_some_and(|known| !known.lost) {
+        let may_reconnect = self.ticked_ms.saturating_sub(self.sites.since_ms) < self.config.heartbeat_timeout_ms;
+        if self.workers.known.get(&worker).map_or(may_reconnect, |known| !known.lost) {
             let message = format!("worker `{worker}` is not lost; stop it, and wait for its heartbeat to time out");
             return Err(Error::new(ErrorCode::Conflict, message));
         }

@@ -6,7 +6,8 @@ use crate::meta::JobState;
 use ef_proto::error::ErrorCode;
 use ef_proto::ids::{Incarnation, WorkerId};
 use ef_proto::wire::generated::control::{
-    CancelJobRequest, CordonWorkerRequest, DrainWorkerRequest, RescaleJobRequest, StopJobRequest, SubmitRequest,
+    CancelJobRequest, CordonWorkerRequest, DeleteWorkerRequest, DrainWorkerRequest, RescaleJobRequest, StopJobRequest,
+    SubmitRequest,
 };
 
 const EVERY_SECOND: &str = "SET 'execution.checkpointing.interval' = '1 s';";
@@ -213,6 +214,20 @@ fn drained_worker_gives_its_regions_to_others_and_gets_nothing_until_it_is_uncor
     assert!(!cluster.core.meta().cordoned.contains(&WorkerId(drained.into())));
     cluster.ask(drain(rest));
     assert_eq!(cluster.places(COUNTS), [drained.to_string()].into(), "{:#?}", cluster.transcript);
+}
+
+#[test]
+fn cordoned_worker_is_not_deleted_before_it_could_reconnect_to_a_new_leader() {
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 1, &[("w1", 2), ("w2", 2)]);
+    cluster.ask(drain("w1"));
+    cluster.restart_leader();
+    let delete = || LeaderRequest::DeleteWorker(DeleteWorkerRequest { worker: "w1".into(), dry_run: false });
+    let refused = cluster.ask(delete());
+    assert_eq!(cluster.replies[&refused].as_ref().expect_err("it may still run").code, ErrorCode::Conflict);
+    cluster.kill("w1");
+    cluster.pass(11_000);
+    let deleted = cluster.ask(delete());
+    assert!(cluster.replies[&deleted].is_ok(), "{:?}", cluster.replies[&deleted]);
 }
 
 #[test]
