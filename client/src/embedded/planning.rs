@@ -154,3 +154,19 @@ fn read(path: &str, most: usize) -> Result<Vec<u8>, String> {
 
 /// `CREATE FUNCTION f AS 'native'`: a function that the application has registered with [`native::add`].
 const NATIVE: &str = "native";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sink_without_a_tier_is_no_part_of_a_device() {
+        let sql = "CREATE TABLE doors (n INT) WITH ('connector' = 'datagen', 'tier' = 'device');
+            CREATE TABLE openings (n INT) WITH ('connector' = 'blackhole');
+            INSERT INTO openings SELECT n FROM doors;";
+        let (whole, _) = plan_with_models(sql, &BTreeMap::new(), "job", None).expect("valid SQL");
+        let in_cloud = cloud_operators(sql, &BTreeMap::new(), Tier::Device).expect("valid SQL");
+        let left = whole.operators.iter().filter(|op| !in_cloud.contains(&op.id));
+        assert_eq!(left.map(|op| op.name.as_str()).collect::<Vec<_>>(), ["Source(doors)"]);
+    }
+}
