@@ -134,6 +134,7 @@ fn job_of_efctl_run_has_the_page_and_its_rows() {
         wait::found(PATIENCE, || ready_line(&std::fs::read_to_string(&said).ok()?)).expect("it says where it listens");
     let get = |path: &str| page(&ready["http"], path).expect("it answers");
     assert!(get("/").body.contains("ui/app.js") && get("/ui/app.js").body.contains("Nothing needs attention"));
+    assert_eq!(get("/api/v1/whoami").json()["single_job"], true);
     let first_row = wait::found(PATIENCE, || {
         let graph = get("/api/v1/jobs/job/graph").json();
         let sink = graph["operators"].as_array()?.last()?["id"].as_str()?;

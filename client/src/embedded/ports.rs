@@ -45,8 +45,8 @@ impl Ports {
         self.http.map_or(Ok(()), |http| api::check_address(http, self.insecure))?;
         let listeners = api::bind(self.grpc, self.http).await?;
         tell(&listeners.ready);
-        let api_config =
-            api::ApiConfig { hosts: (!self.insecure).then(machine_names), models, ..api::ApiConfig::default() };
+        let hosts = (!self.insecure).then(machine_names);
+        let api_config = api::ApiConfig { hosts, models, single_job: true, ..api::ApiConfig::default() };
         tokio::spawn(api::serve(listeners, api_config, handle, stop));
         Ok(())
     }

@@ -87,7 +87,7 @@ pub(super) fn who(
     let caller = handle.caller();
     let role = caller.role().ok_or_else(|| Error::new(ErrorCode::Denied, UNKNOWN))?.into();
     let cluster = security.map(CoordinatorCertificates::cluster).unwrap_or_default();
-    Ok(Caller { name: caller.name.clone(), role, jobs: caller.jobs.clone(), cluster })
+    Ok(Caller { name: caller.name.clone(), role, jobs: caller.jobs.clone(), cluster, single_job: false })
 }
 
 #[tonic::async_trait]

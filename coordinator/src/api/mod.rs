@@ -110,6 +110,8 @@ pub struct ApiConfig {
     pub always: bool,
     /// Host names by which browsers may reach the HTTP API. None accepts any name (`--insecure`).
     pub hosts: Option<Vec<String>>,
+    /// The process is `efctl run`, so the web UI offers no SQL editor.
+    pub single_job: bool,
     /// Path of the audit log.
     pub audit: Option<PathBuf>,
     /// The gRPC service that receives rows from sites.

@@ -6,7 +6,7 @@ import "./style/parts.css";
 import "./style/views.css";
 import { type JSX, render } from "preact";
 import { useEffect, useErrorBoundary, useRef } from "preact/hooks";
-import { caller, hasToken, identify, logOut, mayOperate } from "./api/client";
+import { caller, hasToken, identify, logOut, maySubmit } from "./api/client";
 import { lostSince } from "./api/stream";
 import { moment } from "./format";
 import { Note, Title } from "./parts/bits";
@@ -71,7 +71,7 @@ function App(): JSX.Element {
         </span>
         <nav aria-label="Sections">
           {who !== null &&
-            SECTIONS.filter(([name]) => name !== "sql" || mayOperate()).map(([name, label]) => (
+            SECTIONS.filter(([name]) => name !== "sql" || maySubmit()).map(([name, label]) => (
               <a key={name} href={href(name)} aria-current={name === current ? "page" : undefined}>
                 {label}
               </a>

@@ -20,7 +20,8 @@ pub async fn who_am_i(
     CallerHandle(handle): CallerHandle,
     Extension(context): Extension<Arc<ApiContext>>,
 ) -> ApiResult<Caller> {
-    Ok(Json(access::who(&handle, context.api_config.security.as_deref())?))
+    let caller = access::who(&handle, context.api_config.security.as_deref())?;
+    Ok(Json(Caller { single_job: context.api_config.single_job, ..caller }))
 }
 
 pub async fn jobs(CallerHandle(handle): CallerHandle) -> ApiResult<ListJobsResponse> {

@@ -80,3 +80,8 @@ export function mayOperate(allJobs = false): boolean {
   const who = caller.value;
   return !!who && who.role !== "viewer" && !(allJobs && who.jobs.length > 0);
 }
+
+/** Whether the user may submit and preview SQL. */
+export function maySubmit(): boolean {
+  return mayOperate() && !caller.value?.single_job;
+}

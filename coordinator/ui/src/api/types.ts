@@ -15,6 +15,7 @@ export interface Caller {
   role: string;
   jobs: string[];
   cluster: string;
+  single_job: boolean;
 }
 
 export interface CancelJobResponse {

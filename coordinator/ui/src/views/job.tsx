@@ -1,7 +1,7 @@
 // The job view: findings, actions and tabs.
 
 import type { JSX } from "preact";
-import { mayOperate, path, post } from "../api/client";
+import { mayOperate, maySubmit, path, post } from "../api/client";
 import { useTopic } from "../api/stream";
 import type { Job as Described, JobDescription, JobGraph } from "../api/types";
 import { age } from "../format";
@@ -36,9 +36,11 @@ function Actions({ job }: { job: Described }): JSX.Element {
     post(`${route}/stop`, form.get("how") === "drain" ? { drain: true } : { savepoint: "" });
   return (
     <>
-      <a class="button" href={href("sql", job.id)}>
-        Edit
-      </a>
+      {maySubmit() && (
+        <a class="button" href={href("sql", job.id)}>
+          Edit
+        </a>
+      )}
       <Action
         label="Rescale"
         question={`Rescale ${job.name}?`}

@@ -2,7 +2,7 @@
 
 import type { JSX } from "preact";
 import { useMemo, useState } from "preact/hooks";
-import { mayOperate } from "../api/client";
+import { maySubmit } from "../api/client";
 import { useTopic } from "../api/stream";
 import type { Overview as Cluster, JobRow } from "../api/types";
 import { age, ago, count, rate } from "../format";
@@ -72,7 +72,7 @@ export function Overview(): JSX.Element {
       <Title
         text={all?.site || "Overview"}
         actions={
-          mayOperate() && (
+          maySubmit() && (
             <a class="button primary" href={href("sql")}>
               New job
             </a>

@@ -42,8 +42,13 @@ async fn login_keeps_a_context_that_later_commands_use_and_follows_the_root() {
     let mut authority = ef_tls::CertificateAuthority::new("c1".into(), now_ms()).expect("made");
     let token =
         AccessToken { root: authority.root().ok(), id: "t1".into(), secret: TokenSecret::new().expect("random") };
-    let caller =
-        Caller { name: "ada".into(), role: "operator".into(), jobs: vec!["line-1/*".into()], cluster: "c1".into() };
+    let caller = Caller {
+        name: "ada".into(),
+        role: "operator".into(),
+        jobs: vec!["line-1/*".into()],
+        cluster: "c1".into(),
+        single_job: false,
+    };
     authority.begin_replacement(now_ms()).expect("the first");
     let fake = Fake::start_with(Some(coordinator(&authority)), None, |world| world.access.caller = caller);
     let mut kept = Context { name: "hall".into(), coordinator: fake.url.clone(), ..Context::default() };
