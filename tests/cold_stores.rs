@@ -2,14 +2,16 @@
 //! is missing unless an event has declared it lost.
 
 use ef_tests::fleet::ServeProcess;
-use ef_tests::fleet::cold_stores::{ColdStoreChain, JOB, sql};
+use ef_tests::fleet::cold_stores::{ColdStoreChain, JOB};
 use ef_tests::fleet::factories::put;
 use ef_tests::fleet::jobs::await_site;
 use ef_tests::proxy::{LinkConditions, ProxyDirection};
 use ef_tests::wait::{self, PATIENCE};
 
+const BERGEN: usize = 0;
 const MOSS: usize = 1;
 const OSLO: usize = 2;
+const BACK_DOOR: usize = 1;
 
 #[track_caller]
 fn await_words(place: &ServeProcess, command: &[&str], words: &str) {
@@ -34,13 +36,16 @@ fn outages(chain: &mut ColdStoreChain) {
     chain.check_alarms("while a gateway is cut off");
     await_words(&chain.cloud, &["why"], "Site `north/moss` has been offline");
     await_words(&chain.cloud, &["get", "jobs"], "site `north/moss` is offline");
-    let file = chain.cloud.ctl.write_sql("next", &sql(&chain.postgres, "MAX(celsius)"));
-    chain.cloud.ctl.efctl(&["submit", &file, "--replace", JOB]).success();
+    chain.doors[BACK_DOOR].kill();
+    chain.add_aggregate();
     chain.north.place.restart();
     chain.stores[OSLO].site.place.restart();
     chain.cloud.restart();
     chain.stores[MOSS].site.link.heal();
-    await_site(&chain.cloud, "north/moss", "the new revision", |site| site["jobs"][0]["revision"] == 2);
+    chain.doors[BACK_DOOR].restart();
+    for site in ["north/moss", "north/bergen/back"] {
+        await_site(&chain.cloud, site, "the new revision", |site| site["jobs"][0]["revision"] == 2);
+    }
     chain.work();
     chain.check_cloud("after a new revision, with kills");
 
@@ -48,7 +53,7 @@ fn outages(chain: &mut ColdStoreChain) {
     chain.stores[OSLO].site.place.signal(libc::SIGSTOP);
     chain.work();
     await_words(&chain.cloud, &["why"], "Site `north` has sent no heartbeat");
-    let slow = LinkConditions { bytes_per_second: Some(2_500), ..LinkConditions::default() };
+    let slow = LinkConditions { bytes_per_second: Some(250), ..LinkConditions::default() };
     chain.stores[MOSS].site.link.set(ProxyDirection::ToServer, slow);
     chain.north.place.signal(libc::SIGCONT);
     chain.stores[OSLO].site.place.signal(libc::SIGCONT);
@@ -56,6 +61,62 @@ fn outages(chain: &mut ColdStoreChain) {
     chain.stores[MOSS].site.link.set(ProxyDirection::ToServer, LinkConditions::default());
     chain.check_region("after a freeze");
     chain.check_alarms("after a freeze");
+}
+
+/// The faults of what a job depends on are named in the cloud, whichever tier has them.
+fn disk_broker_and_database(chain: &mut ColdStoreChain) {
+    if chain.disk.as_ref().inspect(|disk| disk.fill()).is_some() {
+        chain.work();
+        await_words(&chain.cloud, &["get", "jobs"], "site `north/bergen`");
+        await_words(&chain.cloud, &["get", "jobs"], "is full");
+        chain.disk.as_ref().inspect(|disk| disk.free());
+        chain.check_cloud("after a full disk");
+    }
+
+    chain.stores[BERGEN].broker.stop().expect("it ends");
+    await_words(&chain.cloud, &["why"], "site `north/bergen`");
+    await_words(&chain.cloud, &["why"], "MQTT broker");
+    chain.stores[BERGEN].broker.start_again().expect("it starts");
+
+    chain.postgres_link.cut();
+    chain.work();
+    chain.check_region("while PostgreSQL is out of reach");
+    await_words(&chain.cloud, &["why"], "The job waits for a server");
+    chain.postgres_link.heal();
+    chain.check_cloud("after a stopped broker, and without PostgreSQL");
+    chain.check_alarms("after a full disk and a stopped broker");
+}
+
+/// A door that has started in 1970 has had its clock set. Then it reboots into 1970.
+fn door_clock(chain: &mut ColdStoreChain) {
+    await_words(&chain.cloud, &["events", JOB], "jump in the event time");
+    let windows = |condition: &str| {
+        chain.postgres.ask(&format!("SELECT COUNT(*) FROM drafts WHERE door = 'north/bergen/back' AND {condition}"))
+    };
+    assert!(wait::until(PATIENCE, || windows("started > '2000-01-01'") != "0"), "the door's windows do not resume");
+    assert_eq!([windows("started < '2000-01-01'"), windows("n = 0")], ["1", "0"], "only windows with readings");
+
+    chain.doors[BACK_DOOR].is_in_1970 = true;
+    chain.doors[BACK_DOOR].restart();
+    chain.work();
+    chain.doors[BACK_DOOR].is_in_1970 = false;
+    chain.check_cloud("after a door has rebooted into 1970");
+    let job =
+        chain.cloud.ctl.wait_job(JOB, "a late row", PATIENCE, |job| job["losses"]["late_rows"].as_u64() > Some(0));
+    assert_eq!(job["losses"]["late_rows"], 1);
+}
+
+/// A gateway is deleted. Its open window is lost, and the totals continue without it.
+fn closed_store(chain: &mut ColdStoreChain) {
+    let (closed_s, store) = (chain.now_s, &mut chain.stores[OSLO]);
+    store.site.place.kill();
+    store.may_lack.extend(closed_s - 10..closed_s + 20);
+    chain.work();
+    await_words(&chain.cloud, &["get", "jobs"], "site `north/oslo` is offline");
+    let deleted = chain.north.place.ctl.efctl(&["delete", "site", "north/oslo"]).success();
+    assert!(deleted.stdout.contains("site north/oslo deleted"), "{}", deleted.stdout);
+    chain.check_cloud("after a site was deleted");
+    chain.cloud.ctl.wait_job(JOB, "five sites", PATIENCE, |job| job["sites"] == 5 && job["sites_running"] == 5);
 }
 
 /// A gateway cannot read again what its broker has delivered, so it loses the readings of its open window.
@@ -114,10 +175,15 @@ fn region_disks(chain: &mut ColdStoreChain) {
 #[test]
 fn cold_stores_in_four_tiers_count_each_reading_once() {
     let Some(mut chain) = ColdStoreChain::start() else { return };
+    chain.doors[BACK_DOOR].is_in_1970 = true;
     chain.work();
+    chain.doors[BACK_DOOR].is_in_1970 = false;
     chain.check_cloud("without faults");
     await_words(&chain.cloud, &["describe", "site", "north/bergen/front"], "Parent: north/bergen");
     outages(&mut chain);
+    disk_broker_and_database(&mut chain);
+    door_clock(&mut chain);
     gateway_disks(&mut chain);
     region_disks(&mut chain);
+    closed_store(&mut chain);
 }

@@ -4,7 +4,9 @@
 use super::ServeProcess;
 use super::jobs::await_site;
 use crate::ctl::EfctlClient;
+use crate::disk::TmpfsDisk;
 use crate::events::{BASE_MS, timestamp};
+use crate::missing::missing;
 use crate::process::TestProcess;
 use crate::program;
 use crate::proxy::LinkProxy;
@@ -14,6 +16,7 @@ use crate::servers::postgres::PostgresDatabase;
 use crate::table::objects;
 use crate::wait::{self, PATIENCE};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,6 +25,7 @@ use tempfile::TempDir;
 pub const JOB: &str = "stores";
 const WINDOW_S: u64 = 10;
 const DELAY_S: u64 = 2;
+const DISK_MEGABYTES: u32 = 40;
 
 /// The temperature that a store reads in a second. 9 raises an alarm.
 fn celsius(second: u64) -> u64 {
@@ -29,8 +33,8 @@ fn celsius(second: u64) -> u64 {
 }
 
 /// The job. `highest` is the expression for a column of the totals.
-pub fn sql(postgres: &PostgresDatabase, highest: &str) -> String {
-    let url = postgres.url();
+fn sql(postgres: &PostgresDatabase, link: &LinkProxy, highest: &str) -> String {
+    let url = PostgresDatabase { port: link.address().port(), ..postgres.clone() }.url();
     let table = |name: &str, columns: &str| {
         format!(
             "CREATE TABLE {name} ({columns}) WITH ('connector' = 'postgres', 'url' = '{url}', 'username' = 'postgres',
@@ -43,19 +47,23 @@ pub fn sql(postgres: &PostgresDatabase, highest: &str) -> String {
         table("totals", "s INT, n BIGINT, celsius BIGINT, highest BIGINT"),
         table("rooms", "room STRING, s INT, started TIMESTAMP(3), n BIGINT, kwh DOUBLE, mean DOUBLE"),
         table("openings", "door STRING, seq BIGINT"),
+        table("drafts", "door STRING, started TIMESTAMP(3), n BIGINT, mean DOUBLE"),
         format!(
             "SET 'execution.checkpointing.interval' = '500 ms';
              CREATE TABLE readings (room STRING, ts TIMESTAMP(3), celsius BIGINT, kwh DOUBLE,
                WATERMARK FOR ts AS ts - INTERVAL '{DELAY_S}' SECOND)
              WITH ('connector' = 'mqtt', 'url' = 'mqtt://${{site:broker}}', 'topic' = 'readings', 'format' = 'json',
                'tier' = 'gateway', 'site.key' = 'room');
-             CREATE TABLE doors (door STRING, seq BIGINT)
-             WITH ('connector' = 'filesystem', 'path' = 'in', 'format' = 'csv', 'source.monitor-interval' = '100 ms', 'tier' = 'device');
+             CREATE TABLE doors (door STRING, seq BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts)
+             WITH ('connector' = 'filesystem', 'path' = 'in', 'format' = 'csv', 'source.monitor-interval' = '100 ms',
+               'tier' = 'device', 'site.key' = 'door');
              CREATE TABLE alarms (kwh DOUBLE) WITH ('connector' = 'filesystem', 'path' = 'alarms', 'format' = 'json', 'tier' = 'gateway');
              CREATE TABLE regional (s INT, n BIGINT, celsius BIGINT, lowest BIGINT)
              WITH ('connector' = 'filesystem', 'path' = 'totals', 'format' = 'json', 'tier' = 'regional');
              INSERT INTO alarms SELECT kwh FROM readings WHERE celsius > 8;
              INSERT INTO openings SELECT door, seq FROM doors;
+             INSERT INTO drafts SELECT door, window_start, COUNT(*), TIME_WEIGHTED_AVG(CAST(seq AS DOUBLE), ts)
+               FROM TABLE(TUMBLE(TABLE doors, DESCRIPTOR(ts), INTERVAL '20' SECOND)) GROUP BY door, window_start, window_end;
              INSERT INTO rooms SELECT room, {second}, window_start, COUNT(*), COUNTER_INCREASE(kwh, ts), TIME_WEIGHTED_AVG(CAST(celsius AS DOUBLE), ts)
                FROM {windows} GROUP BY room, window_start, window_end;
              INSERT INTO regional SELECT {second}, COUNT(*), SUM(celsius), MIN(celsius) FROM {windows} GROUP BY window_start, window_end;
@@ -93,12 +101,50 @@ pub struct ColdStore {
     pub may_lack: BTreeSet<u64>,
 }
 
+/// A standalone binary that reads the openings of a door from files.
+pub struct DoorSensor {
+    pub name: String,
+    /// Whether the times of its next rows count from 1970.
+    pub is_in_1970: bool,
+    directory: PathBuf,
+    binary: PathBuf,
+    flags: Vec<String>,
+    process: Option<TestProcess>,
+}
+
+impl DoorSensor {
+    pub fn kill(&mut self) {
+        self.process = None;
+    }
+
+    pub fn restart(&mut self) {
+        self.kill();
+        let mut command = Command::new(&self.binary);
+        command.args(&self.flags).current_dir(&self.directory);
+        self.process = Some(TestProcess::start("door", command, &self.directory).unwrap_or_else(|e| panic!("{e:#}")));
+    }
+
+    fn open(&self, second: u64) {
+        let ts = match self.is_in_1970 {
+            true => format!("1970-01-01 00:{:02}:{:02}", second / 60, second % 60),
+            false => timestamp(BASE_MS + 1000 * second as i64),
+        };
+        let hidden = self.directory.join("next");
+        std::fs::write(&hidden, format!("{},{second},{ts}\n", self.name)).expect("writable");
+        std::fs::rename(hidden, self.directory.join(format!("in/{second:06}.csv"))).expect("writable");
+    }
+}
+
 pub struct ColdStoreChain {
     pub cloud: ServeProcess,
     pub north: LinkedSite,
     pub stores: Vec<ColdStore>,
-    doors: Vec<(PathBuf, TestProcess)>,
+    pub doors: Vec<DoorSensor>,
     pub postgres: PostgresDatabase,
+    /// The link from the cloud to PostgreSQL.
+    pub postgres_link: LinkProxy,
+    /// The small disk of the first gateway, if the test may mount one.
+    pub disk: Option<TmpfsDisk>,
     /// The readings before this second of event time have been published.
     pub now_s: u64,
     // The temporary directory is the last field, so that it is dropped after the processes that use it.
@@ -135,8 +181,12 @@ impl ColdStoreChain {
             (PostgresDatabase::create("cold_stores")?, tempfile::tempdir().expect("a temporary directory"));
         postgres.ask(
             "CREATE TABLE totals (s int, n bigint, celsius bigint, highest bigint); CREATE TABLE openings (door text, seq bigint);
-             CREATE TABLE rooms (room text, s int, started timestamp, n bigint, kwh double precision, mean double precision)",
+             CREATE TABLE rooms (room text, s int, started timestamp, n bigint, kwh double precision, mean double precision);
+             CREATE TABLE drafts (door text, started timestamp, n bigint, mean double precision)",
         );
+        let postgres_link = LinkProxy::start(SocketAddr::from((Ipv4Addr::LOCALHOST, postgres.port)), 0);
+        let disk = TmpfsDisk::new(&work.path().join("north-bergen/data"), DISK_MEGABYTES);
+        let disk = disk.map_err(|lack| missing("a cold store with a full disk", &lack)).ok();
         let cloud = serve(&work.path().join("cloud"), &[]);
         let north = join(work.path(), &cloud, ("regional", "north"), &[]);
         let mut stores = Vec::new();
@@ -146,27 +196,35 @@ impl ColdStoreChain {
             let site = join(work.path(), &north.place, ("gateway", name), &["--label", &label]);
             stores.push(ColdStore { site, broker, may_lack: BTreeSet::new() });
         }
-        let sql = sql(&postgres, "CAST(NULL AS BIGINT)");
+        let sql = sql(&postgres, &postgres_link, "CAST(NULL AS BIGINT)");
         let (binary, bergen) = (program::build(work.path(), &sql, &["--tier", "device"]), &stores[0].site.place);
         let door = |name: &str| {
             let (directory, site) = (work.path().join(name), format!("north/bergen/{name}"));
             std::fs::create_dir_all(directory.join("in")).expect("writable");
-            let mut command = Command::new(&binary);
-            command.args(["--state-dir", "data", "--parent", &bergen.address.to_string(), "--site", &site]);
-            command.args(["--join", &token(bergen, "device")]).current_dir(&directory);
-            let process = TestProcess::start(name, command, &directory).unwrap_or_else(|e| panic!("{e:#}"));
-            await_site(&cloud, &site, "its connection", |site| site["state"] == "CONNECTED");
-            (directory, process)
+            let (parent, token) = (bergen.address.to_string(), token(bergen, "device"));
+            let flags = ["--state-dir", "data", "--parent", &parent, "--site", &site, "--join", &token];
+            let (flags, binary) = (flags.map(String::from).to_vec(), binary.clone());
+            let mut door = DoorSensor { name: site, is_in_1970: false, directory, binary, flags, process: None };
+            door.restart();
+            await_site(&cloud, &door.name, "its connection", |site| site["state"] == "CONNECTED");
+            door
         };
         let doors = vec![door("front"), door("back")];
         await_site(&cloud, "north/oslo", "its connection", |site| site["state"] == "CONNECTED");
         cloud.ctl.submit(JOB, &sql, &[]);
-        let chain = ColdStoreChain { cloud, north, stores, doors, postgres, now_s: 0, work };
+        let chain = ColdStoreChain { cloud, north, stores, doors, postgres, postgres_link, disk, now_s: 0, work };
         chain.await_all_running();
         // A broker keeps no messages for a client that has not subscribed yet.
         let have_subscribed = || chain.stores.iter().all(|store| store.broker.said().contains("Sending SUBACK"));
         assert!(wait::until(PATIENCE, have_subscribed));
         Some(chain)
+    }
+
+    /// Replaces the job with a revision whose totals have the highest temperature.
+    #[track_caller]
+    pub fn add_aggregate(&self) {
+        let file = self.cloud.ctl.write_sql("next", &sql(&self.postgres, &self.postgres_link, "MAX(celsius)"));
+        self.cloud.ctl.efctl(&["submit", &file, "--replace", JOB]).success();
     }
 
     #[track_caller]
@@ -190,10 +248,7 @@ impl ColdStoreChain {
                 .expect("the broker takes them");
             session.leave().expect("the broker hangs up");
         }
-        for (number, (directory, _)) in self.doors.iter().enumerate() {
-            let file = directory.join(format!("in/{}.csv", self.now_s));
-            std::fs::write(file, format!("{number},{}\n", self.now_s)).expect("writable");
-        }
+        self.doors.iter().for_each(|door| door.open(self.now_s));
         self.now_s = seconds.end;
         seconds
     }
@@ -284,7 +339,7 @@ impl Drop for ColdStoreChain {
         if std::thread::panicking() {
             let sites = self.stores.iter().map(|store| &store.site).chain([&self.north]).map(|site| &site.place);
             sites.chain([&self.cloud]).for_each(|place| println!("{}", place.tail()));
-            println!("{}", self.doors[0].1.tail(20));
+            self.doors.iter().flat_map(|door| &door.process).for_each(|process| println!("{}", process.tail(20)));
         }
     }
 }
