@@ -179,6 +179,10 @@ impl S3 for Store {
         self.files.upload_part(request).await
     }
 
+    async fn list_parts(&self, request: S3Request<ListPartsInput>) -> S3Result<S3Response<ListPartsOutput>> {
+        self.files.list_parts(request).await
+    }
+
     async fn abort_multipart_upload(
         &self,
         request: S3Request<AbortMultipartUploadInput>,
@@ -191,6 +195,10 @@ impl S3 for Store {
     }
 
     async fn head_object(&self, request: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
+        // S3 has no directories. `s3s-fs` answers with an internal error, which Flink's client retries for minutes.
+        if self.root.join(&request.input.bucket).join(&request.input.key).is_dir() {
+            return Err(s3s::s3_error!(NoSuchKey));
+        }
         self.files.head_object(request).await
     }
 
@@ -203,6 +211,11 @@ impl S3 for Store {
         request: S3Request<DeleteObjectsInput>,
     ) -> S3Result<S3Response<DeleteObjectsOutput>> {
         self.files.delete_objects(request).await
+    }
+
+    /// Flink's S3 client uses the first version of this request.
+    async fn list_objects(&self, request: S3Request<ListObjectsInput>) -> S3Result<S3Response<ListObjectsOutput>> {
+        self.files.list_objects(request).await
     }
 
     async fn list_objects_v2(

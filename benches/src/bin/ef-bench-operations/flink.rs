@@ -27,6 +27,7 @@ taskmanager.numberOfTaskSlots: 4
 taskmanager.memory.managed.size: 2 gb
 jobmanager.scheduler: adaptive
 jobmanager.adaptive-scheduler.executing.cooldown-after-rescaling: 0 s
+restart-strategy.type: none
 rest.bind-address: 127.0.0.1
 rest.bind-port: {port}
 web.refresh-interval: 100 ms
