@@ -38,6 +38,7 @@ execution.checkpointing.dir: s3://{BUCKET}/flink
 execution.state-recovery.from-local: true
 s3.endpoint: http://{store}
 s3.path.style.access: true
+s3.socket-timeout: 10m
 s3.access-key: {ACCESS_KEY}
 s3.secret-key: {SECRET_KEY}
 "
