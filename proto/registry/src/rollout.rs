@@ -152,7 +152,7 @@ pub fn step(mut next: ModelChangeBuilder, evidence: RolloutEvidence<'_>) -> Opti
         let new = rows.saturating_sub(rollout.judged.get(guard).copied().unwrap_or(0));
         if new < min_rows {
             return Some(RolloutStep::Wait(format!(
-                "more rows: guard `{guard}` has {new} of {min_rows} in this stage"
+                "more rows: guard `{guard}` has checked {new} of the {min_rows} rows that this rollout stage needs"
             )));
         }
     }

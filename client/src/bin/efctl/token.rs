@@ -50,7 +50,7 @@ struct CreateTokenArgs {
     /// Pattern of the sites that the machine may be in, such as hall-*
     #[arg(long, value_name = "PATTERN")]
     site: Option<String>,
-    /// Let a machine take over the name of a member that is not connected and joined for the same tier and sites
+    /// Let a machine reuse the name of a disconnected member, if that member has the same tier and sites
     #[arg(long)]
     takeover: bool,
     /// How many times the token may be used; 0 for unlimited [default: 1 for machines, unlimited for users]

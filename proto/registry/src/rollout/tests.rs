@@ -74,10 +74,17 @@ fn each_stage_needs_its_time_and_its_own_rows_of_each_guard() {
     trial.count(2, "errors", 2, 100, 0);
     assert_eq!(trial.look(400), "the end of this stage in 1 s");
     assert_eq!(trial.look(600), "STEP", "a shadow needs no labels");
-    assert_eq!(trial.look(5_000), "more rows: guard `errors` has 0 of 100 in this stage");
+    assert_eq!(
+        trial.look(5_000),
+        "more rows: guard `errors` has checked 0 of the 100 rows that this rollout stage needs"
+    );
     trial.count(2, "errors", 2, 100, 0);
     trial.sites[0].retain(|tally| tally.guard == "errors");
-    assert_eq!(trial.look(0), "more rows: guard `false_alerts` has 0 of 100 in this stage", "its job is away");
+    assert_eq!(
+        trial.look(0),
+        "more rows: guard `false_alerts` has checked 0 of the 100 rows that this rollout stage needs",
+        "its job is away"
+    );
     trial.count(2, "false_alerts", 2, 100, 3);
     trial.count(1, "false_alerts", 2, 100, 2);
     assert_eq!(trial.look(0), "PROMOTE");
@@ -124,7 +131,10 @@ fn rows_that_are_left_out_do_not_end_a_stage() {
     trial.count(2, "errors", 2, 100, 0);
     trial.judge(0, 0..7, [(2000, 20), NONE]);
     trial.judge(0, 7..8, [(1500, 15), (500, 500)]);
-    assert_eq!(trial.look(5_000), "more rows: guard `wrong` has 0 of 100 in this stage");
+    assert_eq!(
+        trial.look(5_000),
+        "more rows: guard `wrong` has checked 0 of the 100 rows that this rollout stage needs"
+    );
 }
 
 #[test]

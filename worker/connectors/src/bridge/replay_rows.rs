@@ -14,7 +14,7 @@ use ef_proto::connector::BridgeRowTime;
 const HASHES: usize = 4096;
 const SITE_HASHES_MIN: usize = 8;
 
-/// Drops repeated rows from the batches of a source's sites.
+/// Drops the rows that a child site sends a second time, after it was restored or has lost its disk.
 pub struct RepeatedRowDropper {
     time: BridgeRowTime,
     zone: WindowTimeZone,

@@ -30,8 +30,8 @@ impl PastTimeLimit {
         reference_ms.saturating_sub(time_ms) > self.0
     }
 
-    /// Whether a site is too far behind the job's fastest input, which is at `lead_ms`. That input must be live, and
-    /// counts only up to the present, so that neither history nor a clock that is ahead puts a site in the past.
+    /// Whether a site's watermark lags too far behind `lead_ms`, that of the job's fastest input. That input must have
+    /// current rows, and is capped at `now_ms`, so that neither a replay nor a fast clock makes another site look slow.
     pub fn is_left_behind(self, watermark: i64, lead_ms: i64, now_ms: i64) -> bool {
         !self.is_exceeded(lead_ms, now_ms) && self.is_exceeded(watermark, lead_ms.min(now_ms))
     }

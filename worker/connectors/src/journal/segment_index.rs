@@ -95,7 +95,7 @@ pub struct SegmentIndex {
     durable: u64,
     /// Number of durable bytes in the open file.
     durable_bytes: u64,
-    /// An empty log file with the same name as the file being written, which replaces it at its first sync.
+    /// An old, empty log file. The file being written has the same final name, and overwrites it when first synced.
     replaced: Option<JournalSegment>,
     rewinding: bool,
     floor: u64,

@@ -320,7 +320,7 @@ fn open_log(
         ))
     } else if next < log.journal.first() {
         Some(format!(
-            "the checkpoint reads from message {next} on, and the ingest log begins with message {}: {} \
+            "this checkpoint is too old: it needs the MQTT messages from number {next} on, but the log on disk starts at {}. {} \
              messages are gone, because a later checkpoint had completed",
             log.journal.first(),
             log.journal.first() - next

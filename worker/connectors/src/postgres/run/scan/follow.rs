@@ -229,7 +229,7 @@ impl FollowingScan {
         };
         let (name, table) = (&self.reader.order[0].name, &self.reader.table.name);
         let what = format!(
-            "`{name}` of {table} has gone back, and there are new rows at or below {at}, the value up to \
+            "column `{name}` of {table} has gone back to lower values: there are new rows at or below {at}, the value up to \
              which the table was already read"
         );
         let mut position = ScanPosition { anchor: Some(evidence.anchor.clone()), ..position.clone() };
