@@ -130,7 +130,7 @@ pub fn timestamps(times_ms: impl Iterator<Item = i64>, ty: &Arrow) -> ArrayRef {
     }
 }
 
-/// A gap in a key's readings counts as a jump of event time if it is longer than five years and than this many steps.
+/// A gap in a key's readings counts as a jump of event time if it exceeds both limits: a duration, and a number of windows.
 const JUMP_MS: i64 = 5 * 365 * 86_400_000;
 const JUMP_STEPS: i64 = 5_000;
 

@@ -68,7 +68,8 @@ impl RocksStore {
         let failed = || "cannot rewrite restored state".to_string();
         let mut paths: Vec<PathBuf> = Vec::new();
         for parent in parents {
-            // No file spans two parents: it would overlap the key groups between them, and could not join the oldest run.
+            // Start a new file for each previous subtask. A file that spans two would overlap the key groups between them, so
+            // RocksDB could not add it to the bottom level.
             let mut writer: Option<SstFileWriter<'_>> = None;
             restore::entries(parent, key_groups, &mut |key, value| {
                 if writer.as_ref().is_some_and(|writer| writer.file_size() >= SST_BYTES) {
