@@ -339,12 +339,12 @@ impl SimCluster {
             let operator = u64::from_str_radix(operator, 16).expect("an id of the plan");
             overrides.insert(OperatorId(operator), *parallelism);
         }
-        let (parallelism, sql) = (request.parallelism.or(meta.parallelism), meta.sql.clone());
+        let (parallelism, sql, revision) = (request.parallelism.or(meta.parallelism), meta.sql.clone(), meta.revision);
         let after = self.between(5, 150);
         match plan(&sql, parallelism.unwrap_or(1), &overrides) {
             Ok(planned) => {
                 let change = Box::new(PlanChange { plan: planned.bytes.clone(), parallelism, overrides, text: None });
-                let event = rules::LeaderEvent::Replanned { id, job, dry_run: false, change, response: None };
+                let event = rules::LeaderEvent::Replanned { id, job, revision, dry_run: false, change, response: None };
                 self.send_to_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
             }
             Err(why) => {
@@ -374,7 +374,8 @@ impl SimCluster {
         let (plan, overrides) = (planned.bytes.clone(), BTreeMap::new());
         let change = Box::new(PlanChange { plan, parallelism, overrides, text: Some(text) });
         let response = Some(Box::new(SubmitResponse { job: job.0.clone(), ..SubmitResponse::default() }));
-        let event = rules::LeaderEvent::Replanned { id, job, dry_run: false, change, response };
+        let event =
+            rules::LeaderEvent::Replanned { id, job, revision: meta.revision, dry_run: false, change, response };
         let after = self.between(5, 150);
         self.send_to_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
     }

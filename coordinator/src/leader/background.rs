@@ -351,7 +351,14 @@ pub async fn replan(
     }
     let plan = planned.encode();
     let change = Box::new(PlanChange { plan, parallelism, overrides, text: None });
-    Ok(LeaderEvent::Replanned { id, job: job.id, dry_run: request.dry_run, change, response: None })
+    Ok(LeaderEvent::Replanned {
+        id,
+        job: job.id,
+        revision: job.revision,
+        dry_run: request.dry_run,
+        change,
+        response: None,
+    })
 }
 
 /// Plans new SQL for a job and compares it with the job's latest checkpoint, which is read from the store unless
@@ -437,7 +444,14 @@ pub async fn replace(
         SubmitResponse { job: job_id, name, plan: shown, mapping, at_sites, notices, ..SubmitResponse::default() };
     let text = JobRevision { revision: 0, models: written(&models), sql, vars, lets_state_go, part };
     let change = Box::new(PlanChange { plan: encoded, parallelism, overrides, text: Some(text) });
-    Ok(LeaderEvent::Replanned { id, job: job.id, dry_run, change, response: Some(Box::new(response)) })
+    Ok(LeaderEvent::Replanned {
+        id,
+        job: job.id,
+        revision: job.revision,
+        dry_run,
+        change,
+        response: Some(Box::new(response)),
+    })
 }
 
 pub async fn explain(request: ExplainRequest, division: Option<TierSplitContext>) -> Result<LeaderResponse> {

@@ -178,6 +178,8 @@ pub enum LeaderEvent {
     Replanned {
         id: RequestId,
         job: JobId,
+        /// The revision that the job had when planning began.
+        revision: u32,
         dry_run: bool,
         change: Box<PlanChange>,
         response: Option<Box<SubmitResponse>>,
@@ -440,8 +442,14 @@ impl LeaderCore {
             LeaderEvent::Planned { id, dry_run, submitted, response } => {
                 self.planned(id, dry_run, *submitted, response)
             }
-            LeaderEvent::Replanned { id, job, dry_run, change, response } => {
-                self.replanned(id, &job, dry_run, *change, response, now);
+            LeaderEvent::Replanned { id, job, revision, dry_run, change, response } => {
+                let result = match response {
+                    Some(response) => self.replace(id, &job, dry_run, *change, *response, now),
+                    None => self.rescale(id, &job, revision, dry_run, *change, now),
+                };
+                if let Err(error) = result {
+                    self.reply(id, Err(error));
+                }
             }
             LeaderEvent::Stored { job, epoch, result } => self.stored(&job, epoch, result, now),
             LeaderEvent::Loaded { job, epoch, result } => self.loaded(&job, epoch, result, now),

@@ -1,6 +1,6 @@
 //! Handles API requests: finds the job, validates the request, and either replies or proposes a command.
 
-use super::run::SuspendPhase;
+use super::run::{ChangePhase, SuspendPhase};
 use super::{DescribeTarget, LeaderCore, LeaderEffect, RequestId};
 use crate::access::PARENT;
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
@@ -407,22 +407,16 @@ impl LeaderCore {
         Err(Error::new(ErrorCode::Conflict, format!("job `{}` is being changed already{what}", job.name)))
     }
 
-    pub(super) fn replanned(
-        &mut self,
-        id: RequestId,
-        job: &JobId,
-        dry_run: bool,
-        change: PlanChange,
-        response: Option<Box<SubmitResponse>>,
-        now: u64,
-    ) {
-        let result = match response {
-            Some(response) => self.replace(id, job, dry_run, change, *response, now),
-            None => self.rescale(id, job, dry_run, change, now),
-        };
-        if let Err(error) = result {
-            self.reply(id, Err(error));
+    /// Rejects a rescale that was planned for `revision` if the job has other SQL by now, or is about to roll back to
+    /// other SQL. Its plan would bring the wrong SQL back.
+    fn check_same_revision(&self, job: &JobRecord, revision: u32) -> Result<()> {
+        let proceeds = self.runs.get(&job.id).is_some_and(|run| run.change == ChangePhase::Proceeds);
+        let may_roll_back = proceeds && job.before.is_some();
+        if job.revision == revision && !may_roll_back {
+            return Ok(());
         }
+        let message = format!("job `{}` was changed while the rescale was being planned; try again", job.name);
+        Err(Error::new(ErrorCode::Conflict, message))
     }
 
     /// Proposes a job change, such as a rescale, that takes effect at the next checkpoint.
@@ -444,9 +438,18 @@ impl LeaderCore {
         self.propose_and_reply(command, id, response);
     }
 
-    fn rescale(&mut self, id: RequestId, job_id: &JobId, dry_run: bool, change: PlanChange, now: u64) -> Result<()> {
+    pub(super) fn rescale(
+        &mut self,
+        id: RequestId,
+        job_id: &JobId,
+        revision: u32,
+        dry_run: bool,
+        change: PlanChange,
+        now: u64,
+    ) -> Result<()> {
         let job = self.live(&job_id.0)?;
         self.check_not_changing(job)?;
+        self.check_same_revision(job, revision)?;
         let (old, new) = (Plan::decode(&job.plan)?, Plan::decode(&change.plan)?);
         let tasks = new.tasks();
         let changed = |op: &&ef_proto::plan::PlanOperator| {

@@ -1,15 +1,17 @@
 //! Tests of replacing a job's SQL in place: the checks, the start of the new revision, and rollback.
 
-use super::super::RequestId;
+use super::super::{LeaderEvent, RequestId};
 use super::script::{COPIES, COUNTS, SQL, ScriptedCluster, plan_of};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
-use crate::meta::{JobState, ReplacementStage};
+use crate::meta::{JobState, PlanChange, ReplacementStage};
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::error::ErrorCode;
 use ef_proto::ids::{Epoch, JobId};
 use ef_proto::plan::{ON_TRIAL, Plan};
-use ef_proto::wire::generated::control::{CancelJobRequest, StopJobRequest, SubmitRequest, SubmitResponse};
-use std::collections::BTreeSet;
+use ef_proto::wire::generated::control::{
+    CancelJobRequest, RescaleJobRequest, StopJobRequest, SubmitRequest, SubmitResponse,
+};
+use std::collections::{BTreeMap, BTreeSet};
 
 const EVERY_SECOND: &str = "SET 'execution.checkpointing.interval' = '1 s';";
 
@@ -397,6 +399,34 @@ fn one_change_at_a_time_but_a_trial_revision_can_be_replaced() {
     );
     cluster.blames("w1", 0, "another");
     assert_eq!((stands(&cluster).0, cluster.job("j").sql.as_str()), (1, SQL), "the last that has worked");
+}
+
+#[test]
+fn rescale_of_a_revision_that_is_rolled_back_is_rejected() {
+    let mut cluster = running(&[("w1", 8)]);
+    replace(&mut cluster, OTHER);
+    let wider = plan_of(&format!("{EVERY_SECOND}{OTHER}"), 2, &[]);
+    // This rescale is planned while the rollback waits for the log.
+    cluster.stop_log();
+    cluster.blames("w1", 0, "a bad row");
+    cluster.replan = Some(wider.clone());
+    let rescale = RescaleJobRequest { job: "j".into(), parallelism: Some(2), ..RescaleJobRequest::default() };
+    let during = cluster.ask(LeaderRequest::RescaleJob(rescale));
+    cluster.start_log();
+    cluster.pass(20);
+    // The planning of this one began before the rollback and ends after it.
+    let (across, job) = (RequestId(1_000), cluster.job("j").id.clone());
+    let change =
+        Box::new(PlanChange { plan: wider.encode(), parallelism: Some(2), overrides: BTreeMap::new(), text: None });
+    cluster.step(LeaderEvent::Replanned { id: across, job, revision: 2, dry_run: false, change, response: None });
+    for id in [during, across] {
+        let error = cluster.replies[&id].as_ref().expect_err("the plan is of the failed revision");
+        assert!(error.code == ErrorCode::Conflict && error.message.contains("was changed while"), "{error}");
+    }
+    cluster.pass(2_000);
+    let job = cluster.job("j");
+    assert_eq!((job.sql.as_str(), job.state), (SQL, JobState::Running));
+    assert!(Plan::decode(&job.plan).expect("a plan").operators.iter().all(|op| op.parallelism == 1));
 }
 
 #[test]

@@ -238,7 +238,8 @@ impl ScriptedCluster {
                 let change =
                     PlanChange { plan, parallelism: request.parallelism, overrides: BTreeMap::new(), text: None };
                 let (dry_run, change) = (request.dry_run, Box::new(change));
-                events.push_back(LeaderEvent::Replanned { id, job, dry_run, change, response: None });
+                let revision = self.job(&job.0).revision;
+                events.push_back(LeaderEvent::Replanned { id, job, revision, dry_run, change, response: None });
             }
             LeaderEffect::Replace { id, job, request, cut, .. } => {
                 let part = cut.as_ref().map(part);
@@ -249,7 +250,8 @@ impl ScriptedCluster {
                 let text = JobRevision { sql: request.sql, lets_state_go, part, ..JobRevision::default() };
                 let change = PlanChange { plan, parallelism: None, overrides: BTreeMap::new(), text: Some(text) };
                 let (dry_run, change, response) = (request.dry_run, Box::new(change), Some(Box::new(response)));
-                events.push_back(LeaderEvent::Replanned { id, job, dry_run, change, response });
+                let revision = self.job(&job.0).revision;
+                events.push_back(LeaderEvent::Replanned { id, job, revision, dry_run, change, response });
             }
             LeaderEffect::Plan { id, request, job, cut, state, .. } => {
                 let Some(plan) = &self.replan else { return };
