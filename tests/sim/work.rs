@@ -11,7 +11,7 @@ use crate::note;
 use ef_coordinator::leader::LeaderResponse;
 use ef_coordinator::leader::rules::{self, LeaderEffect, RequestId};
 use ef_coordinator::manifests::{gc, replacement};
-use ef_coordinator::meta::{CheckpointRecord, JobRevision, PlanChange, SubmittedJob};
+use ef_coordinator::meta::{CheckpointRecord, JobRevision, PlanBasis, PlanChange, SubmittedJob};
 use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{Epoch, JobId, OperatorId};
@@ -339,12 +339,13 @@ impl SimCluster {
             let operator = u64::from_str_radix(operator, 16).expect("an id of the plan");
             overrides.insert(OperatorId(operator), *parallelism);
         }
-        let (parallelism, sql, revision) = (request.parallelism.or(meta.parallelism), meta.sql.clone(), meta.revision);
+        let (parallelism, sql, basis) =
+            (request.parallelism.or(meta.parallelism), meta.sql.clone(), PlanBasis::of(meta));
         let after = self.between(5, 150);
         match plan(&sql, parallelism.unwrap_or(1), &overrides) {
             Ok(planned) => {
                 let change = Box::new(PlanChange { plan: planned.bytes.clone(), parallelism, overrides, text: None });
-                let event = rules::LeaderEvent::Replanned { id, job, revision, dry_run: false, change, response: None };
+                let event = rules::LeaderEvent::Replanned { id, job, basis, dry_run: false, change, response: None };
                 self.send_to_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
             }
             Err(why) => {
@@ -375,7 +376,7 @@ impl SimCluster {
         let change = Box::new(PlanChange { plan, parallelism, overrides, text: Some(text) });
         let response = Some(Box::new(SubmitResponse { job: job.0.clone(), ..SubmitResponse::default() }));
         let event =
-            rules::LeaderEvent::Replanned { id, job, revision: meta.revision, dry_run: false, change, response };
+            rules::LeaderEvent::Replanned { id, job, basis: PlanBasis::of(&meta), dry_run: false, change, response };
         let after = self.between(5, 150);
         self.send_to_coordinator(after, SimCoordinatorEvent::Done(Box::new(event)));
     }

@@ -7,7 +7,7 @@ use super::planning::PlannerBackend;
 use super::stores::{CheckpointLocation, CheckpointStores};
 use crate::access::ApiCaller;
 use crate::manifests::{replacement, savepoint};
-use crate::meta::{CheckpointRecord, JobRecord, JobRevision, PlanChange, SubmittedJob, TierSplit, hex};
+use crate::meta::{CheckpointRecord, JobRecord, JobRevision, PlanBasis, PlanChange, SubmittedJob, TierSplit, hex};
 use crate::planner::{JobPartSpec, PlanOptions, PlannedBridges, PlannedJob, PlannerEdition, bridges};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
@@ -322,6 +322,7 @@ pub async fn replan(
     request: RescaleJobRequest,
     cut: Option<JobPartSpec>,
 ) -> Result<LeaderEvent> {
+    let basis = PlanBasis::of(&job);
     let mut overrides = job.overrides.clone();
     if request.parallelism.is_some() {
         overrides.clear(); // the new parallelism applies to every operator that the request does not name
@@ -351,14 +352,7 @@ pub async fn replan(
     }
     let plan = planned.encode();
     let change = Box::new(PlanChange { plan, parallelism, overrides, text: None });
-    Ok(LeaderEvent::Replanned {
-        id,
-        job: job.id,
-        revision: job.revision,
-        dry_run: request.dry_run,
-        change,
-        response: None,
-    })
+    Ok(LeaderEvent::Replanned { id, job: job.id, basis, dry_run: request.dry_run, change, response: None })
 }
 
 /// Plans new SQL for a job and compares it with the job's latest checkpoint, which is read from the store unless
@@ -374,6 +368,7 @@ pub async fn replace(
 ) -> Result<LeaderEvent> {
     let SubmitRequest { sql, vars, allow_non_restored_state: lets_state_go, dry_run, models, .. } = request;
     check_length("SQL", sql.len(), SQL_BYTES_MAX)?;
+    let basis = PlanBasis::of(&job);
     let parallelism = request.parallelism.or(job.parallelism);
     let planner = planner_of(division.as_ref());
     let before =
@@ -444,14 +439,7 @@ pub async fn replace(
         SubmitResponse { job: job_id, name, plan: shown, mapping, at_sites, notices, ..SubmitResponse::default() };
     let text = JobRevision { revision: 0, models: written(&models), sql, vars, lets_state_go, part };
     let change = Box::new(PlanChange { plan: encoded, parallelism, overrides, text: Some(text) });
-    Ok(LeaderEvent::Replanned {
-        id,
-        job: job.id,
-        revision: job.revision,
-        dry_run,
-        change,
-        response: Some(Box::new(response)),
-    })
+    Ok(LeaderEvent::Replanned { id, job: job.id, basis, dry_run, change, response: Some(Box::new(response)) })
 }
 
 pub async fn explain(request: ExplainRequest, division: Option<TierSplitContext>) -> Result<LeaderResponse> {

@@ -227,3 +227,18 @@ impl JobRecord {
 fn from(epoch: Epoch) -> String {
     if epoch == Epoch(0) { "empty".into() } else { format!("from checkpoint {epoch}") }
 }
+
+/// What a rescale or new SQL takes from the job when it is planned. Planning runs in the background, so the job may have
+/// changed when it ends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PlanBasis {
+    revision: u32,
+    parallelism: Option<u32>,
+    overrides: BTreeMap<OperatorId, u32>,
+}
+
+impl PlanBasis {
+    pub fn of(job: &JobRecord) -> PlanBasis {
+        PlanBasis { revision: job.revision, parallelism: job.parallelism, overrides: job.overrides.clone() }
+    }
+}

@@ -15,7 +15,7 @@ mod sites;
 #[cfg(test)]
 mod tests;
 
-pub use change::{JobRevision, PlanChange, ReplacementStage, ReplacementStatus};
+pub use change::{JobRevision, PlanBasis, PlanChange, ReplacementStage, ReplacementStatus};
 pub use command::{MetaCommand, SubmittedJob};
 pub use ef_proto::job_state::JobState;
 pub use job::{

@@ -49,7 +49,7 @@ pub use view::JobProgress;
 use super::mailbox::{LeaderRequest, LeaderResponse, SessionId, SiteChannel, SiteJobListUpdate};
 use crate::access::ApiCaller;
 use crate::audit::AuditAuthor;
-use crate::meta::{ClusterMetadata, MetaCommand, PlanChange, SubmittedJob};
+use crate::meta::{ClusterMetadata, MetaCommand, PlanBasis, PlanChange, SubmittedJob};
 use crate::planner::JobPartSpec;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Error, ErrorCode};
@@ -178,8 +178,7 @@ pub enum LeaderEvent {
     Replanned {
         id: RequestId,
         job: JobId,
-        /// The revision that the job had when planning began.
-        revision: u32,
+        basis: PlanBasis,
         dry_run: bool,
         change: Box<PlanChange>,
         response: Option<Box<SubmitResponse>>,
@@ -442,11 +441,11 @@ impl LeaderCore {
             LeaderEvent::Planned { id, dry_run, submitted, response } => {
                 self.planned(id, dry_run, *submitted, response)
             }
-            LeaderEvent::Replanned { id, job, revision, dry_run, change, response } => {
-                let result = match response {
+            LeaderEvent::Replanned { id, job, basis, dry_run, change, response } => {
+                let result = self.check_basis(&job, &basis).and_then(|()| match response {
                     Some(response) => self.replace(id, &job, dry_run, *change, *response, now),
-                    None => self.rescale(id, &job, revision, dry_run, *change, now),
-                };
+                    None => self.rescale(id, &job, dry_run, *change, now),
+                });
                 if let Err(error) = result {
                     self.reply(id, Err(error));
                 }

@@ -83,7 +83,6 @@ impl LeaderCore {
         now: u64,
     ) -> Result<()> {
         let meta = self.replaceable(&job.0)?;
-        self.check_not_changing(meta)?;
         let (old, revision) = (meta.revision, meta.next_revision().max(self.revision_at_sites(meta) + 1));
         let (before, tasks) = (Plan::decode(&meta.plan)?.tasks(), Plan::decode(&change.plan)?.tasks());
         let regions: Vec<u32> = (0..before.regions.max(tasks.regions)).collect();

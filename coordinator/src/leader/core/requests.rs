@@ -5,8 +5,8 @@ use super::{DescribeTarget, LeaderCore, LeaderEffect, RequestId};
 use crate::access::PARENT;
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::{
-    JobRecord, JobState, MetaCommand, PendingJobChange, PlanChange, SavepointRecord, SitePartsMode, StopParameters,
-    SubmittedJob,
+    JobRecord, JobState, MetaCommand, PendingJobChange, PlanBasis, PlanChange, SavepointRecord, SitePartsMode,
+    StopParameters, SubmittedJob,
 };
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::{CLUSTER, Feature};
@@ -407,15 +407,17 @@ impl LeaderCore {
         Err(Error::new(ErrorCode::Conflict, format!("job `{}` is being changed already{what}", job.name)))
     }
 
-    /// Rejects a rescale that was planned for `revision` if the job has other SQL by now, or is about to roll back to
-    /// other SQL. Its plan would bring the wrong SQL back.
-    fn check_same_revision(&self, job: &JobRecord, revision: u32) -> Result<()> {
+    /// Rejects a change that was planned for `basis` if the job has been changed since, or is about to roll back. The
+    /// plan would undo the other change.
+    pub(super) fn check_basis(&self, job: &JobId, basis: &PlanBasis) -> Result<()> {
+        let job = self.live(&job.0)?;
+        self.check_not_changing(job)?;
         let proceeds = self.runs.get(&job.id).is_some_and(|run| run.change == ChangePhase::Proceeds);
         let may_roll_back = proceeds && job.before.is_some();
-        if job.revision == revision && !may_roll_back {
+        if PlanBasis::of(job) == *basis && !may_roll_back {
             return Ok(());
         }
-        let message = format!("job `{}` was changed while the rescale was being planned; try again", job.name);
+        let message = format!("job `{}` was changed while this change was being planned; try again", job.name);
         Err(Error::new(ErrorCode::Conflict, message))
     }
 
@@ -442,14 +444,11 @@ impl LeaderCore {
         &mut self,
         id: RequestId,
         job_id: &JobId,
-        revision: u32,
         dry_run: bool,
         change: PlanChange,
         now: u64,
     ) -> Result<()> {
         let job = self.live(&job_id.0)?;
-        self.check_not_changing(job)?;
-        self.check_same_revision(job, revision)?;
         let (old, new) = (Plan::decode(&job.plan)?, Plan::decode(&change.plan)?);
         let tasks = new.tasks();
         let changed = |op: &&ef_proto::plan::PlanOperator| {

@@ -3,7 +3,7 @@
 use super::super::{LeaderEvent, RequestId};
 use super::script::{COPIES, COUNTS, SQL, ScriptedCluster, plan_of};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
-use crate::meta::{JobState, PlanChange, ReplacementStage};
+use crate::meta::{JobRevision, JobState, PlanBasis, PlanChange, ReplacementStage};
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::error::ErrorCode;
 use ef_proto::ids::{Epoch, JobId};
@@ -401,11 +401,41 @@ fn one_change_at_a_time_but_a_trial_revision_can_be_replaced() {
     assert_eq!((stands(&cluster).0, cluster.job("j").sql.as_str()), (1, SQL), "the last that has worked");
 }
 
+/// Delivers the result of planning a rescale or, with `text`, new SQL.
+fn planned(
+    cluster: &mut ScriptedCluster,
+    id: RequestId,
+    basis: &PlanBasis,
+    plan: &Plan,
+    text: Option<JobRevision>,
+) -> RequestId {
+    let (job, basis, response) = (cluster.job("j").id.clone(), basis.clone(), text.as_ref().map(|_| Box::default()));
+    let change = Box::new(PlanChange { plan: plan.encode(), parallelism: Some(2), overrides: BTreeMap::new(), text });
+    cluster.step(LeaderEvent::Replanned { id, job, basis, dry_run: false, change, response });
+    id
+}
+
 #[test]
-fn rescale_of_a_revision_that_is_rolled_back_is_rejected() {
+fn rescale_that_was_planned_before_another_completed_is_rejected() {
+    let mut cluster = running(&[("w1", 8)]);
+    let basis = PlanBasis::of(cluster.job("j"));
+    let of = |parallelism| plan_of(&format!("{EVERY_SECOND}{SQL}"), parallelism, &[]);
+    cluster.replan = Some(of(3));
+    let rescale = RescaleJobRequest { job: "j".into(), parallelism: Some(3), ..RescaleJobRequest::default() };
+    cluster.ask(LeaderRequest::RescaleJob(rescale));
+    cluster.pass(3_000);
+    let slow = planned(&mut cluster, RequestId(1_000), &basis, &of(2), None);
+    let error = cluster.replies[&slow].as_ref().expect_err("it would undo the other rescale");
+    assert!(error.code == ErrorCode::Conflict && error.message.contains("was changed while"), "{error}");
+    assert_eq!(cluster.job("j").parallelism, Some(3));
+}
+
+#[test]
+fn changes_planned_for_a_revision_that_is_rolled_back_are_rejected() {
     let mut cluster = running(&[("w1", 8)]);
     replace(&mut cluster, OTHER);
     let wider = plan_of(&format!("{EVERY_SECOND}{OTHER}"), 2, &[]);
+    let basis = PlanBasis::of(cluster.job("j"));
     // This rescale is planned while the rollback waits for the log.
     cluster.stop_log();
     cluster.blames("w1", 0, "a bad row");
@@ -414,12 +444,11 @@ fn rescale_of_a_revision_that_is_rolled_back_is_rejected() {
     let during = cluster.ask(LeaderRequest::RescaleJob(rescale));
     cluster.start_log();
     cluster.pass(20);
-    // The planning of this one began before the rollback and ends after it.
-    let (across, job) = (RequestId(1_000), cluster.job("j").id.clone());
-    let change =
-        Box::new(PlanChange { plan: wider.encode(), parallelism: Some(2), overrides: BTreeMap::new(), text: None });
-    cluster.step(LeaderEvent::Replanned { id: across, job, revision: 2, dry_run: false, change, response: None });
-    for id in [during, across] {
+    // The planning of these began before the rollback and ends after it.
+    let rescaled = planned(&mut cluster, RequestId(1_000), &basis, &wider, None);
+    let text = JobRevision { sql: OTHER.into(), ..JobRevision::default() };
+    let replaced = planned(&mut cluster, RequestId(1_001), &basis, &wider, Some(text));
+    for id in [during, rescaled, replaced] {
         let error = cluster.replies[&id].as_ref().expect_err("the plan is of the failed revision");
         assert!(error.code == ErrorCode::Conflict && error.message.contains("was changed while"), "{error}");
     }

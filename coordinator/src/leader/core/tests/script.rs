@@ -5,7 +5,7 @@
 use super::super::{LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, ProposalId, RequestId};
 use crate::leader::SessionId;
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
-use crate::meta::{JobRecord, JobRevision, JobState, MetaCommand, PlanChange, SubmittedJob, TierSplit};
+use crate::meta::{JobRecord, JobRevision, JobState, MetaCommand, PlanBasis, PlanChange, SubmittedJob, TierSplit};
 use crate::planner::{self, JobPartSpec, ModelInspector, PlanOptions, VERSION};
 use ef_proto::checkpoint::{Manifest, StateFile, StateSummary, SubtaskState};
 use ef_proto::error::{Error, ErrorCode};
@@ -238,8 +238,8 @@ impl ScriptedCluster {
                 let change =
                     PlanChange { plan, parallelism: request.parallelism, overrides: BTreeMap::new(), text: None };
                 let (dry_run, change) = (request.dry_run, Box::new(change));
-                let revision = self.job(&job.0).revision;
-                events.push_back(LeaderEvent::Replanned { id, job, revision, dry_run, change, response: None });
+                let basis = PlanBasis::of(self.job(&job.0));
+                events.push_back(LeaderEvent::Replanned { id, job, basis, dry_run, change, response: None });
             }
             LeaderEffect::Replace { id, job, request, cut, .. } => {
                 let part = cut.as_ref().map(part);
@@ -250,8 +250,8 @@ impl ScriptedCluster {
                 let text = JobRevision { sql: request.sql, lets_state_go, part, ..JobRevision::default() };
                 let change = PlanChange { plan, parallelism: None, overrides: BTreeMap::new(), text: Some(text) };
                 let (dry_run, change, response) = (request.dry_run, Box::new(change), Some(Box::new(response)));
-                let revision = self.job(&job.0).revision;
-                events.push_back(LeaderEvent::Replanned { id, job, revision, dry_run, change, response });
+                let basis = PlanBasis::of(self.job(&job.0));
+                events.push_back(LeaderEvent::Replanned { id, job, basis, dry_run, change, response });
             }
             LeaderEffect::Plan { id, request, job, cut, state, .. } => {
                 let Some(plan) = &self.replan else { return };
