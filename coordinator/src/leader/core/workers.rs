@@ -314,10 +314,11 @@ impl LeaderCore {
         let current = region.is_some_and(|region| {
             region.deployment.as_ref() == Some(deployment) && region.workers.contains_key(worker)
         });
-        // Cancel the tasks of a superseded execution attempt, unless they have ended already.
+        // Cancel the tasks of a superseded execution attempt, unless they have stopped already. A worker keeps failed
+        // tasks until they are cancelled, and may have missed that command.
         let leaving = matches!(event, DeploymentReport::Stopped | DeploymentReport::Failed { .. });
         if !current && (leaving || !self.config.skip_fence) {
-            if !leaving {
+            if event != DeploymentReport::Stopped {
                 self.send(
                     worker,
                     CoordinatorMessageBody::Command { deployment: deployment.clone(), command: AgentCommand::Cancel },

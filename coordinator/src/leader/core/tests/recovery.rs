@@ -289,6 +289,23 @@ fn reconnected_worker_is_notified_of_a_failed_checkpoint() {
 }
 
 #[test]
+fn failed_tasks_of_a_worker_that_reconnects_during_their_restart_are_cancelled() {
+    let mut cluster = ScriptedCluster::running(EVERY_SECOND, 2, &[("w1", 2), ("w2", 2)]);
+    let deployment = cluster.core.runs[&JobId("j".into())].regions[COUNTS as usize].deployment.clone();
+    cluster.hang_up("w2");
+    cluster.stop_log();
+    cluster.fails("w1", COUNTS, "a bad row");
+    cluster.dial("w2");
+    cluster.forget();
+    let failed = DeploymentReport::Failed {
+        operator: ef_proto::ids::OperatorId(1),
+        error: ef_proto::error::Error::invalid("too"),
+    };
+    cluster.reports_event_of("w2", deployment.expect("deployed"), failed);
+    assert_eq!(cluster.lines("w2: cancel").len(), 1, "{:#?}", cluster.transcript);
+}
+
+#[test]
 fn deploy_that_was_lost_with_its_stream_is_sent_again() {
     let mut cluster = ScriptedCluster::new();
     cluster.start("w1", 2);
