@@ -13,9 +13,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "proto/agent.proto",
         "proto/bridge.proto",
         "proto/control.proto",
+        "proto/coordinators.proto",
         "proto/exchange.proto",
         "proto/insight.proto",
         "proto/models.proto",
+        "proto/peers.proto",
         "proto/site.proto",
     ];
     let services = protox::compile(files, ["proto"])?;

@@ -1,4 +1,4 @@
-//! A cluster on this machine for experiments, development and tests: one `ef-coordinator` and some `ef-worker`
+//! A cluster on this machine for experiments, development and tests: `ef-coordinator` and `ef-worker`
 //! processes on loopback ports, with all their files in one directory.
 //!
 //! No process outlives the [`Cluster`] or the process that owns it, however that ends. A process that dies is reported
@@ -10,7 +10,7 @@ mod tests;
 
 use crate::remote::Client;
 use crate::show::tiers::is_ready;
-use ef_proto::wire::generated::control::ListWorkersRequest;
+use ef_proto::wire::generated::control::{ListCoordinatorsRequest, ListWorkersRequest};
 use ef_store::FileLock;
 use process::ClusterProcess;
 use std::ops::ControlFlow::{Break, Continue};
@@ -42,9 +42,11 @@ pub struct Options {
 
 /// A running local cluster. Dropping it kills its processes.
 pub struct Cluster {
-    /// The coordinator, then the workers. Declared before the directory fields, so that the processes are killed before
+    /// The coordinators, then the workers. Declared before the directory fields, so that the processes are killed before
     /// their directory is removed.
     processes: Vec<ClusterProcess>,
+    coordinators: usize,
+    /// The coordinators' URLs, separated by commas.
     pub url: String,
     /// URL of the web UI and the metrics.
     pub http: String,
@@ -64,6 +66,11 @@ pub struct Death {
 impl Cluster {
     /// Starts all processes and returns when all workers are ready.
     pub async fn start(options: Options) -> Result<Cluster, String> {
+        Cluster::start_with(options, 1).await
+    }
+
+    /// Starts a cluster with several coordinators. `options.port` is the first one's; the others take free ports.
+    pub async fn start_with(options: Options, coordinators: usize) -> Result<Cluster, String> {
         let program = |name: &str| {
             let path = options.binaries.join(name);
             let missing =
@@ -91,20 +98,42 @@ impl Cluster {
         // Use the port after the API's port for HTTP if it is free, so that it is easy to guess.
         let beside = options.port.checked_add(1).filter(|port| options.port > 0 && check_port(*port).is_ok());
         let http = beside.unwrap_or(0);
-        let args = [
+        let mut args = vec![
             ("--listen", format!("127.0.0.1:{}", options.port)),
             ("--http", format!("127.0.0.1:{http}")),
             ("--data-dir", text(&data_dir.join("coordinator"))),
             ("--state", text(&data_dir.join("state"))),
         ];
+        let ports = peer_ports(&data_dir, coordinators)?;
+        args.extend((coordinators > 1).then(|| ("--id", "coordinator".into())));
         let mut first = ClusterProcess::start("coordinator", &coordinator, &args, &logs)?;
         let ready = first.ready(START_LIMIT).await?;
         let address = |key: &str| {
             let found = ready.get(key).map(|address| format!("http://{address}"));
             found.ok_or_else(|| format!("the coordinator is ready, but did not report its address for {key}"))
         };
-        let (url, http) = (address("grpc")?, address("http")?);
+        let (mut url, http) = (address("grpc")?, address("http")?);
         let mut processes = vec![first];
+        let peer = url.clone();
+        for (number, port) in (2..).zip(ports) {
+            let name = format!("coordinator-{number}");
+            let args = [
+                ("--listen", format!("127.0.0.1:{port}")),
+                ("--http", "127.0.0.1:0".into()),
+                ("--data-dir", text(&data_dir.join(&name))),
+                ("--state", text(&data_dir.join("state"))),
+                ("--id", name.clone()),
+                ("--peer", peer.clone()),
+            ];
+            let mut process = ClusterProcess::start(&name, &coordinator, &args, &logs)?;
+            process.ready(START_LIMIT).await?;
+            processes.push(process);
+            url += &format!(",http://127.0.0.1:{port}");
+        }
+        let coordinators = processes.len();
+        if coordinators > 1 {
+            coordinators_ready(&url, coordinators).await?;
+        }
 
         for index in 0..options.workers {
             let name = format!("worker-{}", index + 1);
@@ -125,12 +154,12 @@ impl Cluster {
             processes.push(ClusterProcess::start(&name, &worker, &args, &logs)?);
         }
         let mut ids = vec![];
-        for process in &mut processes[1..] {
+        for process in &mut processes[coordinators..] {
             let ready = process.ready(START_LIMIT).await?;
             ids.push(ready.get("worker").cloned().unwrap_or_else(|| process.name.clone()));
         }
         workers_ready(&url, &ids).await?;
-        Ok(Cluster { processes, url, http, data_dir, _temporary: temporary, _lock: lock })
+        Ok(Cluster { processes, coordinators, url, http, data_dir, _temporary: temporary, _lock: lock })
     }
 
     /// The local cluster's processes that have exited since the last call.
@@ -138,7 +167,7 @@ impl Cluster {
         let mut deaths = vec![];
         for (index, process) in self.processes.iter_mut().enumerate() {
             if let Some(report) = process.died() {
-                deaths.push(Death { is_coordinator: index == 0, report });
+                deaths.push(Death { is_coordinator: index < self.coordinators, report });
             }
         }
         deaths
@@ -161,6 +190,41 @@ impl Cluster {
         };
         // Ignore a timeout: processes that are still running are killed when the cluster is dropped.
         let _ = tokio::time::timeout(END_LIMIT, all_ended).await;
+    }
+}
+
+/// The ports of the coordinators after the first. They are stored, because the coordinators find each other by them.
+fn peer_ports(data_dir: &Path, coordinators: usize) -> Result<Vec<u16>, String> {
+    let path = data_dir.join("coordinator-ports");
+    let mut ports: Vec<u16> =
+        std::fs::read_to_string(&path).unwrap_or_default().lines().filter_map(|it| it.parse().ok()).collect();
+    if ports.len() >= coordinators {
+        let (shown, known) = (data_dir.display(), ports.len() + 1);
+        return Err(format!("the cluster in {shown} has {known} coordinators; give --coordinators {known}"));
+    }
+    let free = (ports.len() + 1..coordinators).map(|_| std::net::TcpListener::bind(("127.0.0.1", 0)));
+    let free: Vec<_> = free.collect::<Result<_, _>>().map_err(|e| format!("cannot find a free port: {e}"))?;
+    if !free.is_empty() {
+        ports.extend(free.iter().filter_map(|listener| listener.local_addr().ok()).map(|address| address.port()));
+        let text: String = ports.iter().map(|port| format!("{port}\n")).collect();
+        std::fs::write(&path, text).map_err(|e| format!("cannot write {}: {e}", path.display()))?;
+    }
+    Ok(ports)
+}
+
+/// Waits until all coordinators vote, so that the cluster survives a failure from its first moment.
+async fn coordinators_ready(url: &str, count: usize) -> Result<(), String> {
+    let client = Client::connect(url, false).map_err(|e| e.message)?;
+    let looked = client.until(Some(START_LIMIT), async |client| {
+        let listed = client.list_coordinators(ListCoordinatorsRequest {}).await?.coordinators;
+        let voters = listed.iter().filter(|it| it.role != "LEARNER" && it.state == "READY").count();
+        Ok(if voters >= count { Break(voters) } else { Continue(voters) })
+    });
+    match looked.await.map_err(|e| e.message)? {
+        crate::remote::Waited::Done(_) => Ok(()),
+        crate::remote::Waited::Limit(voters) => {
+            Err(format!("only {voters} of {count} coordinators are ready after {} s", START_LIMIT.as_secs()))
+        }
     }
 }
 

@@ -2,8 +2,8 @@
 //! a lost connection, and waits with a time limit. `efctl` is built on it.
 //!
 //! With several coordinators, the one that answered last is tried first. A read-only call is retried when the
-//! connection breaks. A mutating call is retried only if it was certainly not received; otherwise the error states that
-//! the outcome is unknown, because only the caller can find out.
+//! connection breaks. A mutating call is retried if it was certainly not received, or if the cluster has several
+//! coordinators, which recognize the repetition. Otherwise the error states that the outcome is unknown.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -35,13 +35,15 @@ pub use peer::{Options, SOCKET};
 pub use wait::Waited;
 
 use address::CoordinatorAddress;
-use ef_proto::error::{Error, ErrorCode};
+use ef_proto::error::Error;
 use ef_proto::job_state::JobState;
 use ef_proto::wire::generated::access::access_client::AccessClient;
 use ef_proto::wire::generated::control::control_client::ControlClient;
+use ef_proto::wire::generated::control::coordinators_client::CoordinatorsClient;
 use ef_proto::wire::generated::control::insight_client::InsightClient;
 use ef_proto::wire::generated::{access, control::*};
-use ef_tls::Fingerprint;
+use ef_tls::member::CoordinatorList;
+use ef_tls::{Fingerprint, TokenSecret};
 use fault::CallFailure;
 use models::service as models;
 use peer::{Connection, CoordinatorPeer, ServerVerification};
@@ -72,13 +74,15 @@ const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Whether a call to the coordinator only reads or makes a change. Only a read may be retried when its outcome is unknown.
+/// Whether a call to the coordinator only reads or makes a change, which decides when it may be retried.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CallKind {
     Read,
     Change,
     /// A change that may take as long as copying a job's state.
     Submit,
+    /// A change whose repetition the cluster would not recognize.
+    Once,
 }
 
 /// A client for a cluster's coordinators. Cheap to clone; clones share the connections.
@@ -88,6 +92,8 @@ pub struct Client {
     known: ServerVerification,
     /// The index of the coordinator that answered last, which is tried first.
     current: Arc<AtomicUsize>,
+    /// Where the addresses that the cluster advertises are kept for later clients.
+    advertised: Option<CoordinatorList>,
 }
 
 fn control(connection: Connection) -> ControlClient<Connection> {
@@ -98,6 +104,10 @@ fn control(connection: Connection) -> ControlClient<Connection> {
 
 fn insight(connection: Connection) -> InsightClient<Connection> {
     InsightClient::new(connection)
+}
+
+fn coordinators(connection: Connection) -> CoordinatorsClient<Connection> {
+    CoordinatorsClient::new(connection)
 }
 
 fn access(connection: Connection) -> AccessClient<Connection> {
@@ -132,7 +142,19 @@ impl Client {
     /// in transit.
     pub fn open(urls: &str, options: Options) -> Result<Client, Error> {
         let (peers, known) = peer::peers(urls, options)?;
-        Ok(Client { peers: peers.into(), known, current: Arc::new(AtomicUsize::new(0)) })
+        Ok(Client { peers: peers.into(), known, current: Arc::new(AtomicUsize::new(0)), advertised: None })
+    }
+
+    /// Like [`Client::open`], but also uses the addresses that the cluster has advertised to earlier clients, which are
+    /// kept below the directory `cache`. Only for `https`, where another cluster at such an address is recognized.
+    pub fn open_remembering(urls: &str, options: Options, cache: &Path) -> Result<Client, Error> {
+        let given = self::urls(urls, options.insecure)?;
+        let directory = cache.join(ef_tls::fingerprint(given.as_bytes()).to_string());
+        if !given.split(',').all(|url| url.starts_with("https://")) {
+            return Client::open(urls, options);
+        }
+        let list = CoordinatorList::open(&directory, given.split(',').map(String::from).collect());
+        Ok(Client { advertised: Some(list.clone()), ..Client::open(&list.urls().join(","), options)? })
     }
 
     /// The coordinators' URLs, comma-separated.
@@ -156,19 +178,26 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let deadline = Instant::now() + ELECTION;
+        let mut deadline = Instant::now() + ELECTION;
         let limit = if kind == CallKind::Submit { SUBMIT_TIMEOUT } else { CALL_TIMEOUT };
         let mut pause = PAUSE_MIN;
         // A connection may have gone stale since the last call, so a read is retried once.
         let mut once_more = kind == CallKind::Read;
+        let key = matches!(kind, CallKind::Change | CallKind::Submit)
+            .then(TokenSecret::new)
+            .transpose()?
+            .map(|key| key.reveal());
+        // The error to return if no retry succeeds, once an attempt may have taken effect.
+        let mut unknown = None;
         loop {
             let first = self.current.load(Ordering::Relaxed);
             let mut faults = vec![];
             for index in (0..self.peers.len()).map(|offset| (first + offset) % self.peers.len()) {
                 let peer = &self.peers[index];
-                let found = match timeout(limit, call(peer.connection.clone())).await {
+                let found = match timeout(limit, call(peer.connection(key.as_deref()))).await {
                     Ok(Ok(response)) => {
                         self.current.store(index, Ordering::Relaxed);
+                        self.advertised.iter().for_each(|list| list.learn(response.metadata()));
                         return Ok(response.into_inner());
                     }
                     Ok(Err(status)) => peer.fault(&status).await,
@@ -179,18 +208,20 @@ impl Client {
                         self.current.store(index, Ordering::Relaxed);
                         return Err(error);
                     }
-                    CallFailure::Lost(reason) if kind != CallKind::Read => {
-                        let what = "the connection to the coordinator at";
-                        let then = "the request may or may not have been carried out";
-                        return Err(Error::new(
-                            ErrorCode::Unavailable,
-                            format!("{what} {} broke: {reason}; {then}", peer.url),
-                        ));
+                    CallFailure::Lost(_) | CallFailure::Deposed if kind != CallKind::Read => {
+                        let error = fault::interrupted(&peer.url, &found);
+                        if key.is_none() || (unknown.is_none() && !self.has_several_coordinators(index).await) {
+                            return Err(error);
+                        }
+                        if unknown.replace(error).is_none() {
+                            deadline = Instant::now() + ELECTION;
+                        }
+                        faults.push((peer.url.as_str(), CallFailure::Deposed));
                     }
                     found => faults.push((peer.url.as_str(), found)),
                 }
             }
-            let electing = faults.iter().any(|(_, fault)| matches!(fault, CallFailure::NotLeader(_)));
+            let electing = faults.iter().any(|(_, fault)| fault.is_election());
             let lost = faults.iter().any(|(_, fault)| matches!(fault, CallFailure::Lost(_)));
             if electing && Instant::now() < deadline {
                 sleep(pause).await;
@@ -198,9 +229,20 @@ impl Client {
             } else if lost && once_more {
                 once_more = false;
             } else {
-                return Err(fault::all_failed(&faults));
+                return Err(unknown.unwrap_or_else(|| fault::all_failed(&faults)));
             }
         }
+    }
+
+    /// Whether the cluster has several coordinators, and so recognizes a repeated change. The peer `failed` is asked last.
+    async fn has_several_coordinators(&self, failed: usize) -> bool {
+        for offset in 1..=self.peers.len() {
+            let mut peer = coordinators(self.peers[(failed + offset) % self.peers.len()].connection(None));
+            if let Ok(Ok(listed)) = timeout(CONNECT_TIMEOUT, peer.list_coordinators(ListCoordinatorsRequest {})).await {
+                return listed.get_ref().coordinators.len() > 1;
+            }
+        }
+        false
     }
 }
 
@@ -250,6 +292,13 @@ calls! { control:
     Change delete_site(DeleteSiteRequest) -> Site;
 }
 
+calls! { coordinators:
+    /// Lists the coordinators as the answering one sees them. Needs no leader.
+    Read list_coordinators(ListCoordinatorsRequest) -> ListCoordinatorsResponse;
+    /// Removes a coordinator from the cluster.
+    Once delete_coordinator(DeleteCoordinatorRequest) -> Coordinator;
+}
+
 calls! { insight:
     /// Returns the problems diagnosed in the cluster or in one job, each with its fix.
     Read why(WhyRequest) -> Findings;
@@ -262,18 +311,18 @@ calls! { models:
     Read history(HistoryRequest) -> HistoryResponse;
     /// Changes which version of a model is used, as by a promotion, rollout or rollback. Returns once the model
     /// registry has stored the change; jobs switch to the new version afterwards.
-    Change change_model(ChangeModelRequest) -> ModelChange;
+    Once change_model(ChangeModelRequest) -> ModelChange;
 }
 
 calls! { access:
     Read who_am_i(access::WhoAmIRequest) -> access::Caller;
     /// Creates a join or login token. The response contains its secret, which cannot be retrieved again.
-    Change create_token(access::CreateTokenRequest) -> access::CreateTokenResponse;
+    Once create_token(access::CreateTokenRequest) -> access::CreateTokenResponse;
     Read list_tokens(access::ListTokensRequest) -> access::ListTokensResponse;
     Change revoke_token(access::RevokeTokenRequest) -> access::Token;
     Read list_members(access::ListMembersRequest) -> access::ListMembersResponse;
     Change revoke_member(access::RevokeMemberRequest) -> access::Member;
     Read describe_authority(access::DescribeAuthorityRequest) -> access::Authority;
     /// Starts replacing the root certificate, or drops the old one once all members have renewed.
-    Change replace_root(access::ReplaceRootRequest) -> access::Authority;
+    Once replace_root(access::ReplaceRootRequest) -> access::Authority;
 }

@@ -4,7 +4,8 @@
 //!
 //! Each line contains the hash of the previous line, and the replicated state contains the hash of the last line, so an
 //! altered, removed or inserted line is detected. Lines are derived only from the replicated log, so lines lost since
-//! the last snapshot are written again.
+//! the last snapshot are written again. A coordinator that starts from another one's snapshot fetches the earlier lines
+//! from its peers.
 
 use ef_proto::error::{Error, ErrorCode};
 use ef_tls::fingerprint;
@@ -14,8 +15,14 @@ use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+/// The audit log's name in the data directory.
+pub const FILE: &str = "audit.jsonl";
+
 /// Upper bound on a line's length, far above a line with the longest names.
 const LINE_BYTES_MAX: u64 = 64 << 10;
+
+/// If no peer has filled a gap when this many later lines are waiting, they are written, and the gap stays visible.
+const LATER_MAX: usize = 10_000;
 
 /// The API caller that caused a change, as recorded in the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,12 +74,12 @@ pub fn subject(line: &str) -> (String, String) {
 }
 
 /// Extracts a command's kind and target for the audit log: `{"cancel": {"job": "hot-1", …}}` gives `cancel` and
-/// `hot-1`. For an access control command, the kind is that of the nested change.
+/// `hot-1`. For a command about access or coordinators, the kind is that of the nested change.
 fn summary(command: &serde_json::Value) -> (String, String) {
     let Some((kind, inner)) = command.as_object().and_then(|command| command.iter().next()) else {
         return (command.as_str().unwrap_or_default().into(), String::new());
     };
-    if kind == "access" {
+    if kind == "access" || kind == "group" {
         return summary(inner);
     }
     let on = ["job", "worker", "id", "name"].iter().find_map(|key| inner.get(key)?.as_str());
@@ -89,7 +96,19 @@ pub struct AuditLog {
     bytes: u64,
     /// Lines that could not be written yet, for example because the disk is full.
     waiting: String,
+    gap: Option<Gap>,
 }
+
+/// The file lacks lines up to the log index `through`.
+#[derive(Debug)]
+struct Gap {
+    through: u64,
+    /// The later lines with their indexes, which are written once the gap is filled.
+    later: Vec<(u64, String)>,
+}
+
+/// An audit log that the leader's loop writes and the link to the other coordinators completes.
+pub type SharedAuditLog = std::sync::Arc<std::sync::Mutex<AuditLog>>;
 
 impl AuditLog {
     pub fn open(path: &Path) -> Result<AuditLog, Error> {
@@ -105,18 +124,56 @@ impl AuditLog {
         let index = last.and_then(|line| serde_json::from_slice::<Line>(line).ok()).map_or(0, |line| line.index);
         let bytes = from + whole as u64;
         file.set_len(bytes).map_err(failed)?;
-        Ok(AuditLog { path: path.into(), file, index, bytes, waiting: String::new() })
+        Ok(AuditLog { path: path.into(), file, index, bytes, waiting: String::new(), gap: None })
+    }
+
+    /// Notes that the replicated state was replaced by a snapshot whose audit log ends at `head`.
+    pub fn expect_lines(&mut self, head: &AuditChainHead) {
+        self.gap = (head.index > self.index).then(|| Gap { through: head.index, later: Vec::new() });
+    }
+
+    /// If lines are missing: the log index of the file's last line.
+    pub fn missing_after(&self) -> Option<u64> {
+        self.gap.as_ref().map(|_| self.index)
+    }
+
+    /// The log index up to which the file is complete.
+    pub fn through(&self) -> u64 {
+        self.index
+    }
+
+    /// Appends the lines that a peer has returned from [`lines_after`], which are all its lines up to the index `through`.
+    pub fn fill(&mut self, lines: &str, through: u64) -> Result<(), Error> {
+        let Some(gap) = self.gap.take() else { return Ok(()) };
+        // A line that cannot be parsed is not copied, and the chain shows that it is missing.
+        let fetched = lines.lines().filter_map(|line| Some((index_of(line)?, line)));
+        fetched.filter(|(index, _)| *index <= gap.through).for_each(|(index, line)| self.queue(index, line));
+        match through >= gap.through {
+            true => gap.later.iter().for_each(|(index, line)| self.queue(*index, line)),
+            false => self.gap = Some(gap),
+        }
+        self.sync()
     }
 
     /// Appends a line. After an error the line stays buffered, and is written with the next one or by [`AuditLog::sync`].
     pub fn write(&mut self, index: u64, line: &str) -> Result<(), Error> {
-        if index <= self.index {
-            return Ok(()); // the line is already in the file, and is being replayed at startup
+        match &mut self.gap {
+            Some(gap) if gap.later.len() < LATER_MAX => gap.later.push((index, line.into())),
+            _ => {
+                let later = self.gap.take().map(|gap| gap.later).unwrap_or_default();
+                later.iter().for_each(|(index, line)| self.queue(*index, line));
+                self.queue(index, line);
+            }
         }
-        self.index = index;
-        self.waiting.push_str(line);
-        self.waiting.push('\n');
         self.flush().map_err(|e| self.failed(&e))
+    }
+
+    fn queue(&mut self, index: u64, line: &str) {
+        // A line with a lower index is already in the file, and is being replayed at startup.
+        if index > self.index {
+            self.index = index;
+            self.waiting.extend([line, "\n"]);
+        }
     }
 
     fn flush(&mut self) -> std::io::Result<()> {
@@ -139,6 +196,27 @@ impl AuditLog {
     fn failed(&self, error: &std::io::Error) -> Error {
         Error::new(ErrorCode::Unavailable, format!("cannot write {}: {error}", self.path.display()))
     }
+}
+
+/// The index of the replicated log entry that an audit log line was derived from.
+pub fn index_of(line: &str) -> Option<u64> {
+    serde_json::from_str(line).ok().map(|line: Line| line.index)
+}
+
+/// Reads the lines after the log index `after`, until they exceed `bytes_max`. If more follow, also returns the index of
+/// the last line that was read.
+pub fn lines_after(path: &Path, after: u64, bytes_max: usize) -> std::io::Result<(String, Option<u64>)> {
+    let mut text = String::new();
+    for line in BufReader::new(File::open(path)?).split(b'\n') {
+        let line = line?;
+        let line = String::from_utf8_lossy(&line);
+        let Some(index) = index_of(&line).filter(|index| *index > after) else { continue };
+        text.extend([&*line, "\n"]);
+        if text.len() > bytes_max {
+            return Ok((text, Some(index)));
+        }
+    }
+    Ok((text, None))
 }
 
 /// Reads the lines after line number `after` and verifies each against the hash chain; the last one must match `head`.
@@ -234,6 +312,24 @@ mod tests {
         assert_eq!(altered(&|lines| drop(lines.pop())), [5]);
         assert_eq!(altered(&|lines| lines.insert(1, lines[1].clone())), [3]);
         assert_eq!(altered(&|lines| lines[0] = "x".into()), [1, 2]);
+    }
+
+    #[test]
+    fn lines_before_a_snapshot_are_fetched_in_parts_and_later_ones_wait() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let [peer, own] = ["peer", "own"].map(|name| directory.path().join(name));
+        let snapshot = write(&peer, 7);
+        let head = write(&peer, 9);
+        write(&own, 2);
+        let mut audit = AuditLog::open(&own).expect("writable");
+        audit.expect_lines(&snapshot);
+        let whole = std::fs::read_to_string(&peer).expect("readable");
+        (8..).zip(whole.lines().skip(7)).for_each(|(index, line)| audit.write(index, line).expect("writable"));
+        while let Some(after) = audit.missing_after() {
+            let (lines, cut_at) = lines_after(&peer, after, 200).expect("readable");
+            audit.fill(&lines, cut_at.unwrap_or(head.index)).expect("writable");
+        }
+        assert_eq!(std::fs::read_to_string(&own).expect("readable"), whole);
     }
 
     #[test]

@@ -1,8 +1,12 @@
 //! The `ef-coordinator` command: validates the flags, then runs `process` until a signal ends it.
 
 use crate::flags::{SiteFlags, TlsFlags};
+use crate::group::{self, GroupIdentity, GroupSettings, JoinFlags};
 use crate::leader::LeaderConfig;
-use crate::process::{CoordinatorOptions, RunningCoordinator, state_place};
+use crate::meta::group::FEATURE_LEVEL;
+use crate::process::{CoordinatorOptions, MembershipOptions, RunningCoordinator, state_place};
+use crate::security::remembers_tls;
+use crate::uplink::ParentFlags;
 use anyhow::{Context, bail};
 use clap::Parser;
 use ef_logs::LogFlags;
@@ -20,7 +24,8 @@ use tracing_subscriber::prelude::*;
 #[command(
     name = "ef-coordinator",
     version,
-    about = "EdgeFlow's coordinator: plans jobs, places them on workers, drives checkpoints"
+    about = "EdgeFlow's coordinator: plans jobs, places them on workers, drives checkpoints",
+    after_help = "After the majority of the coordinators is lost for good, see `ef-coordinator recover --help`."
 )]
 struct Args {
     /// The address that workers and efctl connect to; port 0 picks a free port
@@ -38,6 +43,21 @@ struct Args {
     /// Start with a new data directory although --state has checkpoints of jobs
     #[arg(long)]
     new_cluster: bool,
+    /// Fill an empty data directory from the copy of the cluster's metadata in --state; FILE is a copy of `cluster.key`
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["new_cluster", "peer"])]
+    restore: Option<PathBuf>,
+    /// Join the cluster of this running coordinator; several are tried in turn. With TLS, --join gives a token from
+    /// `efctl token create --role coordinator`
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', conflicts_with = "new_cluster")]
+    peer: Vec<String>,
+    /// This coordinator's name in the cluster (default: the machine's name). Joining with the name of a lost coordinator
+    /// replaces it
+    #[arg(long, value_name = "NAME")]
+    id: Option<String>,
+    /// The address at which coordinators, workers and sites reach this coordinator (default: --listen, with the machine's
+    /// name in place of 0.0.0.0)
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    advertise: Option<String>,
     /// How often workers send a heartbeat
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
     heartbeat_interval: u64,
@@ -61,6 +81,38 @@ struct Args {
     #[cfg_attr(feature = "failpoints", arg(long, hide = true))]
     #[cfg_attr(not(feature = "failpoints"), arg(skip))]
     test_reuse_epoch: bool,
+    /// For the project's own tests: behave like an older version
+    #[cfg_attr(feature = "failpoints", arg(long, hide = true))]
+    #[cfg_attr(not(feature = "failpoints"), arg(skip))]
+    test_feature_level: Option<u32>,
+}
+
+#[derive(Parser)]
+#[command(
+    name = "ef-coordinator recover",
+    about = "Makes one stopped coordinator the only voter of its cluster, after the majority is lost for good"
+)]
+struct RecoverArgs {
+    /// The data directory of the surviving coordinator
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// The cluster's state store
+    #[arg(long, value_name = "DIR|URL")]
+    state: PathBuf,
+    /// Recover even if the state store has newer changes than this directory
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    log: LogFlags,
+}
+
+fn address(text: &str) -> Result<String, String> {
+    let authority = text.parse::<tonic::codegen::http::uri::Authority>().ok();
+    let is_valid = authority.is_some_and(|at| at.port_u16().is_some_and(|port| port > 0) && !at.host().is_empty());
+    match is_valid && !text.contains(['@', ',']) {
+        true => Ok(text.into()),
+        false => Err(format!("`{text}` is not an address; use a value such as `coordinator-2:7070`")),
+    }
 }
 
 fn duration(text: &str) -> Result<u64, String> {
@@ -69,8 +121,15 @@ fn duration(text: &str) -> Result<u64, String> {
 }
 
 pub fn main() -> std::process::ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|first| first == "recover") {
+        let args = RecoverArgs::parse_from(std::env::args_os().skip(1));
+        return execute(args.log, recover(args));
+    }
     let args = Args::parse();
-    let log = args.log;
+    execute(args.log, run(args))
+}
+
+fn execute(log: LogFlags, command: impl Future<Output = anyhow::Result<()>>) -> std::process::ExitCode {
     tracing_subscriber::registry().with(log.layer("info")).init();
     match ef_store::raise_descriptors() {
         Ok(most) => tracing::info!("this process may have up to {most} files and connections open at a time"),
@@ -83,7 +142,7 @@ pub fn main() -> std::process::ExitCode {
             return std::process::ExitCode::FAILURE;
         }
     };
-    let ended = runtime.block_on(run(args));
+    let ended = runtime.block_on(command);
     runtime.shutdown_timeout(Duration::from_millis(500));
     match ended {
         Ok(()) => std::process::ExitCode::SUCCESS,
@@ -92,6 +151,32 @@ pub fn main() -> std::process::ExitCode {
             std::process::ExitCode::FAILURE
         }
     }
+}
+
+async fn recover(args: RecoverArgs) -> anyhow::Result<()> {
+    let report = group::recover(&args.data_dir, &state_place(&args.state)?, args.force, wall_ms()).await?;
+    Ok(std::io::stdout().write_all(report.as_bytes())?)
+}
+
+/// Joins the cluster at `--peer`.
+async fn join(args: &Args, membership: &MembershipOptions, state: &str) -> anyhow::Result<()> {
+    if args.listen.port() == 0 && args.advertise.is_none() {
+        bail!("--peer needs a fixed port in --listen, at which the other coordinators reach this one");
+    }
+    let certificates = args.tls.files();
+    let always = args.tls.tls || certificates.is_some() || remembers_tls(&args.data_dir);
+    let settings = GroupSettings {
+        state: state.into(),
+        heartbeat_interval_ms: args.heartbeat_interval,
+        heartbeat_timeout_ms: args.heartbeat_timeout,
+        tier: args.place.tier,
+        uses_tls: !args.insecure && (always || !args.listen.ip().is_loopback()),
+        has_certificate_files: certificates.is_some(),
+    };
+    let process = membership.process(args.listen, &args.tls.name, args.test_feature_level.unwrap_or(FEATURE_LEVEL));
+    let (token, name) = (args.place.join.as_deref(), args.id.as_deref());
+    let flags = JoinFlags { peers: &args.peer, token, name, certificates, insecure: args.insecure };
+    Ok(group::join(&args.data_dir, flags, process, &settings).await?)
 }
 
 async fn run(args: Args) -> anyhow::Result<()> {
@@ -103,7 +188,19 @@ async fn run(args: Args) -> anyhow::Result<()> {
     let nonce = RandomState::new().hash_one(std::process::id());
     let labels = args.place.labels.read()?;
     let (tier, has_place) = (args.place.tier, args.place.site.is_some() || !labels.is_empty());
-    let parent = args.place.given(labels, args.tls.files(), args.insecure).settle(&args.data_dir, nonce).await?;
+    let membership = MembershipOptions { name: args.id.clone(), advertise: args.advertise.clone() };
+    let state = state_place(&args.state)?;
+    let mut flags = args.place.given(labels, args.tls.files(), args.insecure);
+    if let Some(key) = &args.restore {
+        group::restore(&args.data_dir, &state, key, args.id.as_deref(), wall_ms()).await?;
+    }
+    if !args.peer.is_empty() {
+        join(&args, &membership, &state).await?;
+        flags.join = None; // the token was for the peers, not for the parent
+    }
+    // Of several coordinators, only the leader may use a token at the parent.
+    let join = flags.join.clone().filter(|_| GroupIdentity::has_peers(&args.data_dir) != Ok(true));
+    let parent = ParentFlags { join, ..flags.clone() }.settle(&args.data_dir, nonce).await?;
     if parent.is_none() && has_place {
         bail!("--site and --label are for a coordinator that has a parent; name the parent with --parent URL");
     }
@@ -117,7 +214,8 @@ async fn run(args: Args) -> anyhow::Result<()> {
         labels,
         skip_fence: args.test_skip_fence,
         reuse_epoch: args.test_reuse_epoch,
-        ..LeaderConfig::new(state_place(&args.state)?)
+        feature_level: args.test_feature_level.unwrap_or(FEATURE_LEVEL),
+        ..LeaderConfig::new(state)
     };
     let mut coordinator = RunningCoordinator::start(CoordinatorOptions {
         listen: args.listen,
@@ -129,11 +227,12 @@ async fn run(args: Args) -> anyhow::Result<()> {
         names: args.tls.name,
         data_dir: args.data_dir,
         new_cluster: args.new_cluster,
+        membership,
         config,
         clock: Arc::new(clock()),
         wall: Arc::new(wall_ms),
         nonce,
-        parent,
+        parent: parent.map(|parent| (flags, parent)),
         local: None,
         inside: None,
     })

@@ -102,7 +102,7 @@ impl FileLog {
 }
 
 impl DecisionLog for FileLog {
-    fn propose(&self, data: Bytes) -> Result<(), Error> {
+    fn propose(&self, _term: u64, data: Bytes) -> Result<(), Error> {
         self.0.try_send(WriterRequest::Propose(data)).map_err(|_| {
             Error::new(ErrorCode::Unavailable, "too many state changes are queued for the coordinator's log")
         })
@@ -216,9 +216,9 @@ mod tests {
         let path = directory.path().join("decisions");
         let (log, mut outputs, first) = open(&path);
         assert_eq!(first, [LogOutput::Leader { term: 1 }]);
-        log.propose("a".into()).and_then(|()| log.propose("b".into())).expect("there is room");
+        log.propose(1, "a".into()).and_then(|()| log.propose(1, "b".into())).expect("there is room");
         log.compact(1, "after a".into());
-        log.propose("c".into()).expect("there is room");
+        log.propose(1, "c".into()).expect("there is room");
         let all = [applied(1, 1, "a"), applied(2, 1, "b"), applied(3, 1, "c")];
         assert_eq!([(); 3].map(|()| outputs.blocking_recv().expect("it is recorded")), all);
         drop((log, outputs));

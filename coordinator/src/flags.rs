@@ -38,7 +38,7 @@ pub struct SiteFlags {
     /// flags are remembered in the data directory
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     pub parent: Vec<String>,
-    /// Join the parent coordinator with the token that `efctl token create --role site` prints there, or a file that contains it
+    /// The token that `efctl token create` prints for joining the parent or the peers, or a file that contains it
     #[arg(long, value_name = "TOKEN|FILE")]
     pub join: Option<String>,
     /// The name of this site, like plant-a/line-3; with --parent it must be unique among that coordinator's sites

@@ -11,6 +11,9 @@ mod file_log;
 #[cfg(feature = "cluster")]
 mod first_start;
 pub mod flags;
+#[cfg(feature = "cluster")]
+pub mod group;
+pub mod group_summary;
 pub mod insight;
 pub mod leader;
 mod log;

@@ -22,7 +22,7 @@ pub mod savepoint;
 mod shared;
 mod state_mapping;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use describe::{contents, describe};
 

@@ -1,13 +1,15 @@
 //! Runs a coordinator in this process: opens the log, leads the jobs, and serves workers and users. All durable state
 //! is in the data directory and the state store, so it can be killed at any moment and resumes where it was.
 
-use crate::audit::AuditLog;
+use crate::audit::{self, AuditLog};
 use crate::device::DECISIONS;
 pub use crate::flags::state_place;
+use crate::group::{GroupIdentity, GroupMember, GroupParts, GroupSettings, SiteUplink};
 use crate::leader::{LeaderClock, LeaderConfig, LeaderHandle, LeaderLoop, LeaderOptions as Leading};
+use crate::meta::group::CoordinatorProcess;
 use crate::models::{ModelCoordinator, ModelServiceSettings};
 use crate::security::{CertificateLifetimes, CoordinatorCertificates, guards_loopback, had_login, machine_names};
-use crate::uplink::{self, BridgeRelay, UplinkConfig};
+use crate::uplink::{BridgeRelay, ParentFlags, UplinkConfig};
 use crate::{api, first_start, raft};
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::error::{Error, ErrorCode};
@@ -18,7 +20,7 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
@@ -28,6 +30,28 @@ use tonic::transport::Server;
 
 /// Grace period for open streams at shutdown. Anything still running is abandoned.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
+
+/// How long a stopping leader waits for another coordinator to take over.
+const HAND_OVER: Duration = Duration::from_secs(2);
+
+/// How the other coordinators know this one.
+#[derive(Clone, Debug, Default)]
+pub struct MembershipOptions {
+    /// None: the name of the last start, or the machine's.
+    pub name: Option<String>,
+    /// The `HOST:PORT` at which other machines reach the gRPC listener. None: see [`MembershipOptions::process`].
+    pub advertise: Option<String>,
+}
+
+impl MembershipOptions {
+    /// Describes this process. It advertises the address that it listens on, or the machine's name if it listens on all.
+    pub fn process(&self, listen: SocketAddr, hosts: &[String], feature_level: u32) -> CoordinatorProcess {
+        let machine = machine_names().pop().filter(|_| listen.ip().is_unspecified());
+        let own = machine.map_or_else(|| listen.to_string(), |machine| format!("{machine}:{}", listen.port()));
+        let (address, version) = (self.advertise.clone().unwrap_or(own), env!("CARGO_PKG_VERSION").into());
+        CoordinatorProcess { address, version, feature_level, hosts: hosts.into() }
+    }
+}
 
 /// The settings for starting a coordinator in this process.
 pub struct CoordinatorOptions {
@@ -47,6 +71,7 @@ pub struct CoordinatorOptions {
     pub data_dir: PathBuf,
     /// Start with an empty data directory even if the state store has jobs.
     pub new_cluster: bool,
+    pub membership: MembershipOptions,
     pub config: LeaderConfig,
     /// A monotonic clock, for timeouts.
     pub clock: LeaderClock,
@@ -54,8 +79,8 @@ pub struct CoordinatorOptions {
     pub wall: LeaderClock,
     /// A random id that marks the objects that this process creates in the checkpoint store.
     pub nonce: u64,
-    /// The parent coordinator, if this is a site.
-    pub parent: Option<UplinkConfig>,
+    /// If this is a site: the flags for its parent, and their result.
+    pub parent: Option<(ParentFlags, UplinkConfig)>,
     /// If a worker runs in this process: the in-process connection that delivers rows from edge sites to its sources.
     /// The next field, `inside`, receives the rows that its sinks send to the parent coordinator.
     pub local: Option<ClientTransport>,
@@ -70,8 +95,9 @@ pub struct RunningCoordinator {
     stop: watch::Sender<bool>,
     leading: JoinHandle<Result<(), Error>>,
     serving: JoinHandle<Result<(), Error>>,
-    /// The tasks that maintain the connection to the parent coordinator. They are aborted on drop.
-    _uplink: Option<JoinSet<()>>,
+    group: Arc<GroupMember>,
+    /// The tasks that maintain the connections to the other coordinators and to the parent. They are aborted on drop.
+    _links: JoinSet<()>,
     _models: JoinSet<()>,
 }
 
@@ -80,6 +106,7 @@ impl RunningCoordinator {
         let CoordinatorOptions { listen, http, insecure, tls, certificates, mut names, lives, data_dir, .. } = options;
         let CoordinatorOptions { config, clock, wall, nonce, parent, local, inside, .. } = options;
         let clocks = RenewalClocks { wall: wall.clone(), steady: clock.clone() };
+        let given_names = names.clone();
         names.extend(machine_names());
         if data_dir.join(DECISIONS).exists() {
             let shown = data_dir.display();
@@ -93,7 +120,10 @@ impl RunningCoordinator {
         }
         // Open the Raft log before binding ports, so that a second coordinator on the same data directory fails on the
         // log's lock.
-        let (node, log) = raft::RaftNode::start(&data_dir.join("log"), raft::RaftNodeConfig::default())?;
+        let identity = GroupIdentity::open(&data_dir, options.membership.name.as_deref())?;
+        let raft_config = raft::RaftNodeConfig { id: identity.node, seed: nonce, ..raft::RaftNodeConfig::default() };
+        let (mut node, log) = raft::RaftNode::start(&data_dir.join("log"), raft_config)?;
+        let (raft, packets) = node.connect();
         let always = guards_loopback(&data_dir, tls, insecure)? || certificates.is_some();
         let open =
             insecure || (!always && listen.ip().is_loopback() && http.is_none_or(|http| http.ip().is_loopback()));
@@ -103,6 +133,14 @@ impl RunningCoordinator {
                  requires a login again"
             );
         }
+        let settings = GroupSettings {
+            state: config.state.clone(),
+            heartbeat_interval_ms: config.heartbeat_interval_ms,
+            heartbeat_timeout_ms: config.heartbeat_timeout_ms,
+            tier: Some(config.tier),
+            uses_tls: !insecure && (always || !listen.ip().is_loopback()),
+            has_certificate_files: certificates.is_some(),
+        };
         let security = match certificates {
             Some(_) if insecure => {
                 return Err(Error::invalid("--insecure and --tls-cert contradict each other: use only one of them"));
@@ -118,14 +156,15 @@ impl RunningCoordinator {
                 Some(CoordinatorCertificates::own(&data_dir, hosts, lives, wall)?)
             }
         };
-        let (registry, counts) = (config.state.clone(), node.counter());
+        let (registry, feature_level, counts) = (config.state.clone(), config.feature_level, node.counter());
         let log_writes: api::LogWriteStatsFn = Arc::new(move || {
             let counts = counts();
             (counts.synced_writes, Duration::from_micros(counts.sync_us))
         });
         let (mut leader, handle) = LeaderLoop::new(node, log, Leading { config, seed: nonce, clock, nonce });
-        let record = data_dir.join("audit.jsonl");
-        leader.record_in(AuditLog::open(&record)?);
+        let record = data_dir.join(audit::FILE);
+        let audit = Arc::new(Mutex::new(AuditLog::open(&record)?));
+        leader.record_in(audit.clone());
         let mut listeners = api::bind(listen, http).await?;
         listeners.socket = own_socket(&data_dir);
         let ready = listeners.ready.clone();
@@ -137,24 +176,49 @@ impl RunningCoordinator {
         }
         let hosts = (!insecure).then_some(names);
         let (up, connected) = watch::channel(None);
-        let settings =
-            ModelServiceSettings::of(registry, clocks.wall.clone(), parent.as_ref().map(|parent| (parent, &connected)));
-        let (models, _models) = ModelCoordinator::start(settings, handle.clone());
+        let above = parent.as_ref().map(|(_, parent)| (parent, &connected));
+        let (models, _models) =
+            ModelCoordinator::start(ModelServiceSettings::of(registry, clocks.wall.clone(), above), handle.clone());
+        let has_own_worker = local.is_some();
         let relay = BridgeRelay::new(handle.clone(), local, security.clone(), connected);
         let bridges = BridgeServer::new(relay).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
         if let Some(inside) = inside {
             tokio::spawn(Server::builder().add_service(bridges.clone()).serve_with_incoming(inside));
         }
         let (outage, parent_outage) = watch::channel(None);
-        let uplink = parent.map(|parent| uplink::start(parent, &handle, clocks, up, outage));
-        let (bridges, models) = (Some(Routes::new(bridges)), Some(models));
+        let uplink = parent.map(|(flags, config)| SiteUplink { flags, config, up, outage });
+        let (history, cluster_key) = (Arc::default(), Some(identity.key.clone()));
+        let parts = GroupParts {
+            identity,
+            process: options.membership.process(
+                listeners.grpc.local_addr().unwrap_or(listen),
+                &given_names,
+                feature_level,
+            ),
+            settings,
+            data_dir: data_dir.clone(),
+            has_own_worker,
+            security: security.clone(),
+            leader: handle.clone(),
+            replica: leader.view(),
+            raft,
+            audit,
+            history: Arc::clone(&history),
+            models: models.clone(),
+            clocks,
+        };
+        let (group, _links) = GroupMember::start(parts, packets, uplink);
+        let (services, models) = (Some(group.add_service(Routes::new(bridges))), Some(models));
         let (audit, data_dir, log_writes) = (Some(record), Some(data_dir), Some(log_writes));
         let api_config = api::ApiConfig {
             security,
             always,
             hosts,
             audit,
-            bridges,
+            services,
+            group: Some(group.summary()),
+            cluster_key,
+            history,
             models,
             data_dir,
             log_writes,
@@ -168,12 +232,14 @@ impl RunningCoordinator {
         };
         let leading = tokio::spawn(leader.run(until(stopped.clone())));
         let serving = tokio::spawn(api::serve(listeners, api_config, handle.clone(), until(stopped)));
-        Ok(RunningCoordinator { handle, ready, stop, leading, serving, _uplink: uplink, _models })
+        Ok(RunningCoordinator { handle, ready, stop, leading, serving, group, _links, _models })
     }
 
     /// Waits until the leader or the services end unexpectedly, and returns the error.
     pub async fn ended(&mut self) -> Error {
         let (what, ended) = tokio::select! {
+            biased;
+            reason = self.group.failed() => return reason,
             ended = &mut self.leading => ("leader", ended),
             ended = &mut self.serving => ("services", ended),
         };
@@ -185,6 +251,9 @@ impl RunningCoordinator {
     }
 
     pub async fn stop(self) {
+        if tokio::time::timeout(HAND_OVER, self.group.hand_over()).await.is_err() {
+            tracing::warn!("no other coordinator has taken over");
+        }
         self.stop.send_replace(true);
         let _ = tokio::time::timeout(SHUTDOWN_GRACE, async {
             finished(self.leading).await;

@@ -2,11 +2,12 @@
 //! externally managed files. Both can be replaced while connections are open.
 
 use crate::leader::LeaderClock;
-use crate::meta::access::MemberRecord;
+use crate::meta::access::{MemberRecord, SealedAuthority};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::access::Enrolled;
 use ef_tls::{
-    CertificateAuthority, Fingerprint, MemberIdentity, MemberKeyPair, MemberRole, ReloadableCredentials,
+    CertificateAuthority, ClusterKey, Fingerprint, MemberIdentity, MemberKeyPair, MemberRole, ReloadableCredentials,
     TlsCredentials, TlsFiles, write_private,
 };
 use std::path::{Path, PathBuf};
@@ -68,6 +69,41 @@ pub fn guards_loopback(directory: &Path, tls: bool, insecure: bool) -> Result<bo
     Ok(is_marked && !insecure)
 }
 
+/// Whether an earlier start with `--tls` makes local connections need a login.
+pub fn remembers_tls(directory: &Path) -> bool {
+    directory.join(ALWAYS).exists()
+}
+
+/// Encrypts a value with the cluster key, as a string for the replicated log.
+pub fn seal(key: &ClusterKey, purpose: &str, value: &impl serde::Serialize) -> Result<String, Error> {
+    Ok(BASE64_STANDARD.encode(key.seal(purpose, serde_json::to_vec(value).expect("plain data always serializes"))?))
+}
+
+pub fn unseal<T: serde::de::DeserializeOwned>(key: &ClusterKey, purpose: &str, sealed: &str) -> Result<T, Error> {
+    let plain = key.open(purpose, &BASE64_STANDARD.decode(sealed).unwrap_or_default())?;
+    // The parser's message could quote a secret.
+    serde_json::from_slice(&plain).map_err(|_| Error::corrupt(format!("the {purpose} has an unknown format")))
+}
+
+/// The purpose for which the certificate authority is sealed.
+pub const SEALED_AUTHORITY: &str = "certificate authority";
+
+pub fn seal_authority(key: &ClusterKey, authority: &CertificateAuthority) -> Result<SealedAuthority, Error> {
+    Ok(SealedAuthority { revision: authority.revision(), sealed: seal(key, SEALED_AUTHORITY, authority)? })
+}
+
+/// Reads the certificate authority in a data directory, if there is one.
+pub fn load_authority(directory: &Path) -> Result<Option<CertificateAuthority>, Error> {
+    let path = directory.join(AUTHORITY);
+    match std::fs::read_to_string(&path) {
+        Ok(text) => {
+            serde_json::from_str(&text).map_err(|e| Error::corrupt(format!("{} cannot be parsed: {e}", path.display())))
+        }
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(Error::new(ErrorCode::Unavailable, format!("cannot read {}: {e}", path.display()))),
+    }
+}
+
 /// Whether the coordinator of this directory has required a login before.
 pub fn had_login(directory: &Path) -> bool {
     directory.join(AUTHORITY).exists()
@@ -90,7 +126,7 @@ enum CertificateSource {
         directory: PathBuf,
         key: Box<MemberKeyPair>,
         /// Names and addresses of this coordinator.
-        hosts: Vec<String>,
+        hosts: Mutex<Vec<String>>,
         lives: CertificateLifetimes,
     },
     Files(TlsFiles),
@@ -104,24 +140,22 @@ impl CoordinatorCertificates {
         lives: CertificateLifetimes,
         clock: LeaderClock,
     ) -> Result<CoordinatorCertificates, Error> {
-        let path = directory.join(AUTHORITY);
-        let authority = match std::fs::read_to_string(&path) {
-            Ok(text) => serde_json::from_str(&text)
-                .map_err(|e| Error::corrupt(format!("{} cannot be parsed: {e}", path.display())))?,
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
+        let authority = match load_authority(directory)? {
+            Some(authority) => authority,
+            None => {
                 let id = ef_tls::TokenSecret::new()?.hash().to_string();
                 let id: String = id.chars().filter(char::is_ascii_alphanumeric).take(12).collect();
                 let made = CertificateAuthority::new(id.to_lowercase(), clock())?;
-                store(directory, &made)?;
+                store_authority(directory, &made)?;
                 made
             }
-            Err(e) => return Err(Error::new(ErrorCode::Unavailable, format!("cannot read {}: {e}", path.display()))),
         };
         let key = Box::new(MemberKeyPair::new()?);
         let current = ReloadableCredentials::new(credentials(&authority, &key, &hosts, lives, clock())?)?;
         let signs = watch::Sender::new(Some(authority.root()?));
         let authority = Mutex::new(authority);
-        let source = CertificateSource::Own { authority, directory: directory.into(), key, hosts, lives };
+        let source =
+            CertificateSource::Own { authority, directory: directory.into(), key, hosts: Mutex::new(hosts), lives };
         Ok(CoordinatorCertificates { source, current, clock, failures: Arc::default(), signs })
     }
 
@@ -208,29 +242,64 @@ impl CoordinatorCertificates {
         })
     }
 
-    /// Starts replacing the root certificate or, with `end`, completes the replacement. The change is stored before it
-    /// takes effect.
-    pub fn replace_root(&self, end: bool) -> Result<(), Error> {
-        let CertificateSource::Own { directory, key, hosts, lives, .. } = &self.source else {
-            return self.authority().map(drop);
-        };
-        let mut authority = self.authority()?;
-        let mut next = authority.clone();
-        let now = (self.clock)();
-        if end {
-            next.end_replacement();
-        } else {
-            next.begin_replacement(now)?;
+    /// The built-in authority. None with externally issued certificates.
+    pub fn built_in_authority(&self) -> Option<CertificateAuthority> {
+        self.authority().ok().map(|authority| authority.clone())
+    }
+
+    /// Returns the authority after starting to replace its root certificate or, with `end`, after completing that.
+    pub fn next_authority(&self, end: bool) -> Result<CertificateAuthority, Error> {
+        let mut next = self.authority()?.clone();
+        match end {
+            true => next.end_replacement(),
+            false => next.begin_replacement((self.clock)())?,
         }
-        let credentials = credentials(&next, key, hosts, *lives, now)?;
-        store(directory, &next)?;
+        Ok(next)
+    }
+
+    /// Switches to the authority that the replicated log has recorded, if that is newer.
+    pub fn install_sealed(&self, key: &ClusterKey, recorded: &SealedAuthority) -> Result<(), Error> {
+        match self.authority().is_ok_and(|own| own.revision() < recorded.revision) {
+            true => self.install(unseal(key, SEALED_AUTHORITY, &recorded.sealed)?),
+            false => Ok(()),
+        }
+    }
+
+    /// Switches to `next` if it is newer. It is stored before it takes effect.
+    pub fn install(&self, next: CertificateAuthority) -> Result<(), Error> {
+        let CertificateSource::Own { directory, .. } = &self.source else { return Ok(()) };
+        let mut authority = self.authority()?;
+        if next.revision() <= authority.revision() {
+            return Ok(());
+        }
+        store_authority(directory, &next)?;
         let root = next.root()?;
         *authority = next;
-        self.current.replace(credentials)?;
+        self.reissue(&authority)?;
         // Notify watchers only if the signing root certificate has changed. At the end of a rotation it has not,
         // because the new root signs from the start.
         self.signs.send_if_modified(|signs| signs.replace(root) != Some(root));
         Ok(())
+    }
+
+    /// Adds the host names of the other coordinators to this one's certificate, such as the name of a load balancer.
+    pub fn add_hosts(&self, names: &[String]) -> Result<(), Error> {
+        let CertificateSource::Own { hosts, .. } = &self.source else { return Ok(()) };
+        let authority = self.authority()?;
+        let mut hosts = hosts.lock().expect("nothing panics while it is held");
+        let new: Vec<String> = names.iter().filter(|name| !hosts.contains(name)).cloned().collect();
+        if new.is_empty() {
+            return Ok(());
+        }
+        hosts.extend(new);
+        drop(hosts);
+        self.reissue(&authority)
+    }
+
+    fn reissue(&self, authority: &CertificateAuthority) -> Result<(), Error> {
+        let CertificateSource::Own { key, hosts, lives, .. } = &self.source else { return Ok(()) };
+        let hosts = hosts.lock().expect("nothing panics while it is held");
+        self.current.replace(credentials(authority, key, &hosts, *lives, (self.clock)())?)
     }
 
     /// Renews the coordinator's own certificate, or reloads the certificate files when they change. Never returns.
@@ -248,13 +317,12 @@ impl CoordinatorCertificates {
     }
 
     fn renew_if_due(&self) -> Result<(), Error> {
-        let CertificateSource::Own { key, hosts, lives, .. } = &self.source else { return Ok(()) };
         let authority = self.authority()?;
         let now_ms = authority.time_ms((self.clock)());
         if !is_due(&self.current.get().credentials, now_ms) {
             return Ok(());
         }
-        self.current.replace(credentials(&authority, key, hosts, *lives, now_ms)?)
+        self.reissue(&authority)
     }
 }
 
@@ -287,7 +355,7 @@ fn credentials(
 }
 
 /// Stores the authority, and also writes its roots to a separate file for browsers and other tools.
-fn store(directory: &Path, authority: &CertificateAuthority) -> Result<(), Error> {
+pub fn store_authority(directory: &Path, authority: &CertificateAuthority) -> Result<(), Error> {
     let text = serde_json::to_string_pretty(authority).expect("plain data always serializes");
     write_private(&directory.join(AUTHORITY), &text)?;
     let path = directory.join("roots.pem");

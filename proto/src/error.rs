@@ -41,6 +41,10 @@ pub enum ErrorKind {
     /// A change to a job would drop state, and the user has not permitted that with `--allow-non-restored-state`.
     StateLoss,
     CoordinatorUnreachable,
+    /// The leader changed during a request, which may or may not have been carried out.
+    OutcomeUnknown,
+    /// The coordinator's data directory no longer belongs to the cluster.
+    Expelled,
     /// Event time waits for a site that is offline.
     SiteOffline,
     /// Event time waits for a site that sends rows with old times.
@@ -119,6 +123,12 @@ impl Error {
             ));
         }
         Error::invalid(format!("{what} is not in this small build of EdgeFlow; `make build` creates the full build"))
+    }
+
+    /// The error for a request that a change of leader has interrupted.
+    pub fn outcome_unknown() -> Error {
+        let message = "the leader has changed; the request may or may not have been carried out";
+        Error::new(ErrorCode::Unavailable, message).or_kind(ErrorKind::OutcomeUnknown)
     }
 
     pub fn corrupt(message: impl Into<String>) -> Error {

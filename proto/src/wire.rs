@@ -33,6 +33,9 @@ pub(crate) use frame::MessageFraming;
 pub use plan::BYTES_MAX;
 pub use status::{CODE_KEY, code_name};
 
+/// The request header by which a client marks the attempts of one change, so that the change takes effect once.
+pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
+
 /// The path of every gRPC method.
 pub const METHODS: &[&str] = include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 
@@ -56,6 +59,9 @@ pub mod generated {
     }
     pub mod exchange {
         include!(concat!(env!("OUT_DIR"), "/edgeflow.exchange.v1.rs"));
+    }
+    pub mod peers {
+        include!(concat!(env!("OUT_DIR"), "/edgeflow.peers.v1.rs"));
     }
     pub mod plan {
         include!(concat!(env!("OUT_DIR"), "/edgeflow.plan.v1.rs"));

@@ -14,6 +14,8 @@ pub mod disk;
 pub mod events;
 pub mod faults;
 pub mod fleet;
+pub mod group;
+pub mod linearizable;
 pub mod missing;
 pub mod modules;
 pub mod netns;

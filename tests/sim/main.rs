@@ -13,6 +13,7 @@ mod jobs;
 mod models;
 mod net;
 mod nodes;
+mod replication;
 mod sink;
 mod state;
 mod store;

@@ -16,6 +16,15 @@ pub(super) enum CallFailure {
     Misdirected(String),
     /// The call was sent, but its outcome is unknown.
     Lost(String),
+    /// The leader changed during the call, so its outcome is unknown.
+    Deposed,
+}
+
+impl CallFailure {
+    /// Whether the cluster is about to have a new leader.
+    pub(super) fn is_election(&self) -> bool {
+        matches!(self, CallFailure::NotLeader(_) | CallFailure::Deposed)
+    }
 }
 
 pub(super) fn fault(status: &Status) -> CallFailure {
@@ -39,6 +48,7 @@ pub(super) fn fault(status: &Status) -> CallFailure {
     let error = error_of(status);
     match error.code {
         ErrorCode::NotLeader => CallFailure::NotLeader(error.message),
+        _ if error.kind == Some(ErrorKind::OutcomeUnknown) => CallFailure::Deposed,
         _ => CallFailure::Answer(error),
     }
 }
@@ -57,10 +67,18 @@ pub fn error_of(status: &Status) -> Error {
     error
 }
 
+/// The error for a change that was sent to `url`, and whose outcome is unknown.
+pub(super) fn interrupted(url: &str, fault: &CallFailure) -> Error {
+    let CallFailure::Lost(reason) = fault else { return Error::outcome_unknown() };
+    let then = "the request may or may not have been carried out";
+    Error::new(ErrorCode::Unavailable, format!("the connection to the coordinator at {url} broke: {reason}; {then}"))
+}
+
 /// The error for a call that no coordinator answered as leader.
 pub(super) fn all_failed(faults: &[(&str, CallFailure)]) -> Error {
     let each = |(url, fault): &(&str, CallFailure)| match fault {
         CallFailure::Answer(error) => format!("{url}: {error}"),
+        CallFailure::Deposed => format!("{url}: the leader has changed"),
         CallFailure::NotLeader(reason)
         | CallFailure::Unreached(reason)
         | CallFailure::Misdirected(reason)
@@ -69,7 +87,7 @@ pub(super) fn all_failed(faults: &[(&str, CallFailure)]) -> Error {
         }
     };
     let text = faults.iter().map(each).collect::<Vec<_>>().join("; ");
-    if faults.iter().any(|(_, fault)| matches!(fault, CallFailure::NotLeader(_))) {
+    if faults.iter().any(|(_, fault)| fault.is_election()) {
         return Error::new(ErrorCode::NotLeader, format!("no coordinator is the leader: {text}"));
     }
     let misdirected = faults.iter().all(|(_, fault)| matches!(fault, CallFailure::Misdirected(_)));

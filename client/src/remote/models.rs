@@ -44,8 +44,7 @@ impl Models {
             let parts = std::iter::once(first).chain(data.map(|data| RegisterPart { request: None, data }));
             async move { service(connection).register(tokio_stream::iter(parts)).await }
         };
-        let answer =
-            client.call(CallKind::Change, upload).await?.message().await.map_err(|status| error_of(&status))?;
+        let answer = client.call(CallKind::Once, upload).await?.message().await.map_err(|status| error_of(&status))?;
         answer.ok_or_else(|| {
             Error::corrupt("the coordinator did not return the version of the file after registering the model")
         })

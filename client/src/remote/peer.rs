@@ -4,6 +4,7 @@ use super::address::CoordinatorAddress;
 use super::fault::{CallFailure, fault};
 use super::{CONNECT_TIMEOUT, KEEP_ALIVE};
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::wire::IDEMPOTENCY_KEY;
 use ef_tls::{AccessToken, ClientTransport, Fingerprint, OTHER_ROOT, PinnedTransport, RootPin, speaks_tls};
 use std::path::Path;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -33,14 +34,19 @@ pub struct Options {
 /// A gRPC channel to a coordinator that adds the login token to each call.
 pub type Connection = InterceptedService<Channel, Login>;
 
-/// A gRPC interceptor that adds the login token to each call.
+/// A gRPC interceptor that adds the login token to each call, and the idempotency key to a change.
 #[derive(Clone)]
-pub struct Login(Option<MetadataValue<Ascii>>);
+pub struct Login {
+    token: Option<MetadataValue<Ascii>>,
+    idempotency_key: Option<MetadataValue<Ascii>>,
+}
 
 impl Interceptor for Login {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = &self.0 {
-            request.metadata_mut().insert("authorization", token.clone());
+        for (name, value) in [("authorization", &self.token), (IDEMPOTENCY_KEY, &self.idempotency_key)] {
+            if let Some(value) = value {
+                request.metadata_mut().insert(name, value.clone());
+            }
         }
         Ok(request)
     }
@@ -49,7 +55,8 @@ impl Interceptor for Login {
 /// The client's connection to one of the cluster's coordinators.
 pub(super) struct CoordinatorPeer {
     pub url: String,
-    pub connection: Connection,
+    channel: Channel,
+    token: Option<MetadataValue<Ascii>>,
     pub address: CoordinatorAddress,
     known: ServerVerification,
 }
@@ -111,9 +118,8 @@ pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<CoordinatorPeer
             .tcp_keepalive(Some(KEEP_ALIVE))
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE);
-        let login = Login(bearer.clone().filter(|_| address.is_encrypted()));
-        let connection = InterceptedService::new(way.connect_lazy(&endpoint), login);
-        Ok(CoordinatorPeer { url, connection, address, known: known.clone() })
+        let token = bearer.clone().filter(|_| address.is_encrypted());
+        Ok(CoordinatorPeer { url, channel: way.connect_lazy(&endpoint), token, address, known: known.clone() })
     };
     Ok((addresses.into_iter().map(peer).collect::<Result<_, _>>()?, known))
 }
@@ -123,6 +129,11 @@ fn socket(path: &Path) -> std::path::PathBuf {
 }
 
 impl CoordinatorPeer {
+    pub(super) fn connection(&self, idempotency_key: Option<&str>) -> Connection {
+        let idempotency_key = idempotency_key.and_then(|key| key.parse().ok());
+        InterceptedService::new(self.channel.clone(), Login { token: self.token.clone(), idempotency_key })
+    }
+
     /// Classifies a failed call and adds advice to its message.
     pub(super) async fn fault(&self, status: &Status) -> CallFailure {
         let stranger = self.address.is_encrypted() && matches!(self.known, ServerVerification::Host { token: false });

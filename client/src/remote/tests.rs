@@ -4,6 +4,7 @@ mod tls;
 
 use super::fake::{Fake, World};
 use super::*;
+use ef_proto::error::ErrorCode;
 use std::collections::BTreeMap;
 use tonic::metadata::MetadataValue;
 

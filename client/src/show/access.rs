@@ -1,9 +1,10 @@
-//! Formats tokens, members, the audit log and the cluster's certificate authority.
+//! Formats tokens, members, coordinators, the audit log and the cluster's certificate authority.
 
 use super::describe::DescriptionBuilder;
 use super::human::{self, NOTHING, age, or_nothing, since, timestamp};
 use super::table::{Cell, Table, fixed, moving};
 use ef_proto::wire::generated::access::{Authority, Caller, Member, Token};
+use ef_proto::wire::generated::control::Coordinator;
 use serde_json::Value;
 
 /// Builds a table with one row per item, keyed by its first two cells. Unless `wide`, only the first `narrow` columns
@@ -56,6 +57,21 @@ pub fn members(members: &[Member], now_ms: u64, wide: bool) -> Table {
             moving("EXPIRES-IN", left(now_ms, member.expires_at_ms)),
             moving("RENEWED", since(now_ms, member.issued_at_ms)),
             fixed("ROOT", or_nothing(&member.root)),
+        ]
+    })
+}
+
+pub fn coordinators(coordinators: &[Coordinator], now_ms: u64, wide: bool) -> Table {
+    table(coordinators, 6, wide, |coordinator| {
+        vec![
+            fixed("NAME", &coordinator.name),
+            fixed("ROLE", &coordinator.role),
+            fixed("STATE", &coordinator.state),
+            moving("BEHIND", coordinator.behind),
+            fixed("VERSION", &coordinator.version),
+            moving("SEEN", since(now_ms, coordinator.seen_at_ms)),
+            fixed("ADDRESS", &coordinator.address),
+            fixed("FEATURE-LEVEL", coordinator.feature_level),
         ]
     })
 }

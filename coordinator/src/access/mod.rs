@@ -58,6 +58,8 @@ pub struct ApiCaller {
     pub proof: String,
     /// The request id of this call, used in the log.
     pub call: String,
+    /// Identifies all attempts of one change. Empty if the caller has sent no idempotency key.
+    pub idempotency_key: String,
 }
 
 /// The error message for a caller without credentials. `efctl` replaces `URL` with the address.
@@ -86,6 +88,7 @@ impl ApiCaller {
             jobs: Vec::new(),
             proof: String::new(),
             call: String::new(),
+            idempotency_key: String::new(),
         }
     }
 
@@ -160,7 +163,7 @@ mod tests {
             right,
             jobs: jobs.iter().map(|job| job.to_string()).collect(),
             proof: String::new(),
-            call: "1".into(),
+            ..ApiCaller::local("")
         }
     }
 

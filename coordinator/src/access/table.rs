@@ -7,6 +7,16 @@ use ef_tls::MemberRole;
 pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
     // These methods need no prior login, because they check the token, certificate or key themselves.
     (RequiredPermission::Nothing, &["/edgeflow.access.v1.Access/Enrol", "/edgeflow.access.v1.Access/WhoAmI"]),
+    (RequiredPermission::Nothing, &["/edgeflow.peers.v1.Peers/Join", "/edgeflow.peers.v1.Peers/FetchAuthority"]),
+    (
+        RequiredPermission::Member(MemberRole::Coordinator),
+        &[
+            "/edgeflow.peers.v1.Peers/Deliver",
+            "/edgeflow.peers.v1.Peers/Greet",
+            "/edgeflow.peers.v1.Peers/FetchAudit",
+            "/edgeflow.peers.v1.Peers/FetchObservations",
+        ],
+    ),
     (RequiredPermission::Member(MemberRole::Worker), &["/edgeflow.agent.v1.Agents/Session"]),
     (
         RequiredPermission::Member(MemberRole::Site),
@@ -35,6 +45,7 @@ pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
             "/edgeflow.control.v1.Control/DescribeWorker",
             "/edgeflow.control.v1.Control/Cluster",
             "/edgeflow.control.v1.Control/ListSites",
+            "/edgeflow.control.v1.Coordinators/ListCoordinators",
             "/edgeflow.control.v1.Insight/Why",
             "/edgeflow.control.v1.Models/ListModels",
             "/edgeflow.control.v1.Models/DescribeModel",
@@ -78,6 +89,7 @@ pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
             // Deleting a worker or site needs this permission because it also revokes its certificate.
             "/edgeflow.control.v1.Control/DeleteWorker",
             "/edgeflow.control.v1.Control/DeleteSite",
+            "/edgeflow.control.v1.Coordinators/DeleteCoordinator",
             "/edgeflow.access.v1.Access/ReplaceRoot",
             "/edgeflow.access.v1.Access/Audit",
         ],

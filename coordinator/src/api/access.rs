@@ -7,13 +7,13 @@ use crate::access::{CallerRole, UNKNOWN, UserRole};
 use crate::audit;
 use crate::leader::{LeaderHandle, LeaderRequest as Ask, LeaderResponse as Answer};
 use crate::meta::access::{MemberRecord, TokenGrant};
-use crate::security::CoordinatorCertificates;
+use crate::security::{CoordinatorCertificates, seal_authority};
 use crate::workers::check_name;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::placement::{Tier, check_site};
 use ef_proto::wire::generated::access::access_server;
 use ef_proto::wire::generated::access::{self as wire, *};
-use ef_tls::{AccessToken as Text, MemberRole, TokenSecret, check_public_key, fingerprint};
+use ef_tls::{AccessToken as Text, ClusterKey, MemberRole, TokenSecret, check_public_key, fingerprint};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -33,6 +33,7 @@ pub struct AccessService {
     pub security: Option<Arc<CoordinatorCertificates>>,
     /// Path of the audit log.
     pub audit: Option<PathBuf>,
+    pub cluster_key: Option<ClusterKey>,
 }
 
 impl AccessService {
@@ -164,7 +165,7 @@ impl access_server::Access for AccessService {
                 }
                 TokenGrant::Call { name, level, jobs }
             }
-            (None, Some(role @ (MemberRole::Worker | MemberRole::Site))) => {
+            (None, Some(role)) => {
                 // Fail if the coordinator uses externally issued certificates: a machine can join by token only through
                 // the built-in certificate authority.
                 security.old_root()?;
@@ -174,8 +175,10 @@ impl access_server::Access for AccessService {
                 let tier = if tier.is_empty() { None } else { Some(Tier::parse(&tier).ok_or_else(unknown)?) };
                 TokenGrant::Join { role, tier, site, takeover }
             }
-            _ => {
-                let message = format!("unknown role `{named}`; viewer, operator, admin, worker and site are accepted");
+            (None, None) => {
+                let message = format!(
+                    "unknown role `{named}`; viewer, operator, admin, worker, site and coordinator are accepted"
+                );
                 return Err(Error::invalid(message).into());
             }
         };
@@ -250,9 +253,17 @@ impl access_server::Access for AccessService {
                 return Err(Error::new(ErrorCode::Conflict, message).into());
             }
         }
-        self.security()?.replace_root(ends)?;
-        let id = self.security()?.root().map(|root| root.to_string()).unwrap_or_default();
-        ask!(handle, Ask::NoteRoot { id }, Answer::Done => ())?;
+        let next = self.security()?.next_authority(ends)?;
+        let key = self
+            .cluster_key
+            .as_ref()
+            .ok_or_else(|| Error::new(ErrorCode::Conflict, "this process has no cluster key"))?;
+        let (id, authority) = (next.root()?.to_string(), seal_authority(key, &next)?);
+        ask!(handle, Ask::NoteRoot { id, authority }, Answer::Done => ())?;
+        // Install what the log has recorded, which may be another request's root.
+        if let Some(recorded) = ask!(handle, Ask::Metadata, Answer::Metadata(meta) => meta.access.authority)? {
+            self.security()?.install_sealed(key, &recorded)?;
+        }
         Ok(Response::new(self.describe(&handle).await?))
     }
 

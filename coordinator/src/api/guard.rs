@@ -7,7 +7,8 @@ use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
 use crate::meta::access::member_id;
 use crate::security::CoordinatorCertificates;
 use ef_proto::error::{Error, ErrorCode};
-use ef_tls::{AccessToken, Fingerprint, MemberIdentity, PeerInfo, PeerTransport};
+use ef_proto::wire::IDEMPOTENCY_KEY;
+use ef_tls::{AccessToken, Fingerprint, MemberIdentity, MemberRole, PeerInfo, PeerTransport, fingerprint};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,9 +21,10 @@ use tower::{Layer, Service};
 #[derive(Clone)]
 pub struct AuthGuard {
     pub handle: LeaderHandle,
-    /// The certificates used to authenticate callers. None if no login is needed, because the address is local to this
-    /// machine or `--insecure` was given.
+    /// The certificates used to authenticate callers. None if no listener uses TLS.
     security: Option<Arc<CoordinatorCertificates>>,
+    /// The listener needs no login, because its address is local to this machine or `--insecure` was given.
+    is_open: bool,
     /// The time, in seconds, at which a refused API call was last logged. Used to log at most one refusal per second.
     last_logged_second: Arc<AtomicU64>,
     pub calls: Arc<CallTracker>,
@@ -48,7 +50,11 @@ impl AuthGuard {
         security: Option<Arc<CoordinatorCertificates>>,
         calls: Arc<CallTracker>,
     ) -> AuthGuard {
-        AuthGuard { handle, security, last_logged_second: Arc::default(), calls }
+        AuthGuard { handle, is_open: security.is_none(), security, last_logged_second: Arc::default(), calls }
+    }
+
+    pub fn open_if(self, is_open: bool) -> AuthGuard {
+        AuthGuard { is_open, ..self }
     }
 
     /// Identifies the caller and returns it if it has the required permission.
@@ -94,9 +100,8 @@ impl AuthGuard {
     ) -> Result<ApiCaller, Error> {
         match peer.map(|peer| &peer.how) {
             Some(PeerTransport::Socket) => return Ok(ApiCaller::local("the owner of the data directory")),
-            None | Some(PeerTransport::Plain) if self.security.is_none() => {
-                return Ok(ApiCaller::local("a local user"));
-            }
+            None | Some(PeerTransport::Plain) if self.is_open => return Ok(ApiCaller::local("a local user")),
+            Some(PeerTransport::ForwardedPlain) => return Ok(ApiCaller::local("a local user")),
             _ => {}
         }
         if let Some(token) = headers.get(header::AUTHORIZATION) {
@@ -104,7 +109,7 @@ impl AuthGuard {
             let token = token.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token);
             let wrong = || Error::new(ErrorCode::Denied, "the header `authorization` is not `Bearer TOKEN`");
             let AccessToken { id, secret, .. } = AccessToken::parse(token.ok_or_else(wrong)?)?;
-            let at_ms = self.security.as_ref().map_or(0, |security| security.now_ms());
+            let at_ms = self.security.as_ref().map_or_else(super::now_ms, |security| security.now_ms());
             let request = LeaderRequest::Authenticate { token: id, hash: secret.hash().to_string(), at_ms };
             return super::ask::ask!(self.handle, request, LeaderResponse::Caller(caller) => caller);
         }
@@ -130,6 +135,10 @@ impl AuthGuard {
         if own.is_some_and(|own| own != member.cluster) {
             let message = format!("`{}` is a member of another cluster, `{}`", member.name, member.cluster);
             return Err(Error::new(ErrorCode::Denied, message));
+        }
+        // Elections must not wait for a leader. The receiver checks each call between coordinators against its own members.
+        if member.role == MemberRole::Coordinator {
+            return Ok(proof);
         }
         let key = security.root().is_some().then(|| proof.clone());
         let request = LeaderRequest::Recognise { id: member_id(member.role, &member.name), key };
@@ -194,7 +203,7 @@ where
                     // only detect a refusal from the response.
                     let joins =
                         parts.extensions.get::<PeerInfo>().filter(|_| parts.uri.path().ends_with("/Enrol")).cloned();
-                    parts.extensions.insert(Arc::new(caller));
+                    parts.extensions.insert(Arc::new(with_idempotency_key(caller, parts.uri.path(), &parts.headers)));
                     let mut answer = inner.call(http::Request::from_parts(parts, body)).await?;
                     let status = joins.as_ref().and_then(|_| Status::from_header_map(answer.headers()));
                     if let Some(status) = status.filter(|status| status.code() == tonic::Code::PermissionDenied) {
@@ -207,6 +216,13 @@ where
             }
         })
     }
+}
+
+/// Adds the request's idempotency key to its caller. A key counts only for one caller and path.
+pub(super) fn with_idempotency_key(caller: ApiCaller, path: &str, headers: &HeaderMap) -> ApiCaller {
+    let Some(key) = headers.get(IDEMPOTENCY_KEY) else { return caller };
+    let scoped = [caller.proof.as_bytes(), path.as_bytes(), key.as_bytes()].join(&b'\n');
+    ApiCaller { idempotency_key: fingerprint(&scoped).to_string(), ..caller }
 }
 
 /// Returns a handle that calls the leader with the permissions of the request's caller. If the request has not passed

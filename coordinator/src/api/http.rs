@@ -17,10 +17,12 @@ pub use stream::ApiShutdownSignal;
 
 use super::ask::ask;
 use super::calls::ID_HEADER;
-use super::guard::AuthGuard;
+use super::forward::ForwardedRequest;
+use super::guard::{AuthGuard, with_idempotency_key};
 use super::insight::ApiContext;
 use super::{ApiConfig, browser, flink};
 use crate::access::{CallerRole, RequiredPermission, UserRole};
+use crate::group_summary::GroupSummary;
 use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
 use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
@@ -29,11 +31,12 @@ use axum::response::{IntoResponse, Response as Page};
 use axum::routing::{MethodRouter, get};
 use axum::{Extension, Json, Router};
 use ef_proto::error::{Error, ErrorCode};
-use ef_proto::wire::generated::control::ClusterResponse;
+use ef_proto::wire::generated::control::{ClusterResponse, ListCoordinatorsResponse};
 use responses::{ApiError, ApiResult, CallerHandle, within};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Timeout of health checks: a healthy leader responds immediately.
 const ALIVE: Duration = Duration::from_secs(1);
@@ -49,15 +52,18 @@ pub(super) type HttpRoute = (&'static str, RequiredPermission, MethodRouter<Lead
 struct Guard {
     gate: AuthGuard,
     hosts: Option<Arc<[String]>>,
+    group: watch::Receiver<GroupSummary>,
     needs: RequiredPermission,
 }
 
 async fn admit(State(guard): State<Guard>, mut request: axum::extract::Request, next: Next) -> Result<Page, ApiError> {
     let headers = request.headers();
-    browser::check(request.method(), request.uri(), headers, guard.hosts.as_deref())?;
+    let own = guard.hosts.as_deref().filter(|_| request.extensions().get::<ForwardedRequest>().is_none());
+    let hosts = own.map(|own| [own, &guard.group.borrow().hosts].concat());
+    browser::check(request.method(), request.uri(), headers, hosts.as_deref())?;
     let peer = request.extensions().get::<ConnectInfo<HttpPeer>>().map(|from| &from.0.0);
     let caller = match guard.gate.admit(peer, headers, guard.needs).await {
-        Ok(caller) => Arc::new(caller),
+        Ok(caller) => Arc::new(with_idempotency_key(caller, request.uri().path(), headers)),
         Err(refused) if refused.is_stranger => {
             return Ok(login(refused.error, headers.contains_key(header::AUTHORIZATION)));
         }
@@ -99,7 +105,7 @@ pub fn router(gate: AuthGuard, api_config: &ApiConfig) -> Router {
         (api_config.hosts.as_ref().map(|hosts| hosts.clone().into()), ApiContext::new(&gate, api_config));
     let guarded = |routes: Vec<HttpRoute>| -> Router {
         let router = routes.into_iter().fold(Router::new(), |router, (path, needs, method)| {
-            let guard = Guard { gate: gate.clone(), hosts: Option::clone(&hosts), needs };
+            let guard = Guard { gate: gate.clone(), hosts: Option::clone(&hosts), group: api_config.group(), needs };
             router.route(path, method.route_layer(from_fn_with_state(guard, admit)))
         });
         router.layer(Extension(context.clone())).with_state(gate.handle.clone())
@@ -111,6 +117,7 @@ pub fn router(gate: AuthGuard, api_config: &ApiConfig) -> Router {
     let own = vec![
         ("/health", RequiredPermission::Nothing, get(health)),
         ("/ready", RequiredPermission::Nothing, get(ready)),
+        ("/leader", RequiredPermission::Nothing, get(leader)),
         ("/metrics", VIEWER, get(metrics_route::page)),
     ];
     let router = guarded(own).merge(guarded(web_ui::routes())).nest("/api/v1", api);
@@ -129,8 +136,18 @@ async fn health(CallerHandle(handle): CallerHandle) -> ApiResult<serde_json::Val
     }
 }
 
-/// Readiness check: whether requests should be routed to this coordinator.
-async fn ready(CallerHandle(handle): CallerHandle) -> ApiResult<ClusterResponse> {
+/// Readiness check: whether requests should be routed to this coordinator, as the leader or as a follower.
+async fn ready(handle: CallerHandle, Extension(context): Extension<Arc<ApiContext>>) -> ApiResult<ClusterResponse> {
+    let is_follower = context.api_config.group().borrow().is_ready_follower();
+    if is_follower { Ok(Json(ClusterResponse::default())) } else { leader(handle).await }
+}
+
+async fn coordinators(Extension(context): Extension<Arc<ApiContext>>) -> Json<ListCoordinatorsResponse> {
+    Json(context.api_config.group().borrow().listing.clone())
+}
+
+/// Succeeds only on the leader.
+async fn leader(CallerHandle(handle): CallerHandle) -> ApiResult<ClusterResponse> {
     let cluster = cluster(&handle).await?;
     // Load balancers do not log in and only need the status code, so hide the details from anonymous callers.
     let known = handle.caller().right != CallerRole::Nobody;

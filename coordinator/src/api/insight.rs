@@ -41,11 +41,12 @@ pub(super) async fn graph(handle: &LeaderHandle, job: String) -> Result<JobGraph
 pub struct ApiContext {
     pub api_config: ApiConfig,
     pub calls: Arc<CallTracker>,
+    pub started_at_ms: u64,
 }
 
 impl ApiContext {
     pub fn new(gate: &AuthGuard, api_config: &ApiConfig) -> Arc<ApiContext> {
-        Arc::new(ApiContext { api_config: api_config.clone(), calls: gate.calls.clone() })
+        Arc::new(ApiContext { api_config: api_config.clone(), calls: gate.calls.clone(), started_at_ms: now_ms() })
     }
 
     /// Returns the cluster overview and, separately, all findings (diagnosed problems): the leader's and the API layer's.
@@ -65,6 +66,7 @@ impl ApiContext {
                 now_ms,
             ));
         }
+        findings.extend(crate::insight::coordinators::findings(&self.api_config.group().borrow(), sees_all));
         let outage = self.api_config.parent_outage.as_ref().and_then(|outage| outage.borrow().clone());
         findings.extend(outage.and_then(|outage| cluster::no_parent(outage.since_ms, &outage.reason, now_ms)));
         // The reason why an API call was refused may mention any job, so it is shown only to callers who may see all jobs.

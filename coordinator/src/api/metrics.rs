@@ -5,11 +5,13 @@
 //! counter reset. A job that has ended is exported as long as the coordinator lists it.
 
 mod flink;
+mod group;
 mod health;
 mod models;
 
 pub use flink::{FlinkTaskMetrics, render_as_flink};
 pub(super) use flink::{JOBS as FLINK_JOBS, SUBTASKS as FLINK_SUBTASKS, WORKERS as FLINK_WORKERS};
+pub use group::render_group;
 pub use health::HealthMetrics;
 
 use super::process::ProcessMetrics;
@@ -78,11 +80,20 @@ pub fn render(metric_values: &ClusterMetrics, now_ms: u64) -> String {
     page.text
 }
 
+/// Renders only the metrics of this process, so that sums over all coordinators count each job once.
+pub fn render_follower(metric_values: &ClusterMetrics) -> String {
+    let mut page = MetricsWriter::default();
+    coordinator(&mut page, metric_values);
+    page.text
+}
+
 fn coordinator(page: &mut MetricsWriter, metric_values: &ClusterMetrics) {
     let ClusterMetrics { cluster, process, certificate, .. } = metric_values;
     page.family("edgeflow_build_info", "gauge", "Always 1; the version is in the label.");
     page.sample("edgeflow_build_info", &[("version", &cluster.version)], 1);
-    page.one("edgeflow_leader_term", "gauge", "Raft term of the leading coordinator.", cluster.term);
+    if cluster.term > 0 {
+        page.one("edgeflow_leader_term", "gauge", "Raft term of the leading coordinator.", cluster.term);
+    }
     let help = "When the coordinator started, in seconds since 1970.";
     page.one("edgeflow_coordinator_start_time_seconds", "gauge", help, seconds(cluster.started_at_ms));
     let metric_values = [

@@ -6,8 +6,10 @@ mod ask;
 mod browser;
 mod calls;
 mod control;
+mod coordinators;
 mod flink;
 mod follow;
+mod forward;
 mod guard;
 mod http;
 mod insight;
@@ -24,6 +26,7 @@ mod tests;
 
 pub use control::ControlService;
 
+use crate::group_summary::GroupSummary;
 use crate::insight::history::MetricHistory;
 use crate::leader::LeaderHandle;
 use crate::models::ModelCoordinator;
@@ -34,10 +37,12 @@ use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::access::access_server::AccessServer;
 use ef_proto::wire::generated::agent::agents_server::AgentsServer;
 use ef_proto::wire::generated::control::control_server::ControlServer;
+use ef_proto::wire::generated::control::coordinators_server::CoordinatorsServer;
 use ef_proto::wire::generated::control::insight_server::InsightServer;
 use ef_proto::wire::generated::control::models_server::ModelsServer;
 use ef_proto::wire::generated::control::site_models_server::SiteModelsServer;
-use ef_tls::{AcceptedStream, AlpnProtocol, accept};
+use ef_tls::{AcceptedStream, AlpnProtocol, ClusterKey, accept};
+use forward::LeaderForwarder;
 use guard::AuthGuard;
 use http::router;
 use std::future::{Future, IntoFuture};
@@ -114,8 +119,11 @@ pub struct ApiConfig {
     pub single_job: bool,
     /// Path of the audit log.
     pub audit: Option<PathBuf>,
-    /// The gRPC service that receives rows from sites.
-    pub bridges: Option<Routes>,
+    /// More gRPC services: those for the rows of sites, and for the other coordinators.
+    pub services: Option<Routes>,
+    /// The cluster's coordinators. None if this process cannot have peers.
+    pub group: Option<watch::Receiver<GroupSummary>>,
+    pub cluster_key: Option<ClusterKey>,
     pub models: Option<ModelCoordinator>,
     /// The coordinator's data directory. Without one, the chart history is lost when the process exits.
     pub data_dir: Option<PathBuf>,
@@ -124,6 +132,12 @@ pub struct ApiConfig {
     pub parent_outage: Option<tokio::sync::watch::Receiver<Option<crate::insight::cluster::ParentOutage>>>,
     /// The metrics of the last hour, for charts.
     pub history: Arc<Mutex<MetricHistory>>,
+}
+
+impl ApiConfig {
+    fn group(&self) -> watch::Receiver<GroupSummary> {
+        self.group.clone().unwrap_or_else(|| watch::channel(GroupSummary::default()).1)
+    }
 }
 
 /// A callback that returns the number and total duration of the Raft log's synced writes.
@@ -204,23 +218,26 @@ pub async fn serve(
     let guarded = |listener: &TcpListener, protocol| {
         let address = listener.local_addr().map_err(|e| gone("TCP", &e))?;
         let security = api_config.security.as_ref().filter(|_| api_config.always || !address.ip().is_loopback());
-        let gate = AuthGuard::new(handle.clone(), security.cloned(), calls.clone());
+        let gate =
+            AuthGuard::new(handle.clone(), api_config.security.clone(), calls.clone()).open_if(security.is_none());
         Ok::<_, Error>((address, gate, security.map(|security| (security.current.clone(), protocol))))
     };
+    let (address, http_gate, http_tls) = guarded(&http, AlpnProtocol::Http)?;
+    let pages = router(http_gate, &api_config).layer(axum::Extension(http::ApiShutdownSignal(closing.clone())));
+    let forwarder = LeaderForwarder::new(&api_config, pages.clone());
     let (_, gate, tls) = guarded(&listen, AlpnProtocol::Grpc)?;
     let incoming = TcpIncoming::from(listen).with_nodelay(Some(true));
-    let services = grpc(gate.clone(), &api_config, closing.clone(), KEEPALIVE);
+    let services = grpc(forwarder.clone(), gate.clone(), &api_config, closing.clone(), KEEPALIVE);
     let grpc_server = services.serve_with_incoming_shutdown(accept(incoming, tls), closed(closing.clone()));
     let mut servers: JoinSet<Result<(), Error>> = JoinSet::new();
     servers.spawn(async move { grpc_server.await.map_err(|e| gone("gRPC", &e)) });
     if let Some(socket) = socket {
         let incoming = UnixListenerStream::new(socket).map(|stream| stream.map(AcceptedStream::from));
-        let services = grpc(gate, &api_config, closing.clone(), KEEPALIVE);
+        let services = grpc(forwarder.clone(), gate, &api_config, closing.clone(), KEEPALIVE);
         let server = services.serve_with_incoming_shutdown(incoming, closed(closing.clone()));
         servers.spawn(async move { server.await.map_err(|e| gone("local", &e)) });
     }
-    let (address, gate, tls) = guarded(&http, AlpnProtocol::Http)?;
-    tracing::info!("the web UI is at http{}://{address}/", if tls.is_some() { "s" } else { "" });
+    tracing::info!("the web UI is at http{}://{address}/", if http_tls.is_some() { "s" } else { "" });
     // These background tasks are aborted when the set is dropped.
     let mut beside = JoinSet::new();
     beside.spawn(recorder::record(handle.clone(), api_config.history.clone(), api_config.data_dir.clone()));
@@ -228,8 +245,8 @@ pub async fn serve(
     if let Some(collector) = otlp::OtlpExporter::from_environment()? {
         beside.spawn(collector.export(handle.clone()));
     }
-    let door = http::HttpListener { accepted: accept(TcpIncoming::from(http), tls), address };
-    let pages = router(gate, &api_config).layer(axum::Extension(http::ApiShutdownSignal(closing.clone())));
+    let door = http::HttpListener { accepted: accept(TcpIncoming::from(http), http_tls), address };
+    let pages = pages.layer(axum::middleware::from_fn_with_state(forwarder, forward::page));
     let pages = pages.into_make_service_with_connect_info::<http::HttpPeer>();
     let http = axum::serve(door, pages).with_graceful_shutdown(closed(closing)).into_future();
     servers.spawn(async move { http.await.map_err(|e| gone("HTTP", &e)) });
@@ -250,18 +267,21 @@ pub async fn serve(
 }
 
 fn grpc(
+    forwarder: LeaderForwarder,
     gate: AuthGuard,
     api_config: &ApiConfig,
     closing: watch::Receiver<bool>,
     keepalive: Keepalive,
-) -> Router<Stack<AuthGuard, Identity>> {
+) -> Router<Stack<AuthGuard, Stack<LeaderForwarder, Identity>>> {
     let handle = gate.handle.clone();
     let control = ControlService::new(handle.clone(), closing.clone());
     let access = AccessService {
         handle: handle.clone(),
         security: api_config.security.clone(),
         audit: api_config.audit.clone(),
+        cluster_key: api_config.cluster_key.clone(),
     };
+    let coordinators = coordinators::CoordinatorsService { handle: handle.clone(), group: api_config.group() };
     let signs = api_config.security.as_ref().map_or_else(|| watch::channel(None).1, |security| security.signs());
     let sites = sites::SitesService { handle: handle.clone(), closing: closing.clone(), signs: signs.clone() };
     let models =
@@ -277,10 +297,12 @@ fn grpc(
         .http2_keepalive_timeout(Some(keepalive.timeout))
         .initial_stream_window_size(STREAM_BYTES)
         .initial_connection_window_size(CONNECTION_BYTES)
+        .layer(forwarder)
         .layer(gate)
-        .add_routes(api_config.bridges.clone().unwrap_or_default())
+        .add_routes(api_config.services.clone().unwrap_or_default())
         .add_service(ControlServer::new(control).max_decoding_message_size(limits::REQUEST_BYTES_MAX))
         .add_service(AccessServer::new(access))
+        .add_service(CoordinatorsServer::new(coordinators))
         .add_service(AgentsServer::new(agents).max_decoding_message_size(REPORT_BYTES_MAX))
         .add_service(InsightServer::new(insight))
         .add_service(sites.service())

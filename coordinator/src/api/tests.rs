@@ -139,6 +139,9 @@ pub(super) fn echo(request: LeaderRequest) -> Result<LeaderResponse, Error> {
         | LeaderRequest::ListMembers { .. }
         | LeaderRequest::RevokeMember { .. }
         | LeaderRequest::NoteRoot { .. }
+        | LeaderRequest::CheckCoordinatorToken { .. }
+        | LeaderRequest::ChangeGroup { .. }
+        | LeaderRequest::Metadata
         | LeaderRequest::SourceOf { .. }
         | LeaderRequest::SiteHello { .. }
         | LeaderRequest::SiteState { .. }

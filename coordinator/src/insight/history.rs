@@ -104,11 +104,19 @@ impl MetricHistory {
 
     /// Serializes all chart points for the metric history file, one line each.
     pub fn lines(&self) -> String {
-        let mut text = String::new();
+        self.lines_after(0).0
+    }
+
+    /// Serializes the chart points after this time, and returns them with the time of the newest one.
+    pub fn lines_after(&self, after_ms: u64) -> (String, u64) {
+        let (mut text, mut newest_ms) = (String::new(), after_ms);
         for (key, series) in &self.0 {
-            series.points().for_each(|(at_ms, values)| write_line(&mut text, key, *at_ms, values));
+            for (at_ms, values) in series.points().filter(|(at_ms, _)| after_ms == 0 || *at_ms > after_ms) {
+                write_line(&mut text, key, *at_ms, values);
+                newest_ms = newest_ms.max(*at_ms);
+            }
         }
-        text
+        (text, newest_ms)
     }
 
     /// Parses a line of the metric history file and adds its chart point. A malformed line, such as one truncated by a

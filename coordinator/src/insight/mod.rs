@@ -4,6 +4,7 @@
 
 pub mod bottleneck;
 pub mod cluster;
+pub mod coordinators;
 pub mod failures;
 pub mod finding;
 mod formatting;

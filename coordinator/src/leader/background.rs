@@ -245,7 +245,7 @@ pub async fn submit(
         let kept = manifest.operators.iter().filter(|old| places.contains_key(&old.id)).cloned().collect();
         let manifest = Manifest { operators: kept, terminal: false, ..manifest.clone() };
         manifests.put(&manifest).await?;
-        restore = Some((from.unwrap_or_default(), record(&manifest, now)));
+        restore = Some((from.unwrap_or_default(), CheckpointRecord::restored(&manifest, now)));
     }
     let name = planned.name;
     let (PlanInput { sql, vars, models, .. }, plan) = (text, encoded);
@@ -301,18 +301,6 @@ fn check_length(what: &str, bytes: usize, most: usize) -> Result<()> {
 /// Hex-encodes the metadata of a job's ML models, for storage in the replicated log.
 fn written(models: &BTreeMap<String, Vec<u8>>) -> BTreeMap<String, String> {
     models.iter().map(|(path, model)| (path.clone(), hex::encode(model))).collect()
-}
-
-fn record(manifest: &Manifest, now: u64) -> CheckpointRecord {
-    CheckpointRecord {
-        epoch: manifest.epoch,
-        generation: manifest.models.generation,
-        cause: "restored".into(),
-        triggered_at_ms: manifest.triggered_at_ms.max(0) as u64,
-        completed_at_ms: now,
-        bytes: manifest.files().map(|file| file.bytes).sum(),
-        new_bytes: 0,
-    }
 }
 
 /// Plans a job's current SQL with a new parallelism.

@@ -1,14 +1,19 @@
 //! The leader's event loop: feeds events one at a time into [`LeaderCore`], and executes its effects on the decision
 //! log, the workers, the store and the callers. Slow work runs in background tasks and returns its result as an event.
 
+mod answers;
+mod replication;
+
+pub use replication::ReplicaView;
+
 use super::background::{self, TierSplitContext};
 use super::core::{JobProgress, LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, ProposalId, RequestId};
-use super::decisions::{DecisionEntry, DecisionLogOutput, JsonDecisionLog, TypedDecisionLog};
+use super::decisions::{DecisionEntry, DecisionLogOutput, JsonDecisionLog, TypedDecisionLog, unknown_entry};
 use super::mailbox::{LeaderHandle, LeaderMessage, LeaderResponse, SessionId};
 use super::planning::PlannerBackend;
 use super::stores::{CheckpointLocation, CheckpointStores};
 use crate::access::ApiCaller;
-use crate::audit::{self, AuditAuthor, AuditLog};
+use crate::audit::{self, AuditAuthor, AuditLog, SharedAuditLog};
 use crate::log::{DecisionLog, LogOutput};
 use crate::manifests::savepoint::SavepointMetadata;
 use crate::meta::MetaCommand;
@@ -21,7 +26,7 @@ use ef_proto::wire::generated::control::SubmitRequest;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -35,7 +40,7 @@ const MAILBOX: usize = 8192;
 /// run at a time.
 const RESULTS: usize = 1024;
 
-/// Number of entries after which the replicated log is compacted into a snapshot.
+/// Minimum number of entries between two snapshots of the replicated log.
 const COMPACT_ENTRIES: u64 = 4096;
 
 /// A monotonic clock, in milliseconds since the Unix epoch.
@@ -61,6 +66,10 @@ const SWEEP_PAUSE: Duration = Duration::from_millis(20);
 struct PendingCall {
     caller: Arc<ApiCaller>,
     reply: oneshot::Sender<Result<LeaderResponse, Error>>,
+    /// The request has caused a proposal or a deletion.
+    may_have_effect: bool,
+    /// A background task plans the request, and answers the caller itself if that fails.
+    is_planned: bool,
 }
 
 /// The coordinator's event loop: it feeds events to the state machine ([`LeaderCore`]) and performs the I/O that this requests.
@@ -82,8 +91,12 @@ pub struct LeaderLoop {
     /// Set only under `efctl run`: its single job, and the channel that publishes the job's progress.
     watched: Option<(JobId, watch::Sender<JobProgress>)>,
     /// The audit log, which records changes with their authors.
-    audit: Option<AuditLog>,
+    audit: Option<SharedAuditLog>,
     planner: PlannerBackend,
+    /// The Raft term in which this process is the leader.
+    term: Option<u64>,
+    confirmations: replication::Confirmations,
+    view: Option<watch::Sender<ReplicaView>>,
 }
 
 impl LeaderLoop {
@@ -92,7 +105,7 @@ impl LeaderLoop {
         outputs: mpsc::Receiver<LogOutput>,
         options: LeaderOptions,
     ) -> (LeaderLoop, LeaderHandle) {
-        LeaderLoop::over(Box::new(JsonDecisionLog { log, outputs }), options)
+        LeaderLoop::over(Box::new(JsonDecisionLog { log, outputs, lead_bytes: 0 }), options)
     }
 
     pub(super) fn over(log: Box<dyn TypedDecisionLog>, options: LeaderOptions) -> (LeaderLoop, LeaderHandle) {
@@ -115,12 +128,19 @@ impl LeaderLoop {
             watched: None,
             audit: None,
             planner: PlannerBackend::Here,
+            term: None,
+            confirmations: Default::default(),
+            view: None,
         };
         (leader, LeaderHandle::new(messages))
     }
 
-    pub fn record_in(&mut self, audit: AuditLog) {
+    pub fn record_in(&mut self, audit: SharedAuditLog) {
         self.audit = Some(audit);
+    }
+
+    fn audit(&self) -> Option<MutexGuard<'_, AuditLog>> {
+        self.audit.as_ref().filter(|_| CLUSTER).map(|audit| audit.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub fn plan_with(&mut self, planner: PlannerBackend) {
@@ -145,16 +165,27 @@ impl LeaderLoop {
             let event = tokio::select! {
                 () = &mut stop => break,
                 output = std::future::poll_fn(|context| self.log.poll(context)) => match output {
-                    Some(output) => self.output(output?),
+                    Some(output) => self.output(output?).map(|()| None)?,
                     None => return Err(Error::new(ErrorCode::Internal, "the thread of the coordinator's decision log has ended")),
                 },
                 Some(event) = self.results.1.recv() => Some(event),
-                Some(message) = self.mailbox.recv() => Some(self.message(message)),
+                Some(message) = self.mailbox.recv(), if !self.confirmations.is_full() => Some(self.message(message)),
                 _ = tick.tick() => Some(LeaderEvent::Tick),
             };
-            if let Some(event) = event {
-                self.step(event);
+            match event {
+                Some(request @ LeaderEvent::Request { .. }) if CLUSTER => self.admit(request, (self.options.clock)()),
+                Some(LeaderEvent::Tick) if CLUSTER => {
+                    self.replies.retain(|_, call| !(call.is_planned && call.reply.is_closed()));
+                    self.confirm((self.options.clock)());
+                    self.step(LeaderEvent::Tick);
+                }
+                Some(event) => self.step(event),
+                None => {}
             }
+        }
+        if self.core.supports(1) {
+            // After a downgrade, the older version may not know the commands in the log.
+            self.compact(self.applied);
         }
         if let Some((job, _)) = &self.watched
             && tokio::time::timeout(LAST_SWEEP, self.sweep_last(job)).await.is_err()
@@ -180,14 +211,19 @@ impl LeaderLoop {
     fn step(&mut self, event: LeaderEvent) {
         self.hand_over();
         let now = (self.options.clock)();
-        let caller = event.request().and_then(|id| self.replies.get(&id)).map(|waiting| waiting.caller.clone());
+        let request = event.request();
+        let caller = request.and_then(|id| self.replies.get(&id)).map(|waiting| waiting.caller.clone());
         let effects = match &caller {
             Some(caller) => self.core.step_for(caller, event, now),
             None => self.core.step(event, now),
         };
-        let author = caller.map(|by| AuditAuthor { name: by.name.clone(), call: by.call.clone(), at_ms: now });
+        let has_effect =
+            |effect: &LeaderEffect| matches!(effect, LeaderEffect::Propose { .. } | LeaderEffect::Dispose { .. });
+        if let Some(call) = request.and_then(|id| self.replies.get_mut(&id)) {
+            call.may_have_effect |= effects.iter().any(has_effect);
+        }
         for effect in effects {
-            self.execute(effect, author.as_ref());
+            self.execute(effect, caller.as_deref().map(|caller| (caller, now)));
         }
         if let Some((job, progress)) = &self.watched {
             let now = self.core.progress(job);
@@ -195,50 +231,83 @@ impl LeaderLoop {
         }
     }
 
-    fn output(&mut self, output: DecisionLogOutput) -> Option<LeaderEvent> {
+    fn output(&mut self, output: DecisionLogOutput) -> Result<(), Error> {
         match output {
             LogOutput::Leader { term } => {
                 tracing::info!(term, "this coordinator leads");
+                self.term = Some(term);
                 self.find_moved();
                 self.step(LeaderEvent::Leader { term });
                 for (job, state) in self.moved.clone() {
                     self.step(LeaderEvent::Moved { job, state });
                 }
-                None
             }
-            // This process has lost the Raft leadership. With a single voter no other leader exists; with three voters,
-            // this process restarts as a follower.
-            LogOutput::Follower { term } => {
-                tracing::info!(term, "this coordinator follows");
-                None
+            LogOutput::Follower { .. } | LogOutput::Confirmed { .. } | LogOutput::SnapshotWanted { .. } if !CLUSTER => {
+            }
+            LogOutput::Follower { .. } => self.step_down(),
+            LogOutput::Confirmed { round } => {
+                self.confirmed(round);
+                return Ok(());
+            }
+            LogOutput::SnapshotWanted { index } => {
+                self.applied = index;
+                self.compact(index);
             }
             LogOutput::Restored { index, data } => {
                 (self.applied, self.compacted) = (index, index);
-                Some(LeaderEvent::Restored(data))
+                if let Some(mut audit) = self.audit().filter(|_| data.group.members.len() > 1) {
+                    audit.expect_lines(&data.audit);
+                }
+                self.step(LeaderEvent::Restored(data));
             }
-            LogOutput::Full(is_full) => Some(LeaderEvent::Full(is_full)),
+            LogOutput::Full(is_full) => self.step(LeaderEvent::Full(is_full)),
             LogOutput::Applied { index, data: entry, .. } => {
-                self.applied = index;
-                if let Some(author) = entry.author.as_ref().filter(|_| Feature::Site.is_built()) {
-                    let line = self.core.record(index, author, &entry.command);
-                    if CLUSTER && entry.by == self.options.nonce && !author.call.is_empty() {
-                        let (what, on) = audit::subject(&line);
-                        let request = author.call.split('/').next();
-                        tracing::info!(request, who = author.name, what, on, "a change is recorded in the audit log");
-                    }
-                    if let Some(Err(error)) = self.audit.as_mut().map(|audit| audit.write(index, &line)) {
-                        tracing::warn!(%error, "cannot write the audit log yet");
-                    }
+                let is_routine = replication::is_routine(&entry.command);
+                self.apply(index, *entry)?;
+                if is_routine {
+                    return Ok(());
                 }
-                let id = if entry.by == self.options.nonce { entry.id } else { 0 };
-                self.step(LeaderEvent::Applied { id: ProposalId(id), command: entry.command });
-                let recorded = |audit: &mut Option<AuditLog>| audit.as_mut().is_none_or(|audit| audit.sync().is_ok());
-                if self.applied - self.compacted >= COMPACT_ENTRIES && recorded(&mut self.audit) {
-                    self.log.compact(index, self.core.meta());
-                    self.compacted = index;
-                }
-                None
             }
+        }
+        if CLUSTER {
+            self.publish_view();
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, index: u64, entry: DecisionEntry) -> Result<(), Error> {
+        let needed = entry.command.feature_level();
+        if CLUSTER && needed > self.options.config.feature_level {
+            return Err(unknown_entry(index, &format_args!("it needs feature level {needed}")));
+        }
+        self.applied = index;
+        if let Some(author) = entry.author.as_ref().filter(|_| Feature::Site.is_built()) {
+            let line = self.core.record(index, author, &entry.command);
+            if CLUSTER && entry.by == self.options.nonce && !author.call.is_empty() {
+                let (what, on) = audit::subject(&line);
+                let request = author.call.split('/').next();
+                tracing::info!(request, who = author.name, what, on, "a change is recorded in the audit log");
+            }
+            if let Some(Err(error)) = self.audit().map(|mut audit| audit.write(index, &line)) {
+                tracing::warn!(%error, "cannot write the audit log yet");
+            }
+        }
+        if let Some(answer) = entry.answer.filter(|_| CLUSTER) {
+            self.core.remember(answer, &entry.command);
+        }
+        let id = if entry.by == self.options.nonce { entry.id } else { 0 };
+        self.step(LeaderEvent::Applied { id: ProposalId(id), command: entry.command });
+        if self.applied - self.compacted >= COMPACT_ENTRIES && self.log.has_outgrown_snapshot() {
+            self.compact(index);
+        }
+        Ok(())
+    }
+
+    /// Replaces the log's entries with a snapshot, unless the audit log still depends on them.
+    fn compact(&mut self, index: u64) {
+        if self.audit().is_none_or(|mut audit| audit.sync().is_ok()) {
+            self.log.compact(index, self.core.meta());
+            self.compacted = index;
         }
     }
 
@@ -247,7 +316,7 @@ impl LeaderLoop {
             LeaderMessage::Request { request, caller, reply } => {
                 self.requests += 1;
                 let id = RequestId(self.requests);
-                self.replies.insert(id, PendingCall { caller, reply });
+                self.replies.insert(id, PendingCall { caller, reply, may_have_effect: false, is_planned: false });
                 LeaderEvent::Request { id, request }
             }
             LeaderMessage::Connected { session, hello, orders } => {
@@ -262,17 +331,10 @@ impl LeaderLoop {
         }
     }
 
-    fn execute(&mut self, effect: LeaderEffect, author: Option<&AuditAuthor>) {
+    /// Executes an effect. `cause` is the caller whose request has caused it, and the time of that.
+    fn execute(&mut self, effect: LeaderEffect, cause: Option<(&ApiCaller, u64)>) {
         match effect {
-            LeaderEffect::Propose { id, command } => {
-                // A site or worker connecting or disconnecting is not a change by a user, so it is not audited.
-                let is_seen = matches!(
-                    command,
-                    MetaCommand::Site { .. } | MetaCommand::TermsAbove(_) | MetaCommand::WorkerTiers(_)
-                );
-                let author = author.filter(|_| !is_seen).map(|author| author_of(author, &command));
-                self.propose(id, command, author);
-            }
+            LeaderEffect::Propose { id, command } => self.propose(id, command, cause),
             LeaderEffect::Send { worker, session, order } => {
                 let taken = self.sessions.get(&session).map(|orders| orders.try_send(order));
                 if let Some(Err(error)) = taken {
@@ -364,7 +426,7 @@ impl LeaderLoop {
                 Some(meta) => self.answer_or(id, async move { background::replan(id, meta, request, cut).await }),
                 None => {
                     let result = Err(Error::new(ErrorCode::NotFound, "the job no longer exists"));
-                    self.execute(LeaderEffect::Reply { id, result }, author);
+                    self.execute(LeaderEffect::Reply { id, result }, cause);
                 }
             },
             LeaderEffect::Replace { id, job, request, manifest, cut } => {
@@ -412,6 +474,10 @@ impl LeaderLoop {
     /// data directory was copied. All other jobs keep their old checkpoint location.
     fn find_moved(&mut self) {
         self.moved.clear();
+        // Several coordinators share one `--state`. One that is started with another must not move the jobs.
+        if self.core.meta().group.members.len() > 1 {
+            return;
+        }
         let state = &self.options.config.state;
         let elsewhere = self.core.meta().jobs.values().filter(|job| job.state_root != *state);
         for job in elsewhere {
@@ -429,8 +495,20 @@ impl LeaderLoop {
         }
     }
 
-    fn propose(&mut self, id: ProposalId, command: MetaCommand, author: Option<AuditAuthor>) {
-        let entry = DecisionEntry { id: id.0, by: self.options.nonce, author, command };
+    fn propose(&mut self, id: ProposalId, command: MetaCommand, cause: Option<(&ApiCaller, u64)>) {
+        // A site or worker connecting or disconnecting is not a change by a user, so it is not audited.
+        let is_audited = match &command {
+            MetaCommand::Site { .. } | MetaCommand::TermsAbove(_) | MetaCommand::WorkerTiers(_) => false,
+            MetaCommand::Group(change) => !change.is_routine(),
+            _ => true,
+        };
+        let author = cause.filter(|_| is_audited).map(|(caller, at_ms)| {
+            author_of(&AuditAuthor { name: caller.name.clone(), call: caller.call.clone(), at_ms }, &command)
+        });
+        let key =
+            cause.map(|(caller, _)| &caller.idempotency_key).filter(|key| self.core.supports(1) && !key.is_empty());
+        let answer = key.and_then(|key| answers::store(key, self.core.response_to(id)?));
+        let entry = DecisionEntry { id: id.0, by: self.options.nonce, author, command, answer };
         self.unproposed.push_back(Box::new(entry));
         self.hand_over();
     }
@@ -440,7 +518,7 @@ impl LeaderLoop {
     /// committed.
     fn hand_over(&mut self) {
         while let Some(entry) = self.unproposed.pop_front() {
-            if let Err(entry) = self.log.propose(entry) {
+            if let Err(entry) = self.log.propose(self.term.unwrap_or(0), entry) {
                 return self.unproposed.push_front(entry);
             }
         }
@@ -473,6 +551,7 @@ impl LeaderLoop {
         }
         let Some(waiting) = self.replies.get_mut(&id) else { return };
         let caller = std::mem::replace(&mut waiting.reply, reply);
+        waiting.is_planned = true;
         tokio::spawn(async move {
             match work.await {
                 Ok(event) => {

@@ -3,8 +3,9 @@
 
 use crate::access::ApiCaller;
 use crate::audit::AuditChainHead;
-use crate::meta::JobModelVersions;
-use crate::meta::access::{MemberRecord, TokenGrant};
+use crate::meta::access::{MemberRecord, SealedAuthority, TokenGrant};
+use crate::meta::group::GroupChange;
+use crate::meta::{ClusterMetadata, JobModelVersions};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::model::{ModelReference, ServedModel};
@@ -162,7 +163,21 @@ pub enum LeaderRequest {
     /// Records that this root certificate signs all certificates from now on.
     NoteRoot {
         id: String,
+        authority: SealedAuthority,
     },
+    /// Asks whether a token lets a coordinator join.
+    CheckCoordinatorToken {
+        token: String,
+        hash: String,
+        at_ms: u64,
+    },
+    /// Changes the cluster's coordinators.
+    ChangeGroup {
+        change: Box<GroupChange>,
+        dry_run: bool,
+    },
+    /// Asks for a copy of the whole replicated state.
+    Metadata,
     /// Asks for the head of the audit log's hash chain.
     AuditHead,
     /// Runs SQL as a temporary job without side effects, to show its first rows.
@@ -304,6 +319,7 @@ pub enum LeaderResponse {
     Member(access::Member),
     Members(Vec<access::Member>),
     AuditHead(AuditChainHead),
+    Metadata(Box<ClusterMetadata>),
     Seen(Box<InsightResponse>),
     Done,
     Events {

@@ -10,8 +10,10 @@ mod planning;
 pub mod single_job;
 mod stores;
 
-pub use self::core::{JobProgress, LeaderConfig, SITE_HEARTBEAT_MS};
-pub use driver::{LeaderClock, LeaderLoop, LeaderOptions};
+pub use self::core::{JobProgress, LeaderConfig, SITE_HEARTBEAT_MS, not_leader};
+#[cfg(feature = "cluster")]
+pub(crate) use decisions::replay;
+pub use driver::{LeaderClock, LeaderLoop, LeaderOptions, ReplicaView};
 pub use mailbox::{
     DesiredModelVersions, InsightQuery, InsightResponse, LeaderHandle, LeaderMessage, LeaderRequest, LeaderResponse,
     ModelJob, RejectedModelVersions, SessionId, SiteChannel, SiteJobListUpdate, StreamSourceLocation,

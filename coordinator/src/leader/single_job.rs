@@ -102,12 +102,12 @@ struct SingleJobLog {
 }
 
 impl TypedDecisionLog for SingleJobLog {
-    fn propose(&self, entry: Box<DecisionEntry>) -> Result<(), Box<DecisionEntry>> {
+    fn propose(&self, _term: u64, entry: Box<DecisionEntry>) -> Result<(), Box<DecisionEntry>> {
         self.proposals.try_send(entry).map_err(|refused| refused.into_inner())
     }
 
     /// Does nothing: this log stores no entries.
-    fn compact(&self, _index: u64, _state: &ClusterMetadata) {}
+    fn compact(&mut self, _index: u64, _state: &ClusterMetadata) {}
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<DecisionLogOutput, Error>>> {
         self.outputs.poll_recv(context).map(|output| output.map(Ok))

@@ -7,11 +7,11 @@ use ef_proto::plan::Plan;
 use ef_store::{StoreLocation, StoreOptions};
 use std::collections::BTreeMap;
 
-pub(super) fn job() -> JobId {
+pub(crate) fn job() -> JobId {
     JobId("main".into())
 }
 
-pub(super) fn manifest(epoch: u64, incarnation: u64, files: impl IntoIterator<Item = StateFile>) -> Manifest {
+pub(crate) fn manifest(epoch: u64, incarnation: u64, files: impl IntoIterator<Item = StateFile>) -> Manifest {
     let layout = KeyedStateLayout::RocksDb;
     let subtask = SubtaskState { keyed: files.into_iter().collect(), layout, ..SubtaskState::default() };
     Manifest {

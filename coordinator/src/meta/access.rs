@@ -24,6 +24,17 @@ pub struct AccessState {
     pub tokens: BTreeMap<String, TokenRecord>,
     /// The enrolled workers and sites, keyed by role and name, such as `worker/w1`.
     pub members: BTreeMap<String, MemberRecord>,
+    /// The certificate authority since its last root rotation. Each coordinator keeps its own copy in its data directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authority: Option<SealedAuthority>,
+}
+
+/// The certificate authority with its private keys, encrypted with the cluster key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SealedAuthority {
+    /// Grows with each step of a root rotation.
+    pub revision: u32,
+    pub sealed: String,
 }
 
 /// An access token as stored in the replicated state, with only the hash of its secret.
@@ -101,6 +112,8 @@ pub enum AccessChange {
     /// This root certificate signs all certificates from now on.
     Root {
         id: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        authority: Option<SealedAuthority>,
     },
 }
 
@@ -189,7 +202,7 @@ impl TokenRecord {
         self.state(now_ms) != "VALID" && self.created_at_ms + TOKEN_SHOWN_MS < now_ms
     }
 
-    fn is_used_up(&self) -> bool {
+    pub fn is_used_up(&self) -> bool {
         self.uses != 0 && self.used >= self.uses
     }
 
@@ -285,7 +298,13 @@ impl AccessState {
                 let known = self.members.entry(member.id()).or_insert(member);
                 known.revoked = true;
             }
-            AccessChange::Root { .. } => {}
+            // Of two concurrent rotations, the first one wins.
+            AccessChange::Root { authority, .. } => {
+                let revision = |authority: &Option<SealedAuthority>| authority.as_ref().map(|it| it.revision);
+                if revision(&authority) > revision(&self.authority) {
+                    self.authority = authority;
+                }
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use super::{
     SitePartsMode, SubmittedJob,
 };
 use ef_proto::failure::{FailureDetail, JobFailure};
-use ef_proto::features::Feature;
+use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{Epoch, Incarnation, JobId};
 use ef_proto::plan::Plan;
 use std::collections::{BTreeMap, VecDeque};
@@ -29,6 +29,15 @@ impl ClusterMetadata {
                 // This coordinator was restored from a backup. A job that the backup shows as cancelled may have been
                 // restarted since, so workers must keep its data.
                 self.jobs.values_mut().for_each(|job| job.abandoned = false);
+            }
+            MetaCommand::Group(_) | MetaCommand::Totals { .. } | MetaCommand::SavepointDisposing { .. } if !CLUSTER => {
+            }
+            MetaCommand::Group(change) => self.group.apply(*change, &mut self.access),
+            MetaCommand::Totals { job, totals } => {
+                self.running(&job).into_iter().for_each(|job| job.totals = Some(totals.clone()))
+            }
+            MetaCommand::SavepointDisposing { id } => {
+                self.savepoints.entry(id).and_modify(|savepoint| savepoint.is_being_disposed = true);
             }
             MetaCommand::WorkerTiers(tiers) => self.worker_tiers = tiers,
             MetaCommand::Site { name, site } => self.set_site(name, site),
@@ -255,6 +264,7 @@ impl ClusterMetadata {
             deleted_losses: None,
             abandoned: false,
             scoring: Default::default(),
+            totals: None,
             events: VecDeque::new(),
             sequence: 0,
         };
@@ -359,6 +369,7 @@ impl ClusterMetadata {
             epoch: None,
             bytes: 0,
             reason: String::new(),
+            is_being_disposed: false,
         };
         self.savepoints.insert(id, savepoint);
     }

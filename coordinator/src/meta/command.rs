@@ -2,7 +2,8 @@
 
 use super::access;
 use super::change::JobRevision;
-use super::job::{CheckpointRecord, DeployedRegion, StopParameters};
+use super::group::GroupChange;
+use super::job::{CheckpointRecord, DeployedRegion, RunTotals, StopParameters};
 use super::{JobState, ModelAssignmentChange, SiteRecord, TierSplit, hex};
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::ids::{Epoch, JobId, OperatorId, WorkerId};
@@ -159,6 +160,10 @@ pub enum MetaCommand {
         at_ms: u64,
         reason: String,
     },
+    /// The savepoint's files are about to be deleted, so no job may start from it.
+    SavepointDisposing {
+        id: String,
+    },
     SavepointDisposed {
         id: String,
         at_ms: u64,
@@ -182,6 +187,11 @@ pub enum MetaCommand {
     DeleteSite {
         name: String,
         at_ms: u64,
+    },
+    Group(Box<GroupChange>),
+    Totals {
+        job: JobId,
+        totals: Box<RunTotals>,
     },
 }
 
@@ -209,6 +219,15 @@ pub struct SubmittedJob {
 }
 
 impl MetaCommand {
+    /// The [feature level](super::group::FEATURE_LEVEL) that a coordinator needs to apply the command.
+    pub fn feature_level(&self) -> u32 {
+        match self {
+            MetaCommand::SavepointDisposing { .. } => 2,
+            MetaCommand::Group(_) | MetaCommand::Totals { .. } => 1,
+            _ => 0,
+        }
+    }
+
     /// Moves a job to `Failed` or `Restarting`.
     pub fn failure(job: &JobId, at_ms: u64, state: JobState, failure: JobFailure) -> MetaCommand {
         MetaCommand::State { job: job.clone(), at_ms, state, reason: failure.message, detail: Some(failure.detail) }

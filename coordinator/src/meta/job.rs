@@ -2,6 +2,8 @@
 
 use super::change::{PlanChange, ReplacementStatus};
 use super::{JobModelVersions, SitePartsMode, TierSplit, hex};
+use ef_proto::checkpoint::Manifest;
+use ef_proto::counters::CounterValues;
 use ef_proto::error::ErrorKind;
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::ids::{Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
@@ -78,9 +80,21 @@ pub struct JobRecord {
     pub abandoned: bool,
     #[serde(default, skip_serializing_if = "JobModelVersions::is_unused")]
     pub scoring: JobModelVersions,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub totals: Option<Box<RunTotals>>,
     pub events: VecDeque<JobEventRecord>,
     /// The sequence number of the last event.
     pub sequence: u64,
+}
+
+/// What a job has accumulated over its restarts, for the next leader to continue from. A single coordinator does not
+/// record it, because its own restarts must not use up the attempts of a job's restart strategy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunTotals {
+    /// The attempts of the restart strategy, and the time of the last restart.
+    pub restarts: (u32, Option<u64>),
+    /// The rows that earlier execution attempts have lost.
+    pub lost: CounterValues,
 }
 
 /// The placement of a deployed failover region: which worker runs each of its subtasks.
@@ -108,6 +122,21 @@ pub struct CheckpointRecord {
     /// The sequence number of the set of ML model versions that the job uses after this checkpoint.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u32,
+}
+
+impl CheckpointRecord {
+    /// The record of a checkpoint that this cluster has not seen complete.
+    pub fn restored(manifest: &Manifest, now: u64) -> CheckpointRecord {
+        CheckpointRecord {
+            epoch: manifest.epoch,
+            generation: manifest.models.generation,
+            cause: "restored".into(),
+            triggered_at_ms: manifest.triggered_at_ms.max(0) as u64,
+            completed_at_ms: now,
+            bytes: manifest.files().map(|file| file.bytes).sum(),
+            new_bytes: 0,
+        }
+    }
 }
 
 /// How a job was asked to stop: with draining, with a savepoint, and whether to wait for its sites.

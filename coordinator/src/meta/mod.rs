@@ -5,9 +5,11 @@
 //! during an incident; every new field needs a default.
 
 pub mod access;
+mod answers;
 mod apply;
 mod change;
 mod command;
+pub mod group;
 pub mod hex;
 mod job;
 mod scoring;
@@ -15,11 +17,13 @@ mod sites;
 #[cfg(test)]
 mod tests;
 
+pub use answers::StoredAnswer;
 pub use change::{JobRevision, PlanBasis, PlanChange, ReplacementStage, ReplacementStatus};
 pub use command::{MetaCommand, SubmittedJob};
 pub use ef_proto::job_state::JobState;
 pub use job::{
-    CheckpointRecord, DeployedRegion, EventDetail, JobEventRecord, JobRecord, PendingJobChange, StopParameters,
+    CheckpointRecord, DeployedRegion, EventDetail, JobEventRecord, JobRecord, PendingJobChange, RunTotals,
+    StopParameters,
 };
 pub use scoring::{JobModelVersions, ModelAssignmentChange};
 pub use sites::{DescendantSite, SitePartsMode, SiteRecord, TierSplit, everywhere};
@@ -65,6 +69,10 @@ pub struct ClusterMetadata {
     /// The head of the audit log's hash chain.
     #[serde(default)]
     pub audit: crate::audit::AuditChainHead,
+    #[serde(default, skip_serializing_if = "group::CoordinatorGroup::is_empty")]
+    pub group: group::CoordinatorGroup,
+    #[serde(default, skip_serializing_if = "answers::RecentAnswers::is_empty")]
+    pub answers: answers::RecentAnswers,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -91,6 +99,9 @@ pub struct SavepointRecord {
     /// Why the savepoint failed.
     #[serde(default)]
     pub reason: String,
+    /// The deletion of the savepoint's files may have begun.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_being_disposed: bool,
 }
 
 /// Whether a savepoint is being written, is complete, has failed or has been deleted.

@@ -171,6 +171,21 @@ impl ModelCoordinator {
         self.nudge();
     }
 
+    /// The sites' reports that have row counts, for the other coordinators.
+    pub fn site_reports(&self) -> Vec<ModelReport> {
+        let reports = lock(&self.0.below);
+        let has_counts = |report: &&ModelReport| !report.tallies.is_empty() || !report.shadow_tallies.is_empty();
+        reports.values().map(|site| &site.report).filter(has_counts).cloned().collect()
+    }
+
+    /// Replaces the sites' reports with the leader's. If this coordinator takes over, each site counts as offline until
+    /// it reconnects, and its row counts are retained meanwhile.
+    pub fn inherit(&self, reports: Vec<ModelReport>) {
+        let away_since_ms = Some(self.now_ms());
+        let offline = |report: ModelReport| (report.site.clone(), ChildSiteReport { report, stream: 0, away_since_ms });
+        *lock(&self.0.below) = reports.into_iter().map(offline).collect();
+    }
+
     /// Marks a site as offline when its stream ends. Its row counts for model rollouts are retained.
     pub fn lose(&self, site: &str, stream: u64) {
         if let Some(below) = lock(&self.0.below).get_mut(site).filter(|below| below.stream == stream) {

@@ -59,11 +59,12 @@ struct ModelConsumers {
 
 struct ModelReconciler {
     models: ModelCoordinator,
+    leader: LeaderHandle,
     known: BTreeMap<Key, CachedModel>,
 }
 
 pub(super) async fn run(models: ModelCoordinator, leader: LeaderHandle) {
-    let mut reconciler = ModelReconciler { models: models.clone(), known: BTreeMap::new() };
+    let mut reconciler = ModelReconciler { models: models.clone(), leader: leader.clone(), known: BTreeMap::new() };
     let watch = |at_once| Box::pin(leader.call(LeaderRequest::WatchModels { at_once }));
     let (mut jobs, mut watching) = (Vec::new(), watch(true));
     loop {
@@ -73,12 +74,7 @@ pub(super) async fn run(models: ModelCoordinator, leader: LeaderHandle) {
             biased;
             answer = &mut watching => match answer {
                 Ok(LeaderResponse::ModelJobs(found)) => (jobs, watching) = (found, watch(false)),
-                // This process is not the leader yet; retry shortly.
-                _ => {
-                    sleep(Duration::from_millis(20)).await;
-                    watching = watch(true);
-                    continue;
-                }
+                _ => (jobs, watching) = (until_leading(&leader).await, watch(false)),
             },
             () = models.0.nudge.notified() => {}
             () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
@@ -91,6 +87,18 @@ pub(super) async fn run(models: ModelCoordinator, leader: LeaderHandle) {
         if sites > 0 {
             sleep(PAUSE_FOR_SITE * sites as u32).await;
         }
+    }
+}
+
+/// Waits until this process is the leader, and returns the jobs that use models.
+async fn until_leading(leader: &LeaderHandle) -> Vec<ModelJob> {
+    let mut pause = Duration::from_millis(20);
+    loop {
+        sleep(pause).await;
+        if let Ok(LeaderResponse::ModelJobs(jobs)) = leader.call(LeaderRequest::WatchModels { at_once: true }).await {
+            return jobs;
+        }
+        pause = (pause * 2).min(LOCAL);
     }
 }
 
@@ -287,6 +295,8 @@ impl ModelReconciler {
             Some(RolloutStep::Wait(waits)) => return Ok(Some(waits)),
             Some(RolloutStep::Append(_)) => {}
         }
+        // A deposed leader must not decide: it no longer hears from jobs and sites.
+        self.leader.call(LeaderRequest::Cluster).await?;
         let entry = |next| Ok(if let Some(RolloutStep::Append(entry)) = step(next) { Some(*entry) } else { None });
         if let Some(entry) = self.models.open(*origin)?.append(model, GUARDS, at_ms, entry).await? {
             tracing::info!("model `{model}`: {}", entry.message);

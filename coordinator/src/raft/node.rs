@@ -2,47 +2,89 @@
 //!
 //! The thread ends in one of three ways: it is asked to stop, its consumer is dropped, or it aborts the whole process.
 //! A panic in raft-rs (it has many, each for a broken invariant) or an unwritable log must not leave a coordinator that
-//! is alive but leads nothing.
+//! is alive but leads nothing. Only a log that turns out to be an old copy ends it with an error for the caller.
 
-use super::LogOutput;
+use super::core::{RaftCore, RaftEvent, RaftPacket, RaftStatus};
 use super::counts::{RaftWriteCounters, RaftWriteStats};
 use super::driver::RaftDriver;
 use super::inbox::RaftInbox;
 use super::log::RaftStorage;
+use crate::log::{DecisionLog, LogMembers, LogOutput, ReplicatedLog};
 use bytes::Bytes;
-use ef_proto::error::{Error, ErrorCode};
+use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// Capacity of the queue from the Raft thread to the state machine. Each item holds at most one 1 MiB entry, so at most
 /// 16 MiB are queued; only a snapshot may be larger.
 const OUTPUTS: usize = 16;
+
+/// Capacity of the queue of packets for other nodes. Raft limits the entries in flight to each node, so only heartbeats
+/// can fill it; further packets are reported as undelivered.
+const PACKETS: usize = 4096;
 
 /// The id and tick interval of a Raft node.
 #[derive(Clone, Debug)]
 pub struct RaftNodeConfig {
     /// This node's id in its group. Must not be zero, and must never be reused once its directory is lost.
     pub id: u64,
-    /// The tick interval. Heartbeats are sent every two ticks; followers start an election after 10 to 20 ticks without one.
+    /// The tick interval. Heartbeats are sent every tick; followers start an election after 10 to 14 ticks without one.
     pub tick: Duration,
+    /// The seed of the election timeouts.
+    pub seed: u64,
 }
 
 impl Default for RaftNodeConfig {
     fn default() -> RaftNodeConfig {
-        RaftNodeConfig { id: 1, tick: Duration::from_millis(100) }
+        RaftNodeConfig { id: 1, tick: Duration::from_millis(100), seed: 0 }
     }
 }
 
 /// A handle to one Raft node of the replicated log. Dropping the handle stops the node.
 #[derive(Debug)]
 pub struct RaftNode {
-    inbox: Arc<RaftInbox>,
+    id: u64,
+    port: RaftPeerPort,
+    packets: Option<mpsc::Receiver<RaftPacket>>,
     counters: Arc<RaftWriteCounters>,
     thread: Option<JoinHandle<()>>,
+}
+
+/// The side of a Raft node that faces the other nodes.
+#[derive(Clone, Debug)]
+pub struct RaftPeerPort {
+    inbox: Arc<RaftInbox>,
+    /// Signals a new leader, term or members. The log indexes are kept current without a signal.
+    pub status: watch::Receiver<RaftStatus>,
+    /// Why the node has stopped by itself.
+    pub failure: watch::Receiver<Option<Error>>,
+}
+
+impl RaftPeerPort {
+    pub fn receive(&self, packet: Bytes) {
+        self.inbox.notify(RaftEvent::Received(packet));
+    }
+
+    /// Reports whether a packet has arrived.
+    pub fn sent(&self, packet: &RaftPacket, arrived: bool) {
+        report(&self.inbox, packet, arrived);
+    }
+
+    pub fn transfer_leadership(&self) {
+        self.inbox.notify(RaftEvent::TransferLeadership);
+    }
+}
+
+fn report(inbox: &RaftInbox, packet: &RaftPacket, arrived: bool) {
+    if packet.is_snapshot {
+        inbox.notify(RaftEvent::SnapshotSent { node: packet.to, arrived });
+    } else if !arrived {
+        inbox.notify(RaftEvent::Unreachable { node: packet.to });
+    }
 }
 
 impl RaftNode {
@@ -60,16 +102,51 @@ impl RaftNode {
         let log = RaftStorage::open(directory, config.id, counters.clone())?;
         let inbox = Arc::new(RaftInbox::default());
         let (sender, outputs) = mpsc::channel(OUTPUTS);
-        let driver = RaftDriver::new(log, config.id, inbox.clone(), sender, counters.clone())?;
+        let ((outbox, packets), lost) = (mpsc::channel(PACKETS), inbox.clone());
+        let directory = directory.to_path_buf();
+        let core = RaftCore::new(log, config.id, config.seed)?;
+        let (status, failure) = (watch::Sender::new(core.status()), watch::Sender::new(None));
+        let port = RaftPeerPort { inbox: inbox.clone(), status: status.subscribe(), failure: failure.subscribe() };
+        let driver = RaftDriver {
+            core,
+            inbox: inbox.clone(),
+            outputs: sender,
+            send: Box::new(move |packet| {
+                outbox.try_send(packet).unwrap_or_else(|refused| report(&lost, &refused.into_inner(), false));
+            }),
+            status,
+            counters: counters.clone(),
+            // If the free space is unknown, assume that there is enough; a full disk then shows as a write error.
+            free: Box::new(move || ef_store::writable(&directory).unwrap_or(u64::MAX)),
+        };
         let failed = |e| Error::new(ErrorCode::Unavailable, format!("cannot start the raft thread: {e}"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(failed)?;
-        let ends = inbox.clone();
         let run = move || {
-            or_abort(move || runtime.block_on(driver.run(config.tick)));
-            ends.end();
+            // The consumer must not see the end of its outputs before the reason is known.
+            let _outputs = driver.outputs.clone();
+            or_abort(move || match runtime.block_on(driver.run(config.tick)) {
+                Err(error) if error.kind == Some(ErrorKind::Expelled) => {
+                    failure.send_replace(Some(error));
+                    Ok(())
+                }
+                ended => ended,
+            });
+            inbox.end();
         };
         let thread = std::thread::Builder::new().name("raft".into()).spawn(run).map_err(failed)?;
-        Ok((RaftNode { inbox, counters, thread: Some(thread) }, outputs))
+        Ok((RaftNode { id: config.id, port, packets: Some(packets), counters, thread: Some(thread) }, outputs))
+    }
+
+    /// Returns the node's port, and the packets that the caller must deliver to the other nodes. Can be called once.
+    pub fn connect(&mut self) -> (RaftPeerPort, mpsc::Receiver<RaftPacket>) {
+        (self.port.clone(), self.packets.take().expect("a raft node is connected once"))
+    }
+
+    /// Proposes an entry in the node's current term.
+    #[cfg(test)]
+    pub fn propose_now(&self, data: Bytes) -> Result<(), Error> {
+        let term = self.port.status.borrow().term;
+        self.propose(term, data)
     }
 
     pub fn counts(&self) -> RaftWriteStats {
@@ -89,22 +166,44 @@ impl RaftNode {
     }
 }
 
-impl crate::log::DecisionLog for RaftNode {
+impl DecisionLog for RaftNode {
     /// Proposes an entry to Raft. Besides the trait's errors, fails with NotLeader, or with Invalid if `data` is empty
     /// or larger than [`super::PROPOSAL_BYTES_MAX`].
-    fn propose(&self, data: Bytes) -> Result<(), Error> {
-        self.inbox.propose(data)
+    fn propose(&self, term: u64, data: Bytes) -> Result<(), Error> {
+        self.port.inbox.propose(term, data)
     }
 
     /// Queues a log compaction without blocking. If several are queued, only the newest is kept.
     fn compact(&self, index: u64, state: Bytes) {
-        self.inbox.compact(index, state);
+        self.port.inbox.compact(index, state);
+    }
+
+    fn replicated(&self) -> Option<&dyn ReplicatedLog> {
+        Some(self)
+    }
+}
+
+impl ReplicatedLog for RaftNode {
+    fn is_sole_voter(&self) -> bool {
+        self.port.status.borrow().members.voters.iter().eq([&self.id])
+    }
+
+    fn confirm(&self, term: u64, round: u64) {
+        self.port.inbox.notify(RaftEvent::Confirm { term, round });
+    }
+
+    fn reconfigure(&self, term: u64, members: LogMembers) {
+        self.port.inbox.notify(RaftEvent::Reconfigure { term, members });
+    }
+
+    fn resign(&self, term: u64) {
+        self.port.inbox.notify(RaftEvent::Resign { term });
     }
 }
 
 impl Drop for RaftNode {
     fn drop(&mut self) {
-        self.inbox.stop();
+        self.port.inbox.stop();
         if let Some(thread) = self.thread.take() {
             thread.join().expect("a panic of the raft thread ends the process");
         }

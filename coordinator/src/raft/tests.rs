@@ -55,7 +55,7 @@ async fn append(
 ) -> Vec<LogOutput> {
     let mut applied = Vec::new();
     for data in data {
-        node.propose(Bytes::from(data.clone())).expect("leads");
+        node.propose_now(Bytes::from(data.clone())).expect("leads");
         applied.push(next(outputs).await);
         assert_eq!(texts(&applied[applied.len() - 1..]), [data]);
     }
@@ -215,12 +215,12 @@ async fn only_proposals_of_a_permitted_size_are_accepted() {
     let (node, mut outputs) = start(scratch.path()).expect("starts");
     until_leader(&mut outputs).await;
     for bytes in [0, PROPOSAL_BYTES_MAX + 1] {
-        let error = node.propose(Bytes::from(vec![7; bytes])).expect_err("not permitted");
+        let error = node.propose_now(Bytes::from(vec![7; bytes])).expect_err("not permitted");
         assert_eq!(error.code, ErrorCode::Invalid);
         assert_eq!(error.message, format!("a raft proposal must have 1 to 1048576 bytes, not {bytes}"));
     }
     let largest = Bytes::from(vec![7; PROPOSAL_BYTES_MAX]);
-    node.propose(largest.clone()).expect("permitted");
+    node.propose_now(largest.clone()).expect("permitted");
     assert!(matches!(next(&mut outputs).await, LogOutput::Applied { data, .. } if data == largest));
 }
 
@@ -233,7 +233,7 @@ async fn proposals_that_wait_together_are_written_together() {
     let before = node.counts();
     // The test does not read the Raft node's outputs, so the node soon blocks and these proposals queue up.
     for data in numbered(0, PROPOSALS) {
-        node.propose(Bytes::from(data)).expect("there is room for these");
+        node.propose_now(Bytes::from(data)).expect("there is room for these");
     }
     let applied = take(&mut outputs, PROPOSALS as usize).await;
     assert_eq!(texts(&applied), numbered(0, PROPOSALS).collect::<Vec<_>>());
@@ -265,7 +265,7 @@ async fn full_queue_rejects_new_proposals_and_keeps_accepted_ones() {
     let mut taken = Vec::new();
     let error = loop {
         let data = Bytes::from(vec![taken.len() as u8; PROPOSAL_BYTES_MAX]);
-        match node.propose(data.clone()) {
+        match node.propose_now(data.clone()) {
             Ok(()) => taken.push(data),
             Err(error) => break error,
         }
@@ -275,7 +275,7 @@ async fn full_queue_rejects_new_proposals_and_keeps_accepted_ones() {
     for expected in taken {
         assert!(matches!(next(&mut outputs).await, LogOutput::Applied { data, .. } if data == expected));
     }
-    node.propose(Bytes::from("again")).expect("there is room again");
+    node.propose_now(Bytes::from("again")).expect("there is room again");
 }
 
 #[tokio::test]
@@ -322,7 +322,7 @@ async fn stopping_does_not_wait_for_a_consumer_that_reads_no_more() {
     let (node, mut outputs) = start(scratch.path()).expect("starts");
     until_leader(&mut outputs).await;
     for data in numbered(0, 100) {
-        node.propose(Bytes::from(data)).expect("room");
+        node.propose_now(Bytes::from(data)).expect("room");
     }
     while outputs.len() < outputs.max_capacity() {
         tokio::task::yield_now().await;
@@ -339,7 +339,7 @@ async fn node_without_a_consumer_stops() {
     let stopped = Error::new(ErrorCode::Unavailable, "the replicated log has stopped");
     let notices = async {
         // Until the node stops, a proposal is either accepted or rejected because the queue is full.
-        while node.propose(Bytes::from("nobody hears this")) != Err(stopped.clone()) {
+        while node.propose_now(Bytes::from("nobody hears this")) != Err(stopped.clone()) {
             tokio::task::yield_now().await;
         }
     };
@@ -357,7 +357,7 @@ async fn no_proposal_is_accepted_before_leadership_is_announced() {
     // The log holds more entries than the node's output queue, so the restarted node cannot announce its leadership
     // until the test reads them.
     let (node, mut outputs) = start(scratch.path()).expect("starts");
-    assert_eq!(node.propose(Bytes::from("early")).expect_err("not yet").code, ErrorCode::NotLeader);
+    assert_eq!(node.propose_now(Bytes::from("early")).expect_err("not yet").code, ErrorCode::NotLeader);
     let (before, _) = until_leader(&mut outputs).await;
     assert_eq!(texts(&before), numbered(0, 40).collect::<Vec<_>>());
     append(&node, &mut outputs, ["late".to_string()]).await;
@@ -426,7 +426,7 @@ async fn append_for_ever(directory: &Path) {
     loop {
         let count = number % 50 + 1;
         for data in numbered(number, number + count) {
-            node.propose(Bytes::from(data)).expect("room");
+            node.propose_now(Bytes::from(data)).expect("room");
         }
         number += count;
         for output in take(&mut outputs, count as usize).await {

@@ -3,24 +3,24 @@
 
 use super::descendants;
 use super::link::ParentLink;
-use super::parent::UplinkConfig;
+use super::parent::{ReplicationRequests, UplinkConfig};
 use super::reconciler::{
     DesiredJobs, SiteActionResult, SiteReconciler, SiteReconcilerAction, SiteReconcilerEvent, SiteReportDetails,
 };
 use super::relay::ParentConnection;
 use crate::access::{ApiCaller, PARENT};
 use crate::insight::cluster::ParentOutage;
-use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse};
+use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse, not_leader};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
 use ef_proto::wire::generated::control::{CancelJobRequest, StopJobRequest};
-use ef_tls::member::RenewalClocks;
+use ef_tls::member::{CoordinatorList, RenewalClocks};
 use ef_tls::write_private;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -40,13 +40,14 @@ pub fn start(
 ) -> JoinSet<()> {
     let path = parent.directory.join(WANTED);
     let reconciler = SiteReconciler::new(&parent.site, load(&path));
-    let program = parent.program.clone();
+    let (program, replicate) = (parent.program.clone(), parent.replicate.clone());
+    let coordinators = CoordinatorList::open(&parent.directory, parent.urls.clone());
     let (events, heard) = mpsc::channel(EVENTS);
     let (reports, reported) = watch::channel(None);
     let handle = handle.by(Arc::new(ApiCaller::local(PARENT)));
     let steady = clocks.steady.clone();
     let mut tasks = JoinSet::new();
-    tasks.spawn(ParentLink { parent, clocks, events, reports: reported, up, outage }.run());
+    tasks.spawn(ParentLink { parent, coordinators, clocks, events, reports: reported, up, outage }.run());
     tasks.spawn(async move {
         let (mut reconciler, mut heard) = (reconciler, heard);
         let mut tick = interval(TICK);
@@ -68,7 +69,7 @@ pub fn start(
                         if let (SiteReconcilerAction::Submit(request), Some(program)) = (&mut question, &program) {
                             program.give_values(request);
                         }
-                        asked = Some(Box::pin(ask(question, handle.clone(), path.clone())));
+                        asked = Some(Box::pin(ask(question, handle.clone(), path.clone(), replicate.clone())));
                     }
                 }
             }
@@ -109,7 +110,12 @@ fn load(path: &Path) -> DesiredJobs {
     })
 }
 
-async fn ask(action: SiteReconcilerAction, handle: LeaderHandle, path: PathBuf) -> Result<SiteActionResult, Error> {
+async fn ask(
+    action: SiteReconcilerAction,
+    handle: LeaderHandle,
+    path: PathBuf,
+    replicate: Option<ReplicationRequests>,
+) -> Result<SiteActionResult, Error> {
     let other = || Error::new(ErrorCode::Internal, "the leader has sent an unexpected response");
     match action {
         SiteReconcilerAction::Keep(wanted) => {
@@ -119,6 +125,11 @@ async fn ask(action: SiteReconcilerAction, handle: LeaderHandle, path: PathBuf) 
             kept.inspect_err(
                 |error| tracing::error!(%error, "cannot store the parent's job list; the list takes effect only after it has been written to disk"),
             )?;
+            if let Some(requests) = replicate {
+                let (done, outcome) = oneshot::channel();
+                requests.send(done).await.map_err(|_| not_leader())?;
+                outcome.await.map_err(|_| not_leader())??;
+            }
             Ok(SiteActionResult::Kept)
         }
         SiteReconcilerAction::ListJobs => {

@@ -16,7 +16,7 @@ use ef_proto::wire::generated::control::site_order::Body as Order;
 use ef_proto::wire::generated::control::site_report::Body;
 use ef_proto::wire::generated::control::sites_client::SitesClient;
 use ef_proto::wire::generated::control::{SiteHello, SiteOrder, SiteReport, SiteState};
-use ef_tls::member::{MemberHandle, RenewalClocks};
+use ef_tls::member::{CoordinatorList, MemberHandle, RenewalClocks};
 use ef_tls::{ClientTransport, ROOT_KEY, ReceivedBytes, speaks_tls};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::http::Uri;
@@ -51,6 +52,8 @@ const ORDER_BYTES_MAX: usize = 32 << 20;
 /// A site's control connection to its parent coordinator, which reconnects forever.
 pub(super) struct ParentLink {
     pub parent: UplinkConfig,
+    /// The parent's coordinators.
+    pub coordinators: CoordinatorList,
     pub clocks: RenewalClocks,
     pub events: mpsc::Sender<SiteReconcilerEvent>,
     /// The site's state reports. Only the latest one is sent.
@@ -68,7 +71,8 @@ impl ParentLink {
     }
 
     pub async fn run(mut self) {
-        let member = match self.parent.member(&self.clocks).await {
+        let mut renewal = JoinSet::new();
+        let member = match self.parent.member(&self.clocks, &mut renewal).await {
             Ok(member) => member,
             Err(error) => {
                 self.note_outage(&error.message);
@@ -79,7 +83,9 @@ impl ParentLink {
         let mut random = SmallRng::seed_from_u64(self.parent.boot);
         let (mut pause, mut logged_reasons) = (PAUSE_MIN, BTreeMap::new());
         loop {
-            for url in self.parent.urls.clone() {
+            // Read the list again after each attempt, which may have learned more addresses.
+            let mut attempts = 0..;
+            while let Some(url) = attempts.next().and_then(|at| self.coordinators.urls().into_iter().nth(at)) {
                 let mut welcomed = false;
                 let mut ended = self.session(&url, member.as_ref(), &mut welcomed).await;
                 if !welcomed && ended.code == ErrorCode::Unavailable && is_encrypted(&url).await {
@@ -150,7 +156,9 @@ impl ParentLink {
                 Err(_) => {}
             }
         }
-        let mut orders = opened.map_err(|status| Error::from_status(&status))?.into_inner();
+        let opened = opened.map_err(|status| Error::from_status(&status))?;
+        self.coordinators.learn(opened.metadata());
+        let mut orders = opened.into_inner();
         let first = timeout(WELCOME, next(&mut orders)).await.map_err(|_| silent(WELCOME))??;
         let Some(Order::Welcome(welcome)) = first.and_then(|order| order.body) else {
             return Err(unavailable("the parent's first message is not a Welcome"));

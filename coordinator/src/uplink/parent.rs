@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 
 /// The command-line flags that configure a site's connection to its parent coordinator.
 #[derive(Clone, Debug, Default)]
@@ -43,8 +45,14 @@ pub struct UplinkConfig {
     pub(super) before: u64,
     /// The job embedded in a device's standalone binary. None if the site is not a device.
     pub(super) program: Option<DeviceEmbeddedJob>,
+    /// Set if the site has several coordinators.
+    pub replicate: Option<ReplicationRequests>,
     access: SiteCredentials,
 }
+
+/// Asks that the files in the subdirectory `parent` be copied to the other coordinators. Each request carries the channel
+/// for its outcome.
+pub type ReplicationRequests = mpsc::Sender<oneshot::Sender<Result<(), Error>>>;
 
 /// How a site authenticates to its parent coordinator.
 enum SiteCredentials {
@@ -128,7 +136,18 @@ impl ParentFlags {
             kept.coordinator.clone_from(&urls);
             kept.save(&directory)?;
         }
-        Ok(Some(UplinkConfig { site, tier, labels, urls, directory, boot, before: known.boot, program: None, access }))
+        Ok(Some(UplinkConfig {
+            site,
+            tier,
+            labels,
+            urls,
+            directory,
+            boot,
+            before: known.boot,
+            program: None,
+            replicate: None,
+            access,
+        }))
     }
 }
 
@@ -179,13 +198,17 @@ impl UplinkConfig {
     }
 
     /// Returns the site's TLS credentials, or None without TLS. If the site has an unused join token, it joins the
-    /// parent first, and fails if the parent rejects it.
-    pub(super) async fn member(&mut self, clocks: &RenewalClocks) -> Result<Option<MemberHandle>, Error> {
+    /// parent first, and fails if the parent rejects it. The task that renews the credentials is added to `tasks`.
+    pub(super) async fn member(
+        &mut self,
+        clocks: &RenewalClocks,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<Option<MemberHandle>, Error> {
         let (directory, name) = (self.directory.clone(), self.site.clone());
         let kept = match std::mem::replace(&mut self.access, SiteCredentials::Plain) {
             SiteCredentials::Plain => return Ok(None),
             SiteCredentials::Files(files, current) => {
-                tokio::spawn(files.follow(current.clone(), member::is_same, Arc::default()));
+                tasks.spawn(files.follow(current.clone(), member::is_same, Arc::default()));
                 return Ok(Some(MemberHandle::new(current)));
             }
             SiteCredentials::Joining(mut kept, token) => {
@@ -203,7 +226,7 @@ impl UplinkConfig {
         };
         let member = MemberHandle::new(ReloadableCredentials::new(kept.credentials.clone())?);
         let (role, clocks) = (MemberRole::Site, clocks.clone());
-        tokio::spawn(CertificateRenewer { directory, kept: *kept, role, name, member: member.clone(), clocks }.run());
+        tasks.spawn(CertificateRenewer { directory, kept: *kept, role, name, member: member.clone(), clocks }.run());
         Ok(Some(member))
     }
 }

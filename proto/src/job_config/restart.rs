@@ -210,6 +210,16 @@ impl RestartTracker {
         }
     }
 
+    /// The tracker's state: its attempts, and the time of the last restart.
+    pub fn progress(&self) -> (u32, Option<u64>) {
+        (self.attempts, self.restart_at_ms)
+    }
+
+    /// Continues from the [`RestartTracker::progress`] of an earlier tracker.
+    pub fn resumed(self, (attempts, restart_at_ms): (u32, Option<u64>)) -> RestartTracker {
+        RestartTracker { attempts, restart_at_ms, ..self }
+    }
+
     /// The number of failures since the job started, or since its restart backoff was last reset.
     pub fn attempts(&self) -> u32 {
         self.attempts

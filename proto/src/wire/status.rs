@@ -2,13 +2,18 @@
 //! same gRPC code. A status created by a library or proxy has only the gRPC code.
 
 use super::enumeration::WireEnum;
-use crate::error::{Error, ErrorCode};
+use crate::error::{Error, ErrorCode, ErrorKind};
 use std::error::Error as _;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 /// The gRPC metadata key that carries EdgeFlow's error code.
 pub const CODE_KEY: &str = "ef-code";
+
+/// The gRPC metadata key for the kinds of error that a caller acts on, and their names.
+const KIND_KEY: &str = "ef-kind";
+const KINDS: [(ErrorKind, &str); 2] =
+    [(ErrorKind::OutcomeUnknown, "outcome-unknown"), (ErrorKind::Expelled, "expelled")];
 
 /// Maximum length of an error message in a gRPC status. The status is sent in a header, percent-encoded with up to
 /// three bytes per byte, and clients accept 16 KiB of headers.
@@ -38,6 +43,9 @@ impl From<&Error> for Status {
         let (name, code) = forms(error.code);
         let mut status = Status::new(code, shortened(&error.message));
         status.metadata_mut().insert(CODE_KEY, MetadataValue::from_static(name));
+        if let Some((_, name)) = KINDS.iter().find(|(kind, _)| error.kind == Some(*kind)) {
+            status.metadata_mut().insert(KIND_KEY, MetadataValue::from_static(name));
+        }
         status
     }
 }
@@ -72,7 +80,8 @@ impl Error {
             }
             source = cause.source();
         }
-        Error::new(code, message)
+        let kind = KINDS.iter().find(|(_, name)| status.metadata().get(KIND_KEY).is_some_and(|found| found == name));
+        Error { kind: kind.map(|(kind, _)| *kind), ..Error::new(code, message) }
     }
 }
 
@@ -121,6 +130,11 @@ mod tests {
             let arrived = Status::from_header_map(&headers).expect("a status");
             assert_eq!(Error::from_status(&arrived), error);
         }
+    }
+
+    #[test]
+    fn unknown_outcome_is_recognizable_by_the_caller() {
+        assert_eq!(Error::from_status(&Error::outcome_unknown().into()), Error::outcome_unknown());
     }
 
     #[test]

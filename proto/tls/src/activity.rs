@@ -18,10 +18,14 @@ const LOOKS: u32 = 10;
 pub struct ReceivedBytes(Arc<AtomicU64>);
 
 impl ReceivedBytes {
+    pub(crate) fn total(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
     /// Returns once nothing has been received for `limit`, or up to 10 % longer.
     pub async fn silent_for(&self, limit: Duration) {
         let mut silence = SilenceDetector::default();
-        while !silence.look(self.0.load(Ordering::Relaxed)) {
+        while !silence.look(self.total()) {
             sleep(limit / LOOKS).await;
         }
     }

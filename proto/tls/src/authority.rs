@@ -84,6 +84,12 @@ impl CertificateAuthority {
         old.map(RootCertificate::print).transpose()
     }
 
+    /// A number that grows when a root rotation starts, and again when it ends.
+    pub fn revision(&self) -> u32 {
+        let is_rotating = self.roots.iter().rev().nth(1).is_some_and(|root| !root.dropped);
+        2 * self.signing().number + u32::from(!is_rotating)
+    }
+
     /// The root certificate that the next rotation discards. Machines that know no newer root can then no longer connect.
     pub fn oldest_root(&self) -> Result<Option<Fingerprint>, Error> {
         let oldest = self.roots.first().filter(|_| self.roots.len() == ROOTS_MAX);

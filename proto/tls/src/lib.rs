@@ -13,6 +13,7 @@ mod accept;
 mod activity;
 mod authority;
 mod clock;
+mod cluster_key;
 mod credentials;
 mod current;
 mod dial;
@@ -34,6 +35,7 @@ mod token;
 pub use accept::{AcceptedConnections, accept};
 pub use activity::ReceivedBytes;
 pub use authority::{CertificateAuthority, IssuedCertificate, check_public_key};
+pub use cluster_key::ClusterKey;
 pub use credentials::{MemberKeyPair, TlsCredentials, write_private};
 pub use current::{ActiveTlsConfig, AlpnProtocol, ReloadableCredentials};
 pub use dial::ClientTransport;
@@ -45,5 +47,7 @@ pub use probe::speaks_tls;
 pub use stream::{AcceptedStream, PeerInfo, PeerTransport};
 /// The gRPC metadata key by which a coordinator's responses name the root certificate that currently signs new certificates.
 pub const ROOT_KEY: &str = "ef-root";
+/// The gRPC metadata key by which responses list the `HOST:PORT` of all coordinators, separated by commas.
+pub const COORDINATORS_KEY: &str = "ef-coordinators";
 
 pub use token::{AccessToken, Fingerprint, TokenSecret, fingerprint};

@@ -2,6 +2,7 @@
 //! [`Enrolment`] requests the first certificate from a coordinator, a [`CertificateRenewer`] renews it, and
 //! [`CoordinatorFlags`] checks the command-line flags for connecting to the coordinator.
 
+mod coordinators;
 mod enrol;
 mod flags;
 mod renew;
@@ -9,6 +10,7 @@ mod renew;
 mod tests;
 
 pub use crate::TlsFiles;
+pub use coordinators::CoordinatorList;
 pub use enrol::{Enrolment, passes};
 pub use flags::CoordinatorFlags;
 pub use renew::{CertificateRenewer, RenewalAction, RenewalClocks, RenewalSignals, due};

@@ -55,6 +55,8 @@ pub enum PeerTransport {
     Tls(Option<MemberIdentity>),
     /// Over a Unix socket that only the owner of the data directory may open.
     Socket,
+    /// Another coordinator has forwarded the call from one of its listeners that need no login.
+    ForwardedPlain,
 }
 
 /// Information about the client of a connection: its transport, its public key and the bytes received from it. It is

@@ -33,7 +33,7 @@ impl fmt::Debug for Fingerprint {
 }
 
 impl Fingerprint {
-    fn parse(text: &str) -> Option<Fingerprint> {
+    pub fn parse(text: &str) -> Option<Fingerprint> {
         URL_SAFE_NO_PAD.decode(text).ok()?.try_into().ok().map(Fingerprint)
     }
 }

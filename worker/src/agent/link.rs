@@ -2,8 +2,9 @@
 //! one stream open at a time. The worker's main loop (`host`) decides what is sent. A coordinator in the same process
 //! is reached through channels instead. When the worker's certificate is replaced, it reconnects with the new one.
 //!
-//! A connection whose peer stops responding is closed within seconds (HTTP/2 keepalive). The backoff between attempts
-//! grows each round, from 50 ms to 2 s, until a coordinator has accepted the worker.
+//! A connection whose peer stops responding is closed within seconds (HTTP/2 keepalive), and sooner if another
+//! coordinator answers. The backoff between attempts grows each round, from 50 ms to 2 s, until a coordinator has
+//! accepted the worker.
 
 use crate::error::causes;
 use ef_proto::error::{Error, ErrorCode};
@@ -11,7 +12,7 @@ use ef_proto::features::CLUSTER;
 use ef_proto::rpc::{CoordinatorMessage, CoordinatorMessageBody, WorkerMessage};
 use ef_proto::wire::generated::agent as wire;
 use ef_proto::wire::generated::agent::agents_client::AgentsClient;
-use ef_tls::member::MemberHandle;
+use ef_tls::member::{CoordinatorList, MemberHandle};
 use ef_tls::{ActiveTlsConfig, ClientTransport, ROOT_KEY};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -30,6 +31,9 @@ const CONNECT: Duration = Duration::from_secs(2);
 /// are just below the coordinator's default heartbeat timeout, after which the worker counts as lost anyway.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(2);
 const KEEPALIVE_ANSWER: Duration = Duration::from_secs(7);
+
+/// After this long without a byte from its coordinator, which is one unanswered keepalive, the worker tries the others.
+const SILENCE: Duration = Duration::from_secs(3);
 
 /// How long the worker waits for the coordinator's first response after sending its `Hello`. This is longer than a
 /// coordinator needs to find out that it is not the leader.
@@ -55,9 +59,9 @@ const ORDER_BYTES_MAX: usize = 256 << 20;
 /// How the worker reaches the coordinator.
 pub enum CoordinatorEndpoint {
     /// The coordinator is at these validated URLs, and is reached without TLS.
-    At(Vec<String>),
+    At(CoordinatorList),
     /// The coordinator is at these URLs, and is reached over TLS with this cluster member's credentials.
-    Known(Vec<String>, MemberHandle),
+    Known(CoordinatorList, MemberHandle),
     /// The coordinator is in this process; each new session is sent to it on this channel.
     Here(mpsc::Sender<InProcessSession>),
 }
@@ -143,18 +147,23 @@ async fn here(connections: mpsc::Sender<InProcessSession>, events: mpsc::Sender<
 }
 
 async fn run(
-    urls: Vec<String>,
+    coordinators: CoordinatorList,
     member: Option<MemberHandle>,
     mut random: SmallRng,
     events: mpsc::Sender<CoordinatorLinkEvent>,
 ) {
     let mut backoff = Backoff::default();
-    for url in urls.iter().cycle() {
+    let Some(mut url) = coordinators.urls().into_iter().next() else { return };
+    loop {
+        let mut alternative = None;
         let welcomed = Arc::new(AtomicBool::new(false));
         let reason = loop {
-            match session(url, member.as_ref(), &events, &welcomed).await {
+            match session(&url, &coordinators, member.as_ref(), &events, &welcomed).await {
                 Ok(()) => break "the stream was closed".to_string(),
                 Err(StreamEndReason::Broken(reason)) => break reason,
+                Err(StreamEndReason::Silent { other }) => {
+                    break format!("the coordinator is silent, but {} answers", alternative.insert(other));
+                }
                 Err(StreamEndReason::Renewed) if events.send(CoordinatorLinkEvent::Renewed).await.is_ok() => {}
                 Err(StreamEndReason::Renewed | StreamEndReason::HostGone) => return,
             }
@@ -165,6 +174,9 @@ async fn run(
         if welcomed.load(Ordering::Relaxed) {
             backoff = Backoff::default();
         }
+        let urls = coordinators.urls();
+        let next = urls.iter().position(|other| *other == url).map_or(0, |at| (at + 1) % urls.len());
+        url = alternative.unwrap_or_else(|| urls[next].clone());
         let pause = backoff.next(urls.len());
         // Add jitter: many workers lose their coordinator at once and should not all reconnect at once.
         tokio::time::sleep(pause.mul_f64(random.random_range(0.5..=1.0))).await;
@@ -174,6 +186,10 @@ async fn run(
 enum StreamEndReason {
     HostGone,
     Renewed,
+    /// The coordinator is silent, and the one at the URL `other` is not.
+    Silent {
+        other: String,
+    },
     Broken(String),
 }
 
@@ -190,6 +206,7 @@ impl From<Status> for StreamEndReason {
 
 async fn session(
     url: &str,
+    coordinators: &CoordinatorList,
     member: Option<&MemberHandle>,
     events: &mpsc::Sender<CoordinatorLinkEvent>,
     welcomed: &Arc<AtomicBool>,
@@ -203,7 +220,8 @@ async fn session(
         .http2_keep_alive_interval(KEEPALIVE_EVERY)
         .keep_alive_timeout(KEEPALIVE_ANSWER)
         .keep_alive_while_idle(true);
-    let channel = member.map_or(ClientTransport::Plain, MemberHandle::way).connect(&endpoint).await.map_err(broken)?;
+    let way = member.map_or(ClientTransport::Plain, MemberHandle::way);
+    let (channel, heard) = way.connect_heard(&endpoint, KEEPALIVE_EVERY + KEEPALIVE_ANSWER).await.map_err(broken)?;
     let mut client = AgentsClient::new(channel).max_decoding_message_size(ORDER_BYTES_MAX);
     let (reports, reports_rx) = mpsc::channel(REPORTS);
     let (hangup, mut hung_up) = oneshot::channel();
@@ -213,6 +231,7 @@ async fn session(
     tokio::select! {
         _ = &mut hung_up => Ok(()),
         () = replaced(&mut changes) => Err(StreamEndReason::Renewed),
+        other = coordinators.alternative(url, &way, &heard, SILENCE) => Err(StreamEndReason::Silent { other }),
         end = async {
             let opened = timeout(WELCOME, client.session(ReceiverStream::new(reports_rx).map(|report| wire::Report::from(&report)))).await.map_err(silent)?;
             if let Some(member) = member {
@@ -225,7 +244,10 @@ async fn session(
                 }
             }
             let mut orders = match opened {
-                Ok(answer) => answer.into_inner(),
+                Ok(answer) => {
+                    coordinators.learn(answer.metadata());
+                    answer.into_inner()
+                }
                 Err(status) => {
                     let error = Error::from_status(&status);
                     if error.code == ErrorCode::Denied {

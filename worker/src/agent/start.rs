@@ -77,6 +77,7 @@ impl WorkerStartFlags {
                  using the token that `efctl token create --role worker` prints",
             ));
         }
+        let coordinators = member::CoordinatorList::open(&directory, urls.clone());
         if urls[0].starts_with("http:") {
             let listen = self.data_listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], 0)));
             config::check_data_listen(listen, self.insecure)?;
@@ -89,7 +90,7 @@ impl WorkerStartFlags {
                 worker,
                 tier,
                 site,
-                coordinator: CoordinatorEndpoint::At(urls.clone()),
+                coordinator: CoordinatorEndpoint::At(coordinators),
                 urls,
                 exchange,
             });
@@ -131,7 +132,7 @@ impl WorkerStartFlags {
         let (tier, site) = self.place(&kept)?;
         let listen = match self.data_listen {
             Some(listen) => listen,
-            None => SocketAddr::new(own_address(&urls).await, 0),
+            None => SocketAddr::new(own_address(&coordinators.urls()).await, 0),
         };
         let exchange =
             NetworkExchange::start_with(listen, ExchangeTimeouts::default(), Some(member.current().clone()))?;
@@ -141,7 +142,7 @@ impl WorkerStartFlags {
             worker,
             tier,
             site,
-            coordinator: CoordinatorEndpoint::Known(urls.clone(), member),
+            coordinator: CoordinatorEndpoint::Known(coordinators, member),
             urls,
             exchange,
         })

@@ -33,6 +33,9 @@ enum ClusterCommand {
 
 #[derive(clap::Args)]
 struct ClusterStartArgs {
+    /// With 3, the cluster survives the loss of one coordinator
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=7))]
+    coordinators: u16,
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u16).range(0..=64))]
     workers: u16,
     /// Slots per worker
@@ -83,10 +86,11 @@ pub async fn run(args: ClusterArgs) -> Result<(), Exit> {
     let mut asked = ShutdownSignals::new().map_err(Exit::Failed)?;
     let slots = u64::from(start.slots) * u64::from(start.workers);
     let mut cluster = tokio::select! {
-        started = Cluster::start(options) => started.map_err(Exit::Failed)?,
+        started = Cluster::start_with(options, start.coordinators.into()) => started.map_err(Exit::Failed)?,
         () = asked.until_ended() => return Err(Exit::Interrupted),
     };
     print(&greeting(&cluster, start.workers, slots)).map_err(Exit::Failed)?;
+    let mut spare = (start.coordinators - 1) / 2;
     let coordinator_died = loop {
         tokio::select! {
             () = asked.until_ended() => break None,
@@ -94,7 +98,10 @@ pub async fn run(args: ClusterArgs) -> Result<(), Exit> {
         }
         let mut died = None;
         for death in cluster.deaths() {
-            if death.is_coordinator {
+            if death.is_coordinator && spare > 0 {
+                spare -= 1;
+                tell(format_args!("{}\nthe cluster continues without this coordinator", death.report));
+            } else if death.is_coordinator {
                 died = Some(death.report);
             } else {
                 tell(format_args!("{}\nthe cluster continues without this worker", death.report));
@@ -135,7 +142,7 @@ fn greeting(cluster: &Cluster, workers: u16, slots: u64) -> String {
         text.push_str(&format!("  {name:<12}{value}\n"));
     }
     for (name, id) in cluster.processes() {
-        text.push_str(&format!("  {name:<12}process {id}\n"));
+        text.push_str(&format!("  {name:<11} process {id}\n"));
     }
     text.push_str(&format!("submit a job from another terminal:\n  efctl submit job.sql{option}\n"));
     text.push_str("Ctrl-C ends the cluster\n");

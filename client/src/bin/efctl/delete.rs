@@ -1,11 +1,11 @@
-//! `efctl delete site|worker NAME`: removes a site or a worker that will not reconnect.
+//! `efctl delete site|worker|coordinator NAME`: removes a machine that will not reconnect.
 
 use super::exit::Exit;
 use super::session::CliSession;
 use super::wait::dry;
 use clap::Subcommand;
 use ef_client::show::{human, sites};
-use ef_proto::wire::generated::control::{DeleteSiteRequest, DeleteWorkerRequest};
+use ef_proto::wire::generated::control::{DeleteCoordinatorRequest, DeleteSiteRequest, DeleteWorkerRequest};
 
 #[derive(clap::Args)]
 pub struct DeleteArgs {
@@ -31,11 +31,23 @@ enum DeleteCommand {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Remove a coordinator from the cluster; if it is running, it stops
+    #[command(visible_alias = "coordinators")]
+    Coordinator {
+        name: String,
+        /// Check that the others keep a majority without deleting it
+        #[arg(long)]
+        dry_run: bool,
+    },
 }
 
 pub async fn run(args: DeleteArgs, session: &mut CliSession) -> Result<(), Exit> {
     let (site, dry_run) = match args.what {
         DeleteCommand::Site { site, dry_run } => (site, dry_run),
+        DeleteCommand::Coordinator { name: coordinator, dry_run } => {
+            let deleted = session.client.delete_coordinator(DeleteCoordinatorRequest { coordinator, dry_run }).await?;
+            return session.line(format_args!("coordinator {} deleted{}", human::line(&deleted.name), dry(dry_run)));
+        }
         DeleteCommand::Worker { worker, dry_run } => {
             let deleted = session.client.delete_worker(DeleteWorkerRequest { worker, dry_run }).await?;
             return session.line(format_args!("worker {} deleted{}", human::line(&deleted.id), dry(dry_run)));

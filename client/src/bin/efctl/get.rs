@@ -1,4 +1,4 @@
-//! `efctl get jobs|workers|tiers|sites|checkpoints|savepoints|members`: lists as tables, JSON or YAML, once or as they change.
+//! `efctl get`: lists jobs, workers and other resources as tables, JSON or YAML, once or as they change.
 
 use super::exit::Exit;
 use super::session::CliSession;
@@ -66,6 +66,9 @@ enum GetCommand {
     /// Members: machines that have joined the cluster, and how long their certificates are valid
     #[command(visible_alias = "member")]
     Members,
+    /// Coordinators: which one is the leader, and whether the others have caught up. Works without a leader
+    #[command(visible_alias = "coordinator")]
+    Coordinators,
 }
 
 /// The resources (jobs, workers, sites and so on) that the coordinator has returned for `efctl get`.
@@ -77,6 +80,7 @@ enum ResourceList {
     Checkpoints(Vec<Checkpoint>),
     Savepoints(Vec<Savepoint>),
     Members(Vec<Member>),
+    Coordinators(Vec<Coordinator>),
 }
 
 pub async fn run(args: GetArgs, session: &mut CliSession) -> Result<(), Exit> {
@@ -193,6 +197,7 @@ impl GetCommand {
             GetCommand::Checkpoints { .. } => "checkpoints",
             GetCommand::Savepoints { .. } => "savepoints",
             GetCommand::Members => "members",
+            GetCommand::Coordinators => "coordinators",
         }
     }
 
@@ -233,6 +238,9 @@ impl GetCommand {
                 ResourceList::Savepoints(client.list_savepoints(request).await?.savepoints)
             }
             GetCommand::Members => ResourceList::Members(client.list_members(ListMembersRequest {}).await?.members),
+            GetCommand::Coordinators => {
+                ResourceList::Coordinators(client.list_coordinators(ListCoordinatorsRequest {}).await?.coordinators)
+            }
         })
     }
 }
@@ -269,6 +277,7 @@ impl ResourceList {
             ResourceList::Checkpoints(checkpoints) => views::checkpoints(checkpoints, now_ms, wide),
             ResourceList::Savepoints(savepoints) => views::savepoints(savepoints, now_ms, wide),
             ResourceList::Members(members) => access::members(members, now_ms, wide),
+            ResourceList::Coordinators(coordinators) => access::coordinators(coordinators, now_ms, wide),
         }
     }
 
@@ -285,6 +294,7 @@ impl ResourceList {
             ResourceList::Checkpoints(checkpoints) => all(checkpoints, |checkpoint| checkpoint.epoch.to_string()),
             ResourceList::Savepoints(savepoints) => all(savepoints, |savepoint| savepoint.id.clone()),
             ResourceList::Members(members) => all(members, |member| format!("{}/{}", member.role, member.name)),
+            ResourceList::Coordinators(coordinators) => all(coordinators, |it| format!("{}/{}", it.name, it.role)),
         }
     }
 }

@@ -6,7 +6,7 @@ use super::exit::Exit;
 use super::session::CliSession;
 use clap::ValueHint;
 use ef_client::contexts::{Context, Store};
-use ef_client::remote::{self, Client};
+use ef_client::remote;
 use ef_client::show::access;
 use ef_client::terminal;
 use ef_proto::wire::generated::access::WhoAmIRequest;
@@ -72,7 +72,7 @@ async fn log_in(args: LoginArgs, connection: &ConnectionArgs) -> Result<(), Exit
         ca: connection.ca.as_ref().map(absolute),
         insecure: connection.insecure,
     };
-    let client = Client::open(&context.coordinator, options(&context)?)?;
+    let client = super::session::client(&context.coordinator, options(&context)?)?;
     keep(context, &store, &mut CliSession::of(client)).await
 }
 

@@ -6,6 +6,7 @@ use super::exit::Exit;
 use ef_client::output::print;
 use ef_client::service::{self, Budget, Service};
 use ef_coordinator::flags::{SiteFlags, TlsFlags, state_place};
+use ef_coordinator::group::{self, GroupIdentity};
 use ef_coordinator::leader::LeaderConfig;
 use ef_coordinator::process::{CoordinatorOptions, RunningCoordinator};
 use ef_logs::LogFlags;
@@ -33,6 +34,9 @@ pub struct ServeArgs {
     /// Start with a new data directory although --state has checkpoints of jobs
     #[arg(long)]
     new_cluster: bool,
+    /// Fill an empty data directory from the copy of the metadata in --state; FILE is a copy of `cluster.key`
+    #[arg(long, value_name = "FILE", requires = "state", conflicts_with = "new_cluster")]
+    restore: Option<PathBuf>,
     /// Address that efctl connects to; port 0 picks a free port
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7070")]
     listen: SocketAddr,
@@ -78,7 +82,16 @@ async fn serve(args: ServeArgs, clock: Arc<ForwardOnlyClock>, logs: LogBufferLay
     let nonce = service.nonce;
     let labels = args.place.labels.read()?;
     let given = args.place.given(labels.clone(), args.tls.files(), args.insecure);
-    let parent = given.settle(&args.data_dir, nonce).await?;
+    if let Some(key) = &args.restore {
+        group::restore(&args.data_dir, &state, key, None, (service.clocks().wall)()).await?;
+    }
+    if GroupIdentity::has_peers(&args.data_dir)? {
+        let shown = args.data_dir.display();
+        return Err(Error::invalid(format!(
+            "`{shown}` belongs to one of several coordinators; start it with `ef-coordinator`"
+        )));
+    }
+    let parent = given.clone().settle(&args.data_dir, nonce).await?;
     service.watch_disk(parent.as_ref());
     // If this process has a parent coordinator, take its tier, site and labels from the settings for the link to that
     // parent. The worker and the local coordinator both use them.
@@ -109,11 +122,12 @@ async fn serve(args: ServeArgs, clock: Arc<ForwardOnlyClock>, logs: LogBufferLay
         names: args.tls.name,
         data_dir: args.data_dir,
         new_cluster: args.new_cluster,
+        membership: Default::default(),
         config: config.clone(),
         clock: clocks.steady,
         wall: clocks.wall,
         nonce,
-        parent,
+        parent: parent.map(|parent| (given, parent)),
         local: Some(ClientTransport::Inside(sources)),
         inside: Some(relay_within),
     })

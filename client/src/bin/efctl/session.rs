@@ -34,11 +34,19 @@ pub struct CliSession {
     err: Box<dyn Write>,
 }
 
+/// Opens a client that also knows the coordinators that the cluster has advertised to earlier commands.
+pub fn client(urls: &str, options: ef_client::remote::Options) -> Result<Client, ef_proto::error::Error> {
+    match Store::of_user() {
+        Some(logins) => Client::open_remembering(urls, options, &logins.0.with_file_name("coordinators")),
+        None => Client::open(urls, options),
+    }
+}
+
 impl CliSession {
     pub fn open(connection: &ConnectionArgs) -> Result<CliSession, Exit> {
         let CoordinatorTarget { urls, options, context, login } = connection.target(CliEnvironment::of_process())?;
         let context = context.filter(|_| std::io::stderr().is_terminal());
-        Ok(CliSession { context, login, ..CliSession::of(Client::open(&urls, options)?) })
+        Ok(CliSession { context, login, ..CliSession::of(client(&urls, options)?) })
     }
 
     pub fn of(client: Client) -> CliSession {

@@ -41,7 +41,7 @@ enum TokenCommand {
 
 #[derive(clap::Args)]
 struct CreateTokenArgs {
-    /// Machines join as worker or site; users and tools can read (viewer), run jobs (operator), or do everything (admin)
+    /// Machines join as worker, site or coordinator; users and tools can read (viewer), run jobs (operator), or do everything (admin)
     #[arg(long, value_enum)]
     role: Role,
     /// The tier that the machine will be in
@@ -53,7 +53,8 @@ struct CreateTokenArgs {
     /// Let a machine reuse the name of a disconnected member, if that member has the same tier and sites
     #[arg(long)]
     takeover: bool,
-    /// How many times the token may be used; 0 for unlimited [default: 1 for machines, unlimited for users]
+    /// How many times the token may be used; 0 for unlimited [default: 1 for workers and sites, 2 for coordinators,
+    /// unlimited for users]
     #[arg(long, value_name = "N")]
     uses: Option<u32>,
     /// Lifetime of the token, such as 24h or 30d, or `never` to never expire [default: 24h for machines, never for users]
@@ -74,6 +75,7 @@ struct CreateTokenArgs {
 enum Role {
     Worker,
     Site,
+    Coordinator,
     Viewer,
     Operator,
     Admin,
@@ -125,7 +127,11 @@ pub async fn run(args: TokenArgs, session: &mut CliSession) -> Result<(), Exit> 
 
 async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), Exit> {
     let CreateTokenArgs { role, tier, site, takeover, uses, expires, name, jobs, dry_run } = args;
-    let machine = matches!(role, Role::Worker | Role::Site);
+    let machine = matches!(role, Role::Worker | Role::Site | Role::Coordinator);
+    if role == Role::Coordinator && (tier.is_some() || site.is_some() || takeover || name.is_some() || !jobs.is_empty())
+    {
+        return Err(Exit::Usage("a coordinator token takes only --uses and --expires".into()));
+    }
     let role_name = role.to_possible_value().expect("no role is hidden").get_name().to_string();
     if machine && (name.is_some() || !jobs.is_empty()) {
         return Err(Exit::Usage(format!(
@@ -137,7 +143,7 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
             "--takeover, --tier and --site are for machines; a token of role {role_name} takes --name and --jobs"
         )));
     }
-    let uses = uses.unwrap_or(u32::from(machine));
+    let uses = uses.unwrap_or(if role == Role::Coordinator { 2 } else { machine.into() });
     let lifetime = expires.unwrap_or(if machine { MACHINE } else { Duration::ZERO });
     if dry_run {
         // A dry run checks permissions by listing the tokens, which needs the same permission as creating one.
@@ -169,6 +175,11 @@ async fn create(args: CreateTokenArgs, session: &mut CliSession) -> Result<(), E
     session.tell(match role {
         Role::Worker => format!(
             "a machine joins the cluster with this token, {uses}{until}:\n  ef-worker --join {shown} {}",
+            elsewhere.as_deref().unwrap_or("HOST:PORT")
+        ),
+        Role::Coordinator => format!(
+            "a coordinator joins the cluster with this token and receives all its keys, {uses}{until}:\n  ef-coordinator \
+             --data-dir DIR --state STATE --listen 0.0.0.0:7070 --peer {} --join {shown}",
             elsewhere.as_deref().unwrap_or("HOST:PORT")
         ),
         Role::Site => format!(

@@ -38,9 +38,8 @@ fn leader(tokens: Vec<(String, TokenSecret, UserRole)>) -> LeaderHandle {
                     let caller = known.map(|(id, _, level)| ApiCaller {
                         name: id.clone(),
                         right: CallerRole::Person(*level),
-                        jobs: Vec::new(),
                         proof: id.clone(),
-                        call: String::new(),
+                        ..ApiCaller::local("")
                     });
                     caller.map(LeaderResponse::Caller).ok_or_else(crate::meta::access::unknown_token)
                 }

@@ -46,7 +46,7 @@ impl axum::serve::Listener for HttpListener {
 
 /// The remote peer of an HTTP request's connection.
 #[derive(Clone)]
-pub struct HttpPeer(pub(super) PeerInfo);
+pub struct HttpPeer(pub(in crate::api) PeerInfo);
 
 impl Connected<IncomingStream<'_, HttpListener>> for HttpPeer {
     fn connect_info(stream: IncomingStream<'_, HttpListener>) -> HttpPeer {

@@ -14,7 +14,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response as Page};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::JobId;
-use ef_proto::wire::generated::control::{Job, JobDescription, JobRequest};
+use ef_proto::wire::generated::control::{ClusterResponse, Job, JobDescription, JobRequest};
 use serde::Deserialize;
 use std::sync::Arc;
 
@@ -38,9 +38,19 @@ pub async fn page(
         .into());
     }
     let (own, flink) = (names.contains(&"edgeflow"), names.contains(&"flink"));
-    let figures = within(PATIENCE, gather(&handle, &context, flink)).await?;
-    let mut text = if own { metrics::render(&figures, now_ms()) } else { String::new() };
-    text.extend(flink.then(|| metrics::render_as_flink(&figures, now_ms())));
+    let mut text = String::new();
+    match within(PATIENCE, gather(&handle, &context, flink)).await {
+        Ok(values) => {
+            text.extend(own.then(|| metrics::render(&values, now_ms())));
+            text.extend(flink.then(|| metrics::render_as_flink(&values, now_ms())));
+        }
+        Err(error) if error.code == ErrorCode::NotLeader => {
+            text.extend(own.then(|| metrics::render_follower(&of_process(&context))))
+        }
+        Err(error) => return Err(error.into()),
+    }
+    let group = context.api_config.group.as_ref().filter(|_| own);
+    text.extend(group.map(|group| metrics::render_group(&group.borrow())));
     Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
 }
 
@@ -63,10 +73,6 @@ async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool
     let api_config = &context.api_config;
     let mut models = api_config.models.as_ref().map(|models| models.view().as_ref().clone()).unwrap_or_default();
     models.uses.retain(|used| handle.caller().sees(&used.job));
-    let certificate = api_config.security.as_ref().map(|security| {
-        let expires_at_ms = security.current.get().credentials.expires_at_ms;
-        CertificateMetrics { expires_at_ms, failures: security.failures() }
-    });
     let members = match api_config.security {
         Some(_) => {
             ask!(handle, LeaderRequest::ListMembers { at_ms: now_ms() }, LeaderResponse::Members(members) => members)?
@@ -81,7 +87,18 @@ async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool
         disk: context.disk(),
         log_writes: api_config.log_writes.as_ref().map(|read| read()),
     };
-    Ok(ClusterMetrics { cluster, jobs, workers, sites, models, process: ProcessMetrics::read(), certificate, health })
+    Ok(ClusterMetrics { cluster, jobs, workers, sites, models, health, ..of_process(context) })
+}
+
+/// The values that do not come from the leader.
+fn of_process(context: &ApiContext) -> ClusterMetrics {
+    let certificate = context.api_config.security.as_ref().map(|security| {
+        let expires_at_ms = security.current.get().credentials.expires_at_ms;
+        CertificateMetrics { expires_at_ms, failures: security.failures() }
+    });
+    let (version, started_at_ms) = (env!("CARGO_PKG_VERSION").into(), context.started_at_ms);
+    let cluster = ClusterResponse { version, started_at_ms, ..ClusterResponse::default() };
+    ClusterMetrics { cluster, process: ProcessMetrics::read(), certificate, ..ClusterMetrics::default() }
 }
 
 async fn running(handle: &LeaderHandle, job: &Job, with_subtasks: bool) -> Result<JobMetrics, Error> {

@@ -26,6 +26,7 @@ pub fn shared() -> Vec<HttpRoute> {
         ("/savepoints", VIEWER, get(control::savepoints)),
         ("/workers", VIEWER, get(control::workers)),
         ("/workers/{worker}", VIEWER, get(control::worker)),
+        ("/coordinators", VIEWER, get(super::coordinators)),
         ("/fleet", VIEWER, get(insight_routes::fleet)),
         ("/sites", VIEWER, get(control::sites)),
         ("/sites/{site}", VIEWER, get(control::site)),

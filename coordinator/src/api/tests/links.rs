@@ -61,7 +61,8 @@ async fn behind_a_cable(handle: &LeaderHandle, worker: Duration) -> ProxiedApi {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound");
     let keepalive = Keepalive { interval: INTERVAL, timeout: Duration::from_secs(1), worker };
-    let server = grpc(open(handle), &ApiConfig::default(), closing, keepalive);
+    let forwarder = super::super::LeaderForwarder::new(&ApiConfig::default(), axum::Router::new());
+    let server = grpc(forwarder, open(handle), &ApiConfig::default(), closing, keepalive);
     tokio::spawn(server.serve_with_incoming(accept(TcpIncoming::from(listener), None)));
     let (frozen, passed) = (Arc::new(AtomicBool::new(false)), Arc::new(ProxyTraffic::default()));
     let url = format!("http://{}", cable(address, frozen.clone(), passed.clone()));

@@ -6,6 +6,7 @@ use crate::leader::mailbox::LeaderResponse;
 use crate::meta::MetaCommand;
 use crate::meta::access::{self, AccessChange, GRACE_MS, MemberRecord, TokenGrant, TokenRecord, unknown_token};
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::{DeploymentId, WorkerId};
 use ef_proto::placement::fits;
 use ef_proto::rpc::AgentCommand::Cancel;
@@ -19,10 +20,12 @@ impl LeaderCore {
         let token = self.meta.access.tokens.get(id).ok_or_else(unknown_token)?;
         token.check(hash, now)?;
         match &token.grants {
-            TokenGrant::Call { name, level, jobs } => {
-                let (name, jobs) = (name.clone(), jobs.clone());
-                Ok(ApiCaller { name, right: CallerRole::Person(*level), jobs, proof: id.into(), call: String::new() })
-            }
+            TokenGrant::Call { name, level, jobs } => Ok(ApiCaller {
+                right: CallerRole::Person(*level),
+                jobs: jobs.clone(),
+                proof: id.into(),
+                ..ApiCaller::local(name)
+            }),
             TokenGrant::Join { role, .. } => {
                 let message = format!(
                     "token `{id}` only lets a {} join the cluster, and cannot be used for API calls",
@@ -176,6 +179,7 @@ impl LeaderCore {
                 AccessChange::Enrol(member) => self.meta.access.check_enrol(member).err(),
                 _ => None,
             },
+            MetaCommand::Group(change) if CLUSTER => self.meta.group.check(change, &self.meta.access).err(),
             MetaCommand::Submit(submitted) => {
                 let inherited = submitted.part.as_ref().filter(|part| part.is_inherited(&submitted.job));
                 if inherited.is_some_and(|part| self.meta.held(&part.job).is_none()) {

@@ -13,6 +13,7 @@ mod access;
 mod checkpoints;
 mod ending;
 mod graph;
+mod group;
 mod insight_queries;
 mod losses;
 mod measure;
@@ -42,6 +43,7 @@ mod worker_commands;
 mod worker_requests;
 mod workers;
 
+pub use group::not_leader;
 pub use run::CheckpointView;
 pub use sites::SITE_HEARTBEAT_MS;
 pub use view::JobProgress;
@@ -52,7 +54,7 @@ use crate::audit::AuditAuthor;
 use crate::meta::{ClusterMetadata, MetaCommand, PlanBasis, PlanChange, SubmittedJob};
 use crate::planner::JobPartSpec;
 use ef_proto::checkpoint::Manifest;
-use ef_proto::error::{Error, ErrorCode};
+use ef_proto::error::Error;
 use ef_proto::failure::JobFailure;
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{Epoch, JobId, WorkerId};
@@ -105,6 +107,8 @@ pub struct LeaderConfig {
     pub skip_fence: bool,
     /// Enables a deliberate bug that the simulation tests must detect: a new leader reuses checkpoint ids (epochs).
     pub reuse_epoch: bool,
+    /// The highest feature level that this process supports. Tests lower it to imitate an older version.
+    pub feature_level: u32,
 }
 
 impl LeaderConfig {
@@ -121,6 +125,7 @@ impl LeaderConfig {
             alone: false,
             skip_fence: false,
             reuse_epoch: false,
+            feature_level: crate::meta::group::FEATURE_LEVEL,
         }
     }
 }
@@ -134,6 +139,8 @@ pub enum LeaderEvent {
     Leader {
         term: u64,
     },
+    /// This process is no longer the leader. Its pending proposals may still be committed.
+    Follower,
     /// The job's checkpoints were moved to this directory or URL.
     Moved {
         job: JobId,
@@ -332,6 +339,8 @@ pub struct LeaderCore {
     proposals: u64,
     /// API responses that are held back until their command is committed to the replicated log.
     replies: HashMap<ProposalId, (RequestId, LeaderResponse)>,
+    /// Requests to dispose of a savepoint that wait until the log has recorded them.
+    disposals: BTreeMap<ProposalId, LeaderEffect>,
     chance: SmallRng,
     started_at_ms: u64,
     ticked_ms: u64,
@@ -373,6 +382,7 @@ impl LeaderCore {
             caller: Arc::new(ApiCaller::local("the coordinator")),
             proposals: 0,
             replies: HashMap::new(),
+            disposals: BTreeMap::new(),
             chance,
             started_at_ms: now,
             ticked_ms: 0,
@@ -412,18 +422,16 @@ impl LeaderCore {
             LeaderEvent::Full(is_full) => self.full_ms = is_full.then_some(now),
             LeaderEvent::Applied { id, command } => self.applied(id, command, now),
             LeaderEvent::Leader { term } => self.lead(term, now),
+            LeaderEvent::Follower if CLUSTER => self.step_down(now),
+            LeaderEvent::Follower => {}
             LeaderEvent::Moved { job, state } => drop(self.propose(MetaCommand::Relocate { job, at_ms: now, state })),
             // Until this process is the leader, disconnect workers so that they reconnect, and return an error to callers.
             LeaderEvent::Connected { session, .. } if self.term.is_none() => {
                 self.out.push(LeaderEffect::Close { session })
             }
-            LeaderEvent::Request { id, .. } | LeaderEvent::Planned { id, .. } | LeaderEvent::Replanned { id, .. }
-                if self.term.is_none() =>
-            {
-                self.reply(
-                    id,
-                    Err(Error::new(ErrorCode::Unavailable, "this coordinator is not the leader yet; try again")),
-                );
+            LeaderEvent::Request { id, request } if self.term.is_none() => self.answer_as_follower(id, &request),
+            LeaderEvent::Planned { id, .. } | LeaderEvent::Replanned { id, .. } if self.term.is_none() => {
+                self.reply(id, Err(not_leader()));
             }
             LeaderEvent::Tick => self.tick(now),
             LeaderEvent::Connected { session, hello } => self.connected(session, hello, now),
@@ -530,12 +538,18 @@ impl LeaderCore {
         self.await_sites(job, now);
         self.sweep_if_due(job, now);
         self.measure(job, now);
+        if self.supports(1) {
+            self.record_totals(job);
+        }
         if CLUSTER && job.is_preview() {
             self.end_preview(job, now);
         }
     }
 
     fn propose(&mut self, command: MetaCommand) -> ProposalId {
+        let is_known =
+            command.feature_level() <= self.meta.group.feature_level() || matches!(command, MetaCommand::Group(_));
+        debug_assert!(is_known, "another coordinator could not apply {command:?}");
         self.proposals += 1;
         let id = ProposalId(self.proposals);
         self.out.push(LeaderEffect::Propose { id, command });
@@ -560,6 +574,9 @@ impl LeaderCore {
             return; // the command is replayed at startup, or was decided under another leader
         }
         let changes = refused.is_none();
+        if CLUSTER {
+            self.out.extend(self.disposals.remove(&id));
+        }
         if let Some((request, response)) = self.replies.remove(&id) {
             self.reply(request, refused.map_or(Ok(response), Err));
         }
@@ -621,7 +638,10 @@ impl LeaderCore {
             | MetaCommand::GiveUp { .. }
             | MetaCommand::SavepointDone { .. }
             | MetaCommand::SavepointFailed { .. }
-            | MetaCommand::SavepointDisposed { .. } => {}
+            | MetaCommand::SavepointDisposing { .. }
+            | MetaCommand::SavepointDisposed { .. }
+            | MetaCommand::Group(_)
+            | MetaCommand::Totals { .. } => {}
         }
     }
 }

@@ -25,6 +25,11 @@ const SHORT_ROUND_MS: u64 = 1_000;
 /// The maximum number of rounds, for a job whose state changes faster than it can be downloaded.
 const ROUNDS_MAX: u32 = 5;
 
+/// A change is postponed if its own checkpoint has uploaded more than this, as after a large compaction, but not more
+/// often than `POSTPONEMENTS_MAX`.
+const UNFETCHED_BYTES_MAX: u64 = 32 << 20;
+const POSTPONEMENTS_MAX: u32 = 2;
+
 /// One round of downloads that a job's pending change waits for.
 pub struct PrefetchRound {
     number: u32,
@@ -43,6 +48,21 @@ impl LeaderCore {
         let before = run.prefetch.take();
         let since_ms = before.map_or(now, |round| round.since_ms);
         run.change == ChangePhase::None && run.all_running() && self.start_round(job, 1, since_ms, now)
+    }
+
+    /// Called when the checkpoint that a prefetched change would start from is complete. If the job would pause for
+    /// downloading that checkpoint's new files, prefetches them too and returns true; the change then takes another one.
+    pub(super) fn postpones_change(&mut self, job: &JobId, now: u64) -> bool {
+        let Some(newest) = self.meta.jobs.get(job).and_then(|job| job.newest()) else { return false };
+        let is_large = newest.new_bytes > UNFETCHED_BYTES_MAX && now > newest.triggered_at_ms + SHORT_ROUND_MS;
+        let has_time = self.move_by_ms(job).is_none_or(|by_ms| now < by_ms);
+        let may_wait =
+            self.runs.get(job).is_some_and(|run| !run.planned.is_empty() && run.postponements < POSTPONEMENTS_MAX);
+        let postpones = is_large && has_time && may_wait && self.start_round(job, ROUNDS_MAX, now, now);
+        if let Some(run) = self.runs.get_mut(job).filter(|_| postpones) {
+            (run.change, run.postponements) = (ChangePhase::None, run.postponements + 1);
+        }
+        postpones
     }
 
     fn start_round(&mut self, id: &JobId, number: u32, since_ms: u64, now: u64) -> bool {

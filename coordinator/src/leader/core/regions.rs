@@ -66,7 +66,7 @@ impl LeaderCore {
         let ran = old.iter().flat_map(|old| &old.regions).flat_map(|region| region.previous.clone());
         let previous: BTreeMap<SubtaskId, WorkerId> = ran.collect();
         // Workers connect to a new leader within seconds. Those that do not are given the heartbeat timeout.
-        let by_ms = now + self.config.heartbeat_timeout_ms;
+        let by_ms = now + self.reconnect_timeout_ms();
         let regions = (0..tasks.regions).map(|number| match job.regions.get(&number) {
             Some(deployed) => RegionExecution::deployed(id, number, deployed, by_ms),
             None => RegionExecution { previous: previous.clone(), ..RegionExecution::waiting() },
@@ -81,12 +81,13 @@ impl LeaderCore {
         };
         let machine = CheckpointMachine::new(config.clone(), subtasks(&plan, |_| true), sinks(&plan), Some(last));
         let machine = machine.retaining(job.checkpoints.iter().map(|record| record.epoch)).paused();
+        let recorded_totals = job.totals.as_deref().filter(|_| self.supports(1)).cloned().unwrap_or_default();
         let run = JobExecution {
             revision: job.revision,
             tasks,
             config,
             machine,
-            restarts,
+            restarts: if old.is_none() { restarts.resumed(recorded_totals.restarts) } else { restarts },
             regions,
             switch: ModelSwitch::new(if Feature::Learning.is_built() { plan.references() } else { Vec::new() }),
             plan: Arc::new(plan),
@@ -96,6 +97,7 @@ impl LeaderCore {
             change: ChangePhase::None,
             prefetch: None,
             planned: BTreeMap::new(),
+            postponements: 0,
             end: JobEndPhase::None,
             suspension: SuspendPhase::None,
             deploying: None,
@@ -109,7 +111,8 @@ impl LeaderCore {
             failed: 0,
             checkpoint_error: ErrorKind::StateStore,
             loads: BTreeMap::new(),
-            past: old.as_ref().map(JobExecution::lost).unwrap_or_default(),
+            past: old.as_ref().map_or(recorded_totals.lost, JobExecution::lost),
+            recorded_totals,
             times: BTreeMap::new(),
             slowest: None,
             noted: BTreeSet::new(),

@@ -127,6 +127,9 @@ impl LeaderCore {
     /// is checked again, because the job may meanwhile have gained state that the new SQL cannot restore.
     pub(super) fn starts_change(&mut self, job: &JobId, epoch: Epoch, now: u64) -> bool {
         let awaited = ChangePhase::AwaitsCheckpoint(epoch);
+        if CLUSTER && self.runs.get(job).is_some_and(|run| run.change == awaited) && self.postpones_change(job, now) {
+            return false;
+        }
         let will_wait = CLUSTER && self.will_wait_for_slots(job);
         let Some(run) = self.runs.get_mut(job).filter(|run| run.change == awaited) else { return false };
         let Some(meta) = self.meta.jobs.get(job) else { return false };

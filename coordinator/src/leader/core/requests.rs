@@ -177,10 +177,15 @@ impl LeaderCore {
             LeaderRequest::RevokeMember { role, name, unknown, at_ms } => {
                 return self.revoke_member(id, (role, name), unknown, at_ms);
             }
-            LeaderRequest::NoteRoot { id: root } => {
-                let change = crate::meta::access::AccessChange::Root { id: root };
+            LeaderRequest::NoteRoot { id: root, authority } => {
+                let change = crate::meta::access::AccessChange::Root { id: root, authority: Some(authority) };
                 self.propose_and_reply(MetaCommand::Access(Box::new(change)), id, LeaderResponse::Done);
                 return Ok(());
+            }
+            request @ (LeaderRequest::CheckCoordinatorToken { .. }
+            | LeaderRequest::ChangeGroup { .. }
+            | LeaderRequest::Metadata) => {
+                return if CLUSTER { self.group_request(id, request) } else { Err(Error::not_built("a cluster")) };
             }
             LeaderRequest::AuditHead => LeaderResponse::AuditHead(self.meta.audit.clone()),
             LeaderRequest::Events { job, after } => self.events(&job, after)?,

@@ -4,7 +4,7 @@
 use super::models::ModelSwitch;
 use super::observe::JobDiagnostics;
 use super::prefetch::PrefetchRound;
-use crate::meta::DeployedRegion;
+use crate::meta::{DeployedRegion, RunTotals};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::error::ErrorKind;
@@ -38,6 +38,8 @@ pub struct JobExecution {
     pub prefetch: Option<PrefetchRound>,
     /// The workers that have prefetched the state of these tasks. The next placement prefers them.
     pub planned: BTreeMap<SubtaskId, WorkerId>,
+    /// How often the pending change has passed up its checkpoint, in order to prefetch that too.
+    pub postponements: u32,
     pub end: JobEndPhase,
     pub suspension: SuspendPhase,
     pub switch: ModelSwitch,
@@ -71,6 +73,8 @@ pub struct JobExecution {
     pub loads: BTreeMap<SubtaskId, SubtaskLoad>,
     /// The counts of lost rows from before subtasks restarted.
     pub past: CounterValues,
+    /// The totals that were last proposed to the replicated log.
+    pub recorded_totals: RunTotals,
     /// How each task's thread spent its time between its last two heartbeats.
     pub times: BTreeMap<SubtaskId, TaskTime>,
     /// The slowest task in the latest checkpoint that tasks have reported on.

@@ -71,6 +71,9 @@ impl LeaderCore {
     /// Resolves a known savepoint to its path. An unknown path is returned unchanged.
     pub(super) fn savepoint_path(&self, named: &str) -> Result<String> {
         match self.savepoint(named) {
+            Ok(savepoint) if savepoint.is_being_disposed => {
+                Err(Error::new(ErrorCode::Conflict, format!("savepoint `{named}` is being disposed of")))
+            }
             Ok(savepoint) if savepoint.state == SavepointState::Completed => Ok(savepoint.path.clone()),
             Ok(savepoint) => {
                 let state = savepoint.state.name();
@@ -95,6 +98,10 @@ impl LeaderCore {
         };
         if request.dry_run {
             self.reply(id, Ok(LeaderResponse::Savepoint(shown)));
+        } else if self.supports(2) && !name.is_empty() {
+            // Record first: this process may be deposed at any moment, and its successor must not offer the savepoint.
+            let proposal = self.propose(MetaCommand::SavepointDisposing { id: name.clone() });
+            self.disposals.insert(proposal, LeaderEffect::Dispose { id, savepoint: name, path });
         } else {
             self.out.push(LeaderEffect::Dispose { id, savepoint: name, path });
         }

@@ -61,7 +61,7 @@ pub fn savepoint(savepoint: &meta::SavepointRecord) -> Savepoint {
         id: savepoint.id.clone(),
         job: savepoint.job.0.clone(),
         job_name: savepoint.job_name.clone(),
-        state: savepoint.state.name().into(),
+        state: if savepoint.is_being_disposed { "DISPOSING" } else { savepoint.state.name() }.into(),
         path: savepoint.path.clone(),
         reason: savepoint.reason.clone(),
         created_at_ms: savepoint.created_at_ms,

@@ -97,10 +97,6 @@ impl RaftDatabase {
         let _ = self.note.write_all_at(&content, 0);
     }
 
-    pub fn directory(&self) -> &Path {
-        &self.directory
-    }
-
     pub fn log(&self) -> &ColumnFamily {
         self.db.cf_handle(LOG).expect("opened by name")
     }

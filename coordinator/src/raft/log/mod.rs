@@ -16,7 +16,7 @@ mod terms;
 #[cfg(test)]
 mod tests;
 
-pub use store::{RaftStorage, RaftWrite};
+pub use store::{RaftLogStorage, RaftStorage, RaftWrite};
 
 #[cfg(test)]
 pub use {disk::LOG, disk::META, seal::seal};

@@ -10,18 +10,42 @@ use super::disk::RaftDatabase;
 use super::terms::TermRuns;
 use super::{entry, format, hard_state, snapshot};
 use ef_proto::error::Error;
-use raft::prelude::{ConfState, Entry, HardState, RaftState, Snapshot, SnapshotMetadata};
+use raft::prelude::{ConfState, Entry, EntryType, HardState, RaftState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, Storage, StorageError};
 use rocksdb::WriteBatch;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A Raft node's persistent log, which implements the `Storage` trait of raft-rs.
+/// The storage of a Raft node: what raft-rs reads, and the writes that it leaves to its caller. Each write is atomic.
+pub trait RaftLogStorage: Storage {
+    fn snapshot_index(&self) -> u64;
+
+    /// Reads the state machine's snapshot, which is as of [`RaftLogStorage::snapshot_index`].
+    fn snapshot_data(&self) -> Result<Vec<u8>, Error>;
+
+    /// Writes the data of a `Ready`, if there is any. With `sync` it is durable on return.
+    fn save(&mut self, change: RaftWrite<'_>, sync: bool) -> Result<(), Error>;
+
+    /// Stores the commit index. Not synced, because after a power loss it is recovered from the entries.
+    fn commit(&mut self, index: u64) -> Result<(), Error>;
+
+    /// Notes the members after the entry at `index`, for snapshots. After a restart that entry is applied again.
+    fn set_members(&mut self, index: u64, members: ConfState);
+
+    /// Durably replaces the entries up to `index` with a snapshot of the state machine.
+    fn compact(&mut self, index: u64, state: &[u8]) -> Result<(), Error>;
+}
+
+/// A Raft node's persistent log.
 pub struct RaftStorage {
+    id: u64,
     disk: RaftDatabase,
     hard_state: HardState,
     /// The Raft group's members as of the log's snapshot.
     members: ConfState,
+    /// The members after each later entry that has changed them, by index.
+    later_members: BTreeMap<u64, ConfState>,
     terms: TermRuns,
     counters: Arc<RaftWriteCounters>,
 }
@@ -40,13 +64,26 @@ impl RaftStorage {
     /// Opens the log of node `id`. If the directory is empty, creates it with `id` as the only voter.
     pub fn open(directory: &Path, id: u64, counters: Arc<RaftWriteCounters>) -> Result<RaftStorage, Error> {
         let members = ConfState { voters: vec![id], ..ConfState::default() };
-        let empty = SnapshotMetadata { conf_state: Some(members), ..SnapshotMetadata::default() };
+        let metadata = Some(SnapshotMetadata { conf_state: Some(members), ..SnapshotMetadata::default() });
+        RaftStorage::open_or_create(directory, id, &Snapshot { data: Vec::new(), metadata }, counters)
+    }
+
+    /// Opens the log of node `id`. If the directory is empty, creates a log that starts from `first`.
+    pub fn open_or_create(
+        directory: &Path,
+        id: u64,
+        first: &Snapshot,
+        counters: Arc<RaftWriteCounters>,
+    ) -> Result<RaftStorage, Error> {
+        let start = first.get_metadata();
+        let version = if start.get_conf_state().voters == [1] { format::SINGLE } else { format::GROUP };
+        let hard_state = HardState { term: start.term, vote: raft::INVALID_ID, commit: start.index };
         let disk = RaftDatabase::open(
             directory,
             &[
-                (format::KEY, format::encode(id)),
-                (hard_state::KEY, hard_state::encode(&HardState::default())),
-                (snapshot::KEY, snapshot::encode(&empty, &[])),
+                (format::KEY, format::encode(version, id)),
+                (hard_state::KEY, hard_state::encode(&hard_state)),
+                (snapshot::KEY, snapshot::encode(start, &first.data)),
             ],
         )?;
         let found = format::decode(&disk.read(format::KEY)?).map_err(|e| disk.locate(e))?;
@@ -63,28 +100,21 @@ impl RaftStorage {
                 disk.damaged(format!("entry {commit} is committed, but the log spans only indexes {start} to {last}"))
             );
         }
-        Ok(RaftStorage { disk, hard_state, members: metadata.conf_state.unwrap_or_default(), terms, counters })
+        let members = metadata.conf_state.unwrap_or_default();
+        Ok(RaftStorage { id, disk, hard_state, members, later_members: BTreeMap::new(), terms, counters })
     }
+}
 
-    pub fn directory(&self) -> &Path {
-        self.disk.directory()
-    }
-
-    pub fn snapshot_index(&self) -> u64 {
+impl RaftLogStorage for RaftStorage {
+    fn snapshot_index(&self) -> u64 {
         self.terms.start()
     }
 
-    /// Reads the state machine's snapshot, which is as of [`RaftStorage::snapshot_index`].
-    pub fn snapshot_data(&self) -> Result<Vec<u8>, Error> {
+    fn snapshot_data(&self) -> Result<Vec<u8>, Error> {
         Ok(self.read_snapshot()?.data)
     }
 
-    pub fn is_sole_voter(&self, id: u64) -> bool {
-        self.members.voters == [id] && self.members.voters_outgoing.is_empty()
-    }
-
-    /// Writes the data of a `Ready`, if there is any. With `sync` it is durable on return.
-    pub fn save(&mut self, change: RaftWrite<'_>, sync: bool) -> Result<(), Error> {
+    fn save(&mut self, change: RaftWrite<'_>, sync: bool) -> Result<(), Error> {
         let mut batch = WriteBatch::default();
         let mut terms = self.terms.clone();
         let mut hard_state = change.hard_state.unwrap_or(&self.hard_state).clone();
@@ -104,6 +134,9 @@ impl RaftStorage {
             batch.put_cf(self.disk.log(), entry::key(entry.index), entry::encode(entry));
             terms.append(entry.index, entry.term);
         }
+        if change.entries.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal) {
+            batch.put_cf(self.disk.meta(), format::KEY, format::encode(format::GROUP, self.id));
+        }
         if hard_state != self.hard_state {
             batch.put_cf(self.disk.meta(), hard_state::KEY, hard_state::encode(&hard_state));
         }
@@ -114,18 +147,21 @@ impl RaftStorage {
         (self.terms, self.hard_state) = (terms, hard_state);
         if let Some(members) = members {
             self.members = members;
+            self.later_members.clear();
         }
         Ok(())
     }
 
-    /// Stores the commit index. Not synced, because after a power loss it is recovered from the entries.
-    pub fn commit(&mut self, index: u64) -> Result<(), Error> {
+    fn commit(&mut self, index: u64) -> Result<(), Error> {
         let hard_state = HardState { commit: index, ..self.hard_state.clone() };
         self.save(RaftWrite { hard_state: Some(&hard_state), ..RaftWrite::default() }, false)
     }
 
-    /// Replaces the Raft entries up to `index` with a snapshot of the state machine, in one synced batch.
-    pub fn compact(&mut self, index: u64, state: &[u8]) -> Result<(), Error> {
+    fn set_members(&mut self, index: u64, members: ConfState) {
+        self.later_members.insert(index, members);
+    }
+
+    fn compact(&mut self, index: u64, state: &[u8]) -> Result<(), Error> {
         let (start, commit) = (self.terms.start(), self.hard_state.commit);
         if index <= start {
             tracing::debug!(index, start, "ignoring a snapshot that is not newer than the stored one");
@@ -136,15 +172,21 @@ impl RaftStorage {
             "cannot store a raft snapshot as of index {index}: only entries up to {commit} are committed"
         );
         let term = self.terms.get(index).expect("committed entries are in the log");
-        let metadata = SnapshotMetadata { conf_state: Some(self.members.clone()), index, term };
+        let members =
+            self.later_members.range(..=index).next_back().map_or(&self.members, |(_, members)| members).clone();
+        let metadata = SnapshotMetadata { conf_state: Some(members.clone()), index, term };
         let mut batch = WriteBatch::default();
         batch.put_cf(self.disk.meta(), snapshot::KEY, snapshot::encode(&metadata, state));
         self.delete_entries(&mut batch, start, index);
         self.write(batch, true)?;
         self.terms.compact(index);
+        self.members = members;
+        self.later_members.retain(|at, _| *at > index);
         Ok(())
     }
+}
 
+impl RaftStorage {
     /// Deletes the entries from `from` to `to`, inclusive.
     fn delete_entries(&self, batch: &mut WriteBatch, from: u64, to: u64) {
         if from <= to {
@@ -245,10 +287,12 @@ impl Storage for RaftStorage {
         Ok(self.terms.last())
     }
 
-    fn snapshot(&self, request_index: u64, _: u64) -> raft::Result<Snapshot> {
-        if self.terms.start() < request_index.max(1) {
-            // No snapshot is available yet. raft-rs will ask again, and the log's consumer will eventually create one
-            // by compacting.
+    fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
+        // A node ignores a snapshot that does not list it.
+        let ConfState { voters, learners, voters_outgoing, .. } = &self.members;
+        let is_listed = [voters, learners, voters_outgoing].iter().any(|nodes| nodes.contains(&to));
+        if self.terms.start() < request_index.max(1) || !is_listed {
+            // raft-rs will ask again, and the log's consumer has been asked to compact.
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
         self.read_snapshot().map_err(other)

@@ -150,19 +150,32 @@ fn compacted_and_unavailable_indexes_are_reported() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let mut log = five(scratch.path());
     let to_come: raft::Result<Snapshot> = Err(StorageError::SnapshotTemporarilyUnavailable.into());
-    assert_eq!(log.snapshot(0, 2), to_come, "there is none yet");
+    assert_eq!(log.snapshot(0, 1), to_come, "there is none yet");
     log.compact(3, b"three").expect("writes");
     assert_eq!(read(&log, 3, 5, None), Err(StorageError::Compacted.into()));
     assert_eq!(log.term(2), Err(StorageError::Compacted.into()));
     assert_eq!(log.term(3), Ok(1));
     assert_eq!(log.term(6), Err(StorageError::Unavailable.into()));
-    assert_eq!(log.snapshot(4, 2), to_come, "the one there is is too old");
-    let snapshot = log.snapshot(3, 2).expect("reads");
+    assert_eq!(log.snapshot(4, 1), to_come, "the one there is is too old");
+    assert_eq!(log.snapshot(3, 2), to_come, "node 2 would ignore a snapshot that does not list it");
+    let snapshot = log.snapshot(3, 1).expect("reads");
     assert_eq!(
         (&snapshot.data[..], snapshot.get_metadata().index, snapshot.get_metadata().term),
         (&b"three"[..], 3, 1)
     );
     assert_eq!(snapshot.get_metadata().get_conf_state().voters, [1]);
+}
+
+#[test]
+fn snapshot_has_the_members_as_of_its_index() {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let mut log = five(scratch.path());
+    let with = |learners: &[u64]| ConfState { voters: vec![1], learners: learners.into(), ..ConfState::default() };
+    log.set_members(2, with(&[2]));
+    log.set_members(4, with(&[2, 3]));
+    log.compact(3, b"three").expect("writes");
+    drop(log);
+    assert_eq!(open(scratch.path()).expect("opens").initial_state().expect("reads").conf_state, with(&[2]));
 }
 
 #[test]
@@ -263,7 +276,10 @@ fn log_of_another_node_or_version_is_refused_as_such() {
     });
     let error = open(scratch.path()).err().expect("is of another version");
     assert_eq!(error.code, ErrorCode::Invalid);
-    assert!(error.message.ends_with("the log has format 7, but this version of EdgeFlow reads format 1"), "{error}");
+    assert!(
+        error.message.ends_with("the log has format 7, but this version of EdgeFlow reads formats 1 and 2"),
+        "{error}"
+    );
 }
 
 /// The path and the contents of the non-empty write-ahead log.

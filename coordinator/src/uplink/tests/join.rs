@@ -14,6 +14,7 @@ async fn coordinator(directory: &Path) -> RunningCoordinator {
     let any = ([127, 0, 0, 1], 0).into();
     let options = CoordinatorOptions {
         new_cluster: false,
+        membership: Default::default(),
         listen: any,
         http: Some(any),
         insecure: false,
@@ -108,9 +109,16 @@ async fn site_with_a_certificate_from_outside_needs_no_token() {
     for again in [given(&["cloud"], Some("plant-a")), given(&[], None)] {
         let mut site = settled(again, scratch.path()).await;
         assert_eq!(site.urls, ["https://cloud:7070"]);
-        assert!(site.member(&clocks()).await.expect("usable").is_some());
+        assert!(site.member(&clocks(), &mut tokio::task::JoinSet::new()).await.expect("usable").is_some());
     }
     // A parent on this machine needs no certificate, even if the site has one for other connections.
     let plain = given(&["http://127.0.0.1:1"], None);
-    assert!(settled(plain, scratch.path()).await.member(&clocks()).await.expect("plain").is_none());
+    assert!(
+        settled(plain, scratch.path())
+            .await
+            .member(&clocks(), &mut tokio::task::JoinSet::new())
+            .await
+            .expect("plain")
+            .is_none()
+    );
 }

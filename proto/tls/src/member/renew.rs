@@ -145,7 +145,8 @@ impl CertificateRenewer {
     }
 
     async fn renew(&mut self, way: &ClientTransport, key: String) -> Result<()> {
-        let enrolled = enrol(&self.kept.coordinator, way, (self.role, &self.name), &key, "").await?;
+        let urls = super::CoordinatorList::open(&self.directory, self.kept.coordinator.clone()).urls();
+        let enrolled = enrol(&urls, way, (self.role, &self.name), &key, "").await?;
         self.kept = self.kept.with(self.role, &self.name, &key, &enrolled)?;
         // Use the certificate even if saving it fails (a full disk): the key is already stored, so the next start can
         // request it again.

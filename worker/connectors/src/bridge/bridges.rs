@@ -10,6 +10,7 @@ use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
 use ef_proto::wire::generated::bridge::Up;
 use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
 use ef_proto::wire::generated::bridge::up::Body;
+use ef_tls::member::CoordinatorList;
 use ef_tls::{ClientTransport, MemberRole, ReloadableCredentials};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -79,7 +80,7 @@ impl Drop for RateLimitShare {
 pub struct ParentEndpoint {
     by: EndpointSecurity,
     /// The URLs that lead to the parent site, tried in turn.
-    pub urls: Vec<String>,
+    pub urls: CoordinatorList,
     /// After this time without traffic a ping is sent.
     pub keepalive: Duration,
 }
@@ -97,7 +98,7 @@ impl ParentEndpoint {
     pub fn at(address: &str) -> ParentEndpoint {
         ParentEndpoint {
             by: EndpointSecurity::Way(ClientTransport::Plain),
-            urls: vec![format!("http://{address}")],
+            urls: vec![format!("http://{address}")].into(),
             keepalive: KEEPALIVE_SENDER,
         }
     }
@@ -114,14 +115,18 @@ impl BridgeRegistry {
     /// `up`: the transport settings and URLs for connecting to this worker's coordinator.
     pub fn new(up: Option<(ClientTransport, Vec<String>)>) -> BridgeRegistry {
         BridgeRegistry {
-            up: up.map(|(way, urls)| ParentEndpoint { by: EndpointSecurity::Way(way), urls, keepalive: KEEPALIVE }),
+            up: up.map(|(way, urls)| ParentEndpoint {
+                by: EndpointSecurity::Way(way),
+                urls: urls.into(),
+                keepalive: KEEPALIVE,
+            }),
             ..BridgeRegistry::default()
         }
     }
 
     /// Routes rows for the parent site through the worker's coordinator. `member`: the worker's TLS credentials; None:
     /// connections are not encrypted.
-    pub fn through(self, member: Option<ReloadableCredentials>, urls: Vec<String>) -> BridgeRegistry {
+    pub fn through(self, member: Option<ReloadableCredentials>, urls: CoordinatorList) -> BridgeRegistry {
         let by = member.map_or(EndpointSecurity::Way(ClientTransport::Plain), EndpointSecurity::Member);
         BridgeRegistry { up: Some(ParentEndpoint { by, urls, keepalive: KEEPALIVE }), ..self }
     }

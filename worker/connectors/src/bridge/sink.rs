@@ -151,7 +151,7 @@ impl BridgeSink {
         // Ignore the restored log position if the savepoint was taken at another site: the unsent rows stay with that site.
         let position = position.filter(|position| own.is_some() || position.identity.check(options).is_ok());
         let above = match options.address.as_str() {
-            "" => place.bridges.up().filter(|above| !above.urls.is_empty()).cloned(),
+            "" => place.bridges.up().filter(|above| !above.urls.urls().is_empty()).cloned(),
             address => Some(ParentEndpoint::at(address)),
         };
         let above = above.ok_or_else(|| {

@@ -202,7 +202,8 @@ impl BridgeUplink {
     async fn run(&mut self) {
         let (mut pause, mut logged) = (PAUSE_MIN, BTreeSet::new());
         for attempt in 0.. {
-            let url = self.above.urls[attempt % self.above.urls.len()].clone();
+            let urls = self.above.urls.urls();
+            let url = urls[attempt % urls.len()].clone();
             let mut resumed = false;
             let Err(ended) = self.talk(&url, &mut resumed).await;
             self.sender.step(Event::Lost);
@@ -227,7 +228,7 @@ impl BridgeUplink {
                 _ if is_refused => PAUSE_MAX,
                 true => PAUSE_MIN,
                 // Double the pause between connection attempts after each round over all URLs of the parent site.
-                false if (attempt + 1) % self.above.urls.len() == 0 => (pause * 2).min(PAUSE_MAX),
+                false if (attempt + 1) % urls.len() == 0 => (pause * 2).min(PAUSE_MAX),
                 false => pause,
             };
             tokio::time::sleep(pause).await;

@@ -148,7 +148,7 @@ struct Worker {
 impl Worker {
     fn start(coordinators: Vec<String>) -> Worker {
         let clock = ForwardOnlyClock::new();
-        Worker::start_with(CoordinatorEndpoint::At(coordinators), Arc::new(move || clock.now_ms()))
+        Worker::start_with(CoordinatorEndpoint::At(coordinators.into()), Arc::new(move || clock.now_ms()))
     }
 
     fn start_with(coordinator: CoordinatorEndpoint, task_clock: task::ProcessingTimeClock) -> Worker {
@@ -329,7 +329,7 @@ async fn new_certificate_restarts_session_while_tasks_keep_running() {
     let own = ReloadableCredentials::new(credentials(&authority, MemberRole::Coordinator, "1")).expect("usable");
     let (url, mut streams) = coordinator_with(Some(own));
     let current = ReloadableCredentials::new(credentials(&authority, MemberRole::Worker, "w1")).expect("usable");
-    let known = CoordinatorEndpoint::Known(vec![url], MemberHandle::new(current.clone()));
+    let known = CoordinatorEndpoint::Known(vec![url].into(), MemberHandle::new(current.clone()));
     let worker = Worker::start_with(known, Arc::new(|| 0));
     let mut stream = running(&mut streams, &worker, &plan(SinkConnector::Blackhole)).await;
     stream.order(1, 1, AgentCommand::Trigger { epoch: Epoch(1), generation: 0 }).await;
@@ -454,7 +454,7 @@ impl Hanging {
 async fn sink_that_hangs_delays_the_next_incarnation_by_a_second_and_no_more() {
     let (url, mut streams) = coordinator().await;
     let hanging = Arc::new(Hanging::default());
-    let worker = Worker::start_with(CoordinatorEndpoint::At(vec![url]), hanging.clock());
+    let worker = Worker::start_with(CoordinatorEndpoint::At(vec![url].into()), hanging.clock());
     let plan = plan(SinkConnector::Blackhole);
     let mut stream = running(&mut streams, &worker, &plan).await;
     hanging.catch().await;
@@ -475,7 +475,7 @@ async fn sink_that_hangs_delays_the_next_incarnation_by_a_second_and_no_more() {
 async fn shutdown_sends_goodbye_without_waiting_for_hanging_tasks() {
     let (url, mut streams) = coordinator().await;
     let hanging = Arc::new(Hanging::default());
-    let worker = Worker::start_with(CoordinatorEndpoint::At(vec![url]), hanging.clock());
+    let worker = Worker::start_with(CoordinatorEndpoint::At(vec![url].into()), hanging.clock());
     let mut stream = running(&mut streams, &worker, &plan(SinkConnector::Blackhole)).await;
     hanging.catch().await;
     let listen = async move {

@@ -31,7 +31,9 @@ async fn worker_joins_by_one_command_and_starts_again_without_it() {
     let ready = settled(first.clone()).await.expect("let in");
     assert_eq!((ready.worker.0.as_str(), ready.tier, ready.site.as_str()), ("w1", Tier::Gateway, "plant-a"));
     assert!(ready.exchange.local_addr().ip().is_loopback(), "as the coordinator's");
-    assert!(matches!(&ready.coordinator, CoordinatorEndpoint::Known(urls, _) if *urls == [gatekeeper.url.clone()]));
+    assert!(
+        matches!(&ready.coordinator, CoordinatorEndpoint::Known(urls, _) if urls.urls() == [gatekeeper.url.clone()])
+    );
     drop(ready);
     let file = directory.join("identity.json");
     assert_eq!(std::fs::metadata(&file).expect("there").permissions().mode() & 0o777, 0o600);
@@ -121,7 +123,7 @@ async fn worker_of_a_coordinator_without_tls_needs_no_token() {
     let scratch = tempfile::tempdir().expect("a directory");
     let plain = WorkerStartFlags { coordinator: vec!["http://127.0.0.1:1".into()], ..given(scratch.path()) };
     let ready = settled(plain).await.expect("as before");
-    assert!(matches!(&ready.coordinator, CoordinatorEndpoint::At(urls) if *urls == ["http://127.0.0.1:1"]));
+    assert!(matches!(&ready.coordinator, CoordinatorEndpoint::At(urls) if urls.urls() == ["http://127.0.0.1:1"]));
     assert_eq!((ready.tier, ready.site.as_str()), (Tier::Cloud, ""));
     assert!(ready.worker.0.starts_with("worker-") && ready.exchange.local_addr().ip().is_loopback());
 }

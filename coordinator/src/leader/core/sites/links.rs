@@ -156,7 +156,7 @@ impl LeaderCore {
     pub(in super::super) fn forget_links(&mut self) {
         let names: Vec<String> = self.sites.known.keys().cloned().collect();
         for name in names {
-            self.end_link(&name, Error::new(ErrorCode::Unavailable, "the coordinator has restarted"));
+            self.end_link(&name, Error::new(ErrorCode::Unavailable, "the leader has changed"));
         }
         self.sites = SiteConnections::default();
     }

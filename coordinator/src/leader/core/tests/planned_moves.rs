@@ -109,6 +109,25 @@ fn drain_waits_for_the_prefetch_and_repeats_a_long_one() {
 }
 
 #[test]
+fn compaction_in_the_checkpoint_of_a_move_is_prefetched_too() {
+    let mut cluster = with_state(1);
+    let first = newest(&cluster);
+    drain(&mut cluster);
+    cluster.worker("w1").file_bytes = 500 << 20;
+    cluster.stop_store();
+    cluster.reports("w2", prefetched(first));
+    cluster.pass(25_000);
+    cluster.start_store(Ok(()));
+    let compacted = newest(&cluster);
+    assert_eq!(cluster.lines("prefetch")[1..], [format!("w2: prefetch {compacted} 0.sst")]);
+    cluster.pass(25_000);
+    assert_eq!(outcome(&cluster).2, "w1", "the job keeps running during the download");
+    cluster.reports("w2", prefetched(compacted));
+    cluster.pass(250);
+    assert_eq!(outcome(&cluster), (JobState::Running, 0, "w2".into()));
+}
+
+#[test]
 fn rescale_prefetches_only_the_key_groups_of_each_worker() {
     let mut cluster = with_state(2);
     let epoch = newest(&cluster);

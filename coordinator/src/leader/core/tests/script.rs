@@ -81,6 +81,8 @@ pub struct ScriptedWorker {
     pub contents: Option<StateSummary>,
     /// Whether each stateful subtask reports one RocksDB file, named after its index.
     pub has_files: bool,
+    /// Added to the size of each state file. A change makes it a new file.
+    pub file_bytes: u64,
 }
 
 const STEP_MS: u64 = 250;
@@ -590,7 +592,12 @@ impl ScriptedWorker {
                     if let Some((op, key_groups)) = op.filter(|(op, _)| op.kind.has_state()) {
                         let name = format!("{}.sst", subtask.index);
                         state.key_groups = ef_proto::keys::range_of(subtask.index, op.parallelism, key_groups);
-                        state.keyed = vec![StateFile { path: format!("{subtask}/{name}"), name, bytes: 1, crc32: 0 }];
+                        state.keyed = vec![StateFile {
+                            path: format!("{subtask}/{name}"),
+                            name,
+                            bytes: 1 + self.file_bytes,
+                            crc32: 0,
+                        }];
                     }
                     rpc::DeploymentReport::Acked { epoch, subtask, state }
                 };

@@ -1,0 +1,161 @@
+//! High availability: the coordinators of one cluster, and the copy of its metadata in the state store.
+//!
+//! Before the coordinator starts, `join`, `restore` or `recover` may prepare its data directory. While it runs:
+//! - `transport` carries Raft messages to the peers, and `service` answers their calls;
+//! - `monitor` greets the peers, publishes the [`GroupSummary`], and executes the leader's duties in `upkeep`;
+//! - `catch_up` fetches what the replicated log does not carry;
+//! - `copy` writes the metadata to the state store;
+//! - `parent` runs a site's uplink on whichever coordinator is the leader.
+
+mod catch_up;
+mod copy;
+mod copy_store;
+mod identity;
+mod join;
+mod listing;
+mod monitor;
+mod parent;
+mod peers;
+mod restore;
+mod resume;
+mod service;
+mod transport;
+mod upkeep;
+
+pub use copy_store::replicated_clusters;
+pub use identity::{GroupIdentity, GroupSettings};
+pub use join::{JoinFlags, join};
+pub use parent::SiteUplink;
+pub use restore::{recover, restore};
+
+use crate::audit::{AuditLog, SharedAuditLog};
+use crate::group_summary::GroupSummary;
+use crate::insight::history::MetricHistory;
+use crate::leader::{LeaderHandle, LeaderRequest, ReplicaView};
+use crate::meta::group::{CoordinatorProcess, GroupChange};
+use crate::models::ModelCoordinator;
+use crate::raft::{RaftPacket, RaftPeerPort};
+use crate::security::CoordinatorCertificates;
+use ef_proto::error::Error;
+use ef_proto::wire::generated::peers::peers_server::PeersServer;
+use ef_tls::member::RenewalClocks;
+use peers::PeerTable;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tonic::service::Routes;
+
+/// Maximum size of a message between coordinators, which may hold a snapshot of the whole replicated state.
+const MESSAGE_BYTES_MAX: usize = 512 << 20;
+
+/// The parts of a running coordinator that its links to the other coordinators use.
+pub struct GroupParts {
+    pub identity: GroupIdentity,
+    pub process: CoordinatorProcess,
+    pub settings: GroupSettings,
+    pub data_dir: PathBuf,
+    /// The process is `efctl serve`, whose worker can reach no other coordinator.
+    pub has_own_worker: bool,
+    pub security: Option<Arc<CoordinatorCertificates>>,
+    pub leader: LeaderHandle,
+    pub replica: watch::Receiver<ReplicaView>,
+    pub raft: RaftPeerPort,
+    pub audit: SharedAuditLog,
+    pub history: Arc<Mutex<MetricHistory>>,
+    pub models: ModelCoordinator,
+    pub clocks: RenewalClocks,
+}
+
+/// This coordinator as a member of its cluster.
+pub struct GroupMember {
+    parts: GroupParts,
+    peers: Mutex<PeerTable>,
+    summary: watch::Sender<GroupSummary>,
+    copy_failure: Mutex<Option<String>>,
+    /// Why this process must end.
+    failure: watch::Sender<Option<Error>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl GroupMember {
+    /// Starts the member's tasks, which run until the returned set is dropped. `packets` are the Raft node's.
+    pub fn start(
+        parts: GroupParts,
+        packets: mpsc::Receiver<RaftPacket>,
+        uplink: Option<SiteUplink>,
+    ) -> (Arc<GroupMember>, JoinSet<()>) {
+        let (peers, summary, copy_failure, failure) = Default::default();
+        let member = Arc::new(GroupMember { parts, peers, summary, copy_failure, failure });
+        member.publish();
+        let mut tasks = JoinSet::new();
+        tasks.spawn(transport::run(member.clone(), packets));
+        tasks.spawn(monitor::run(member.clone()));
+        tasks.spawn(catch_up::run(member.clone()));
+        tasks.spawn(copy::run(member.clone()));
+        if let Some(uplink) = uplink {
+            tasks.spawn(parent::run(member.clone(), uplink));
+        }
+        (member, tasks)
+    }
+
+    pub fn summary(&self) -> watch::Receiver<GroupSummary> {
+        self.summary.subscribe()
+    }
+
+    /// Adds the service that the other coordinators call.
+    pub fn add_service(self: &Arc<GroupMember>, routes: Routes) -> Routes {
+        routes.add_service(
+            PeersServer::new(service::PeersService(self.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
+    }
+
+    /// Waits until this coordinator finds that it must not run, and returns the reason.
+    pub async fn failed(&self) -> Error {
+        async fn reason(mut failure: watch::Receiver<Option<Error>>) -> Error {
+            let found = failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
+            match found {
+                Some(reason) => reason,
+                None => std::future::pending().await,
+            }
+        }
+        tokio::select! {
+            reason = reason(self.failure.subscribe()) => reason,
+            reason = reason(self.parts.raft.failure.clone()) => reason,
+        }
+    }
+
+    /// If this coordinator is the leader and has peers, asks one to take over, and waits until one has.
+    pub async fn hand_over(&self) {
+        let (mut status, own) = (self.parts.raft.status.clone(), self.node());
+        if status.borrow().leader == Some(own) && status.borrow().members.voters.len() > 1 {
+            tracing::info!("handing the leadership to another coordinator");
+            self.parts.raft.transfer_leadership();
+            // An error means that the Raft node has ended.
+            let _ = status.wait_for(|status| status.leader.is_some_and(|leader| leader != own)).await;
+        }
+    }
+
+    fn node(&self) -> u64 {
+        self.parts.identity.node
+    }
+
+    fn replica(&self) -> ReplicaView {
+        self.parts.replica.borrow().clone()
+    }
+
+    fn audit(&self) -> MutexGuard<'_, AuditLog> {
+        lock(&self.parts.audit)
+    }
+
+    fn fail(&self, reason: Error) {
+        self.failure.send_modify(|failure| *failure = failure.take().or(Some(reason)));
+    }
+
+    async fn change(&self, change: GroupChange) -> Result<(), Error> {
+        self.parts.leader.call(LeaderRequest::ChangeGroup { change: Box::new(change), dry_run: false }).await.map(drop)
+    }
+}

@@ -1,0 +1,49 @@
+//! What this coordinator knows about the cluster's coordinators, for the API layer. `group` keeps it current.
+
+use ef_proto::wire::generated::control::ListCoordinatorsResponse;
+
+/// The values of a listed coordinator's `role` and `state`.
+pub const LEADER: &str = "LEADER";
+pub const FOLLOWER: &str = "FOLLOWER";
+pub const LEARNER: &str = "LEARNER";
+pub const READY: &str = "READY";
+pub const CATCHING_UP: &str = "CATCHING_UP";
+pub const UNREACHABLE: &str = "UNREACHABLE";
+
+/// Where requests are handled.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum LeaderRoute {
+    /// This coordinator is the leader, or has no peers.
+    #[default]
+    Here,
+    To {
+        address: String,
+        term: u64,
+    },
+    /// An election is in progress, or this coordinator is cut off from the majority.
+    Unknown,
+}
+
+/// This coordinator's view of the cluster's coordinators.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct GroupSummary {
+    pub route: LeaderRoute,
+    /// Whether connections between coordinators use TLS.
+    pub uses_tls: bool,
+    /// The `HOST:PORT` of all coordinators, separated by commas. Empty if there has only ever been one.
+    pub addresses: String,
+    /// The `--name` flags of all coordinators.
+    pub hosts: Vec<String>,
+    pub listing: ListCoordinatorsResponse,
+    /// Why the copy of the cluster's metadata in the state store is out of date.
+    pub copy_failure: Option<String>,
+}
+
+impl GroupSummary {
+    /// Whether this coordinator follows a leader and has applied nearly all committed entries.
+    pub fn is_ready_follower(&self) -> bool {
+        let own = self.listing.coordinators.iter().filter(|listed| listed.name == self.listing.answered_by);
+        matches!(self.route, LeaderRoute::To { .. })
+            && own.into_iter().any(|own| own.role == FOLLOWER && own.state == READY)
+    }
+}

@@ -1,0 +1,49 @@
+//! Findings about the cluster's coordinators and the copy of its metadata.
+
+use super::finding::{FindingSeverity::Warning, FindingSubject};
+use super::formatting::quoted;
+use crate::group_summary::{GroupSummary, LEARNER, UNREACHABLE};
+use ef_proto::wire::generated::control::Finding;
+
+/// `sees_all` is whether the caller may see paths.
+pub fn findings(group: &GroupSummary, sees_all: bool) -> Vec<Finding> {
+    let (listed, list) = (&group.listing.coordinators, "efctl get coordinators -o wide".to_string());
+    let voters = listed.iter().filter(|it| it.role != LEARNER).count();
+    let is_fragile = voters > 1 && group.listing.tolerated_failures == 0;
+    let mut findings = Vec::new();
+    for lost in listed.iter().filter(|it| it.state == UNREACHABLE) {
+        let risk = if is_fragile && lost.role != LEARNER { " One more failure loses the majority." } else { "" };
+        let text = format!("Coordinator `{}` does not answer at {}.{risk}", lost.name, lost.address);
+        let remedy = "Start the coordinator again, or check the network. If its disk is lost, join a new one with the same --id.";
+        let commands = [list.clone(), format!("efctl delete coordinator {}", quoted(&lost.name))];
+        findings.push(FindingSubject::named("coordinator", &lost.name).finds(
+            Warning,
+            "coordinator_lost",
+            text,
+            remedy,
+            &commands,
+        ));
+    }
+    let mut add = |kind, text: String, remedy, commands: &[String]| {
+        findings.push(FindingSubject::COORDINATOR.finds(Warning, kind, text, remedy, commands));
+    };
+    if voters == 2 {
+        let text = "The cluster has two coordinators, so the failure of either stops it.".into();
+        add("two_coordinators", text, "Add a third coordinator.", &["efctl token create --role coordinator".into()]);
+    }
+    if let Some(other) = listed.iter().find(|it| it.version != listed[0].version) {
+        let (first, other) = ((&listed[0].name, &listed[0].version), (&other.name, &other.version));
+        let text = format!(
+            "An upgrade is half done: coordinator `{}` runs {}, and `{}` runs {}.",
+            first.0, first.1, other.0, other.1
+        );
+        add("versions", text, "Install the same version on all coordinators, and restart one at a time.", &[list]);
+    }
+    if let Some(reason) = group.copy_failure.as_ref().filter(|_| sees_all) {
+        let text = format!("The copy of the cluster's metadata in the state store is out of date: {reason}.");
+        let remedy = "Jobs are not affected, but --restore would miss recent changes. Check the store, and the credentials in the \
+             coordinator's environment.";
+        add("metadata_copy", text, remedy, &[]);
+    }
+    findings
+}
