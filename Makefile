@@ -22,7 +22,7 @@ SHARED := $(if $(wildcard ../shared/compat),--include-ignored --skip $(SOAK) --s
 # On Linux, RocksDB is compiled by deploy/rocksdb.sh in a third of the time that its crate needs.
 ROCKSDB := $(if $(filter Linux,$(shell uname)),ROCKSDB_LIB_DIR="$(TARGET)/rocksdb" ROCKSDB_STATIC=1)
 
-.PHONY: demo small build programs rocksdb runtime test test-binaries check package page lint deny bench chaos soak sim upgrade-test
+.PHONY: demo small build programs rocksdb runtime test test-binaries check package page lint deny bench chaos failover-test soak sim upgrade-test
 
 ## the demo job: simulated pumps, windows, a model, alerts; builds the small efctl unless a full one exists
 demo:
@@ -117,6 +117,10 @@ PROMISES = $(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test promises -- --no
 chaos: test-binaries
 	EDGEFLOW_CHAOS_FAULTS=200 $(PROMISES) whatever_fails_every_row_counts_once $(KAFKA_BUGS)
 
+## three coordinators, all real processes: the leader killed 50 times and cut off 10 times, and 2,000 histories under partitions
+failover-test: test-binaries
+	EDGEFLOW_LEADER_KILLS=50 EDGEFLOW_HISTORIES=2000 $(PROMISES) coordinators::
+
 ## three factories and a cloud for an hour, all real processes, with a fault every minute: memory, open files and disk stay flat
 SECONDS ?= 3600
 soak: test-binaries
@@ -132,9 +136,9 @@ upgrade-test: test-binaries
 		--config profile.release.package.ef-coordinator.opt-level=0 --package ef-client --bin efctl
 	EDGEFLOW_RELEASED="$(PREVIOUS)/target/release/efctl" $(PROMISES) $(UPGRADE)
 
-## simulated clusters and years of a fleet, with new seeds every time; EDGEFLOW_SEED or EDGEFLOW_YEAR repeats one
+## simulated clusters, raft groups and years of a fleet, with new seeds every time; EDGEFLOW_SEED or EDGEFLOW_YEAR repeats one
 SEEDS ?= 100000
 YEARS ?= 1000
 sim: rocksdb
-	EDGEFLOW_SIM_SEEDS=$(SEEDS) EDGEFLOW_SIM_YEARS=$(YEARS) EDGEFLOW_SIM_FROM=$$(date +%s)000 \
-	$(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test sim -- --nocapture every_seed fleet_that_is_left_alone
+	EDGEFLOW_SIM_SEEDS=$(SEEDS) EDGEFLOW_SIM_HISTORIES=$(SEEDS) EDGEFLOW_SIM_YEARS=$(YEARS) EDGEFLOW_SIM_FROM=$$(date +%s)000 \
+	$(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test sim -- --nocapture every_seed fleet_that_is_left_alone replicated_register

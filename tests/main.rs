@@ -15,6 +15,7 @@ mod cluster;
 mod cold_stores;
 mod command_line;
 mod compat;
+mod coordinators;
 mod devices;
 mod elasticsearch;
 mod event_time;

@@ -5,6 +5,7 @@ use ef_tests::EfctlRun;
 use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions};
 use ef_tests::fleet::jobs::{await_site, await_sites};
 use ef_tests::fleet::{ServeProcess, TestFleet};
+use ef_tests::group::{TestGroup, TestGroupOptions};
 use ef_tests::onnx;
 use ef_tests::process::ready_line;
 use ef_tests::scene::UiSceneRunner;
@@ -141,4 +142,15 @@ fn job_of_efctl_run_has_the_page_and_its_rows() {
         get(&format!("/api/v1/jobs/job/operators/{sink}/rows")).json()["rows"][0].as_str().map(String::from)
     });
     assert_eq!(first_row.as_deref(), Some(r#"{"n":7}"#));
+}
+
+#[test]
+fn page_of_a_follower_shows_the_coordinators_across_a_change_of_leader() {
+    let Some(scenes) = UiSceneRunner::find("the page") else { return };
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let mut group = TestGroup::start(work.path(), TestGroupOptions::loopback(3, false));
+    group.add_workers(1, 0);
+    let leader = group.await_voters(3);
+    let url = format!("http://{}/", group.members[(leader + 1) % 3].http);
+    scenes.play("coordinators", json!({ "url": url }), |_| group.kill(leader));
 }

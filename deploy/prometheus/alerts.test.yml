@@ -158,3 +158,29 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 125m
         exp_samples: [{labels: '{alertname="VersionsDiffer"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'edgeflow_coordinator_has_leader', values: 1x29 0 1x28 0x90}
+    promql_expr_test:
+      - *quiet
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 125m
+        exp_samples: [{labels: '{alertname="NoLeader"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'edgeflow_coordinator_tolerated_failures', values: 0x19 1x19 0x2 1x16 0x90}
+      - {series: 'edgeflow_coordinator_voters', values: 1x19 3x130}
+      - {series: 'edgeflow_coordinator_is_leader', values: 1x150}
+    promql_expr_test:
+      - *quiet
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 125m
+        exp_samples: [{labels: '{alertname="MajorityAtRisk"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'edgeflow_coordinator_metadata_copy_failing', values: 0x29 1x4 0x24 1x90}
+    promql_expr_test:
+      - *quiet
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 125m
+        exp_samples: [{labels: '{alertname="MetadataCopyFails"}', value: 1}]

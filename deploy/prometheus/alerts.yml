@@ -294,3 +294,45 @@ groups:
             Run `efctl why` and `efctl get workers -o wide`.
           mend: >-
             Install the same version on each of them: `efctl drain WORKER`, restart it, then `efctl uncordon WORKER`.
+
+      - alert: NoLeader
+        expr: edgeflow_coordinator_has_leader == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The coordinator at {{ $labels.instance }} has no leader"
+          description: >-
+            It cannot reach a majority of the coordinators. If no coordinator can, jobs keep running, but complete no
+            checkpoints and so commit no exactly-once results.
+          look: >-
+            Run `efctl get coordinators` against each coordinator; it needs no leader.
+          mend: >-
+            Restart the other coordinators, or fix the network. If the majority is lost for good, run `ef-coordinator recover`
+            on a surviving data directory.
+
+      - alert: MajorityAtRisk
+        expr: edgeflow_coordinator_tolerated_failures == 0 and edgeflow_coordinator_voters > 1 and edgeflow_coordinator_is_leader == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "One more failed coordinator loses the majority"
+          description: >-
+            A coordinator is down, or the cluster has only two. Jobs are not affected yet.
+          look: >-
+            `efctl why` and `efctl get coordinators` name the coordinator, as does the Workers view in the web UI.
+          mend: >-
+            Restart the coordinator. If its disk is lost, join a new one with the same --id and a token from `efctl token
+            create --role coordinator`.
+
+      - alert: MetadataCopyFails
+        expr: edgeflow_coordinator_metadata_copy_failing == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster's metadata cannot be copied to the state store"
+          description: >-
+            Jobs are not affected, but a restore after the loss of all coordinators would miss recent changes.
+          look: >-
+            `efctl why` shows the store's error.
+          mend: >-
+            Let the coordinators write below `cluster/` in the state store, with credentials from their environment.

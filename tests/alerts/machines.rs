@@ -6,6 +6,7 @@ use ef_tests::cluster::{ClusterProcessId, TestCluster, TestClusterOptions};
 use ef_tests::disk::TmpfsDisk;
 use ef_tests::fleet::jobs::await_sites;
 use ef_tests::fleet::{ServeProcess, TestFleet};
+use ef_tests::group::{TestGroup, TestGroupOptions};
 use ef_tests::missing::missing;
 use ef_tests::process::TestHost;
 use ef_tests::seed::seed;
@@ -112,4 +113,30 @@ fn full_disk_fires_alerts_until_space_is_freed() {
     apply_fix(&place.ctl, &says(&place.ctl, "pumps", &["disk", "Free up space"]), "savepoint list", "");
     disk.free();
     ["pumps", ""].iter().for_each(|name| await_fixed(&place.ctl, name, &[]));
+}
+
+#[test]
+fn coordinator_faults_fire_alerts_and_fixes_resolve_them() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let mut group = TestGroup::start(work.path(), TestGroupOptions::loopback(3, false));
+    let targets: Vec<&String> = group.members.iter().map(|member| &member.http).collect();
+    let scrapes = json!([{ "job_name": "edgeflow", "static_configs": [{ "targets": targets }] }]);
+    let Some(watch) = AlertWatcher::start(scrapes) else { return };
+
+    let (copies, moved) = (work.path().join("state/cluster"), work.path().join("moved"));
+    std::fs::rename(&copies, &moved).expect("it is ours");
+    std::fs::write(&copies, "").expect("writable");
+    group.token(0, &["viewer", "--name", "anna"]);
+    group.kill(2);
+    watch.fires("MajorityAtRisk", "");
+    says(&group.ctl, "c3", &["One more failure loses the majority"]);
+    watch.fires("MetadataCopyFails", "");
+    says(&group.ctl, "", &["copy of the cluster's metadata"]);
+    group.kill(1);
+    watch.fires("NoLeader", "");
+
+    std::fs::remove_file(&copies).and_then(|()| std::fs::rename(&moved, &copies)).expect("it is ours");
+    (1..3).for_each(|member| group.restart(member));
+    await_fixed(&group.ctl, "c3", &["does not answer"]);
+    await_fixed(&group.ctl, "", &["copy of the cluster's metadata"]);
 }

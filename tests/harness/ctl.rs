@@ -4,8 +4,8 @@ use crate::process::TestHost;
 use crate::wait::{self, PATIENCE};
 use crate::{EfctlRun, FinishedRun, RunningEfctl};
 use serde_json::Value;
-use std::cell::Cell;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Timeout of an `efctl` query, after which the coordinator counts as unreachable.
@@ -15,6 +15,7 @@ const QUERY_LIMIT: Duration = Duration::from_secs(10);
 const ENDED: [&str; 3] = ["FINISHED", "CANCELLED", "FAILED"];
 
 /// Runs `efctl` commands in one working directory against one coordinator, whichever binary hosts it.
+#[derive(Clone)]
 pub struct EfctlClient {
     pub(crate) directory: PathBuf,
     url: String,
@@ -23,8 +24,6 @@ pub struct EfctlClient {
     host: TestHost,
     /// Environment variables of each `efctl` call.
     pub(crate) environment: Vec<(String, String)>,
-    /// Number of `efctl` calls so far, used to give each call its own output files.
-    calls: Cell<u64>,
 }
 
 impl EfctlClient {
@@ -33,7 +32,7 @@ impl EfctlClient {
         std::fs::create_dir_all(directory.join("calls")).expect("the test's own directory is writable");
         let url = format!("http://{address}");
         let (directory, coordinator) = (directory.to_path_buf(), url.clone());
-        EfctlClient { directory, url, coordinator, host, environment: Vec::new(), calls: Cell::new(0) }
+        EfctlClient { directory, url, coordinator, host, environment: Vec::new() }
     }
 
     /// Connects as the owner of a coordinator's data directory, through the Unix socket in that directory.
@@ -54,8 +53,9 @@ impl EfctlClient {
     }
 
     fn call(&self, args: &[&str]) -> EfctlRun {
-        let number = self.calls.get();
-        self.calls.set(number + 1);
+        // Each call has its own output files, even if several clients share a directory.
+        static CALLS: AtomicU64 = AtomicU64::new(0);
+        let number = CALLS.fetch_add(1, Ordering::Relaxed);
         let file = |kind: &str| self.directory.join(format!("calls/{number:06}.{kind}"));
         let run = EfctlRun::on(&self.host, &self.directory, args)
             .env("EFCTL_COORDINATOR", &self.coordinator)

@@ -45,7 +45,11 @@ impl TestGroupOptions {
 
     /// The coordinators on hosts 0 to 2, and everything else on host 3.
     pub fn in_namespaces(net: &NamespaceNetwork) -> TestGroupOptions {
-        TestGroupOptions { hosts: (0..3).map(|host| net.host(host)).collect(), others: net.host(3), ..TestGroupOptions::loopback(3, true) }
+        TestGroupOptions {
+            hosts: (0..3).map(|host| net.host(host)).collect(),
+            others: net.host(3),
+            ..TestGroupOptions::loopback(3, true)
+        }
     }
 }
 
@@ -64,6 +68,15 @@ impl TestGroup {
     /// Starts the coordinators, and waits until all vote.
     #[track_caller]
     pub fn start(directory: &Path, options: TestGroupOptions) -> TestGroup {
+        let mut group = TestGroup::start_first(directory, options);
+        let flags = group.join_flags(0);
+        group.join_others(&flags);
+        group
+    }
+
+    /// Starts only the first coordinator.
+    #[track_caller]
+    pub fn start_first(directory: &Path, options: TestGroupOptions) -> TestGroup {
         let permit = ClusterPermit::take();
         std::fs::create_dir_all(directory.join("logs")).expect("the test's own directory is writable");
         let member = |(number, host): (usize, &TestHost)| {
@@ -74,7 +87,8 @@ impl TestGroup {
         };
         let members: Vec<TestCoordinator> = (1..).zip(&options.hosts).map(member).collect();
         let ctl = EfctlClient::new(directory, options.others.clone(), &members[0].grpc.to_string());
-        let mut group = TestGroup { ctl, members, workers: Vec::new(), directory: directory.into(), options, _permit: permit };
+        let mut group =
+            TestGroup { ctl, members, workers: Vec::new(), directory: directory.into(), options, _permit: permit };
         group.members[0].flags = group.options.first_flags.clone();
         group.restart(0);
         if group.options.tls {
@@ -83,18 +97,24 @@ impl TestGroup {
             group.ctl.coordinator = group.url(0);
             group.ctl.environment = vec![("EFCTL_TOKEN".into(), token), ("XDG_CONFIG_HOME".into(), config)];
         }
-        let flags = group.join_flags(0);
-        for number in 1..group.members.len() {
-            group.members[number].flags.clone_from(&flags);
-            group.restart(number);
-        }
-        group.await_voters(group.members.len());
-        match group.options.tls {
-            // Any call teaches `efctl` the other addresses.
-            true => drop(group.ctl.efctl(&["get", "jobs"]).success()),
-            false => group.ctl.coordinator = (0..group.members.len()).map(|at| group.url(at)).collect::<Vec<_>>().join(","),
-        }
         group
+    }
+
+    /// Starts all coordinators but the first with these flags, and waits until they vote.
+    #[track_caller]
+    pub fn join_others(&mut self, flags: &[String]) {
+        for number in 1..self.members.len() {
+            self.members[number].flags = flags.into();
+            self.restart(number);
+        }
+        self.await_voters(self.members.len());
+        match self.options.tls {
+            // Any call gives `efctl` the other addresses.
+            true => drop(self.ctl.efctl(&["get", "jobs"]).success()),
+            false => {
+                self.ctl.coordinator = (0..self.members.len()).map(|at| self.url(at)).collect::<Vec<_>>().join(",")
+            }
+        }
     }
 
     pub fn url(&self, member: usize) -> String {
@@ -108,7 +128,13 @@ impl TestGroup {
     /// Creates a token through a coordinator. `args` begin with the role.
     #[track_caller]
     pub fn token(&self, member: usize, args: &[&str]) -> String {
-        self.members[member].owner.efctl(&[&["token", "create", "--role"], args].concat()).success().stdout.trim().into()
+        self.members[member]
+            .owner
+            .efctl(&[&["token", "create", "--role"], args].concat())
+            .success()
+            .stdout
+            .trim()
+            .into()
     }
 
     /// The flags with which up to two coordinators join through `peer`.
@@ -125,7 +151,10 @@ impl TestGroup {
         for (flag, default) in [("--data-dir", name.as_str()), ("--state", "state")] {
             command.args(if flags.iter().any(|given| given == flag) { vec![] } else { vec![flag, default] });
         }
-        command.args((self.options.tls && host.ip.is_loopback()).then_some("--tls")).args(&self.options.flags).args(flags);
+        command
+            .args((self.options.tls && host.ip.is_loopback()).then_some("--tls"))
+            .args(&self.options.flags)
+            .args(flags);
         command
     }
 
@@ -195,7 +224,9 @@ impl TestGroup {
     /// Waits until a running coordinator other than `not` lists itself as the leader.
     #[track_caller]
     pub fn await_leader(&self, not: usize) -> usize {
-        let leads = |at: &usize| self.listed(*at).iter().any(|it| it["role"] == "LEADER" && it["name"] == self.members[*at].name);
+        let leads = |at: &usize| {
+            self.listed(*at).iter().any(|it| it["role"] == "LEADER" && it["name"] == self.members[*at].name)
+        };
         let candidates = || (0..self.members.len()).filter(|at| *at != not && self.members[*at].process.is_some());
         wait::found(PATIENCE, || candidates().find(leads)).expect("a leader")
     }
@@ -217,7 +248,10 @@ impl TestGroup {
     #[track_caller]
     pub fn start_worker(&self, name: &str, flags: &[&str]) -> TestProcess {
         let mut command = self.options.others.command(&binary("ef-worker"));
-        command.current_dir(&self.directory).args(["--id", name, "--data-dir", name, "--slots", "4", "--memory", "256MiB"]).args(flags);
+        command
+            .current_dir(&self.directory)
+            .args(["--id", name, "--data-dir", name, "--slots", "4", "--memory", "256MiB"])
+            .args(flags);
         let mut process = self.spawn(name, command);
         process.ready(PATIENCE).unwrap_or_else(|e| panic!("{e:#}"));
         process

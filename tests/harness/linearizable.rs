@@ -21,12 +21,16 @@ pub struct RegisterOperation {
 
 /// Returns the first anomaly in a history.
 pub fn check(history: &[RegisterOperation]) -> Result<(), String> {
-    let writes = history.iter().filter(|it| it.is_write).map(|write| (write.value, (write.called, write.returned, write.called)));
+    let writes = history
+        .iter()
+        .filter(|it| it.is_write)
+        .map(|write| (write.value, (write.called, write.returned, write.called)));
     // For each value: the call of its write, the first return, and the last call.
     let mut zones: BTreeMap<u64, (u64, u64, u64)> = writes.chain([(0, (0, 0, 0))]).collect();
     for read in history.iter().filter(|it| !it.is_write) {
         let zone = zones.get_mut(&read.value).filter(|(written, ..)| *written < read.returned);
-        let (_, first_return, last_call) = zone.ok_or_else(|| format!("not linearizable: nothing has written what {read:?} finds"))?;
+        let (_, first_return, last_call) =
+            zone.ok_or_else(|| format!("not linearizable: nothing has written what {read:?} finds"))?;
         (*first_return, *last_call) = (read.returned.min(*first_return), read.called.max(*last_call));
     }
     for (held, (_, from, to)) in zones.iter().filter(|(_, (_, first_return, last_call))| first_return < last_call) {
@@ -34,7 +38,9 @@ pub fn check(history: &[RegisterOperation]) -> Result<(), String> {
             *value != held && first_return < to && from < last_call
         };
         if let Some((other, _)) = zones.iter().find(intrudes) {
-            return Err(format!("not linearizable: the register holds {held} from {from} to {to}, but also {other} in between"));
+            return Err(format!(
+                "not linearizable: the register holds {held} from {from} to {to}, but also {other} in between"
+            ));
         }
     }
     Ok(())
@@ -52,7 +58,8 @@ mod tests {
         left.is_empty()
             || (0..left.len()).any(|at| {
                 let (next, rest) = (left[at], [&left[..at], &left[at + 1..]].concat());
-                let is_possible = rest.iter().all(|other| other.returned > next.called) && (next.is_write || next.value == value);
+                let is_possible =
+                    rest.iter().all(|other| other.returned > next.called) && (next.is_write || next.value == value);
                 is_possible && has_order(&rest, next.value)
             })
     }

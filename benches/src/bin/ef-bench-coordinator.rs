@@ -24,11 +24,12 @@ use ef_proto::wire::generated::control::sites_client::SitesClient;
 use ef_proto::wire::generated::control::{
     ListJobsRequest, SiteHello, SiteReport, SiteState, SubmitRequest, site_report,
 };
+use ef_tests::group::{TestGroup, TestGroupOptions};
+use ef_tests::process::TestProcess;
 use ef_tests::scene::UiSceneRunner;
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Write};
+use std::io::Write;
 use std::net::{Shutdown, TcpStream};
-use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -40,6 +41,12 @@ struct Args {
     workers: u32,
     #[arg(long, default_value_t = 500)]
     jobs: u32,
+    /// The workers and the measurements use the leader
+    #[arg(long, default_value_t = 1)]
+    coordinators: usize,
+    /// The jobs' checkpoint interval
+    #[arg(long, default_value_t = 10)]
+    checkpoint_seconds: u32,
     /// Seconds to measure once all jobs are running
     #[arg(long, default_value_t = 30)]
     seconds: u64,
@@ -64,17 +71,6 @@ struct Args {
     browser: bool,
 }
 
-/// The coordinator process. Killed on drop.
-struct Coordinator(Child);
-
-impl Drop for Coordinator {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 fn main() -> Result<()> {
     let args = Args::parse();
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(bench(args))
@@ -82,58 +78,54 @@ fn main() -> Result<()> {
 
 async fn bench(args: Args) -> Result<()> {
     let scratch = tempfile::tempdir()?;
-    let program = std::env::current_exe()?.with_file_name("ef-coordinator");
-    let child = std::process::Command::new(&program)
-        .args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--data-dir"])
-        .arg(scratch.path().join("coordinator"))
-        .arg("--state")
-        .arg(scratch.path().join("state"))
-        .env("RUST_LOG", "warn")
-        .stdout(Stdio::piped())
-        .spawn()
-        .with_context(|| format!("cannot start {}; build it with `make build`", program.display()))?;
-    let mut coordinator = Coordinator(child);
-    let mut ready = String::new();
-    BufReader::new(coordinator.0.stdout.take().context("piped")?).read_line(&mut ready)?;
-    let address = ready.split_whitespace().find_map(|word| word.strip_prefix("grpc=")).context("no ready line")?;
-    let http = ready.split_whitespace().find_map(|word| word.strip_prefix("http=")).context("no ready line")?;
-    let url = format!("http://{address}");
+    let group = TestGroup::start(scratch.path(), TestGroupOptions::loopback(args.coordinators, false));
+    let leader = group.await_voters(args.coordinators);
+    let (url, http) = (group.url(leader), &group.members[leader].http);
     let mut streams = Vec::new();
     for number in 0..args.workers {
         streams.push(tokio::spawn(worker(url.clone(), number, args.slots)));
     }
     streams.extend((0..args.sites).map(|number| tokio::spawn(site(url.clone(), number))));
     let client = Client::connect(&url, false)?;
-    let sql = "CREATE TABLE s (k INT, v BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '10');
-        CREATE TABLE o (k INT, n BIGINT) WITH ('connector' = 'blackhole');
-        INSERT INTO o SELECT k, COUNT(*) FROM s GROUP BY k;";
+    let sql = format!(
+        "SET 'execution.checkpointing.interval' = '{} s';
+         CREATE TABLE s (k INT, v BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '10');
+         CREATE TABLE o (k INT, n BIGINT) WITH ('connector' = 'blackhole');
+         INSERT INTO o SELECT k, COUNT(*) FROM s GROUP BY k;",
+        args.checkpoint_seconds
+    );
     for number in 0..args.jobs {
         let (name, parallelism) = (format!("job-{number}"), Some(args.parallelism));
-        let request = SubmitRequest { sql: sql.into(), name, parallelism, ..SubmitRequest::default() };
+        let request = SubmitRequest { sql: sql.clone(), name, parallelism, ..SubmitRequest::default() };
         client.submit(request).await?;
     }
     if let parallelism @ Some(_) = args.wide {
         let sql = format!("SET 'pipeline.max-parallelism' = '1024'; {sql}");
         client.submit(SubmitRequest { sql, name: "wide".into(), parallelism, ..SubmitRequest::default() }).await?;
     }
-    let pid = coordinator.0.id();
+    let pids: Vec<u32> = group.members.iter().flat_map(|member| &member.process).map(TestProcess::pid).collect();
+    let pid = pids[leader];
     await_running(&client, args.jobs + u32::from(args.wide.is_some())).await?;
-    let core_percent = async || {
+    let core_percent = async |pid| {
         let (before, began) = (cpu_seconds(pid)?, now());
         tokio::time::sleep(Duration::from_secs(args.seconds)).await;
         anyhow::Ok(((cpu_seconds(pid)? - before) / began.elapsed().as_secs_f64() * 1000.0).round() / 10.0)
     };
     let (mut alone, mut watched) = (Vec::new(), Vec::new());
     for _ in 0..args.rounds {
-        alone.push(core_percent().await?);
+        alone.push(core_percent(pid).await?);
         if args.viewers > 0 {
             let _tabs = viewers(http, args.viewers)?;
-            watched.push(core_percent().await?);
+            watched.push(core_percent(pid).await?);
         }
     }
     let mean =
         |all: &[f64]| (!all.is_empty()).then(|| (all.iter().sum::<f64>() * 10.0 / all.len() as f64).round() / 10.0);
     let (alone, watched) = (mean(&alone), mean(&watched));
+    let follower = match args.coordinators {
+        1 => None,
+        count => Some(core_percent(pids[(leader + 1) % count]).await?),
+    };
     if args.browser {
         let scenes = UiSceneRunner::find("the page").context("no browser")?;
         scenes.play("scale", serde_json::json!({ "url": format!("http://{http}/") }), |_| {});
@@ -147,7 +139,8 @@ async fn bench(args: Args) -> Result<()> {
     let line = serde_json::json!({
         "bench": "coordinator", "workers": args.workers, "jobs": args.jobs, "jobs_running": running,
         "tasks": args.jobs * args.parallelism * 2, "checkpoints_in_all": epochs,
-        "core_percent": alone, "core_percent_with_viewers": watched, "peak_rss_mb": peak_rss_mb(pid)?,
+        "core_percent": alone, "follower_core_percent": follower,
+        "core_percent_with_viewers": watched, "peak_rss_mb": peak_rss_mb(pid)?,
     });
     println!("{line}");
     Ok(())

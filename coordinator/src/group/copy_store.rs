@@ -70,7 +70,9 @@ pub struct MetadataStore(StoreRoot);
 fn open(state: &str, options: &StoreOptions) -> Result<StoreRoot, Error> {
     match StoreLocation::parse(state)? {
         // Opening would create the directory, and hide that a shared one is not mounted.
-        StoreLocation::Directory(path) if !path.is_dir() => Err(Error::new(ErrorCode::Unavailable, format!("`{state}` does not exist"))),
+        StoreLocation::Directory(path) if !path.is_dir() => {
+            Err(Error::new(ErrorCode::Unavailable, format!("`{state}` does not exist")))
+        }
         location => StoreRoot::open(&location, options, RetryBudget::Brief),
     }
 }

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { bottleneck } from "./bottleneck";
+import { coordinators } from "./coordinators";
 import { editor } from "./editor";
 import { fleet } from "./fleet";
 import { flink } from "./flink";
@@ -11,7 +12,7 @@ import { Stage } from "./stage";
 import { tabs } from "./tabs";
 import { tiers } from "./tiers";
 
-const SCENES = { bottleneck, editor, fleet, flink, login, scale, tabs, tiers };
+const SCENES = { bottleneck, coordinators, editor, fleet, flink, login, scale, tabs, tiers };
 
 const { scene, chromium, given } = JSON.parse(process.argv[2] ?? "");
 const stage = await Stage.open(chromium, given);

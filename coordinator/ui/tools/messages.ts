@@ -5,7 +5,9 @@ import protobuf from "protobufjs";
 
 export type Schema = Record<string, unknown>;
 
-const FILES = ["control", "insight", "models", "access"].map((name) => `../../proto/proto/${name}.proto`);
+const FILES = ["control", "coordinators", "insight", "models", "access"].map(
+  (name) => `../../proto/proto/${name}.proto`,
+);
 
 /** The messages with these names, and all that they contain. */
 export function messages(names: string[]): protobuf.Type[] {

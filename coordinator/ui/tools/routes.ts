@@ -48,6 +48,7 @@ export const ROUTES: Route[] = [
   get("/workers/{worker}", "WorkerDescription", "One worker with its tasks"),
   post("/workers/{worker}/cordon", "CordonWorkerRequest", "Worker", "Cordon or uncordon a worker", ALL),
   post("/workers/{worker}/drain", undefined, "DrainWorkerResponse", "Move a worker's tasks to others", ALL),
+  get("/coordinators", "ListCoordinatorsResponse", "The coordinators as this one sees them; needs no leader"),
   get("/fleet", "Fleet", "A summary of each site, including nested sites"),
   get("/sites", "ListSitesResponse", "The sites of this coordinator with their jobs"),
   get("/sites/{site}", "Site", "One site; a slash in its name is written %2F"),

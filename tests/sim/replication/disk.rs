@@ -35,8 +35,10 @@ pub struct SimRaftDisk {
 
 impl SimRaftDisk {
     pub fn with_voters(voters: Vec<u64>) -> SimRaftDisk {
-        let metadata = SnapshotMetadata { conf_state: Some(ConfState { voters, ..ConfState::default() }), index: 0, term: 0 };
-        let contents = Contents { snapshot: Snapshot { data: Vec::new(), metadata: Some(metadata) }, ..Contents::default() };
+        let metadata =
+            SnapshotMetadata { conf_state: Some(ConfState { voters, ..ConfState::default() }), index: 0, term: 0 };
+        let contents =
+            Contents { snapshot: Snapshot { data: Vec::new(), metadata: Some(metadata) }, ..Contents::default() };
         SimRaftDisk { written: contents.clone(), synced: contents, ..SimRaftDisk::default() }
     }
 
@@ -117,10 +119,19 @@ impl RaftLogStorage for SimRaftLog {
 impl Storage for SimRaftLog {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let log = &self.disk.borrow().written;
-        Ok(RaftState { hard_state: log.hard_state.clone(), conf_state: log.snapshot.get_metadata().get_conf_state().clone() })
+        Ok(RaftState {
+            hard_state: log.hard_state.clone(),
+            conf_state: log.snapshot.get_metadata().get_conf_state().clone(),
+        })
     }
 
-    fn entries(&self, low: u64, high: u64, _: impl Into<Option<u64>>, _: GetEntriesContext) -> raft::Result<Vec<Entry>> {
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        _: impl Into<Option<u64>>,
+        _: GetEntriesContext,
+    ) -> raft::Result<Vec<Entry>> {
         let skipped = low.checked_sub(self.first_index()?).ok_or(StorageError::Compacted)?;
         Ok(self.disk.borrow().written.entries[skipped as usize..][..(high - low) as usize].to_vec())
     }

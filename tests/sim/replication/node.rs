@@ -65,7 +65,11 @@ impl SimRaftProcess {
     }
 
     /// Handles the log's outputs. `applied` holds the value at each log index, as the first node to apply it has found.
-    pub fn consume(&mut self, applied: &mut BTreeMap<u64, u64>, done: &mut Vec<Completion>) -> Result<Vec<RaftEvent>, String> {
+    pub fn consume(
+        &mut self,
+        applied: &mut BTreeMap<u64, u64>,
+        done: &mut Vec<Completion>,
+    ) -> Result<Vec<RaftEvent>, String> {
         let number = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().expect("eight bytes"));
         let mut events = Vec::new();
         while let Some(output) = self.outputs.pop_front() {
@@ -74,7 +78,9 @@ impl SimRaftProcess {
                 LogOutput::Leader { term } => (self.term, self.decided) = (Some(term), self.value),
                 LogOutput::Follower { .. } => (self.term, self.reads, self.writes) = Default::default(),
                 LogOutput::Restored { data, .. } => self.value = number(&data),
-                LogOutput::Confirmed { round } => done.extend(self.reads.remove(&round).map(|operation| (operation, self.value))),
+                LogOutput::Confirmed { round } => {
+                    done.extend(self.reads.remove(&round).map(|operation| (operation, self.value)))
+                }
                 LogOutput::SnapshotWanted { index } => compacts = Some(index),
                 LogOutput::Applied { index, data, .. } => {
                     let (before, value) = (number(&data[..8]), number(&data[8..]));

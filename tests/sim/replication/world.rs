@@ -80,8 +80,20 @@ impl ReplicationWorld {
         let (machines, loss) = ((1..=3).map(machine).collect(), [0.0, 0.02, 0.15][random.random_range(0..3)]);
         let wanted = LogMembers { voters: [1].into(), learners: [2, 3].into() };
         let mut world = ReplicationWorld {
-            random, bug, now: 0, sequence: 0, agenda, machines, cut_until, loss, wanted, replaces, applied, history,
-            has_recovered: false, stats,
+            random,
+            bug,
+            now: 0,
+            sequence: 0,
+            agenda,
+            machines,
+            cut_until,
+            loss,
+            wanted,
+            replaces,
+            applied,
+            history,
+            has_recovered: false,
+            stats,
         };
         for at in 0..MACHINES {
             world.after(0..1, Happening::Start(at));
@@ -164,7 +176,11 @@ impl ReplicationWorld {
         let Some(term) = process.term.filter(|_| process.core.proposal_capacity() > 0) else { return Ok(()) };
         let number = self.history.len();
         self.history.push(RegisterOperation { is_write, value: called, called, returned: NEVER });
-        match if is_write { Ok(process.write(number, called, term, self.bug)) } else { process.read(number, term, self.bug) } {
+        match if is_write {
+            Ok(process.write(number, called, term, self.bug))
+        } else {
+            process.read(number, term, self.bug)
+        } {
             Ok(event) => self.step(at, vec![event])?,
             Err(done) => self.complete(at, done),
         }
@@ -213,7 +229,8 @@ impl ReplicationWorld {
 
     fn send(&mut self, from: usize, RaftPacket { to, bytes, is_snapshot }: RaftPacket) {
         let receiver = self.machines.iter().position(|machine| machine.id == to && machine.process.is_some());
-        let arrived = receiver.is_some_and(|at| self.cut_until[from][at] <= self.now) && !self.random.random_bool(self.loss);
+        let arrived =
+            receiver.is_some_and(|at| self.cut_until[from][at] <= self.now) && !self.random.random_bool(self.loss);
         let copies = u32::from(arrived) * (1 + u32::from(self.random.random_bool(self.loss)));
         for _ in 0..copies {
             let delay_ms = if self.random.random_bool(self.loss) { 10..2_000 } else { 1..10 };
@@ -247,7 +264,9 @@ impl ReplicationWorld {
             2 => (0..MACHINES).for_each(|at| self.crash(at, true)),
             3 => self.machines[at].disk.borrow_mut().tears = true,
             4 => self.machines[at].busy_until = until,
-            5 | 6 => (0..MACHINES).for_each(|other| (self.cut_until[at][other], self.cut_until[other][at]) = (until, until)),
+            5 | 6 => {
+                (0..MACHINES).for_each(|other| (self.cut_until[at][other], self.cut_until[other][at]) = (until, until))
+            }
             7 => self.cut_until[at][self.random.random_range(0..MACHINES)] = until,
             8 | 9 => {
                 self.machines[at].process.iter_mut().for_each(|process| process.lags_until = until);
@@ -263,7 +282,8 @@ impl ReplicationWorld {
     /// Empties a disk, but only while all three machines vote: otherwise the majority would be lost for good.
     fn replace_disk(&mut self, at: usize) {
         let ids: Vec<u64> = self.machines.iter().map(|machine| machine.id).collect();
-        let is_settled = |process: &SimRaftProcess| process.core.status().members.voters == ids.iter().copied().collect();
+        let is_settled =
+            |process: &SimRaftProcess| process.core.status().members.voters == ids.iter().copied().collect();
         if !self.machines.iter().all(|machine| machine.process.as_ref().is_some_and(is_settled)) {
             return;
         }

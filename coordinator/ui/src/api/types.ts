@@ -76,6 +76,17 @@ export interface Contents {
   at_least: boolean;
 }
 
+export interface Coordinator {
+  name: string;
+  role: string;
+  state: string;
+  behind: number;
+  version: string;
+  seen_at_ms: number;
+  address: string;
+  feature_level: number;
+}
+
 export interface CordonWorkerRequest {
   worker: string;
   cordoned: boolean;
@@ -281,6 +292,13 @@ export interface JobRow {
 
 export interface ListCheckpointsResponse {
   checkpoints: Checkpoint[];
+}
+
+export interface ListCoordinatorsResponse {
+  coordinators: Coordinator[];
+  leader: string;
+  tolerated_failures: number;
+  answered_by: string;
 }
 
 export interface ListJobsResponse {

@@ -9,6 +9,7 @@ import { Action } from "../parts/action";
 import { Badge, Card, Facts, Meter, Title, Waiting } from "../parts/bits";
 import { type Column, numbers, Table } from "../parts/table";
 import { href } from "../route";
+import { Coordinators } from "./coordinators";
 
 const state = (worker: Described): string => (worker.cordoned && worker.state === "READY" ? "CORDONED" : worker.state);
 const taken = (worker: Described): number => worker.slots - worker.slots_free;
@@ -64,6 +65,7 @@ export function Workers(): JSX.Element {
       ) : (
         <Waiting topic={topic} />
       )}
+      <Coordinators />
     </>
   );
 }

@@ -1,0 +1,220 @@
+//! Jobs and requests while the leader is killed, cut off, frozen or upgraded.
+
+use super::{CheckedJob, isolate, network, scale};
+use ef_tests::ctl::EfctlClient;
+use ef_tests::group::{TestGroup, TestGroupOptions};
+use ef_tests::rows::{assert_same, csv, directory, ndjson};
+use ef_tests::seed::seed;
+use ef_tests::wait::{self, PATIENCE};
+use ef_tests::web::{ask, page};
+use ef_tests::{FinishedRun, onnx, shared};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const ONE_ROW: &str = "CREATE TABLE nowhere (n INT) WITH ('connector' = 'blackhole'); INSERT INTO nowhere VALUES (1);";
+
+/// Checks that a submit has created one job, or has reported that its outcome is unknown. Returns whether it succeeded.
+#[track_caller]
+fn took_effect_once(ctl: &EfctlClient, name: &str, submit: &FinishedRun) -> bool {
+    let jobs = wait::found(PATIENCE, || ctl.jobs()).expect("an answer");
+    let created = jobs.iter().filter(|job| job["name"] == name).count();
+    let is_unknown = submit.stderr.contains("may or may not have been carried out");
+    assert!(
+        (submit.code, created) == (Some(0), 1) || (is_unknown && created <= 1),
+        "{created} jobs: {}",
+        submit.stderr
+    );
+    submit.code == Some(0)
+}
+
+#[test]
+#[ignore = "needs ../shared"]
+fn hot_items_are_exact_and_never_restart_while_leaders_are_killed_and_cut_off() {
+    let Some(net) = network() else { return };
+    let (kills, seed) = (scale("EDGEFLOW_LEADER_KILLS", 3), seed());
+    let (faults, mut random) = (kills + kills.div_ceil(5), SmallRng::seed_from_u64(seed));
+    let (nexmark, work) = (shared::folder().join("nexmark"), tempfile::tempdir().expect("a temporary directory"));
+    let mut group = TestGroup::start(work.path(), TestGroupOptions::in_namespaces(&net));
+    group.add_workers(3, 0);
+    let events = shared::text(&nexmark.join("events_100k.ndjson.gz"));
+    let events: Vec<&str> = events.lines().collect();
+    let monitored = "'path' = 'events', 'source.monitor-interval' = '100 ms', 'scan.parallelism' = '1'";
+    let ddl = shared::text(&nexmark.join("queries/ddl.sql")).replace("'path' = 'events.ndjson'", monitored);
+    let query = shared::text(&nexmark.join("queries/q5.sql"));
+    std::fs::create_dir(work.path().join("events")).expect("writable");
+    let sql = format!("SET 'execution.checkpointing.interval' = '500 ms';\n{ddl}\n{query}");
+    let job = group.ctl.submit("q5", &sql, &["-p", "6"]);
+    group.ctl.wait_checkpoint(&job, 0);
+
+    let (mut elections, mut acknowledged) = (Vec::new(), 0);
+    for (fault, part) in events.chunks(events.len().div_ceil(faults)).enumerate() {
+        std::fs::write(work.path().join("part"), part.join("\n") + "\n").expect("writable");
+        std::fs::rename(work.path().join("part"), work.path().join(format!("events/{fault:03}"))).expect("writable");
+        let (leader, name) = (group.await_voters(3), format!("during-{fault}"));
+        let submit = group.ctl.efctl_started(&["submit", &group.ctl.write_sql(&name, ONE_ROW)]);
+        wait::lasting(Duration::from_millis(random.random_range(0..60)));
+        let is_cut = fault % 6 == 1;
+        if is_cut {
+            isolate(&net, leader)
+        } else {
+            group.kill(leader)
+        }
+        let since = Instant::now();
+        let successor = &group.members[group.await_leader(leader)].owner;
+        elections.push(since.elapsed());
+        let epoch = successor.wait_checkpoint(&job, 0)["last_checkpoint"].as_u64().expect("an epoch");
+        let row = successor.wait_checkpoint(&job, epoch);
+        assert_eq!(
+            row["restarts"],
+            0,
+            "EDGEFLOW_SEED={seed}, fault {fault}: {}",
+            successor.efctl(&["events", &job]).stdout
+        );
+        acknowledged += usize::from(took_effect_once(successor, &name, &submit.wait().expect("efctl ends")));
+        if is_cut { net.heal_all() } else { group.restart(leader) }
+    }
+    let read = |job: &Value| job["operators"].as_array().into_iter().flatten().any(|it| it["rows_out"] == events.len());
+    assert!(wait::until(PATIENCE, || group.ctl.try_json(&["describe", "job", &job]).is_some_and(|job| read(&job))));
+    group.ctl.drain(&job);
+    let (columns, expected) = csv(&shared::text(&shared::either(&nexmark, "expected/q5.csv")));
+    assert_same("q5", ndjson(&directory(&work.path().join("out/q5")), &columns), expected, 0.0);
+    assert_eq!(group.ctl.job(&job).expect("it is listed")["restarts"], 0);
+    elections.sort();
+    let (median, longest) = (elections[elections.len() / 2], elections[elections.len() - 1]);
+    shared::say(&format!(
+        "{faults} leaders lost: elections {median:?}, at most {longest:?}; {acknowledged} submits succeeded"
+    ));
+}
+
+const SCORING: &str = "
+    SET 'execution.checkpointing.interval' = '200 ms';
+    CREATE TABLE parts (x DOUBLE) WITH ('connector' = 'datagen', 'rows-per-second' = '1000', 'fields.x.min' = '0', 'fields.x.max' = '9');
+    CREATE MODEL m INPUT (x DOUBLE) OUTPUT (alerted BOOLEAN) WITH ('provider' = 'registry');
+    CREATE TABLE alerts (x DOUBLE) WITH ('connector' = 'blackhole');
+    INSERT INTO alerts SELECT x FROM ML_PREDICT(TABLE parts, MODEL m, DESCRIPTOR(x)) WHERE alerted;";
+
+/// Takes a savepoint, and returns its id and path.
+fn savepoint(ctl: &EfctlClient, job: &str) -> [String; 2] {
+    ctl.efctl(&["savepoint", "create", job, "--wait"]).success();
+    let savepoints = ctl.savepoints(job).expect("an answer");
+    let newest = savepoints.iter().max_by_key(|it| it["epoch"].as_u64()).expect("it was taken");
+    ["id", "path"].map(|field| newest[field].as_str().expect("a string").into())
+}
+
+fn has_files(path: impl AsRef<Path>) -> bool {
+    path.as_ref().is_file() || std::fs::read_dir(path).into_iter().flatten().flatten().any(|it| has_files(it.path()))
+}
+
+#[test]
+fn leader_that_was_frozen_changes_nothing_and_serves_no_stale_read() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let mut group = TestGroup::start(work.path(), TestGroupOptions::loopback(3, false));
+    group.add_workers(2, 0);
+    std::fs::write(work.path().join("m.onnx"), onnx::logistic(&[1.0], -5.0)).expect("writable");
+    (0..2).for_each(|_| drop(group.ctl.efctl(&["model", "register", "m", "m.onnx"]).success()));
+    let job = group.ctl.submit("scoring", SCORING, &[]);
+    group.ctl.wait_checkpoint(&job, 0);
+    let ([disposed, path], [kept, kept_path]) = (savepoint(&group.ctl, &job), savepoint(&group.ctl, &job));
+    assert!(has_files(&path));
+    let frozen = group.await_voters(3);
+    let old = &group.members[frozen].owner;
+    old.efctl(&["model", "rollout", "m", "2", "--steps", "10%,50%,100%", "--every", "1s", "--min-rows", "10"])
+        .success();
+    let dispose = old.efctl_started(&["savepoint", "dispose", &disposed]);
+    wait::lasting(Duration::from_millis(seed() % 30));
+    group.signal(frozen, libc::SIGSTOP);
+    let since = Instant::now();
+
+    let new = &group.members[group.await_leader(frozen)].owner;
+    let is_promoted = |model: Value| model["change"]["kind"] == "PROMOTE";
+    assert!(wait::until(PATIENCE, || new.try_json(&["model", "describe", "m"]).is_some_and(is_promoted)));
+    new.efctl(&["model", "rollback", "m"]).success();
+    let history = new.json(&["model", "history", "m"]);
+    wait::lasting(Duration::from_secs(15).saturating_sub(since.elapsed()));
+    new.efctl(&["cordon", "w2"]).success();
+    // The frozen process finds this request waiting, and still believes that it is the leader.
+    let read = old.efctl_started(&["get", "workers", "-o", "json"]);
+    wait::lasting(Duration::from_millis(200));
+    group.signal(frozen, libc::SIGCONT);
+    let workers: Value = serde_json::from_str(&read.wait().expect("efctl ends").success().stdout).expect("JSON");
+    assert_eq!((&workers[1]["id"], &workers[1]["cordoned"]), (&json!("w2"), &json!(true)));
+
+    let dispose = dispose.wait().expect("efctl ends");
+    assert_ne!(group.await_voters(3), frozen);
+    let state = |id: &str| old.savepoints(&job)?.into_iter().find(|it| it["id"] == id).map(|it| it["state"].clone());
+    // Either the savepoint is complete and can be used, or it is gone with all its files.
+    let is_gone = || !has_files(&path) && state(&disposed).is_none_or(|state| state == "DISPOSED");
+    let is_intact = || dispose.code != Some(0) && has_files(&path) && state(&disposed) == Some("COMPLETED".into());
+    assert!(wait::until(PATIENCE, || is_gone() || is_intact()), "{:?}: {}", state(&disposed), dispose.stderr);
+    assert!(has_files(kept_path) && state(&kept) == Some("COMPLETED".into()));
+    assert_eq!(old.json(&["model", "history", "m"]), history);
+    assert_eq!(old.wait_state(&job, "RUNNING", PATIENCE)["restarts"], 0);
+}
+
+#[test]
+fn coordinators_are_upgraded_and_downgraded_one_at_a_time_under_load() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let mut group = TestGroup::start(work.path(), TestGroupOptions::loopback(3, true));
+    group.add_workers(2, 0);
+    let mut job = CheckedJob::submit(&group.ctl, &[]);
+    // The old version lacks the command that records a disposal, and stops if it meets it in the log.
+    let old = ["--test-feature-level".to_string(), "1".into()];
+    for flags in [&old[..], &[], &old] {
+        for member in 0..3 {
+            group.signal(member, libc::SIGTERM);
+            assert_eq!(group.await_exit(member).0, Some(0));
+            group.members[member].flags = flags.into();
+            group.restart(member);
+            group.await_voters(3);
+            let [id, path] = savepoint(&group.ctl, &job.id);
+            group.ctl.efctl(&["savepoint", "dispose", &id]).success();
+            assert!(!has_files(path));
+            job.progresses();
+        }
+        let level = if flags.is_empty() { 2 } else { 1 };
+        assert!(wait::until(PATIENCE, || group.listed(0).iter().all(|it| it["feature_level"] == level)));
+    }
+    assert_eq!(job.restarts(&group.ctl), 0);
+    job.finish(&group.ctl);
+}
+
+#[test]
+fn follower_forwards_http_and_reports_on_itself_even_without_a_leader() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let mut group = TestGroup::start(work.path(), TestGroupOptions::loopback(3, false));
+    let leader = group.await_voters(3);
+    let follower = (leader + 1) % 3;
+    group.add_workers(1, follower);
+    let addresses: Vec<String> = group.members.iter().map(|member| member.http.clone()).collect();
+    let get = |member: usize, path: &str| page(&addresses[member], path).expect("an answer");
+    let body = json!({ "sql": ONE_ROW, "name": "once" }).to_string();
+    let submit = |member: usize| {
+        let headers = [("content-type", "application/json"), ("x-edgeflow", "1"), ("idempotency-key", "k-1")];
+        ask(&addresses[member], "POST", "/api/v1/jobs", &headers, &body).expect("an answer")
+    };
+    let first = submit(follower);
+    assert_eq!(first.status, 200, "{}", first.body);
+    assert_eq!(get(follower, "/api/v1/workers").json()["workers"][0]["id"], "w1");
+    assert_eq!(
+        [leader, follower].map(|at| (get(at, "/ready").status, get(at, "/leader").status)),
+        [(200, 200), (200, 503)]
+    );
+    let metrics = get(follower, "/metrics").body;
+    assert!(metrics.contains("edgeflow_coordinator_is_leader 0") && !metrics.contains("edgeflow_worker"), "{metrics}");
+
+    group.kill(leader);
+    let successor = group.await_leader(leader);
+    assert_eq!(submit(successor).body, first.body);
+    assert_eq!(group.ctl.jobs().expect("an answer").len(), 1);
+
+    group.kill(successor);
+    let last = 3 - leader - successor;
+    let roles = || group.listed(last).iter().map(|it| format!("{} {}", it["role"], it["state"])).collect::<Vec<_>>();
+    let lost = || roles().iter().filter(|it| *it == r#""FOLLOWER" "UNREACHABLE""#).count();
+    assert!(wait::until(PATIENCE, || lost() == 2), "{:?}", roles());
+    assert_eq!([get(last, "/health").status, get(last, "/ready").status], [200, 503]);
+    assert_eq!(get(last, "/api/v1/coordinators").json()["leader"], "");
+}
