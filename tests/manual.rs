@@ -35,6 +35,7 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/functions.md", "make -C", "Rust with its target for WebAssembly; the project has a test of its own"),
     ("docs/functions.md", "CREATE FUNCTION", "the module that the line above it makes"),
     ("docs/functions.md", "///", "Rust"),
+    ("docs/high-availability.md", "", "three machines; tests/coordinators runs these steps"),
     ("docs/influxdb.md", "", "QuestDB; the example has a test of its own"),
     ("docs/install.md", "sh deploy/examples", "Kafka, Mosquitto and Redis; the example has a test of its own"),
     ("docs/models.md", "rows, and the labels", "a picture"),
