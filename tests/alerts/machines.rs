@@ -126,7 +126,7 @@ fn coordinator_faults_fire_alerts_and_fixes_resolve_them() {
     let (copies, moved) = (work.path().join("state/cluster"), work.path().join("moved"));
     std::fs::rename(&copies, &moved).expect("it is ours");
     std::fs::write(&copies, "").expect("writable");
-    group.token(0, &["viewer", "--name", "anna"]);
+    group.ctl.submit("change", "SELECT 1;", &[]);
     group.kill(2);
     watch.fires("MajorityAtRisk", "");
     says(&group.ctl, "c3", &["One more failure loses the majority"]);

@@ -63,7 +63,7 @@ fn local_cluster_has_three_coordinators() {
             serde_json::from_str(&efctl(&["get", "coordinators", "-o", "json"]).done().stdout).ok()?;
         Some(listed.iter().filter(|it| it["role"] != "LEARNER" && it["state"] == "READY").count())
     };
-    assert!(wait::until(PATIENCE, || voters() == Some(3)), "{}", cluster.logged());
+    assert!(wait::until(PATIENCE, || !cluster.printed().is_empty() && voters() == Some(3)), "{}", cluster.logged());
     cluster.signal(libc::SIGTERM);
     cluster.wait().expect("efctl ends").success();
 }

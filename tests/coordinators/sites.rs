@@ -61,6 +61,6 @@ fn region_with_three_coordinators_is_one_site_to_the_cloud() {
     let first_flags = ["--tier", "regional", "--site", "north", "--parent", cloud.ctl.url()].map(String::from).into();
     let options = TestGroupOptions { first_flags, ..TestGroupOptions::loopback(3, true) };
     let mut region = TestGroup::start(&work.path().join("north"), options);
-    survives_each_coordinator(&mut region, &cloud.ctl, ["north/a", "north/b"], 2);
+    survives_each_coordinator(&mut region, &cloud.ctl, ["north/a", "north/b"], 3);
     assert_eq!(cloud.ctl.json(&["get", "sites", "north"])["state"], "CONNECTED");
 }

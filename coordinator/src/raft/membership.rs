@@ -22,11 +22,15 @@ pub fn next_change(current: &ConfState, wanted: &LogMembers) -> Option<ConfChang
         new if !new.is_empty() => vec![(ConfChangeType::AddLearnerNode, new)],
         _ => vec![(ConfChangeType::AddNode, &wanted.voters - &voters), (ConfChangeType::RemoveNode, &known - &kept)],
     };
+    // Only a replacement needs a joint configuration. In that of a growing group, the old voters alone would still be
+    // needed, although all nodes are listed as voters.
+    let count = if voters.is_subset(&kept) { 1 } else { usize::MAX };
     let changes: Vec<ConfChangeSingle> = steps
         .into_iter()
         .flat_map(|(kind, nodes)| {
             nodes.into_iter().map(move |node_id| ConfChangeSingle { change_type: kind as i32, node_id })
         })
+        .take(count)
         .collect();
     let transition = if changes.len() > 1 { ConfChangeTransition::Explicit } else { ConfChangeTransition::Auto };
     (!changes.is_empty()).then(|| ConfChangeV2 { transition: transition as i32, changes, context: Vec::new() })
@@ -55,6 +59,7 @@ mod tests {
         assert_eq!(next((&[1, 2, 3], &[]), (&[1, 2, 4], &[])), [(AddLearnerNode, 4)]);
         assert_eq!(next((&[1, 2, 3], &[4]), (&[1, 2, 3], &[4])), []);
         assert_eq!(next((&[1, 2, 3], &[4]), (&[1, 2, 4], &[])), [(AddNode, 4), (RemoveNode, 3)]);
+        assert_eq!(next((&[1], &[2, 3]), (&[1, 2, 3], &[])), [(AddNode, 2)]);
         assert_eq!(next((&[1], &[]), (&[], &[])), [], "the last voter stays");
     }
 }
