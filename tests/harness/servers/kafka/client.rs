@@ -325,7 +325,13 @@ pub(super) fn led(looker: &BaseConsumer, topic: &str) -> Result<usize> {
 fn watermarks(looker: &BaseConsumer, topic: &str) -> Result<BTreeMap<i32, (i64, i64)>> {
     let partitions = led(looker, topic)? as i32;
     ensure!(partitions > 0, "there is no topic `{topic}`");
-    let of = |partition| Ok((partition, looker.fetch_watermarks(topic, partition, CALL_MAX)?));
+    let of = |partition| {
+        // The metadata names the leader of a new partition a moment before that broker leads it.
+        let is_early = |e: &KafkaError| e.rdkafka_error_code() == Some(RDKafkaErrorCode::NotLeaderForPartition);
+        let fetch = || looker.fetch_watermarks(topic, partition, CALL_MAX);
+        let settled = crate::wait::found(CALL_MAX, || Some(fetch()).filter(|it| !it.as_ref().is_err_and(is_early)));
+        Ok((partition, settled.unwrap_or_else(fetch)?))
+    };
     (0..partitions).map(of).collect()
 }
 
