@@ -174,11 +174,53 @@ fn coordinators_are_upgraded_and_downgraded_one_at_a_time_under_load() {
             assert!(!has_files(path));
             job.progresses();
         }
+        if flags.is_empty() {
+            // Without a clean stop, the new command is still in the log.
+            group.kill(0);
+            let error = group.refusal(0, &old);
+            assert!(error.contains("it needs feature level 2"), "{error}");
+            group.restart(0);
+            group.await_voters(3);
+        }
         let level = if flags.is_empty() { 2 } else { 1 };
         assert!(wait::until(PATIENCE, || group.listed(0).iter().all(|it| it["feature_level"] == level)));
     }
     assert_eq!(job.restarts(&group.ctl), 0);
     job.finish(&group.ctl);
+}
+
+#[test]
+fn new_leader_keeps_the_charts_and_counts_restart_attempts_on() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let mut group = TestGroup::start(work.path(), TestGroupOptions::loopback(3, false));
+    group.add_workers(1, 0);
+    let sql = "SET 'execution.checkpointing.interval' = '200 ms';
+        SET 'restart-strategy.type' = 'fixed-delay'; SET 'restart-strategy.fixed-delay.attempts' = '1';
+        CREATE TABLE numbers (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '100');
+        CREATE TABLE nowhere (n INT) WITH ('connector' = 'blackhole');
+        INSERT INTO nowhere SELECT n FROM numbers;";
+    let job = group.ctl.submit("numbers", sql, &[]);
+    let crash_worker = |group: &mut TestGroup, through: usize| {
+        group.workers.clear();
+        group.add_workers(1, through);
+    };
+    group.ctl.wait_checkpoint(&job, 0);
+    crash_worker(&mut group, 0);
+    group.ctl.wait_job(&job, "one restart", PATIENCE, |row| row["state"] == "RUNNING" && row["restarts"] == 1);
+    let leader = group.await_voters(3);
+    let follower = group.members[(leader + 1) % 3].http.clone();
+    let times = || {
+        let charts = page(&follower, "/api/v1/charts").ok().filter(|it| it.status == 200)?.json();
+        charts["charts"][0]["at_ms"].as_array().cloned()
+    };
+    // Followers fetch the points as often as the leader adds one.
+    let before = wait::found(PATIENCE, || times().filter(|times| times.len() >= 3)).expect("three points");
+
+    group.kill(leader);
+    let successor = group.await_leader(leader);
+    assert_eq!(wait::found(PATIENCE, times).expect("an answer").first(), before.first());
+    crash_worker(&mut group, successor);
+    assert_eq!(group.ctl.wait_state(&job, "FAILED", PATIENCE)["restarts"], 1);
 }
 
 #[test]

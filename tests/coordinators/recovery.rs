@@ -2,11 +2,15 @@
 
 use super::CheckedJob;
 use ef_tests::EfctlRun;
+use ef_tests::cluster::StateLocation;
 use ef_tests::fleet::ServeProcess;
 use ef_tests::group::{TestGroup, TestGroupOptions};
 use ef_tests::process::TestHost;
+use ef_tests::s3::TestS3Server;
+use ef_tests::shared;
 use ef_tests::wait::{self, PATIENCE};
 use std::path::Path;
+use std::time::Instant;
 
 fn audit_log(group: &TestGroup, member: usize) -> String {
     std::fs::read_to_string(group.data_dir(member).join("audit.jsonl")).unwrap_or_default()
@@ -34,8 +38,10 @@ fn lost_disks_are_replaced_with_one_command_each_and_old_ones_are_refused() {
 
         let leader = group.await_leader(lost);
         group.members[lost].flags = group.join_flags(leader);
+        let since = Instant::now();
         group.restart(lost);
         group.await_voters(3);
+        shared::say(&format!("a lost coordinator is replaced in {:?}", since.elapsed()));
         assert!(wait::until(PATIENCE, || audit_log(&group, lost) == audit_log(&group, leader)));
         let audit = group.members[lost].owner.efctl(&["audit", "--verify"]).success().stdout;
         assert!(audit.contains("submit"), "{audit}");
@@ -64,8 +70,10 @@ fn lost_disks_are_replaced_with_one_command_each_and_old_ones_are_refused() {
 
 #[test]
 fn cluster_returns_from_its_store_and_key_after_all_disks_are_lost() {
-    let work = tempfile::tempdir().expect("a temporary directory");
-    let mut group = TestGroup::start(work.path(), TestGroupOptions::loopback(3, true));
+    let (work, store) = (tempfile::tempdir().expect("a temporary directory"), TestS3Server::start());
+    let options =
+        TestGroupOptions { state: StateLocation::in_s3(&store, "cloud"), ..TestGroupOptions::loopback(3, true) };
+    let mut group = TestGroup::start(work.path(), options);
     group.add_workers(2, 1);
     let site_flags = ["--site", "plant", "--parent", &group.url(2), "--join", &group.token(0, &["site"])];
     let _site = ServeProcess::start(&work.path().join("plant"), &site_flags);

@@ -50,7 +50,7 @@ impl StateLocation {
         StateLocation::S3 { url: format!("s3://{BUCKET}/{prefix}"), environment, files: server.file(prefix) }
     }
 
-    fn environment(&self) -> &[(String, String)] {
+    pub(crate) fn environment(&self) -> &[(String, String)] {
         match self {
             StateLocation::Directory => &[],
             StateLocation::S3 { environment, .. } => environment,

@@ -1,6 +1,7 @@
 //! A cluster with several coordinators, all real processes, set up as the manual describes: the first one founds it, and the
 //! others join with one token. Workers and `efctl` are given only the first coordinator's address.
 
+use crate::cluster::StateLocation;
 use crate::cluster_limit::ClusterPermit;
 use crate::ctl::EfctlClient;
 use crate::netns::NamespaceNetwork;
@@ -32,15 +33,15 @@ pub struct TestGroupOptions {
     /// The host of the workers and of `efctl`.
     pub others: TestHost,
     pub tls: bool,
-    /// More flags of the first coordinator, and of all.
+    /// More flags of the first coordinator.
     pub first_flags: Vec<String>,
-    pub flags: Vec<String>,
+    pub state: StateLocation,
 }
 
 impl TestGroupOptions {
     pub fn loopback(coordinators: usize, tls: bool) -> TestGroupOptions {
         let (hosts, others) = (vec![TestHost::loopback(); coordinators], TestHost::loopback());
-        TestGroupOptions { hosts, others, tls, first_flags: Vec::new(), flags: Vec::new() }
+        TestGroupOptions { hosts, others, tls, first_flags: Vec::new(), state: StateLocation::Directory }
     }
 
     /// The coordinators on hosts 0 to 2, and everything else on host 3.
@@ -148,17 +149,19 @@ impl TestGroup {
         let TestCoordinator { name, host, grpc, http, flags, .. } = &self.members[member];
         let mut command = host.command(&binary("ef-coordinator"));
         command.current_dir(&self.directory).args(["--id", name, "--listen", &grpc.to_string(), "--http", http]);
-        for (flag, default) in [("--data-dir", name.as_str()), ("--state", "state")] {
+        let state = match &self.options.state {
+            StateLocation::Directory => "state",
+            StateLocation::S3 { url, .. } => url,
+        };
+        for (flag, default) in [("--data-dir", name.as_str()), ("--state", state)] {
             command.args(if flags.iter().any(|given| given == flag) { vec![] } else { vec![flag, default] });
         }
-        command
-            .args((self.options.tls && host.ip.is_loopback()).then_some("--tls"))
-            .args(&self.options.flags)
-            .args(flags);
+        command.args((self.options.tls && host.ip.is_loopback()).then_some("--tls")).args(flags);
         command
     }
 
-    fn spawn(&self, name: &str, command: Command) -> TestProcess {
+    fn spawn(&self, name: &str, mut command: Command) -> TestProcess {
+        command.envs(self.options.state.environment().iter().cloned());
         TestProcess::start(name, command, &self.directory.join("logs")).unwrap_or_else(|e| panic!("{e:#}"))
     }
 

@@ -41,7 +41,8 @@ enum TokenCommand {
 
 #[derive(clap::Args)]
 struct CreateTokenArgs {
-    /// Machines join as worker, site or coordinator; users and tools can read (viewer), run jobs (operator), or do everything (admin)
+    /// Machines join as worker, site or coordinator; users and tools can read (viewer), run jobs (operator), or do
+    /// everything (admin)
     #[arg(long, value_enum)]
     role: Role,
     /// The tier that the machine will be in
