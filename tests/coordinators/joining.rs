@@ -24,6 +24,7 @@ fn running_cluster_grows_to_three_and_wrong_joins_change_nothing() {
         .success();
     let mistakes = [
         (with_token(group.token(0, &["worker"])), "coordinator"),
+        (flags[..2].into(), "uses TLS; give --join"),
         (with_token(revoked), "revoked"),
         (with_token("ef1.nonsense".into()), "token"),
         ([&flags[..], &["--state".into(), "elsewhere".into()]].concat(), "/elsewhere` here, but"),

@@ -430,6 +430,13 @@ async fn http_status_is_that_of_the_error() {
         let (handle, _) = leader(move |_| Err(Error::new(code, "because")));
         for path in ["/api/v1/jobs", "/metrics", "/ready"] {
             let (status, _, body) = get(&handle, path).await;
+            if (path, code) == ("/metrics", ErrorCode::NotLeader) {
+                assert!(
+                    status.is_success() && !body.contains("edgeflow_jobs"),
+                    "a follower exports only its own: {body}"
+                );
+                continue;
+            }
             assert_eq!(status.as_u16(), expected, "{path}");
             assert!(body.contains("because") && body.contains(ef_proto::wire::code_name(code)), "{body}");
         }

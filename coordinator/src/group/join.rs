@@ -113,7 +113,8 @@ async fn ask(urls: &[String], way: &ClientTransport, request: JoinRequest) -> Re
     let (deadline, mut logged) = (Instant::now() + PATIENCE, false);
     for url in urls.iter().cycle() {
         let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
-        let mut peer = peers::client(way.connect_lazy(&peers::endpoint(address)?));
+        let endpoint = peers::endpoint(address)?;
+        let mut peer = peers::client(way.connect_lazy(&endpoint));
         let error = match timeout(ANSWER, peer.join(request.clone())).await {
             Ok(Ok(joined)) => return Ok(joined.into_inner()),
             Ok(Err(status)) => Error::from_status(&status),
@@ -125,6 +126,15 @@ async fn ask(urls: &[String], way: &ClientTransport, request: JoinRequest) -> Re
         }
         if !passes(&error) {
             return Err(error);
+        }
+        let (host, port) = (endpoint.uri().host().unwrap_or_default(), endpoint.uri().port_u16().unwrap_or_default());
+        match (ef_tls::speaks_tls(host, port).await, matches!(way, ClientTransport::Plain)) {
+            (Some(true), true) => {
+                let remedy = "give --join with a token from `efctl token create --role coordinator`";
+                return Err(Error::invalid(format!("{address} uses TLS; {remedy}")));
+            }
+            (Some(false), false) => return Err(Error::invalid(format!("{address} uses no TLS; join without a token"))),
+            _ => {}
         }
         if Instant::now() >= deadline {
             return Err(error.with_message(format!("{url}: {error}")));

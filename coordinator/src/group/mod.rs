@@ -94,6 +94,7 @@ impl GroupMember {
         let mut tasks = JoinSet::new();
         tasks.spawn(transport::run(member.clone(), packets));
         tasks.spawn(monitor::run(member.clone()));
+        tasks.spawn(monitor::await_welcome(member.clone()));
         tasks.spawn(catch_up::run(member.clone()));
         tasks.spawn(copy::run(member.clone()));
         if let Some(uplink) = uplink {

@@ -11,9 +11,24 @@ use ef_proto::wire::generated::peers::{Greeting, PeerStatus};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 const GREETING: Duration = Duration::from_millis(500);
+
+/// How long a new coordinator waits for the leader before each warning.
+const WELCOME: Duration = Duration::from_secs(10);
+
+/// Warns for as long as a new coordinator has not received the cluster's state.
+pub async fn await_welcome(member: Arc<GroupMember>) {
+    let mut raft = member.parts.raft.status.clone();
+    while timeout(WELCOME, raft.wait_for(|status| !status.members.voters.is_empty())).await.is_err() {
+        tracing::warn!(
+            "this coordinator has not received the cluster's state yet; check that it and the leader reach each other at \
+             their --advertise addresses, which is {} for this one",
+            member.parts.process.address
+        );
+    }
+}
 
 pub async fn run(member: Arc<GroupMember>) {
     let (mut replica, mut raft) = (member.parts.replica.clone(), member.parts.raft.status.clone());

@@ -14,7 +14,8 @@ pub fn findings(group: &GroupSummary, sees_all: bool) -> Vec<Finding> {
     for lost in listed.iter().filter(|it| it.state == UNREACHABLE) {
         let risk = if is_fragile && lost.role != LEARNER { " One more failure loses the majority." } else { "" };
         let text = format!("Coordinator `{}` does not answer at {}.{risk}", lost.name, lost.address);
-        let remedy = "Start the coordinator again, or check the network. If its disk is lost, join a new one with the same --id.";
+        let remedy = "Start the coordinator again, or check the network and its --advertise. If its disk is lost, join a new \
+             one with the same --id.";
         let commands = [list.clone(), format!("efctl delete coordinator {}", quoted(&lost.name))];
         findings.push(FindingSubject::named("coordinator", &lost.name).finds(
             Warning,

@@ -133,7 +133,7 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
         let name = method.rsplit('/').next().expect("a name");
         // The expected outcome for each kind of caller, one character each: `x` allowed, `.` denied, `-` connection failed.
         let expected = match name {
-            "Enrol" => "xxxx.xx---",
+            "Enrol" | "Join" | "FetchAuthority" => "xxxx.xx---",
             "WhoAmI" => ".xxx.xx---",
             "Session" => ".....x.---",
             "Follow" | "Fetch" => "......x---",
@@ -141,7 +141,8 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
             "Explain" | "Submit" | "StopJob" | "CancelJob" | "RescaleJob" | "TriggerCheckpoint" | "CreateSavepoint"
             | "DisposeSavepoint" => "..xx...---",
             "CreateToken" | "ListTokens" | "RevokeToken" | "ListMembers" | "RevokeMember" | "ReplaceRoot" | "Audit"
-            | "DeleteSite" | "DeleteWorker" => "...x...---",
+            | "DeleteSite" | "DeleteWorker" | "DeleteCoordinator" => "...x...---",
+            "Deliver" | "Greet" | "FetchAudit" | "FetchObservations" => ".......---",
             "Link" | "Plan" if method.contains("Sites") => "......x---",
             "Link" => ".....xx---",
             // The coordinator does not implement the gRPC method `Channel`, so every caller that can connect gets that

@@ -329,7 +329,7 @@ fn watermarks(looker: &BaseConsumer, topic: &str) -> Result<BTreeMap<i32, (i64, 
         // The metadata names the leader of a new partition a moment before that broker leads it.
         let is_early = |e: &KafkaError| e.rdkafka_error_code() == Some(RDKafkaErrorCode::NotLeaderForPartition);
         let fetch = || looker.fetch_watermarks(topic, partition, CALL_MAX);
-        let settled = crate::wait::found(CALL_MAX, || Some(fetch()).filter(|it| !it.as_ref().is_err_and(is_early)));
+        let settled = wait::found(CALL_MAX, || Some(fetch()).filter(|it| !it.as_ref().is_err_and(is_early)));
         Ok((partition, settled.unwrap_or_else(fetch)?))
     };
     (0..partitions).map(of).collect()

@@ -118,7 +118,7 @@ fn compaction_in_the_checkpoint_of_a_move_is_prefetched_too() {
     cluster.reports("w2", prefetched(first));
     cluster.pass(25_000);
     cluster.start_store(Ok(()));
-    let compacted = newest(&cluster);
+    let compacted = Epoch(first.0 + 1);
     assert_eq!(cluster.lines("prefetch")[1..], [format!("w2: prefetch {compacted} 0.sst")]);
     cluster.pass(25_000);
     assert_eq!(outcome(&cluster).2, "w1", "the job keeps running during the download");
