@@ -328,7 +328,7 @@ impl<S: RaftLogStorage> RaftCore<S> {
                 let change = ConfChangeV2::decode(&data[..]).map_err(damaged)?;
                 let members = self.raft.apply_conf_change(&change).map_err(|e| internal("change its members", &e))?;
                 tracing::info!(voters = ?members.voters, learners = ?members.learners, "the raft members have changed");
-                self.raft.mut_store().set_members(index, members);
+                self.raft.mut_store().set_members(index, members)?;
                 self.outputs.push(LogOutput::SnapshotWanted { index });
             } else if !data.is_empty() {
                 self.outputs.push(LogOutput::Applied { index, term, data: data.into() });

@@ -100,8 +100,9 @@ impl RaftLogStorage for SimRaftLog {
         Ok(())
     }
 
-    fn set_members(&mut self, index: u64, members: ConfState) {
+    fn set_members(&mut self, index: u64, members: ConfState) -> Result<(), Error> {
         self.later_members.insert(index, members);
+        self.disk.borrow_mut().sync()
     }
 
     fn compact(&mut self, index: u64, state: &[u8]) -> Result<(), Error> {

@@ -106,7 +106,12 @@ impl ReplicationWorld {
             world.now = now;
             world.happen(happening)?;
             if now > END_MS {
-                return Err("the cluster has not recovered from its faults".into());
+                let status = |it: &SimRaftMachine| (it.id, it.process.as_ref().map(|process| process.core.status()));
+                let statuses: Vec<_> = world.machines.iter().map(status).collect();
+                return Err(format!(
+                    "the cluster has not recovered from its faults: {statuses:?}, wanted {:?}",
+                    world.wanted
+                ));
             }
         }
         world.history.retain(|operation| operation.is_write || operation.returned != NEVER);

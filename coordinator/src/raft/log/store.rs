@@ -30,8 +30,9 @@ pub trait RaftLogStorage: Storage {
     /// Stores the commit index. Not synced, because after a power loss it is recovered from the entries.
     fn commit(&mut self, index: u64) -> Result<(), Error>;
 
-    /// Notes the members after the entry at `index`, for snapshots. After a restart that entry is applied again.
-    fn set_members(&mut self, index: u64, members: ConfState);
+    /// Notes the members after the entry at `index`, for snapshots. After a restart that entry is applied again, so
+    /// this syncs the commit index: recovering it could take the votes of members that are gone.
+    fn set_members(&mut self, index: u64, members: ConfState) -> Result<(), Error>;
 
     /// Durably replaces the entries up to `index` with a snapshot of the state machine.
     fn compact(&mut self, index: u64, state: &[u8]) -> Result<(), Error>;
@@ -157,8 +158,11 @@ impl RaftLogStorage for RaftStorage {
         self.save(RaftWrite { hard_state: Some(&hard_state), ..RaftWrite::default() }, false)
     }
 
-    fn set_members(&mut self, index: u64, members: ConfState) {
+    fn set_members(&mut self, index: u64, members: ConfState) -> Result<(), Error> {
         self.later_members.insert(index, members);
+        let mut batch = WriteBatch::default();
+        batch.put_cf(self.disk.meta(), hard_state::KEY, hard_state::encode(&self.hard_state));
+        self.write(batch, true)
     }
 
     fn compact(&mut self, index: u64, state: &[u8]) -> Result<(), Error> {

@@ -171,8 +171,8 @@ fn snapshot_has_the_members_as_of_its_index() {
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let mut log = five(scratch.path());
     let with = |learners: &[u64]| ConfState { voters: vec![1], learners: learners.into(), ..ConfState::default() };
-    log.set_members(2, with(&[2]));
-    log.set_members(4, with(&[2, 3]));
+    log.set_members(2, with(&[2])).expect("stored");
+    log.set_members(4, with(&[2, 3])).expect("stored");
     log.compact(3, b"three").expect("writes");
     drop(log);
     assert_eq!(open(scratch.path()).expect("opens").initial_state().expect("reads").conf_state, with(&[2]));
