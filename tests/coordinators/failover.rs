@@ -151,7 +151,10 @@ fn leader_that_was_frozen_changes_nothing_and_serves_no_stale_read() {
     assert!(wait::until(PATIENCE, || is_gone() || is_intact()), "{:?}: {}", state(&disposed), dispose.stderr);
     assert!(has_files(kept_path) && state(&kept) == Some("COMPLETED".into()));
     assert_eq!(old.json(&["model", "history", "m"]), history);
-    assert_eq!(old.wait_state(&job, "RUNNING", PATIENCE)["restarts"], 0);
+    // A model switch whose checkpoint was lost with the leader is the only reason for a restart.
+    let (restarts, events) =
+        (old.wait_state(&job, "RUNNING", PATIENCE)["restarts"].clone(), old.efctl(&["events", &job]).stdout);
+    assert_eq!(restarts, u32::from(events.contains("models were to switch has not completed")), "{events}");
 }
 
 #[test]
