@@ -93,6 +93,14 @@ mod tests {
     }
 
     #[test]
+    fn slices_at_the_ends_of_time_saturate() {
+        let slicer = WindowSlicer::of(&WindowKind::Hop { size_ms: 10, slide_ms: 5, offset_ms: 0 }).unwrap();
+        let (first, last) = (slicer.slice_end(i64::MIN), slicer.slice_end(i64::MAX));
+        assert_eq!((slicer.slice_start(first), last), (i64::MIN, i64::MAX));
+        assert_eq!(slicer.next_window_end(last, i64::MAX), i64::MAX);
+    }
+
+    #[test]
     fn slices_reach_exactly_the_windows_of_their_rows() {
         let windows = [
             WindowKind::Tumble { size_ms: 10, offset_ms: 3 },
