@@ -25,8 +25,8 @@ const SHORT_ROUND_MS: u64 = 1_000;
 /// The maximum number of rounds, for a job whose state changes faster than it can be downloaded.
 const ROUNDS_MAX: u32 = 5;
 
-/// A change is postponed if its own checkpoint has uploaded more than this, as after a large compaction, but not more
-/// often than `POSTPONEMENTS_MAX`.
+/// A change is postponed if its checkpoint has more new files than this since the prefetched one, as after a large
+/// compaction, but not more often than `POSTPONEMENTS_MAX`.
 const UNFETCHED_BYTES_MAX: u64 = 32 << 20;
 const POSTPONEMENTS_MAX: u32 = 2;
 
@@ -53,11 +53,13 @@ impl LeaderCore {
     /// Called when the checkpoint that a prefetched change would start from is complete. If the job would pause for
     /// downloading that checkpoint's new files, prefetches them too and returns true; the change then takes another one.
     pub(super) fn postpones_change(&mut self, job: &JobId, now: u64) -> bool {
-        let Some(newest) = self.meta.jobs.get(job).and_then(|job| job.newest()) else { return false };
-        let is_large = newest.new_bytes > UNFETCHED_BYTES_MAX && now > newest.triggered_at_ms + SHORT_ROUND_MS;
+        let Some(run) = self.runs.get(job).filter(|run| !run.planned.is_empty()) else { return false };
+        let (Some(newest), Some(prefetched)) = (&run.manifest, &run.prefetched) else { return false };
+        // The large checkpoint may be an earlier one, which was still uploading when the last round ended.
+        let unfetched = &newest.files().collect::<BTreeSet<_>>() - &prefetched.files().collect();
+        let is_large = unfetched.iter().map(|file| file.bytes).sum::<u64>() > UNFETCHED_BYTES_MAX;
         let has_time = self.move_by_ms(job).is_none_or(|by_ms| now < by_ms);
-        let may_wait =
-            self.runs.get(job).is_some_and(|run| !run.planned.is_empty() && run.postponements < POSTPONEMENTS_MAX);
+        let may_wait = run.postponements < POSTPONEMENTS_MAX;
         let postpones = is_large && has_time && may_wait && self.start_round(job, ROUNDS_MAX, now, now);
         if let Some(run) = self.runs.get_mut(job).filter(|_| postpones) {
             (run.change, run.postponements) = (ChangePhase::None, run.postponements + 1);
@@ -86,7 +88,7 @@ impl LeaderCore {
             waiting.insert(worker, session);
         }
         let Some(run) = self.runs.get_mut(id).filter(|_| !waiting.is_empty()) else { return false };
-        run.planned = planned;
+        (run.planned, run.prefetched) = (planned, Some(manifest));
         run.prefetch = Some(PrefetchRound { number, epoch, started_ms: now, waiting, since_ms });
         true
     }

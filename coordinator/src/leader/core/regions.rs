@@ -97,6 +97,7 @@ impl LeaderCore {
             change: ChangePhase::None,
             prefetch: None,
             planned: BTreeMap::new(),
+            prefetched: None,
             postponements: 0,
             end: JobEndPhase::None,
             suspension: SuspendPhase::None,

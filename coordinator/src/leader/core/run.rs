@@ -38,6 +38,8 @@ pub struct JobExecution {
     pub prefetch: Option<PrefetchRound>,
     /// The workers that have prefetched the state of these tasks. The next placement prefers them.
     pub planned: BTreeMap<SubtaskId, WorkerId>,
+    /// The checkpoint that they have prefetched last.
+    pub prefetched: Option<Arc<Manifest>>,
     /// How often the pending change has passed up its checkpoint, in order to prefetch that too.
     pub postponements: u32,
     pub end: JobEndPhase,

@@ -122,7 +122,7 @@ impl LeaderCore {
         }
         run.reported_reason.clear();
         run.planned.clear();
-        run.postponements = 0;
+        (run.prefetched, run.postponements) = (None, 0);
         // Give the workers a deadline to connect, because one may have been lost while the placement was being committed.
         let by_ms = now + self.config.heartbeat_timeout_ms;
         for (number, deployed) in &regions {

@@ -128,6 +128,20 @@ fn compaction_in_the_checkpoint_of_a_move_is_prefetched_too() {
 }
 
 #[test]
+fn compaction_that_is_still_uploading_when_the_prefetch_ends_is_prefetched_too() {
+    let mut cluster = with_state(1);
+    let first = newest(&cluster);
+    drain(&mut cluster);
+    cluster.worker("w1").file_bytes = 500 << 20;
+    cluster.stop_store();
+    cluster.pass(5_000);
+    cluster.reports("w2", prefetched(first));
+    cluster.start_store(Ok(()));
+    cluster.pass(250);
+    assert_eq!((cluster.lines("prefetch").len(), outcome(&cluster).2), (2, "w1".into()));
+}
+
+#[test]
 fn rescale_prefetches_only_the_key_groups_of_each_worker() {
     let mut cluster = with_state(2);
     let epoch = newest(&cluster);
