@@ -198,7 +198,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         join(&args, &membership, &state).await?;
         flags.join = None; // the token was for the peers, not for the parent
     }
-    // Of several coordinators, only the leader may use a token at the parent.
+    // A coordinator with peers does not enrol at its parent here: the leader's uplink does that, once for all of them.
     let join = flags.join.clone().filter(|_| GroupIdentity::has_peers(&args.data_dir) != Ok(true));
     let parent = ParentFlags { join, ..flags.clone() }.settle(&args.data_dir, nonce).await?;
     if parent.is_none() && has_place {

@@ -298,7 +298,7 @@ impl AccessState {
                 let known = self.members.entry(member.id()).or_insert(member);
                 known.revoked = true;
             }
-            // Of two concurrent rotations, the first one wins.
+            // Two concurrent root rotations have the same revision, so the replicated state keeps only the first.
             AccessChange::Root { authority, .. } => {
                 let revision = |authority: &Option<SealedAuthority>| authority.as_ref().map(|it| it.revision);
                 if revision(&authority) > revision(&self.authority) {
