@@ -78,10 +78,12 @@ check: rocksdb
 	$(if $(filter 0,$(LINT)),,$(ROCKSDB) $(CARGO) clippy $(ONE) --tests --no-deps -- -D warnings)
 	$(ROCKSDB) $(CARGO) test $(ONE) --lib $(if $(filter client,$(CRATE)),--bins) -- $(SHARED) $(TEST)
 
-## efctl under its three names, built for size, and the runtimes, as a tarball and a Debian package in target/package
-package: runtime rocksdb
-	$(ROCKSDB) sh deploy/dist.sh full
-	sh deploy/package.sh "$(RELEASE)"
+## efctl under its three names, built for size, and the runtimes, as a tarball and a Debian package in target/package;
+## FOR=aarch64 cross-compiles them
+package: runtime $(if $(FOR),,rocksdb)
+	@sh deploy/setup.sh build
+	$(ROCKSDB) sh deploy/dist.sh full $(FOR)
+	sh deploy/package.sh "$(RELEASE)" $(FOR)
 
 ## the web UI, the OpenAPI file and the Grafana dashboards from their sources; the results are committed
 page:

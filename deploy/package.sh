@@ -1,16 +1,20 @@
 #!/bin/sh
 # Packs efctl and the runtimes of DIRECTORY (default: target/release) into target/package: a tarball for any Linux with a C library as
-# new as this machine's, and a Debian package. Usage: sh deploy/package.sh [DIRECTORY]
+# new as this machine's, and a Debian package. For another processor, it packs efctl-PROCESSOR.
+# Usage: sh deploy/package.sh [DIRECTORY [aarch64]]
 set -eu
 
 cd "$(dirname "$0")/.."
 programs="${1:-target/release}"
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
-case "$(uname -m)" in
+processor=${2:-$(uname -m)}
+efctl="$programs/efctl" tools="" emulator=""
+if [ "$processor" != "$(uname -m)" ]; then efctl="$efctl-$processor" tools="$processor-linux-gnu-" emulator="qemu-$processor"; fi
+case "$processor" in
 	x86_64) architecture=amd64 ;;
 	aarch64) architecture=arm64 ;;
 	armv7l) architecture=armhf ;;
-	*) architecture=$(uname -m) ;;
+	*) architecture=$processor ;;
 esac
 name="edgeflow-$version-linux-$architecture"
 out="${CARGO_TARGET_DIR:-target}/package"
@@ -20,17 +24,17 @@ share="$work/$name/share"
 mkdir -p "$out" "$work/$name/bin" "$share"
 
 runtimes=$(find "$programs" -maxdepth 1 -type f -name 'ef-runtime-*')
-if [ ! -x "$programs/efctl" ] || [ -z "$runtimes" ]; then
+if [ ! -x "$efctl" ] || [ -z "$runtimes" ]; then
 	echo "efctl or its runtimes are not in $programs: run \`make package\`, which builds them" >&2
 	exit 1
 fi
-strip -o "$work/$name/bin/efctl" "$programs/efctl"
+"${tools}strip" -o "$work/$name/bin/efctl" "$efctl"
 # One program under three names.
 for program in ef-coordinator ef-worker; do ln -s efctl "$work/$name/bin/$program"; done
 mkdir -p "$work/$name/lib/edgeflow"
 echo "$runtimes" | while read -r runtime; do install -m 644 "$runtime" "$work/$name/lib/edgeflow/"; done
-if "$work/$name/bin/efctl" version | grep -q small; then echo "$programs/efctl is the small build: run \`make package\`" >&2; exit 1; fi
-cp README.md deploy/edgeflow.service "$share/"
+if $emulator "$work/$name/bin/efctl" version | grep -q small; then echo "$efctl is the small build: run \`make package\`" >&2; exit 1; fi
+cp README.md deploy/*.service "$share/"
 cp -r docs deploy/examples deploy/grafana deploy/prometheus "$share/"
 cp LICENSE "$work/$name/"
 sh deploy/licenses.sh >"$work/$name/LICENSES-of-libraries"
@@ -46,10 +50,11 @@ mkdir -p "$package/DEBIAN" "$package/usr/bin" "$documents" "$package/usr/share/b
 cp -P "$work/$name/bin/"* "$package/usr/bin/"
 cp -r "$work/$name/lib/edgeflow" "$package/usr/lib/"
 cp -r "$share/README.md" "$share/docs" "$share/examples" "$share/grafana" "$share/prometheus" "$documents/"
-"$package/usr/bin/efctl" completion bash >"$package/usr/share/bash-completion/completions/efctl"
-cp deploy/edgeflow.service "$package/usr/lib/systemd/system/"
+$emulator "$package/usr/bin/efctl" completion bash >"$package/usr/share/bash-completion/completions/efctl"
+cp deploy/*.service "$package/usr/lib/systemd/system/"
 cp deploy/debian/default "$package/etc/default/edgeflow"
-echo /etc/default/edgeflow >"$package/DEBIAN/conffiles"
+for role in coordinator worker; do cp "deploy/debian/default-$role" "$package/etc/default/edgeflow-$role"; done
+printf '/etc/default/%s\n' edgeflow edgeflow-coordinator edgeflow-worker >"$package/DEBIAN/conffiles"
 for script in postinst prerm postrm; do install -m 755 "deploy/debian/$script" "$package/DEBIAN/$script"; done
 {
 	echo "EdgeFlow. Copyright the EdgeFlow developers."
@@ -62,7 +67,7 @@ for script in postinst prerm postrm; do install -m 755 "deploy/debian/$script" "
 # The oldest versions of the shared libraries that have all that the programs call.
 mkdir "$work/debian"
 echo "Source: edgeflow" >"$work/debian/control"
-depends=$(cd "$work" && dpkg-shlibdeps -O "$package/usr/bin/efctl" | sed -n 's/^shlibs:Depends=//p')
+depends=$(cd "$work" && DEB_HOST_ARCH="$architecture" dpkg-shlibdeps -O "$package/usr/bin/efctl" | sed -n 's/^shlibs:Depends=//p')
 cat >"$package/DEBIAN/control" <<END
 Package: edgeflow
 Version: $version

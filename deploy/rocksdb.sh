@@ -25,6 +25,6 @@ sed 's|util/build_version.cc|build_version.cc|' "$crate/rocksdb_lib_sources.txt"
 	awk 'NF { printf "#include \"%s\"\n", $1 > ("part" int((NR - 1) / 43) ".cc") }'
 # shellcheck disable=SC2086 # a list of options
 printf '%s\n' part*.cc | xargs -n 1 -P "$(nproc)" "${CXX:-c++}" $flags -c
-ar crs librocksdb.a part*.o
+"${AR:-ar}" crs librocksdb.a part*.o
 rm part*
 echo "$flags" >flags

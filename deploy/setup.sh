@@ -10,6 +10,7 @@
 #                               (what queries come to)
 #   sh deploy/setup.sh aarch64  for `make runtime FOR=aarch64` (or armv7): Debian's Rust with its library for that processor,
 #                               a C compiler for it, and QEMU to try the programs
+#   sh deploy/setup.sh aarch64-package  also for `make package FOR=aarch64`: a C++ compiler and OpenSSL for that processor
 #
 # `make build`, `make test` and `make runtime` call it themselves.
 set -eu
@@ -28,13 +29,18 @@ if [ ! -e /usr/include/stdlib.h ] && ! echo '#include <stdlib.h>' | cc -E - >/de
 
 architecture=""
 case "$stage" in
-	aarch64) architecture=arm64 tools=aarch64-linux-gnu target=aarch64-unknown-linux-gnu ;;
+	aarch64 | aarch64-package) architecture=arm64 tools=aarch64-linux-gnu target=aarch64-unknown-linux-gnu ;;
 	armv7) architecture=armhf tools=arm-linux-gnueabihf target=armv7-unknown-linux-gnueabihf ;;
 esac
 if [ -n "$architecture" ]; then
 	need "$tools-gcc" "gcc-$tools libc6-dev-$architecture-cross"
 	need qemu-aarch64 qemu-user
 	if [ ! -d "/usr/lib/rustlib/$target" ]; then missing="$missing rustc-web libstd-rust-web-dev:$architecture"; fi
+	if [ "$stage" = aarch64-package ]; then
+		need "$tools-g++" "g++-$tools"
+		if [ ! -e "/usr/lib/$tools/libssl.so" ]; then missing="$missing libssl-dev:$architecture"; fi
+		if [ ! -e "/usr/lib/$tools/libstdc++.so.6" ]; then missing="$missing libstdc++6:$architecture"; fi
+	fi
 elif [ "$stage" != demo ]; then
 	need c++ g++
 	need protoc protobuf-compiler

@@ -93,21 +93,24 @@ fn the_packages_bring_a_service_licences_and_the_oldest_libraries_that_will_do()
         assert!(copyright.contains(part), "{part:?} is not in the copyright file");
     }
 
-    let unit = read(&unpacked.join("usr/lib/systemd/system/edgeflow.service"));
-    for line in
-        ["StartLimitIntervalSec=0", "RestartSec=5", "After=network-online.target", "Wants=network-online.target"]
-    {
-        assert!(unit.lines().any(|found| found == line), "{line} is not in\n{unit}");
+    for name in ["edgeflow", "edgeflow-coordinator", "edgeflow-worker"] {
+        let unit = read(&unpacked.join(format!("usr/lib/systemd/system/{name}.service")));
+        for line in
+            ["StartLimitIntervalSec=0", "RestartSec=5", "After=network-online.target", "Wants=network-online.target"]
+        {
+            assert!(unit.lines().any(|found| found == line), "{line} is not in\n{unit}");
+        }
+        let settings = format!("/etc/default/{name}\n");
+        assert!(unit.contains(&settings) && read(&unpacked.join("DEBIAN/conffiles")).contains(&settings));
+        if lacks("systemd-analyze") {
+            return missing("the unit", "systemd-analyze is missing: apt-get install systemd");
+        }
+        let verified = work.path().join(format!("{name}.service"));
+        fs::write(&verified, unit.replace("/usr/bin/", &format!("{}/usr/bin/", unpacked.display()))).expect("ours");
+        let verified = Command::new("systemd-analyze").arg("verify").arg(&verified).output().expect("it runs");
+        let complaints = String::from_utf8_lossy(&verified.stderr).into_owned();
+        assert!(verified.status.success() && !complaints.contains("edgeflow"), "{complaints}");
     }
-    if lacks("systemd-analyze") {
-        return missing("the unit", "systemd-analyze is missing: apt-get install systemd");
-    }
-    let program = unpacked.join("usr/bin/efctl");
-    let verified = work.path().join("edgeflow.service");
-    fs::write(&verified, unit.replace("/usr/bin/efctl", &program.display().to_string())).expect("ours");
-    let verified = Command::new("systemd-analyze").arg("verify").arg(&verified).output().expect("it runs");
-    let complaints = String::from_utf8_lossy(&verified.stderr).into_owned();
-    assert!(verified.status.success() && !complaints.contains("edgeflow.service"), "{complaints}");
 }
 
 #[test]
@@ -133,9 +136,10 @@ fn installing_starts_nothing_an_upgrade_restarts_what_runs_and_only_purging_dele
     std::os::unix::fs::symlink("/usr/lib/systemd/system/edgeflow.service", &wanted).expect("ours");
     assert_eq!(run("prerm", &["upgrade", "0.2.0"]), [""; 0]);
     let upgraded = run("postinst", &["configure", "0.1.0"]);
-    assert_eq!(upgraded.last().map(String::as_str), Some("deb-systemd-invoke try-restart edgeflow.service"));
+    let restart = "deb-systemd-invoke try-restart edgeflow.service edgeflow-coordinator.service edgeflow-worker.service";
+    assert_eq!(upgraded.last().map(String::as_str), Some(restart));
 
-    assert_eq!(run("prerm", &["remove"]), ["deb-systemd-invoke stop edgeflow.service"]);
+    assert_eq!(run("prerm", &["remove"]), ["deb-systemd-invoke stop edgeflow.service edgeflow-worker.service edgeflow-coordinator.service"]);
     assert_eq!(run("postrm", &["remove"]), ["systemctl daemon-reload"]);
     assert!(data.exists() && wanted.is_symlink());
     run("postrm", &["purge"]);
