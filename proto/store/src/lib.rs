@@ -1,5 +1,5 @@
 //! The store of a job's checkpoints, which coordinator and worker open in the same way: a directory, or a prefix in S3,
-//! Google Cloud Storage or Azure (feature `remote-stores`).
+//! Google Cloud Storage or Azure (feature `remote-stores`), or a directory in HDFS (feature `hdfs`).
 //!
 //! Objects are only created, never overwritten. If a put's response is lost, the object is read back, and its content
 //! shows which writer created it. Callers decide what is written or deleted.
@@ -21,6 +21,7 @@ mod sync;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod unfinished;
 
 pub use copy::copy;
 pub use describe::describe;
@@ -47,6 +48,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
+use unfinished::is_half_written;
 
 /// A result whose error is EdgeFlow's [`Error`], which has a code and a message for users.
 type Result<T> = std::result::Result<T, Error>;
@@ -79,6 +81,7 @@ pub struct StoreRoot {
     pub keeps_directories: bool,
     /// The directory is deleted when this process ends, so its files are not synced.
     pub is_temporary: bool,
+    is_hdfs: bool,
     /// How long a put waits for a concurrent put of the same object.
     retry_timeout: Duration,
     last_error: LastStoreError,
@@ -128,6 +131,7 @@ impl StoreRoot {
             local: None,
             keeps_directories: false,
             is_temporary: false,
+            is_hdfs: false,
             retry_timeout,
             last_error: LastStoreError::default(),
         }
@@ -159,8 +163,15 @@ impl StoreRoot {
                     StoreRoot::new(remote::client(remote, options, patience, &last_error)?, remote.prefix.clone());
                 // An Azure account with a hierarchical namespace has real directories. Assume this for every Azure
                 // account, which is harmless for the others: their listings just show no empty directories.
-                let keeps_directories = remote.cloud == location::CloudProvider::Azure;
-                Ok(StoreRoot { keeps_directories, retry_timeout: patience.retry_timeout(options), last_error, ..root })
+                let is_hdfs = remote.cloud == location::CloudProvider::Hdfs;
+                let keeps_directories = is_hdfs || remote.cloud == location::CloudProvider::Azure;
+                Ok(StoreRoot {
+                    keeps_directories,
+                    is_hdfs,
+                    retry_timeout: patience.retry_timeout(options),
+                    last_error,
+                    ..root
+                })
             }
             #[cfg(not(feature = "remote-stores"))]
             StoreLocation::Remote(_) => {
@@ -311,7 +322,8 @@ impl StoreRoot {
 
     /// Deletes an object, or a file returned by [`StoreRoot::half_written`]. Succeeds if it does not exist.
     pub async fn delete(&self, path: &str) -> Result<()> {
-        let object = self.object(path);
+        let in_hdfs = if self.is_hdfs() { unfinished::to_hdfs(path) } else { None };
+        let object = self.object(in_hdfs.as_deref().unwrap_or(path));
         if let Some(local) = self.local.as_ref().filter(|_| is_half_written(path)) {
             return match std::fs::remove_file(local.join(path)) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => {
@@ -328,6 +340,16 @@ impl StoreRoot {
 
     /// Lists all objects in `directory` recursively. The paths include `directory`.
     pub async fn names(&self, directory: &str) -> Result<Vec<String>> {
+        let mut names = self.list(directory).await?;
+        names.retain(|name| !self.is_hdfs() || unfinished::from_hdfs(name).is_none());
+        Ok(names)
+    }
+
+    fn is_hdfs(&self) -> bool {
+        cfg!(feature = "hdfs") && self.is_hdfs
+    }
+
+    async fn list(&self, directory: &str) -> Result<Vec<String>> {
         let below = self.object(directory);
         let cut = self.prefix.as_ref().len() + usize::from(!self.prefix.as_ref().is_empty());
         let objects = self.store.list(Some(&below)).map_ok(|object| object.location.as_ref()[cut..].to_owned());
@@ -335,8 +357,11 @@ impl StoreRoot {
     }
 
     /// Lists the temporary files of interrupted or running writes in `directory`; the paths include `directory`. Only
-    /// local stores have such files, and [`StoreRoot::names`] does not list them.
+    /// local stores and HDFS have such files, and [`StoreRoot::names`] does not list them.
     pub async fn half_written(&self, directory: &str) -> Result<Vec<String>> {
+        if self.is_hdfs() {
+            return Ok(self.list(directory).await?.iter().filter_map(|name| unfinished::from_hdfs(name)).collect());
+        }
         let Some(local) = self.local.clone() else { return Ok(Vec::new()) };
         let folder = local.join(directory);
         let walked = tokio::task::spawn_blocking(move || {
@@ -381,13 +406,6 @@ impl StoreRoot {
         names.sort();
         Ok(names)
     }
-}
-
-/// Whether this is an unfinished file, which is written as `name#1` before it gets its final name. Finished objects
-/// cannot match, because `#` is escaped in their names.
-fn is_half_written(path: &str) -> bool {
-    let number = path.rsplit_once('#').map(|(_, number)| number);
-    number.is_some_and(|number| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 /// Visits all files under `folder`, skipping those that are deleted meanwhile.

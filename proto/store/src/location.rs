@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 /// The accepted locations, for error messages.
 const ACCEPTED: &str = "a directory, `file:///absolute/path`, `s3://bucket/prefix`, `gs://bucket/prefix`, \
-     `az://container/prefix` or `abfs://container@account.dfs.core.windows.net/prefix` is accepted";
+     `az://container/prefix`, `abfs://container@account.dfs.core.windows.net/prefix` or `hdfs://namenode:port/path` is accepted";
 
 /// Where checkpoints are stored: in memory, in a local directory, or in an object store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,13 +27,14 @@ pub struct RemoteLocation {
     pub prefix: ObjectPath,
 }
 
-/// The provider of an object store: Amazon S3, Google Cloud Storage or Azure.
+/// The provider of an object store: Amazon S3, Google Cloud Storage, Azure or HDFS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloudProvider {
     /// Amazon S3 and compatible stores.
     S3,
     Google,
     Azure,
+    Hdfs,
 }
 
 impl StoreLocation {
@@ -53,6 +54,7 @@ impl StoreLocation {
             "s3" | "s3a" => CloudProvider::S3,
             "gs" => CloudProvider::Google,
             "az" | "azure" | "abfs" | "abfss" => CloudProvider::Azure,
+            "hdfs" => CloudProvider::Hdfs,
             _ => return Err(Error::invalid(format!("the state store `{scheme}://` is not known; {ACCEPTED}"))),
         };
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
@@ -65,7 +67,8 @@ impl StoreLocation {
             )));
         }
         if bucket.is_empty() {
-            return Err(Error::invalid(format!("`{text}` names no bucket; {ACCEPTED}")));
+            let what = if cloud == CloudProvider::Hdfs { "name node" } else { "bucket" };
+            return Err(Error::invalid(format!("`{text}` names no {what}; {ACCEPTED}")));
         }
         let prefix = ObjectPath::parse(prefix.trim_matches('/'))
             .map_err(|e| Error::invalid(format!("`{text}` is not usable as a prefix of objects: {e}")))?;

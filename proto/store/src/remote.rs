@@ -1,6 +1,8 @@
-//! Creates clients for S3, Google Cloud Storage and Azure. They read each cloud's standard environment variables,
+//! Creates clients for S3, Google Cloud Storage, Azure and HDFS. They read each store's standard environment variables,
 //! overridden by the job's options, and have bounded timeouts and retries.
 
+#[cfg(feature = "hdfs")]
+mod hdfs;
 mod single_delete;
 mod timeouts;
 
@@ -83,6 +85,14 @@ pub fn client(
             let client = client_options(endpoint.as_deref(), options)?;
             Ok(Arc::new(builder.with_client_options(client).with_http_connector(patient).build().map_err(failed)?))
         }
+        #[cfg(feature = "hdfs")]
+        CloudProvider::Hdfs => {
+            let builder = hdfs_native_object_store::HdfsObjectStoreBuilder::new().with_url(&remote.bucket);
+            let limits = (request_timeout(options, patience), patience.retry_timeout(options));
+            Ok(Arc::new(hdfs::PatientHdfs::new(builder.build().map_err(failed)?, limits, last_error.clone())))
+        }
+        #[cfg(not(feature = "hdfs"))]
+        CloudProvider::Hdfs => Err(Error::not_built("the HDFS client")),
     }
 }
 
