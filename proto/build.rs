@@ -11,10 +11,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "proto/access.proto",
         "proto/agent.proto",
+        "proto/apply.proto",
         "proto/bridge.proto",
         "proto/control.proto",
         "proto/coordinators.proto",
         "proto/exchange.proto",
+        "proto/fleet.proto",
         "proto/insight.proto",
         "proto/models.proto",
         "proto/peers.proto",

@@ -136,10 +136,14 @@ fn installing_starts_nothing_an_upgrade_restarts_what_runs_and_only_purging_dele
     std::os::unix::fs::symlink("/usr/lib/systemd/system/edgeflow.service", &wanted).expect("ours");
     assert_eq!(run("prerm", &["upgrade", "0.2.0"]), [""; 0]);
     let upgraded = run("postinst", &["configure", "0.1.0"]);
-    let restart = "deb-systemd-invoke try-restart edgeflow.service edgeflow-coordinator.service edgeflow-worker.service";
+    let restart =
+        "deb-systemd-invoke try-restart edgeflow.service edgeflow-coordinator.service edgeflow-worker.service";
     assert_eq!(upgraded.last().map(String::as_str), Some(restart));
 
-    assert_eq!(run("prerm", &["remove"]), ["deb-systemd-invoke stop edgeflow.service edgeflow-worker.service edgeflow-coordinator.service"]);
+    assert_eq!(
+        run("prerm", &["remove"]),
+        ["deb-systemd-invoke stop edgeflow.service edgeflow-worker.service edgeflow-coordinator.service"]
+    );
     assert_eq!(run("postrm", &["remove"]), ["systemctl daemon-reload"]);
     assert!(data.exists() && wanted.is_symlink());
     run("postrm", &["purge"]);

@@ -226,6 +226,7 @@ async fn run_async(
         plan: plan.encode(),
         state: state.clone(),
         restore: None,
+        owned: None,
     };
     let id = submitted.job.clone();
     let registry =

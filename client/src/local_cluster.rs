@@ -4,7 +4,7 @@
 //! No process outlives the [`Cluster`] or the process that owns it, however that ends. A process that dies is reported
 //! but not restarted, so that users can observe what happens when a worker is killed.
 
-mod process;
+pub(crate) mod process;
 #[cfg(test)]
 mod tests;
 

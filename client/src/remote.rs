@@ -41,6 +41,8 @@ use ef_proto::wire::generated::access::access_client::AccessClient;
 use ef_proto::wire::generated::control::control_client::ControlClient;
 use ef_proto::wire::generated::control::coordinators_client::CoordinatorsClient;
 use ef_proto::wire::generated::control::insight_client::InsightClient;
+use ef_proto::wire::generated::control::job_specs_client::JobSpecsClient;
+use ef_proto::wire::generated::control::site_admin_client::SiteAdminClient;
 use ef_proto::wire::generated::{access, control::*};
 use ef_tls::member::CoordinatorList;
 use ef_tls::{Fingerprint, TokenSecret};
@@ -108,6 +110,14 @@ fn insight(connection: Connection) -> InsightClient<Connection> {
 
 fn coordinators(connection: Connection) -> CoordinatorsClient<Connection> {
     CoordinatorsClient::new(connection)
+}
+
+fn specs(connection: Connection) -> JobSpecsClient<Connection> {
+    JobSpecsClient::new(connection).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+fn site_admin(connection: Connection) -> SiteAdminClient<Connection> {
+    SiteAdminClient::new(connection).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 fn access(connection: Connection) -> AccessClient<Connection> {
@@ -297,6 +307,26 @@ calls! { coordinators:
     Read list_coordinators(ListCoordinatorsRequest) -> ListCoordinatorsResponse;
     /// Removes a coordinator from the cluster.
     Once delete_coordinator(DeleteCoordinatorRequest) -> Coordinator;
+}
+
+// A change that is safe to repeat is retried like a read.
+calls! { specs:
+    /// Takes the next step that makes each job equal to its specification. Repeat it until no result is `IN_PROGRESS`.
+    Read apply(ApplyRequest) -> ApplyResponse;
+}
+
+calls! { site_admin:
+    /// Uploads one part of a release, and returns the offset of the next.
+    Read add_release(AddReleaseRequest) -> AddReleaseResponse;
+    Read list_releases(ListReleasesRequest) -> ListReleasesResponse;
+    Once delete_release(DeleteReleaseRequest) -> ListReleasesResponse;
+    /// Starts an upgrade of sites, and returns immediately.
+    Once upgrade_sites(UpgradeSitesRequest) -> SiteUpgrade;
+    Read get_upgrade(GetUpgradeRequest) -> SiteUpgrade;
+    Once cancel_upgrade(CancelUpgradeRequest) -> SiteUpgrade;
+    /// Changes a site's labels, log level or disk budget. An offline site gets them when it reconnects.
+    Read configure_site(ConfigureSiteRequest) -> SiteSettings;
+    Read site_logs(SiteLogsRequest) -> SiteLogLines;
 }
 
 calls! { insight:

@@ -80,10 +80,10 @@ fn summary(command: &serde_json::Value) -> (String, String) {
     let Some((kind, inner)) = command.as_object().and_then(|command| command.iter().next()) else {
         return (command.as_str().unwrap_or_default().into(), String::new());
     };
-    if kind == "access" || kind == "group" {
+    if matches!(kind.as_str(), "access" | "group" | "fleet") {
         return summary(inner);
     }
-    let on = ["job", "worker", "id", "name"].iter().find_map(|key| inner.get(key)?.as_str());
+    let on = ["job", "worker", "id", "name", "release"].iter().find_map(|key| inner.get(key)?.as_str());
     (kind.clone(), on.unwrap_or_default().into())
 }
 

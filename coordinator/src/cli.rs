@@ -6,6 +6,7 @@ use crate::leader::LeaderConfig;
 use crate::meta::group::FEATURE_LEVEL;
 use crate::process::{CoordinatorOptions, MembershipOptions, RunningCoordinator, state_place};
 use crate::security::remembers_tls;
+use crate::shared_secrets::SharedSecrets;
 use crate::uplink::ParentFlags;
 use anyhow::{Context, bail};
 use clap::Parser;
@@ -25,7 +26,8 @@ use tracing_subscriber::prelude::*;
     name = "ef-coordinator",
     version,
     about = "EdgeFlow's coordinator: plans jobs, places them on workers, drives checkpoints",
-    after_help = "After the majority of the coordinators is lost for good, see `ef-coordinator recover --help`."
+    after_help = "Each flag can also be set in the environment: --data-dir as EDGEFLOW_DATA_DIR.\n\
+                  After the majority of the coordinators is lost for good, see `ef-coordinator recover --help`."
 )]
 struct Args {
     /// The address that workers and efctl connect to; port 0 picks a free port
@@ -44,12 +46,16 @@ struct Args {
     #[arg(long)]
     new_cluster: bool,
     /// Fill an empty data directory from the copy of the cluster's metadata in --state; FILE is a copy of `cluster.key`
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["new_cluster", "peer"])]
+    #[arg(long, value_name = "FILE", conflicts_with = "new_cluster")]
     restore: Option<PathBuf>,
     /// Join the cluster of this running coordinator; several are tried in turn. With TLS, --join gives a token from
     /// `efctl token create --role coordinator`
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', conflicts_with = "new_cluster")]
     peer: Vec<String>,
+    /// Lets all coordinators start with the same flags: the one with this --id starts the cluster instead of joining it,
+    /// unless --state has one already
+    #[arg(long, value_name = "NAME", requires_all = ["peer", "id"])]
+    founder: Option<String>,
     /// This coordinator's name in the cluster (default: the machine's name). Joining with the name of a lost coordinator
     /// replaces it
     #[arg(long, value_name = "NAME")]
@@ -125,7 +131,7 @@ pub fn main() -> std::process::ExitCode {
         let args = RecoverArgs::parse_from(std::env::args_os().skip(1));
         return execute(args.log, recover(args));
     }
-    let args = Args::parse();
+    let args: Args = ef_logs::parse_with_environment(None);
     execute(args.log, run(args))
 }
 
@@ -191,11 +197,17 @@ async fn run(args: Args) -> anyhow::Result<()> {
     let membership = MembershipOptions { name: args.id.clone(), advertise: args.advertise.clone() };
     let state = state_place(&args.state)?;
     let mut flags = args.place.given(labels, args.tls.files(), args.insecure);
-    if let Some(key) = &args.restore {
+    let is_founder = args.founder.is_some() && args.founder == args.id;
+    if args.restore.is_some() && !args.peer.is_empty() && args.founder.is_none() {
+        bail!("--restore and --peer contradict each other: restore one coordinator, and let the others join it");
+    }
+    if let Some(key) = args.restore.as_ref().filter(|_| is_founder || args.founder.is_none()) {
         group::restore(&args.data_dir, &state, key, args.id.as_deref(), wall_ms()).await?;
     }
     if !args.peer.is_empty() {
-        join(&args, &membership, &state).await?;
+        if !is_founder || group::founder_must_join(&args.data_dir, &state).await? {
+            join(&args, &membership, &state).await?;
+        }
         flags.join = None; // the token was for the peers, not for the parent
     }
     // A coordinator with peers does not enrol at its parent here: the leader's uplink does that, once for all of them.
@@ -224,6 +236,8 @@ async fn run(args: Args) -> anyhow::Result<()> {
         tls: args.tls.tls,
         certificates: args.tls.files(),
         lives: args.tls.lives(),
+        shared_secrets: SharedSecrets::read(args.tls.access_secrets.as_deref())?,
+        upgrades: None,
         names: args.tls.name,
         data_dir: args.data_dir,
         new_cluster: args.new_cluster,

@@ -29,6 +29,10 @@ pub struct TlsFlags {
     /// The root certificates used to verify workers
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_ca: Option<PathBuf>,
+    /// A directory of shared secrets that work like tokens, one file per role: coordinator, worker, site, admin, operator,
+    /// viewer
+    #[arg(long, value_name = "DIR", conflicts_with = "insecure")]
+    pub access_secrets: Option<PathBuf>,
 }
 
 /// Flags for this coordinator's position in the hierarchy: parent, site name, tier and labels.

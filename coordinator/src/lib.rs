@@ -3,7 +3,9 @@
 
 pub mod access;
 pub mod api;
+pub mod apply;
 mod audit;
+pub mod autoscale;
 #[cfg(feature = "cluster")]
 pub mod cli;
 pub mod device;
@@ -11,6 +13,8 @@ mod file_log;
 #[cfg(feature = "cluster")]
 mod first_start;
 pub mod flags;
+#[cfg(feature = "cluster")]
+pub mod fleet;
 #[cfg(feature = "cluster")]
 pub mod group;
 pub mod group_summary;
@@ -26,6 +30,9 @@ pub mod process;
 pub mod raft;
 pub mod scheduler;
 pub mod security;
+#[cfg(feature = "cluster")]
+pub mod shared_secrets;
+pub mod upgrade_waves;
 pub mod uplink;
 pub mod workers;
 

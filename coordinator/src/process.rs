@@ -4,11 +4,13 @@
 use crate::audit::{self, AuditLog};
 use crate::device::DECISIONS;
 pub use crate::flags::state_place;
+use crate::fleet::{self, FleetHub, SiteProcess};
 use crate::group::{GroupIdentity, GroupMember, GroupParts, GroupSettings, SiteUplink};
 use crate::leader::{LeaderClock, LeaderConfig, LeaderHandle, LeaderLoop, LeaderOptions as Leading};
 use crate::meta::group::CoordinatorProcess;
 use crate::models::{ModelCoordinator, ModelServiceSettings};
 use crate::security::{CertificateLifetimes, CoordinatorCertificates, guards_loopback, had_login, machine_names};
+use crate::shared_secrets::SharedSecrets;
 use crate::uplink::{BridgeRelay, ParentFlags, UplinkConfig};
 use crate::{api, first_start, raft};
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
@@ -67,6 +69,9 @@ pub struct CoordinatorOptions {
     /// Host names of this machine, in addition to those that it detects itself.
     pub names: Vec<String>,
     pub lives: CertificateLifetimes,
+    pub shared_secrets: SharedSecrets,
+    /// Set if this is a site that its parent may restart, for new settings or a release.
+    pub upgrades: Option<SiteProcess>,
     /// The directory for the replicated log, the certificate authority, the audit log, and the admin socket.
     pub data_dir: PathBuf,
     /// Start with an empty data directory even if the state store has jobs.
@@ -99,12 +104,13 @@ pub struct RunningCoordinator {
     /// The tasks that maintain the connections to the other coordinators and to the parent. They are aborted on drop.
     _links: JoinSet<()>,
     _models: JoinSet<()>,
+    _fleet: JoinSet<()>,
 }
 
 impl RunningCoordinator {
     pub async fn start(options: CoordinatorOptions) -> Result<RunningCoordinator, Error> {
         let CoordinatorOptions { listen, http, insecure, tls, certificates, mut names, lives, data_dir, .. } = options;
-        let CoordinatorOptions { config, clock, wall, nonce, parent, local, inside, .. } = options;
+        let CoordinatorOptions { mut config, clock, wall, nonce, parent, local, inside, .. } = options;
         let clocks = RenewalClocks { wall: wall.clone(), steady: clock.clone() };
         let given_names = names.clone();
         names.extend(machine_names());
@@ -156,6 +162,8 @@ impl RunningCoordinator {
                 Some(CoordinatorCertificates::own(&data_dir, hosts, lives, wall)?)
             }
         };
+        config.shared_tokens = options.shared_secrets.tokens();
+        security.as_ref().map(|security| security.prove(options.shared_secrets.secrets())).transpose()?;
         let (registry, feature_level, counts) = (config.state.clone(), config.feature_level, node.counter());
         let log_writes: api::LogWriteStatsFn = Arc::new(move || {
             let counts = counts();
@@ -176,6 +184,12 @@ impl RunningCoordinator {
         }
         let hosts = (!insecure).then_some(names);
         let (up, connected) = watch::channel(None);
+        let (fleet, mut _fleet) = (FleetHub::open(handle.clone(), &data_dir, registry.clone()), JoinSet::new());
+        _fleet.spawn(fleet.clone().follow(leader.view()));
+        if let Some((_, parent)) = &parent {
+            let (site, wall) = (parent.site.clone(), clocks.wall.clone());
+            _fleet.spawn(fleet::run_agent(fleet.clone(), site, connected.clone(), options.upgrades, wall));
+        }
         let above = parent.as_ref().map(|(_, parent)| (parent, &connected));
         let (models, _models) =
             ModelCoordinator::start(ModelServiceSettings::of(registry, clocks.wall.clone(), above), handle.clone());
@@ -220,6 +234,7 @@ impl RunningCoordinator {
             cluster_key,
             history,
             models,
+            fleet: Some(fleet),
             data_dir,
             log_writes,
             parent_outage: Some(parent_outage),
@@ -232,7 +247,7 @@ impl RunningCoordinator {
         };
         let leading = tokio::spawn(leader.run(until(stopped.clone())));
         let serving = tokio::spawn(api::serve(listeners, api_config, handle.clone(), until(stopped)));
-        Ok(RunningCoordinator { handle, ready, stop, leading, serving, group, _links, _models })
+        Ok(RunningCoordinator { handle, ready, stop, leading, serving, group, _links, _models, _fleet })
     }
 
     /// Waits until the leader or the services end unexpectedly, and returns the error.

@@ -8,7 +8,7 @@ use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::access::Enrolled;
 use ef_tls::{
     CertificateAuthority, ClusterKey, Fingerprint, MemberIdentity, MemberKeyPair, MemberRole, ReloadableCredentials,
-    TlsCredentials, TlsFiles, write_private,
+    TlsCredentials, TlsFiles, TokenSecret, write_private,
 };
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -127,6 +127,8 @@ enum CertificateSource {
         key: Box<MemberKeyPair>,
         /// Names and addresses of this coordinator.
         hosts: Mutex<Vec<String>>,
+        /// The shared secrets that the certificate proves.
+        secrets: Mutex<Vec<TokenSecret>>,
         lives: CertificateLifetimes,
     },
     Files(TlsFiles),
@@ -154,8 +156,14 @@ impl CoordinatorCertificates {
         let current = ReloadableCredentials::new(credentials(&authority, &key, &hosts, lives, clock())?)?;
         let signs = watch::Sender::new(Some(authority.root()?));
         let authority = Mutex::new(authority);
-        let source =
-            CertificateSource::Own { authority, directory: directory.into(), key, hosts: Mutex::new(hosts), lives };
+        let source = CertificateSource::Own {
+            authority,
+            directory: directory.into(),
+            key,
+            hosts: Mutex::new(hosts),
+            secrets: Mutex::default(),
+            lives,
+        };
         Ok(CoordinatorCertificates { source, current, clock, failures: Arc::default(), signs })
     }
 
@@ -296,9 +304,20 @@ impl CoordinatorCertificates {
         self.reissue(&authority)
     }
 
+    /// Makes the certificate prove that this coordinator knows these shared secrets.
+    pub fn prove(&self, shared: Vec<TokenSecret>) -> Result<(), Error> {
+        let CertificateSource::Own { secrets, .. } = &self.source else { return Ok(()) };
+        if shared.is_empty() {
+            return Ok(());
+        }
+        *secrets.lock().expect("nothing panics while it is held") = shared;
+        self.reissue(&*self.authority()?)
+    }
+
     fn reissue(&self, authority: &CertificateAuthority) -> Result<(), Error> {
-        let CertificateSource::Own { key, hosts, lives, .. } = &self.source else { return Ok(()) };
-        let hosts = hosts.lock().expect("nothing panics while it is held");
+        let CertificateSource::Own { key, hosts, secrets, lives, .. } = &self.source else { return Ok(()) };
+        let (mut hosts, root) = (hosts.lock().expect("nothing panics while it is held").clone(), authority.root()?);
+        hosts.extend(secrets.lock().expect("nothing panics while it is held").iter().map(|secret| secret.proof(root)));
         self.current.replace(credentials(authority, key, &hosts, *lives, (self.clock)())?)
     }
 

@@ -81,6 +81,7 @@ counters! {
     MemoryBytes, "memory_bytes", Bytes, Level, "Memory used by the state of an operator.";
     WaitingRows, "waiting_rows", Rows, Level, "Rows that wait to be read by a source, from Kafka or MQTT.";
     WaitingBytes, "waiting_bytes", Bytes, Level, "Bytes of files that wait to be read by a source.";
+    Partitions, "partitions", Count, Level, "Kafka partitions that a source reads.";
     Epoch, "epoch", Count, Checkpoint, "The checkpoint that the next four durations refer to.";
     StartDelay, "start_delay_ms", Milliseconds, Checkpoint, "Time from the trigger until the barrier reached the task.";
     Alignment, "alignment_ms", Milliseconds, Checkpoint, "Time until the barrier had arrived from all inputs.";

@@ -5,11 +5,14 @@
 //! (`parallelism.default`, `table.exec.…`) are read by the planner.
 
 mod restart;
+mod scheduling;
 #[cfg(test)]
 mod tests;
 pub use restart::{RestartStrategy, RestartTracker};
+pub use scheduling::{AutoscaleOptions, JobPriority, SchedulingOptions};
 
 use crate::connector::parse_duration_ms;
+use crate::features::{CLUSTER, Feature};
 use crate::machine::checkpoint::CheckpointConfig;
 use crate::placement::Tier;
 use std::collections::BTreeMap;
@@ -58,16 +61,26 @@ pub const KEYS: &[&str] = &[
     MERGE_TIER,
     DEBLOAT,
     DEBLOAT_TARGET,
+    scheduling::PRIORITY,
+    scheduling::ISOLATION,
+    scheduling::AUTOSCALE,
+    scheduling::MIN,
+    scheduling::MAX,
+    scheduling::TARGET_LAG,
+    scheduling::TARGET_UTILIZATION,
+    scheduling::WINDOW,
+    scheduling::DOWN_DELAY,
 ];
 
 const DURATION: &str = "a duration like '200 ms', '5 s', '10 min', '1 h'";
 
 /// Whether a `SET` option of a job that is divided among tiers (device to cloud) applies only to the top tier. At an
-/// edge site, such an option could let the job fail permanently, or move its checkpoints off the site.
+/// edge site, such an option could let the job fail permanently, move its checkpoints off the site, or claim the site's
+/// only worker.
 pub fn is_for_the_top(key: &str) -> bool {
     let ends =
         matches!(key, TOLERABLE | restart::TYPE | restart::FIXED_ATTEMPTS | restart::FIXED_DELAY | restart::ATTEMPTS);
-    ends || matches!(key, DIR | SAVEPOINT_DIR)
+    ends || matches!(key, DIR | SAVEPOINT_DIR | scheduling::ISOLATION | scheduling::AUTOSCALE)
 }
 
 /// The error for a job's `SET` option whose value is invalid.
@@ -92,6 +105,7 @@ pub struct JobConfig {
     pub merge_tier: Option<Tier>,
     /// The time to which buffer debloating limits the rows in flight between two tasks. 0: debloating is off.
     pub debloat_target_ms: u64,
+    pub scheduling: SchedulingOptions,
 }
 
 impl JobConfig {
@@ -101,7 +115,9 @@ impl JobConfig {
         let debloats = options.read(DEBLOAT, "true or false", |text| text.to_ascii_lowercase().parse::<bool>().ok())?;
         let target_ms = options.read(DEBLOAT_TARGET, DURATION, parse_duration_ms)?;
         let is_between = |tier: &Tier| matches!(tier, Tier::Gateway | Tier::Regional);
+        let shares_workers = CLUSTER || Feature::Site.is_built();
         Ok(JobConfig {
+            scheduling: if shares_workers { SchedulingOptions::read(options)? } else { SchedulingOptions::default() },
             merge_tier: options
                 .read(MERGE_TIER, "'gateway' or 'regional'", |text| Tier::parse(text).filter(is_between))?,
             debloat_target_ms: if debloats == Some(false) { 0 } else { target_ms.unwrap_or(DEBLOAT_TARGET_MS_DEFAULT) },

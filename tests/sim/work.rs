@@ -327,6 +327,7 @@ impl SimCluster {
             state: "state".into(),
             restore,
             part: None,
+            owned: None,
         };
         let (submitted, response) = (Box::new(submitted), LeaderResponse::Submit(response));
         rules::LeaderEvent::Planned { id, dry_run: false, submitted, response }

@@ -19,6 +19,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::filter::LevelFilter;
@@ -28,7 +29,12 @@ use tracing_subscriber::prelude::*;
 const LEAVE: Duration = Duration::from_millis(200);
 
 #[derive(Parser)]
-#[command(name = "ef-worker", version, about = "EdgeFlow's worker: runs the tasks that a coordinator places on it")]
+#[command(
+    name = "ef-worker",
+    version,
+    about = "EdgeFlow's worker: runs the tasks that a coordinator places on it",
+    after_help = "Each flag can also be set in the environment: --data-dir as EDGEFLOW_DATA_DIR."
+)]
 struct Args {
     /// Coordinator address: HOST, HOST:PORT (default port: 7070) or a URL; required at the first start
     #[arg(value_name = "COORDINATOR", value_delimiter = ',', conflicts_with = "coordinator")]
@@ -81,6 +87,9 @@ struct Args {
     /// Address that other workers connect to, if it differs from the listen address
     #[arg(long, value_name = "HOST:PORT")]
     data_address: Option<String>,
+    /// Serve /health, /ready and /metrics at this address, without TLS or login
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    http: Option<SocketAddr>,
     /// Directory of connector secrets, one per file (default: EDGEFLOW_SECRETS_DIR); the fallback is the variables
     /// `EDGEFLOW_SECRET_<NAME>`
     #[arg(long, value_name = "DIR")]
@@ -106,7 +115,7 @@ pub fn main() -> ExitCode {
     if let Some(ended) = crate::model::trial::main() {
         return ended;
     }
-    let args = Args::parse();
+    let args = ef_logs::parse_with_environment::<Args>(None);
     let clock = Arc::new(ForwardOnlyClock::new());
     let logs = LogBufferLayer::new(clock.clone());
     let log = args.log;
@@ -145,7 +154,12 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
         .unavailable(|| "cannot start the runtime for async tasks (tokio)".into())?;
     let left = runtime.block_on(async {
         // Install the signal handlers first, so that a signal during startup is handled too.
-        let mut shutdown = std::pin::pin!(shutdown(args.shutdown_timeout)?);
+        let is_ready = Arc::new(AtomicBool::new(false));
+        let mut shutdown = std::pin::pin!(shutdown(args.shutdown_timeout, is_ready.clone())?);
+        if let Some(address) = args.http {
+            let address = crate::probes::serve(address, is_ready.clone()).await?;
+            tracing::info!("probes and metrics are at http://{address}/");
+        }
         let files = match (args.tls_cert, args.tls_key, args.tls_ca) {
             (Some(certificate), Some(key), Some(roots)) => Some(TlsFiles { certificate, key, roots }),
             _ => None,
@@ -208,7 +222,11 @@ fn run(args: Args, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result
             seen,
             bugs,
         };
-        host.run(&mut || print_line(&line), shutdown).await
+        let mut ready = || {
+            is_ready.store(true, Ordering::Relaxed);
+            print_line(&line);
+        };
+        host.run(&mut ready, shutdown).await
     })?;
     // Do not wait long for abandoned uploads and downloads.
     runtime.shutdown_timeout(LEAVE);
@@ -222,7 +240,7 @@ fn print_line(line: &str) {
 }
 
 /// Resolves at SIGTERM or SIGINT, to the time that the tasks have to move. The handlers are in place when this returns.
-fn shutdown(timeout: Duration) -> Result<impl Future<Output = Duration> + Send> {
+fn shutdown(timeout: Duration, is_ready: Arc<AtomicBool>) -> Result<impl Future<Output = Duration> + Send> {
     let handler = |kind| signal(kind).unavailable(|| "cannot handle signals".into());
     let (mut terminate, mut interrupt) = (handler(SignalKind::terminate())?, handler(SignalKind::interrupt())?);
     // With a SIGXFSZ handler, exceeding the file size limit fails the write instead of killing the process.
@@ -233,6 +251,7 @@ fn shutdown(timeout: Duration) -> Result<impl Future<Output = Duration> + Send> 
             _ = interrupt.recv() => Duration::ZERO,
         };
         tracing::info!("shutting down");
+        is_ready.store(false, Ordering::Relaxed);
         within
     })
 }

@@ -52,3 +52,13 @@ impl FaultFlags {
         }
     }
 }
+
+/// Makes a source take `EDGEFLOW_TEST_ROW_MICROS` for each row. Subtasks then scale as on a machine with many cores.
+#[cfg(feature = "failpoints")]
+pub fn delay_rows(rows: usize) {
+    static MICROS: std::sync::LazyLock<Option<u64>> =
+        std::sync::LazyLock::new(|| std::env::var("EDGEFLOW_TEST_ROW_MICROS").ok()?.parse().ok());
+    if let Some(micros) = *MICROS {
+        std::thread::sleep(std::time::Duration::from_micros(micros * rows as u64));
+    }
+}

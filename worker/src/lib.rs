@@ -13,6 +13,8 @@ mod faults;
 pub mod learn;
 pub mod model;
 pub mod operator;
+#[cfg(feature = "program")]
+mod probes;
 pub mod state;
 pub mod task;
 #[cfg(test)]

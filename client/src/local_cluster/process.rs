@@ -127,7 +127,7 @@ impl Drop for ClusterProcess {
 }
 
 /// Makes the kernel kill the child process when its parent dies. Runs in the child between fork and exec.
-fn die_with(parent: u32) -> std::io::Result<()> {
+pub(crate) fn die_with(parent: u32) -> std::io::Result<()> {
     // SAFETY: system calls that touch no memory.
     let (set, parent_now) = unsafe { (libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL), libc::getppid()) };
     if set != 0 {

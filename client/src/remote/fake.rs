@@ -536,6 +536,7 @@ impl Control for Service {
         let world = self.shared.called("list_workers", request.get_ref())?;
         Ok(Response::new(ListWorkersResponse {
             workers: world.workers.iter().flat_map(|w| w.worker.clone()).collect(),
+            pools: Vec::new(),
         }))
     }
 

@@ -83,7 +83,9 @@ impl ServerVerification {
 pub(super) fn peers(urls: &str, options: Options) -> Result<(Vec<CoordinatorPeer>, ServerVerification), Error> {
     let Options { insecure, token, roots } = options;
     let addresses = CoordinatorAddress::parse_all(urls, insecure, &Path::exists)?;
+    let proven = token.as_ref().filter(|token| token.is_shared() && roots.is_none()).map(AccessToken::transport);
     let (way, known) = match token.as_ref().and_then(|token| token.root) {
+        _ if let Some(way) = proven.transpose()?.flatten() => (way, ServerVerification::Host { token: true }),
         Some(root) if roots.is_none() => {
             let PinnedTransport { way, pin } = PinnedTransport::new(root)?;
             (way, ServerVerification::Root(pin))

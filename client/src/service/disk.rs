@@ -216,7 +216,7 @@ impl Disk {
 }
 
 /// Parses `--disk`: a size, or a percentage of the disk.
-fn parse_limit(text: &str, disk_bytes: u64) -> Result<u64, Error> {
+pub(super) fn parse_limit(text: &str, disk_bytes: u64) -> Result<u64, Error> {
     parse_state_memory(text, disk_bytes).filter(|bytes| *bytes >= LIMIT_MIN).ok_or_else(|| {
         Error::invalid(format!(
             "--disk: found '{text}'; accepted: a size like '10 gb', 32 mb at least, or a share of the disk like '50 %'"

@@ -3,6 +3,8 @@
 
 mod code;
 mod disk;
+#[cfg(feature = "embedded")]
+pub mod launcher;
 
 use crate::cli::exit::Exit;
 use crate::embedded::here;
@@ -56,6 +58,11 @@ pub fn run(runtime: &mut Builder, service: impl Future<Output = Result<(), Error
         ErrorCode::Invalid => Exit::Usage(error.message),
         _ => Exit::Failed(error.message),
     })
+}
+
+/// Checks a value of `--disk` for this data directory.
+pub fn check_disk_budget(data_dir: &Path, budget: &str) -> Result<(), Error> {
+    disk::parse_limit(budget, ef_store::space(data_dir).unwrap_or_default().total).map(drop)
 }
 
 /// After SIGTERM, how long the jobs of `efctl serve` have for a last checkpoint.
@@ -112,6 +119,12 @@ impl Service {
             disk.tell();
         }
         tokio::spawn(disk.watch());
+    }
+
+    /// Returns a function that reads the free space within the disk budget.
+    pub fn free_bytes(&self) -> Arc<dyn Fn() -> u64 + Send + Sync> {
+        let budget = self.home.room.clone();
+        Arc::new(move || budget.space().map_or(0, |space| space.free))
     }
 
     pub fn clocks(&self) -> RenewalClocks {

@@ -8,9 +8,10 @@ use super::views;
 use ef_proto::backlog::{BacklogAccuracy, by_now, full_in_ms};
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::counters::Counter;
-use ef_proto::wire::generated::control::{Backlog, Site, SiteJob};
+use ef_proto::wire::generated::control::{Backlog, Site, SiteJob, SiteRelease};
 
 pub fn sites(sites: &[Site], now_ms: u64, wide: bool) -> Table {
+    let has_releases = sites.iter().any(|site| site.release.is_some());
     Table::of(sites, |site| {
         let wanted = site.jobs.iter().filter(|job| job.wanted > 0);
         let running = wanted.clone().filter(|job| job.state == "RUNNING");
@@ -22,6 +23,9 @@ pub fn sites(sites: &[Site], now_ms: u64, wide: bool) -> Table {
             fixed("JOBS", format!("{}/{}", running.count(), wanted.clone().count())),
         ];
         cells.extend(backlog(site, &site.jobs, now_ms));
+        if has_releases {
+            cells.extend(release(site).map(|(name, value)| fixed(name, value)));
+        }
         if wide {
             let reasons: Vec<String> = wanted.filter_map(reason).collect();
             cells.extend([
@@ -32,6 +36,16 @@ pub fn sites(sites: &[Site], now_ms: u64, wide: bool) -> Table {
         }
         cells
     })
+}
+
+/// The release that a site runs, and an upgrade that it has not completed.
+fn release(site: &Site) -> [(&'static str, String); 2] {
+    let SiteRelease { version, target, stage, reason, .. } = site.release.clone().unwrap_or_default();
+    let upgrade = match stage.as_str() {
+        "" | "DONE" => String::new(),
+        _ => format!("{target} {stage}{}{reason}", if reason.is_empty() { "" } else { ": " }),
+    };
+    [("RELEASE", or_nothing(&version)), ("UPGRADE", or_nothing(&upgrade))]
 }
 
 fn backlog(site: &Site, jobs: &[SiteJob], now_ms: u64) -> [Cell; 5] {
@@ -132,6 +146,10 @@ pub fn site(site: &Site, now_ms: u64) -> String {
         ("Seen", moment(now_ms, site.seen_at_ms)),
         ("Free disk", if site.free_bytes == 0 { or_nothing("") } else { size(site.free_bytes) }),
     ]);
+    if site.release.is_some() {
+        let [(_, version), (_, upgrade)] = release(site);
+        page.fields([("Release", version), ("Upgrade", upgrade)]);
+    }
     let revision = |number: u32| if number == 0 { or_nothing("") } else { number.to_string() };
     let jobs = Table::of(&site.jobs, |job| {
         let mut cells = vec![

@@ -26,6 +26,14 @@ pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
         RequiredPermission::Member(MemberRole::Site),
         &["/edgeflow.control.v1.SiteModels/Follow", "/edgeflow.control.v1.SiteModels/Fetch"],
     ),
+    (
+        RequiredPermission::Member(MemberRole::Site),
+        &[
+            "/edgeflow.control.v1.SiteManagement/Follow",
+            "/edgeflow.control.v1.SiteManagement/Report",
+            "/edgeflow.control.v1.SiteManagement/FetchRelease",
+        ],
+    ),
     // This gRPC method carries rows from edge sites and local workers towards the cloud, so only machines may call it.
     (RequiredPermission::Machine, &["/edgeflow.bridge.v1.Bridge/Link"]),
     (
@@ -47,6 +55,9 @@ pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
             "/edgeflow.control.v1.Control/ListSites",
             "/edgeflow.control.v1.Coordinators/ListCoordinators",
             "/edgeflow.control.v1.Insight/Why",
+            "/edgeflow.control.v1.SiteAdmin/ListReleases",
+            "/edgeflow.control.v1.SiteAdmin/GetUpgrade",
+            "/edgeflow.control.v1.SiteAdmin/SiteLogs",
             "/edgeflow.control.v1.Models/ListModels",
             "/edgeflow.control.v1.Models/DescribeModel",
             "/edgeflow.control.v1.Models/GetVersion",
@@ -67,6 +78,7 @@ pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
             "/edgeflow.control.v1.Control/CreateSavepoint",
             "/edgeflow.control.v1.Control/DisposeSavepoint",
             "/edgeflow.control.v1.Models/Pull",
+            "/edgeflow.control.v1.JobSpecs/Apply",
         ],
     ),
     (
@@ -92,6 +104,11 @@ pub(super) const CALLS: &[(RequiredPermission, &[&str])] = &[
             "/edgeflow.control.v1.Coordinators/DeleteCoordinator",
             "/edgeflow.access.v1.Access/ReplaceRoot",
             "/edgeflow.access.v1.Access/Audit",
+            "/edgeflow.control.v1.SiteAdmin/AddRelease",
+            "/edgeflow.control.v1.SiteAdmin/DeleteRelease",
+            "/edgeflow.control.v1.SiteAdmin/UpgradeSites",
+            "/edgeflow.control.v1.SiteAdmin/CancelUpgrade",
+            "/edgeflow.control.v1.SiteAdmin/ConfigureSite",
         ],
     ),
 ];

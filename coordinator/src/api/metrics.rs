@@ -18,7 +18,7 @@ use super::process::ProcessMetrics;
 use ef_proto::counters::{Counter, CounterKind, CounterUnit, CounterValues};
 use ef_proto::stall;
 use ef_proto::wire::generated::control::{
-    Backlog, Checkpoint, CheckpointCounts, ClusterResponse, Job, OperatorStatus, Site, SlowestTask, Worker,
+    Backlog, Checkpoint, CheckpointCounts, ClusterResponse, Job, OperatorStatus, Site, SlowestTask, Worker, WorkerPool,
 };
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -36,6 +36,7 @@ pub struct ClusterMetrics {
     pub cluster: ClusterResponse,
     pub jobs: Vec<JobMetrics>,
     pub workers: Vec<Worker>,
+    pub pools: Vec<WorkerPool>,
     pub sites: Vec<Site>,
     pub models: crate::models::ModelUsageSnapshot,
     /// Resource usage of the coordinator process.
@@ -74,6 +75,10 @@ pub fn render(metric_values: &ClusterMetrics, now_ms: u64) -> String {
     coordinator(&mut page, metric_values);
     jobs(&mut page, &metric_values.jobs, now_ms);
     workers(&mut page, &metric_values.workers);
+    page.family("edgeflow_slots_wanted", "gauge", "Slots that jobs use or want, by the workers' label pool.");
+    for pool in &metric_values.pools {
+        page.sample("edgeflow_slots_wanted", &[("pool", &pool.name)], pool.slots_wanted);
+    }
     sites(&mut page, &metric_values.sites, now_ms);
     models::write(&mut page, &metric_values.models);
     health::write(&mut page, metric_values, now_ms);

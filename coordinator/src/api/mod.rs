@@ -2,6 +2,7 @@
 //! gets all its data from the leader.
 
 mod access;
+mod apply;
 mod ask;
 mod browser;
 mod calls;
@@ -20,6 +21,10 @@ mod models;
 mod otlp;
 mod process;
 mod recorder;
+#[cfg(feature = "cluster")]
+mod site_admin;
+#[cfg(feature = "cluster")]
+mod site_management;
 mod sites;
 #[cfg(test)]
 mod tests;
@@ -39,6 +44,7 @@ use ef_proto::wire::generated::agent::agents_server::AgentsServer;
 use ef_proto::wire::generated::control::control_server::ControlServer;
 use ef_proto::wire::generated::control::coordinators_server::CoordinatorsServer;
 use ef_proto::wire::generated::control::insight_server::InsightServer;
+use ef_proto::wire::generated::control::job_specs_server::JobSpecsServer;
 use ef_proto::wire::generated::control::models_server::ModelsServer;
 use ef_proto::wire::generated::control::site_models_server::SiteModelsServer;
 use ef_tls::{AcceptedStream, AlpnProtocol, ClusterKey, accept};
@@ -125,6 +131,8 @@ pub struct ApiConfig {
     pub group: Option<watch::Receiver<GroupSummary>>,
     pub cluster_key: Option<ClusterKey>,
     pub models: Option<ModelCoordinator>,
+    #[cfg(feature = "cluster")]
+    pub fleet: Option<Arc<crate::fleet::FleetHub>>,
     /// The coordinator's data directory. Without one, the chart history is lost when the process exits.
     pub data_dir: Option<PathBuf>,
     pub log_writes: Option<LogWriteStatsFn>,
@@ -288,6 +296,19 @@ fn grpc(
         models::ModelsService { handle: handle.clone(), models: api_config.models.clone(), closing: closing.clone() };
     let insight =
         insight::InsightService { handle: handle.clone(), context: insight::ApiContext::new(&gate, api_config) };
+    let routes = api_config.services.clone().unwrap_or_default();
+    #[cfg(feature = "cluster")]
+    let routes = match api_config.fleet.clone() {
+        Some(hub) => {
+            let admin =
+                site_admin::SiteAdminService { handle: handle.clone(), hub: hub.clone(), changing: Default::default() };
+            let management =
+                site_management::SiteManagementService { handle: handle.clone(), hub, closing: closing.clone() };
+            routes.add_service(admin.service()).add_service(management.service())
+        }
+        None => routes,
+    };
+    let specs = JobSpecsServer::new(apply::JobSpecsService { handle: handle.clone(), starting: Arc::default() });
     let agents = AgentsService::new(handle, closing, signs, keepalive.worker);
     Server::builder()
         .concurrency_limit_per_connection(REQUESTS_AT_ONCE)
@@ -299,8 +320,9 @@ fn grpc(
         .initial_connection_window_size(CONNECTION_BYTES)
         .layer(forwarder)
         .layer(gate)
-        .add_routes(api_config.services.clone().unwrap_or_default())
+        .add_routes(routes)
         .add_service(ControlServer::new(control).max_decoding_message_size(limits::REQUEST_BYTES_MAX))
+        .add_service(specs.max_decoding_message_size(limits::REQUEST_BYTES_MAX))
         .add_service(AccessServer::new(access))
         .add_service(CoordinatorsServer::new(coordinators))
         .add_service(AgentsServer::new(agents).max_decoding_message_size(REPORT_BYTES_MAX))

@@ -111,7 +111,7 @@ pub(super) fn echo(request: LeaderRequest) -> Result<LeaderResponse, Error> {
         }
         LeaderRequest::DescribeSavepoint(r) => state(r.savepoint),
         LeaderRequest::ListWorkers => {
-            LeaderResponse::Workers(ListWorkersResponse { workers: vec![worker("w".into())] })
+            LeaderResponse::Workers(ListWorkersResponse { pools: Vec::new(), workers: vec![worker("w".into())] })
         }
         LeaderRequest::DescribeWorker(r) => {
             LeaderResponse::WorkerDescription(WorkerDescription { worker: Some(worker(r.worker)), tasks: Vec::new() })
@@ -141,6 +141,7 @@ pub(super) fn echo(request: LeaderRequest) -> Result<LeaderResponse, Error> {
         | LeaderRequest::NoteRoot { .. }
         | LeaderRequest::CheckCoordinatorToken { .. }
         | LeaderRequest::ChangeGroup { .. }
+        | LeaderRequest::Manage(_)
         | LeaderRequest::Metadata
         | LeaderRequest::SourceOf { .. }
         | LeaderRequest::SiteHello { .. }

@@ -3,7 +3,7 @@
 //! The request is first checked without changing anything. The node id is stored before the real request, and the Raft log
 //! is created last, so a join that is interrupted at any point can be repeated.
 
-use super::copy_store::MetadataStore;
+use super::copy_store::{MetadataStore, replicated_clusters};
 use super::identity::{GroupSettings, MemberFile, MemberStage, has_log, save_key};
 use super::{parent, peers};
 use crate::meta::group::CoordinatorProcess;
@@ -11,7 +11,7 @@ use crate::raft;
 use crate::security::{SEALED_AUTHORITY, load_authority, store_authority, unseal};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::wire::generated::peers::{JoinRequest, Joined, PeerStatus};
-use ef_store::StoreOptions;
+use ef_store::{RetryBudget, StoreLocation, StoreOptions, StoreRoot};
 use ef_tls::member::{CoordinatorFlags, StoredIdentity, passes};
 use ef_tls::{ClientTransport, ClusterKey, MemberRole, OTHER_ROOT, PinnedTransport, ReloadableCredentials, TlsFiles};
 use std::path::Path;
@@ -31,6 +31,20 @@ pub struct JoinFlags<'a> {
     pub name: Option<&'a str>,
     pub certificates: Option<TlsFiles>,
     pub insecure: bool,
+}
+
+/// Whether the coordinator that is named as the founder must join instead, because it has lost its data directory.
+pub async fn founder_must_join(data_dir: &Path, state: &str) -> Result<bool, Error> {
+    if let Some(file) = MemberFile::load(data_dir)? {
+        return Ok(file.stage != MemberStage::Alone);
+    }
+    if has_log(data_dir) {
+        return Ok(false);
+    }
+    let root = StoreRoot::open(&StoreLocation::parse(state)?, &StoreOptions::default(), RetryBudget::Brief)?;
+    let unknown =
+        |error: Error| error.with_message(format!("--founder: cannot check whether `{state}` has a cluster: {error}"));
+    Ok(!replicated_clusters(&root).await.map_err(unknown)?.is_empty())
 }
 
 /// Joins the cluster, unless the data directory is a member of one already.
@@ -95,10 +109,14 @@ fn connection(data_dir: &Path, flags: &JoinFlags<'_>) -> Result<(Vec<String>, St
         insecure: flags.insecure,
     };
     let (urls, token) = reach.check(&StoredIdentity::default())?;
-    let root = token.as_ref().and_then(|token| token.root).or(known.map(|known| known.root()).transpose()?);
-    let way = match (&flags.certificates, root) {
+    let verified = match (&token, known) {
+        (Some(token), _) => token.transport()?,
+        (None, Some(known)) => Some(PinnedTransport::new(known.root()?)?.way),
+        (None, None) => None,
+    };
+    let way = match (&flags.certificates, verified) {
         (Some(files), _) => ReloadableCredentials::new(files.read()?)?.way(MemberRole::Coordinator),
-        (None, Some(root)) => PinnedTransport::new(root)?.way,
+        (None, Some(way)) => way,
         (None, None) if token.is_some() => {
             return Err(Error::invalid(
                 "--join: this cluster uses its own certificates; give --tls-cert, --tls-key and --tls-ca",

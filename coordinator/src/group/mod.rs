@@ -24,7 +24,7 @@ mod upkeep;
 
 pub use copy_store::replicated_clusters;
 pub use identity::{GroupIdentity, GroupSettings};
-pub use join::{JoinFlags, join};
+pub use join::{JoinFlags, founder_must_join, join};
 pub use parent::SiteUplink;
 pub use restore::{recover, restore};
 

@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
 const DIRECTORY: &str = "parent";
-const FILES: [&str; 4] = ["identity.json", "site.json", "wanted.json", "coordinators.json"];
+const FILES: [&str; 5] = ["identity.json", "site.json", "wanted.json", "coordinators.json", "settings.json"];
 const PURPOSE: &str = "identity of the site";
 
 /// How often the leader checks the files for a renewed certificate. The parent accepts the previous one meanwhile.

@@ -116,6 +116,7 @@ mod tests {
             state,
             restore,
             part: None,
+            owned: None,
         };
         let mut meta = ClusterMetadata::default();
         meta.apply(MetaCommand::Submit(Box::new(submitted)));

@@ -21,6 +21,9 @@ const BUSY_IN_BURSTS: f64 = 0.4;
 const SKEW: f64 = 3.0;
 const SKEW_ROWS_MIN: f64 = 5.0;
 
+/// A sink or a lookup join that takes this share of its task's time is waiting for its server.
+const SERVER_BOUND: f64 = 0.7;
+
 /// How busy one task (a chain of operators) is and how many rows it processes, across all of its subtasks.
 #[derive(Clone, Copy, Debug)]
 pub struct TaskLoad<'a> {
@@ -123,6 +126,33 @@ impl<'a> JobLoad<'a> {
             operators.filter_map(|op| self.paces.sum(op.id, |pace| pace.rows_in)).reduce(|a, b| a + b)
         };
         (sum(|kind| matches!(kind, OperatorKind::Source(_))), sum(|kind| matches!(kind, OperatorKind::Sink(_))))
+    }
+
+    pub fn busiest_task(&self) -> Option<&TaskLoad<'a>> {
+        self.loads.iter().max_by(|a, b| a.pace.busy.total_cmp(&b.pace.busy))
+    }
+
+    /// Why raising the job's `parallelism` would not raise its throughput, if it would not.
+    pub fn scaling_obstacle(&self, parallelism: u32) -> Option<String> {
+        let is_sink = |op: &&PlanOperator| matches!(op.kind, OperatorKind::Sink(_));
+        let slow = |op: &PlanOperator| {
+            Some(format!("`{}` waits for its server or disk, which more subtasks would not speed up", op.name))
+        };
+        let is_last = |load: &&TaskLoad<'_>| load.pace.blocked >= BLOCKED && self.downstream(load.task).is_empty();
+        if let Some(load) = self.loads.iter().find(is_last) {
+            return slow(load.task.operators.iter().filter_map(|id| self.plan.operator(*id)).find(is_sink)?);
+        }
+        let load = self.busiest_task()?;
+        let (id, share) = *load.shares(self.plan, self.paces).first()?;
+        let op = self.plan.operator(id)?;
+        if share >= SERVER_BOUND && matches!(op.kind, OperatorKind::Sink(_) | OperatorKind::LookupJoin(_)) {
+            return slow(op);
+        }
+        if load.is_skewed() {
+            return Some(format!("the rows of `{}` are skewed: {}", op.name, hot_subtask(load)));
+        }
+        (load.task.parallelism < parallelism)
+            .then(|| format!("`{}` has a fixed parallelism of {}", op.name, load.task.parallelism))
     }
 
     /// Diagnoses the job's bottleneck or, if there is none, a data skew that does not limit throughput yet.

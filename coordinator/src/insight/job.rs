@@ -30,6 +30,7 @@ pub struct JobDiagnosisInput<'a> {
     pub slow_clocks: Vec<(&'a str, i64)>,
     /// The problems diagnosed at the edge sites that run parts of this job.
     pub sites: Vec<Finding>,
+    pub autoscale: Option<Finding>,
 }
 
 /// Diagnoses the job and returns the results, worst first. There is always at least one.
@@ -44,6 +45,7 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     found.extend(facts.waits.filter(|_| !is_explained).map(|kind| waits(&facts, kind)));
     found.extend(facts.slow_clocks.iter().map(|(site, time_ms)| slow_clock(facts.job, site, *time_ms)));
     found.extend(facts.losses.iter().map(|(counter, sum, first)| loss(facts.job, *counter, *sum, *first)));
+    found.extend(facts.autoscale.take());
     if facts.is_changing && found.iter().any(|found| matches!(found.kind.as_str(), "bottleneck" | "skew")) {
         let text = "A change of the job waits for a checkpoint, whose barrier is queued behind the rows at the \
              bottleneck operator."

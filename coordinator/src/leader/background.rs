@@ -250,7 +250,8 @@ pub async fn submit(
     let name = planned.name;
     let (PlanInput { sql, vars, models, .. }, plan) = (text, encoded);
     let models = written(&models);
-    let submitted = SubmittedJob { job, at_ms: now, name, sql, vars, models, parallelism, plan, state, restore, part };
+    let submitted =
+        SubmittedJob { job, at_ms: now, name, sql, vars, models, parallelism, plan, state, restore, part, owned: None };
     Ok(LeaderEvent::Planned { id, dry_run, submitted: Box::new(submitted), response })
 }
 

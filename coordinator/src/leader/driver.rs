@@ -17,6 +17,7 @@ use crate::audit::{self, AuditAuthor, AuditLog, SharedAuditLog};
 use crate::log::{DecisionLog, LogOutput};
 use crate::manifests::savepoint::SavepointMetadata;
 use crate::meta::MetaCommand;
+use crate::meta::fleet::FleetChange;
 use crate::planner::JobPartSpec;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::{CLUSTER, Feature};
@@ -413,14 +414,20 @@ impl LeaderLoop {
                     LeaderEvent::Disposed { id, savepoint, result }
                 });
             }
-            LeaderEffect::Plan { id, request, job, from, state, cut } => {
+            LeaderEffect::Plan { id, request, job, from, state, cut, owned } => {
                 let (stores, now) = (self.stores.clone(), (self.options.clock)());
                 let Some(caller) = self.replies.get(&id).map(|waiting| waiting.caller.clone()) else { return };
                 let saved = from.as_ref().and_then(|from| self.core.job_of(&request.from_savepoint, from)).cloned();
                 let before = (self.division(cut), saved);
                 let request = SubmitRequest { from_savepoint: from.unwrap_or_default(), ..request };
                 let plan = background::submit(id, stores, request, job, state, now, caller, before);
-                self.answer_or(id, plan);
+                self.answer_or(id, async move {
+                    let mut planned = plan.await?;
+                    if let LeaderEvent::Planned { submitted, .. } = &mut planned {
+                        submitted.owned = owned;
+                    }
+                    Ok(planned)
+                });
             }
             LeaderEffect::Replan { id, job, request, cut } => match self.core.meta().jobs.get(&job).cloned() {
                 Some(meta) => self.answer_or(id, async move { background::replan(id, meta, request, cut).await }),
@@ -500,6 +507,7 @@ impl LeaderLoop {
         let is_audited = match &command {
             MetaCommand::Site { .. } | MetaCommand::TermsAbove(_) | MetaCommand::WorkerTiers(_) => false,
             MetaCommand::Group(change) => !change.is_routine(),
+            MetaCommand::Fleet(change) => !matches!(**change, FleetChange::AdvanceUpgrade(_)),
             _ => true,
         };
         let author = cause.filter(|_| is_audited).map(|(caller, at_ms)| {
@@ -543,7 +551,7 @@ impl LeaderLoop {
                     // A send error means that the loop has ended and the process is exiting.
                     Ok(event) => drop(results.send(event).await),
                     Err(error) => {
-                        tracing::warn!(%error, "cannot split a job that waits for workers into the parts that run at sites")
+                        tracing::warn!(%error, "cannot replan a job for the autoscaler, or for a site that has connected")
                     }
                 }
             });

@@ -2,10 +2,12 @@
 //! make one call here, and encode the response.
 
 use crate::access::ApiCaller;
+use crate::apply::ApplyStep;
 use crate::audit::AuditChainHead;
 use crate::meta::access::{MemberRecord, SealedAuthority, TokenGrant};
+use crate::meta::fleet::{FleetChange, FleetState};
 use crate::meta::group::GroupChange;
-use crate::meta::{ClusterMetadata, JobModelVersions};
+use crate::meta::{ClusterMetadata, JobModelVersions, JobOwnership, JobRevision, OwnedSubmission};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{JobId, WorkerId};
 use ef_proto::model::{ModelReference, ServedModel};
@@ -176,6 +178,7 @@ pub enum LeaderRequest {
         change: Box<GroupChange>,
         dry_run: bool,
     },
+    Manage(Box<ManagementRequest>),
     /// Asks for a copy of the whole replicated state.
     Metadata,
     /// Asks for the head of the audit log's hash chain.
@@ -194,6 +197,50 @@ pub enum LeaderRequest {
         worker: String,
         after: u64,
     },
+}
+
+/// A request for `efctl apply`, or for the management of sites.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ManagementRequest {
+    /// Asks for the next step for the job with this name. Without a specification, the job is removed if `prune` is set.
+    DecideApply {
+        owner: String,
+        name: String,
+        spec: Option<Box<JobSpec>>,
+        prune: bool,
+    },
+    /// Asks for the names of an owner's jobs.
+    OwnedJobs {
+        owner: String,
+    },
+    SubmitOwned {
+        request: Box<SubmitRequest>,
+        submission: OwnedSubmission,
+    },
+    Own {
+        job: JobId,
+        ownership: Option<JobOwnership>,
+    },
+    Fleet,
+    ChangeFleet(Box<FleetChange>),
+    /// Asks whether a job has a table with `'residency.columns'`.
+    HasResidencyRules,
+    /// Reports which releases these sites run.
+    SiteReleases(BTreeMap<String, SiteRelease>),
+}
+
+impl From<ManagementRequest> for LeaderRequest {
+    fn from(request: ManagementRequest) -> LeaderRequest {
+        LeaderRequest::Manage(Box::new(request))
+    }
+}
+
+/// The next step for a specification, with the job that it refers to and that job's SQL.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ApplyDecision {
+    pub step: ApplyStep,
+    pub job: Option<Job>,
+    pub text: Option<JobRevision>,
 }
 
 /// A read-only query from the web UI or `efctl why`. Jobs are identified by id or name, operators by id.
@@ -321,6 +368,10 @@ pub enum LeaderResponse {
     AuditHead(AuditChainHead),
     Metadata(Box<ClusterMetadata>),
     Seen(Box<InsightResponse>),
+    ApplyDecision(Box<ApplyDecision>),
+    Names(Vec<String>),
+    HasResidencyRules(bool),
+    Fleet(Box<FleetState>),
     Done,
     Events {
         events: Vec<JobEvent>,

@@ -15,8 +15,9 @@ pub use self::core::{JobProgress, LeaderConfig, SITE_HEARTBEAT_MS, not_leader};
 pub(crate) use decisions::replay;
 pub use driver::{LeaderClock, LeaderLoop, LeaderOptions, ReplicaView};
 pub use mailbox::{
-    DesiredModelVersions, InsightQuery, InsightResponse, LeaderHandle, LeaderMessage, LeaderRequest, LeaderResponse,
-    ModelJob, RejectedModelVersions, SessionId, SiteChannel, SiteJobListUpdate, StreamSourceLocation,
+    ApplyDecision, DesiredModelVersions, InsightQuery, InsightResponse, LeaderHandle, LeaderMessage, LeaderRequest,
+    LeaderResponse, ManagementRequest, ModelJob, RejectedModelVersions, SessionId, SiteChannel, SiteJobListUpdate,
+    StreamSourceLocation,
 };
 pub use planning::{PlannerBackend, plan_here};
 

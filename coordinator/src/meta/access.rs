@@ -55,8 +55,16 @@ pub struct TokenRecord {
     pub revoked: bool,
 }
 
+/// The token that a shared secret stands for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SharedToken {
+    pub id: String,
+    pub hash: String,
+    pub grants: TokenGrant,
+}
+
 /// The permission that a token grants: joining as a machine, or calling the API as a user.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TokenGrant {
     Join {

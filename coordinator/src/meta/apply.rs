@@ -30,8 +30,14 @@ impl ClusterMetadata {
                 // restarted since, so workers must keep its data.
                 self.jobs.values_mut().for_each(|job| job.abandoned = false);
             }
-            MetaCommand::Group(_) | MetaCommand::Totals { .. } | MetaCommand::SavepointDisposing { .. } if !CLUSTER => {
-            }
+            MetaCommand::Group(_)
+            | MetaCommand::Totals { .. }
+            | MetaCommand::SavepointDisposing { .. }
+            | MetaCommand::Own { .. }
+            | MetaCommand::Fleet(_)
+                if !CLUSTER => {}
+            MetaCommand::Own { job, ownership } => self.set_ownership(&job, ownership),
+            MetaCommand::Fleet(change) => self.fleet.get_or_insert_default().apply(*change),
             MetaCommand::Group(change) => self.group.apply(*change, &mut self.access),
             MetaCommand::Totals { job, totals } => {
                 self.running(&job).into_iter().for_each(|job| job.totals = Some(totals.clone()))
@@ -41,7 +47,10 @@ impl ClusterMetadata {
             }
             MetaCommand::WorkerTiers(tiers) => self.worker_tiers = tiers,
             MetaCommand::Site { name, site } => self.set_site(name, site),
-            MetaCommand::DeleteSite { name, at_ms } => self.delete_site(name, at_ms),
+            MetaCommand::DeleteSite { name, at_ms } => {
+                self.fleet.iter_mut().filter(|_| CLUSTER).for_each(|fleet| fleet.forget_site(&name));
+                self.delete_site(name, at_ms);
+            }
             MetaCommand::CreateSavepoint { id, job, path, at_ms } => self.create_savepoint(id, job, path, at_ms),
             MetaCommand::SavepointEpoch { id, epoch } => {
                 if let Some(savepoint) = self.savepoints.get_mut(&id) {
@@ -207,8 +216,11 @@ impl ClusterMetadata {
     }
 
     fn submit(&mut self, submitted: SubmittedJob) {
-        let SubmittedJob { job: id, at_ms, name, sql, vars, models, parallelism, plan, state, restore, part } =
+        let SubmittedJob { job: id, at_ms, name, sql, vars, models, parallelism, plan, state, restore, part, owned } =
             submitted;
+        if CLUSTER && owned.as_ref().is_some_and(|owned| self.is_overtaken(&name, owned)) {
+            return;
+        }
         let inherited = part.as_ref().filter(|part| part.is_inherited(&id));
         let (incarnation, reserved, revision) = match (self.jobs.get(&id), inherited) {
             (Some(job), _) if !job.state.has_ended() => return,
@@ -265,6 +277,7 @@ impl ClusterMetadata {
             abandoned: false,
             scoring: Default::default(),
             totals: None,
+            ownership: None,
             events: VecDeque::new(),
             sequence: 0,
         };
@@ -275,13 +288,17 @@ impl ClusterMetadata {
         let takes_over =
             job.parts == SitePartsMode::Claimed && Plan::decode(&job.plan).is_ok_and(|p| p.operators.is_empty());
         let line = job.part.as_ref().filter(|_| takes_over).map(|part| part.job.clone());
-        self.jobs.insert(id, job);
+        self.jobs.insert(id.clone(), job);
+        if let Some(owned) = owned.filter(|_| CLUSTER) {
+            self.set_ownership(&id, Some(Box::new(owned.ownership)));
+        }
         line.iter().for_each(|line| self.release(line));
         self.forget_old_jobs();
     }
 
     fn forget_old_jobs(&mut self) {
-        let is_over = |job: &&JobRecord| job.state.has_ended() && job.parts != SitePartsMode::Held;
+        let is_over =
+            |job: &&JobRecord| job.state.has_ended() && job.parts != SitePartsMode::Held && job.ownership.is_none();
         // Ended preview jobs (trial runs of SQL) have their own retention limit, so that they do not displace real jobs
         // from the history.
         for (is_preview, kept) in [(false, ENDED_MAX), (true, ENDED_PREVIEWS_MAX)] {

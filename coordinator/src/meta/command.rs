@@ -2,9 +2,10 @@
 
 use super::access;
 use super::change::JobRevision;
+use super::fleet::FleetChange;
 use super::group::GroupChange;
 use super::job::{CheckpointRecord, DeployedRegion, RunTotals, StopParameters};
-use super::{JobState, ModelAssignmentChange, SiteRecord, TierSplit, hex};
+use super::{JobOwnership, JobState, ModelAssignmentChange, OwnedSubmission, SiteRecord, TierSplit, hex};
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::ids::{Epoch, JobId, OperatorId, WorkerId};
 use ef_proto::placement::Tier;
@@ -193,6 +194,12 @@ pub enum MetaCommand {
         job: JobId,
         totals: Box<RunTotals>,
     },
+    /// Makes this the job of its name that `efctl apply` manages. None: it manages no job of that name.
+    Own {
+        job: JobId,
+        ownership: Option<Box<JobOwnership>>,
+    },
+    Fleet(Box<FleetChange>),
 }
 
 /// A submitted job, after planning and validation.
@@ -216,12 +223,17 @@ pub struct SubmittedJob {
     /// How the job is split across tiers. None if it is not split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<TierSplit>,
+    /// Set if `efctl apply` or the operator has submitted the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owned: Option<Box<OwnedSubmission>>,
 }
 
 impl MetaCommand {
     /// The [feature level](super::group::FEATURE_LEVEL) that a coordinator needs to apply the command.
     pub fn feature_level(&self) -> u32 {
         match self {
+            MetaCommand::Submit(submitted) if submitted.owned.is_some() => 3,
+            MetaCommand::Own { .. } | MetaCommand::Fleet(_) => 3,
             MetaCommand::SavepointDisposing { .. } => 2,
             MetaCommand::Group(_) | MetaCommand::Totals { .. } => 1,
             _ => 0,

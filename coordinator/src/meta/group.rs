@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// - 0: what release 0.1.0 can replay. A coordinator that has never had a peer stays here, so that it can be downgraded.
 /// - 1: several coordinators.
 /// - 2: the disposal of a savepoint is recorded before its files are deleted.
-pub const FEATURE_LEVEL: u32 = 2;
+/// - 3: `efctl apply`, and the management of sites. A single coordinator writes these commands when they are first used.
+pub const FEATURE_LEVEL: u32 = 3;
 
 /// Maximum number of coordinators. More voters make every commit slower.
 const COORDINATORS_MAX: usize = 7;

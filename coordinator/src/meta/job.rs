@@ -1,8 +1,8 @@
 //! The replicated record of one job.
 
 use super::change::{PlanChange, ReplacementStatus};
-use super::{JobModelVersions, SitePartsMode, TierSplit, hex};
-use ef_proto::checkpoint::Manifest;
+use super::{JobModelVersions, JobOwnership, SitePartsMode, TierSplit, hex};
+use ef_proto::checkpoint::{Manifest, path};
 use ef_proto::counters::CounterValues;
 use ef_proto::error::ErrorKind;
 use ef_proto::failure::{FailureDetail, JobFailure};
@@ -82,6 +82,9 @@ pub struct JobRecord {
     pub scoring: JobModelVersions,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totals: Option<Box<RunTotals>>,
+    /// Set if `efctl apply` or the operator manages the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ownership: Option<Box<JobOwnership>>,
     pub events: VecDeque<JobEventRecord>,
     /// The sequence number of the last event.
     pub sequence: u64,
@@ -215,6 +218,11 @@ impl JobRecord {
     /// The checkpoint that a restart restores.
     pub fn newest(&self) -> Option<&CheckpointRecord> {
         self.checkpoints.last()
+    }
+
+    /// The path of a checkpoint's manifest, from which another job can start.
+    pub fn checkpoint_path(&self, epoch: Epoch) -> String {
+        format!("{}/jobs/{}/{}", self.state_root.trim_end_matches('/'), self.id, path::manifest(epoch))
     }
 
     /// Whether workers may have state of this job.

@@ -9,9 +9,11 @@ mod answers;
 mod apply;
 mod change;
 mod command;
+pub mod fleet;
 pub mod group;
 pub mod hex;
 mod job;
+mod ownership;
 mod scoring;
 mod sites;
 #[cfg(test)]
@@ -25,6 +27,7 @@ pub use job::{
     CheckpointRecord, DeployedRegion, EventDetail, JobEventRecord, JobRecord, PendingJobChange, RunTotals,
     StopParameters,
 };
+pub use ownership::{JobOwnership, OwnedSubmission};
 pub use scoring::{JobModelVersions, ModelAssignmentChange};
 pub use sites::{DescendantSite, SitePartsMode, SiteRecord, TierSplit, everywhere};
 
@@ -73,6 +76,8 @@ pub struct ClusterMetadata {
     pub group: group::CoordinatorGroup,
     #[serde(default, skip_serializing_if = "answers::RecentAnswers::is_empty")]
     pub answers: answers::RecentAnswers,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fleet: Option<Box<fleet::FleetState>>,
 }
 
 fn is_zero(number: &u64) -> bool {

@@ -17,6 +17,7 @@ fn submitted(job: &str) -> MetaCommand {
         state: "state".into(),
         restore: None,
         part: None,
+        owned: None,
     }))
 }
 

@@ -10,6 +10,7 @@ mod parent;
 mod planner;
 mod reconciler;
 mod relay;
+pub mod settings;
 #[cfg(test)]
 mod tests;
 

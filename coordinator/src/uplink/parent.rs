@@ -3,7 +3,9 @@
 
 use super::driver::{change_wanted, has_jobs};
 use super::embedded_job::DeviceEmbeddedJob;
+use super::settings;
 use ef_proto::error::{Error, ErrorCode};
+use ef_proto::features::CLUSTER;
 use ef_proto::placement::{Tier, check_site};
 use ef_tls::member::{
     self, CertificateRenewer, CoordinatorFlags, Enrolment, MemberHandle, RenewalClocks, StoredIdentity, passes,
@@ -132,6 +134,7 @@ impl ParentFlags {
         let tier = kept.tier(MemberRole::Site, self.tier)?.or(known.tier).unwrap_or(Tier::Gateway);
         let labels = if self.labels.is_empty() { known.labels } else { self.labels };
         StoredSiteIdentity { site: site.clone(), tier: Some(tier), labels: labels.clone(), boot }.save(&directory)?;
+        let labels = if CLUSTER { settings::labels(labels, &settings::load(data_dir)) } else { labels };
         if kept.coordinator != urls {
             kept.coordinator.clone_from(&urls);
             kept.save(&directory)?;

@@ -53,6 +53,7 @@ export const ROUTES: Route[] = [
   get("/sites", "ListSitesResponse", "The sites of this coordinator with their jobs"),
   get("/sites/{site}", "Site", "One site; a slash in its name is written %2F"),
   get("/sites/{site}/charts", "Charts", "Site metrics for the last hour"),
+  get("/sites/{site}/logs", "SiteLogLines", "The newest warnings and errors of a site; `*` is a wildcard"),
   get("/models", "ListModelsResponse", "All models, each with its newest version"),
   get("/models/{model}", "ModelDescription", "One model with its versions and uses"),
   get("/models/{model}/history", "HistoryResponse", "The newest changes of a model"),

@@ -1,10 +1,27 @@
-//! The log on standard error, which coordinator, worker and `efctl` set up in the same way.
+//! The setup that coordinator, worker and `efctl` share: the log on standard error, and flags from the environment.
+
+mod environment;
+mod tap;
+
+pub use environment::parse_with_environment;
+pub use tap::{TappedLine, take_tapped_lines, tap};
 
 use std::fmt::Display;
 use std::io::Write;
-use tracing::Subscriber;
+use std::sync::OnceLock;
+use tracing::{Level, Subscriber};
 use tracing_subscriber::registry::LookupSpan;
-use tracing_subscriber::{EnvFilter, Layer, fmt};
+use tracing_subscriber::{EnvFilter, Layer, fmt, reload};
+
+/// Replaces the filter of this process's log.
+static SET_LEVEL: OnceLock<Box<dyn Fn(Option<Level>) + Send + Sync>> = OnceLock::new();
+
+/// Overrides the log level of this process. None restores the level of its start.
+pub fn set_level(level: Option<Level>) {
+    if let Some(set) = SET_LEVEL.get() {
+        set(level);
+    }
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 enum LogFormat {
@@ -25,13 +42,27 @@ pub struct LogFlags {
 impl LogFlags {
     /// Returns the `tracing` layer that writes the log to standard error. `level` applies unless RUST_LOG is set.
     pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>(self, level: &str) -> Box<dyn Layer<S> + Send + Sync> {
-        let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| level.into());
+        let initial = level.to_string();
+        let filter_for = move |level: Option<Level>| match level {
+            None => EnvFilter::try_from_default_env().unwrap_or_else(|_| initial.as_str().into()),
+            // Libraries log each network frame at the lowest levels.
+            Some(level) => format!("{},ef_={level}", level.min(Level::INFO)).into(),
+        };
+        let (filter, handle) = reload::Layer::new(filter_for(None));
+        // A process has one log. Reloading fails only after that has been dropped.
+        let _ = SET_LEVEL.set(Box::new(move |level| drop(handle.reload(filter_for(level)))));
         // Drop a log line that cannot be written. By default `tracing` reports that failure on standard error, and
         // panics if it cannot write there either.
         let layer = fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
         match self.log_format {
-            LogFormat::Text => layer.with_filter(filter).boxed(),
-            LogFormat::Json => layer.json().flatten_event(true).with_span_list(false).with_filter(filter).boxed(),
+            LogFormat::Text => layer.and_then(tap::TapLayer).with_filter(filter).boxed(),
+            LogFormat::Json => layer
+                .json()
+                .flatten_event(true)
+                .with_span_list(false)
+                .and_then(tap::TapLayer)
+                .with_filter(filter)
+                .boxed(),
         }
     }
 

@@ -24,6 +24,7 @@ mod in_process;
 pub mod member;
 mod pin;
 mod probe;
+mod release_key;
 mod role;
 mod stream;
 #[cfg(test)]
@@ -42,12 +43,13 @@ pub use dial::ClientTransport;
 pub use files::{ReplacementCheck, TlsFiles};
 pub use identity::{MemberIdentity, MemberRole};
 pub use in_process::{InProcessConnector, InProcessListener, inside};
-pub use pin::{OTHER_ROOT, PinnedTransport, RootPin};
+pub use pin::{OTHER_ROOT, OTHER_SECRET, PinnedTransport, RootPin};
 pub use probe::speaks_tls;
+pub use release_key::{ReleaseSigningKey, TrustedReleaseKeys};
 pub use stream::{AcceptedStream, PeerInfo, PeerTransport};
 /// The gRPC metadata key by which a coordinator's responses name the root certificate that currently signs new certificates.
 pub const ROOT_KEY: &str = "ef-root";
 /// The gRPC metadata key by which responses list the `HOST:PORT` of all coordinators, separated by commas.
 pub const COORDINATORS_KEY: &str = "ef-coordinators";
 
-pub use token::{AccessToken, Fingerprint, TokenSecret, fingerprint};
+pub use token::{AccessToken, Fingerprint, TokenSecret, fingerprint, fingerprint_of};

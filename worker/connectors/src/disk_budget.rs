@@ -4,6 +4,7 @@
 //! checkpoint, which lets the logs be truncated. One exception: if a source ingests rows faster than its job reads
 //! them, the source stops before the rows for the parent site do, because those are computed from its rows.
 
+use ef_proto::job_config::JobPriority;
 pub use ef_store::DiskSpace;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -16,6 +17,8 @@ const KEPT_MIN: u64 = 4 << 20;
 const KEPT_MAX: u64 = 64 << 20;
 /// At most 1/`KEPT_PART_MAX` of the disk is reserved for checkpoints, however large they are.
 const KEPT_PART_MAX: u64 = 4;
+/// The logs of low-priority jobs leave another 1/`LOW_PRIORITY_PART` of the disk free.
+const LOW_PRIORITY_PART: u64 = 4;
 
 /// A log's size limit, or the disk size, is divided by this number to give the size of one log file, so that a full log
 /// can be truncated in small steps.
@@ -67,8 +70,9 @@ impl DiskReserves {
 }
 
 /// The disk space that logs and checkpoints may use in the data directory. Clones share it; without a disk it is unlimited.
+/// The second field is the priority of the job that uses this clone.
 #[derive(Clone, Default)]
-pub struct DiskBudget(Option<Arc<Shared>>);
+pub struct DiskBudget(Option<Arc<Shared>>, JobPriority);
 
 /// The size limit and usage of the data directory, shared by all clones of a disk budget.
 struct Shared {
@@ -99,7 +103,15 @@ impl DiskBudget {
     ) -> DiskBudget {
         let (taken, checkpoints, uplink) = Default::default();
         let log_lasts_ms = AtomicU64::new(u64::MAX);
-        DiskBudget(Some(Arc::new(Shared { directory, disk, limit, taken, checkpoints, uplink, log_lasts_ms })))
+        DiskBudget(
+            Some(Arc::new(Shared { directory, disk, limit, taken, checkpoints, uplink, log_lasts_ms })),
+            JobPriority::Normal,
+        )
+    }
+
+    /// The same budget, as a job of this priority sees it.
+    pub fn for_priority(&self, priority: JobPriority) -> DiskBudget {
+        DiskBudget(self.0.clone(), priority)
     }
 
     /// The budget for the disk that holds this directory.
@@ -138,7 +150,13 @@ impl DiskBudget {
     /// Bytes that a log whose current size is `held` bytes may write now.
     pub fn left(&self, need: DiskUse, held: u64) -> u64 {
         let Some(DiskSpace { total, free }) = self.space() else { return u64::MAX };
-        free.saturating_sub(self.pool(total).keep(need, held))
+        // The logs of a low-priority job are full first, and those of a high-priority job last.
+        let kept = self.pool(total).keep(need, held);
+        free.saturating_sub(match self.1 {
+            JobPriority::High => kept - kept / 4,
+            JobPriority::Normal => kept,
+            JobPriority::Low => kept + total / LOW_PRIORITY_PART,
+        })
     }
 
     /// Bytes that a source may ingest now. Its log has `held` bytes, of which the job has not read `unread`.

@@ -1,5 +1,6 @@
 //! The resource usage and limits of this process, from the operating system's accounting.
 
+use ef_proto::job_config::JobPriority;
 use std::path::Path;
 
 /// The resource usage of this process: CPU seconds (user and system) and the peak resident set size.
@@ -46,6 +47,20 @@ pub fn machine_memory_bytes() -> u64 {
     match group_memory_bytes(Path::new("/sys/fs/cgroup"), &membership) {
         Some(limit) => physical.min(limit),
         None => physical,
+    }
+}
+
+/// Sets the calling thread's share of the CPU. A high priority has an effect only if the process may lower its nice value.
+pub fn prioritize_thread(priority: JobPriority) {
+    let increment = match priority {
+        JobPriority::High => -5,
+        JobPriority::Normal => return,
+        JobPriority::Low => 10,
+    };
+    // On other systems, the nice value belongs to the whole process.
+    if cfg!(target_os = "linux") {
+        // SAFETY: `nice` has no preconditions.
+        unsafe { libc::nice(increment) };
     }
 }
 

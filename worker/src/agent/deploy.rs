@@ -29,7 +29,7 @@ use ef_proto::checkpoint::{Manifest, OperatorState, SubtaskState};
 use ef_proto::connector::SinkConnector;
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
-use ef_proto::job_config::JobConfig;
+use ef_proto::job_config::{JobConfig, JobPriority};
 use ef_proto::keys::range_of;
 use ef_proto::plan::{self, Calc, EdgeOutput, OperatorKind, Plan, PlanOperator, Source, StateInheritance};
 use ef_proto::rpc::DeployRequest;
@@ -189,6 +189,8 @@ struct Builder<'a> {
     stores: StateStoreFactory,
     memory_share: usize,
     batch_budget: BatchBudget,
+    in_flight: crate::task::InFlightBatches,
+    priority: JobPriority,
     /// The number of completed checkpoints that the job retains.
     retained: usize,
     metered: Vec<LabelledMetrics>,
@@ -234,6 +236,8 @@ impl<'a> Builder<'a> {
             stores,
             memory_share,
             batch_budget: BatchBudget::of_job(memory_bytes),
+            in_flight: Default::default(),
+            priority: options.scheduling.priority,
             retained,
             metered,
             stall_reasons,
@@ -266,8 +270,9 @@ impl<'a> Builder<'a> {
             let span = tracing::info_span!("task", job = %self.with.id.job, operator = name, subtask = root.index);
             let metrics = self.metered.iter().find(|of| of.subtask == root).map(|of| of.metrics.clone());
             let metrics = metrics.unwrap_or_else(OperatorMetrics::new);
-            let first = metrics.clone();
+            let (first, priority) = (metrics.clone(), self.priority);
             let run = move || {
+                crate::resources::prioritize_thread(priority);
                 let _inside = span.entered();
                 let _running = runs_task(first);
                 let exit = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| match task {
@@ -344,7 +349,7 @@ impl<'a> Builder<'a> {
             now_ms: (self.with.clock)(),
             secrets: self.with.config.secrets.clone(),
             scratch: self.held.scratch.path().join(format!("connector-{}-{index}", op.id)),
-            room: self.with.config.room.clone(),
+            room: self.with.config.room.for_priority(self.priority),
             durable: self.with.config.durable_dir.as_ref().map(|directory| {
                 let job = scratch::job_name(&self.with.id.job.0);
                 directory.join(job).join(op.id.to_string())
@@ -484,7 +489,7 @@ impl<'a> Builder<'a> {
         let outputs = self.outputs(op, subtask, subtasks)?;
         let restored = self.command.restore.as_ref().map(|manifest| manifest.epoch);
         let mut node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
-        node.batch_budget = self.batch_budget;
+        (node.batch_budget, node.in_flight) = (self.batch_budget, self.in_flight.clone());
         Ok(node.keyed(op.kind.has_state()).restored(restored))
     }
 

@@ -111,7 +111,8 @@ impl WorkerStartFlags {
                 MemberHandle::new(current)
             }
             None => {
-                match token.filter(|token| !kept.is_member() || token.id != kept.token) {
+                // A worker with a shared secret joins at each start, because it may have been deleted when its pool shrank.
+                match token.filter(|token| !kept.is_member() || token.id != kept.token || token.is_shared()) {
                     Some(token) => self.join(&home, &directory, &mut kept, &urls, &token, &clocks).await?,
                     None if kept.coordinator != urls => {
                         kept.coordinator.clone_from(&urls);
@@ -164,7 +165,9 @@ impl WorkerStartFlags {
             (None, None) => home.id_or(resources::host_name().filter(|name| check_id(name).is_ok()))?.0,
         };
         // Reset the stored leader election term: terms are per cluster, and the worker may just have joined a different cluster.
-        home.keep_term(0)?;
+        if token.id != kept.token {
+            home.keep_term(0)?;
+        }
         let newcomer = Enrolment { directory, role: MemberRole::Worker, name: &name, urls, token };
         match newcomer.join(kept, clocks).await {
             // Joining the cluster with the token failed, but the existing certificate may still be valid, so continue

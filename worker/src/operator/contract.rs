@@ -51,6 +51,10 @@ impl BatchBudget {
         self.0 = self.0.max(bytes.saturating_mul(2));
     }
 
+    pub fn bytes(self) -> usize {
+        self.0
+    }
+
     pub fn check(self, bytes: usize) -> Result<()> {
         if bytes <= self.0 {
             return Ok(());

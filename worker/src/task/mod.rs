@@ -8,6 +8,7 @@ mod broadcast_preload;
 mod deferred_end;
 mod event_time;
 mod gated;
+mod in_flight;
 mod linger;
 mod node;
 mod outputs;
@@ -15,6 +16,7 @@ mod source;
 
 pub use event_time::{ParkedLateRows, SourceEventTime};
 pub use gated::InputGateTask;
+pub use in_flight::InFlightBatches;
 pub use node::{OperatorOrSink, TaskNode};
 pub use outputs::{ExchangeOutput, OperatorOutputs, OutputEdge, OutputTarget};
 pub use source::SourceTask;

@@ -38,6 +38,7 @@ pub struct TaskNode {
     /// The operator's memory limit in bytes. Above it, the operator spills (disk store) or fails (memory store).
     pub memory_share: usize,
     pub batch_budget: BatchBudget,
+    pub in_flight: super::InFlightBatches,
     /// Bytes that new rows may add to the state before it is measured again.
     growth_allowance: usize,
     /// Whether the operator has keyed state in `store` ([`ef_proto::plan::OperatorKind::has_state`]).
@@ -81,6 +82,7 @@ impl TaskNode {
             outputs,
             memory_share,
             batch_budget: BatchBudget::UNLIMITED,
+            in_flight: Default::default(),
             growth_allowance: 0,
             keyed: false,
             over: false,
@@ -123,7 +125,12 @@ impl TaskNode {
     ) -> TaskResult {
         self.outputs.now_ms = now_ms;
         if let OperatorOrSink::Operator(operator) = &mut self.body {
-            let mut below = DownstreamCollector { outputs: &mut self.outputs, budget: self.batch_budget, exit: None };
+            let mut below = DownstreamCollector {
+                outputs: &mut self.outputs,
+                budget: self.batch_budget,
+                in_flight: &self.in_flight,
+                exit: None,
+            };
             let called =
                 f(operator.as_mut(), &mut OperatorContext { out: &mut below, store: self.store.as_mut(), now_ms });
             // An error after the task was cancelled is not a failure.

@@ -1,5 +1,6 @@
 //! The outputs of an operator: fused operators, which are called directly, and exchanges to other tasks.
 
+use super::InFlightBatches;
 use super::event_time::SourceEmission;
 use super::node::TaskNode;
 use super::{SubtaskSnapshot, TaskExit, TaskResult};
@@ -98,12 +99,15 @@ fn ended() -> Error {
 pub(super) struct DownstreamCollector<'a> {
     pub outputs: &'a mut OperatorOutputs,
     pub budget: BatchBudget,
+    pub in_flight: &'a InFlightBatches,
     pub exit: Option<TaskExit>,
 }
 
 impl OutputCollector for DownstreamCollector<'_> {
     fn emit_to(&mut self, output: EdgeOutput, batch: RecordBatch) -> Result<()> {
-        self.budget.check(batch.get_array_memory_size())?;
+        let bytes = batch.get_array_memory_size();
+        self.budget.check(bytes)?;
+        let _counted = self.in_flight.admit(bytes, self.budget.bytes())?;
         self.outputs.send(output, batch).map_err(|exit| {
             self.exit = Some(exit);
             ended()

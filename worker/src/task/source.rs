@@ -214,6 +214,8 @@ impl SourceTask {
     /// Computes all table columns for a batch; None if it is empty. Undecodable rows are sent to the error table.
     fn rows(&mut self, batch: &mut SourceBatch, now_ms: i64) -> TaskResult<Option<RecordBatch>> {
         self.debloater.record(batch.batch.num_rows(), now_ms);
+        #[cfg(all(feature = "failpoints", feature = "program"))]
+        crate::faults::delay_rows(batch.batch.num_rows());
         let metrics = &self.outputs.metrics;
         metrics.add(Counter::Bytes, batch.bytes);
         metrics.add(Counter::RowsIn, batch.batch.num_rows() as u64);

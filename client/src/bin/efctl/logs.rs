@@ -1,15 +1,20 @@
 //! `efctl logs JOB`: prints the log lines of a job's workers that the coordinator has retained, and optionally follows new ones.
+//! With `--site`, it prints the lines that sites have sent.
 
 use super::exit::Exit;
 use super::session::CliSession;
 use ef_client::show::human::timestamp;
-use ef_proto::wire::generated::control::{LogLine, LogsRequest};
+use ef_proto::wire::generated::control::{LogLine, LogsRequest, SiteLogLine, SiteLogLines, SiteLogsRequest};
 use std::collections::VecDeque;
 
 #[derive(clap::Args)]
 pub struct LogsArgs {
     /// Job id or name
-    job: String,
+    #[arg(required_unless_present = "site")]
+    job: Option<String>,
+    /// Show the warnings and errors of this site instead; `*` is a wildcard
+    #[arg(long, conflicts_with_all = ["job", "worker"])]
+    site: Option<String>,
     /// Show only the lines of this worker
     #[arg(long)]
     worker: Option<String>,
@@ -22,7 +27,8 @@ pub struct LogsArgs {
 }
 
 pub async fn run(args: LogsArgs, session: &mut CliSession) -> Result<(), Exit> {
-    let LogsArgs { job, worker, follow, tail } = args;
+    let LogsArgs { job, site, worker, follow, tail } = args;
+    let Some(job) = job else { return of_sites(site.unwrap_or_default(), follow, tail, session).await };
     let worker = worker.unwrap_or_default();
     let mut lines = session.client.logs(&job, &worker, follow && tail.is_none());
     if let Some(tail) = tail {
@@ -47,6 +53,22 @@ pub async fn run(args: LogsArgs, session: &mut CliSession) -> Result<(), Exit> {
         session.line(shown(&line))?;
     }
     Ok(())
+}
+
+async fn of_sites(site: String, follow: bool, tail: Option<usize>, session: &mut CliSession) -> Result<(), Exit> {
+    let (mut request, mut tail) = (SiteLogsRequest { site, ..SiteLogsRequest::default() }, tail.unwrap_or(usize::MAX));
+    loop {
+        let SiteLogLines { lines, upto } = session.client.site_logs(request.clone()).await?;
+        let skipped = lines.len().saturating_sub(tail);
+        for SiteLogLine { site, at_ms, level, message } in lines.into_iter().skip(skipped) {
+            session.line(shown(&LogLine { at_ms, worker: site, level, message }))?;
+        }
+        if !follow {
+            return Ok(());
+        }
+        (request.after, tail) = (upto, usize::MAX);
+        tokio::time::sleep(session.refresh).await;
+    }
 }
 
 fn shown(line: &LogLine) -> String {

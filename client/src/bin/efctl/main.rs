@@ -2,6 +2,8 @@
 //! The same executable acts as `ef-coordinator` or `ef-worker` when started under these names, and as a standalone
 //! binary when a job is appended to it.
 
+#[cfg(feature = "embedded")]
+mod apply;
 mod audit;
 #[cfg(feature = "small")]
 mod build;
@@ -29,6 +31,10 @@ mod logs;
 #[cfg(not(feature = "embedded"))]
 mod missing;
 mod model;
+#[cfg(feature = "embedded")]
+mod operator;
+#[cfg(feature = "embedded")]
+mod release;
 mod replace;
 mod rescale;
 mod revoke;
@@ -38,12 +44,14 @@ mod savepoint;
 #[cfg(feature = "embedded")]
 mod serve;
 mod session;
+mod site_settings;
 mod stop;
 mod submit;
 #[cfg(all(test, feature = "small"))]
 mod tests;
 mod token;
 mod top;
+mod upgrade;
 mod version;
 mod wait;
 mod why;
@@ -114,6 +122,21 @@ enum Command {
     #[cfg(not(feature = "embedded"))]
     #[command(hide = true)]
     Serve(missing::MissingCommandArgs),
+    /// Make the cluster's jobs equal to the specifications in files
+    #[cfg(feature = "embedded")]
+    Apply(apply::ApplyArgs),
+    #[cfg(not(feature = "embedded"))]
+    #[command(hide = true)]
+    Apply(missing::MissingCommandArgs),
+    /// Run the Kubernetes operator, which applies StreamJob resources and scales pools of workers
+    #[cfg(feature = "embedded")]
+    Operator(operator::OperatorArgs),
+    /// Sign, add, list or delete the releases to which sites are upgraded
+    #[cfg(feature = "embedded")]
+    Release(release::ReleaseArgs),
+    #[cfg(not(feature = "embedded"))]
+    #[command(hide = true)]
+    Release(missing::MissingCommandArgs),
     /// Save a coordinator's address and your token for later commands
     Login(login::LoginArgs),
     /// Choose among the coordinators that you have logged in to
@@ -139,7 +162,7 @@ enum RemoteCommand {
     Why(why::WhyArgs),
     /// Show the events of a job
     Events(events::EventsArgs),
-    /// Show the log lines of a job's workers
+    /// Show the log lines of a job's workers, or of sites
     Logs(logs::LogsArgs),
     /// Show the activity of jobs and workers, refreshed every second
     Top(top::TopArgs),
@@ -165,6 +188,12 @@ enum RemoteCommand {
     Drain(worker::DrainArgs),
     /// Create, list or revoke join tokens for machines and login tokens for users
     Token(token::TokenArgs),
+    /// Upgrade sites to a release, in waves
+    Upgrade(upgrade::UpgradeArgs),
+    /// Change the labels of a site
+    Label(site_settings::LabelArgs),
+    /// Change the log level or the disk budget of a site
+    Set(site_settings::SetArgs),
     /// Delete a site or a worker that will not reconnect
     Delete(delete::DeleteArgs),
     /// Revoke the membership of a lost or stolen machine
@@ -188,6 +217,8 @@ impl RemoteCommand {
             RemoteCommand::Model(args) => args.changes(),
             RemoteCommand::Token(args) => args.changes(),
             RemoteCommand::Ca(args) => args.changes(),
+            RemoteCommand::Upgrade(args) => args.changes(),
+            RemoteCommand::Label(_) | RemoteCommand::Set(_) => true,
             RemoteCommand::Submit(_)
             | RemoteCommand::Checkpoint(_)
             | RemoteCommand::Rescale(_)
@@ -202,8 +233,8 @@ impl RemoteCommand {
     }
 
     async fn run(self, session: &mut CliSession) -> Result<(), Exit> {
-        if let Some(context) = session.context.clone().filter(|_| self.changes()) {
-            session.tell(format_args!("context {context}: {}", session.client.urls()));
+        if self.changes() {
+            session.name_context();
         }
         match self {
             RemoteCommand::Submit(args) => submit::run(args, session).await,
@@ -223,6 +254,9 @@ impl RemoteCommand {
             RemoteCommand::Uncordon(args) => worker::cordon(args, false, session).await,
             RemoteCommand::Drain(args) => worker::drain(args, session).await,
             RemoteCommand::Token(args) => token::run(args, session).await,
+            RemoteCommand::Upgrade(args) => upgrade::run(args, session).await,
+            RemoteCommand::Label(args) => site_settings::label(args, session).await,
+            RemoteCommand::Set(args) => site_settings::set(args, session).await,
             RemoteCommand::Delete(args) => delete::run(args, session).await,
             RemoteCommand::Revoke(args) => revoke::run(args, session).await,
             RemoteCommand::Ca(args) => ca::run(args, session).await,
@@ -242,6 +276,12 @@ fn main() -> ExitCode {
         Some("ef-worker") => return ef_worker::command_line::main(),
         _ => {}
     }
+    #[cfg(feature = "embedded")]
+    let cli: Cli = match std::env::args_os().any(|argument| argument == "serve") {
+        true => ef_logs::parse_with_environment(Some("serve")),
+        false => Cli::parse(),
+    };
+    #[cfg(not(feature = "embedded"))]
     let cli = Cli::parse();
     let ended = match cli.command {
         #[cfg(feature = "small")]
@@ -277,6 +317,18 @@ fn main() -> ExitCode {
         Command::Cluster(_) => Err(missing::run("cluster")),
         #[cfg(not(feature = "embedded"))]
         Command::Serve(_) => Err(missing::run("serve")),
+        #[cfg(feature = "embedded")]
+        Command::Apply(args) => {
+            block_on(async { apply::run(args, &mut CliSession::for_change(&cli.connection)?).await })
+        }
+        #[cfg(feature = "embedded")]
+        Command::Operator(args) => block_on(operator::run(args, &cli.connection)),
+        #[cfg(feature = "embedded")]
+        Command::Release(args) => block_on(release::run(args, &cli.connection)),
+        #[cfg(not(feature = "embedded"))]
+        Command::Apply(_) => Err(missing::run("apply")),
+        #[cfg(not(feature = "embedded"))]
+        Command::Release(_) => Err(missing::run("release")),
         Command::Login(args) => block_on(login::run(args, &cli.connection)),
         Command::Context(args) => contexts(args, &cli.connection),
         Command::Remote(command) => block_on(async {

@@ -4,26 +4,35 @@
 
 use super::exit::Exit;
 use ef_client::output::print;
-use ef_client::service::{self, Budget, Service};
+use ef_client::service::{self, Budget, Service, launcher};
 use ef_coordinator::flags::{SiteFlags, TlsFlags, state_place};
+use ef_coordinator::fleet::launcher_state::{LauncherState, RESTART};
+use ef_coordinator::fleet::{LaunchedProcess, SiteProcess};
 use ef_coordinator::group::{self, GroupIdentity};
 use ef_coordinator::leader::LeaderConfig;
 use ef_coordinator::process::{CoordinatorOptions, RunningCoordinator};
+use ef_coordinator::shared_secrets::SharedSecrets;
+use ef_coordinator::uplink::settings;
 use ef_logs::LogFlags;
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
-use ef_tls::{ClientTransport, inside};
+use ef_tls::{ClientTransport, TrustedReleaseKeys, inside};
 use ef_worker::agent::LogBufferLayer;
 use ef_worker::clock::ForwardOnlyClock;
 use ef_worker::connector::BridgeRegistry;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
 use tonic::transport::Server;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::prelude::*;
 
 #[derive(clap::Args)]
+#[command(after_help = "Each flag can also be set in the environment: --data-dir as EDGEFLOW_DATA_DIR.")]
 pub struct ServeArgs {
     /// Directory for this machine's jobs, checkpoints and working state; created if missing
     #[arg(long, value_name = "DIR")]
@@ -54,6 +63,12 @@ pub struct ServeArgs {
     disk: Option<String>,
     #[command(flatten)]
     place: SiteFlags,
+    /// Accept upgrades from the parent that are signed by a public key in this file
+    #[arg(long, value_name = "FILE")]
+    upgrade_key: Option<PathBuf>,
+    /// Roll an upgrade back unless the jobs have completed a checkpoint and the parent was reached within this time
+    #[arg(long, value_name = "DURATION", default_value = "5min", value_parser = super::wait::limit)]
+    upgrade_timeout: Duration,
     /// Directory with one file per connector secret (default: EDGEFLOW_SECRETS_DIR); the variables
     /// `EDGEFLOW_SECRET_<NAME>` are the fallback
     #[arg(long, value_name = "DIR")]
@@ -72,12 +87,54 @@ pub fn run(args: ServeArgs) -> Result<(), Exit> {
     let logs = LogBufferLayer::new(clock.clone());
     let stderr = args.log.layer("info");
     tracing_subscriber::registry().with(stderr).with(logs.clone().with_filter(LevelFilter::INFO)).init();
-    service::run(tokio::runtime::Builder::new_multi_thread().worker_threads(2), serve(args, clock, logs))
+    let keys = args.upgrade_key.as_deref().map(read_keys).transpose().map_err(Exit::Usage)?;
+    let launcher_state = launcher::inherited_state();
+    if keys.is_some() && launcher_state.is_none() {
+        let launched = async { std::process::exit(launcher::run(&args.data_dir, args.upgrade_timeout).await?.into()) };
+        return super::block_on(launched);
+    }
+    let (is_launched, restarts) = (launcher_state.is_some(), Arc::new(AtomicBool::new(false)));
+    let serving = serve(args, clock, logs, keys.zip(launcher_state), restarts.clone());
+    service::run(tokio::runtime::Builder::new_multi_thread().worker_threads(2), serving)?;
+    match restarts.load(Ordering::Relaxed) {
+        false => Ok(()),
+        // SAFETY: ends the process, without the exit handlers that the threads of hanging tasks may not survive.
+        true if is_launched => unsafe { libc::_exit(RESTART.into()) },
+        true => Err(Exit::Failed(format!("cannot restart: {}", launcher::same_command(None).exec()))),
+    }
 }
 
-async fn serve(args: ServeArgs, clock: Arc<ForwardOnlyClock>, logs: LogBufferLayer) -> Result<(), Error> {
-    let budget = Budget { memory: args.memory.as_deref(), disk: args.disk.as_deref(), slots: args.slots };
+fn read_keys(path: &Path) -> Result<TrustedReleaseKeys, String> {
+    let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+    let keys = text.and_then(|text| TrustedReleaseKeys::parse(&text).map_err(|error| error.message));
+    keys.map_err(|error| format!("--upgrade-key {}: {error}", path.display()))
+}
+
+/// Lets the parent restart this process. It then ends as after SIGTERM, with a last checkpoint, and sets `restarts`.
+fn site_process(data_dir: PathBuf, launched: Option<LaunchedProcess>, restarts: Arc<AtomicBool>) -> SiteProcess {
+    let restart = Arc::new(Notify::new());
+    let requested = restart.clone();
+    tokio::spawn(async move {
+        requested.notified().await;
+        restarts.store(true, Ordering::Relaxed);
+        // SAFETY: sends a signal that this process handles.
+        unsafe { libc::kill(libc::getpid(), libc::SIGTERM) };
+    });
+    SiteProcess { restart, check_disk: Arc::new(move |budget| service::check_disk_budget(&data_dir, budget)), launched }
+}
+
+async fn serve(
+    args: ServeArgs,
+    clock: Arc<ForwardOnlyClock>,
+    logs: LogBufferLayer,
+    launcher: Option<(TrustedReleaseKeys, LauncherState)>,
+    restarts: Arc<AtomicBool>,
+) -> Result<(), Error> {
+    let from_parent = Some(settings::load(&args.data_dir).disk);
+    let disk = from_parent.filter(|budget| service::check_disk_budget(&args.data_dir, budget).is_ok()).or(args.disk);
+    let budget = Budget { memory: args.memory.as_deref(), disk: disk.as_deref(), slots: args.slots };
     let mut service = Service::open(&args.data_dir, budget, clock, logs)?;
+    let launched = launcher.map(|(keys, state)| LaunchedProcess { keys, state, free_bytes: service.free_bytes() });
     let state = state_place(&args.state.map_or_else(|| args.data_dir.join("state"), PathBuf::from))?;
     let nonce = service.nonce;
     let labels = args.place.labels.read()?;
@@ -119,6 +176,8 @@ async fn serve(args: ServeArgs, clock: Arc<ForwardOnlyClock>, logs: LogBufferLay
         tls: args.tls.tls,
         certificates: args.tls.files(),
         lives: args.tls.lives(),
+        shared_secrets: SharedSecrets::read(args.tls.access_secrets.as_deref())?,
+        upgrades: Some(site_process(args.data_dir.clone(), launched, restarts)),
         names: args.tls.name,
         data_dir: args.data_dir,
         new_cluster: args.new_cluster,

@@ -49,6 +49,20 @@ impl CliSession {
         Ok(CliSession { context, login, ..CliSession::of(client(&urls, options)?) })
     }
 
+    #[cfg(feature = "embedded")]
+    pub fn for_change(connection: &ConnectionArgs) -> Result<CliSession, Exit> {
+        let mut session = CliSession::open(connection)?;
+        session.name_context();
+        Ok(session)
+    }
+
+    /// Shows which saved login a command is about to change the cluster with.
+    pub fn name_context(&mut self) {
+        if let Some(context) = self.context.clone() {
+            self.tell(format_args!("context {context}: {}", self.client.urls()));
+        }
+    }
+
     pub fn of(client: Client) -> CliSession {
         CliSession {
             client,

@@ -128,12 +128,24 @@ pub struct PreparedSubmission {
 }
 
 #[cfg(feature = "small")]
-pub fn plan(mut sql: String, file: String, named: Option<String>, job: &JobArgs) -> Result<PreparedSubmission, Exit> {
+pub fn plan(sql: String, file: String, named: Option<String>, job: &JobArgs) -> Result<PreparedSubmission, Exit> {
+    let prepared = prepare(sql, file, named, &job.vars(), job.parallelism).map_err(Exit::Usage)?;
+    prepared.printed_notices.iter().for_each(ef_client::output::tell);
+    Ok(prepared)
+}
+
+/// Plans a job's SQL, and reads the files that it refers to. `file` names the job unless `named` or the SQL does.
+#[cfg(feature = "small")]
+pub fn prepare(
+    mut sql: String,
+    file: String,
+    named: Option<String>,
+    vars: &BTreeMap<String, String>,
+    parallelism: Option<u32>,
+) -> Result<PreparedSubmission, String> {
     let is_named = named.is_some();
     let given = named.unwrap_or(file);
-    let planned = ef_client::embedded::plan_with_models(&sql, &job.vars(), &given, job.parallelism);
-    let (plan, files) = planned.map_err(Exit::Usage)?;
-    files.notices.iter().for_each(ef_client::output::tell);
+    let (plan, files) = ef_client::embedded::plan_with_models(&sql, vars, &given, parallelism)?;
     let mut name = plan.name;
     if is_named && name != given {
         // Apply `--name` by appending a SET statement: the last SET of 'pipeline.name' wins, and appending does not
@@ -141,7 +153,7 @@ pub fn plan(mut sql: String, file: String, named: Option<String>, job: &JobArgs)
         sql.push_str(&format!("\n;\nSET 'pipeline.name' = '{}';\n", given.replace('\'', "''")));
         name = given;
     }
-    let models = files.for_submission().map_err(Exit::Usage)?;
+    let models = files.for_submission()?;
     Ok(PreparedSubmission { sql, name, models, printed_notices: files.notices })
 }
 

@@ -81,6 +81,21 @@ pub async fn site_charts(
     sums(&handle, &context, &format!("{}{site}", history::SITE))
 }
 
+/// The newest log lines of the sites whose names match. A process that cannot have sites has none.
+#[cfg_attr(not(feature = "cluster"), expect(unused_variables, reason = "only a cluster has sites"))]
+pub async fn site_logs(
+    CallerHandle(handle): CallerHandle,
+    Extension(context): Extension<Arc<ApiContext>>,
+    Path(site): Path<String>,
+) -> ApiResult<SiteLogLines> {
+    #[cfg(feature = "cluster")]
+    if let Some(hub) = &context.api_config.fleet {
+        let request = SiteLogsRequest { site, after: 0, tail: 200 };
+        return answer(async { crate::api::site_admin::site_logs(hub, handle.caller(), &request) }).await;
+    }
+    Ok(Json(SiteLogLines::default()))
+}
+
 /// Returns the web UI's charts of metrics summed over all jobs. They are empty for a caller who may see only some jobs.
 fn sums(handle: &LeaderHandle, context: &ApiContext, key: &str) -> Json<Charts> {
     Json(if handle.caller().jobs.is_empty() {

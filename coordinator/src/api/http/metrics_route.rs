@@ -56,7 +56,8 @@ pub async fn page(
 
 async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool) -> Result<ClusterMetrics, Error> {
     let cluster = ask!(handle, LeaderRequest::Cluster, LeaderResponse::Cluster(answer) => answer)?;
-    let workers = ask!(handle, LeaderRequest::ListWorkers, LeaderResponse::Workers(answer) => answer.workers)?;
+    let (workers, pools) =
+        ask!(handle, LeaderRequest::ListWorkers, LeaderResponse::Workers(all) => (all.workers, all.pools))?;
     let sites = ask!(handle, LeaderRequest::ListSites, LeaderResponse::Sites(answer) => answer.sites)?;
     let listed = ask!(handle, LeaderRequest::ListJobs, LeaderResponse::Jobs(answer) => answer.jobs)?;
     let mut jobs = Vec::new();
@@ -87,7 +88,7 @@ async fn gather(handle: &LeaderHandle, context: &ApiContext, with_subtasks: bool
         disk: context.disk(),
         log_writes: api_config.log_writes.as_ref().map(|read| read()),
     };
-    Ok(ClusterMetrics { cluster, jobs, workers, sites, models, health, ..of_process(context) })
+    Ok(ClusterMetrics { cluster, jobs, workers, pools, sites, models, health, ..of_process(context) })
 }
 
 /// The values that do not come from the leader.

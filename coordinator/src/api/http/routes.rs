@@ -31,6 +31,7 @@ pub fn shared() -> Vec<HttpRoute> {
         ("/sites", VIEWER, get(control::sites)),
         ("/sites/{site}", VIEWER, get(control::site)),
         ("/sites/{site}/charts", VIEWER, get(insight_routes::site_charts)),
+        ("/sites/{site}/logs", VIEWER, get(insight_routes::site_logs)),
         ("/models", VIEWER, get(control::models)),
         ("/models/{model}", VIEWER, get(control::model)),
         ("/models/{model}/history", VIEWER, get(control::model_history)),

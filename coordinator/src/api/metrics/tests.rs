@@ -120,6 +120,7 @@ fn metric_values() -> ClusterMetrics {
     let last = Checkpoint { epoch: 4, duration_ms: 1_250, bytes: 77, ..Checkpoint::default() };
     let counts = CheckpointCounts { completed: 3, failed: 1, in_flight: 0 };
     ClusterMetrics {
+        pools: Vec::new(),
         certificate: None,
         health: HealthMetrics::default(),
         cluster: ClusterResponse { version: "0.1.0".into(), term: 6, ..ClusterResponse::default() },

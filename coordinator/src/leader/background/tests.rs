@@ -40,6 +40,7 @@ async fn job() -> JobRecord {
         state: "/state".into(),
         restore: None,
         part: None,
+        owned: None,
     })));
     JobRecord { overrides, ..meta.jobs.into_values().next().expect("submitted") }
 }

@@ -4,7 +4,9 @@ use super::{LeaderCore, LeaderEffect, RequestId};
 use crate::access::{ApiCaller, CallerRole};
 use crate::leader::mailbox::LeaderResponse;
 use crate::meta::MetaCommand;
-use crate::meta::access::{self, AccessChange, GRACE_MS, MemberRecord, TokenGrant, TokenRecord, unknown_token};
+use crate::meta::access::{
+    self, AccessChange, GRACE_MS, MemberRecord, SharedToken, TokenGrant, TokenRecord, unknown_token,
+};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::{DeploymentId, WorkerId};
@@ -12,12 +14,52 @@ use ef_proto::placement::fits;
 use ef_proto::rpc::AgentCommand::Cancel;
 use ef_proto::rpc::{CoordinatorMessageBody, WorkerHello};
 use ef_proto::wire::generated::access as wire;
-use ef_tls::MemberRole;
+use ef_tls::{AccessToken, MemberRole};
 
 impl LeaderCore {
+    /// Records the shared secrets that are new. Each revokes the one that it replaces.
+    pub(super) fn register_shared_tokens(&mut self, now: u64) {
+        for SharedToken { id, hash, grants } in self.config.shared_tokens.clone() {
+            let tokens = &self.meta.access.tokens;
+            if tokens.contains_key(&id) {
+                continue;
+            }
+            let replaced = tokens
+                .values()
+                .filter(|old| AccessToken::is_shared_id(&old.id) && old.grants == grants && !old.revoked);
+            let revocations: Vec<AccessChange> =
+                replaced.map(|old| AccessChange::RevokeToken { id: old.id.clone() }).collect();
+            let (created_by, created_at_ms) = ("--access-secrets".into(), now);
+            let token = TokenRecord {
+                id,
+                hash,
+                grants,
+                created_by,
+                created_at_ms,
+                expires_at_ms: 0,
+                uses: 0,
+                used: 0,
+                revoked: false,
+            };
+            for change in revocations.into_iter().chain([AccessChange::CreateToken(token)]) {
+                self.propose(MetaCommand::Access(Box::new(change)));
+            }
+        }
+    }
+
+    pub(super) fn token(&self, id: &str) -> Result<&TokenRecord, Error> {
+        self.meta.access.tokens.get(id).ok_or_else(|| {
+            match self.config.shared_tokens.iter().any(|shared| shared.id == id) {
+                // This leader has only just proposed the token, so the caller should try again.
+                true => super::not_leader(),
+                false => unknown_token(),
+            }
+        })
+    }
+
     /// Verifies a token and returns the caller that it belongs to.
     pub(super) fn authenticate(&self, id: &str, hash: &str, now: u64) -> Result<ApiCaller, Error> {
-        let token = self.meta.access.tokens.get(id).ok_or_else(unknown_token)?;
+        let token = self.token(id)?;
         token.check(hash, now)?;
         match &token.grants {
             TokenGrant::Call { name, level, jobs } => Ok(ApiCaller {
@@ -132,7 +174,7 @@ impl LeaderCore {
             }
             (member.tier, member.site) = (known.tier, known.site.clone());
         } else {
-            let token = self.meta.access.tokens.get(&member.token).ok_or_else(unknown_token)?;
+            let token = self.token(&member.token)?;
             token.check(hash, now)?;
             match &token.grants {
                 TokenGrant::Join { site, .. }
@@ -180,7 +222,16 @@ impl LeaderCore {
                 _ => None,
             },
             MetaCommand::Group(change) if CLUSTER => self.meta.group.check(change, &self.meta.access).err(),
+            MetaCommand::Fleet(change) if CLUSTER => {
+                self.meta.fleet.as_deref().unwrap_or(&Default::default()).check(change).err()
+            }
             MetaCommand::Submit(submitted) => {
+                if CLUSTER
+                    && submitted.owned.as_ref().is_some_and(|owned| self.meta.is_overtaken(&submitted.name, owned))
+                {
+                    let message = format!("another job named `{}` has been submitted meanwhile", submitted.name);
+                    return Some(Error::new(ErrorCode::Conflict, message));
+                }
                 let inherited = submitted.part.as_ref().filter(|part| part.is_inherited(&submitted.job));
                 if inherited.is_some_and(|part| self.meta.held(&part.job).is_none()) {
                     let message = "another job has started from this savepoint meanwhile, or it was disposed of";

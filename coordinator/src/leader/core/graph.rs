@@ -2,7 +2,7 @@
 
 use super::insight_queries::operator_of;
 use super::run::JobExecution;
-use super::{LeaderCore, tasks, view};
+use super::{LeaderCore, tasks};
 use crate::insight::bottleneck::{JobLoad, TaskLoad};
 use crate::insight::finding::FindingSubject;
 use crate::insight::subtask_rates::{RecentRates, SubtaskRates, rounded};
@@ -61,11 +61,12 @@ impl LeaderCore {
             waits,
             cause: self.reason_kind(job, run),
             is_changing: job.pending.is_some(),
-            checkpoint: last.map(|record| view::checkpoint_path(job, record.epoch)),
+            checkpoint: last.map(|record| job.checkpoint_path(record.epoch)),
             loads,
             losses,
             slow_clocks,
             sites,
+            autoscale: self.autoscale_finding(job),
         })
     }
 

@@ -3,7 +3,7 @@
 
 use super::{LeaderCore, ProposalId, RequestId};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
-use crate::meta::access::{TokenGrant, unknown_token};
+use crate::meta::access::TokenGrant;
 use crate::meta::{MetaCommand, RunTotals, StoredAnswer};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::CLUSTER;
@@ -33,7 +33,7 @@ impl LeaderCore {
     pub(super) fn group_request(&mut self, id: RequestId, request: LeaderRequest) -> Result<(), Error> {
         let response = match request {
             LeaderRequest::CheckCoordinatorToken { token, hash, at_ms } => {
-                let found = self.meta.access.tokens.get(&token).ok_or_else(unknown_token)?;
+                let found = self.token(&token)?;
                 found.check(&hash, at_ms)?;
                 if !matches!(found.grants, TokenGrant::Join { role: MemberRole::Coordinator, .. }) {
                     let message = format!(

@@ -4,6 +4,7 @@ use super::LeaderCore;
 use super::run::{JobExecution, JobRowRates};
 use crate::insight::sites::slow_clock_message;
 use crate::meta::MetaCommand;
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::JobId;
 use ef_proto::losses;
 use ef_proto::stall::waits_for_time;
@@ -40,6 +41,9 @@ impl LeaderCore {
         self.note_losses(job, now);
         self.note_absences(job, now);
         self.note_stall(job, now);
+        if CLUSTER {
+            self.autoscale(job, now);
+        }
     }
 
     /// Records job events about edge sites that stay offline while the job depends on their event time: one per outage,

@@ -10,18 +10,21 @@
 //! collected.
 
 mod access;
+mod autoscaling;
 mod checkpoints;
 mod ending;
 mod graph;
 mod group;
 mod insight_queries;
 mod losses;
+mod management;
 mod measure;
 mod models;
 mod observe;
 mod overview;
 mod parts;
 mod pending;
+mod pools;
 mod prefetch;
 mod preview;
 mod regions;
@@ -30,6 +33,7 @@ mod requests;
 mod run;
 mod savepoints;
 mod scheduling;
+mod sharing;
 mod shutdown;
 mod site_validation;
 mod sites;
@@ -51,7 +55,9 @@ pub use view::JobProgress;
 use super::mailbox::{LeaderRequest, LeaderResponse, SessionId, SiteChannel, SiteJobListUpdate};
 use crate::access::ApiCaller;
 use crate::audit::AuditAuthor;
-use crate::meta::{ClusterMetadata, MetaCommand, PlanBasis, PlanChange, SubmittedJob};
+use crate::meta::access::SharedToken;
+use crate::meta::fleet::FleetChange;
+use crate::meta::{ClusterMetadata, MetaCommand, OwnedSubmission, PlanBasis, PlanChange, SubmittedJob};
 use crate::planner::JobPartSpec;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
@@ -109,6 +115,8 @@ pub struct LeaderConfig {
     pub reuse_epoch: bool,
     /// The highest feature level that this process supports. Tests lower it to imitate an older version.
     pub feature_level: u32,
+    /// The tokens that `--access-secrets` stand for.
+    pub shared_tokens: Vec<SharedToken>,
 }
 
 impl LeaderConfig {
@@ -126,6 +134,7 @@ impl LeaderConfig {
             skip_fence: false,
             reuse_epoch: false,
             feature_level: crate::meta::group::FEATURE_LEVEL,
+            shared_tokens: Vec::new(),
         }
     }
 }
@@ -284,6 +293,7 @@ pub enum LeaderEffect {
         from: Option<String>,
         state: String,
         cut: Option<JobPartSpec>,
+        owned: Option<Box<OwnedSubmission>>,
     },
     /// Plans a job with another parallelism. Success arrives as a `Replanned` event; an error goes to the API caller.
     Replan {
@@ -478,6 +488,9 @@ impl LeaderCore {
         self.workers.forget_sessions(&mut self.out);
         self.forget_links();
         self.sites.since_ms = now;
+        if CLUSTER {
+            self.register_shared_tokens(now);
+        }
         let jobs: Vec<JobId> =
             self.meta.jobs.values().filter(|job| !job.state.has_ended()).map(|job| job.id.clone()).collect();
         for job in jobs {
@@ -500,6 +513,7 @@ impl LeaderCore {
         self.lose_silent_workers(now);
         if CLUSTER {
             self.move_off_stopping_workers(now);
+            self.advance_upgrade(now);
         }
         self.sweep_after_leaders(now);
         self.retry_copies(now);
@@ -547,8 +561,10 @@ impl LeaderCore {
     }
 
     fn propose(&mut self, command: MetaCommand) -> ProposalId {
-        let is_known =
-            command.feature_level() <= self.meta.group.feature_level() || matches!(command, MetaCommand::Group(_));
+        let is_on_request = command.feature_level() == 3 && self.meta.group.members.is_empty();
+        let is_known = command.feature_level() <= self.meta.group.feature_level()
+            || is_on_request
+            || matches!(command, MetaCommand::Group(_));
         debug_assert!(is_known, "another coordinator could not apply {command:?}");
         self.proposals += 1;
         let id = ProposalId(self.proposals);
@@ -620,6 +636,9 @@ impl LeaderCore {
             MetaCommand::CreateSavepoint { id, job, .. } => self.savepoint_created(&id, &job, now),
             MetaCommand::SavepointEpoch { id, .. } => self.copy_savepoint(&id),
             MetaCommand::Access(change) => self.follow_access(*change, now),
+            MetaCommand::Fleet(change) if matches!(*change, FleetChange::AdvanceUpgrade(_)) => {
+                self.sites.upgrade_due_ms = 0
+            }
             MetaCommand::Site { .. } => {
                 self.notify_workers_of_sites();
                 self.divide_waiting();
@@ -641,6 +660,8 @@ impl LeaderCore {
             | MetaCommand::SavepointDisposing { .. }
             | MetaCommand::SavepointDisposed { .. }
             | MetaCommand::Group(_)
+            | MetaCommand::Own { .. }
+            | MetaCommand::Fleet(_)
             | MetaCommand::Totals { .. } => {}
         }
     }

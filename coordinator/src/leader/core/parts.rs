@@ -1,7 +1,7 @@
 //! Jobs that are split across tiers, such as gateway and cloud: the part that runs in this cluster, and the row streams
 //! between the parts.
 
-use super::{LeaderCore, RequestId, view};
+use super::{LeaderCore, RequestId};
 use crate::access::CallerRole;
 use crate::leader::mailbox::{LeaderResponse, StreamSourceLocation};
 use crate::meta::{self, JobRecord, JobState, MetaCommand};
@@ -157,7 +157,7 @@ impl LeaderCore {
         let is_before = |job: &&JobRecord| {
             job.newest().is_some_and(|newest| {
                 savepoint.is_some_and(|savepoint| savepoint.job == job.id && savepoint.epoch == Some(newest.epoch))
-                    || directory(&view::checkpoint_path(job, newest.epoch)) == directory(from)
+                    || directory(&job.checkpoint_path(newest.epoch)) == directory(from)
             })
         };
         let before = self.meta.jobs.values().find(is_before)?;

@@ -70,7 +70,7 @@ impl LeaderCore {
     fn start_round(&mut self, id: &JobId, number: u32, since_ms: u64, now: u64) -> bool {
         let (Some(run), Some(job)) = (self.runs.get(id), self.meta.jobs.get(id)) else { return false };
         let (Some(manifest), Some(pending)) = (run.manifest.clone(), &job.pending) else { return false };
-        if job.is_held() || !manifest.files().any(StateFile::is_sst) {
+        if job.is_held() || run.sharing.preempted.is_some() || !manifest.files().any(StateFile::is_sst) {
             return false;
         }
         let encoded = pending.rescale.as_ref().map_or(&job.plan, |change| &change.plan);
@@ -101,7 +101,8 @@ impl LeaderCore {
         plan: &Plan,
         regions: &[u32],
     ) -> Option<BTreeMap<SubtaskId, WorkerId>> {
-        let (tasks, mut views) = (plan.tasks(), self.worker_views(Some((job, regions))));
+        let tasks = plan.tasks();
+        let mut views = self.views_for_change(job, &tasks, regions);
         let running = run.regions.iter().flat_map(|region| region.previous.clone());
         let previous = running.chain(run.planned.clone()).collect();
         let mut planned = BTreeMap::new();

@@ -45,9 +45,9 @@ impl LeaderCore {
             if plan.operators.iter().any(|op| op.kind.is_bridge()) {
                 checkpoints.interval_ms.get_or_insert(CHECKPOINT_INTERVAL_DEFAULT_MS);
             }
-            Ok((plan, checkpoints, RestartTracker::new(config.restart)))
+            Ok((plan, checkpoints, RestartTracker::new(config.restart), config.scheduling))
         });
-        let (plan, config, restarts) = match parsed {
+        let (plan, config, restarts, scheduling) = match parsed {
             Ok(parsed) => parsed,
             // The stored plan cannot be read. It was valid at submission, so a newer version of EdgeFlow must have written it.
             Err(error) => {
@@ -125,6 +125,9 @@ impl LeaderCore {
             sweep: GcSchedule { wanted: newest > Epoch(0), ..GcSchedule::default() },
             rates: JobRowRates::default(),
             observed: Default::default(),
+            scheduling,
+            sharing: Default::default(),
+            autoscaler: Default::default(),
         };
         let run = match old {
             None => run,
@@ -241,6 +244,9 @@ impl LeaderCore {
     /// Restarts failed failover regions. `blamed` means that the job's SQL may be the cause. If so, new SQL that has
     /// not completed a checkpoint yet is rolled back to the previous SQL.
     pub(super) fn regions_failed(&mut self, job: &JobId, numbers: &[u32], cause: JobFailure, blamed: bool, now: u64) {
+        if let Some(run) = self.runs.get_mut(job).filter(|_| CLUSTER && cause.detail.kind == ErrorKind::WorkerLost) {
+            run.sharing.note_crash(now);
+        }
         // Tasks that could not move before their worker's shutdown restart even if the restart strategy allows no failure.
         let is_planned = CLUSTER && !blamed && self.move_by_ms(job).is_some();
         let why = if is_planned { RestartReason::After(0) } else { RestartReason::Failure { blamed } };

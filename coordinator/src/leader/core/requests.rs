@@ -187,6 +187,8 @@ impl LeaderCore {
             | LeaderRequest::Metadata) => {
                 return if CLUSTER { self.group_request(id, request) } else { Err(Error::not_built("a cluster")) };
             }
+            LeaderRequest::Manage(request) if CLUSTER => return self.management_request(id, *request, now),
+            LeaderRequest::Manage(_) => return Err(Error::not_built("a cluster")),
             LeaderRequest::AuditHead => LeaderResponse::AuditHead(self.meta.audit.clone()),
             LeaderRequest::Events { job, after } => self.events(&job, after)?,
             LeaderRequest::Logs { job, worker, after } => {
@@ -238,7 +240,7 @@ impl LeaderCore {
         format!("{:08x}", self.chance.random::<u32>())
     }
 
-    fn submit(&mut self, id: RequestId, request: SubmitRequest) -> Result<()> {
+    pub(super) fn submit(&mut self, id: RequestId, request: SubmitRequest) -> Result<()> {
         let kept: String =
             request.name.chars().filter(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_')).take(40).collect();
         let mut job = JobId(format!("{}-{}", if kept.is_empty() { "job" } else { &kept }, self.new_id()));
@@ -257,7 +259,7 @@ impl LeaderCore {
         let state_of = from.as_ref().and_then(|from| self.job_of(&request.from_savepoint, from));
         let cut = self.cut(before.map_or(&job, |before| &before.id), state_of, request.part.as_ref())?;
         let state = self.config.state.clone();
-        self.out.push(LeaderEffect::Plan { id, request, job, from, state, cut });
+        self.out.push(LeaderEffect::Plan { id, request, job, from, state, cut, owned: None });
         Ok(())
     }
 
@@ -360,7 +362,7 @@ impl LeaderCore {
         Ok(())
     }
 
-    fn rescale_job(&mut self, id: RequestId, mut request: RescaleJobRequest) -> Result<()> {
+    pub(super) fn rescale_job(&mut self, id: RequestId, mut request: RescaleJobRequest) -> Result<()> {
         let job = self.in_state(&request.job, &[JobState::Running, JobState::Pending], "rescale")?;
         self.check_own(job, "rescale")?;
         self.check_not_changing(job)?;
@@ -490,6 +492,9 @@ impl LeaderCore {
             }
             self.reply(id, Ok(LeaderResponse::RescaleJob(response)));
             return Ok(());
+        }
+        if let Some(run) = self.runs.get_mut(job_id).filter(|_| CLUSTER) {
+            run.sharing.want_slots(super::pools::slots_of(&tasks), now);
         }
         self.could_place(job_id, &tasks, &regions).map_err(|reason| {
             Error::new(ErrorCode::Conflict, format!("the rescaled job would not fit on the workers: {reason}"))

@@ -4,12 +4,13 @@
 use super::models::ModelSwitch;
 use super::observe::JobDiagnostics;
 use super::prefetch::PrefetchRound;
+use crate::autoscale::Autoscaler;
 use crate::meta::{DeployedRegion, RunTotals};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::error::ErrorKind;
 use ef_proto::ids::{DeploymentId, Epoch, JobId, OperatorId, SubtaskId, WorkerId};
-use ef_proto::job_config::RestartTracker;
+use ef_proto::job_config::{RestartTracker, SchedulingOptions};
 use ef_proto::machine::checkpoint::{CheckpointCause, CheckpointConfig, CheckpointMachine};
 use ef_proto::plan::{OperatorKind, Plan, TaskGraph};
 use ef_proto::rpc::SubtaskLoad;
@@ -94,6 +95,48 @@ pub struct JobExecution {
     /// The job's rows per second, with the data needed to compute the next values.
     pub rates: JobRowRates,
     pub observed: JobDiagnostics,
+    pub scheduling: SchedulingOptions,
+    pub sharing: SharingState,
+    pub autoscaler: Autoscaler,
+}
+
+/// A job that loses two workers within this time may be the cause, for example by exhausting their memory.
+const SUSPECT_MS: u64 = 10 * 60_000;
+/// How long the slots that a refused rescale lacked count as wanted.
+const WANTED_MS: u64 = 60_000;
+
+/// What the leader remembers about a job's competition with others for workers.
+#[derive(Clone, Debug, Default)]
+pub struct SharingState {
+    /// The job for which this one was suspended, and when.
+    pub preempted: Option<(JobId, u64)>,
+    /// When this job may next look for jobs to preempt.
+    pub preempt_at_ms: u64,
+    /// When the job has last lost a worker, and when it lost the one before.
+    crashes_ms: [Option<u64>; 2],
+    /// The slots that a rescale needs, and until when it is expected.
+    wanted: (u32, u64),
+}
+
+impl SharingState {
+    /// Records that the job has lost a worker. The regions that one crash takes down count once.
+    pub fn note_crash(&mut self, now: u64) {
+        if self.crashes_ms[0] != Some(now) {
+            self.crashes_ms = [Some(now), self.crashes_ms[0]];
+        }
+    }
+
+    pub fn is_suspect(&self, now: u64) -> bool {
+        self.crashes_ms[1].is_some_and(|at_ms| now < at_ms + SUSPECT_MS)
+    }
+
+    pub fn want_slots(&mut self, slots: u32, now: u64) {
+        self.wanted = (slots, now + WANTED_MS);
+    }
+
+    pub fn wanted_slots(&self, now: u64) -> u32 {
+        if now < self.wanted.1 { self.wanted.0 } else { 0 }
+    }
 }
 
 /// The progress of a job change: a new parallelism, a new revision, a move to other workers, or a pause (hold).

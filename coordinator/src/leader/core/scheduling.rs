@@ -8,7 +8,9 @@ use crate::scheduler::{PlacementError, SchedulerPlacement, WorkerView, place};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::failure::JobFailure;
+use ef_proto::features::CLUSTER;
 use ef_proto::ids::{Epoch, Incarnation, JobId, WorkerId};
+use ef_proto::job_config::JobPriority;
 use ef_proto::plan::{Plan, PlanTask, TaskGraph};
 use ef_proto::rpc::{self, CoordinatorMessageBody, RegionPlacement};
 use std::collections::BTreeMap;
@@ -18,26 +20,33 @@ use std::sync::Arc;
 const LOAD_AGAIN_MS: u64 = 1000;
 
 impl LeaderCore {
-    /// Assigns workers to every waiting region that may start now, in the order in which the jobs were submitted.
+    /// Assigns workers to every waiting region that may start now: by priority, then in the order of submission.
     pub(super) fn schedule(&mut self, now: u64) {
-        let mut jobs: Vec<(u64, JobId)> = self
+        let mut jobs: Vec<(JobPriority, u64, JobId)> = self
             .runs
             .iter()
             .filter(|(_, run)| run.regions.iter().any(|region| matches!(region.phase, RegionPhase::Waiting { .. })))
-            .filter_map(|(id, _)| self.meta.jobs.get(id))
-            .filter(|job| !job.is_held())
-            .map(|job| (job.submitted_at_ms, job.id.clone()))
+            .filter_map(|(id, run)| Some((run.scheduling.priority, self.meta.jobs.get(id)?)))
+            .filter(|(_, job)| !job.is_held())
+            .map(|(priority, job)| (priority, job.submitted_at_ms, job.id.clone()))
             .collect();
         jobs.sort();
         let mut views: Option<Vec<WorkerView>> = None;
-        for (_, job) in jobs {
-            if !self.may_deploy(&job, now) || !self.has_models(&job, now) {
+        for (_, _, job) in jobs {
+            if !self.may_deploy(&job, now) || !self.has_models(&job, now) || (CLUSTER && self.yields_slots(&job, now)) {
                 continue;
             }
-            let views = views.get_or_insert_with(|| self.worker_views(None));
-            match self.place_job(&job, views, now) {
-                Ok(command) => drop(self.propose(command)),
-                Err(PlacementError(reason)) => self.pend(&job, reason, now),
+            let all = views.get_or_insert_with(|| self.worker_views(None));
+            let mut restricted = if CLUSTER { self.restricted_views(&job, all, now) } else { None };
+            match self.place_job(&job, restricted.as_mut().unwrap_or(all), now) {
+                Ok(command) => {
+                    self.propose(command);
+                    views.take_if(|_| restricted.is_some());
+                }
+                Err(PlacementError(reason)) => {
+                    let reason = if CLUSTER { self.lacks_slots(&job, reason, now) } else { reason };
+                    self.pend(&job, reason, now);
+                }
             }
         }
     }
@@ -122,7 +131,7 @@ impl LeaderCore {
         }
         run.reported_reason.clear();
         run.planned.clear();
-        (run.prefetched, run.postponements) = (None, 0);
+        (run.prefetched, run.postponements, run.sharing.preempted) = (None, 0, None);
         // Give the workers a deadline to connect, because one may have been lost while the placement was being committed.
         let by_ms = now + self.config.heartbeat_timeout_ms;
         for (number, deployed) in &regions {
@@ -185,10 +194,19 @@ impl LeaderCore {
         );
     }
 
+    /// The workers on which these regions of a job can be placed once their current tasks are removed.
+    pub(super) fn views_for_change(&self, job: &JobId, tasks: &TaskGraph, regions: &[u32]) -> Vec<WorkerView> {
+        let mut views = self.worker_views(Some((job, regions)));
+        if CLUSTER {
+            self.isolate(job, (tasks, regions), &mut views, |run| run.scheduling.is_isolated);
+        }
+        views
+    }
+
     /// Checks whether the failover regions would fit on the workers once their current tasks are removed. The error
     /// gives the reason.
     pub(super) fn could_place(&self, job: &JobId, tasks: &TaskGraph, regions: &[u32]) -> Result<(), String> {
-        let mut views = self.worker_views(Some((job, regions)));
+        let mut views = self.views_for_change(job, tasks, regions);
         let mut slots = 0;
         for region in regions {
             let placed = place_region(tasks, *region, &mut views, &BTreeMap::new());

@@ -54,10 +54,11 @@ impl LeaderCore {
         workers.filter_map(|worker| Some(self.workers.known.get(worker)?.shutdown.as_ref()?.move_by_ms)).min()
     }
 
-    /// Whether a job that leaves a worker which is shutting down will have to wait for slots.
+    /// Whether a job that is preempted, or leaves a worker which is shutting down, will have to wait for slots.
     pub(super) fn will_wait_for_slots(&self, job: &JobId) -> bool {
         let pending = self.meta.jobs.get(job).and_then(|job| job.pending.as_ref());
         let (Some(run), Some(pending)) = (self.runs.get(job), pending) else { return false };
-        self.move_by_ms(job).is_some() && self.could_place(job, &run.tasks, &pending.regions).is_err()
+        run.sharing.preempted.is_some()
+            || (self.move_by_ms(job).is_some() && self.could_place(job, &run.tasks, &pending.regions).is_err())
     }
 }

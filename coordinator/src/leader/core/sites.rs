@@ -42,6 +42,10 @@ pub struct SiteConnections {
     deleted: Vec<String>,
     /// Whether workers were last notified that all sites are offline.
     all_offline: bool,
+    /// The releases that sites of any depth have reported.
+    pub releases: BTreeMap<String, SiteRelease>,
+    /// When to look for the next step of an upgrade.
+    pub upgrade_due_ms: u64,
 }
 
 /// The in-memory state of a site (a child coordinator) that has connected to this leader.
@@ -154,6 +158,7 @@ impl LeaderCore {
                 tiers: site.below.iter().map(|tier| tier.name().into()).collect(),
                 below: site.sites.iter().map(show_below).collect(),
                 parent: String::new(),
+                release: None,
             }
         };
         let deleted = self.meta.all_deleted_sites().into_iter().cloned().collect();
@@ -161,7 +166,11 @@ impl LeaderCore {
             let descendants = self.descendants(&site);
             std::iter::once(site).chain(descendants)
         };
-        ListSitesResponse { sites: self.meta.sites.iter().map(show).flat_map(with_descendants).collect(), deleted }
+        let mut sites: Vec<Site> = self.meta.sites.iter().map(show).flat_map(with_descendants).collect();
+        if ef_proto::features::CLUSTER {
+            sites.iter_mut().for_each(|site| site.release = self.site_release(&site.name));
+        }
+        ListSitesResponse { sites, deleted }
     }
 
     fn delete_site(&mut self, id: RequestId, request: DeleteSiteRequest, now: u64) -> Result<()> {

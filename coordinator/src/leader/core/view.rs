@@ -7,7 +7,7 @@ use super::{LeaderCore, parts, tasks};
 use crate::access::{CallerRole, UserRole};
 use crate::manifests::contents;
 use crate::meta::{self, CheckpointRecord, JobState};
-use ef_proto::checkpoint::{Manifest, OperatorState, path};
+use ef_proto::checkpoint::{Manifest, OperatorState};
 use ef_proto::counters::Counter;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::{Epoch, JobId, SubtaskId, WorkerId};
@@ -69,10 +69,6 @@ pub fn savepoint(savepoint: &meta::SavepointRecord) -> Savepoint {
         bytes: savepoint.bytes,
         epoch: savepoint.epoch.map_or(0, |epoch| epoch.0),
     }
-}
-
-pub fn checkpoint_path(job: &meta::JobRecord, epoch: Epoch) -> String {
-    format!("{}/jobs/{}/{}", job.state_root.trim_end_matches('/'), job.id, path::manifest(epoch))
 }
 
 pub fn event(event: &meta::JobEventRecord) -> JobEvent {
@@ -140,7 +136,7 @@ impl LeaderCore {
         }
     }
 
-    fn show_job(&self, job: &meta::JobRecord) -> Job {
+    pub(super) fn show_job(&self, job: &meta::JobRecord) -> Job {
         let run = self.runs.get(&job.id);
         let newest = job.newest();
         let (rows_in, rows_out) = run.map(JobExecution::rows).unwrap_or_default();
@@ -268,7 +264,7 @@ impl LeaderCore {
             bytes: record.bytes,
             new_bytes: record.new_bytes,
             retained: true,
-            path: checkpoint_path(job, record.epoch),
+            path: job.checkpoint_path(record.epoch),
             reason: String::new(),
         };
         let mut shown: BTreeMap<u64, Checkpoint> =
@@ -283,7 +279,8 @@ impl LeaderCore {
         let placed = self.placed();
         let show = |id| self.show_worker_with(id, placed.get(id).copied().unwrap_or_default());
         let missing: Vec<WorkerId> = self.missing_workers().collect();
-        ListWorkersResponse { workers: self.workers.known.keys().chain(&missing).map(show).collect() }
+        let pools = if ef_proto::features::CLUSTER { self.pools() } else { Vec::new() };
+        ListWorkersResponse { workers: self.workers.known.keys().chain(&missing).map(show).collect(), pools }
     }
 
     /// The number of slots and subtasks that jobs use on each worker.

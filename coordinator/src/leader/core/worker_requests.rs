@@ -53,6 +53,7 @@ impl LeaderCore {
             let Some(run) = self.runs.get(job) else { continue };
             let mut views = self.worker_views(Some((job, regions)));
             views.retain(|view| view.id != worker);
+            self.exclude_workers(job, &mut views, |run| run.scheduling.is_isolated);
             for region in regions {
                 let tasks: Vec<_> = run.tasks.in_region(*region).collect();
                 if let Err(crate::scheduler::PlacementError(reason)) =

@@ -30,6 +30,8 @@ async fn coordinator(directory: &Path) -> RunningCoordinator {
         parent: None,
         local: None,
         inside: None,
+        shared_secrets: Default::default(),
+        upgrades: None,
     };
     RunningCoordinator::start(options).await.expect("it starts")
 }

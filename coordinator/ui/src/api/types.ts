@@ -320,6 +320,7 @@ export interface ListSitesResponse {
 
 export interface ListWorkersResponse {
   workers: Worker[];
+  pools: WorkerPool[];
 }
 
 export interface LogLine {
@@ -516,6 +517,7 @@ export interface Site {
   tiers: string[];
   below: SiteBelow[];
   parent: string;
+  release: SiteRelease | null;
 }
 
 export interface SiteBelow {
@@ -537,6 +539,26 @@ export interface SiteJob {
   kept: Losses | null;
   waits: string;
   holdings: Holdings | null;
+}
+
+export interface SiteLogLine {
+  site: string;
+  at_ms: number;
+  level: string;
+  message: string;
+}
+
+export interface SiteLogLines {
+  lines: SiteLogLine[];
+  upto: number;
+}
+
+export interface SiteRelease {
+  version: string;
+  upgrade: string;
+  target: string;
+  stage: string;
+  reason: string;
 }
 
 export interface SiteRow {
@@ -729,6 +751,12 @@ export interface Worker {
 export interface WorkerDescription {
   worker: Worker | null;
   tasks: WorkerTask[];
+}
+
+export interface WorkerPool {
+  name: string;
+  slots: number;
+  slots_wanted: number;
 }
 
 export interface WorkerTask {

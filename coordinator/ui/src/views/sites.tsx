@@ -3,7 +3,7 @@
 import type { JSX } from "preact";
 import { path } from "../api/client";
 import { now, useTopic } from "../api/stream";
-import type { Site as Described, Fleet, Overview, SiteJob, SiteRow } from "../api/types";
+import type { Site as Described, Fleet, Overview, SiteJob, SiteLogLine, SiteLogLines, SiteRow } from "../api/types";
 import { age, count, duration, NOTHING, pairs, size } from "../format";
 import { Badge, Card, Facts, Meter, Sentence, Title, Waiting } from "../parts/bits";
 import { type Figure, History } from "../parts/chart";
@@ -88,6 +88,32 @@ function SiteFindings({ name }: { name?: string }): JSX.Element | null {
   return findings.length > 0 ? <FindingList findings={findings.slice(0, 3)} here={name} /> : null;
 }
 
+const LINES: Column<SiteLogLine & { id: number }>[] = [
+  numbers("Age", (line) => line.at_ms, age),
+  {
+    name: "Site",
+    kind: "text",
+    value: (line) => line.site,
+    show: (line) => <a href={href("sites", line.site)}>{line.site}</a>,
+  },
+  { name: "Level", value: (line) => line.level },
+  { name: "Message", kind: "text", value: (line) => line.message },
+];
+
+/** The newest log lines of the sites whose names match the pattern. Nothing is shown if there are none. */
+function SiteLog({ pattern }: { pattern: string }): JSX.Element | null {
+  const lines = useTopic<SiteLogLines>(path`sites/${pattern}/logs`).value?.lines ?? [];
+  const rows = lines.map((line, id) => ({ ...line, id })).reverse();
+  return rows.length > 0 ? (
+    <Card title="Warnings and errors">
+      <Table label="Log lines" rows={rows} columns={LINES} id={(line) => String(line.id)} empty="" pageRows={10} />
+    </Card>
+  ) : null;
+}
+
+const upgrade = ({ release }: Described): string =>
+  release?.stage ? `to ${release.target}: ${release.stage} ${release.reason}`.trim() : "";
+
 export function Sites(): JSX.Element {
   const topic = useTopic<Fleet>("fleet");
   const all = topic.value?.sites ?? [];
@@ -102,6 +128,7 @@ export function Sites(): JSX.Element {
       ) : (
         <Waiting topic={topic} />
       )}
+      <SiteLog pattern="*" />
     </>
   );
 }
@@ -154,6 +181,8 @@ export function Site({ name }: { name: string }): JSX.Element {
             ["Parent", site.parent],
             ["Labels", pairs(site.labels)],
             ["Version", site.version],
+            ["Release", site.release?.version ?? ""],
+            ["Upgrade", upgrade(site)],
             ["Free disk", size(site.free_bytes || null)],
             ["Child sites", site.below.length],
             ["Offline for", site.state === "AWAY" ? age(site.seen_at_ms) : ""],
@@ -170,6 +199,7 @@ export function Site({ name }: { name: string }): JSX.Element {
           empty="The site runs no jobs from this coordinator."
         />
       </Card>
+      <SiteLog pattern={name} />
     </>
   );
 }

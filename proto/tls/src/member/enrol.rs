@@ -2,7 +2,7 @@
 
 use super::renew::RenewalBackoff;
 use super::{RenewalClocks, Result, StoredIdentity};
-use crate::{AccessToken, ClientTransport, MemberKeyPair, MemberRole, PinnedTransport};
+use crate::{AccessToken, ClientTransport, MemberKeyPair, MemberRole};
 use ef_proto::error::{Error, ErrorCode, causes};
 use ef_proto::wire::generated::access::access_client::AccessClient;
 use ef_proto::wire::generated::access::{EnrolRequest, Enrolled};
@@ -97,13 +97,12 @@ impl Enrolment<'_> {
     /// Returns the transport to a coordinator, and the key to be certified.
     fn prepare(&self, kept: &mut StoredIdentity) -> Result<(ClientTransport, String)> {
         let kind = self.role.name();
-        let Some(root) = self.token.root else {
+        let Some(way) = self.token.transport()? else {
             return Err(Error::invalid(format!(
                 "--join: this coordinator uses externally issued certificates and issues none to {kind}s; \
                  give this {kind} its own certificate with --tls-cert, --tls-key and --tls-ca"
             )));
         };
-        let way = PinnedTransport::new(root)?.way;
         // The coordinator identifies a machine by its key, not by its join token. Store a new key before using it: if
         // the response is lost, the retry sends the same key and does not use up the token again.
         if kept.is_member() {

@@ -48,7 +48,7 @@ impl CoordinatorFlags<'_> {
     /// Reads the join token. `None` if none was given, or it is no longer needed.
     fn token(&self, is_member: bool) -> Result<Option<AccessToken>> {
         let Some(given) = self.join else { return Ok(None) };
-        if given.trim().starts_with("ef1.") {
+        if ["ef1.", crate::token::SHARED_PREFIX].iter().any(|prefix| given.trim().starts_with(prefix)) {
             return AccessToken::parse(given).map(Some);
         }
         match std::fs::read_to_string(given) {

@@ -462,6 +462,7 @@ impl Source for KafkaSourceReader {
             Some(split.queue.as_ref()?.end()?.saturating_sub(split.progress.next).max(0) as u64)
         };
         to.set(Counter::WaitingRows, self.assigned.iter().filter_map(behind).sum());
+        to.set(Counter::Partitions, self.assigned.len() as u64);
     }
 }
 

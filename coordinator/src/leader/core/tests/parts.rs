@@ -1,6 +1,5 @@
 //! Tests of what happens to a job's operators at sites when the job is stopped, cancelled, or resumed from its savepoint.
 
-use super::super::view::checkpoint_path;
 use super::script::{COPIES, SQL, ScriptedCluster, plan};
 use super::sites::{EVERY_SECOND, OTHER, ScriptedSite, answer, divided, from_above, nothing, submit, text};
 use crate::access::{ApiCaller, PARENT};
@@ -104,7 +103,7 @@ fn site_parts_resume_in_the_first_job_started_from_the_savepoint() {
 
     // Starting from an earlier job's last checkpoint, instead of its savepoint, also takes over that job's operators at
     // edge sites.
-    let newest = checkpoint_path(cluster.job(&job), cluster.job(&job).newest().expect("its last").epoch);
+    let newest = cluster.job(&job).checkpoint_path(cluster.job(&job).newest().expect("its last").epoch);
     let directory = newest.trim_end_matches("/manifest").to_string();
     for from_savepoint in [newest, directory] {
         let dry_run = SubmitRequest { from_savepoint, dry_run: true, ..text(OTHER) };
@@ -250,7 +249,7 @@ fn parts_of_a_failed_job_wait_for_a_successor_from_its_last_checkpoint() {
     cluster.pass(1_000);
     cluster.fails("w1", COPIES, "the disk is full");
     assert_eq!((cluster.job(&job).state, held(&gateway)), (JobState::Failed, vec![(job.clone(), 1, true)]));
-    let from_savepoint = checkpoint_path(cluster.job(&job), cluster.job(&job).newest().expect("its last").epoch);
+    let from_savepoint = cluster.job(&job).checkpoint_path(cluster.job(&job).newest().expect("its last").epoch);
     submit(&mut cluster, SubmitRequest { from_savepoint, dry_run: true, ..text(OTHER) }).expect("it could start");
     assert_eq!(cluster.cut.take().expect("divided").job, job);
     // Cancelling the failed job deletes the state that the site retains for it.

@@ -263,8 +263,20 @@ impl ScriptedCluster {
                 let (models, parallelism, restore, at_ms) = (BTreeMap::new(), request.parallelism, None, self.now);
                 let response = SubmitResponse { job: job.0.clone(), ..SubmitResponse::default() };
                 let plan = plan.encode();
-                let submitted =
-                    SubmittedJob { job, at_ms, name, sql, vars, models, parallelism, plan, state, restore, part };
+                let submitted = SubmittedJob {
+                    job,
+                    at_ms,
+                    name,
+                    sql,
+                    vars,
+                    models,
+                    parallelism,
+                    plan,
+                    state,
+                    restore,
+                    part,
+                    owned: None,
+                };
                 let (submitted, response) = (Box::new(submitted), LeaderResponse::Submit(response));
                 events.push_back(LeaderEvent::Planned { id, dry_run: request.dry_run, submitted, response });
             }
@@ -505,6 +517,7 @@ impl ScriptedCluster {
             state: "state".into(),
             restore: None,
             part: None,
+            owned: None,
         };
         self.requests += 1;
         let (id, submitted) = (RequestId(self.requests), Box::new(submitted));

@@ -1,6 +1,5 @@
 //! Tests that the tables of a tier with sites run at the sites, even if this cluster has workers in the same tier.
 
-use super::super::view::checkpoint_path;
 use super::script::{SQL, ScriptedCluster, plan, plan_of};
 use super::sites::{EVERY_SECOND, OTHER, ScriptedSite, answer, submit, text};
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
@@ -75,7 +74,7 @@ fn job_on_a_gateway_worker_stays_there_with_a_new_revision() {
 #[test]
 fn job_from_a_savepoint_stays_on_the_gateway_worker() {
     let (mut cluster, _gateway, job) = before_the_first_site();
-    let newest = checkpoint_path(cluster.job(&job), cluster.job(&job).newest().expect("one a second").epoch);
+    let newest = cluster.job(&job).checkpoint_path(cluster.job(&job).newest().expect("one a second").epoch);
     let create = CreateSavepointRequest { job, ..CreateSavepointRequest::default() };
     let Ok(LeaderResponse::Savepoint(savepoint)) = answer(&mut cluster, LeaderRequest::CreateSavepoint(create)) else {
         panic!("it runs")

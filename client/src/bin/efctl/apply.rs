@@ -1,0 +1,106 @@
+//! `efctl apply -f FILE|DIR`: makes the cluster's jobs equal to their specifications. The coordinator decides each step; this
+//! command repeats the call until all jobs have settled.
+
+pub mod specs;
+
+use super::exit::Exit;
+use super::session::CliSession;
+use super::wait;
+use ef_client::show::human;
+use ef_proto::wire::generated::control::{ApplyRequest, ApplyResult, JobSpec};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+pub const DONE: &str = "DONE";
+pub const IN_PROGRESS: &str = "IN_PROGRESS";
+pub const REFUSED: &str = "REFUSED";
+
+#[derive(clap::Args)]
+pub struct ApplyArgs {
+    /// A StreamJob in YAML or JSON, a SQL file, or a directory of such files; may be given several times
+    #[arg(short, long, value_name = "FILE|DIR", required = true)]
+    file: Vec<PathBuf>,
+    /// The name of this set of files. A job can be changed and pruned only by the set that has applied it
+    #[arg(long, value_name = "NAME", default_value = "efctl")]
+    owner: String,
+    /// Stop the set's jobs that are no longer in the files, each with a savepoint
+    #[arg(long)]
+    prune: bool,
+    /// Show the next step for each job and the difference in its SQL, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// How long to wait until all jobs are as specified; 0s takes only the first step
+    #[arg(long, value_name = "DURATION", default_value = "5min", value_parser = wait::limit)]
+    timeout: Duration,
+}
+
+pub async fn run(args: ApplyArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let jobs = specs::read(&args.file).map_err(Exit::Usage)?;
+    let mut request =
+        ApplyRequest { owner: args.owner, jobs, keep: Vec::new(), prune: args.prune, dry_run: args.dry_run };
+    let (deadline, mut refused) = (Instant::now() + args.timeout, Vec::new());
+    // The last line that was printed for each job.
+    let mut printed: BTreeMap<String, String> = BTreeMap::new();
+    loop {
+        let mut results = session.client.apply(request.clone()).await?.results;
+        results.retain(|result| !refused.contains(&result.name));
+        for result in &results {
+            let before = printed.get(&result.name);
+            let line = describe(result, before.is_none_or(|line| line.starts_with("unchanged")), args.dry_run);
+            let is_waiting = result.action == "NONE" && result.outcome == IN_PROGRESS;
+            if before.is_none_or(|before| !is_waiting && *before != line) {
+                session.line(format_args!("job {}: {line}", human::line(&result.name)))?;
+                result.notices.iter().for_each(|notice| session.tell(format_args!("  {notice}")));
+                let spec = request.jobs.iter().find(|spec| spec.name == result.name);
+                session.print(&spec.map(|spec| difference(result, spec)).unwrap_or_default())?;
+                printed.insert(result.name.clone(), line);
+            }
+        }
+        refused.extend(results.iter().filter(|result| result.outcome == REFUSED).map(|result| result.name.clone()));
+        request.jobs.retain(|spec| !refused.contains(&spec.name));
+        request.keep.clone_from(&refused);
+        match results.iter().find(|result| result.outcome == IN_PROGRESS).filter(|_| !args.dry_run) {
+            Some(_) if Instant::now() < deadline => sleep(session.refresh / 4).await,
+            _ if !refused.is_empty() => return Err(Exit::Failed(format!("not applied: {}", refused.join(", ")))),
+            Some(result) if !args.timeout.is_zero() => {
+                let (name, message) = (&result.name, &result.message);
+                return Err(Exit::GoesOn(format!(
+                    "job {name} is not as specified yet: {message}; apply again to continue"
+                )));
+            }
+            _ => return Ok(()),
+        }
+    }
+}
+
+fn describe(result: &ApplyResult, is_unchanged: bool, dry_run: bool) -> String {
+    let message = human::line(&result.message);
+    let (action, doing) = match (result.action.as_str(), result.outcome.as_str()) {
+        (_, REFUSED) => return format!("refused: {}", result.message),
+        ("NONE", DONE) => {
+            let state = if is_unchanged { "unchanged" } else { "done" };
+            return if message.is_empty() { state.into() } else { format!("{state}; {message}") };
+        }
+        ("NONE", _) => return format!("waiting; {message}"),
+        ("PRUNE", DONE) if !dry_run => return "pruned".into(),
+        ("CREATE", _) => ("create", "creating"),
+        ("REPLACE", _) => ("replace its SQL", "replacing its SQL"),
+        ("RESCALE", _) => ("rescale", "rescaling"),
+        ("SUSPEND", _) => ("suspend", "suspending"),
+        ("RESUME", _) => ("resume", "resuming"),
+        ("PRUNE", _) => ("prune", "pruning"),
+        _ => ("adopt", "adopting"),
+    };
+    if dry_run { format!("would {action} (dry run)") } else { doing.into() }
+}
+
+/// The difference between a job and its specification. It omits the values of variables, which may be credentials.
+fn difference(result: &ApplyResult, spec: &JobSpec) -> String {
+    let diff = |current: &String| {
+        similar::TextDiff::from_lines(current, &spec.sql).unified_diff().header("cluster", "file").to_string()
+    };
+    let variables = result.changed_vars.iter().map(|name| format!("~ variable {}\n", human::line(name)));
+    result.current_sql.iter().map(diff).chain(variables).collect()
+}

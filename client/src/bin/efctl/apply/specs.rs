@@ -1,0 +1,158 @@
+//! Reads job specifications: `StreamJob` documents, which Kubernetes accepts too, and plain SQL files.
+
+use crate::submit::{PreparedSubmission, prepare};
+use ef_proto::wire::generated::control::JobSpec;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+pub const API_VERSION: &str = "edgeflow.io/v1";
+
+/// Maximum size of a file, which is four times that of a job's SQL.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Maximum depth of directories, which also ends a loop of links.
+const DEPTH_MAX: usize = 16;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct StreamJobDocument {
+    api_version: String,
+    kind: String,
+    metadata: Metadata,
+    spec: StreamJobSpec,
+    #[serde(default, rename = "status")]
+    _status: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+struct Metadata {
+    name: String,
+}
+
+/// The `spec` of a `StreamJob`. The CRD in deploy/helm has the same fields, except for `sqlFile`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct StreamJobSpec {
+    sql: Option<String>,
+    sql_file: Option<PathBuf>,
+    variables: BTreeMap<String, String>,
+    parallelism: Option<u32>,
+    state: DesiredState,
+    allow_state_loss: String,
+    from_savepoint: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum DesiredState {
+    #[default]
+    Running,
+    Suspended,
+}
+
+impl StreamJobSpec {
+    pub fn is_suspended(&self) -> bool {
+        self.state == DesiredState::Suspended
+    }
+
+    /// Plans the SQL, so that errors have a line and a column. `name` is the job's name, or with `is_default` the name
+    /// that it has unless its SQL sets one.
+    pub fn prepare(self, name: &str, is_default: bool) -> Result<JobSpec, String> {
+        let suspended = self.is_suspended();
+        let StreamJobSpec { sql, variables: vars, parallelism, allow_state_loss, from_savepoint, .. } = self;
+        if parallelism.is_some_and(|parallelism| !(1..=1024).contains(&parallelism)) {
+            return Err("`parallelism` must be from 1 to 1024".into());
+        }
+        // A checkout on Windows must not count as a change.
+        let sql = sql.ok_or("`spec` needs `sql` or `sqlFile`")?.replace("\r\n", "\n");
+        let named = (!is_default).then(|| name.to_string());
+        let PreparedSubmission { sql, name, models, .. } = prepare(sql, name.into(), named, &vars, parallelism)?;
+        Ok(JobSpec {
+            name,
+            sql,
+            vars,
+            models,
+            parallelism,
+            suspended,
+            allow_state_loss,
+            from_savepoint,
+            uid: String::new(),
+        })
+    }
+}
+
+fn text_of(path: &Path) -> Result<String, String> {
+    let failed = |error| format!("cannot read {}: {error}", path.display());
+    if std::fs::metadata(path).map_err(failed)?.len() > FILE_BYTES_MAX {
+        return Err(format!("{} has more than {FILE_BYTES_MAX} bytes", path.display()));
+    }
+    let text = String::from_utf8(std::fs::read(path).map_err(failed)?).ok().filter(|text| !text.contains('\0'));
+    let text = text.ok_or_else(|| format!("{} is not UTF-8 text; save it as UTF-8", path.display()))?;
+    Ok(text.trim_start_matches('\u{feff}').into())
+}
+
+fn extension(path: &Path) -> String {
+    path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase()
+}
+
+/// Lists the specification files below a directory, except for hidden ones.
+fn collect(path: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), String> {
+    if !path.is_dir() {
+        files.extend(
+            (depth == 0 || ["sql", "yaml", "yml", "json"].contains(&extension(path).as_str())).then(|| path.into()),
+        );
+        return Ok(());
+    }
+    if depth == DEPTH_MAX {
+        return Err(format!("{} is more than {DEPTH_MAX} directories deep", path.display()));
+    }
+    let entries = std::fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut entries: Vec<PathBuf> = entries.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    entries.retain(|entry| entry.file_name().is_some_and(|name| !name.as_encoded_bytes().starts_with(b".")));
+    entries.sort();
+    entries.iter().try_for_each(|entry| collect(entry, depth + 1, files))
+}
+
+/// Reads all specifications, or fails for the first wrong one. A SQL file that no `StreamJob` refers to is a job of its own.
+pub fn read(paths: &[PathBuf]) -> Result<Vec<JobSpec>, String> {
+    let mut files = Vec::new();
+    paths.iter().try_for_each(|path| collect(path, 0, &mut files))?;
+    let (sql_files, manifests): (Vec<PathBuf>, Vec<PathBuf>) =
+        files.into_iter().partition(|path| extension(path) == "sql");
+    let (mut specs, mut referenced) = (Vec::new(), Vec::new());
+    for path in &manifests {
+        let wrong = |error: String| format!("{}: {error}", path.display());
+        let documents: Vec<StreamJobDocument> =
+            serde_saphyr::from_multiple(&text_of(path)?).map_err(|error| wrong(error.without_snippet().to_string()))?;
+        if documents.is_empty() {
+            return Err(wrong("the file has no StreamJob".into()));
+        }
+        for StreamJobDocument { api_version, kind, metadata: Metadata { name }, mut spec, .. } in documents {
+            if (api_version.as_str(), kind.as_str()) != (API_VERSION, "StreamJob") {
+                return Err(wrong(format!(
+                    "found `{api_version}` `{kind}`; only `{API_VERSION}` `StreamJob` is accepted"
+                )));
+            }
+            if let Some(file) = spec.sql_file.take().map(|file| path.with_file_name(file)) {
+                if spec.sql.replace(text_of(&file).map_err(wrong)?).is_some() {
+                    return Err(wrong(format!("job `{name}` has both `sql` and `sqlFile`")));
+                }
+                referenced.push(file.canonicalize().ok());
+            }
+            specs.push((path, spec.prepare(&name, false).map_err(|error| wrong(format!("job `{name}`: {error}")))?));
+        }
+    }
+    for path in sql_files.iter().filter(|path| !referenced.contains(&path.canonicalize().ok())) {
+        let spec = StreamJobSpec { sql: Some(text_of(path)?), ..StreamJobSpec::default() };
+        let prepared = spec.prepare(&path.file_stem().unwrap_or_default().to_string_lossy(), true);
+        specs.push((path, prepared.map_err(|error| format!("{}: {error}", path.display()))?));
+    }
+    let mut names = BTreeMap::new();
+    for (path, spec) in &specs {
+        if let Some(first) = names.insert(&spec.name, path) {
+            return Err(format!("{} and {} both specify the job `{}`", first.display(), path.display(), spec.name));
+        }
+    }
+    Ok(specs.into_iter().map(|(_, spec)| spec).collect())
+}

@@ -1,0 +1,116 @@
+//! `efctl upgrade sites|status|cancel`: upgrades sites to a release, wave by wave.
+
+use super::describe::{DescribeFormat, shown};
+use super::exit::Exit;
+use super::session::CliSession;
+use super::wait::{WaitArgs, dry};
+use clap::Subcommand;
+use ef_client::show::human;
+use ef_proto::wire::generated::control::{CancelUpgradeRequest, GetUpgradeRequest, SiteUpgrade, UpgradeSitesRequest};
+use std::collections::BTreeMap;
+use tokio::time::{Instant, sleep};
+
+/// Maximum number of sites that the summary names for each stage.
+const NAMED_MAX: usize = 8;
+
+#[derive(clap::Args)]
+pub struct UpgradeArgs {
+    #[command(subcommand)]
+    command: UpgradeCommand,
+}
+
+#[derive(Subcommand)]
+enum UpgradeCommand {
+    /// Start an upgrade. It halts when a site rolls back
+    Sites {
+        /// The version, from `efctl release list`
+        #[arg(long, value_name = "VERSION")]
+        to: String,
+        /// Upgrade only the sites with these labels, such as 'site=plant-a/*,line=3'
+        #[arg(long)]
+        selector: Option<String>,
+        /// How many of the sites run the version after each wave
+        #[arg(long, value_name = "N|PERCENT", value_delimiter = ',', default_value = "1,10%,100%")]
+        wave: Vec<String>,
+        /// Show the sites and the waves without starting
+        #[arg(long, conflicts_with = "wait")]
+        dry_run: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Show the latest upgrade
+    Status {
+        /// Output format
+        #[arg(short, long, value_enum, default_value = "text", conflicts_with = "wait")]
+        output: DescribeFormat,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Upgrade no further sites. Those that have the release keep it
+    Cancel,
+}
+
+impl UpgradeArgs {
+    pub fn changes(&self) -> bool {
+        !matches!(self.command, UpgradeCommand::Status { .. })
+    }
+}
+
+pub async fn run(args: UpgradeArgs, session: &mut CliSession) -> Result<(), Exit> {
+    match args.command {
+        UpgradeCommand::Sites { to, selector, wave, dry_run, wait } => {
+            let request =
+                UpgradeSitesRequest { version: to, selector: selector.unwrap_or_default(), waves: wave, dry_run };
+            let upgrade = session.client.upgrade_sites(request).await?;
+            let waves: Vec<String> = upgrade.waves.iter().map(u32::to_string).collect();
+            let (sites, waves) = (upgrade.sites.len(), waves.join(", then "));
+            session.line(format_args!("upgrading to {}: {waves} of {sites} sites{}", upgrade.version, dry(dry_run)))?;
+            match (dry_run, wait.is_wanted()) {
+                (true, _) => upgrade.sites.keys().try_for_each(|site| session.line(human::line(site))),
+                (false, true) => follow(wait, session).await,
+                (false, false) => Ok(()),
+            }
+        }
+        UpgradeCommand::Status { wait, .. } if wait.is_wanted() => follow(wait, session).await,
+        UpgradeCommand::Status { output, .. } => {
+            let upgrade = session.client.get_upgrade(GetUpgradeRequest {}).await?;
+            session.print(&shown(&upgrade, output, summary))
+        }
+        UpgradeCommand::Cancel => {
+            let upgrade = session.client.cancel_upgrade(CancelUpgradeRequest {}).await?;
+            session.print(&summary(&upgrade))
+        }
+    }
+}
+
+async fn follow(wait: WaitArgs, session: &mut CliSession) -> Result<(), Exit> {
+    let (deadline, mut printed) = (wait.limit().map(|limit| Instant::now() + limit), String::new());
+    loop {
+        let upgrade = session.client.get_upgrade(GetUpgradeRequest {}).await?;
+        if std::mem::replace(&mut printed, summary(&upgrade)) != printed {
+            session.print(&printed)?;
+        }
+        match upgrade.state.as_str() {
+            "DONE" => return Ok(()),
+            "RUNNING" if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
+                return Err(Exit::GoesOn("the upgrade continues; see `efctl upgrade status`".into()));
+            }
+            "RUNNING" => sleep(session.refresh).await,
+            state => return Err(Exit::Failed(format!("the upgrade is {state}"))),
+        }
+    }
+}
+
+fn summary(upgrade: &SiteUpgrade) -> String {
+    let mut stages: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    upgrade.sites.iter().for_each(|(site, stage)| stages.entry(stage).or_default().push(site));
+    let reason = if upgrade.reason.is_empty() { String::new() } else { format!(": {}", human::line(&upgrade.reason)) };
+    let (wave, waves) = (upgrade.wave + 1, upgrade.waves.len());
+    let mut text = format!("upgrade to {} is {} in wave {wave} of {waves}{reason}\n", upgrade.version, upgrade.state);
+    for (stage, sites) in stages {
+        let more = if sites.len() > NAMED_MAX { ", …" } else { "" };
+        let named = human::line(&sites[..sites.len().min(NAMED_MAX)].join(", "));
+        text += &format!("  {stage:<11} {:>4}  {named}{more}\n", sites.len());
+    }
+    text
+}

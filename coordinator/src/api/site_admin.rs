@@ -1,0 +1,193 @@
+//! The gRPC service behind `efctl release`, `efctl upgrade`, `efctl label`, `efctl set` and `efctl logs --site`.
+
+use super::ask::ask;
+use super::{guard, limits};
+use crate::access::ApiCaller;
+use crate::fleet::FleetHub;
+use crate::leader::{LeaderHandle, LeaderRequest, LeaderResponse, ManagementRequest};
+use crate::meta::fleet::{FleetChange, upgrade_state};
+use crate::meta::hex;
+use crate::upgrade_waves::{stage, wave_sizes};
+use ef_proto::error::{Error, ErrorCode};
+use ef_proto::placement::{SiteSelector, Tier};
+use ef_proto::wire::generated::control::*;
+use std::sync::Arc;
+use tonic::{Request, Response, Status};
+
+type Answer<T> = Result<Response<T>, Status>;
+
+/// Maximum number of labels that a parent sets or removes at one site.
+const LABELS_MAX: usize = 64;
+
+pub struct SiteAdminService {
+    pub handle: LeaderHandle,
+    pub hub: Arc<FleetHub>,
+    /// Serializes the changes that read the state first.
+    pub changing: tokio::sync::Mutex<()>,
+}
+
+/// The log lines of sites. They may mention any job, so the caller needs access to all.
+pub fn site_logs(hub: &FleetHub, caller: &ApiCaller, request: &SiteLogsRequest) -> Result<SiteLogLines, Error> {
+    limits::name("site", &request.site)?;
+    match caller.jobs.is_empty() {
+        true => Ok(hub.site_logs(request)),
+        false => Err(Error::new(ErrorCode::Denied, "the logs of sites need a token for all jobs")),
+    }
+}
+
+async fn sites(handle: &LeaderHandle) -> Result<Vec<Site>, Error> {
+    ask!(handle, LeaderRequest::ListSites, LeaderResponse::Sites(listed) => listed.sites)
+}
+
+fn is_device(site: &Site) -> bool {
+    site.tier == Tier::Device.name()
+}
+
+/// Applies a request to a site's settings.
+fn configure(mut settings: SiteSettings, request: ConfigureSiteRequest) -> Result<SiteSettings, Error> {
+    for text in request.set_labels.iter().flat_map(|(key, value)| [key, value]).chain(&request.remove_labels) {
+        limits::name("label", text)?;
+        if text.is_empty() || text.contains(char::is_control) {
+            return Err(Error::invalid(format!("{text:?} is not accepted in a label, which is KEY=VALUE")));
+        }
+    }
+    settings.removed_labels.retain(|key| !request.set_labels.contains_key(key) && !request.remove_labels.contains(key));
+    settings.labels.extend(request.set_labels);
+    settings.labels.retain(|key, _| !request.remove_labels.contains(key));
+    settings.removed_labels.extend(request.remove_labels);
+    if settings.labels.len() + settings.removed_labels.len() > LABELS_MAX {
+        return Err(Error::invalid(format!(
+            "at most {LABELS_MAX} labels of a site can be set or removed from its parent"
+        )));
+    }
+    settings.log_level = request.log_level.unwrap_or(settings.log_level);
+    settings.disk = request.disk.unwrap_or(settings.disk);
+    limits::name("disk budget", &settings.disk)?;
+    match settings.log_level.as_str() {
+        "" | "error" | "warn" | "info" | "debug" => Ok(settings),
+        _ => Err(Error::invalid("the log level must be error, warn, info or debug")),
+    }
+}
+
+impl SiteAdminService {
+    pub fn service(self) -> site_admin_server::SiteAdminServer<SiteAdminService> {
+        site_admin_server::SiteAdminServer::new(self)
+    }
+
+    fn open<T>(&self, request: Request<T>) -> (LeaderHandle, T) {
+        (guard::by(&self.handle, request.extensions()), request.into_inner())
+    }
+
+    async fn change(&self, handle: &LeaderHandle, change: FleetChange, dry_run: bool) -> Result<(), Error> {
+        match dry_run {
+            true => self.hub.state().await?.check(&change),
+            false => handle.call(ManagementRequest::ChangeFleet(Box::new(change)).into()).await.map(drop),
+        }
+    }
+
+    async fn upgrade(&self, handle: &LeaderHandle) -> Result<SiteUpgrade, Error> {
+        let never = || Error::new(ErrorCode::NotFound, "no sites have been upgraded from this coordinator");
+        let mut upgrade = self.hub.state().await?.upgrade.ok_or_else(never)?;
+        for site in sites(handle).await? {
+            let release = site.release.filter(|release| release.upgrade == upgrade.id);
+            upgrade
+                .sites
+                .entry(site.name)
+                .and_modify(|stage| *stage = release.map_or(stage.clone(), |release| release.stage));
+        }
+        Ok(upgrade)
+    }
+}
+
+#[tonic::async_trait]
+impl site_admin_server::SiteAdmin for SiteAdminService {
+    async fn add_release(&self, request: Request<AddReleaseRequest>) -> Answer<AddReleaseResponse> {
+        let (handle, AddReleaseRequest { release, offset, data }) = self.open(request);
+        let file = release.unwrap_or_default();
+        let change = FleetChange::AddRelease { release: file.version.clone(), file: file.clone() };
+        self.change(&handle, change.clone(), true).await?;
+        let received = self.hub.upload(&file, offset, data).await?;
+        self.change(&handle, change, received < file.bytes).await?;
+        Ok(Response::new(AddReleaseResponse { received }))
+    }
+
+    async fn list_releases(&self, _: Request<ListReleasesRequest>) -> Answer<ListReleasesResponse> {
+        Ok(Response::new(ListReleasesResponse { releases: self.hub.state().await?.releases }))
+    }
+
+    async fn delete_release(&self, request: Request<DeleteReleaseRequest>) -> Answer<ListReleasesResponse> {
+        let (handle, DeleteReleaseRequest { version, dry_run }) = self.open(request);
+        limits::named("version", &version)?;
+        let (releases, others): (Vec<Release>, Vec<Release>) =
+            self.hub.state().await?.releases.into_iter().partition(|it| it.version == version);
+        self.change(&handle, FleetChange::DeleteRelease { release: version }, dry_run).await?;
+        // The same binary may have been signed as another version too.
+        for release in
+            releases.iter().filter(|release| !dry_run && others.iter().all(|other| other.sha256 != release.sha256))
+        {
+            self.hub.delete(release).await?;
+        }
+        Ok(Response::new(ListReleasesResponse { releases }))
+    }
+
+    async fn upgrade_sites(&self, request: Request<UpgradeSitesRequest>) -> Answer<SiteUpgrade> {
+        let (handle, UpgradeSitesRequest { version, selector, waves, dry_run }) = self.open(request);
+        limits::named("version", &version).and_then(|()| limits::name("selector", &selector))?;
+        let parsed = if selector.is_empty() { Ok(SiteSelector::default()) } else { SiteSelector::parse(&selector) };
+        let parsed = parsed.map_err(|error| Error::invalid(format!("the selector is not valid: {error}")))?;
+        let mut sites = sites(&handle).await?;
+        sites.retain(|site| !is_device(site) && parsed.matches(&site.name, &site.labels));
+        if sites.is_empty() {
+            return Err(Error::new(
+                ErrorCode::NotFound,
+                "no gateway or region is selected; see `efctl get sites -o wide`",
+            )
+            .into());
+        }
+        let upgrade = SiteUpgrade {
+            id: hex::encode(&ef_tls::TokenSecret::new()?.hash().0[..4]),
+            version,
+            selector,
+            state: upgrade_state::RUNNING.into(),
+            waves: wave_sizes(&waves, sites.len())?,
+            started_at_ms: super::now_ms(),
+            sites: sites.into_iter().map(|site| (site.name, stage::PENDING.into())).collect(),
+            ..SiteUpgrade::default()
+        };
+        self.change(&handle, FleetChange::UpgradeSites(upgrade.clone()), dry_run).await?;
+        Ok(Response::new(upgrade))
+    }
+
+    async fn get_upgrade(&self, request: Request<GetUpgradeRequest>) -> Answer<SiteUpgrade> {
+        Ok(Response::new(self.upgrade(&self.open(request).0).await?))
+    }
+
+    async fn cancel_upgrade(&self, request: Request<CancelUpgradeRequest>) -> Answer<SiteUpgrade> {
+        let (handle, _) = self.open(request);
+        self.change(&handle, FleetChange::CancelUpgrade { id: self.upgrade(&handle).await?.id }, false).await?;
+        Ok(Response::new(self.upgrade(&handle).await?))
+    }
+
+    async fn configure_site(&self, request: Request<ConfigureSiteRequest>) -> Answer<SiteSettings> {
+        let (handle, request) = self.open(request);
+        limits::named("site", &request.site)?;
+        let (name, dry_run, _changing) = (request.site.clone(), request.dry_run, self.changing.lock().await);
+        match sites(&handle).await?.iter().find(|site| site.name == name) {
+            None => return Err(Error::new(ErrorCode::NotFound, format!("there is no site `{name}`")).into()),
+            Some(site) if is_device(site) => {
+                return Err(
+                    Error::invalid(format!("`{name}` is a device, which takes no settings from its parent")).into()
+                );
+            }
+            Some(_) => {}
+        }
+        let settings = configure(self.hub.state().await?.settings.remove(&name).unwrap_or_default(), request)?;
+        self.change(&handle, FleetChange::ConfigureSite { name, settings: settings.clone() }, dry_run).await?;
+        Ok(Response::new(settings))
+    }
+
+    async fn site_logs(&self, request: Request<SiteLogsRequest>) -> Answer<SiteLogLines> {
+        let (handle, request) = self.open(request);
+        Ok(Response::new(site_logs(&self.hub, handle.caller(), &request)?))
+    }
+}

@@ -1,0 +1,64 @@
+//! The gRPC service from which sites get their directives and releases, and to which they send statuses and log lines.
+
+use super::guard;
+use crate::access::CallerRole;
+use crate::fleet::FleetHub;
+use crate::leader::LeaderHandle;
+use crate::workers::closed;
+use ef_proto::error::Error;
+use ef_proto::placement::check_site;
+use ef_proto::wire::generated::control::*;
+use ef_tls::MemberRole;
+use std::sync::Arc;
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+pub struct SiteManagementService {
+    pub handle: LeaderHandle,
+    pub hub: Arc<FleetHub>,
+    pub closing: watch::Receiver<bool>,
+}
+
+impl SiteManagementService {
+    pub fn service(self) -> site_management_server::SiteManagementServer<SiteManagementService> {
+        site_management_server::SiteManagementServer::new(self)
+    }
+
+    /// The calling site: the one that its certificate names, or without TLS the one that it claims to be.
+    fn site<T>(&self, request: &Request<T>, claimed: &str) -> Result<String, Error> {
+        let handle = guard::by(&self.handle, request.extensions());
+        let site =
+            if handle.caller().right == CallerRole::Member(MemberRole::Site) { &handle.caller().name } else { claimed };
+        check_site(site).map(|()| site.into()).map_err(Error::invalid)
+    }
+}
+
+#[tonic::async_trait]
+impl site_management_server::SiteManagement for SiteManagementService {
+    type FollowStream = ReceiverStream<Result<SiteDirectives, Status>>;
+
+    async fn follow(&self, request: Request<FollowDirectivesRequest>) -> Result<Response<Self::FollowStream>, Status> {
+        let (site, hub, closing) =
+            (self.site(&request, &request.get_ref().site)?, self.hub.clone(), self.closing.clone());
+        let (out, stream) = mpsc::channel(1);
+        tokio::spawn(async move {
+            tokio::select! {
+                () = hub.watch_directives(&site, |directives| async { out.send(Ok(directives)).await.is_ok() }) => {}
+                () = out.closed() => {}
+                () = closed(closing) => {}
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn report(&self, request: Request<ManagementReport>) -> Result<Response<ManagementReportResponse>, Status> {
+        let site = self.site(&request, &request.get_ref().site)?;
+        self.hub.report(ManagementReport { site, ..request.into_inner() }, super::now_ms()).await?;
+        Ok(Response::new(ManagementReportResponse {}))
+    }
+
+    async fn fetch_release(&self, request: Request<FetchReleaseRequest>) -> Result<Response<ReleasePart>, Status> {
+        Ok(Response::new(ReleasePart { data: self.hub.part(request.get_ref()).await? }))
+    }
+}
