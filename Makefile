@@ -18,11 +18,13 @@ LEAN := --package ef-client --bin ef-runtime --no-default-features --features le
 SOAK := factories_with_a_fault_every_minute
 UPGRADE := upgrade_from_the_last_release
 KAFKA_BUGS := are_caught_over_kafka
-SHARED := $(if $(wildcard ../shared/compat),--include-ignored --skip $(SOAK) --skip $(UPGRADE) --skip $(KAFKA_BUGS))
+LONG_KUBERNETES := kubernetes::long
+ARM64 := arm64::
+SHARED := $(if $(wildcard ../shared/compat),--include-ignored $(addprefix --skip ,$(SOAK) $(UPGRADE) $(KAFKA_BUGS) $(LONG_KUBERNETES) $(ARM64)))
 # On Linux, RocksDB is compiled by deploy/rocksdb.sh in a third of the time that its crate needs.
 ROCKSDB := $(if $(filter Linux,$(shell uname)),ROCKSDB_LIB_DIR="$(TARGET)/rocksdb" ROCKSDB_STATIC=1)
 
-.PHONY: demo small build programs rocksdb runtime test test-binaries check package page lint deny bench chaos failover-test soak sim upgrade-test
+.PHONY: demo small build programs rocksdb runtime test test-binaries check package image page lint deny bench chaos failover-test kubernetes-test fleet-test arm64-test soak sim upgrade-test
 
 ## the demo job: simulated pumps, windows, a model, alerts; builds the small efctl unless a full one exists
 demo:
@@ -60,7 +62,7 @@ UNIT_TESTS = env $(ROCKSDB) $(CARGO) test $(PROFILE) $(UNIT) $(TESTED) --lib --b
 test:
 	@sh deploy/setup.sh test
 	@$(MAKE) --no-print-directory test-binaries
-	@echo "skipped: $(SOAK) (make soak), $(UPGRADE) (make upgrade-test), *_$(KAFKA_BUGS) (make chaos)$(if $(SHARED),,; tests that need ../shared)"
+	@echo "skipped: $(SOAK) (make soak), $(UPGRADE) (make upgrade-test), *_$(KAFKA_BUGS) (make chaos), $(LONG_KUBERNETES) (make kubernetes-test), $(ARM64) (make arm64-test)$(if $(SHARED),,; tests that need ../shared)"
 	$(INTEGRATION_TESTS) --no-run
 	{ sleep 10; exec nice -n 19 $(UNIT_TESTS) --no-run --quiet; } & trap "kill $$! 2>/dev/null" EXIT INT TERM; \
 		$(INTEGRATION_TESTS) -- $(SHARED) && wait
@@ -84,6 +86,15 @@ package: runtime $(if $(FOR),,rocksdb)
 	@sh deploy/setup.sh build
 	$(ROCKSDB) sh deploy/dist.sh full $(FOR)
 	sh deploy/package.sh "$(RELEASE)" $(FOR)
+
+## the container image IMAGE; with BINARY, an image of that standalone binary
+IMAGE ?= edgeflow:latest
+BUILDER ?= $(firstword $(foreach builder,docker podman buildah,$(shell command -v $(builder))))
+image: $(if $(BINARY),,rocksdb)
+	@[ -n "$(BUILDER)" ] || { echo "make image needs docker, podman or buildah" >&2; exit 2; }
+	$(if $(BINARY),,$(ROCKSDB) sh deploy/dist.sh full)
+	sh deploy/image/rootfs.sh "$(or $(BINARY),$(RELEASE)/efctl)" "$(TARGET)/image"
+	$(BUILDER) build --file deploy/image/Containerfile --target $(if $(BINARY),standalone,edgeflow) --tag $(IMAGE) "$(TARGET)/image"
 
 ## the web UI, the OpenAPI file and the Grafana dashboards from their sources; the results are committed
 page:
@@ -122,6 +133,18 @@ chaos: test-binaries
 ## three coordinators, all real processes: the leader killed 50 times and cut off 10 times, and 2,000 histories under partitions
 failover-test: test-binaries
 	EDGEFLOW_LEADER_KILLS=50 EDGEFLOW_HISTORIES=2000 $(PROMISES) coordinators::
+
+## the Helm chart with real pods: upgrades, lost pods and volumes, a killed operator, and autoscaling under eightfold load
+kubernetes-test: test-binaries
+	$(PROMISES) --test-threads 1 kubernetes::
+
+## twenty sites upgraded from their cloud, with faults
+fleet-test: test-binaries
+	EDGEFLOW_UPGRADED_SITES=20 $(PROMISES) site_management::
+
+## the arm64 package of `make package FOR=aarch64` under QEMU, beside this machine's build
+arm64-test: test-binaries
+	EDGEFLOW_ARM64_PACKAGE="$(or $(PACKAGE),$(wildcard $(TARGET)/package/*-arm64.tar.gz))" $(PROMISES) $(ARM64)
 
 ## three factories and a cloud for an hour, all real processes, with a fault every minute: memory, open files and disk stay flat
 SECONDS ?= 3600

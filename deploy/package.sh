@@ -35,7 +35,7 @@ mkdir -p "$work/$name/lib/edgeflow"
 echo "$runtimes" | while read -r runtime; do install -m 644 "$runtime" "$work/$name/lib/edgeflow/"; done
 if $emulator "$work/$name/bin/efctl" version | grep -q small; then echo "$efctl is the small build: run \`make package\`" >&2; exit 1; fi
 cp README.md deploy/*.service "$share/"
-cp -r docs deploy/examples deploy/grafana deploy/prometheus "$share/"
+cp -r docs deploy/examples deploy/grafana deploy/prometheus deploy/helm deploy/compose "$share/"
 cp LICENSE "$work/$name/"
 sh deploy/licenses.sh >"$work/$name/LICENSES-of-libraries"
 tar -C "$work" --owner=0 --group=0 -czf "$out/$name.tar.gz" "$name"

@@ -7,7 +7,7 @@
 #   sh deploy/setup.sh test     also for `make test`: ip and nft (broken networks), openssl, Java and Maven (for servers),
 #                               Mosquitto, PostgreSQL, PgBouncer, Redis, InfluxDB, VictoriaMetrics, Prometheus, curl, Chromium and
 #                               Node.js (the web page), Clang and Rust's target for WebAssembly (functions of one's own), DuckDB
-#                               (what queries come to)
+#                               (what queries come to), containerd and, if micromamba is there, Kubernetes and Helm from conda-forge
 #   sh deploy/setup.sh aarch64  for `make runtime FOR=aarch64` (or armv7): Debian's Rust with its library for that processor,
 #                               a C compiler for it, and QEMU to try the programs
 #   sh deploy/setup.sh aarch64-package  also for `make package FOR=aarch64`: a C++ compiler and OpenSSL for that processor
@@ -79,6 +79,7 @@ if [ "$stage" = test ]; then
 	if lacks influxd; then servers="$servers influxdb"; fi
 	if lacks victoria-metrics; then servers="$servers victoria-metrics"; fi
 	if ! ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 && lacks initdb; then servers="$servers postgresql"; fi
+	if lacks containerd; then servers="$servers containerd"; fi
 	if lacks pgbouncer; then servers="$servers pgbouncer"; fi
 	missing="$missing$servers"
 fi
@@ -90,6 +91,12 @@ others() {
 	if ! lacks npm && [ -d "$ui" ] && ! cmp -s "$ui/package-lock.json" "$ui/node_modules/installed.json"; then
 		(cd "$ui" && npm ci --silent && cp package-lock.json node_modules/installed.json) ||
 			echo "Tests of the web page need the packages of coordinator/ui (npm ci) and will say so" >&2
+	fi
+	kubernetes="$HOME/.cache/edgeflow/kubernetes"
+	if [ ! -x "$kubernetes/bin/kubelet" ] && ! lacks micromamba; then
+		micromamba create --yes --quiet --prefix "$kubernetes" --channel conda-forge kubernetes-helm kubernetes-client=1.34 \
+			kubernetes-server=1.34 etcd crun cni-plugins coredns buildah ||
+			echo "Tests of the Helm chart need Kubernetes from conda-forge and will say so" >&2
 	fi
 	if lacks duckdb && [ ! -x "$duckdb/duckdb_cli/duckdb" ]; then
 		pip3 install --quiet --root-user-action=ignore --no-deps --target "$duckdb" duckdb-cli==2.0.1 ||

@@ -39,7 +39,7 @@ struct Args {
     /// The directory for the coordinator's durable state
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Where checkpoints are stored: a directory that all workers can access, or s3://, gs://, az://, abfs://
+    /// Where checkpoints are stored: a directory that all workers can access, or s3://, gs://, az://, abfs://, hdfs://
     #[arg(long, value_name = "DIR|URL")]
     state: PathBuf,
     /// Start with a new data directory although --state has checkpoints of jobs
@@ -209,6 +209,10 @@ async fn run(args: Args) -> anyhow::Result<()> {
             join(&args, &membership, &state).await?;
         }
         flags.join = None; // the token was for the peers, not for the parent
+    }
+    let given_key = args.tls.access_secrets.as_ref().map(|secrets| secrets.join("cluster.key"));
+    if let Some(key) = given_key.filter(|key| key.exists() && !args.new_cluster) {
+        group::found_with_key(&args.data_dir, &state, &key, args.id.as_deref(), wall_ms()).await?;
     }
     // A coordinator with peers does not enrol at its parent here: the leader's uplink does that, once for all of them.
     let join = flags.join.clone().filter(|_| GroupIdentity::has_peers(&args.data_dir) != Ok(true));

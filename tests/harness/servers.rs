@@ -6,6 +6,7 @@ pub mod certificates;
 pub mod duckdb;
 pub mod executables;
 pub mod flink;
+pub mod hdfs;
 pub mod http;
 pub mod influxdb;
 pub mod kafka;

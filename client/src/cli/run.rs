@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 #[derive(clap::Args)]
 pub struct Flags {
-    /// Store checkpoints here (a directory or s3://, gs://, az://, abfs://) and resume from the last one
+    /// Store checkpoints here (a directory or s3://, gs://, az://, abfs://, hdfs://) and resume from the last one
     #[arg(long, value_name = "DIR|URL")]
     pub state_dir: Option<String>,
     /// Start from this checkpoint instead of the last one

@@ -26,7 +26,7 @@ pub use copy_store::replicated_clusters;
 pub use identity::{GroupIdentity, GroupSettings};
 pub use join::{JoinFlags, founder_must_join, join};
 pub use parent::SiteUplink;
-pub use restore::{recover, restore};
+pub use restore::{found_with_key, recover, restore};
 
 use crate::audit::{AuditLog, SharedAuditLog};
 use crate::group_summary::GroupSummary;

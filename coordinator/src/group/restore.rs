@@ -17,6 +17,27 @@ use ef_store::{RetryBudget, StoreLocation, StoreOptions, StoreRoot};
 use ef_tls::{ClusterKey, write_private};
 use std::path::Path;
 
+/// Prepares an empty data directory for the cluster whose key was created beforehand, and restores that cluster if `state`
+/// has it.
+pub async fn found_with_key(
+    data_dir: &Path,
+    state: &str,
+    key_file: &Path,
+    name: Option<&str>,
+    now_ms: u64,
+) -> Result<(), Error> {
+    let Some(key) = read_key(key_file)?.filter(|_| !has_log(data_dir)) else { return Ok(()) };
+    if MetadataStore::open(state, &StoreOptions::default(), &key.cluster_id())?.newest().await?.is_none() {
+        return save_key(data_dir, &key);
+    }
+    // The other coordinators of a replicated cluster may still run. `first_start` then names the choices.
+    let root = StoreRoot::open(&StoreLocation::parse(state)?, &StoreOptions::default(), RetryBudget::Brief)?;
+    match copy_store::replicated_clusters(&root).await?.contains(&key.cluster_id()) {
+        true => Ok(()),
+        false => restore(data_dir, state, key_file, name, now_ms).await,
+    }
+}
+
 /// Fills an empty data directory from the newest copy in `state`. Does nothing if the directory has this cluster already.
 pub async fn restore(
     data_dir: &Path,

@@ -37,7 +37,7 @@ pub struct ServeArgs {
     /// Directory for this machine's jobs, checkpoints and working state; created if missing
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Checkpoint storage: a directory, or s3://, gs://, az://, abfs:// (default: state in the data directory)
+    /// Checkpoint storage: a directory, or s3://, gs://, az://, abfs://, hdfs:// (default: state in the data directory)
     #[arg(long, value_name = "DIR|URL")]
     state: Option<String>,
     /// Start with a new data directory although --state has checkpoints of jobs

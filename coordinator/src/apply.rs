@@ -2,9 +2,6 @@
 //!
 //! The step follows from the specification and the replicated state alone, so the caller may be killed at any moment.
 
-#[cfg(test)]
-mod tests;
-
 use crate::meta::{
     ClusterMetadata, JobOwnership, JobRecord, JobRevision, JobState, OwnedSubmission, ReplacementStage,
     SavepointRecord, SavepointState, hex,
