@@ -92,6 +92,7 @@ mod security;
 mod sensor;
 mod serve;
 mod server_gates;
+mod shared_secrets;
 mod site_management;
 mod site_values;
 mod sparkplug;
