@@ -93,9 +93,9 @@ others() {
 			echo "Tests of the web page need the packages of coordinator/ui (npm ci) and will say so" >&2
 	fi
 	kubernetes="$HOME/.cache/edgeflow/kubernetes"
-	if [ ! -x "$kubernetes/bin/kubelet" ] && ! lacks micromamba; then
+	if [ ! -x "$kubernetes/lib/podman/netavark" ] && ! lacks micromamba; then
 		micromamba create --yes --quiet --prefix "$kubernetes" --channel conda-forge kubernetes-helm kubernetes-client=1.34 \
-			kubernetes-server=1.34 etcd crun cni-plugins coredns buildah ||
+			kubernetes-server=1.34 etcd crun cni-plugins coredns buildah netavark ||
 			echo "Tests of the Helm chart need Kubernetes from conda-forge and will say so" >&2
 	fi
 	if lacks duckdb && [ ! -x "$duckdb/duckdb_cli/duckdb" ]; then

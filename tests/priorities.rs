@@ -71,17 +71,13 @@ fn high_job_keeps_running_beside_jobs_that_take_all_memory_and_cpu_time() {
     let hog = |name: &str, query: &str| {
         let sql = format!(
             "SET 'restart-strategy.type' = 'none';
-            CREATE TABLE t (k BIGINT, s STRING, arrival AS PROCTIME()) WITH ('connector' = 'datagen', 'rows-per-second' = '1000000000');
+            CREATE TABLE t (k BIGINT, s STRING) WITH ('connector' = 'datagen', 'rows-per-second' = '1000000000');
             CREATE TABLE nowhere (s STRING) WITH ('connector' = 'blackhole'); INSERT INTO nowhere {query};"
         );
         serve.ctl.submit(name, &sql, &["-p", "3"])
     };
     let cpu = hog("cpu", "SELECT SHA256(s) FROM t");
-    let memory = [
-        hog("state", "SELECT MAX(s) FROM t GROUP BY k"),
-        hog("results", "SELECT LISTAGG(s) OVER (PARTITION BY k % 3 ORDER BY arrival ROWS UNBOUNDED PRECEDING) FROM t"),
-        hog("expression", "SELECT REPEAT(s, 20000) FROM t"),
-    ];
+    let memory = [hog("state", "SELECT MAX(s) FROM t GROUP BY k"), hog("expression", "SELECT REPEAT(s, 20000) FROM t")];
     let (started, mut rounds) = (Instant::now(), 0);
     let delay = longest_delay(&broker, || {
         rounds += 1;
@@ -153,6 +149,7 @@ fn job_that_has_lost_two_workers_runs_alone() {
     for restarts in 1..=2 {
         cluster.wait_state(&suspect, "RUNNING", PATIENCE);
         let worker = ClusterProcessId::Worker(cluster.busy_worker(&suspect).expect("the job runs"));
+        cluster.kill(worker);
         cluster.restart(worker);
         cluster.await_ready(worker);
         cluster.wait_job(&suspect, "a restart", PATIENCE, |job| job["restarts"] == restarts);

@@ -133,7 +133,8 @@ fn sites_are_upgraded_in_waves_despite_faults_and_bad_releases_stop_at_the_first
     cloud.until("all sites", || cloud.sites().len() == count);
     let inputs: Vec<PathBuf> = names.iter().map(|name| cloud.directory(name)).collect();
     let mut feeder = NumberFeeder::start(&inputs, cloud.serve.ctl.directory(), 1, 100);
-    let job = cloud.serve.ctl.submit("counts", &numbered::sql(".", ", 'tier' = 'gateway'"), &[]);
+    // The feeder takes the sites in turn, so each key belongs to one site if their number divides that of the keys.
+    let job = cloud.serve.ctl.submit("counts", &numbered::sql(".", ", 'tier' = 'gateway', 'site.key' = 'k'"), &[]);
     cloud.serve.ctl.wait_job(&job, "all sites", PATIENCE, |job| job["sites_running"] == count);
 
     cloud.release("forged", "theirs", "");

@@ -51,6 +51,7 @@ fn build_image(tools: &Path, work: &Path, name: &str, containerfile: &Path, cont
         let mut command = Command::new(tools.join("bin/buildah"));
         command.args(["--storage-driver", "vfs", "--root", "buildah", "--runroot", "buildah-run"]).args(arguments);
         command.current_dir(work).env("TMPDIR", work).env("HOME", work);
+        command.env("CONTAINERS_HELPER_BINARY_DIR", tools.join("lib/podman"));
         command
     };
     let policy = "--signature-policy=policy.json";

@@ -19,12 +19,12 @@ const STOP: u64 = u64::MAX;
 pub fn sql(directory: &str, source: &str) -> String {
     format!(
         "SET 'execution.checkpointing.interval' = '1 s';
-CREATE TABLE numbers (id BIGINT, arrival AS PROCTIME())
+CREATE TABLE numbers (id BIGINT, k AS id % {KEYS}, arrival AS PROCTIME())
 WITH ('connector' = 'filesystem', 'path' = '{directory}/in', 'format' = 'csv', 'source.monitor-interval' = '200 ms'{source});
 CREATE TABLE counted (id BIGINT, n BIGINT) WITH ('connector' = 'filesystem', 'path' = '{directory}/out', 'format' = 'csv');
 INSERT INTO counted
 SELECT id, COUNT(*) OVER (PARTITION BY k ORDER BY arrival ROWS UNBOUNDED PRECEDING)
-FROM (SELECT id, id % {KEYS} AS k, arrival FROM numbers);
+FROM numbers;
 "
     )
 }

@@ -174,7 +174,7 @@ impl Autoscaler {
         let ceiling = self.ceiling.filter(|(_, until_ms)| now < *until_ms).map_or(u32::MAX, |(limit, _)| limit);
         let obstacle = match &sample.obstacle {
             Some(obstacle) if self.is_obstructed() => obstacle.clone(),
-            // Most of the window has an obstacle, but not its last sample.
+            // Most samples of the window have a reason not to scale, but not the last one.
             _ if self.is_obstructed() => return self.advice.take(),
             _ if current >= most => format!("'autoscale.max-parallelism' is {most}"),
             _ if current >= sample.useful => {

@@ -218,7 +218,7 @@ impl Agent {
         let mut missing = self.hub.missing.subscribe();
         while let Ok(Some(release)) = missing.wait_for(Option::is_some).await.map(|release| release.clone()) {
             if let Err(error) = installer::download(&self.hub, &self.up, &release).await {
-                tracing::warn!(%error, "cannot fetch release `{}` for the sites below", release.version);
+                tracing::warn!(%error, "cannot fetch release `{}` for its child sites", release.version);
                 sleep(RETRY).await;
             }
             self.hub.missing.send_replace(None);

@@ -1,4 +1,4 @@
-//! What a coordinator's gRPC services and, at a site, its agent share about the sites below it.
+//! What a coordinator's gRPC services and, at a site, its agent share about its descendants.
 
 use super::cache::{PART_BYTES, ReleaseCache, blocking};
 use super::directives::DirectiveSources;

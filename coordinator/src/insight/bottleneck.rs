@@ -136,7 +136,7 @@ impl<'a> JobLoad<'a> {
     pub fn scaling_obstacle(&self, parallelism: u32) -> Option<String> {
         let is_sink = |op: &&PlanOperator| matches!(op.kind, OperatorKind::Sink(_));
         let slow = |op: &PlanOperator| {
-            Some(format!("`{}` waits for its server or disk, which more subtasks would not speed up", op.name))
+            Some(format!("`{}` waits for its server or disk, and more subtasks would add to their load", op.name))
         };
         let is_last = |load: &&TaskLoad<'_>| load.pace.blocked >= BLOCKED && self.downstream(load.task).is_empty();
         if let Some(load) = self.loads.iter().find(is_last) {

@@ -56,6 +56,7 @@ spec:
                 fromSavepoint:
                   description: The id or path of the savepoint that the job's first run starts from.
                   type: string
+                  maxLength: 1024
             status:
               type: object
               properties:

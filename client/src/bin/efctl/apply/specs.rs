@@ -92,6 +92,11 @@ fn text_of(path: &Path) -> Result<String, String> {
     Ok(text.trim_start_matches('\u{feff}').into())
 }
 
+fn describe(error: &serde_saphyr::Error) -> String {
+    let message = error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter);
+    message.replace("invalid u32", "expected an integer without quotes")
+}
+
 fn extension(path: &Path) -> String {
     path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase()
 }
@@ -124,7 +129,7 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<JobSpec>, String> {
     for path in &manifests {
         let wrong = |error: String| format!("{}: {error}", path.display());
         let documents: Vec<StreamJobDocument> =
-            serde_saphyr::from_multiple(&text_of(path)?).map_err(|error| wrong(error.without_snippet().to_string()))?;
+            serde_saphyr::from_multiple(&text_of(path)?).map_err(|error| wrong(describe(&error)))?;
         if documents.is_empty() {
             return Err(wrong("the file has no StreamJob".into()));
         }
@@ -133,6 +138,9 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<JobSpec>, String> {
                 return Err(wrong(format!(
                     "found `{api_version}` `{kind}`; only `{API_VERSION}` `StreamJob` is accepted"
                 )));
+            }
+            if name.trim().is_empty() || name.contains(char::is_control) {
+                return Err(wrong(format!("`metadata.name` is {name:?}; it must be one line of visible characters")));
             }
             if let Some(file) = spec.sql_file.take().map(|file| path.with_file_name(file)) {
                 if spec.sql.replace(text_of(&file).map_err(wrong)?).is_some() {
