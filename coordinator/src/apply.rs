@@ -180,3 +180,82 @@ fn after_end(meta: &ClusterMetadata, job: &JobRecord, spec: &JobSpec, ownership:
     let parallelism = if is_autoscaled(job) { job.parallelism.or(spec.parallelism) } else { spec.parallelism };
     ApplyStep::Submit { from, parallelism, submission: OwnedSubmission { ownership, after: Some(job.id.clone()) } }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meta::{CheckpointRecord, MetaCommand, SubmittedJob};
+    use ef_proto::ids::Epoch;
+
+    fn spec(sql: &str, uid: &str) -> JobSpec {
+        JobSpec { name: "hot".into(), sql: sql.into(), uid: uid.into(), ..JobSpec::default() }
+    }
+
+    /// The command for the next step of `spec`, which must be a submission, and where that starts from.
+    fn submission(meta: &ClusterMetadata, id: &str, spec: &JobSpec) -> (MetaCommand, String) {
+        let step = next_step(meta, "git", spec, 0);
+        let ApplyStep::Submit { from, parallelism, submission } = step else { panic!("{step:?}") };
+        let submitted = SubmittedJob {
+            job: JobId(id.into()),
+            at_ms: 0,
+            name: spec.name.clone(),
+            sql: spec.sql.clone(),
+            vars: Default::default(),
+            models: Default::default(),
+            parallelism,
+            plan: Vec::new(),
+            state: "state".into(),
+            restore: None,
+            part: None,
+            owned: Some(Box::new(submission)),
+        };
+        (MetaCommand::Submit(Box::new(submitted)), from)
+    }
+
+    fn with_job(state: JobState) -> ClusterMetadata {
+        let (mut meta, job) = (ClusterMetadata::default(), JobId("a".into()));
+        meta.apply(submission(&meta, "a", &spec("old", "1")).0);
+        let checkpoint = CheckpointRecord {
+            epoch: Epoch(7),
+            cause: "periodic".into(),
+            triggered_at_ms: 0,
+            completed_at_ms: 0,
+            bytes: 0,
+            new_bytes: 0,
+            generation: 0,
+        };
+        meta.apply(MetaCommand::Complete { job: job.clone(), at_ms: 0, checkpoint });
+        meta.apply(MetaCommand::State { job, at_ms: 0, state, reason: String::new(), detail: None });
+        meta
+    }
+
+    #[test]
+    fn two_submissions_that_were_decided_at_once_start_one_job() {
+        for mut meta in [ClusterMetadata::default(), with_job(JobState::Failed)] {
+            let commands = ["b", "c"].map(|id| submission(&meta, id, &spec("new", "1")).0);
+            commands.into_iter().for_each(|command| meta.apply(command));
+            let active = meta.jobs.values().filter(|job| !job.state.has_ended()).map(|job| job.id.0.as_str());
+            assert_eq!(Vec::from_iter(active), ["b"]);
+        }
+    }
+
+    #[test]
+    fn ended_job_starts_again_only_for_new_sql_and_only_a_failed_one_keeps_its_state() {
+        for state in [JobState::Failed, JobState::Finished, JobState::Cancelled] {
+            let meta = with_job(state);
+            assert!(matches!(next_step(&meta, "git", &spec("old", "1"), 0), ApplyStep::Done(_)));
+            let last = (state == JobState::Failed).then(|| meta.jobs[&JobId("a".into())].checkpoint_path(Epoch(7)));
+            assert_eq!(submission(&meta, "b", &spec("new", "1")).1, last.unwrap_or_default());
+            assert_eq!(submission(&meta, "b", &spec("old", "2")).1, "", "a new resource has no state");
+        }
+    }
+
+    #[test]
+    fn removal_never_waits_for_ever() {
+        let job = JobId("a".into());
+        for state in [JobState::Pending, JobState::Deploying, JobState::Restarting, JobState::Stopping] {
+            assert_eq!(removal(&with_job(state).jobs[&job], STOP_MS), ApplyStep::Cancel { job: job.clone() });
+        }
+        assert!(matches!(removal(&with_job(JobState::Stopping).jobs[&job], STOP_MS - 1), ApplyStep::Wait(_)));
+    }
+}

@@ -99,7 +99,7 @@ fn short_lull_does_not_scale_down() {
     for _ in 0..10 {
         assert_eq!([job.run(500, 100.0), job.run(60, 5000.0)].concat(), [0; 0]);
     }
-    assert_eq!(job.run(700, 0.0), [1]);
+    assert_eq!(job.run(1400, 0.0), [7, 1], "each step keeps the most that the job has needed during its delay");
 }
 
 #[test]

@@ -27,6 +27,9 @@ struct Args {
     /// Bandwidth of the S3 server in each direction, in MB/s
     #[arg(long, default_value_t = 20)]
     bandwidth: u64,
+    /// During each operation, give the job a backlog, and a sink that is slower than its input
+    #[arg(long)]
+    backpressure: bool,
     /// Measure Apache Flink instead of EdgeFlow
     #[arg(long)]
     flink: bool,
@@ -58,6 +61,9 @@ enum Operation {
 /// While an operation is measured, rows arrive and checkpoints are requested at these intervals.
 const FEED: Duration = Duration::from_millis(200);
 const CHECKPOINT: Duration = Duration::from_secs(2);
+/// With `--backpressure`: the rows that wait at the start of an operation, and the sink's time for each.
+const BACKLOG_ROWS: u64 = 50_000;
+const ROW_DELAY: Duration = Duration::from_micros(1250);
 const PATIENCE: Duration = Duration::from_secs(900);
 
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
@@ -89,7 +95,7 @@ fn main() -> Result<()> {
         json!({ "full_mb": full / 1_000_000, "uploaded_mb": uploaded / 1_000_000, "times_the_changes": ratio })
     );
     for operation in job.operations() {
-        let (pause, took) = measure(job.as_mut(), *operation, &mut workload)?;
+        let (pause, took) = measure(job.as_mut(), *operation, &mut workload, args.backpressure)?;
         let operation = format!("{operation:?}");
         println!("{}", json!({ "operation": operation, "pause_s": pause.as_secs_f64(), "took_s": took.as_secs_f64() }));
     }
@@ -106,9 +112,14 @@ fn measure(
     job: &mut dyn BenchedJob,
     operation: Operation,
     workload: &mut CountingWorkload,
+    backpressure: bool,
 ) -> Result<(Duration, Duration)> {
     job.checkpoint()?;
     let (output, is_done) = (workload.output(), AtomicBool::new(false));
+    if backpressure {
+        output.set_row_delay(ROW_DELAY);
+        workload.change(BACKLOG_ROWS)?;
+    }
     let took = std::thread::scope(|scope| {
         let feeder = scope.spawn(|| -> Result<()> {
             while !is_done.load(Ordering::Relaxed) {
@@ -138,6 +149,7 @@ fn measure(
         feeder.join().expect("the feeder does not panic").and(took)
     })?;
     let pause = output.longest_pause();
+    output.set_row_delay(Duration::ZERO);
     workload.await_output()?;
     Ok((pause, took))
 }

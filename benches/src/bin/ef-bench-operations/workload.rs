@@ -24,6 +24,8 @@ struct Arrivals {
     rows: u64,
     last: Option<Instant>,
     longest_pause: Duration,
+    /// How long the receiver takes for each row.
+    row_delay: Duration,
 }
 
 impl ObservedOutput {
@@ -37,6 +39,15 @@ impl ObservedOutput {
         arrivals.longest_pause = arrivals.longest_pause.max(pause);
         arrivals.distinct.insert((key, count));
         arrivals.rows += 1;
+        let delay = arrivals.row_delay;
+        drop(arrivals);
+        if !delay.is_zero() {
+            wait::nap(delay);
+        }
+    }
+
+    pub fn set_row_delay(&self, delay: Duration) {
+        self.lock().row_delay = delay;
     }
 
     pub fn reset_pause(&self) {

@@ -238,7 +238,7 @@ fn manual_lists_each_function_and_no_other() {
 #[test]
 fn manual_lists_each_set_option() {
     let page = |name| std::fs::read_to_string(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name));
-    let text = ["settings.md", "state.md"].map(|name| page(name).expect("the manual")).concat();
+    let text = ["settings.md", "scheduling.md", "state.md"].map(|name| page(name).expect("the manual")).concat();
     let missing: Vec<&str> = config::known().filter(|key| !text.contains(&format!("`{key}`"))).collect();
     assert!(missing.is_empty(), "docs/settings.md lacks {missing:?}");
 }

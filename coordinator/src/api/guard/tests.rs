@@ -136,12 +136,13 @@ async fn each_caller_reaches_only_the_methods_of_its_role() {
             "Enrol" | "Join" | "FetchAuthority" => "xxxx.xx---",
             "WhoAmI" => ".xxx.xx---",
             "Session" => ".....x.---",
-            "Follow" | "Fetch" => "......x---",
-            "CordonWorker" | "DrainWorker" | "Register" | "ChangeModel" | "Pull" => "..xx...---",
+            "Follow" | "Fetch" | "FetchRelease" | "Report" => "......x---",
+            "CordonWorker" | "DrainWorker" | "Register" | "ChangeModel" | "Pull" | "Apply" => "..xx...---",
             "Explain" | "Submit" | "StopJob" | "CancelJob" | "RescaleJob" | "TriggerCheckpoint" | "CreateSavepoint"
             | "DisposeSavepoint" => "..xx...---",
             "CreateToken" | "ListTokens" | "RevokeToken" | "ListMembers" | "RevokeMember" | "ReplaceRoot" | "Audit"
             | "DeleteSite" | "DeleteWorker" | "DeleteCoordinator" => "...x...---",
+            "AddRelease" | "DeleteRelease" | "UpgradeSites" | "CancelUpgrade" | "ConfigureSite" => "...x...---",
             "Deliver" | "Greet" | "FetchAudit" | "FetchObservations" => ".......---",
             "Link" | "Plan" if method.contains("Sites") => "......x---",
             "Link" => ".....xx---",
