@@ -106,7 +106,7 @@ fn job_follows_its_file_through_changes_mistakes_and_kills() {
     assert!(wait::until(PATIENCE, || feeder.published() >= feeder.written()));
     feeder.check();
 
-    let regrouped = sql.replace("id % 1000", "id % 7");
+    let regrouped = sql.replace("PARTITION BY k", "PARTITION BY id");
     jobs.specify(&regrouped, "allowStateLoss: \"0123456789ab\"");
     let refusal = jobs.is_refused(1, "allowStateLoss");
     jobs.specify(&regrouped, refusal.split('`').find(|part| part.starts_with("allowStateLoss")).expect("a remedy"));

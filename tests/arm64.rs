@@ -46,8 +46,8 @@ fn package_gives_the_same_rows_and_shares_savepoints() {
     let run = |ctl: &EfctlClient, flags: &[&str]| {
         let (job, written) = (ctl.submit("counts", &sql, flags), feeder.written() + 1500);
         assert!(wait::until(PATIENCE, || feeder.published() > written), "{:?}", ctl.job(&job));
-        let savepoint = ctl.stop_with_savepoint(&job);
-        ctl.json(&["savepoint", "describe", &savepoint])["path"].as_str().expect("a path").to_string()
+        ctl.stop_with_savepoint(&job);
+        ctl.savepoints(&job).expect("a list")[0]["path"].as_str().expect("a path").to_string()
     };
     let native = ServeProcess::start(work.path(), &[]);
     let mut serve = emulated();
