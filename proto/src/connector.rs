@@ -7,6 +7,7 @@ use crate::schema::{DataType, Field};
 use serde::{Deserialize, Serialize};
 
 mod bridge;
+mod broadcast;
 mod charset;
 mod common;
 mod crossing;
@@ -19,6 +20,7 @@ mod format;
 mod guarantees;
 mod http;
 mod http_sink;
+mod http_source;
 mod json;
 pub mod kafka;
 pub mod kafka_sink;
@@ -29,16 +31,19 @@ mod nexmark;
 mod option;
 pub mod option_lists;
 mod options;
+mod parquet;
 mod parse;
 pub mod protobuf;
 mod records;
 mod redis;
 mod redis_sink;
+pub mod telemetry;
 mod time_parsing;
 mod units;
 pub use bridge::{
     BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeRowTime, BridgeSinkOptions, BridgeSourceOptions, UplinkOptions,
 };
+pub use broadcast::{BROADCAST, BroadcastOptions, COPY_BYTES_MAX, TableCompletion};
 pub use charset::TextCharset;
 pub use common::{CommonTableOptions, DataResidency};
 pub use crossing::{crossing, crossing_name, sent_as};
@@ -48,7 +53,8 @@ pub use described::{ConnectorSpec, LookupSpec, SinkSpec, SourceSpec};
 pub use filesystem::{FileCompression, FilesystemSinkOptions, FilesystemSourceOptions};
 pub use guarantees::{SinkChangelogMode, SinkGuarantee};
 pub use http_sink::{HttpBody, HttpMethod, HttpSinkOptions, OnClientError};
-pub use json::{JsonOptions, NonFinitePolicy, TimestampFormat};
+pub use http_source::{HttpInput, HttpPollOptions, HttpSourceOptions, WebhookOptions};
+pub use json::{ANY_MEMBER, JsonOptions, NonFinitePolicy, TimestampFormat};
 pub use kafka::KafkaClientOptions;
 pub use kafka_sink::{DeliveryGuarantee, KafkaSinkOptions, MarkerLostPolicy, SinkPartitioner};
 pub use kafka_source::{
@@ -61,11 +67,13 @@ pub use mqtt::{
 };
 pub use option::OptionSpec;
 pub use options::{OptionError, TableOptions};
+pub use parquet::{ObjectStoreAccess, PARTITION_KEYS, ParquetCodec, ParquetTableOptions};
 pub use records::{
     AvroConfluentOptions, AvroOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions, SchemaRegistryAuth,
 };
 pub use redis::RedisServerOptions;
 pub use redis_sink::{RedisMode, RedisSinkOptions};
+pub use telemetry::{TelemetryFormat, TelemetryOptions};
 pub use time_parsing::{DateOrder, EpochUnit, TimeParseOptions};
 pub use units::{MEMORY_ACCEPTED, MEMORY_BYTES_MIN, parse_state_memory};
 pub use units::{parse_boolean, parse_duration_ms, parse_duration_us, parse_instant_ms, parse_memory_bytes};
@@ -79,6 +87,7 @@ pub fn metadata_refused(connector: &str, key: &str, field: &Field) -> Option<&'s
         _ if key == SITE => (field.ty != DataType::String).then_some("STRING"),
         "kafka" | "upsert-kafka" => kafka_source::metadata_refused(key, field),
         "mqtt" => mqtt::metadata_refused(key, field),
+        "http" => http_source::metadata_refused(key, field),
         _ => None,
     }
 }
@@ -115,6 +124,12 @@ pub enum SinkConnector {
 }
 
 impl SourceConnector {
+    /// Whether a table with this connector and format is a changelog, whose last physical column is `_op`.
+    pub fn reads_changelog(&self, format: Option<&TableFormat>) -> bool {
+        format.is_some_and(TableFormat::reads_changelog)
+            || matches!(self, SourceConnector::Described(source) if source.changelog)
+    }
+
     /// The connector's name, as in the table option `'connector'`.
     pub fn name(&self) -> &str {
         match self {
@@ -224,6 +239,7 @@ pub enum TableFormat {
     Protobuf(ProtobufOptions),
     Avro(AvroOptions),
     AvroConfluent(AvroConfluentOptions),
+    Telemetry(TelemetryOptions),
 }
 
 /// A source's policy for rows that it cannot decode.

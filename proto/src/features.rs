@@ -49,8 +49,9 @@ features! {
     Patterns "patterns" "MATCH_RECOGNIZE";
     Protobuf "protobuf" "the format Protobuf";
     Ranks "ranks" "OVER, Top-N and deduplication";
-    Readings "readings" "time-series aggregates, RESAMPLE and the bit functions";
+    Readings "readings" "time-series aggregates, RESAMPLE, statistics and the bit functions";
     Site "site" "bridges and the link to a parent coordinator";
+    Telemetry "telemetry" "the formats influx, cbor, edgex, sparkplug and access-log";
     Tls "tls" "TLS to MQTT brokers";
     Trees "trees" "models";
     Zones "zones" "the rules of named time zones";

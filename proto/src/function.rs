@@ -171,6 +171,7 @@ impl Builtin {
             _ if is(kinds::TEXTUAL) => DataType::String,
             _ if is(kinds::WHOLE) => DataType::Int32,
             _ if is(kinds::BYTES) => DataType::Bytes,
+            _ if is(kinds::DOUBLE) => DataType::Float64,
             ty if is(kinds::NUMBER) && ty.is_numeric() => ty.clone(),
             _ if is(kinds::NUMBER) => DataType::Int64,
             _ => DataType::Null,

@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 mod aggregate;
+mod broadcast;
 mod calc;
+mod calendar;
 mod describe;
 mod explain;
 mod group_aggregate;
@@ -43,6 +45,7 @@ mod window_join;
 pub use crate::connector::SinkGuarantee;
 pub use aggregate::{AggregateCall, AggregateFunction};
 pub use calc::Calc;
+pub use calendar::CalendarWindows;
 pub use describe::{
     ColumnOrigin, DescribeOperator, InputDistribution, InputRequirement, OperatorProperties, OutputChangelogMode,
     OutputColumn,
@@ -196,9 +199,10 @@ operators! {
 
 impl OperatorKind {
     /// Whether the operator is the sink or the source of the `bridge` connector, which carries rows from a site to its
-    /// parent at each checkpoint.
+    /// parent at each checkpoint, or of a broadcast table, whose changes take the other way.
     pub fn is_bridge(&self) -> bool {
         match self {
+            _ if self.published_stream().or(self.copied_table()).is_some() => true,
             OperatorKind::Source(source) => matches!(source.connector, SourceConnector::Bridge(_)),
             OperatorKind::Sink(sink) => matches!(sink.connector, SinkConnector::Bridge(_)),
             _ => false,

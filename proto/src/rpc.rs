@@ -121,6 +121,20 @@ pub struct SubtaskLoad {
     /// worker does not support sampling.
     #[serde(default)]
     pub sample: Option<RowSample>,
+    /// For the source that keeps a site's copy of a broadcast table: the copy that is in use.
+    #[serde(default)]
+    pub copy: Option<CopyStatus>,
+}
+
+/// The size and the age of a site's copy of a broadcast table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyStatus {
+    pub rows: u64,
+    pub checksum: u64,
+    /// When a row last changed, by the clock of the tier that publishes the table.
+    pub changed_ms: i64,
+    /// When the copy was last known to be current. `None`: the site is receiving changes.
+    pub current_until_ms: Option<i64>,
 }
 
 /// A sample of the rows that a source read or a sink wrote since the last heartbeat.
@@ -156,6 +170,7 @@ impl SubtaskLoad {
             waits_for: None,
             work_us: 0,
             sample: None,
+            copy: None,
         }
     }
 

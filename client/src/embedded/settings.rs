@@ -1,7 +1,7 @@
 //! Defaults and checks of `efctl run` that differ from those of a cluster.
 
 use ef_coordinator::models::ModelServiceSettings;
-use ef_proto::connector::{DeliveryGuarantee, SinkConnector, SourceConnector};
+use ef_proto::connector::{DeliveryGuarantee, SinkConnector};
 use ef_proto::error::Error;
 use ef_proto::ids::Epoch;
 use ef_proto::model::REGISTRY;
@@ -22,11 +22,11 @@ pub fn defaults(plan: &mut Plan, durable: bool) {
         // and report the quality counts that decide on a rollout.
         other => other.uses_registry(),
     });
-    // MQTT sources and sources that receive rows from other sites need checkpoints: only then do they acknowledge
+    // MQTT and HTTP sources, and sources that receive rows from other sites need checkpoints: only then do they acknowledge
     // received rows, or trim the log that buffers them.
     let acknowledges = plan.operators.iter().any(|op| match &op.kind {
         OperatorKind::Source(source) => {
-            matches!(source.connector, SourceConnector::Mqtt(_) | SourceConnector::Bridge(_))
+            matches!(source.connector.name(), "mqtt" | "bridge" | "http")
         }
         _ => false,
     });

@@ -8,7 +8,7 @@ use super::views;
 use ef_proto::backlog::{BacklogAccuracy, by_now, full_in_ms};
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::counters::Counter;
-use ef_proto::wire::generated::control::{Backlog, Site, SiteJob, SiteRelease};
+use ef_proto::wire::generated::control::{Backlog, Site, SiteJob, SiteRelease, TableCopy};
 
 pub fn sites(sites: &[Site], now_ms: u64, wide: bool) -> Table {
     let has_releases = sites.iter().any(|site| site.release.is_some());
@@ -169,7 +169,30 @@ pub fn site(site: &Site, now_ms: u64) -> String {
         cells
     });
     page.table("Jobs", &jobs);
+    let copies: Vec<_> =
+        site.jobs.iter().flat_map(|job| job.copies.iter().map(|copy| (job.name.clone(), copy.clone()))).collect();
+    if !copies.is_empty() {
+        page.table("Copies of tables", &Table::of(&copies, |(job, copy)| table_copy(site, job, copy, now_ms)));
+    }
     page.into()
+}
+
+/// Describes a site's copy of a broadcast table. Its age is the time since the site last knew it to be current.
+fn table_copy(site: &Site, job: &str, copy: &TableCopy, now_ms: u64) -> Vec<Cell> {
+    let age = match copy.current_until_ms {
+        _ if copy.checksum.is_empty() => "no copy yet".into(),
+        0 if site.state == "CONNECTED" => "current".into(),
+        0 => since(now_ms, site.seen_at_ms),
+        until_ms => since(now_ms, until_ms),
+    };
+    vec![
+        fixed("TABLE", &copy.table),
+        fixed("JOB", job),
+        moving("AGE", age),
+        moving("ROWS", count(copy.rows)),
+        moving("CHANGED", since(now_ms, copy.changed_ms)),
+        moving("CHECKSUM", or_nothing(&copy.checksum)),
+    ]
 }
 
 #[cfg(test)]

@@ -483,6 +483,7 @@ impl SiteReconciler {
             kept: heard.and_then(|here| here.kept_losses.clone()),
             waits: here.map_or("", |here| &here.waits).into(),
             holdings: here.and_then(|here| here.holdings.clone()),
+            copies: here.map(|here| here.copies.clone()).unwrap_or_default(),
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Relays the rows of sites, message by message, to the worker that reads them or to the parent. Only each Hello is
-//! inspected. A message waits here until the other side accepts it, and a stalled stream does not block the others.
+//! Relays the rows of sites, message by message, to the worker that reads them or to the parent. Subscriptions to
+//! broadcast tables take the same way. Only the messages that name a stream are inspected.
+//! A message waits here until the other side accepts it, and a stalled stream does not block the others.
 //! When either side ends, so does the other, and the site's sender reconnects.
 //!
 //! Streams to the parent share the connection of the [`link`](super::link), because even an idle connection has a cost,
@@ -14,7 +15,7 @@ use ef_proto::error::{Error, ErrorCode, causes};
 use ef_proto::placement::is_within;
 use ef_proto::wire::generated::bridge::bridge_client::BridgeClient;
 use ef_proto::wire::generated::bridge::up::Body;
-use ef_proto::wire::generated::bridge::{Down, Hello, Up, bridge_server};
+use ef_proto::wire::generated::bridge::{Down, Hello, Subscribe, Up, bridge_server};
 use ef_tls::{ClientTransport, MemberRole};
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,10 +91,10 @@ impl BridgeRelay {
     async fn pass(&self, caller: Option<Arc<ApiCaller>>, mut ups: Streaming<Up>, out: &Answers) -> Result<(), Status> {
         let silent = |_| Status::deadline_exceeded(format!("the sender sent no Hello within {} s", PATIENCE.as_secs()));
         let Some(first) = timeout(PATIENCE, ups.message()).await.map_err(silent)?? else { return Ok(()) };
-        let Some(Body::Hello(Hello { stream, .. })) = &first.body else {
+        let Some((stream, _)) = stream_and_site(&first) else {
             return Err(Status::invalid_argument("the first message must be a Hello"));
         };
-        let stream = stream.clone();
+        let stream = stream.to_owned();
         check(&first, &stream, caller.as_deref())?;
         let mut next = self.source(&stream).await?;
         let mut client = BridgeClient::new(next.channel.clone()).max_decoding_message_size(BRIDGE_MESSAGE_BYTES_MAX);
@@ -170,8 +171,7 @@ impl BridgeRelay {
 
     async fn above(&self) -> Result<NextHop, Status> {
         let mut up = self.up.clone();
-        let none = "cannot forward the site's rows: no job on this coordinator reads this stream, and no parent \
-             coordinator is connected";
+        let none = "no job on this coordinator has this stream, and no parent coordinator is connected";
         let above = up.borrow_and_update().clone().ok_or_else(|| Status::unavailable(none))?;
         let (channel, stream_permits) = match above.stream_permits.clone().try_acquire_owned() {
             Ok(stream_permits) => (above.channel, Some(stream_permits)),
@@ -194,20 +194,30 @@ async fn dial(way: &ClientTransport, url: &str, keepalive: Option<Duration>) -> 
     connected.map_err(|_| failed("no answer".into()))?.map_err(|e| failed(causes(&e)))
 }
 
-/// Checks that an edge site sends rows only for itself and its descendants, and only one row stream per gRPC call.
+/// The stream and the site that a message names.
+fn stream_and_site(message: &Up) -> Option<(&str, &str)> {
+    match message.body.as_ref()? {
+        Body::Hello(Hello { stream, site, .. }) | Body::Subscribe(Subscribe { stream, site, .. }) => {
+            Some((stream, site))
+        }
+        Body::Chunk(_) => None,
+    }
+}
+
+/// Checks that an edge site sends and receives rows only for itself and its descendants, and only one stream per gRPC call.
 fn check(message: &Up, stream: &str, caller: Option<&ApiCaller>) -> Result<(), Status> {
-    let Some(Body::Hello(hello)) = &message.body else { return Ok(()) };
-    if hello.stream != stream {
+    let Some((named, site)) = stream_and_site(message) else { return Ok(()) };
+    if named != stream {
         return Err(Status::invalid_argument(
             "a call may carry only one row stream; open another call for this stream",
         ));
     }
     let Some(ApiCaller { right: CallerRole::Member(MemberRole::Site), name, .. }) = caller else { return Ok(()) };
-    match is_within(&hello.site, name) {
+    let action = if matches!(message.body, Some(Body::Subscribe(_))) { "receive" } else { "send" };
+    match is_within(site, name) {
         true => Ok(()),
         false => Err(Status::permission_denied(format!(
-            "the site `{name}` may not send rows on behalf of the site `{}`",
-            hello.site
+            "the site `{name}` may not {action} rows on behalf of the site `{site}`"
         ))),
     }
 }

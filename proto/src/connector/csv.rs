@@ -44,6 +44,13 @@ const ITEMS: OptionSpec =
 const COMMENTS: OptionSpec =
     OptionSpec::new("allow-comments", OptionSpec::FLAG, "Lines that begin with # are skipped.").or("false");
 
+const ESCAPE_FORMULAS: OptionSpec = OptionSpec::new(
+    "escape-formulas",
+    OptionSpec::FLAG,
+    "A sink puts an apostrophe before a string that begins with =, +, - or @, so that spreadsheets do not evaluate it.",
+)
+.or("false");
+
 /// All options of the format, without the format's prefix.
 pub const OPTIONS: &[&OptionSpec] = &[
     &HEADER,
@@ -59,6 +66,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &ESCAPE,
     &ITEMS,
     &COMMENTS,
+    &ESCAPE_FORMULAS,
     &IGNORE_ERRORS,
 ];
 
@@ -82,6 +90,8 @@ pub struct CsvOptions {
     /// `'csv.array-element-delimiter'`: separates the values of an ARRAY or a ROW. `None` means `;`.
     #[serde(default)]
     pub items: Option<u8>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub escapes_formulas: bool,
 }
 
 /// The CSV options of a table that sets none.
@@ -98,6 +108,7 @@ impl Default for CsvOptions {
             reading: CsvReadOptions::default(),
             spelling: TimeParseOptions::default(),
             items: None,
+            escapes_formulas: false,
         }
     }
 }
@@ -200,7 +211,20 @@ pub(super) fn csv(options: &mut TableOptions, schema: &Schema, usage: TableUsage
         }
     }
     let header = header.unwrap_or(false);
-    Ok(CsvOptions { on_error, delimiter, quote, escape, null_literal, comments, header, reading, spelling, items })
+    let escapes_formulas = own(ESCAPE_FORMULAS).flag(options)?;
+    Ok(CsvOptions {
+        on_error,
+        delimiter,
+        quote,
+        escape,
+        null_literal,
+        comments,
+        header,
+        reading,
+        spelling,
+        items,
+        escapes_formulas,
+    })
 }
 
 /// Whether CSV can represent the type: scalars, and arrays and rows of scalars.

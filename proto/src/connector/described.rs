@@ -30,6 +30,9 @@ pub struct SourceSpec {
     pub connector: ConnectorSpec,
     /// The source is bounded: it ends without being stopped.
     pub bounded: bool,
+    /// The source emits a changelog, whose last physical column is `_op`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub changelog: bool,
 }
 
 /// The definition of a sink table whose connector parses its own options.

@@ -2,10 +2,10 @@
 
 use super::option::word_in_any_case;
 use super::options::{OptionError, TableOptions};
-use super::{OptionSpec, format, units};
+use super::{OptionSpec, format, parquet, units};
 use serde::{Deserialize, Serialize};
 
-const PATH: OptionSpec = OptionSpec::new(
+pub(super) const PATH: OptionSpec = OptionSpec::new(
     "path",
     "a file, a directory or a glob",
     "File, directory or glob that is read, or directory that is written.",
@@ -19,7 +19,7 @@ const COMPRESSION: OptionSpec = OptionSpec::new(
      compress.",
 )
 .or("auto");
-const MONITOR_INTERVAL: OptionSpec = OptionSpec::new(
+pub(super) const MONITOR_INTERVAL: OptionSpec = OptionSpec::new(
     "source.monitor-interval",
     "a duration of at least 1 ms like '500 ms', '5 s'",
     "How often to look for new files and rows; if unset, the table ends after the existing files.",
@@ -36,13 +36,13 @@ const ON_TRUNCATED: OptionSpec = OptionSpec::new(
     "'fail' or 'keep-rows'",
     "What to do with a truncated compressed file.",
 );
-const ROLLING_SIZE: OptionSpec = OptionSpec::new(
+pub(super) const ROLLING_SIZE: OptionSpec = OptionSpec::new(
     "sink.rolling-policy.file-size",
     SIZE,
     "The sink starts a new file when the current one reaches this size.",
 )
 .or("128 mb");
-const ROLLING_INTERVAL: OptionSpec = OptionSpec::new(
+pub(super) const ROLLING_INTERVAL: OptionSpec = OptionSpec::new(
     "sink.rolling-policy.rollover-interval",
     OptionSpec::DURATION,
     "The sink starts a new file when the current one has been open this long, and at each checkpoint.",
@@ -50,8 +50,23 @@ const ROLLING_INTERVAL: OptionSpec = OptionSpec::new(
 .or("30 min");
 
 /// All options of the connector.
-pub const OPTIONS: &[&OptionSpec] =
-    &[&PATH, &FORMAT, &COMPRESSION, &MONITOR_INTERVAL, &SPLIT_SIZE, &ON_TRUNCATED, &ROLLING_SIZE, &ROLLING_INTERVAL];
+pub const OPTIONS: &[&OptionSpec] = &[
+    &PATH,
+    &FORMAT,
+    &COMPRESSION,
+    &MONITOR_INTERVAL,
+    &SPLIT_SIZE,
+    &ON_TRUNCATED,
+    &ROLLING_SIZE,
+    &ROLLING_INTERVAL,
+    &parquet::DEFAULT_PARTITION,
+    &parquet::ENDPOINT,
+    &parquet::REGION,
+    &parquet::ALLOW_HTTP,
+    &parquet::ACCOUNT,
+    &parquet::ACCESS_KEY,
+    &parquet::SECRET_KEY,
+];
 pub const METADATA: &[&str] = &["file.path", "file.name", "file.size", "file.modification-time"];
 
 /// Options of the `filesystem` source, which reads rows from files.
@@ -105,7 +120,9 @@ impl FilesystemOptions {
         let path = PATH.text(options)?;
         let local = path.strip_prefix("file://").unwrap_or(&path).to_owned();
         if local.is_empty() || local.contains("://") {
-            return Err(PATH.accepting("a local file, directory or glob").unaccepted(options, &path));
+            return Err(PATH
+                .accepting("a local file, directory or glob (object stores need 'format' = 'parquet')")
+                .unaccepted(options, &path));
         }
         let monitor_interval_ms =
             MONITOR_INTERVAL.read(options, |text| units::parse_duration_ms(text).filter(|ms| *ms > 0))?;

@@ -4,17 +4,20 @@
 use super::csv::{self, csv};
 use super::json::{check_items, json};
 use super::options::{OptionError, TableOptions};
-use super::{JsonOptions, OnError, OptionSpec, TableFormat, records};
+use super::{JsonOptions, OnError, OptionSpec, TableFormat, TelemetryFormat, records, telemetry};
+use crate::features::Feature;
 use crate::schema::{DataType, Schema};
 
 pub(super) const FORMAT: OptionSpec = OptionSpec::new(
     "format",
-    "'json', 'csv', 'raw', 'debezium-json', 'protobuf', 'avro' or 'avro-confluent' (for a table that is read)",
+    "'json', 'csv', 'raw', 'debezium-json', 'protobuf', 'avro', 'avro-confluent', 'parquet', 'influx', 'cbor', 'edgex', \
+     'sparkplug' or 'access-log' (for a table that is read)",
     "Format in which rows are encoded; the options of a format begin with its name, as in csv.header.",
 )
 .required();
-const WRITTEN: OptionSpec =
-    FORMAT.accepting("'json', 'csv', 'changelog-json', 'raw', 'debezium-json', 'protobuf', 'avro' or 'avro-confluent'");
+const WRITTEN: OptionSpec = FORMAT.accepting(
+    "'json', 'csv', 'changelog-json', 'raw', 'debezium-json', 'protobuf', 'avro', 'avro-confluent' or 'parquet'",
+);
 pub(super) const IGNORE_ERRORS: OptionSpec = OptionSpec::new(
     "ignore-parse-errors",
     OptionSpec::FLAG,
@@ -35,8 +38,25 @@ pub(super) fn source(options: &mut TableOptions, physical: &Schema) -> Result<Ta
         "avro-confluent" => {
             records::confluent(options, "avro-confluent", physical, false).map(TableFormat::AvroConfluent)
         }
-        other => Err(FORMAT.unaccepted(options, other)),
+        "parquet" => Err(only_for(options, "parquet", "filesystem")),
+        "sparkplug" => Err(only_for(options, "sparkplug", "mqtt")),
+        other => telemetry_source(options, other, physical),
     }
+}
+
+pub(super) fn telemetry_source(
+    options: &mut TableOptions,
+    name: &str,
+    physical: &Schema,
+) -> Result<TableFormat, OptionError> {
+    match TelemetryFormat::by_name(name).filter(|_| Feature::Telemetry.is_built()) {
+        Some(format) => telemetry::parse(options, format, physical).map(TableFormat::Telemetry),
+        None => Err(FORMAT.unaccepted(options, name)),
+    }
+}
+
+fn only_for(options: &TableOptions, format: &str, connector: &str) -> OptionError {
+    FORMAT.error(options, format!("option 'format': '{format}' is only for 'connector' = '{connector}'"))
 }
 
 pub(super) fn sink(options: &mut TableOptions, schema: &Schema, changelog: bool) -> Result<TableFormat, OptionError> {
@@ -50,6 +70,7 @@ pub(super) fn sink(options: &mut TableOptions, schema: &Schema, changelog: bool)
         "protobuf" => TableFormat::Protobuf(records::protobuf(options, "protobuf", schema)?),
         "avro" => TableFormat::Avro(records::avro(options, "avro", schema)?),
         "avro-confluent" => TableFormat::AvroConfluent(records::confluent(options, "avro-confluent", schema, true)?),
+        "parquet" => return Err(only_for(options, "parquet", "filesystem")),
         other => return Err(WRITTEN.unaccepted(options, other)),
     };
     let json = match &format {
@@ -83,6 +104,7 @@ impl TableFormat {
             TableFormat::Protobuf(_) => "protobuf",
             TableFormat::Avro(_) => "avro",
             TableFormat::AvroConfluent(_) => "avro-confluent",
+            TableFormat::Telemetry(telemetry) => telemetry.format.name(),
         }
     }
 
@@ -117,6 +139,7 @@ impl TableFormat {
             TableFormat::Protobuf(protobuf) => &mut protobuf.on_error,
             TableFormat::Avro(avro) => &mut avro.on_error,
             TableFormat::AvroConfluent(confluent) => &mut confluent.avro.on_error,
+            TableFormat::Telemetry(telemetry) => &mut telemetry.on_error,
         }
     }
 
@@ -133,7 +156,11 @@ impl TableFormat {
                  STRING or BYTES",
                 schema.fields[0].name, schema.fields[0].ty
             ),
-            TableFormat::Protobuf(_) | TableFormat::Avro(_) | TableFormat::AvroConfluent(_) => format!(
+            TableFormat::Telemetry(telemetry) if telemetry.format.has_lines() => return Ok(()),
+            TableFormat::Protobuf(_)
+            | TableFormat::Avro(_)
+            | TableFormat::AvroConfluent(_)
+            | TableFormat::Telemetry(_) => format!(
                 "option 'format': '{}' is for messages, not for lines of files; use 'json', 'csv', 'raw' or \
                  'debezium-json'",
                 self.name()

@@ -2,7 +2,7 @@
 
 use super::lookup::RESPONSE_BYTES;
 use super::options::{OptionError, TableOptions};
-use super::{OptionSpec, format, http_sink as sink};
+use super::{OptionSpec, format, http_sink as sink, http_source as source};
 use crate::secret::SecretTemplate;
 
 pub(super) const URL: OptionSpec = OptionSpec::new(
@@ -46,6 +46,14 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &sink::ON_CLIENT_ERROR,
     &sink::IDEMPOTENCY_HEADER,
     &RESPONSE_BYTES,
+    &source::INTERVAL,
+    &source::LISTEN,
+    &source::TOKEN,
+    &source::CERTIFICATE,
+    &source::KEY,
+    &source::MAX_SIZE,
+    &source::MAX_RATE,
+    &source::LOG_SIZE,
 ];
 
 /// Headers with credentials: their values must be secrets.

@@ -23,7 +23,7 @@ pub(super) const FAIL_ON_MISSING: OptionSpec = OptionSpec::new(
 .or("false");
 const RECORDS: OptionSpec = OptionSpec::new(
     "records",
-    "a path like '$.readings[*]'",
+    "a path like '$.readings[*]' or '$.*'",
     "JSON path to the rows within a message; if unset, the message is a row, or an array of rows.",
 );
 const ITEMS: OptionSpec = OptionSpec::new(
@@ -38,6 +38,9 @@ const NAN: OptionSpec = OptionSpec::new(
     "How an unquoted NaN or Infinity in JSON is read: as an error, as NULL, or as that floating-point value.",
 )
 .or("fail");
+
+/// The step `.*` in the path of [`JsonOptions::records`]: every member that is an object.
+pub const ANY_MEMBER: &str = "*";
 
 /// All options of the format, without the format's prefix.
 pub const OPTIONS: &[&OptionSpec] = &[
@@ -186,7 +189,8 @@ fn path(text: &str) -> Option<Vec<String>> {
                 named.split_at(named.find(['.', '[']).unwrap_or(named.len()))
             }
         };
-        if key.is_empty() || key.contains(['*', '?', '\'']) {
+        let is_wildcard = key == ANY_MEMBER && rest.starts_with('.');
+        if !is_wildcard && (key.is_empty() || key.contains(['*', '?', '\''])) {
             return None;
         }
         keys.push(key.to_owned());

@@ -56,7 +56,13 @@ impl SourceConnector {
             }
             "mqtt" => {
                 let source = MqttCommonOptions::source(options, physical)?;
-                Ok((SourceConnector::Mqtt(source), Some(mqtt::source_format(options, physical)?)))
+                let format = mqtt::source_format(options, physical)?;
+                if source.group.is_some() && format.name() == "sparkplug" {
+                    let what =
+                        "option 'shared.group' divides the messages, but 'sparkplug' needs all births; remove it";
+                    return Err(options.error("shared.group", what.into()));
+                }
+                Ok((SourceConnector::Mqtt(source), Some(format)))
             }
             "bridge" => Ok((SourceConnector::Bridge(BridgeSourceOptions::parse(options)?), None)),
             "datagen" => Ok((SourceConnector::Datagen(DatagenOptions::parse(options, physical)?), None)),

@@ -12,7 +12,7 @@ pub(super) const DATE_ORDER: OptionSpec = OptionSpec::new(
 );
 pub(super) const EPOCH_UNIT: OptionSpec = OptionSpec::new(
     "epoch-unit",
-    "'s', 'ms', 'us' or 'ns'",
+    "'s', 'ms', 'us', 'ns' or 'spreadsheet'",
     "Unit of numeric (epoch) timestamps; if unset, it is inferred from their magnitude.",
 );
 
@@ -38,6 +38,8 @@ pub enum EpochUnit {
     Millis,
     Micros,
     Nanos,
+    /// The serial dates of spreadsheets: days since 30 December 1899.
+    SpreadsheetDays,
 }
 
 /// Parses the time options. `format` is the format's name, which prefixes its options.
@@ -45,9 +47,13 @@ pub(super) fn spelling(options: &mut TableOptions, format: &str) -> Result<TimeP
     let date_order = DATE_ORDER
         .of_format(format)
         .one_of(options, [("day-first", DateOrder::DayFirst), ("month-first", DateOrder::MonthFirst)])?;
-    let epoch_unit = EPOCH_UNIT.of_format(format).one_of(
-        options,
-        [("s", EpochUnit::Seconds), ("ms", EpochUnit::Millis), ("us", EpochUnit::Micros), ("ns", EpochUnit::Nanos)],
-    )?;
-    Ok(TimeParseOptions { date_order, epoch_unit })
+    Ok(TimeParseOptions { date_order, epoch_unit: epoch_unit(options, format)? })
+}
+
+pub(super) const UNITS: [(&str, EpochUnit); 4] =
+    [("s", EpochUnit::Seconds), ("ms", EpochUnit::Millis), ("us", EpochUnit::Micros), ("ns", EpochUnit::Nanos)];
+
+pub(super) fn epoch_unit(options: &mut TableOptions, format: &str) -> Result<Option<EpochUnit>, OptionError> {
+    let [s, ms, us, ns] = UNITS;
+    EPOCH_UNIT.of_format(format).one_of(options, [s, ms, us, ns, ("spreadsheet", EpochUnit::SpreadsheetDays)])
 }

@@ -41,6 +41,10 @@ pub const EXACT: u32 = 1 << 20;
 pub const SAME: u32 = 1 << 21;
 pub const SAME_ARRAYS: u32 = 1 << 22;
 pub const SAME_MAPS: u32 = 1 << 23;
+/// An array of FLOAT or DOUBLE. Arrays of other numbers are converted to DOUBLE.
+pub const WAVEFORM: u32 = 1 << 24;
+/// A DOUBLE. Other numbers are converted to it.
+pub const DOUBLE: u32 = 1 << 25;
 
 pub(super) const TEXTUAL: u32 = TEXT | DIGITS | WORDS | REGEX | DATES;
 pub const SAME_TYPE: u32 = SAME | SAME_ARRAYS | SAME_MAPS;
@@ -55,10 +59,10 @@ pub fn of(ty: &DataType) -> u32 {
     let json = if writes(ty) { JSON } else { 0 };
     let any = ANY | ITEM | KEY | EXACT | SAME | json;
     any | match ty {
-        DataType::Null => TEXTUAL | WHOLE | NUMBER | BYTES,
+        DataType::Null => TEXTUAL | WHOLE | NUMBER | BYTES | DOUBLE,
         DataType::Boolean => BOOLEAN,
         DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => WHOLE | NUMBER,
-        DataType::Float64 => NUMBER | SHARES,
+        DataType::Float64 => NUMBER | SHARES | DOUBLE,
         DataType::Float32 | DataType::Decimal { .. } => NUMBER,
         DataType::String => TEXTUAL,
         DataType::Bytes => BYTES,
@@ -69,7 +73,8 @@ pub fn of(ty: &DataType) -> u32 {
         DataType::Array(item) => {
             let of_items = match **item {
                 DataType::String | DataType::Null => TEXTS,
-                DataType::Float64 => SHARES,
+                DataType::Float64 => SHARES | WAVEFORM,
+                DataType::Float32 => WAVEFORM,
                 _ => 0,
             };
             ARRAY | SAME_ARRAYS | of_items

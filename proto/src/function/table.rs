@@ -107,6 +107,8 @@ functions! {
         // UNCONDITIONAL), then ON EMPTY and ON ERROR (NULL, EMPTY ARRAY, EMPTY OBJECT or ERROR).
         JsonQuery "ef_json_query" ["JSON_QUERY"] "(string, path)" [TEXT, TEXT, OPT | TEXT, OPT | TEXT, OPT | TEXT]
             => |a| matches!(a.len(), 2 | 5).then_some(String);
+        // The last step of `JSON_QUERY(… RETURNING ARRAY<…>)`: the items of a JSON array as strings.
+        JsonItems "ef_json_items" ["JSON_QUERY"] "(string, path)" [TEXT] -> Array(Box::new(String)), INNER;
         // `s IS JSON kind`: VALUE, SCALAR, ARRAY or OBJECT. FALSE for NULL.
         IsJson "ef_is_json" ["IS JSON"] "(string, kind)" [TEXT, TEXT] -> Boolean;
         JsonQuote "ef_json_quote" ["JSON_QUOTE"] "(string)" [TEXT] -> String;
@@ -220,6 +222,31 @@ functions! {
         ArrayJoin "ef_array_join" ["ARRAY_JOIN"] "(array of strings, delimiter [, text for NULL])"
             [TEXTS, TEXT, OPT | TEXT] -> String;
     }
+    // Statistics of the numbers in an array. They skip NULL items.
+    Waveforms {
+        Samples "ef_samples" ["SAMPLES"] "(bytes, encoding such as 's16le')" [BYTES, TEXT] -> Array(Box::new(Float32)), LATER;
+        ArraySum "ef_array_sum" ["ARRAY_SUM"] NUMBERS [WAVEFORM] -> Float64, LATER;
+        ArrayAvg "ef_array_avg" ["ARRAY_AVG"] NUMBERS [WAVEFORM] -> Float64, LATER;
+        ArrayRms "ef_array_rms" ["ARRAY_RMS"] NUMBERS [WAVEFORM] -> Float64, LATER;
+        ArrayStddevPop "ef_array_stddev_pop" ["ARRAY_STDDEV_POP"] NUMBERS [WAVEFORM] -> Float64, LATER;
+        ArrayStddevSamp "ef_array_stddev_samp" ["ARRAY_STDDEV_SAMP"] NUMBERS [WAVEFORM] -> Float64, LATER;
+        ArraySkewness "ef_array_skewness" ["ARRAY_SKEWNESS"] NUMBERS [WAVEFORM] -> Float64, LATER;
+        ArrayKurtosis "ef_array_kurtosis" ["ARRAY_KURTOSIS"] NUMBERS [WAVEFORM] -> Float64, LATER;
+    }
+    Spectra {
+        FftMagnitude "ef_fft_magnitude" ["FFT_MAGNITUDE"] NUMBERS [WAVEFORM] -> Array(Box::new(Float64)), LATER;
+        BandRms "ef_band_rms" ["BAND_RMS"] BAND [WAVEFORM, DOUBLE, DOUBLE, DOUBLE] -> Float64, LATER;
+        Envelope "ef_envelope" ["ENVELOPE"] BAND [WAVEFORM, DOUBLE, DOUBLE, DOUBLE] -> Array(Box::new(Float64)), LATER;
+        PeakFrequency "ef_peak_frequency" ["PEAK_FREQUENCY"] "(array of numbers, sample rate [, from Hz, to Hz])"
+            [WAVEFORM, DOUBLE, OPT | DOUBLE, OPT | DOUBLE] => |a| (a.len() != 3).then_some(Float64), LATER;
+    }
+    // A geometry is BYTES in the Well-Known Binary format, with longitudes and latitudes in degrees.
+    Geo {
+        StPoint "ef_st_point" ["ST_POINT"] "(longitude, latitude)" [DOUBLE, DOUBLE] -> Bytes, LATER;
+        StGeomFromGeoJson "ef_st_geomfromgeojson" ["ST_GEOMFROMGEOJSON"] "(string)" [TEXT] -> Bytes, LATER;
+        StContains "ef_st_contains" ["ST_CONTAINS"] GEOMETRIES [BYTES, BYTES] -> Boolean, LATER;
+        StDistance "ef_st_distance" ["ST_DISTANCE"] GEOMETRIES [BYTES, BYTES] -> Float64, LATER;
+    }
     Maps {
         MapFromArrays "ef_map_from_arrays" ["MAP_FROM_ARRAYS"] "(array of keys, array of values)" [ARRAY, ARRAY]
             => |a| Some(Map(Box::new(item(a)?), Box::new(item(&a[1..])?))), LATER;
@@ -323,6 +350,9 @@ functions! {
     }
 }
 
+const NUMBERS: &str = "(array of numbers)";
+const BAND: &str = "(array of numbers, sample rate, from Hz, to Hz)";
+const GEOMETRIES: &str = "(geometry, geometry), as ST_POINT and ST_GEOMFROMGEOJSON return them";
 const ONE_TYPE: &str = "(values of one type)";
 const OPERANDS: &str = "exact numbers, times with intervals, or intervals with integers";
 const SINGLE_ITEMS: &str = "(array of numbers, strings, booleans, dates or times)";

@@ -155,6 +155,26 @@ aggregates! {
     // Counts how often each integer occurs. ML_F1, ML_ROC_AUC and ML_DRIFT are computed from these counts.
     MlCounts = 19 ["ML_COUNTS"] "(BIGINT)"
         |arg| (*arg == DataType::Int64).then_some(DataType::Bytes), |_| vec![DataType::Bytes], LATER;
+    // The planner packs the two arguments of these functions into one ROW.
+    MaxBy = 20 ["MAX_BY"] ORDERED ordered, |_| vec![DataType::Bytes], LATER | ONCE;
+    MinBy = 21 ["MIN_BY"] ORDERED ordered, |_| vec![DataType::Bytes], LATER | ONCE;
+    Corr = 22 ["CORR"] "(number, number)" doubles, |_| vec![DataType::Bytes], LATER | BLENDED;
+    RegrSlope = 23 ["REGR_SLOPE"] "(number, number)" doubles, |_| vec![DataType::Bytes], LATER | BLENDED;
+}
+
+const ORDERED: &str = "(value, a number, string, boolean, date or time to order by)";
+
+fn pair(arg: &DataType) -> Option<(&DataType, &DataType)> {
+    let DataType::Row(fields) = arg else { return None };
+    if let [first, second] = fields.as_slice() { Some((&first.ty, &second.ty)) } else { None }
+}
+
+fn ordered(arg: &DataType) -> Option<DataType> {
+    pair(arg).filter(|(_, order)| single(order).is_some()).map(|(value, _)| value.clone())
+}
+
+fn doubles(arg: &DataType) -> Option<DataType> {
+    (pair(arg)? == (&DataType::Float64, &DataType::Float64)).then_some(DataType::Float64)
 }
 
 const SINGLE: &str = "(a number, string, boolean, date or time)";

@@ -29,7 +29,7 @@ pub struct Source {
 impl Source {
     /// Whether the table is a changelog, whose rows carry a row kind.
     pub fn is_changelog(&self) -> bool {
-        self.format.as_ref().is_some_and(TableFormat::reads_changelog)
+        self.connector.reads_changelog(self.format.as_ref())
     }
 
     /// Returns the columns that the format decodes, and the METADATA columns in schema order as (position, field, key).

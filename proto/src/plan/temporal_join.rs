@@ -25,6 +25,10 @@ pub struct TemporalJoin {
     /// all subtasks from the same checkpoint barrier on; without a key, all rows are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared: Option<Vec<usize>>,
+    /// The join runs at a site, and its right input is the site's copy of a table in a higher tier. That input sends each
+    /// version whole, after a deletion that stands for all rows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub copied: bool,
 }
 
 impl DescribeOperator for TemporalJoin {

@@ -1,5 +1,6 @@
 //! Window definitions and their time attributes.
 
+use super::CalendarWindows;
 use super::explain::{duration, name};
 use super::validate::{ValidationResult, column};
 use crate::schema::{DataType, Schema, TimestampUnit};
@@ -35,6 +36,7 @@ pub enum WindowKind {
         start: usize,
         end: usize,
     },
+    Calendar(CalendarWindows),
 }
 
 /// Whether an operator uses event time or processing time.
@@ -60,14 +62,20 @@ pub struct WindowGrid {
 
 impl WindowKind {
     /// The step and size of aligned windows, which are the same for all rows. `None` if the windows differ per row or per key.
+    /// For calendar windows, these are upper bounds.
     pub const fn grid(&self) -> Option<WindowGrid> {
         let (size_ms, step_ms, offset_ms, cumulates) = match *self {
             WindowKind::Tumble { size_ms, offset_ms } => (size_ms, size_ms, offset_ms, false),
             WindowKind::Hop { size_ms, slide_ms, offset_ms } => (size_ms, slide_ms, offset_ms, false),
             WindowKind::Cumulate { max_ms, step_ms, offset_ms } => (max_ms, step_ms, offset_ms, true),
+            WindowKind::Calendar(calendar) => return Some(calendar.bounds()),
             WindowKind::Session { .. } | WindowKind::Attached { .. } => return None,
         };
         Some(WindowGrid { size_ms, step_ms, offset_ms, cumulates })
+    }
+
+    pub const fn calendar(&self) -> Option<CalendarWindows> {
+        if let WindowKind::Calendar(calendar) = self { Some(*calendar) } else { None }
     }
 
     /// The SQL window function's name, its durations in argument order, and the offset.
@@ -78,6 +86,7 @@ impl WindowKind {
             WindowKind::Cumulate { max_ms, step_ms, offset_ms } => ("CUMULATE", vec![step_ms, max_ms], offset_ms),
             WindowKind::Session { gap_ms } => ("SESSION", vec![gap_ms], 0),
             WindowKind::Attached { .. } => ("window", vec![], 0),
+            WindowKind::Calendar(calendar) => (calendar.name(), vec![], 0),
         }
     }
 
@@ -89,6 +98,9 @@ impl WindowKind {
     pub(super) fn check(&self, input: &Schema) -> ValidationResult {
         if let WindowKind::Attached { start, end } = self {
             return check_bounds(input, (*start, *end));
+        }
+        if let Some(calendar) = self.calendar() {
+            return calendar.check();
         }
         let (name, lengths, _) = self.to_sql();
         let (part, whole) = (lengths[0], lengths[lengths.len() - 1]);
@@ -182,6 +194,9 @@ impl fmt::Display for WindowKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let WindowKind::Attached { start, end } = self {
             return write!(f, "ATTACHED(${start}, ${end})");
+        }
+        if let Some(calendar) = self.calendar() {
+            return calendar.fmt(f);
         }
         let (name, lengths, offset_ms) = self.to_sql();
         let lengths = lengths.into_iter().map(duration).collect::<Vec<_>>().join(", ");

@@ -9,7 +9,8 @@ use super::newer_options;
 use crate::connector::{
     ConnectorSpec, DatagenField, DatagenOptions, DateOrder, EpochUnit, FileCompression, FilesystemSinkOptions,
     FilesystemSourceOptions, LookupSpec, NexmarkOptions, NexmarkTable, NonFinitePolicy, OnError, SinkChangelogMode,
-    SinkConnector, SinkGuarantee, SinkSpec, SourceConnector, SourceSpec, TableFormat, TimestampFormat,
+    SinkConnector, SinkGuarantee, SinkSpec, SourceConnector, SourceSpec, TableFormat, TelemetryFormat,
+    TelemetryOptions, TimestampFormat,
 };
 
 enumeration!(SinkChangelogMode as Changelog: Refused, Raw, Upsert);
@@ -20,7 +21,8 @@ enumeration!(OnError: Fail, Skip, Null);
 enumeration!(TimestampFormat: Sql, Iso8601);
 enumeration!(NonFinitePolicy as NonFinite: Null, Keep);
 enumeration!(DateOrder: DayFirst, MonthFirst);
-enumeration!(EpochUnit: Seconds, Millis, Micros, Nanos);
+enumeration!(EpochUnit: Seconds, Millis, Micros, Nanos, SpreadsheetDays);
+enumeration!(TelemetryFormat: Influx, Cbor, Edgex, Sparkplug, AccessLog);
 
 oneof!(SourceConnector in source_connector {
     filesystem: Filesystem, datagen: Datagen, nexmark: Nexmark, kafka: Kafka, mqtt: Mqtt, bridge: Bridge,
@@ -44,7 +46,7 @@ impl TryFrom<wire::SourceConnector> for SourceConnector {
 }
 
 message!(ConnectorSpec as Described { name, options, columns: required, primary_key, identity, text });
-message!(SourceSpec as DescribedSource { connector: required, bounded });
+message!(SourceSpec as DescribedSource { connector: required, bounded, changelog });
 message!(SinkSpec as DescribedSink { connector: required, changelog: known, guarantee: known });
 message!(LookupSpec as DescribedLookup { connector: required, keys });
 
@@ -160,6 +162,7 @@ frozen!(NexmarkOptions as Nexmark { table: optional(known), events, event_rate, 
 
 oneof!(TableFormat in format {
     json: Json, csv: Csv, changelog_json: ChangelogJson, raw: Raw, debezium_json: DebeziumJson, protobuf: Protobuf,
-    avro: Avro, avro_confluent: AvroConfluent,
+    avro: Avro, avro_confluent: AvroConfluent, telemetry: Telemetry,
 });
+message!(TelemetryOptions as Telemetry { format: known, on_error: known, epoch_unit: optional(known), pattern });
 message!(kind: TableFormat => Format { kind: oneof });

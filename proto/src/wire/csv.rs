@@ -13,10 +13,10 @@ enumeration!(DecimalMark: Point, Comma);
 // must re-encode to the same bytes.
 message!(CsvOptions {
     on_error, delimiter, quote, escape, null_literal, comments, header, spelling: TimeParseOptions { date_order, epoch_unit },
-    reading, items,
+    reading, items, escapes_formulas,
 } => Csv {
     on_error: known, delimiter: narrow, quote: optional(narrow), escape: optional(narrow), null_literal, comments,
     header, date_order: optional(known), epoch_unit: optional(known), reading: or_default(nested),
-    items: optional(narrow),
+    items: optional(narrow), escapes_formulas,
 });
 message!(CsvReadOptions as CsvReading { charset: known, find_delimiter, find_header, skip_lines, decimal: optional(known) });

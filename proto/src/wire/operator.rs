@@ -155,6 +155,7 @@ message!(TemporalJoin {
     filter: optional(nested),
     ttl_ms,
     shared: optional(nested),
+    copied,
 });
 message!(FramedAggregate as Framed { aggregate: required, frame: required });
 message!(OverFrame as Frame { unit: known, preceding });

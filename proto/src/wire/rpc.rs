@@ -150,6 +150,7 @@ impl From<&SubtaskLoad> for wire::SubtaskLoad {
             waits_for: load.waits_for.as_ref().map(Into::into),
             work_us: load.work_us,
             sample: load.sample.as_ref().map(Into::into),
+            copy: load.copy.as_ref().map(Into::into),
             ..wire::SubtaskLoad::default()
         };
         let mut others = load.counts;
@@ -184,10 +185,12 @@ impl TryFrom<wire::SubtaskLoad> for SubtaskLoad {
             waits_for: message.waits_for.map(TryInto::try_into).transpose()?,
             work_us: message.work_us,
             sample: message.sample.map(TryInto::try_into).transpose()?,
+            copy: message.copy.map(TryInto::try_into).transpose()?,
         })
     }
 }
 
+message!(CopyStatus { rows, checksum, changed_ms, current_until_ms });
 message!(RowSample as Sample { rows, skipped });
 message!(SubtaskStall as Obstacle { kind: known, what, since_ms, is_state_store });
 message!(LaggingSite as WaitsFor { site, away_since_ms, behind_ms, age_ms });

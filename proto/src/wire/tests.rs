@@ -126,7 +126,7 @@ fn numbers_of_aggregates_never_change() {
         AggregateFunction::ALL.iter().map(|function| format!("{function:?} {}", *function as i32)).collect();
     let first = "Count 1, Sum 2, Avg 3, Min 4, Max 5, StddevPop 6, StddevSamp 7, VarPop 8, VarSamp 9, FirstValue 10, \
                  LastValue 11, ArrayAgg 12, Collect 13, Own 14, BitmapBuild 15, BitmapOr 16, BitmapAnd 17, BitmapXor 18, \
-                 MlCounts 19";
+                 MlCounts 19, MaxBy 20, MinBy 21, Corr 22, RegrSlope 23";
     assert!(numbers.join(", ").starts_with(first), "{numbers:?}");
 }
 

@@ -6,8 +6,8 @@ use super::generated::plan as wire;
 use super::generated::plan::{time, window};
 use super::message::message;
 use crate::plan::{
-    AggregateCall, AggregateFunction, AggregationPhase, GroupAggregate, TimeDomain, WindowAggregate, WindowAssign,
-    WindowKind,
+    AggregateCall, AggregateFunction, AggregationPhase, CalendarWindows, GroupAggregate, TimeDomain, WindowAggregate,
+    WindowAssign, WindowKind,
 };
 
 enumeration!(AggregationPhase as Phase: Single, Local, Global, Slices, Merge);
@@ -35,6 +35,7 @@ impl From<&WindowKind> for wire::Window {
             }
             WindowKind::Session { gap_ms } => Kind::Session(wire::Session { gap_ms }),
             WindowKind::Attached { start, end } => Kind::Attached((&(start, end)).into()),
+            WindowKind::Calendar(calendar) => Kind::Calendar((&calendar).into()),
         };
         wire::Window { kind: Some(kind) }
     }
@@ -45,7 +46,8 @@ impl TryFrom<wire::Window> for WindowKind {
 
     fn try_from(window: wire::Window) -> Result<WindowKind, WireError> {
         use window::Kind;
-        Ok(match chosen(window.kind, "kind", "tumble, hop, cumulate, session, attached")? {
+        Ok(match chosen(window.kind, "kind", "tumble, hop, cumulate, session, attached, calendar")? {
+            Kind::Calendar(calendar) => WindowKind::Calendar(nested(calendar, "calendar")?),
             Kind::Tumble(wire::Tumble { size_ms, offset_ms }) => WindowKind::Tumble { size_ms, offset_ms },
             Kind::Hop(wire::Hop { size_ms, slide_ms, offset_ms }) => WindowKind::Hop { size_ms, slide_ms, offset_ms },
             Kind::Cumulate(wire::Cumulate { max_ms, step_ms, offset_ms }) => {
@@ -60,6 +62,7 @@ impl TryFrom<wire::Window> for WindowKind {
     }
 }
 
+message!(CalendarWindows { size_months, step_months, step_ms, offset_months, offset_ms, cumulates });
 message!((start, end): (usize, usize) => WindowColumns { start: narrow, end: narrow });
 
 impl From<&TimeDomain> for wire::Time {

@@ -84,6 +84,18 @@ impl StoreOptions {
 pub enum CredentialSource {
     Environment(String),
     File(PathBuf),
+    /// A table's secret, which the worker has resolved.
+    Resolved(ResolvedSecret),
+}
+
+/// The value of a secret, which is hidden from debug output.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ResolvedSecret(pub String);
+
+impl std::fmt::Debug for ResolvedSecret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("secret")
+    }
 }
 
 impl CredentialSource {
@@ -101,6 +113,7 @@ impl CredentialSource {
     /// Reads the secret.
     pub fn read(&self) -> Result<String, Error> {
         let value = match self {
+            CredentialSource::Resolved(secret) => secret.0.clone(),
             CredentialSource::Environment(name) => std::env::var(name)
                 .map_err(|_| Error::invalid(format!("the environment variable `{name}` is not set, or is not text")))?,
             CredentialSource::File(path) => std::fs::read_to_string(path)

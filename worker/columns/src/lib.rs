@@ -6,5 +6,6 @@ pub mod expr;
 pub mod frame;
 pub mod keys;
 pub mod module;
+pub mod row_format;
 pub mod select;
 pub mod time;

@@ -54,6 +54,8 @@ pub struct SourceProperties {
     pub identity: String,
     /// The source is bounded: it ends when its input is exhausted.
     pub bounded: bool,
+    /// The source emits a changelog, whose last physical column is `_op`.
+    pub changelog: bool,
     pub format: Option<TableFormat>,
 }
 

@@ -15,11 +15,12 @@ mod registry;
 
 /// Creates the decoder for a source subtask. `schema`: the columns to decode; for a changelog, the last is the row kind `_op`.
 pub fn decoder(format: &TableFormat, schema: &Schema, place: &SubtaskContext) -> Result<Box<dyn RowDecoder>> {
-    match format {
-        TableFormat::AvroConfluent(_) if !Feature::Avro.is_built() => Err(Feature::Avro.missing()),
-        TableFormat::AvroConfluent(options) => format::registered(options, schema, registry(options, place)?),
-        format => format::decoder(format, schema),
-    }
+    let decoder = match format {
+        TableFormat::AvroConfluent(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
+        TableFormat::AvroConfluent(options) => format::registered(options, schema, registry(options, place)?)?,
+        format => format::decoder(format, schema)?,
+    };
+    Ok(format::with_gzip(decoder, format, schema))
 }
 
 /// Creates the encoder for a sink subtask, after registering its schema if the format is `avro-confluent`. `schema`

@@ -26,6 +26,7 @@ pub mod format_factory;
 mod generate;
 #[cfg(feature = "http")]
 mod http;
+mod http_source;
 mod influxdb;
 pub mod journal;
 #[cfg(feature = "kafka")]
@@ -35,12 +36,13 @@ pub mod lookup;
 pub mod metrics;
 #[cfg(feature = "mqtt")]
 pub mod mqtt;
-#[cfg(any(feature = "redis", feature = "http", feature = "mqtt", feature = "schema-registry"))]
+#[cfg(any(feature = "redis", feature = "http", feature = "mqtt", feature = "parquet", feature = "schema-registry"))]
 mod net;
 pub mod nexmark;
 mod not_null;
 mod open_sink;
 mod open_source;
+mod parquet;
 mod parse;
 mod postgres;
 mod print;

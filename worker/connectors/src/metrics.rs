@@ -14,7 +14,7 @@ pub use work::WorkClock;
 use crate::sync::lock;
 use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::ids::{DeploymentId, SubtaskId};
-use ef_proto::rpc::{LaggingSite, LateRow, SinkBacklog, SiteAbsence, SubtaskLoad};
+use ef_proto::rpc::{CopyStatus, LaggingSite, LateRow, SinkBacklog, SiteAbsence, SubtaskLoad};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -35,6 +35,8 @@ pub struct OperatorMetrics {
     pub ahead_ms: AtomicI64,
     /// Rows that a sink has accepted, and that wait on this machine's disk to be sent to the parent site.
     backlog: Mutex<Option<SinkBacklog>>,
+    /// The copy of a broadcast table that a source keeps, once it is in use.
+    copy: Mutex<Option<CopyStatus>>,
     /// Sites that a source reads and that have been offline for a long time.
     absent: Mutex<Vec<SiteAbsence>>,
     /// The site whose rows a source's event time waits for.
@@ -118,6 +120,14 @@ impl OperatorMetrics {
         *lock(&self.backlog) = Some(backlog);
     }
 
+    pub fn set_copy(&self, copy: Option<CopyStatus>) {
+        *lock(&self.copy) = copy;
+    }
+
+    pub fn has_copy(&self) -> bool {
+        lock(&self.copy).is_some()
+    }
+
     pub fn set_absent(&self, absent: Vec<SiteAbsence>) {
         *lock(&self.absent) = absent;
     }
@@ -164,6 +174,7 @@ impl LabelledMetrics {
             waits_for: lock(&self.metrics.waits_for).clone(),
             work_us: self.metrics.work.micros(),
             sample: None,
+            copy: *lock(&self.metrics.copy),
         }
     }
 }

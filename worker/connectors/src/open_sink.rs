@@ -1,7 +1,7 @@
 //! Opens a sink: turns the plan's typed options into a running connector.
 
 use super::blackhole::BlackholeSink;
-use super::bridge::BridgeSink;
+use super::bridge::{BridgeSink, BroadcastSink};
 use super::filesystem::sink::FileSink;
 #[cfg(feature = "http")]
 use super::http::HttpSinkBuffer;
@@ -15,7 +15,7 @@ use crate::bugs::PlantedWorkerBugs;
 use crate::connector::OpenContext;
 use crate::error::{Error, ErrorCode, Result};
 use crate::parse::connector;
-use ef_proto::connector::{SinkConnector, SinkSpec};
+use ef_proto::connector::{BROADCAST, SinkConnector, SinkSpec};
 use ef_proto::features::Feature;
 use ef_proto::plan;
 use ef_proto::schema::Schema;
@@ -85,6 +85,12 @@ pub fn sink(
         SinkConnector::Mqtt(options) => {
             let format = spec.format.as_ref().ok_or_else(|| Error::invalid("an mqtt sink needs a 'format'"))?;
             Box::new(super::mqtt::MqttSinkWriter::open(options, format, schema, spec.changelog, place)?)
+        }
+        SinkConnector::Described(SinkSpec { connector: settings, .. }) if settings.name == BROADCAST => {
+            if !Feature::Site.is_built() {
+                return Err(Feature::Site.missing());
+            }
+            Box::new(BroadcastSink::open(spec, settings, schema, place, &restore)?)
         }
         SinkConnector::Described(SinkSpec { connector: settings, .. }) => {
             let opening = OpenContext::new(&spec.table, settings, spec.changelog, place);

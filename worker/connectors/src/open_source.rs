@@ -1,12 +1,12 @@
 //! Opens a source: turns the plan's typed options into a running connector.
 
-use super::bridge::BridgeSource;
+use super::bridge::{BridgeSource, TableCopySource};
 use super::filesystem::FilesystemSource;
 use super::{ProcessingClock, Source, SubtaskContext, datagen, nexmark};
 use crate::connector::OpenContext;
 use crate::error::Result;
 use crate::parse::connector;
-use ef_proto::connector::{SourceConnector, SourceSpec};
+use ef_proto::connector::{BROADCAST, SourceConnector, SourceSpec};
 use ef_proto::features::Feature;
 use ef_proto::plan;
 
@@ -30,6 +30,12 @@ pub fn source(
         SourceConnector::Nexmark(options) => nexmark::source(options, &source.physical, place, restored, clock),
         #[cfg(feature = "kafka")]
         SourceConnector::Kafka(options) => super::kafka::source(source, options, place, restored, clock),
+        SourceConnector::Described(SourceSpec { connector: spec, .. }) if spec.name == BROADCAST => {
+            if !Feature::Site.is_built() {
+                return Err(Feature::Site.missing());
+            }
+            Ok(Box::new(TableCopySource::open(source, spec, place, restored, clock)?))
+        }
         SourceConnector::Described(SourceSpec { connector: settings, .. }) => {
             let opening = OpenContext::new(&source.table, settings, false, place);
             connector(&settings.name)?.open_source(opening, source, restored, clock)

@@ -6,12 +6,15 @@ use crate::connector::{
 };
 use crate::delivery::options::TIME_ZONE;
 use crate::error::{self, Error};
+use crate::http_source::HttpSourceConnector;
+use crate::parquet::ParquetConnector;
 use crate::typed::TYPED;
 use ef_proto::connector::lookup::LookupConnector;
 use ef_proto::connector::{
     ConnectorSpec, DeferredOptions, LookupSpec, OptionError, SinkConnector, SinkSpec, SourceConnector, SourceSpec,
     TableFormat, TableOptions,
 };
+use ef_proto::features::CLUSTER;
 
 /// The user-facing descriptions of all connectors.
 pub fn all() -> impl Iterator<Item = &'static ConnectorInfo> {
@@ -47,9 +50,9 @@ pub fn parse_source(
 ) -> Result<(SourceConnector, Option<TableFormat>), OptionError> {
     let Some(connector) = find(options, TableUse::Read)? else { return given.parse_source(options) };
     let before = options.clone();
-    let SourceProperties { text, identity, bounded, format } = connector.reads(&table(given), options)?;
+    let SourceProperties { text, identity, bounded, changelog, format } = connector.reads(&table(given), options)?;
     let connector = described(given, connector, options.taken_since(&before), identity, text);
-    Ok((SourceConnector::Described(SourceSpec { connector, bounded }), format))
+    Ok((SourceConnector::Described(SourceSpec { connector, bounded, changelog }), format))
 }
 
 /// The connector and format of a table that is written.
@@ -76,10 +79,22 @@ pub fn parse_lookup(
     Ok((LookupConnector::Described(LookupSpec { connector, keys }), format))
 }
 
-/// The connector of this name in `CONNECTORS`.
+/// The part of a connector with typed options that parses its own: Parquet files, and the HTTP source.
+fn extension(name: &str) -> Option<&'static dyn Connector> {
+    match name {
+        "filesystem" if CLUSTER || cfg!(feature = "parquet") => Some(&ParquetConnector),
+        "http" if CLUSTER || cfg!(feature = "http") => Some(&HttpSourceConnector),
+        _ => None,
+    }
+}
+
+/// The connector of this name that parses its own options.
 pub(crate) fn connector(name: &str) -> error::Result<&'static dyn Connector> {
     let found = CONNECTORS.iter().find(|connector| connector.about().name == name);
-    found.copied().ok_or_else(|| Error::invalid(format!("this version of EdgeFlow has no connector '{name}'")))
+    found
+        .copied()
+        .or_else(|| extension(name))
+        .ok_or_else(|| Error::invalid(format!("this version of EdgeFlow has no connector '{name}'")))
 }
 
 /// Finds the table's connector in `CONNECTORS`. None: it is a built-in connector whose options have their own type in the plan.
@@ -99,7 +114,11 @@ fn find(options: &mut TableOptions, wanted: TableUse) -> Result<Option<&'static 
     let Some(about) = all().find(|about| about.name == found && about.uses.contains(&wanted)) else {
         return Err(options.unaccepted("connector", &found, &expected));
     };
-    let connector = connector(about.name).ok();
+    let connector = connector(about.name).ok().filter(|_| match about.name {
+        "filesystem" => options.peek("format") == Some("parquet"),
+        "http" => wanted == TableUse::Read,
+        _ => true,
+    });
     if connector.is_some() {
         options.take("connector");
     }

@@ -14,14 +14,23 @@ const fn about(
     ConnectorInfo { name, help, uses, options, metadata }
 }
 
+pub(crate) const FILESYSTEM: ConnectorInfo = about(
+    "filesystem",
+    &[Read, Written],
+    "Files in a directory of the worker's machine; Parquet files also in an object store.",
+    option_lists::FILESYSTEM,
+    option_lists::FILESYSTEM_METADATA,
+);
+pub(crate) const HTTP: ConnectorInfo = about(
+    "http",
+    &[Read, Written, LookedUp],
+    "A web service, or a webhook.",
+    option_lists::HTTP,
+    option_lists::HTTP_METADATA,
+);
+
 pub const TYPED: &[ConnectorInfo] = &[
-    about(
-        "filesystem",
-        &[Read, Written],
-        "Files in a directory of the worker's machine.",
-        option_lists::FILESYSTEM,
-        option_lists::FILESYSTEM_METADATA,
-    ),
+    FILESYSTEM,
     about("kafka", &[Read, Written], "Topics of Apache Kafka.", option_lists::KAFKA, option_lists::KAFKA_METADATA),
     about(
         "upsert-kafka",
@@ -39,7 +48,7 @@ pub const TYPED: &[ConnectorInfo] = &[
         option_lists::BRIDGE_METADATA,
     ),
     about("redis", &[Written, LookedUp], "Strings, hashes, streams and channels of Redis.", option_lists::REDIS, &[]),
-    about("http", &[Written, LookedUp], "A web service.", option_lists::HTTP, &[]),
+    HTTP,
     about("datagen", &[Read], "Random or sequential rows, for testing.", option_lists::DATAGEN, &[]),
     about("nexmark", &[Read], "The events of an auction, for benchmarks.", option_lists::NEXMARK, &[]),
     about("print", &[Written], "Rows on standard output, with the table's name.", option_lists::PRINT, &[]),
@@ -87,6 +96,12 @@ pub const FORMATS: &[ConnectorInfo] = &[
         option_lists::AVRO_CONFLUENT,
         &[],
     ),
+    about("parquet", &[Read, Written], "Apache Parquet files.", option_lists::PARQUET, &[]),
+    about("influx", &[Read], "InfluxDB's line protocol, as Telegraf writes it.", option_lists::INFLUX, &[]),
+    about("cbor", &[Read], "CBOR messages, whose maps are rows.", option_lists::CBOR, &[]),
+    about("edgex", &[Read], "Events of EdgeX Foundry, one row per reading.", option_lists::EDGEX, &[]),
+    about("sparkplug", &[Read], "Sparkplug B messages over MQTT, one row per metric.", option_lists::SPARKPLUG, &[]),
+    about("access-log", &[Read], "The access log of nginx or Apache.", option_lists::ACCESS_LOG, &[]),
 ];
 
 #[cfg(test)]

@@ -255,10 +255,7 @@ impl<'a> Builder<'a> {
         }
         for (root, _, task, _) in &mut tasks {
             if let Task::Source(task) = task {
-                let is_other = |of: &&LabelledMetrics| {
-                    of.subtask.operator != root.operator && matches!(of.role, OperatorRole::Source { .. })
-                };
-                task.source.beside(self.metered.iter().filter(is_other).map(|of| of.metrics.clone()).collect());
+                self.introduce(*root, task).map_err(|error| (root.operator, error))?;
             }
         }
         let mut started: Vec<StartedTask> = Vec::new();
@@ -296,6 +293,22 @@ impl<'a> Builder<'a> {
         Ok((started, self.metered))
     }
 
+    /// Gives a source the metrics of the job's other sources in this process.
+    fn introduce(&self, root: SubtaskId, task: &mut SourceTask) -> Result<()> {
+        let is_copy = |id: OperatorId| self.plan.operator(id).is_some_and(|op| op.kind.copied_table().is_some());
+        let is_other = |of: &&LabelledMetrics| {
+            let id = of.subtask.operator;
+            id != root.operator && matches!(of.role, OperatorRole::Source { .. }) && !is_copy(id)
+        };
+        task.source.beside(self.metered.iter().filter(is_other).map(|of| of.metrics.clone()).collect());
+        for copy in self.plan.copies_joined_by(operator(self.plan, root.operator)?) {
+            let here = self.metered.iter().find(|of| of.subtask.operator == copy);
+            let apart = "a job that joins a copy of a table must run on one worker of its site; lower its parallelism";
+            task.awaited_copies.push(here.ok_or_else(|| Error::invalid(apart))?.metrics.clone());
+        }
+        Ok(())
+    }
+
     fn task(&mut self, root: SubtaskId) -> Result<(TaskControlHandle, Task, Vec<SubtaskId>)> {
         let op = operator(self.plan, root.operator)?;
         let mut subtasks = Vec::new();
@@ -324,6 +337,14 @@ impl<'a> Builder<'a> {
 
     /// The positions from which the subtasks of a source resume.
     fn positions(&self, id: OperatorId) -> Vec<Vec<u8>> {
+        // A new broadcast table needs all rows of its source, including those that an earlier revision has read.
+        let is_new = |op: &&PlanOperator| {
+            let is_stateless = !op.kind.has_state() && op.kind.published_stream().is_none();
+            is_stateless || self.restored_state(op.id).is_none()
+        };
+        if self.plan.feeds_only_broadcasts(id) && self.plan.downstream(id).iter().all(is_new) {
+            return Vec::new();
+        }
         let mut blobs = self.blobs(id);
         if let Some(positions) = &self.with.config.bugs.skip_replay {
             let positions = lock(positions);
@@ -422,6 +443,8 @@ impl<'a> Builder<'a> {
             events: self.with.events.clone(),
             stop: self.command.stop,
             debloater: BufferDebloater::new(self.wiring.debloat_target_ms),
+            awaited_copies: Vec::new(),
+            outlasts_input: self.plan.feeds_broadcast(op.id),
         })
     }
 

@@ -3,6 +3,11 @@
 //!
 //! Table changes are applied at the next barrier, so that they take effect at the same point of the stream in all
 //! subtasks. Before the first barrier, and in a job without checkpoints, they are applied at once.
+//!
+//! At a site, the table may be a copy from a higher tier. Its source then stores it, and sends each version whole.
+
+#[cfg(feature = "geo")]
+mod spatial;
 
 use super::batches::pick;
 use super::keyed::{put_bytes, take_bytes, take_u32};
@@ -16,6 +21,7 @@ use arrow_array::types::Int8Type;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
+use ef_proto::connector::COPY_BYTES_MAX;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
 use std::collections::{BTreeMap, HashMap};
@@ -23,12 +29,10 @@ use std::collections::{BTreeMap, HashMap};
 /// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
 
-/// The broadcast table's size limit in each subtask. The whole table is sent with each checkpoint's ack and stored in
-/// its manifest.
-const BYTES_MAX: usize = 8 << 20;
-
 /// The number of candidate row pairs on which the join condition is evaluated at a time.
 const PAIRS: usize = 8192;
+/// Limits the bytes of the table rows among those pairs, because a row may hold a large geometry.
+const PAIR_BYTES: usize = 16 << 20;
 
 /// The longest time that changes to the broadcast table wait for a barrier before they are applied. The limit exists
 /// because a job's checkpoints may be far apart.
@@ -37,6 +41,8 @@ const WAIT_MS: i64 = 60_000;
 /// The small table of a broadcast join, decoded and indexed by join key.
 struct BroadcastTable {
     columns: Vec<ArrayRef>,
+    /// The size of each row in bytes.
+    sizes: Vec<usize>,
     /// The row indexes for each value of the equi-join key.
     places: HashMap<Box<[u8]>, Vec<u32>>,
 }
@@ -48,6 +54,8 @@ pub struct BroadcastJoinOperator {
     /// The broadcast table's schema, without the changelog column `_op`.
     right: Schema,
     filter: Option<CompiledExpr>,
+    #[cfg(feature = "geo")]
+    spatial: Option<spatial::SpatialCondition>,
     /// The broadcast table's rows by primary key. Keys and rows are in Arrow's row format.
     rows: BTreeMap<Box<[u8]>, Box<[u8]>>,
     bytes: usize,
@@ -83,9 +91,12 @@ impl BroadcastJoinOperator {
                 .invalid(|| "rows with these columns cannot be stored in a broadcast join's state".into())
         };
         let both = Schema::new(left.fields.iter().chain(&right.fields).cloned().collect());
+        let filter = &mut plan.filter.clone();
         Ok(BroadcastJoinOperator {
             output: output.to_arrow(),
-            filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?,
+            #[cfg(feature = "geo")]
+            spatial: spatial::SpatialCondition::extract(filter, left, &right)?,
+            filter: filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?,
             keys: converter(&mut key.iter().copied())?,
             values: converter(&mut (0..right.len()))?,
             equal: converter(&mut plan.keys.iter().map(|(_, right)| *right))?,
@@ -99,7 +110,7 @@ impl BroadcastJoinOperator {
             waits_since_ms: None,
             has_seen_barrier: false,
             table: None,
-            writes,
+            writes: writes && !plan.copied,
         })
     }
 
@@ -117,9 +128,12 @@ impl BroadcastJoinOperator {
         let kinds = batch.column(width).as_primitive::<Int8Type>().values();
         for (row, kind) in kinds.iter().enumerate() {
             let value = match RowKind::from_i8(*kind) {
-                // Ignore an `UpdateBefore`: the following `UpdateAfter` replaces the row.
-                Some(RowKind::UpdateBefore) => continue,
-                Some(RowKind::Delete) => None,
+                Some(RowKind::Delete) if self.plan.copied => {
+                    self.pending = self.rows.keys().map(|key| (key.clone(), None)).collect();
+                    continue;
+                }
+                // An `UpdateBefore` comes alone if the updated row fails a condition, such as HAVING.
+                Some(RowKind::Delete | RowKind::UpdateBefore) => None,
                 _ => Some(rows.row(row).as_ref().into()),
             };
             let key: Box<[u8]> = match &keys {
@@ -128,6 +142,9 @@ impl BroadcastJoinOperator {
             };
             self.next_number += 1;
             self.pending.push((key, value));
+        }
+        if self.plan.copied {
+            return Ok(());
         }
         self.waits_since_ms.get_or_insert(now_ms);
         if self.has_seen_barrier { Ok(()) } else { self.apply() }
@@ -145,18 +162,18 @@ impl BroadcastJoinOperator {
             self.bytes -= before.map_or(0, |before| size(&key, &before));
             self.table = None;
         }
-        if self.bytes > BYTES_MAX {
+        if self.bytes > COPY_BYTES_MAX {
             return Err(Error::invalid(format!(
-                "the table joined with FOR SYSTEM_TIME AS OF now has more than {} MiB; this join is for \
+                "the table joined with FOR SYSTEM_TIME AS OF, or by a geometry, now has more than {} MiB; this join is for \
                  small tables, because every subtask holds a full copy: join larger tables by event time, or \
                  without FOR SYSTEM_TIME",
-                BYTES_MAX >> 20
+                COPY_BYTES_MAX >> 20
             )));
         }
         Ok(())
     }
 
-    fn make_table(&mut self) -> Result<()> {
+    fn make_table(&mut self, _now_ms: i64) -> Result<()> {
         let columns =
             self.values.decode(self.rows.values().map(|row| &**row), "cannot read the rows of a broadcast table")?;
         let mut places: HashMap<Box<[u8]>, Vec<u32>> = HashMap::new();
@@ -167,16 +184,20 @@ impl BroadcastJoinOperator {
                 places.entry(keys.row(row).as_ref().into()).or_default().push(row as u32);
             }
         }
-        self.table = Some(BroadcastTable { columns, places });
+        #[cfg(feature = "geo")]
+        if let Some(spatial) = &mut self.spatial {
+            spatial.index(&columns, self.rows.len(), _now_ms)?;
+        }
+        self.table = Some(BroadcastTable { columns, sizes: self.rows.values().map(|row| row.len()).collect(), places });
         Ok(())
     }
 
     /// Joins a batch of the left input with the matching table rows.
     fn join(&mut self, batch: &RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         if self.table.is_none() {
-            self.make_table()?;
+            self.make_table(scope.now_ms)?;
         }
-        let Some(BroadcastTable { columns: table, places }) = &self.table else { return Ok(()) };
+        let Some(BroadcastTable { columns: table, sizes, places }) = &self.table else { return Ok(()) };
         let all: Vec<u32> = (0..self.rows.len() as u32).collect();
         let equal: Vec<ArrayRef> = self.plan.keys.iter().map(|(left, _)| batch.column(*left).clone()).collect();
         let keys = match equal.is_empty() {
@@ -190,11 +211,27 @@ impl BroadcastJoinOperator {
         };
         let mut has_partner = vec![false; batch.num_rows()];
         let mut pairs: (Vec<u32>, Vec<u32>) = (Vec::new(), Vec::new());
+        let mut bytes = 0;
+        #[cfg(feature = "geo")]
+        let (mut areas, positions) =
+            (Vec::new(), self.spatial.as_mut().map(|it| it.places(batch, scope.now_ms)).transpose()?);
         for row in 0..batch.num_rows() {
-            for other in candidates(row) {
+            let others = candidates(row);
+            #[cfg(feature = "geo")]
+            let others = match self.spatial.as_ref().zip(positions.as_ref()) {
+                Some((spatial, positions)) => {
+                    spatial.find(positions, row, &mut areas)?;
+                    areas.retain(|area| others.binary_search(area).is_ok());
+                    &areas
+                }
+                None => others,
+            };
+            for other in others {
                 pairs.0.push(row as u32);
                 pairs.1.push(*other);
-                if pairs.0.len() == PAIRS {
+                bytes += sizes[*other as usize];
+                if pairs.0.len() == PAIRS || bytes >= PAIR_BYTES {
+                    bytes = 0;
                     emit(
                         &self.output,
                         &mut self.filter,

@@ -4,6 +4,7 @@
 //! [`OutputCollector`]. The task forwards watermarks itself, after the operator has emitted the rows that they trigger.
 
 use crate::error::{Error, ErrorCode, Result};
+use ef_columns::row_format;
 use ef_proto::features::Feature;
 use ef_proto::plan::{OperatorKind, WindowKind};
 use ef_proto::schema::{DataType, Schema};
@@ -32,7 +33,6 @@ pub mod over;
 pub mod pattern;
 pub mod predict;
 mod resample;
-mod row_format;
 pub mod score;
 mod search_from_end;
 pub mod session;

@@ -365,7 +365,18 @@ pub fn naive(of: &AggregateCall, rows: &[&Vec<TestValue>]) -> TestValue {
             })
         }
         F::BitmapBuild => numbers(&values.iter().map(|v| number(v) as i64 as u32).collect()),
-        F::Count | F::ArrayAgg | F::Collect | F::Own | F::MlCounts | F::BitmapOr | F::BitmapAnd | F::BitmapXor => {
+        F::Count
+        | F::ArrayAgg
+        | F::Collect
+        | F::Own
+        | F::MlCounts
+        | F::MaxBy
+        | F::MinBy
+        | F::Corr
+        | F::RegrSlope
+        | F::BitmapOr
+        | F::BitmapAnd
+        | F::BitmapXor => {
             unreachable!("made above, or tested by itself")
         }
     }

@@ -12,13 +12,14 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType};
 use arrow_array::{Array, ArrayRef, RecordBatch, TimestampMillisecondArray, UInt32Array};
 use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
-use ef_proto::plan::{self, TimeDomain, WindowGrid};
+use ef_proto::plan::{self, CalendarWindows, TimeDomain, WindowGrid};
 use ef_proto::schema::{DataType, Schema, TimestampUnit};
 use std::sync::Arc;
 
 /// A window table function without aggregation: emits each row once per window that it belongs to.
 pub struct WindowAssignOperator {
     windows: WindowGrid,
+    calendar: Option<CalendarWindows>,
     time: TimeDomain,
     /// Converts instants to the local time in which windows are measured.
     wall: WindowTimeZone,
@@ -85,6 +86,7 @@ impl WindowAssignOperator {
         }
         Ok(WindowAssignOperator {
             windows,
+            calendar: window.calendar(),
             time: spec.time,
             wall: WindowTimeZone::of(spec.zone.as_deref())?,
             zones: [zone(0)?, zone(1)?, zone(2)?],
@@ -122,8 +124,9 @@ impl StreamOperator for WindowAssignOperator {
         for k in 0..count_max(self.windows) {
             self.rows.clear();
             let (mut starts, mut ends) = (Vec::with_capacity(batch.num_rows()), Vec::with_capacity(batch.num_rows()));
+            let window = |ts| self.calendar.map_or_else(|| nth(self.windows, ts, k), |calendar| calendar.nth(ts, k));
             for (row, ts) in self.times.iter().enumerate() {
-                if let Some((start, end)) = ts.and_then(|ts| nth(self.windows, ts, k)) {
+                if let Some((start, end)) = ts.and_then(window) {
                     self.rows.push(row as u32);
                     starts.push(start);
                     ends.push(end);

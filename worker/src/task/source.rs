@@ -17,7 +17,7 @@ use crate::error::Result;
 use crate::exchange::{GateInput, InputGate};
 use crate::expr::{CompiledCalc, EvalContext};
 use crate::frame::CheckpointBarrier;
-use crate::metrics::{self, checkpoint_passed};
+use crate::metrics::{self, OperatorMetrics, checkpoint_passed};
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, RecordBatch};
@@ -25,6 +25,7 @@ use ef_proto::counters::Counter;
 use ef_proto::ids::{Epoch, JobId, SubtaskId};
 use ef_proto::plan::EdgeOutput;
 use std::fmt::Write;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -47,6 +48,10 @@ pub struct SourceTask {
     pub stop: Option<bool>,
     /// Sizes the batches by the pace at which the outputs accept rows.
     pub debloater: BufferDebloater,
+    /// The sources whose copies of broadcast tables must be in use before this one reads.
+    pub awaited_copies: Vec<Arc<OperatorMetrics>>,
+    /// The source feeds a broadcast table, which sites need for as long as the job runs. So the task outlasts its input.
+    pub outlasts_input: bool,
 }
 
 /// How often a paused source checks whether its sinks have buffer space again.
@@ -58,7 +63,7 @@ const READ_OUT_MS: i64 = 5_000;
 enum SourceLoopStep {
     Go,
     Wait(u64),
-    /// A downstream sink is out of space, so reading is paused.
+    /// Reading is paused, as when a downstream sink is out of space.
     Hold,
     Ended,
 }
@@ -85,7 +90,7 @@ impl SourceTask {
         }
         let mut clocked_at = (self.clock)();
         let mut wait = Duration::ZERO;
-        let mut is_full = false;
+        let (mut is_full, mut has_ended) = (false, false);
         self.outputs.follow(self.event_time.start())?;
         let mut looks_ahead = self.event_time.looks_ahead();
         // When the task started waiting because the source had nothing to read.
@@ -126,10 +131,11 @@ impl SourceTask {
             if let Some((drain, by_ms)) = stopping
                 && (now_ms >= by_ms || self.source.is_dry())
             {
-                return Ok(drain);
+                return Ok(drain && !has_ended);
             }
+            self.awaited_copies.retain(|source| !source.has_copy());
             let next = match looks_ahead {
-                _ if is_full => SourceLoopStep::Hold,
+                _ if is_full || has_ended || !self.awaited_copies.is_empty() => SourceLoopStep::Hold,
                 true => {
                     looks_ahead = !self.look_ahead(now_ms)?;
                     SourceLoopStep::Go
@@ -158,6 +164,10 @@ impl SourceTask {
                     self.outputs.follow(self.event_time.wait(now_ms))?;
                     dry_since = Some((self.clock)());
                     wait = Duration::from_millis(ms.clamp(1, 10));
+                }
+                SourceLoopStep::Ended if self.outlasts_input => {
+                    has_ended = true;
+                    self.outputs.follow(self.event_time.end())?;
                 }
                 SourceLoopStep::Ended => return Ok(true),
             }

@@ -28,7 +28,7 @@ pub fn plan(call: &TableCall, input: LogicalPlan) -> std::result::Result<Logical
                 }
             },
             ArgumentValue::Words(pairs) => words = mapped(direction, pairs, arg.span)?,
-            ArgumentValue::Number(_) | ArgumentValue::Model(_) | ArgumentValue::Text(_) => {}
+            ArgumentValue::Number(_) | ArgumentValue::Months(_) | ArgumentValue::Model(_) | ArgumentValue::Text(_) => {}
         }
     }
     match direction {

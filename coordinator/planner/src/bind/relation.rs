@@ -11,14 +11,18 @@ use crate::rewrite::sets::{EXCEPT_ALL, INTERSECT_ALL};
 use crate::rewrite::table_call::{ArgumentValue, TableCall, TableCallArgument};
 use crate::statement::table_functions::{TableFunction, TableFunctionOutput};
 use crate::statement::ttl::STATE_TTL;
+use crate::text::build::string;
 use crate::text::error::{PlannerError, near};
 use crate::text::token::span;
 use datafusion_common::{DFSchema, Result};
 use datafusion_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
-use datafusion_expr::{LogicalPlan, LogicalPlanBuilder};
-use datafusion_sql::sqlparser::ast::{ObjectName, ObjectNamePart, Spanned, TableFactor};
+use datafusion_expr::{ExprSchemable, LogicalPlan, LogicalPlanBuilder};
+use datafusion_sql::sqlparser::ast::{
+    AccessExpr, Expr, Ident, ObjectName, ObjectNamePart, Spanned, TableFactor, visit_expressions_mut,
+};
 use ef_connectors::connector::TableUse;
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// The table function calls that were extracted from one query's syntax tree, to be planned separately.
@@ -43,7 +47,7 @@ impl RelationPlanner for TableCalls {
             let [array] = array_exprs.as_slice() else {
                 return Err(PlannerError::new("UNNEST takes one array or map", at).into());
             };
-            let array = context.sql_expr_to_logical_expr(array.clone(), &DFSchema::empty())?;
+            let array = unnested(array, context)?;
             let plan = scan(array, *with_ordinality, at)?;
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias.clone()))));
         }
@@ -103,6 +107,42 @@ impl RelationPlanner for TableCalls {
     }
 }
 
+/// Plans the argument of UNNEST. DataFusion resolves only `table.column` or `column` of the tables to the left, so the
+/// remaining parts of a longer name become field accesses.
+fn unnested(array: &Expr, context: &mut dyn RelationPlannerContext) -> Result<datafusion_expr::Expr> {
+    let as_written = context.sql_expr_to_logical_expr(array.clone(), &DFSchema::empty());
+    if as_written.as_ref().is_ok_and(|planned| planned.get_type(&DFSchema::empty()).is_ok()) {
+        return as_written;
+    }
+    let mut split = array.clone();
+    let _ = visit_expressions_mut(&mut split, |expr| {
+        let is_unresolved = |expr: &Expr, context: &mut dyn RelationPlannerContext| {
+            let planned = context.sql_expr_to_logical_expr(expr.clone(), &DFSchema::empty());
+            planned.and_then(|planned| planned.get_type(&DFSchema::empty())).is_err()
+        };
+        if let Expr::CompoundIdentifier(parts) = &*expr
+            && is_unresolved(expr, context)
+        {
+            let mut forms =
+                [2, 1].into_iter().filter(|length| *length < parts.len()).map(|length| fields_of(parts, length));
+            if let Some(form) = forms.find(|form| !is_unresolved(form, context)) {
+                *expr = form;
+            }
+        }
+        ControlFlow::<()>::Continue(())
+    });
+    context.sql_expr_to_logical_expr(split, &DFSchema::empty())
+}
+
+/// Splits a dotted name into a column of `length` parts and accesses of its fields.
+fn fields_of(parts: &[Ident], length: usize) -> Expr {
+    let (column, fields) = parts.split_at(length);
+    let root =
+        if let [name] = column { Expr::Identifier(name.clone()) } else { Expr::CompoundIdentifier(column.to_vec()) };
+    let access_chain = fields.iter().map(|field| AccessExpr::Dot(string(&field.value))).collect();
+    Expr::CompoundFieldAccess { root: Box::new(Expr::Nested(Box::new(root))), access_chain }
+}
+
 fn can_be_looked_up(connector: &str) -> bool {
     ef_connectors::names(TableUse::LookedUp).any(|name| name == connector)
 }
@@ -111,7 +151,7 @@ impl TableCalls {
     /// Whether FOR SYSTEM_TIME AS OF on this table is a lookup join against an external server, rather than a temporal join.
     fn is_looked_up(&self, name: &ObjectName) -> bool {
         let [ObjectNamePart::Identifier(ident)] = name.0.as_slice() else { return true };
-        self.tables.get(&ident.value).is_some_and(|table| can_be_looked_up(table.connector()))
+        self.tables.get(&ident.value).is_some_and(|table| can_be_looked_up(table.connector()) && !table.is_snapshot())
     }
 
     /// Plans the right side of a lookup join.

@@ -5,10 +5,10 @@ use crate::logical::nodes::WindowTvf;
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
 use crate::statement::table_functions::{ParameterKind, TableFunctionParameter};
 use crate::text::diagnose::from_datafusion;
-use crate::text::error::PlannerError;
+use crate::text::error::{PlannerError, SqlSpan};
 use datafusion_common::Result;
 use datafusion_expr::{Extension, LogicalPlan};
-use ef_proto::plan::WindowKind;
+use ef_proto::plan::{CalendarWindows, WindowKind};
 use std::sync::Arc;
 
 /// Plans a call of a window function. `make` builds the window from its intervals, and `zone` is the session's time zone.
@@ -25,7 +25,7 @@ pub fn window(
         match &arg.value {
             ArgumentValue::Descriptor(columns) => column = Some((columns, arg.span)),
             ArgumentValue::Number(millis) => lengths.push((*millis, arg.span)),
-            ArgumentValue::Model(_) | ArgumentValue::Words(_) | ArgumentValue::Text(_) => {}
+            ArgumentValue::Months(_) | ArgumentValue::Model(_) | ArgumentValue::Words(_) | ArgumentValue::Text(_) => {}
         }
     }
     let Some([ident]) = column.map(|(columns, _)| columns.as_slice()) else {
@@ -33,6 +33,25 @@ pub fn window(
         return Err(PlannerError::new(format!("{name} takes one time column"), at).hint("accepted: DESCRIPTOR(ts)"));
     };
     let time = time_attribute(&input, ident)?;
+    let window = match call.args.iter().any(|arg| matches!(arg.value, ArgumentValue::Months(_))) {
+        true => calendar(call)?,
+        false => fixed(name, parameters, make, &lengths)?,
+    };
+    // Windows follow UTC, unless the session has another time zone.
+    let zone = zone.or(Some("UTC".into()));
+    let partition_by = call.partition_by.iter().map(|ident| find(&input, ident)).collect::<Result<Vec<_>, _>>()?;
+    let node = WindowTvf::try_new(input, window, time, partition_by, call.span, zone)
+        .map_err(|error| from_datafusion(error, call.span))?;
+    Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
+}
+
+/// Builds windows whose intervals, `lengths`, are all in milliseconds.
+fn fixed(
+    name: &str,
+    parameters: &[TableFunctionParameter],
+    make: fn([i64; 3]) -> WindowKind,
+    lengths: &[(i64, SqlSpan)],
+) -> Result<WindowKind, PlannerError> {
     // Window sizes, slides, steps and gaps must be positive; only offsets may be zero or negative.
     let intervals = parameters.iter().filter(|(_, kind)| matches!(kind, ParameterKind::Number(_)));
     let mandatory: Vec<&str> = intervals.map(|(name, _)| *name).collect();
@@ -43,7 +62,7 @@ pub fn window(
         )
         .hint("accepted: an INTERVAL of at least one millisecond"));
     }
-    if let ([part, _], [(length, _), (size, at), ..]) = (mandatory.as_slice(), lengths.as_slice())
+    if let ([part, _], [(length, _), (size, at), ..]) = (mandatory.as_slice(), lengths)
         && size % length != 0
     {
         let what = part.to_lowercase();
@@ -51,11 +70,26 @@ pub fn window(
             .hint(format!("accepted: {what} first, then a size that is a multiple of the {what}")));
     }
     let length = |at: usize| lengths.get(at).map_or(0, |(millis, _)| *millis);
-    let window = make([length(0), length(1), length(2)]);
-    // Windows follow UTC, unless the session has another time zone.
-    let zone = zone.or(Some("UTC".into()));
-    let partition_by = call.partition_by.iter().map(|ident| find(&input, ident)).collect::<Result<Vec<_>, _>>()?;
-    let node = WindowTvf::try_new(input, window, time, partition_by, call.span, zone)
-        .map_err(|error| from_datafusion(error, call.span))?;
-    Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
+    Ok(make([length(0), length(1), length(2)]))
+}
+
+/// Builds windows that have an interval in months.
+fn calendar(call: &TableCall) -> Result<WindowKind, PlannerError> {
+    let length = |names: &[&str]| {
+        call.args.iter().find(|arg| names.contains(&arg.parameter)).map(|arg| match arg.value {
+            ArgumentValue::Months(months) => (months, 0),
+            ArgumentValue::Number(millis) => (0, millis),
+            _ => (0, 0),
+        })
+    };
+    let size = length(&["SIZE"]).unwrap_or_default();
+    let (step_months, step_ms) = length(&["SLIDE", "STEP"]).unwrap_or(size);
+    let (offset_months, offset_ms) = length(&["OFFSET"]).unwrap_or_default();
+    let cumulates = call.function == "CUMULATE";
+    let windows = CalendarWindows { size_months: size.0, step_months, step_ms, offset_months, offset_ms, cumulates };
+    windows.check().map(|()| WindowKind::Calendar(windows)).map_err(|message| {
+        let hint =
+            "accepted: a size in months or years with a slide or step in months; for CUMULATE also a step of a day";
+        PlannerError::new(message, call.span).hint(hint)
+    })
 }

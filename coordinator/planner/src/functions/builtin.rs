@@ -65,7 +65,10 @@ impl BuiltinUdf {
             DataType::Array(item) if is(place, kinds::SHARES) && item.is_numeric() => {
                 DataType::Array(Box::new(DataType::Float64))
             }
-            ty if is(place, kinds::SHARES) && ty.is_numeric() => DataType::Float64,
+            DataType::Array(item) if is(place, kinds::WAVEFORM) && item.is_numeric() && **item != DataType::Float32 => {
+                DataType::Array(Box::new(DataType::Float64))
+            }
+            ty if is(place, kinds::SHARES | kinds::DOUBLE) && ty.is_numeric() => DataType::Float64,
             ty => match decimal::digits(ty) {
                 Some((precision, scale)) if has_decimal && is(place, kinds::EXACT) => {
                     DataType::Decimal { precision, scale }

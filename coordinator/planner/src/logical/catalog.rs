@@ -135,11 +135,20 @@ impl CatalogTable {
         self.options.get("connector").map_or("", String::as_str)
     }
 
+    /// Whether the job reads the table's changes by comparing snapshots, instead of looking rows up in it.
+    pub fn is_snapshot(&self) -> bool {
+        self.options.get("scan.mode").is_some_and(|mode| mode == "snapshot")
+    }
+
+    pub fn is_parquet(&self) -> bool {
+        self.options.get("format").is_some_and(|format| format == "parquet")
+    }
+
     /// A warning if a clause of the `CREATE TABLE` statement has no effect.
     pub fn notice(&self) -> Option<String> {
-        let column = self.partitioned_by.first()?;
+        let column = self.partitioned_by.first().filter(|_| !self.is_parquet())?;
         Some(format!(
-            "line {}: table `{}`: PARTITIONED BY has no effect: `{column}` is written into the rows; to read it from paths like \
+            "line {}: table `{}`: PARTITIONED BY has no effect except for Parquet: `{column}` is written into the rows; to read it from paths like \
              {column}=…, use METADATA FROM 'file.path' and REGEXP_EXTRACT",
             self.span.line, self.name
         ))

@@ -126,8 +126,14 @@ fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, V
         LogicalPlan::SubqueryAlias(alias) => scanned(&alias.input),
         other => scanned(other),
     };
-    let key = table.map(|table| primary_key(table, join.right.schema())).unwrap_or_default();
-    if found == Some(Ok(TimeAttributeKind::Processing)) && (!key.is_empty() || table.is_some_and(is_file)) {
+    let key = match table {
+        Some(table) => Some(primary_key(table, join.right.schema())).filter(|key| !key.is_empty() || is_file(table)),
+        None => {
+            let column = |index| Column::from(join.right.schema().qualified_field(index));
+            view_key(&join.right).map(|key| key.into_iter().map(column).collect())
+        }
+    };
+    if let (Some(Ok(TimeAttributeKind::Processing)), Some(key)) = (found, key) {
         return Ok((None, key, span));
     }
     let what = match table {
@@ -138,7 +144,7 @@ fn versioned(join: &Join, time: &Expr) -> std::result::Result<(Option<Column>, V
     let hint = format!(
         "accepted: FOR SYSTEM_TIME AS OF o.proc_time, where the left table has `proc_time AS PROCTIME()`, \
          with a table on {}, or with one that has a PRIMARY KEY (the newest row of each key is joined), or \
-         with bounded files; or as of the column of a WATERMARK of the left table, to join the version valid \
+         with bounded files, or a view that selects all keys of its GROUP BY; or as of the column of a WATERMARK of the left table, to join the version valid \
          at that time",
         known.join(" or ")
     );
@@ -155,6 +161,43 @@ fn is_file(table: &CatalogTable) -> bool {
 fn primary_key(table: &CatalogTable, schema: &DFSchema) -> Vec<Column> {
     let key = table.primary_key.iter().filter_map(|name| schema.index_of_column_by_name(None, name));
     key.map(|index| Column::from(schema.qualified_field(index))).collect()
+}
+
+/// The positions of the columns that identify a row of a view: the keys of its GROUP BY, or the PRIMARY KEY of the table that
+/// it selects from. None: the view has no key, or does not select all of it.
+fn view_key(plan: &LogicalPlan) -> Option<Vec<usize>> {
+    match plan {
+        LogicalPlan::Aggregate(group) if !group.group_expr.iter().any(|key| matches!(key, Expr::GroupingSet(_))) => {
+            Some((0..group.group_expr.len()).collect())
+        }
+        LogicalPlan::SubqueryAlias(alias) => view_key(&alias.input),
+        // Only a changelog retracts the old row of a key whose new row fails the condition.
+        LogicalPlan::Filter(filter) if retracts(&filter.input) => view_key(&filter.input),
+        LogicalPlan::Projection(projection) => {
+            let is_column = |expr: &Expr, index: usize| {
+                let expr = if let Expr::Alias(alias) = expr { &alias.expr } else { expr };
+                matches!(expr, Expr::Column(column) if projection.input.schema().maybe_index_of_column(column) == Some(index))
+            };
+            let selected = |index| projection.expr.iter().position(|expr| is_column(expr, index));
+            view_key(&projection.input)?.into_iter().map(selected).collect()
+        }
+        _ => {
+            let key = &scanned(plan)?.primary_key;
+            let columns = key.iter().map(|name| plan.schema().index_of_column_by_name(None, name));
+            columns.collect::<Option<Vec<usize>>>().filter(|key| !key.is_empty())
+        }
+    }
+}
+
+/// Whether an update of one of the plan's rows retracts the old row.
+fn retracts(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Aggregate(_) => true,
+        LogicalPlan::SubqueryAlias(_) | LogicalPlan::Filter(_) | LogicalPlan::Projection(_) => {
+            retracts(plan.inputs()[0])
+        }
+        _ => scanned(plan).is_some_and(CatalogTable::is_snapshot),
+    }
 }
 
 /// Checks Flink's rule that a lookup join uses the processing-time attribute of its left side.

@@ -62,10 +62,12 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         versions: None,
         versioned: false,
         needs_labels: false,
+        uses_geometries: false,
     };
     let mut sinks = SinkLowering::default();
     let mut statements = Vec::new();
     for insert in &bound.inserts {
+        lowering.uses_geometries = relation::join::spatial::uses_geometries(&insert.plan);
         lowering.needs_labels = match &insert.target {
             InsertTarget::Table(name) => {
                 bound.catalog.tables.get(name).is_some_and(|it| it.connector() == Guard::CONNECTOR)

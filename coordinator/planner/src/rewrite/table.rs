@@ -94,7 +94,12 @@ impl QueryRewriter<'_> {
                 },
                 ParameterKind::Number(read) | ParameterKind::OptionalNumber(read) => match read(value) {
                     Ok(number) => ArgumentValue::Number(number),
-                    Err(message) => return wrong(message, at),
+                    Err(message) => match crate::text::interval::months(value) {
+                        Some(months) if matches!(name.as_str(), "TUMBLE" | "HOP" | "CUMULATE") => {
+                            ArgumentValue::Months(months)
+                        }
+                        _ => return wrong(message, at),
+                    },
                 },
             };
             call.args.push(TableCallArgument { parameter, value, span: at });

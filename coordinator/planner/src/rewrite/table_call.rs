@@ -55,6 +55,8 @@ pub enum ArgumentValue {
     Descriptor(Vec<Ident>),
     /// A numeric literal, or an INTERVAL in milliseconds.
     Number(i64),
+    /// A year-month INTERVAL, which only the windows TUMBLE, HOP and CUMULATE take.
+    Months(i64),
     /// A MAP of strings.
     Words(Vec<(String, String)>),
     Text(String),

@@ -39,8 +39,17 @@ pub fn json_function(parser: &mut Parser) -> Result<Expr> {
         }
     }
     parser.expect_token(&Token::RParen)?;
+    let is_query = function == "JSON_QUERY";
     let result = call(Ident::with_span(name.span, function), args);
     Ok(match returning {
+        Some((ty @ DataType::Array(_), _)) if is_query => {
+            let items = call(Ident::with_span(name.span, ef_proto::function::Builtin::JsonItems.name()), vec![result]);
+            if ty == DataType::Array(Box::new(DataType::String)) {
+                items
+            } else {
+                cast(items, &ty, CastKind::TryCast, &name)
+            }
+        }
         // Cast the result of JSON_VALUE to its RETURNING type. A value that does not fit becomes NULL, like a missing one.
         Some((ty, _)) if ty != DataType::String => cast(result, &ty, CastKind::TryCast, &name),
         _ => result,

@@ -26,6 +26,22 @@ pub fn millis(expr: &Expr) -> Result<i64, String> {
     }
 }
 
+/// The months of a year-month INTERVAL literal. `None` for any other expression.
+pub fn months(expr: &Expr) -> Option<i64> {
+    match expr {
+        Expr::UnaryOp { op: UnaryOperator::Minus, expr } => Some(-months(expr)?),
+        Expr::Nested(expr) => months(expr),
+        Expr::Interval(literal) => {
+            if let Ok(IntervalLength::Months(months)) = length(literal) {
+                Some(months)
+            } else {
+                None
+            }
+        }
+        _ => None,
+    }
+}
+
 /// Rewrites an INTERVAL literal to a form that DataFusion's planner always accepts: `n milliseconds` or `n months`.
 pub fn canonical(expr: &Expr) -> Result<Expr, String> {
     match expr {

@@ -74,6 +74,11 @@ fn alone(table: &str, connector: &mut SourceConnector, options: &mut BTreeMap<St
                 "table `{table}` cannot be previewed: a bridge delivers its rows to only one reader"
             )));
         }
+        SourceConnector::Described(source) if source.connector.options.contains_key("listen") => {
+            return Err(Error::invalid(format!(
+                "table `{table}` cannot be previewed: a webhook would acknowledge real requests"
+            )));
+        }
         // These sources need no change for a preview, because reading from them has no side effects.
         SourceConnector::Filesystem(_)
         | SourceConnector::Datagen(_)

@@ -190,8 +190,11 @@ pub async fn left(
         let heir =
             |op: &PlanOperator| heirs.iter().find(|heir| heir.old == op.id && !severed.contains(&heir.new)).cloned();
         let stays = |id: OperatorId| after.plan.operator(id).is_some() && !severed.contains(&id);
-        let holds =
-            |op: &PlanOperator| matches!(op.kind, OperatorKind::Source(_)) || op.kind.has_state() || sends_up(op);
+        // A site fetches its copy of a broadcast table again, so neither the copy nor its join has state to lose.
+        let holds = |op: &PlanOperator| match op.kind {
+            OperatorKind::Source(_) => op.kind.copied_table().is_none(),
+            _ => op.kind.has_state() && !op.kind.joins_copy() || sends_up(op),
+        };
         let changed = before.plan.operators.into_iter().filter(|op| holds(op) && !stays(op.id));
         left.push((place.clone(), changed.map(|op| (op.clone(), heir(&op))).collect()));
     }

@@ -12,8 +12,8 @@ use ef_proto::ids::{JobId, OperatorId, SubtaskId};
 use ef_proto::keys::hash_bytes;
 use ef_proto::placement::Tier;
 use ef_proto::plan::{OperatorKind, Plan, PlanOperator};
-use ef_proto::rpc::SinkBacklog;
-use ef_proto::wire::generated::control::{Part, SubmitRequest};
+use ef_proto::rpc::{CopyStatus, SinkBacklog};
+use ef_proto::wire::generated::control::{Part, SubmitRequest, TableCopy};
 use std::collections::{BTreeMap, BTreeSet};
 
 type Result<T> = std::result::Result<T, Error>;
@@ -218,12 +218,12 @@ impl LeaderCore {
         }
     }
 
-    /// Finds the worker that runs the first subtask of the source that reads this stream from sites.
+    /// Finds the worker that runs the source that reads this stream from sites, or the sink that publishes it to them.
     pub(super) fn source_of(&self, stream: &str) -> Result<StreamSourceLocation> {
         let reads = |op: &&PlanOperator| match &op.kind {
             OperatorKind::Source(source) => matches!(&source.connector,
                 SourceConnector::Bridge(bridge) if bridge.stream == stream && bridge.listen.is_empty()),
-            _ => false,
+            kind => kind.published_stream() == Some(stream),
         };
         let runs = self.runs.iter().filter(|(_, run)| !run.is_over());
         let found = runs.filter_map(|(id, run)| Some((id, run, run.plan.operators.iter().find(reads)?))).next();
@@ -256,6 +256,21 @@ fn tiers_here(job: &JobRecord) -> BTreeSet<Tier> {
     let Some(plan) = job.has_run().then(|| Plan::decode(&job.plan).ok()).flatten() else { return BTreeSet::new() };
     let at_sites = |tier: &Tier| job.part.as_ref().is_some_and(|part| part.tiers.contains(tier));
     plan.operators.iter().filter_map(|op| op.constraint.tier).filter(|tier| !at_sites(tier)).collect()
+}
+
+/// The job's copies of broadcast tables.
+pub(super) fn copies(run: &super::JobExecution) -> Vec<TableCopy> {
+    let copy = |op: &PlanOperator| {
+        let table = op.kind.copied_table()?.to_owned();
+        let status = run.loads.values().find(|load| load.subtask.operator == op.id).and_then(|load| load.copy);
+        let Some(CopyStatus { rows, checksum, changed_ms, current_until_ms }) = status else {
+            return Some(TableCopy { table, ..TableCopy::default() });
+        };
+        let (changed_ms, current_until_ms) =
+            (changed_ms.max(0) as u64, current_until_ms.map_or(0, |ms| ms.max(1) as u64));
+        Some(TableCopy { table, rows, checksum: format!("{checksum:016x}"), changed_ms, current_until_ms })
+    };
+    run.plan.operators.iter().filter(|_| !run.is_over()).filter_map(copy).collect()
 }
 
 /// The job's backlog of rows for the parent. None if the job sends no rows or is about to end.

@@ -181,6 +181,7 @@ impl LeaderCore {
             holdings: run.filter(|_| job.above().is_some()).and_then(|run| run.manifest.as_deref()).map(holdings),
             counters: run.map(|run| run.counted(None)).unwrap_or_default().into(),
             time: run.and_then(|run| run.busiest(None)),
+            copies: run.map(parts::copies).unwrap_or_default(),
         }
     }
 

@@ -152,6 +152,39 @@ const JOBS: Column<SiteJob>[] = [
   { name: "Reason", kind: "text", value: (job) => job.reason, show: (job) => <Sentence text={job.reason} /> },
 ];
 
+type Copy = SiteJob["copies"][number] & { job: string };
+
+/** The time since the site last knew its copy of a table to be current. */
+function copyAge(site: Described, copy: Copy): string {
+  if (!copy.checksum) return "no copy yet";
+  if (copy.current_until_ms) return age(copy.current_until_ms);
+  return site.state === "CONNECTED" ? "current" : age(site.seen_at_ms);
+}
+
+function Copies({ site }: { site: Described }): JSX.Element | null {
+  const copies = site.jobs.flatMap((job) => job.copies.map((copy) => ({ ...copy, job: job.name })));
+  if (copies.length === 0) return null;
+  const columns: Column<Copy>[] = [
+    { name: "Table", kind: "text", value: (copy) => copy.table },
+    { name: "Job", kind: "text", value: (copy) => copy.job },
+    { name: "Age", value: (copy) => copyAge(site, copy) },
+    numbers("Rows", (copy) => copy.rows, count),
+    numbers("Changed", (copy) => copy.changed_ms || null, age),
+    { name: "Checksum", value: (copy) => copy.checksum },
+  ];
+  return (
+    <Card title="Copies of tables">
+      <Table
+        label="Copies of tables"
+        rows={copies}
+        columns={columns}
+        id={(copy) => `${copy.job}/${copy.table}/${copy.checksum}`}
+        empty=""
+      />
+    </Card>
+  );
+}
+
 const FIGURES: Figure[] = [
   { title: "Backlog", series: { backlog_bytes: "" }, show: size, reaches: 1000 },
   { title: "Backlog rows", series: { backlog_rows: "" }, show: count, reaches: 4 },
@@ -190,6 +223,7 @@ export function Site({ name }: { name: string }): JSX.Element {
         />
       </Card>
       <History topic={path`sites/${name}/charts`} figures={FIGURES} />
+      <Copies site={site} />
       <Card title="Jobs, as last reported by the site">
         <Table
           label="Jobs"

@@ -31,7 +31,11 @@ pub(in crate::connector) fn source_format(
     let ignores = format::IGNORE_ERRORS.of_format(&name);
     let ignored = ignores.peek(options).and_then(parse_boolean);
     let errors_have_a_table = ERROR_TABLE.peek(options).is_some();
-    let mut format = format::source(options, physical)?;
+    let mut format = match name.as_str() {
+        // Only this connector has the topic, which names the edge node, and checkpoints the aliases.
+        "sparkplug" => FORMAT.text(options).and_then(|name| format::telemetry_source(options, &name, physical))?,
+        _ => format::source(options, physical)?,
+    };
     let contradiction = match wanted {
         Some(OnError::Fail) if errors_have_a_table => Some(ERROR_TABLE.name),
         Some(OnError::Fail) if ignored == Some(true) => Some(ignores.key()),

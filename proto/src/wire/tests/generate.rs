@@ -57,7 +57,7 @@ variants! {
     saw_lookup: LookupConnector { Redis, Http, Described }
     saw_lookup_value: LookupKeyValue { Column, Constant }
     saw_exchange: ExchangeStrategy { Forward, Hash, Rebalance, Gather, Broadcast }
-    saw_window: WindowKind { Tumble, Hop, Cumulate, Session, Attached }
+    saw_window: WindowKind { Tumble, Hop, Cumulate, Session, Attached, Calendar }
     saw_time: TimeDomain { Event, Processing }
     saw_source: SourceConnector { Filesystem, Datagen, Nexmark, Kafka, Mqtt, Bridge, Described }
     saw_topics: KafkaTopics { Names, Pattern }
@@ -65,7 +65,7 @@ variants! {
     saw_bounded: KafkaBoundedMode { Unbounded, Latest, Group, Timestamp, Offsets }
     saw_sink: SinkConnector { Filesystem, Print, Stdout, Blackhole, Kafka, Redis, Http, Mqtt, Bridge, Described }
     saw_column: DatagenField { Integer, Float, Text, Past, Any, Sequence, EventTime }
-    saw_format: TableFormat { Json, Csv, ChangelogJson, Raw, DebeziumJson, Protobuf, Avro, AvroConfluent }
+    saw_format: TableFormat { Json, Csv, ChangelogJson, Raw, DebeziumJson, Protobuf, Avro, AvroConfluent, Telemetry }
     saw_key: MqttDedupKey { Column, UserProperty }
 }
 
@@ -224,7 +224,15 @@ impl RandomPlanGenerator {
 
     pub fn window(&mut self) -> WindowKind {
         let offset_ms = self.signed();
-        let window = match self.below(5) {
+        let window = match self.below(6) {
+            4 => WindowKind::Calendar(CalendarWindows {
+                size_months: self.signed(),
+                step_months: self.signed(),
+                step_ms: self.signed(),
+                offset_months: self.signed(),
+                offset_ms,
+                cumulates: self.flag(),
+            }),
             0 => WindowKind::Tumble { size_ms: self.signed(), offset_ms },
             1 => WindowKind::Hop { size_ms: self.signed(), slide_ms: self.signed(), offset_ms },
             2 => WindowKind::Cumulate { max_ms: self.signed(), step_ms: self.signed(), offset_ms },
@@ -373,6 +381,7 @@ impl RandomPlanGenerator {
                 filter: self.option(|g| g.expr(3)),
                 ttl_ms: self.option(RandomPlanGenerator::number),
                 shared: self.option(|g| g.list(3, RandomPlanGenerator::index)),
+                copied: false,
             }),
             9 => OperatorKind::TopN(TopN {
                 keys: self.list(3, RandomPlanGenerator::index),

@@ -190,6 +190,7 @@ fn subtask_load(g: &mut RandomPlanGenerator) -> SubtaskLoad {
             behind_ms: g.number(),
             age_ms: g.number(),
         }),
+        copy: None,
     }
 }
 

@@ -341,6 +341,7 @@ pub fn plan() -> Plan {
                 filter: None,
                 ttl_ms: Some(3_600_000),
                 shared: None,
+                copied: false,
             }),
             priced.clone(),
         ),

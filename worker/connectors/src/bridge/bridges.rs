@@ -2,21 +2,27 @@
 //! gRPC service receives the rows for all bridge sources; bridge sinks send through the worker's own coordinator to the
 //! parent site.
 
+use super::broadcast::{self, CommittedTable};
 use super::bucket::FairRateLimiter;
-use super::listener::{BridgeAnswerStream, ReceiverHub, SharedReceiverHub, attend};
-use super::{KEEPALIVE, KEEPALIVE_SENDER};
+use super::listener::{ReceiverHub, SharedReceiverHub, attend};
+use super::{KEEPALIVE, KEEPALIVE_SENDER, KEEPALIVE_TIMEOUT};
+use crate::error::causes;
 use crate::sync::lock;
 use ef_proto::connector::BRIDGE_MESSAGE_BYTES_MAX;
-use ef_proto::wire::generated::bridge::Up;
 use ef_proto::wire::generated::bridge::bridge_server::{self, BridgeServer};
 use ef_proto::wire::generated::bridge::up::Body;
+use ef_proto::wire::generated::bridge::{Down, Up};
 use ef_tls::member::CoordinatorList;
 use ef_tls::{ClientTransport, MemberRole, ReloadableCredentials};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
+use tonic::codegen::BoxStream;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status, Streaming};
+
+const CONNECT: Duration = Duration::from_secs(10);
 
 /// How long a site may take, after opening a gRPC call, to send its first message (Hello).
 const HELLO: Duration = Duration::from_secs(20);
@@ -103,11 +109,17 @@ impl ParentEndpoint {
         }
     }
 
-    pub fn way(&self) -> ClientTransport {
-        match &self.by {
+    /// Connects to one of [`urls`](Self::urls). The error is the reason for users.
+    pub async fn connect(&self, url: &str) -> Result<Channel, String> {
+        let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|error| format!("address `{url}`: {error}"))?;
+        let endpoint = endpoint.connect_timeout(CONNECT).tcp_nodelay(true);
+        // Detects a broken connection on which nothing is sent.
+        let endpoint = endpoint.http2_keep_alive_interval(self.keepalive).keep_alive_timeout(KEEPALIVE_TIMEOUT);
+        let way = match &self.by {
             EndpointSecurity::Way(way) => way.clone(),
             EndpointSecurity::Member(current) => current.way(MemberRole::Coordinator),
-        }
+        };
+        way.connect(&endpoint.keep_alive_while_idle(true)).await.map_err(|error| causes(&error))
     }
 }
 
@@ -155,6 +167,16 @@ impl BridgeRegistry {
         sources.hubs.values().for_each(|hub| sources.share_site_status(hub));
     }
 
+    /// Lets sites subscribe to a broadcast table, in place of any that was published under this name before.
+    pub(super) fn publish(&self, stream: &str, table: CommittedTable) {
+        lock(&self.sources.0).tables.insert(stream.to_owned(), table);
+    }
+
+    /// Withdraws a broadcast table, unless another run of the job has replaced it.
+    pub(super) fn withdraw(&self, stream: &str, table: &CommittedTable) {
+        lock(&self.sources.0).tables.retain(|name, other| name != stream || !other.same_channel(table));
+    }
+
     /// Routes the child sites' gRPC calls for this stream of rows to the source whose state is `hub`, replacing any
     /// source registered before.
     pub(super) fn register(&self, stream: &str, hub: SharedReceiverHub) -> SourceRegistration {
@@ -178,6 +200,8 @@ pub struct BridgeSourceService(Arc<Mutex<RegisteredSources>>);
 struct RegisteredSources {
     /// The state that each source shares with the gRPC calls of child sites, by the name of the stream that it reads.
     hubs: BTreeMap<String, Arc<Mutex<ReceiverHub>>>,
+    /// The broadcast tables that this process publishes, by the name of their stream.
+    tables: BTreeMap<String, CommittedTable>,
     deleted: Arc<BTreeSet<String>>,
     /// At least one child site is connected.
     connected: bool,
@@ -192,20 +216,25 @@ impl RegisteredSources {
 
 #[tonic::async_trait]
 impl bridge_server::Bridge for BridgeSourceService {
-    type LinkStream = BridgeAnswerStream;
+    type LinkStream = BoxStream<Down>;
 
-    async fn link(&self, request: Request<Streaming<Up>>) -> Result<Response<BridgeAnswerStream>, Status> {
+    async fn link(&self, request: Request<Streaming<Up>>) -> Result<Response<BoxStream<Down>>, Status> {
         let mut messages = request.into_inner();
         let first = tokio::time::timeout(HELLO, messages.message()).await;
         let first =
             first.map_err(|_| Status::deadline_exceeded("the site has not sent its Hello message in time"))??;
+        if let Some(Up { body: Some(Body::Subscribe(subscribe)) }) = first {
+            let table = lock(&self.0).tables.get(&subscribe.stream).cloned();
+            let missing = || Status::unavailable(format!("no job publishes table '{}' here now", subscribe.stream));
+            return Ok(Response::new(broadcast::updates(table.ok_or_else(missing)?, subscribe, messages)));
+        }
         let Some(Up { body: Some(Body::Hello(hello)) }) = &first else {
             return Err(Status::invalid_argument("the first message of a bridge call must be Hello"));
         };
         let hub = lock(&self.0).hubs.get(&hello.stream).cloned();
         let no_reader = || Status::unavailable(format!("no job reads stream '{}' here now", hello.stream));
         let hub = hub.ok_or_else(no_reader)?;
-        Ok(Response::new(attend(hub, first, messages)))
+        Ok(Response::new(Box::pin(attend(hub, first, messages))))
     }
 }
 

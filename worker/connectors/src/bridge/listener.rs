@@ -151,7 +151,7 @@ impl ReceiverHub {
                 let (first, count, _) = journal::body(&bytes).ok_or("the site has sent a chunk that is damaged")?;
                 Event::Chunk { session, chunk: ReceivedChunk { first, end: first.saturating_add(count.into()), bytes } }
             }
-            None => return Err("the site has sent a message of an unknown kind".into()),
+            Some(Body::Subscribe(_)) | None => return Err("the site has sent a message of an unknown kind".into()),
         };
         self.step(event);
         Ok(())

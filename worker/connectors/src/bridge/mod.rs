@@ -11,10 +11,11 @@
 //! [`BridgeRegistry`] connects ends that have no address of their own, and [`bucket`] decides which of its sinks sends next.
 //! [`shortage`] decides what a log does without free space, and [`dropped`] counts the rows that were deleted to free
 //! some. [`slow_clock`] recognises a site whose clock is far in the past, and [`replay`] and
-//! `replay_rows` the rows that a restored site sends again.
+//! `replay_rows` the rows that a restored site sends again. [`broadcast`] carries tables the other way, over the same service.
 
 mod absence;
 mod bridges;
+mod broadcast;
 mod bucket;
 mod columns;
 mod dropped;
@@ -49,6 +50,9 @@ pub mod rules {
         pub use super::super::replay::ReplayFilter;
         pub use super::super::site_watermarks::{SiteLinkStatus, SiteTimeSnapshot, SiteWatermarks};
     }
+    pub mod tables {
+        pub use super::super::broadcast::{PublishedTable, SiteTableCopy};
+    }
     pub mod below {
         pub use super::super::history::begin;
         pub use super::super::rows::SiteEventTime;
@@ -58,6 +62,7 @@ pub mod rules {
 }
 
 pub use bridges::BridgeRegistry;
+pub use broadcast::{BroadcastSink, TableCopySource};
 pub use sink::BridgeSink;
 pub use source::BridgeSource;
 
@@ -72,6 +77,10 @@ const CHUNK_BYTES_MAX: u64 = 64 << 20;
 
 /// Buffered rows are written to the log as one chunk when they use about this much memory, or at a checkpoint.
 const CHUNK_BYTES: usize = 1 << 20;
+
+/// Shortest and longest pause between two attempts to connect.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// After this time without traffic a ping is sent, and the answer must arrive within the same time.
 const KEEPALIVE: Duration = Duration::from_secs(5);

@@ -157,6 +157,8 @@ impl BridgeSender {
             }
             // Ignore a repeated or late answer of the parent site.
             (Answer::Resume(_) | Answer::Renew(_) | Answer::Gap(_) | Answer::Fenced(_) | Answer::TakenBytes(_), _) => {}
+            // Only a subscriber of a broadcast table gets these.
+            (Answer::Table(_), _) => {}
         }
     }
 

@@ -340,7 +340,7 @@ impl World {
         } else {
             let Some(answer) = link.down.pop_front() else { return Ok(()) };
             for _ in 0..if loses { 0 } else { 1 + u32::from(repeats) } {
-                self.notify_sender(at, sender::Event::Answered(answer))?;
+                self.notify_sender(at, sender::Event::Answered(answer.clone()))?;
             }
         }
         Ok(())

@@ -1,10 +1,10 @@
 //! Drives the sender state machine: a thread that connects to the parent site, sends committed chunks, and learns which
 //! records can be deleted.
 
-use super::KEEPALIVE_TIMEOUT;
 use super::bridges::{ParentEndpoint, RateLimitShare};
 use super::identity::StreamIdentity;
 use super::sender::{Action, BridgeSender, Event};
+use super::{PAUSE_MAX, PAUSE_MIN};
 use crate::error::{Error, ErrorCode, ErrorContext, Result, causes};
 use crate::journal::{ChunkHeader, JournalReader};
 use crate::metrics::StallReporter;
@@ -21,12 +21,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Endpoint;
-
-const CONNECT: Duration = Duration::from_secs(10);
-/// Shortest and longest pause between two attempts to connect.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Interval at which a sink that waits for free space checks again.
 const LOOK: Duration = Duration::from_secs(1);
@@ -241,12 +235,7 @@ impl BridgeUplink {
 
     /// Runs one connection to the parent site until it ends. `resumed` is set once rows could be sent on it.
     async fn talk(&mut self, url: &str, resumed: &mut bool) -> std::result::Result<Infallible, DisconnectReason> {
-        let endpoint = Endpoint::from_shared(url.to_owned()).invalid(|| format!("address `{url}`"))?;
-        let endpoint = endpoint.connect_timeout(CONNECT).tcp_nodelay(true);
-        // Detects a broken connection on which nothing is sent.
-        let endpoint = endpoint.http2_keep_alive_interval(self.above.keepalive).keep_alive_timeout(KEEPALIVE_TIMEOUT);
-        let connected = self.above.way().connect(&endpoint.keep_alive_while_idle(true)).await;
-        let connection = connected.map_err(|error| DisconnectReason::ForNow(causes(&error)))?;
+        let connection = self.above.connect(url).await.map_err(DisconnectReason::ForNow)?;
         let refused = |status: tonic::Status| match std::error::Error::source(&status) {
             Some(source) => DisconnectReason::ForNow(causes(source)),
             None if status.code() == tonic::Code::FailedPrecondition => {

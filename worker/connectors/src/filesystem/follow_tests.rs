@@ -294,6 +294,7 @@ fn a_header_comes_again_with_each_new_content() {
             reading: CsvReadOptions { find_header, ..CsvReadOptions::default() },
             spelling: TimeParseOptions::default(),
             items: None,
+            escapes_formulas: false,
         };
         followed.setup.format = Some(TableFormat::Csv(csv));
         followed.source = followed.setup.open(0, 1, &[]).unwrap();

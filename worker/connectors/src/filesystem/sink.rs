@@ -111,7 +111,10 @@ impl FileSink {
             TableFormat::Csv(_) => "csv",
             TableFormat::Raw(_) => "txt",
             // The planner rejects these formats for file sinks.
-            TableFormat::Protobuf(_) | TableFormat::Avro(_) | TableFormat::AvroConfluent(_) => {
+            TableFormat::Protobuf(_)
+            | TableFormat::Avro(_)
+            | TableFormat::AvroConfluent(_)
+            | TableFormat::Telemetry(_) => {
                 let what = format!(
                     "table `{}`: format '{}' is only for message-based connectors and cannot be written to files",
                     place.table,

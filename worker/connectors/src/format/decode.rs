@@ -14,7 +14,7 @@ use super::charset::TextEncoding;
 use super::csv::{CsvDecoder, CsvLayout};
 use super::json::{self, JsonDecoder, debezium};
 use super::transcoded::TranscodingDecoder;
-use super::{avro, protobuf, raw};
+use super::{avro, protobuf, raw, telemetry};
 use crate::error::{Error, ErrorContext, Result};
 use arrow_array::builder::{Int64Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
@@ -199,6 +199,24 @@ pub trait RowDecoder: Send {
         }
     }
 
+    /// Whether decompressed messages have filled the batch, which the size of the input does not show.
+    fn is_full(&self) -> bool {
+        false
+    }
+
+    /// Announces the topic and the arrival time of the next message.
+    fn announce(&mut self, _topic: &[u8], _received_ms: i64) {}
+
+    /// What the decoder has learned from earlier messages and needs for later ones. The source checkpoints it.
+    fn state(&self) -> Option<String> {
+        None
+    }
+
+    /// Restores the result of [`RowDecoder::state`].
+    fn restore(&mut self, _state: &str) -> Result<()> {
+        Ok(())
+    }
+
     /// The new CSV layout, if a further header in the file has changed it since the last call. The caller stores it
     /// with the read position.
     fn changed_layout(&mut self) -> Option<CsvLayout> {
@@ -253,6 +271,8 @@ pub fn decoder(format: &TableFormat, schema: &Schema) -> Result<Box<dyn RowDecod
         TableFormat::Protobuf(options) => Box::new(protobuf::decoder(schema, options)?),
         TableFormat::Avro(options) => Box::new(avro::decoder(schema, options)?),
         TableFormat::AvroConfluent(_) => return Err(Error::new(ErrorCode::Internal, NO_REGISTRY)),
+        TableFormat::Telemetry(_) if !Feature::Telemetry.is_built() => return Err(Feature::Telemetry.missing()),
+        TableFormat::Telemetry(options) => telemetry::decoder(schema, options)?,
     })
 }
 

@@ -37,6 +37,7 @@ pub fn number(column: &mut DecoderColumn, value: Option<i64>) {
     column.valid();
 }
 
+#[cfg(any(feature = "kafka", feature = "mqtt"))]
 pub fn map<'a>(column: &mut DecoderColumn, entries: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>) {
     let ValueBuffers::Map { offsets, keys, values } = &mut column.values else {
         unreachable!("the connector has checked the METADATA column's type")

@@ -6,14 +6,17 @@ mod column;
 pub mod csv;
 pub mod decode;
 pub mod encode;
+mod gzip;
 pub mod json;
-#[cfg(any(feature = "kafka", feature = "mqtt"))]
+#[cfg(any(feature = "http", feature = "kafka", feature = "mqtt"))]
 pub(crate) mod metadata;
 mod notation;
 mod protobuf;
 mod raw;
 mod records;
 mod scalar;
+mod signature;
+mod telemetry;
 mod transcoded;
 pub(crate) mod varint;
 
@@ -27,6 +30,7 @@ pub use decode::{
     DecodeError, DecodeProgress, DecodeStartPosition, DecodeStopReason, DetectedFileFormat, ErrorRows, FileHead,
     NulledFieldErrors, RowDecoder, decoder, registered,
 };
+pub(crate) use gzip::with_gzip;
 pub(crate) use scalar::expected;
 
 /// Parses strings into a column; None is NULL. The inner error is the index of the first string that is not a valid

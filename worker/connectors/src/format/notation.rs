@@ -32,6 +32,25 @@ const HOURS: Range<i128> = 1_970_010_100..2_099_123_124;
 /// The range of spreadsheet date numbers (days since 1900) for the years 1954 to 2119.
 const SHEET_DAYS: Range<i128> = 20_000..80_000;
 
+/// The serial date of 1 January 1970.
+const SHEET_EPOCH_DAYS: i64 = 25_569;
+
+/// Converts a spreadsheet's serial date, with a decimal point or comma, to milliseconds. It is rounded to a whole second if
+/// that is within the precision of its digits.
+fn serial_date_ms(text: &[u8]) -> Option<i64> {
+    let plain: Vec<u8> = text.iter().map(|byte| if *byte == b',' { b'.' } else { *byte }).collect();
+    let millis = scalar::float::<f64>(&plain).filter(|days| (0.0..3e6).contains(days))? * 86_400_000.0;
+    let digits = plain.iter().rev().position(|byte| *byte == b'.').unwrap_or(0);
+    let (second, precision) = ((millis / 1_000.0 + 0.5) as i64 * 1_000, 43_200_000 / 10_i64.pow(digits.min(9) as u32));
+    let millis = (millis + 0.5) as i64;
+    Some(if (millis - second).abs() <= precision { second } else { millis })
+}
+
+/// Whether the number is in the range of the serial dates that spreadsheets have today.
+pub(super) fn is_serial_date(text: &[u8]) -> bool {
+    serial_date_ms(text).is_some_and(|ms| SHEET_DAYS.contains(&i128::from(ms / civil::MILLIS_PER_DAY)))
+}
+
 /// Why a string is not accepted as a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimeRejection {
@@ -188,6 +207,9 @@ impl ValueNotation {
     #[cold]
     #[inline(never)]
     pub fn time(&self, text: &[u8]) -> Result<i32, TimeRejection> {
+        if let Some(millis) = serial_date_ms(text).filter(|_| self.unit == Some(EpochUnit::SpreadsheetDays)) {
+            return if millis < civil::MILLIS_PER_DAY { Ok(millis as i32) } else { Err(TimeRejection::Form) };
+        }
         if let Some(number) = scalar::integer(text).filter(|_| self.unit.is_some() || self.debezium) {
             return self.time_of_number(number);
         }
@@ -217,6 +239,7 @@ impl ValueNotation {
             EpochUnit::Millis => number,
             EpochUnit::Micros => number.div_euclid(1_000),
             EpochUnit::Nanos => number.div_euclid(1_000_000),
+            EpochUnit::SpreadsheetDays => number.saturating_mul(day),
         };
         if (0..day).contains(&millis) { Ok(millis as i32) } else { Err(TimeRejection::Form) }
     }
@@ -227,6 +250,13 @@ impl ValueNotation {
             && let Some(days) = scalar::integer(text)
         {
             return Ok((days.checked_mul(SECONDS_PER_DAY).ok_or(TimeRejection::Form)?, 0));
+        }
+        if self.unit == Some(EpochUnit::SpreadsheetDays) {
+            let millis = serial_date_ms(text).map(|ms| ms - SHEET_EPOCH_DAYS * civil::MILLIS_PER_DAY);
+            return millis.map_or_else(
+                || self.moment(text),
+                |ms| Ok((ms.div_euclid(1_000), ms.rem_euclid(1_000) as u32 * 1_000_000)),
+            );
         }
         let Some(scaled) = scalar::decimal(text, 38, 9) else { return self.moment(text) };
         let unit = match self.unit {
@@ -240,7 +270,7 @@ impl ValueNotation {
             EpochUnit::Seconds => 1,
             EpochUnit::Millis => 1_000,
             EpochUnit::Micros => 1_000_000,
-            EpochUnit::Nanos => 1_000_000_000,
+            EpochUnit::Nanos | EpochUnit::SpreadsheetDays => 1_000_000_000,
         };
         let nanos = scaled.div_euclid(per_second);
         let seconds = i64::try_from(nanos.div_euclid(1_000_000_000)).map_err(|_| TimeRejection::Form)?;
@@ -311,10 +341,8 @@ impl ValueNotation {
 
 /// A hint for the error about a rejected number that is more likely a date.
 fn other_than_number(text: &[u8]) -> &'static str {
-    let day = scalar::decimal(text, 38, 9).is_some_and(|scaled| SHEET_DAYS.contains(&(scaled / 1_000_000_000)));
-    if day {
-        ", or a date: this looks like a spreadsheet's serial number for a date; format the cells as dates to \
-         export them as such"
+    if is_serial_date(text) {
+        ", or 'spreadsheet': this looks like a spreadsheet's serial number for a date"
     } else if digits_of_day(text) {
         ", or a date with separators between its parts, as in 2026-03-14 07:00"
     } else {

@@ -88,6 +88,18 @@ pub(crate) trait RecordParser: Send {
         rows: usize,
         nulled: &mut NulledFields,
     ) -> FieldParseResult<usize>;
+
+    /// See [`RowDecoder::announce`].
+    fn announce(&mut self, _topic: &[u8], _received_ms: i64) {}
+
+    /// See [`RowDecoder::state`].
+    fn state(&self) -> Option<String> {
+        None
+    }
+
+    fn restore(&mut self, _state: &str) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// A decoder for message formats. It passes each payload to the format's parser `R`, and removes partial rows after an error.
@@ -183,6 +195,18 @@ impl<R: RecordParser> RowDecoder for RecordDecoder<R> {
             nulled.add(NulledFieldErrors { fields: fields.fields, first });
         }
         Ok(appended)
+    }
+
+    fn announce(&mut self, topic: &[u8], received_ms: i64) {
+        self.record.announce(topic, received_ms);
+    }
+
+    fn state(&self) -> Option<String> {
+        self.record.state()
+    }
+
+    fn restore(&mut self, state: &str) -> Result<()> {
+        self.record.restore(state)
     }
 
     fn rows(&self) -> usize {

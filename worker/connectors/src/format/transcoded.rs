@@ -27,6 +27,8 @@ pub(super) struct TranscodingDecoder<D> {
     preamble: u64,
     preamble_lines: u64,
     text: Vec<u8>,
+    /// Whether messages may be binary, so that only files are converted.
+    has_binary_messages: bool,
 }
 
 /// The result of decoding text; the error describes the row that could not be decoded.
@@ -34,8 +36,17 @@ type Parse<T> = std::result::Result<T, Box<DecodeError>>;
 
 impl<D: RowDecoder + 'static> TranscodingDecoder<D> {
     pub fn boxed(decoder: D, charset: TextCharset, option: Option<&'static str>) -> Box<dyn RowDecoder> {
+        Box::new(Self::new(decoder, charset, option))
+    }
+
+    /// Converts files, and passes messages on unchanged.
+    pub fn for_files(decoder: D) -> Box<dyn RowDecoder> {
+        Box::new(TranscodingDecoder { has_binary_messages: true, ..Self::new(decoder, TextCharset::Auto, None) })
+    }
+
+    fn new(decoder: D, charset: TextCharset, option: Option<&'static str>) -> TranscodingDecoder<D> {
         let (preamble, preamble_lines, text) = (0, 0, Vec::new());
-        Box::new(TranscodingDecoder {
+        TranscodingDecoder {
             decoder,
             charset,
             option,
@@ -43,7 +54,8 @@ impl<D: RowDecoder + 'static> TranscodingDecoder<D> {
             preamble,
             preamble_lines,
             text,
-        })
+            has_binary_messages: false,
+        }
     }
 }
 
@@ -132,6 +144,9 @@ impl<D: RowDecoder> RowDecoder for TranscodingDecoder<D> {
         if !head.last && charset::is_open(head.bytes) {
             return Ok(None);
         }
+        if let Some(what) = super::signature::binary_file(head.bytes) {
+            return Err(Box::new(DecodeError { fatal: true, ..DecodeError::new(0, 0, None, what.into(), b"") }));
+        }
         let DetectedEncoding { mut coding, mark } = self.detect(head.bytes)?;
         let bytes = &head.bytes[mark..];
         if coding == TextEncoding::Utf8 && mark == 0 && self.charset == TextCharset::Auto {
@@ -179,7 +194,7 @@ impl<D: RowDecoder> RowDecoder for TranscodingDecoder<D> {
     #[inline]
     fn decode_record(&mut self, payload: &[u8], nulled: &mut NulledFieldErrors) -> Parse<usize> {
         let plain = charset::is_plain(payload) && matches!(self.charset, TextCharset::Auto | TextCharset::Utf8);
-        let decoded = match plain {
+        let decoded = match plain || self.has_binary_messages {
             true => self.decoder.decode_record(payload, nulled),
             false => self.decode_other_record(payload, nulled),
         };
@@ -187,6 +202,10 @@ impl<D: RowDecoder> RowDecoder for TranscodingDecoder<D> {
             self.explain(&mut error);
             error
         })
+    }
+
+    fn announce(&mut self, topic: &[u8], received_ms: i64) {
+        self.decoder.announce(topic, received_ms);
     }
 
     fn agrees(&mut self) -> bool {

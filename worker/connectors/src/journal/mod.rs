@@ -6,6 +6,7 @@
 //! recovery from a failed write. [`JournalReader`] reads the durable records at its own pace, also from another thread.
 
 mod chunk;
+pub mod covered;
 mod disk;
 mod open;
 mod reader;

@@ -157,6 +157,7 @@ impl KafkaRecordDecoder {
     pub fn is_full(&self) -> bool {
         self.value.rows() >= self.rows_max
             || self.bytes >= BATCH_BYTES as u64
+            || self.value.is_full()
             || self.errors.len() >= ERRORS_MAX
             || self.passed >= PASSED_MAX
     }

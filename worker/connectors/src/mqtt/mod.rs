@@ -10,7 +10,6 @@
 //!
 //! The sink is at-least-once: a checkpoint completes when the broker has accepted everything that was written before it.
 
-mod covered;
 mod dedup;
 mod gather;
 mod identity;

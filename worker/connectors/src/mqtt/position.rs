@@ -56,6 +56,9 @@ struct Position {
     /// The job that wrote the position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     job: Option<String>,
+    /// The state of the format's decoder, such as the aliases of Sparkplug.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    decoder: Option<String>,
 }
 
 /// The checkpointed state of an MQTT source, merged from all its subtasks on restore.
@@ -64,11 +67,18 @@ pub struct RestoredMqttState {
     pub slots: BTreeMap<u32, SlotPosition>,
     pub filters: Vec<String>,
     pub job: Option<String>,
+    pub decoder: Option<String>,
 }
 
-pub fn write(job: &str, ack: MqttAckMode, filters: &[String], slots: Vec<SlotPosition>) -> Result<Vec<u8>> {
+pub fn write(
+    job: &str,
+    ack: MqttAckMode,
+    filters: &[String],
+    slots: Vec<SlotPosition>,
+    decoder: Option<String>,
+) -> Result<Vec<u8>> {
     let job = Some(job.to_owned());
-    let position = Position { version: VERSION, ack, filters: filters.to_vec(), slots, job };
+    let position = Position { version: VERSION, ack, filters: filters.to_vec(), slots, job, decoder };
     serde_json::to_vec(&position).internal(|| "cannot encode or decode the position of an mqtt source".into())
 }
 
@@ -90,6 +100,7 @@ pub fn read(blobs: &[Vec<u8>], ack: MqttAckMode) -> Result<RestoredMqttState> {
             }
         }
         restored.job = position.job.or(restored.job);
+        restored.decoder = position.decoder.or(restored.decoder);
         restored.slots.extend(position.slots.into_iter().map(|slot| (slot.slot, slot)));
     }
     Ok(restored)
@@ -115,7 +126,7 @@ mod tests {
 
     fn restored(count: u32) -> RestoredMqttState {
         let blobs: Vec<_> = (0..count)
-            .map(|at| write("j", MqttAckMode::Log, &["a/#".into()], vec![slot(at)]).expect("it is plain"))
+            .map(|at| write("j", MqttAckMode::Log, &["a/#".into()], vec![slot(at)], None).expect("it is plain"))
             .collect();
         read(&blobs, MqttAckMode::Log).expect("just written")
     }
@@ -137,7 +148,7 @@ mod tests {
     #[test]
     fn changed_ack_is_refused_and_filters_are_known() {
         assert_eq!(restored(3).filters, ["a/#"]);
-        let blob = write("j", MqttAckMode::Log, &[], vec![slot(0)]).expect("it is plain");
+        let blob = write("j", MqttAckMode::Log, &[], vec![slot(0)], None).expect("it is plain");
         let error = read(&[blob], MqttAckMode::Checkpoint).expect_err("another mode");
         assert!(error.message.contains("'ack' was changed"), "{error}");
         assert!(read(&[b"{}".to_vec()], MqttAckMode::Log).is_err());

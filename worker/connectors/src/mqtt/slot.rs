@@ -1,6 +1,5 @@
 //! One broker session of the MQTT source: its on-disk log, its connection, its read position, and its known deduplication keys.
 
-use super::covered;
 use super::dedup::MqttDeduplicator;
 use super::ingest::{IngestAckMode, MqttIngest, MqttSubscription, SharedClock};
 use super::link::MqttDialler;
@@ -11,6 +10,7 @@ use super::position::{RestoredMqttState, SlotPosition};
 use super::shared::NextChunk;
 use crate::SubtaskContext;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::journal::covered;
 use crate::journal::{CHUNK_HEAD, ChunkHeader, JournalDirectory, JournalLimits, JournalReader};
 use crate::log_takeover::{self, LogTakeover};
 use ef_proto::connector::{MqttAckMode, MqttGapPolicy, MqttSourceOptions as Options, MqttVersion};

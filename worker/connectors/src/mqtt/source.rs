@@ -126,13 +126,14 @@ impl MqttSourceReader {
                 })?)
             }
         };
-        let decoder = crate::format_factory::decoder(format, &decoded, place)?;
+        let mut decoder = crate::format_factory::decoder(format, &decoded, place)?;
         // A process without durable storage cannot keep a log of messages across runs of the job.
         let options = &Options {
             ack: if place.durable.is_some() { options.ack } else { MqttAckMode::Checkpoint },
             ..options.clone()
         };
         let restored = position::read(restored, options.ack)?;
+        restored.decoder.iter().filter(|_| place.index == 0).try_for_each(|state| decoder.restore(state))?;
         let clock: SharedClock = Arc::new(Mutex::new(clock));
         let current = filters(options);
         let old_filters: Vec<String> = restored.filters.iter().filter(|old| !current.contains(old)).cloned().collect();
@@ -194,12 +195,14 @@ impl MqttSourceReader {
     fn read(&mut self, at: usize, bytes: &mut u64) -> Result<bool> {
         let slot = &mut self.slots[at];
         let mut any = false;
-        while self.rows.len() < self.rows_max && *bytes < BATCH_BYTES as u64 && self.odd.rows.len() < ERRORS_MAX {
+        let is_full = |rows: usize, bytes: u64, errors: usize, decoder: &dyn RowDecoder| {
+            rows >= self.rows_max || bytes >= BATCH_BYTES as u64 || errors >= ERRORS_MAX || decoder.is_full()
+        };
+        while !is_full(self.rows.len(), *bytes, self.odd.rows.len(), self.decoder.as_ref()) {
             let Some((chunk, mut from)) = slot.take_chunk()? else { break };
             any = true;
             while let Some((record, behind)) = record::record(&chunk, from) {
-                if self.rows.len() >= self.rows_max || *bytes >= BATCH_BYTES as u64 || self.odd.rows.len() >= ERRORS_MAX
-                {
+                if is_full(self.rows.len(), *bytes, self.odd.rows.len(), self.decoder.as_ref()) {
                     break;
                 }
                 if self.ack == MqttAckMode::Checkpoint {
@@ -332,6 +335,7 @@ fn decode(
         let reason = format!("the message is longer than {} MiB", PACKET_BYTES >> 20);
         return Err(Box::new(DecodeError::new(0, 0, None, reason, record.payload)));
     }
+    decoder.announce(record.topic, record.received_ms);
     let made = decoder.decode_record(record.payload, nulled)?;
     for _ in 0..made {
         metadata.push(record);
@@ -412,7 +416,7 @@ impl Source for MqttSourceReader {
         if !self.slots.iter().all(|slot| slot.ingest.shared.unsubscribed.get()) {
             filters.extend_from_slice(&self.old_filters);
         }
-        position::write(&self.job, self.ack, &filters, self.positions())
+        position::write(&self.job, self.ack, &filters, self.positions(), self.decoder.state())
     }
 
     fn bounded(&self) -> bool {

@@ -62,7 +62,12 @@ impl Connector for PostgresConnector {
         let column = settings.scan.column.as_ref().or(table.primary_key.first()).map_or("", String::as_str);
         let bounded = settings.scan.interval_ms.is_none();
         let text = format!("{}{}", settings.describe(), if bounded { "" } else { ", following" });
-        Ok(SourceProperties { text, identity: format!("{} by {column}", settings.identity()), bounded, format: None })
+        let changelog = settings.scan.is_snapshot;
+        let identity = match changelog {
+            true => format!("{} snapshots by {:?}", settings.identity(), table.primary_key),
+            false => format!("{} by {column}", settings.identity()),
+        };
+        Ok(SourceProperties { text, identity, bounded, changelog, format: None })
     }
 
     fn writes(
@@ -114,6 +119,9 @@ impl Connector for PostgresConnector {
         _: ProcessingClock,
     ) -> Result<Box<dyn Source>> {
         let settings = PostgresSettings::parse(&opening.table, &mut opening.options).map_err(Error::from)?;
+        if settings.scan.is_snapshot {
+            return Ok(Box::new(run::SnapshotSource::open(&settings, &opening, source, restored)?));
+        }
         Ok(Box::new(run::PostgresSource::open(&settings, &opening, source, restored)?))
     }
 

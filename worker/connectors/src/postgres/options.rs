@@ -66,10 +66,17 @@ const SCAN_COLUMN: OptionSpec = OptionSpec::new(
     "An increasing column that determines the read order. By default the column is derived from the PRIMARY \
      KEY and the WATERMARK.",
 );
+const SCAN_MODE: OptionSpec = OptionSpec::new(
+    "scan.mode",
+    "'append' or 'snapshot'",
+    "With `snapshot`, a small table is compared with its previous contents at each `scan.interval`, so that updates and \
+     deletes are read too.",
+)
+.or("append");
 const SCAN_INTERVAL: OptionSpec = OptionSpec::new(
     "scan.interval",
     "a duration like '1 s'",
-    "Polling interval for new rows. If unset, the table is read once.",
+    "Polling interval for new rows. If unset, the table is read once, or every second in the mode `snapshot`.",
 );
 const SCAN_DELAY: OptionSpec = OptionSpec::new(
     "scan.delay",
@@ -126,6 +133,7 @@ pub const ALL: &[&OptionSpec] = &[
     &MARKS,
     &RETRIES,
     &NAMES.refusal,
+    &SCAN_MODE,
     &SCAN_COLUMN,
     &SCAN_INTERVAL,
     &SCAN_DELAY,
@@ -141,6 +149,9 @@ pub const ALL: &[&OptionSpec] = &[
     &IGNORED[4],
     &IGNORED[5],
 ];
+
+/// How often a table with `'scan.mode' = 'snapshot'` is polled by default.
+const SNAPSHOT_INTERVAL_MS: u64 = 1_000;
 
 /// The parsed options of a PostgreSQL table.
 #[derive(Clone, Debug)]
@@ -197,6 +208,8 @@ pub struct SinkSettings {
     expect(dead_code, reason = "without the PostgreSQL client library, no connection is ever opened")
 )]
 pub struct ScanSettings {
+    /// The whole table is read at each poll, and the source emits the differences.
+    pub is_snapshot: bool,
     /// None: the column is chosen when the table is opened.
     pub column: Option<String>,
     /// Poll interval. None: the table is read once.
@@ -239,9 +252,15 @@ impl PostgresSettings {
             max_retries: RETRIES.read(options, |text| text.trim().parse().ok())?,
             on_client_error: OnClientError::parse(options)?,
         };
+        let is_snapshot = SCAN_MODE.choice(options, [("append", false), ("snapshot", true)])?;
+        if is_snapshot && table.primary_key.is_empty() {
+            let what = "option 'scan.mode' is 'snapshot', which compares rows by key, and the table has no PRIMARY KEY";
+            return Err(SCAN_MODE.error(options, what));
+        }
         let scan = ScanSettings {
+            is_snapshot,
             column: SCAN_COLUMN.read(options, |text| Some(text.to_owned()))?,
-            interval_ms: SCAN_INTERVAL.read(options, time)?,
+            interval_ms: SCAN_INTERVAL.read(options, time)?.or(is_snapshot.then_some(SNAPSHOT_INTERVAL_MS)),
             delay_ms: SCAN_DELAY.duration_ms(options)?,
             fetch_rows: FETCH.limit(options, |text| text.trim().parse::<u32>().ok().map(u64::from))? as usize,
             on_reset: ON_RESET.choice(

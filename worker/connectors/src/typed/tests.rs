@@ -24,6 +24,7 @@ const JSON: (&str, &str) = ("format", "json");
 const SAMPLES: &[Sample] = &[
     ("filesystem", TableUse::Read, &[("path", "in"), JSON]),
     ("filesystem", TableUse::Written, &[("path", "out"), JSON]),
+    ("filesystem", TableUse::Written, &[("path", "out"), ("format", "parquet")]),
     (
         "kafka",
         TableUse::Read,
@@ -54,6 +55,8 @@ const SAMPLES: &[Sample] = &[
     ("bridge", TableUse::Written, &[BRIDGED, ("site", "plant-a"), ("address", "127.0.0.1:7080")]),
     ("redis", TableUse::Written, &[REDIS, ("mode", "string"), JSON]),
     ("redis", TableUse::LookedUp, &[REDIS, JSON]),
+    ("http", TableUse::Read, &[HTTP, JSON]),
+    ("http", TableUse::Read, &[("listen", "127.0.0.1:8088"), JSON]),
     ("http", TableUse::Written, &[HTTP, JSON, ("headers.X-Plant", "a")]),
     ("http", TableUse::LookedUp, &[HTTP, JSON, ("headers.X-Plant", "a")]),
     ("datagen", TableUse::Read, &[]),
@@ -199,7 +202,13 @@ fn each_format_lists_the_options_that_its_parser_asks_for() {
             [&[("topic", "t"), BROKER, ("scan.startup.mode", "latest-offset"), ("format", about.name)], more].concat();
         let mut asked = BTreeSet::new();
         for way in about.uses.iter().filter(|way| **way != TableUse::LookedUp) {
-            let (result, options) = parsed("kafka", *way, &pairs, vec![Field::new("X", DataType::String, true)]);
+            let (connector, pairs, column) = match about.name {
+                "parquet" => ("filesystem", &[("path", "p"), pairs[3]][..], "X"),
+                "edgex" | "sparkplug" => ("mqtt", &[("url", "mqtt://broker"), pairs[0], pairs[3]][..], "value"),
+                "access-log" => ("kafka", &pairs[..], "status"),
+                _ => ("kafka", &pairs[..], "X"),
+            };
+            let (result, options) = parsed(connector, *way, pairs, vec![Field::new(column, DataType::String, true)]);
             result.unwrap_or_else(|error| panic!("{} {way:?}: {error}", about.name));
             let own = options.asked().filter_map(|key| key.strip_prefix(about.name)?.strip_prefix('.'));
             // `descriptor` is an internal option, which the planner derives from the protobuf descriptor file, so it is

@@ -151,7 +151,15 @@ impl<L: AccumulatorValue> AccumulatorKind for MultisetAccumulator<L> {
                 };
                 Ok(Arc::new(cells.map(values).collect::<Result<BinaryArray>>()?))
             }
-            F::FirstValue | F::LastValue | F::ArrayAgg | F::Own | F::MlCounts => {
+            F::FirstValue
+            | F::LastValue
+            | F::ArrayAgg
+            | F::Own
+            | F::MlCounts
+            | F::MaxBy
+            | F::MinBy
+            | F::Corr
+            | F::RegrSlope => {
                 Err(Error::invalid(format!("the aggregate function {} does not take DISTINCT", function.sql())))
             }
         }

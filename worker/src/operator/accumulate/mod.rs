@@ -19,7 +19,9 @@ use std::marker::PhantomData;
 mod bags;
 mod bitmaps;
 mod columns;
+mod correlation;
 mod counts;
+mod extreme_by;
 mod kinds;
 mod lists;
 mod nested;
@@ -204,6 +206,14 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
             return Err(Error::invalid("aggregates that compute model metrics do not support DISTINCT"));
         }
         F::MlCounts => return Ok(column(NumberCounts)),
+        F::MaxBy | F::MinBy | F::Corr | F::RegrSlope if !Feature::Readings.is_built() => {
+            return Err(Feature::Readings.missing());
+        }
+        F::MaxBy | F::MinBy => return Ok(Box::new(extreme_by::ExtremeByAccumulator::new(of, retracting)?)),
+        F::Corr | F::RegrSlope if of.distinct => {
+            return Err(Error::invalid(format!("{} does not take DISTINCT", of.sql())));
+        }
+        F::Corr | F::RegrSlope => return Ok(column(correlation::CorrelationAccumulator(of.function))),
         _ => {}
     }
     let bytes = matches!(of.arg_ty, DataType::String | DataType::Bytes);
@@ -257,7 +267,7 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
         F::BitmapOr => column(BitmapCombineAccumulator::<OR>),
         F::BitmapAnd => column(BitmapCombineAccumulator::<AND>),
         F::BitmapXor => column(BitmapCombineAccumulator::<XOR>),
-        F::ArrayAgg | F::Collect | F::Own | F::MlCounts => {
+        F::ArrayAgg | F::Collect | F::Own | F::MlCounts | F::MaxBy | F::MinBy | F::Corr | F::RegrSlope => {
             return Err(Error::new(ErrorCode::Internal, "an aggregate has no accumulator"));
         }
     })

@@ -165,7 +165,7 @@ impl AccumulatorState for VarianceState {
 
 /// A double-double number, accurate to about 32 digits, so that squares can be retracted from a sum without residual error.
 #[derive(Clone, Copy, Default)]
-struct DoubleDouble(f64, f64);
+pub struct DoubleDouble(pub f64, pub f64);
 
 impl DoubleDouble {
     fn of_sum(a: f64, b: f64) -> DoubleDouble {
@@ -179,15 +179,20 @@ impl DoubleDouble {
         DoubleDouble(product, a.mul_add(b, -product))
     }
 
-    fn plus(self, other: DoubleDouble) -> DoubleDouble {
+    pub fn plus(self, other: DoubleDouble) -> DoubleDouble {
         let high = DoubleDouble::of_sum(self.0, other.0);
         let low = DoubleDouble::of_sum(self.1, other.1);
         let sum = DoubleDouble::of_sum(high.0, high.1 + low.0);
         DoubleDouble::of_sum(sum.0, sum.1 + low.1)
     }
 
-    fn minus(self, other: DoubleDouble) -> DoubleDouble {
+    pub fn minus(self, other: DoubleDouble) -> DoubleDouble {
         self.plus(DoubleDouble(-other.0, -other.1))
+    }
+
+    pub fn times(self, other: DoubleDouble) -> DoubleDouble {
+        let high = DoubleDouble::of_product(self.0, other.0);
+        DoubleDouble::of_sum(high.0, high.1 + (self.0 * other.1 + self.1 * other.0))
     }
 
     fn square(self) -> DoubleDouble {
@@ -195,7 +200,7 @@ impl DoubleDouble {
         DoubleDouble::of_sum(high.0, high.1 + 2.0 * self.0 * self.1)
     }
 
-    fn over(self, n: f64) -> DoubleDouble {
+    pub fn over(self, n: f64) -> DoubleDouble {
         let first = self.0 / n;
         let rest = self.minus(DoubleDouble::of_product(first, n));
         DoubleDouble::of_sum(first, (rest.0 + rest.1) / n)

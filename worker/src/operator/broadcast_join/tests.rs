@@ -26,6 +26,7 @@ fn make(by_key: bool, by_value: bool, outer: bool, writes: bool) -> BroadcastJoi
         filter: by_value.then(|| Expr::binary(BinaryOp::Lt, column(3), column(1), DataType::Boolean)),
         ttl_ms: None,
         shared: Some(vec![0]),
+        copied: false,
     };
     let output = Schema::new(side().fields.into_iter().chain(side().fields).collect());
     BroadcastJoinOperator::new(&plan, &[0], &side(), &side().with_op(), &output, writes).expect("a join")

@@ -81,6 +81,7 @@ fn each_row_gets_the_version_of_its_time() {
             filter: Some(filter).filter(|_| rng.random_bool(0.4)),
             ttl_ms: None,
             shared: None,
+            copied: false,
         };
         let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(store));
         join.restore(&mut world.store, &[]).expect("a fresh start");
@@ -126,6 +127,7 @@ fn deletion_without_a_time_removes_the_newest_version() {
         filter: None,
         ttl_ms: None,
         shared: None,
+        copied: false,
     };
     let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(StateStoreKind::Memory));
     join.restore(&mut world.store, &[]).expect("a fresh start");
@@ -161,6 +163,7 @@ fn versions_that_no_row_needs_any_more_are_forgotten() {
         filter: None,
         ttl_ms: None,
         shared: None,
+        copied: false,
     };
     for store in [StateStoreKind::Memory, StateStoreKind::Disk] {
         let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(store));
@@ -194,6 +197,7 @@ fn newest_row_is_emitted_once_event_time_settles_and_its_peers_are_not_late() {
         filter: None,
         ttl_ms: None,
         shared: None,
+        copied: false,
     };
     let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(StateStoreKind::Memory));
     join.restore(&mut world.store, &[]).expect("a fresh start");

@@ -1,7 +1,7 @@
 //! Window arithmetic: time is cut into slices so that every window consists of whole consecutive slices, and each row
 //! belongs to one slice. Times are in milliseconds; windows and slices are `[start, end)`.
 
-use ef_proto::plan::{WindowGrid, WindowKind};
+use ef_proto::plan::{CalendarWindows, WindowGrid, WindowKind};
 
 /// Maps times to slices and slices to windows, for TUMBLE, HOP and CUMULATE. A slice is identified by its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,14 +14,16 @@ pub struct WindowSlicer {
     size: i64,
     offset: i64,
     cumulate: bool,
+    /// Windows of months have their own arithmetic.
+    calendar: Option<CalendarWindows>,
 }
 
 impl WindowSlicer {
-    /// Returns None for windows that cannot be cut into slices of equal length: SESSION windows, and those that an
+    /// Returns None for windows that cannot be cut into slices: SESSION windows, and those that an
     /// upstream operator has assigned.
     pub fn of(window: &WindowKind) -> Option<WindowSlicer> {
         let WindowGrid { size_ms: size, step_ms: step, offset_ms: offset, cumulates: cumulate } = window.grid()?;
-        Some(WindowSlicer { slice: gcd(size, step), step, size, offset, cumulate })
+        Some(WindowSlicer { slice: gcd(size, step), step, size, offset, cumulate, calendar: window.calendar() })
     }
 
     fn floor(&self, time: i64, unit: i64) -> i64 {
@@ -31,16 +33,25 @@ impl WindowSlicer {
 
     /// The end of the window slice that contains `time`.
     pub fn slice_end(&self, time: i64) -> i64 {
+        if let Some(calendar) = &self.calendar {
+            return calendar.slice_end(time);
+        }
         self.floor(time, self.slice).saturating_add(self.slice)
     }
 
     /// The start of the window slice that ends at `end`.
     pub fn slice_start(&self, end: i64) -> i64 {
+        if let Some(calendar) = &self.calendar {
+            return calendar.slice_start(end);
+        }
         end.saturating_sub(self.slice)
     }
 
     /// End of the last window that contains the slice; None when it lies between two windows (slide > size).
     pub fn last_window_end(&self, slice_end: i64) -> Option<i64> {
+        if let Some(calendar) = &self.calendar {
+            return Some(calendar.last_window_end(slice_end));
+        }
         let unit = if self.cumulate { self.size } else { self.step };
         let end = self.floor(slice_end.saturating_sub(self.slice), unit).saturating_add(self.size);
         (end >= slice_end).then_some(end)
@@ -48,8 +59,11 @@ impl WindowSlicer {
 
     /// The end of the first window that contains the slice and has not fired by `fired` (`end - 1 > fired`).
     pub fn next_window_end(&self, slice_end: i64, fired: i64) -> i64 {
-        // Window ends are congruent to `offset + size` modulo `step`; for CUMULATE, `size` is a multiple of `step`.
         let at_least = slice_end.max(fired.saturating_add(2));
+        if let Some(calendar) = &self.calendar {
+            return calendar.slice_end(at_least - 1);
+        }
+        // Window ends are congruent to `offset + size` modulo `step`; for CUMULATE, `size` is a multiple of `step`.
         let phase = self.offset.saturating_add(self.size);
         let since = at_least.saturating_sub(phase);
         at_least.saturating_add((self.step - since.rem_euclid(self.step)) % self.step)
@@ -57,6 +71,9 @@ impl WindowSlicer {
 
     /// Start of the window that ends at `end`.
     pub fn window_start(&self, end: i64) -> i64 {
+        if let Some(calendar) = &self.calendar {
+            return calendar.window_start(end);
+        }
         if self.cumulate { self.floor(end - 1, self.size) } else { end - self.size }
     }
 }

@@ -123,6 +123,7 @@ impl DownstreamWindowEnds {
             return;
         };
         let phase = offset_ms.saturating_add(length);
+        let step = window.calendar().map_or(step, |calendar| calendar.resolution_ms());
         // Offsets of time zones are multiples of 15 minutes, and a day has up to 25 hours.
         let (step, length) =
             if local { (gcd(step, QUARTER_MS), length.saturating_add(DAY_MS)) } else { (step, length) };

@@ -224,6 +224,8 @@ fn task(
         clock: Arc::new(|| 0),
         events,
         stop: None,
+        awaited_copies: Default::default(),
+        outlasts_input: false,
     }
 }
 

@@ -1,10 +1,10 @@
 //! Finds the cargo features that the runtime executable of a standalone binary must have to run a plan.
 
-use ef_proto::connector::{SinkConnector, SourceConnector, TableFormat};
+use ef_proto::connector::{ConnectorSpec, SinkConnector, SinkSpec, SourceConnector, SourceSpec, TableFormat};
 use ef_proto::features::Feature;
 use ef_proto::function::Builtin;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{LearningAlgorithm, ModelSpec, OperatorKind, Plan, PlanOperator};
+use ef_proto::plan::{LearningAlgorithm, ModelSpec, OperatorKind, Plan, PlanOperator, Sink, Source};
 use ef_proto::zone::ZoneRules;
 use ef_worker::expr::feature_of;
 use ef_worker::model::needs_tract;
@@ -23,7 +23,11 @@ pub fn operators(plan: &Plan, tier: Option<Tier>) -> Result<Vec<&PlanOperator>, 
     let is_table = |op: &PlanOperator| {
         matches!(op.kind, OperatorKind::Source(_) | OperatorKind::Sink(_) | OperatorKind::LookupJoin(_))
     };
-    Ok(plan.operators.iter().filter(|op| op.constraint.tier.map_or(!is_table(op), |own| own == tier)).collect())
+    // A broadcast join may run below the tier of its table, on a copy.
+    let may_run = |op: &&PlanOperator| {
+        op.kind.shared_input().is_some() || op.constraint.tier.map_or(!is_table(op), |own| own == tier)
+    };
+    Ok(plan.operators.iter().filter(may_run).collect())
 }
 
 pub fn models<'a>(operators: &[&'a PlanOperator]) -> Vec<&'a ModelSpec> {
@@ -57,7 +61,20 @@ fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'sta
     let table = |connector: &str, format: &Option<TableFormat>, more: Option<Feature>| {
         [of_connector(connector), of_format(format), more.map(Feature::name)].into_iter().flatten().collect()
     };
+    let parquet = |files: &ConnectorSpec| {
+        let is_remote =
+            files.options.get("path").is_some_and(|path| path.contains("://") && !path.starts_with("file:"));
+        ["parquet"].into_iter().chain(is_remote.then_some("remote-stores")).collect()
+    };
     match kind {
+        OperatorKind::Source(Source {
+            connector: SourceConnector::Described(SourceSpec { connector, .. }), ..
+        })
+        | OperatorKind::Sink(Sink { connector: SinkConnector::Described(SinkSpec { connector, .. }), .. })
+            if connector.name == "filesystem" =>
+        {
+            parquet(connector)
+        }
         OperatorKind::Source(source) => {
             let tls =
                 matches!(&source.connector, SourceConnector::Mqtt(it) if it.connection.brokers.iter().any(|at| at.tls));
@@ -108,6 +125,7 @@ fn of_format(format: &Option<TableFormat>) -> Option<&'static str> {
         TableFormat::Avro(_) => Some(Feature::Avro.name()),
         TableFormat::AvroConfluent(_) => Some("schema-registry"),
         TableFormat::Protobuf(_) => Some(Feature::Protobuf.name()),
+        TableFormat::Telemetry(_) => Some(Feature::Telemetry.name()),
         _ => None,
     }
 }
@@ -131,6 +149,9 @@ fn of_expressions(value: &Value, features: &mut Vec<&'static str>) {
     if let Some(function) = value["Call"]["function"].as_str() {
         features.extend(feature_of(function));
         features.extend(reads_zone_names(function, &value["Call"]["args"]).then_some(Feature::Zones.name()));
+    }
+    if matches!(value["function"].as_str(), Some("MaxBy" | "MinBy" | "Corr" | "RegrSlope")) {
+        features.push(Feature::Readings.name());
     }
     match value {
         Value::String(text) if matches!(ZoneRules::parse(text), Ok(ZoneRules::Named(_))) => {

@@ -53,6 +53,7 @@ pub fn plan(
             ArgumentValue::Text(text) => found.text = Some((text, arg.span)),
             ArgumentValue::Words(pairs) => found.config = (pairs, arg.span),
             ArgumentValue::Number(millis) => length = (*millis, arg.span),
+            ArgumentValue::Months(_) => {}
         }
     }
     match (function, model) {

@@ -51,6 +51,11 @@ pub struct GraphNode {
 }
 
 impl GraphNode {
+    /// The outputs whose rows flow into the operator: all of its inputs but the copy of a broadcast table.
+    pub fn streams(&self) -> impl Iterator<Item = &OutputPort> + Clone {
+        self.inputs.iter().take(if self.kind.joins_copy() { 1 } else { usize::MAX }).flatten()
+    }
+
     /// The operator's name in `efctl explain` and in error messages.
     pub fn label(&self) -> String {
         self.kind.about().label(&self.schema)

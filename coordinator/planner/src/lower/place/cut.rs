@@ -4,6 +4,7 @@
 
 use super::LevelLimit;
 use super::bridge::{self, BridgeColumnNamer, TierCrossing};
+use super::broadcast::{self, BroadcastTable};
 use super::intermediate::TieredCopies;
 use super::placed::PlacedGraph;
 use super::{
@@ -40,7 +41,7 @@ pub struct JobPartGraph {
 
 /// Extracts the operators that run in the tier and site that `cut` selects, or the whole job if `cut` is None.
 pub fn part(
-    graph: OperatorGraph,
+    mut graph: OperatorGraph,
     ids: Vec<OperatorId>,
     placement: &PlacementInput,
     cut: Option<&JobPartSpec>,
@@ -49,6 +50,7 @@ pub fn part(
         residency::check(&graph, placement, None)?;
         return Ok(whole(graph, ids, placement));
     };
+    broadcast::choose_copies(&mut graph, placement, &cut.tiers)?;
     let usual = unchecked_places(&graph, placement, &cut.tiers)?;
     let Some(copies) = TieredCopies::new(&graph, &usual, placement) else {
         return divided(graph, ids, placement, cut, &[]);
@@ -73,14 +75,17 @@ fn whole(graph: OperatorGraph, ids: Vec<OperatorId>, placement: &PlacementInput)
 }
 
 fn divided(
-    graph: OperatorGraph,
+    mut graph: OperatorGraph,
     ids: Vec<OperatorId>,
     placement: &PlacementInput,
     cut: &JobPartSpec,
     limits: &[LevelLimit],
 ) -> Result<JobPartGraph, PlannerError> {
     let top = cut.tiers.len() - 1;
-    let places = places(&graph, placement, &cut.tiers, limits)?;
+    let mut places = places(&graph, placement, &cut.tiers, limits)?;
+    if broadcast::drop_needless_copies(&mut graph, &places) {
+        places = super::places(&graph, placement, &cut.tiers, limits)?;
+    }
     residency::check(&graph, placement, Some((&places, cut)))?;
     let is_divided = places.iter().any(|place| place.level < top);
     if !is_divided && cut.is_top() {
@@ -115,6 +120,7 @@ fn divided(
         max_behinds_ms: placement.max_behinds_ms.iter().map(|(node, ms)| (placed[node.0], *ms)).collect(),
         uplinks: uplink::uplinks(&graph, placement.catalog, &crossings),
         columns: BridgeColumnNamer::new(&graph, &ids, &cut.columns, placement.drops_nulls)?,
+        tables: broadcast::tables(&graph, &ids, &places, placement.catalog)?,
         part: OperatorGraph::default(),
         part_ids: vec![],
         moved: BTreeMap::new(),
@@ -156,6 +162,8 @@ struct JobPartBuilder<'a> {
     max_behinds_ms: BTreeMap<NodeId, u64>,
     uplinks: BTreeMap<TierCrossing, UplinkOptions>,
     columns: BridgeColumnNamer<'a>,
+    /// The table of each join that uses a copy.
+    tables: BTreeMap<NodeId, BroadcastTable>,
     part: OperatorGraph,
     part_ids: Vec<OperatorId>,
     /// Maps node ids in the whole job's graph to node ids in the subgraph for this tier and site.
@@ -175,18 +183,37 @@ impl JobPartBuilder<'_> {
                 self.sink(*port, *to, *id, here);
             }
         }
+        for table in std::mem::take(&mut self.tables).into_values() {
+            if self.cut.runs(&table.place) && !self.part_ids.contains(&table.id) {
+                let inputs = table.ports.iter().map(|port| self.input(*port, &table.place)).collect();
+                self.push(table.sink(self.stream(table.id), inputs), table.id);
+            }
+        }
+    }
+
+    /// The output in this part that has the rows of `port`, for an operator at `place`.
+    fn input(&mut self, port: OutputPort, place: &OperatorPlacement) -> OutputPort {
+        match self.moved.get(&port.node) {
+            Some(node) => OutputPort { node: *node, ..port },
+            None if is_changelog_adapter(self.whole, port) => OutputPort { node: self.copy(port.node, place), ..port },
+            None => self.source(port, place),
+        }
+    }
+
+    /// The source that keeps this site's copy of a broadcast table.
+    fn table_copy(&mut self, table: &BroadcastTable) -> OutputPort {
+        let known = self.part_ids.iter().position(|id| *id == table.id);
+        let source = table.source(self.stream(table.id), self.cut.site.clone());
+        OutputPort::main(known.unwrap_or_else(|| self.push(source, table.id).0))
     }
 
     /// Copies an operator of the whole job into the subgraph for this tier and site, and connects its inputs.
     fn copy(&mut self, whole: NodeId, place: &OperatorPlacement) -> NodeId {
         let mut node = self.whole.nodes[whole.0].clone();
-        for port in node.inputs.iter_mut().flatten() {
-            *port = match self.moved.get(&port.node) {
-                Some(node) => OutputPort { node: *node, ..*port },
-                None if is_changelog_adapter(self.whole, *port) => {
-                    OutputPort { node: self.copy(port.node, place), ..*port }
-                }
-                None => self.source(*port, place),
+        for (input, ports) in node.inputs.iter_mut().enumerate() {
+            *ports = match self.tables.get(&whole).filter(|_| input == 1).cloned() {
+                Some(table) => vec![self.table_copy(&table)],
+                None => ports.iter().map(|port| self.input(*port, place)).collect(),
             };
         }
         let here = self.push(node, self.ids[whole.0]);
@@ -273,13 +300,13 @@ impl JobPartBuilder<'_> {
 
     /// The smallest `'offline.max-hold'` of the upstream source tables.
     fn max_hold_ms(&self, port: OutputPort) -> Option<u64> {
-        let inputs = self.whole.nodes[port.node.0].inputs.iter().flatten();
+        let inputs = self.whole.nodes[port.node.0].streams();
         inputs.filter_map(|port| self.max_hold_ms(*port)).chain(self.max_holds_ms.get(&port.node).copied()).min()
     }
 
     /// The most lenient `'watermark.max-behind'` that an upstream source table sets. 0 means no limit.
     fn max_behind_ms(&self, port: OutputPort) -> Option<u64> {
-        let inputs = self.whole.nodes[port.node.0].inputs.iter().flatten();
+        let inputs = self.whole.nodes[port.node.0].streams();
         let limits = inputs.filter_map(|port| self.max_behind_ms(*port));
         limits.chain(self.max_behinds_ms.get(&port.node).copied()).max_by_key(|ms| (*ms == 0, *ms))
     }
@@ -302,7 +329,7 @@ impl JobPartBuilder<'_> {
                 }
                 _ => {}
             }
-            from.extend(node.inputs.iter().flatten());
+            from.extend(node.streams());
         }
         format!("{what}{}", tables.into_iter().collect::<Vec<_>>().join(", "))
     }

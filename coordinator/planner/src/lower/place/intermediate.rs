@@ -32,6 +32,8 @@ impl TieredCopies {
         for (index, node) in graph.nodes.iter().enumerate() {
             for limit in &needed[index] {
                 let sources = |port: &OutputPort| {
+                    // A broadcast table stays in its tier.
+                    let limit = if node.streams().any(|stream| stream == port) { limit } else { &None };
                     let all = &made[port.node.0];
                     let nodes = match port.output {
                         EdgeOutput::Main => vec![*all.get(limit).unwrap_or_else(|| &all[&None])],
@@ -71,7 +73,7 @@ fn limits(
     // The lowest level of each operator's sources, and the lowest level that it can move to.
     let (mut lowest, mut floor): (Vec<usize>, Vec<usize>) = (Vec::new(), Vec::new());
     for (index, node) in graph.nodes.iter().enumerate() {
-        let inputs = || node.inputs.iter().flatten().map(|port| port.node.0);
+        let inputs = || node.streams().map(|port| port.node.0);
         let table = placement.tables.get(&NodeId(index)).filter(|table| !table.is_any());
         let is_fixed = match node.kind {
             // A model is trained, and its rollout judged, where its registry is.
@@ -94,8 +96,13 @@ fn limits(
         } else if needed[index].is_empty() {
             needed[index].insert(None);
         }
+        if node.kind.joins_copy() {
+            for table in &node.inputs[1] {
+                needed[table.node.0].insert(None);
+            }
+        }
         for limit in needed[index].clone() {
-            for port in node.inputs.iter().flatten().filter(|port| port.output == EdgeOutput::Main) {
+            for port in node.streams().filter(|port| port.output == EdgeOutput::Main) {
                 needed[port.node.0].insert(limit.filter(|limit| places[port.node.0].level > *limit));
             }
         }

@@ -3,9 +3,10 @@
 //! Tables declare their placement. An operator that handles one row at a time runs where its input is. One that
 //! combines rows runs in the top tier, which receives the rows of all sites, unless its key determines the site
 //! (`'site.key'`) or it feeds a table in an intermediate tier. Rows only move to higher tiers, and only insert-only rows
-//! can move.
+//! can move. The exception is the table of a broadcast join, which can be copied to lower tiers ([`broadcast`]).
 
 pub mod bridge;
+pub mod broadcast;
 pub mod cut;
 pub mod intermediate;
 pub mod placed;
@@ -87,11 +88,15 @@ pub fn unchecked_places(
 /// The operator outputs that feed `node`, looking through any Calc that only converts insert-only rows to a changelog.
 /// Such a Calc runs in `node`'s tier, because changelogs cannot cross tiers.
 pub fn feeds(graph: &OperatorGraph, node: &GraphNode) -> Vec<OutputPort> {
-    let through = |port: &OutputPort| match is_changelog_adapter(graph, *port) {
+    node.streams().flat_map(|port| origins(graph, *port)).collect()
+}
+
+/// The port itself, or its inputs if it only converts them to a changelog.
+pub fn origins(graph: &OperatorGraph, port: OutputPort) -> Vec<OutputPort> {
+    match is_changelog_adapter(graph, port) {
         true => feeds(graph, &graph.nodes[port.node.0]),
-        false => vec![*port],
-    };
-    node.inputs.iter().flatten().flat_map(through).collect()
+        false => vec![port],
+    }
 }
 
 /// Whether the port is a Calc that only converts insert-only rows to a changelog.
@@ -165,6 +170,7 @@ impl<'a> PlacementSolver<'a> {
                 return Ok(if job.level > fed.level { job } else { fed });
             }
             (OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_), _) => false,
+            (kind, _) if kind.joins_copy() => true,
             (kind, _) => match kind.about().facts().inputs.as_slice() {
                 [InputRequirement { rows: InputDistribution::ByKey(keys), .. }] => {
                     let columns = self.input_columns(node, 0);
@@ -259,7 +265,11 @@ impl<'a> PlacementSolver<'a> {
         let (here, above) = (self.tiers[at.level], self.tiers[self.places[node.0].level]);
         let key = "or 'site.key' = 'column' in the source table, when each value of a column of the GROUP BY or of the \
          join belongs to one site";
+        let copy = "or JOIN … FOR SYSTEM_TIME AS OF a column AS PROCTIME(), which copies the joined table to the sites; a \
+                    PostgreSQL table needs 'scan.mode' = 'snapshot' for that";
         let (what, more) = match &self.graph.nodes[node.0].kind {
+            OperatorKind::LookupJoin(join) => (format!("table `{}` is looked up", join.table), copy),
+            OperatorKind::TemporalJoin(join) if join.shared.is_none() => ("the join over all sites runs".into(), copy),
             OperatorKind::Source(source) => (format!("table `{}` is", source.table), ""),
             OperatorKind::GroupAggregate(_) => ("a GROUP BY without a window runs".into(), ""),
             OperatorKind::TopN(_) => ("a ROW_NUMBER over all sites runs".into(), ""),

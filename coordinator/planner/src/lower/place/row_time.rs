@@ -50,7 +50,9 @@ fn of_window(window: &WindowAggregate, width: usize) -> Vec<BridgeRowTime> {
             vec![BridgeRowTime { slice_ms: grid.map(|grid| grid.step_ms), ..bound(width - 2, -1) }]
         }
         AggregationPhase::Single | AggregationPhase::Global => {
-            let start = grid.filter(|grid| !grid.cumulates).map(|grid| bound(width - 3, grid.size_ms - 1));
+            let start = grid
+                .filter(|grid| !grid.cumulates && window.window.calendar().is_none())
+                .map(|grid| bound(width - 3, grid.size_ms - 1));
             let time = BridgeRowTime { zone: None, ..bound(width - 1, 0) };
             [bound(width - 2, -1), time].into_iter().chain(start).collect()
         }

@@ -35,7 +35,7 @@ fn sources(graph: &OperatorGraph, port: OutputPort) -> BTreeSet<&str> {
         if let OperatorKind::Source(source) = &node.kind {
             tables.insert(source.table.as_str());
         }
-        from.extend(node.inputs.iter().flatten());
+        from.extend(node.streams());
     }
     tables
 }

@@ -65,6 +65,8 @@ pub struct RelationLowering<'a> {
     /// Whether the current node feeds a model guard or a learner. They may see a row only once its label is final, so
     /// an interval join holds the row until its horizon has passed.
     pub needs_labels: bool,
+    /// Whether the current statement calls a function such as ST_CONTAINS.
+    pub uses_geometries: bool,
 }
 
 impl RelationLowering<'_> {

@@ -253,6 +253,10 @@ impl PendingSink {
         let schema = table.sink_schema();
         let mut given = DeferredOptions::new(name, &table.options, &schema, &table.primary_key);
         given.changelog = changelog;
+        let partition_keys = table.partitioned_by.iter().enumerate().filter(|_| table.is_parquet());
+        given.options.extend(
+            partition_keys.map(|(at, column)| (format!("{}{at}", ef_proto::connector::PARTITION_KEYS), column.clone())),
+        );
         if let Some((option, zone)) = ef_connectors::time_zone_option(table.connector()).zip(catalog.zone.as_ref()) {
             given.options.entry(option.into()).or_insert_with(|| zone.clone());
         }

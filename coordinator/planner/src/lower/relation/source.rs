@@ -337,7 +337,7 @@ impl SourceTableUsage {
 
         // The columns that computed columns and the watermark may read: physical columns, then metadata columns.
         let physical = table.physical();
-        let changelog = format.as_ref().is_some_and(TableFormat::reads_changelog);
+        let changelog = connector.reads_changelog(format.as_ref());
         let primary_key: Option<Vec<usize>> = table.primary_key.iter().map(|name| physical.index_of(name)).collect();
         let wanted = !changelog && (self.versioned || self.is_upsert());
         self.deletes = connector.deletes(&primary_key.unwrap_or_default(), wanted);

@@ -1,11 +1,14 @@
 //! Lowers a GROUP BY with time-series aggregates: the operator [`Figures`] computes their partial values, a regular
 //! aggregate downstream sums these, and a projection computes each result from its sums.
 
+mod grouping;
+
 use super::aggregate::{LoweredAggregateCall, call_of, condition, fits_session};
 use super::expr::{self, to_type};
 use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::ColumnTimeRole;
 use super::{RelationLowering, fields, takes_no_changelog};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::time_series::time_series_call;
 use crate::lower::graph::columns::{below, column_of};
 use crate::text::diagnose::span_of;
@@ -46,6 +49,11 @@ impl RelationLowering<'_> {
             }
         }
         check(&rel, &keys, &calls, &wanted)?;
+        if since(PlannerEdition::Third) {
+            let is_bound = |key: &Expr| !below(key, rel.delivered());
+            let series: Vec<&(Expr, Field)> = keys.iter().filter(|(key, _)| !is_bound(key)).collect();
+            wanted.iter().try_for_each(|call| grouping::check(&self.graph, &rel.ports, &series, call))?;
+        }
         let mut next_sum = first + calls.len();
         let (parts, keys, calls) = self.parts(rel, keys, calls, &wanted)?;
         let mut sums = self.grouped(parts, keys, calls)?;

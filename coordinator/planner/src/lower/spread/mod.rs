@@ -56,7 +56,7 @@ struct ParallelPlanBuilder<'a> {
 fn shared(graph: &OperatorGraph) -> Vec<bool> {
     let mut found = vec![None; graph.nodes.len()];
     for (index, node) in graph.nodes.iter().enumerate().rev() {
-        let is_shared = found[index] == Some(true);
+        let is_shared = found[index] == Some(true) || node.kind.published_stream().is_some();
         for (input, ports) in node.inputs.iter().enumerate() {
             for port in ports {
                 let before = found[port.node.0].unwrap_or(true);
@@ -227,6 +227,7 @@ fn lone(kind: &OperatorKind) -> Option<&'static str> {
         OperatorKind::Source(source) if matches!(source.connector, SourceConnector::Bridge(_)) => {
             Some("one subtask listens for all sites, so this source cannot run in parallel")
         }
+        kind if kind.is_bridge() => Some("one subtask keeps the whole broadcast table"),
         OperatorKind::Source(source) if source.table == TABLE => {
             Some("the operator's rows are literals in the SQL, which one subtask emits")
         }

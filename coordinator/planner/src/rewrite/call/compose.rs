@@ -49,6 +49,13 @@ pub fn rewritten(
             let weighted = core(Builtin::Weighted, vec![value.clone(), times.clone()]);
             core(Builtin::Percentile, vec![aggregate("collect", weighted)?, share.clone()])
         }
+        ("MAX_BY" | "MIN_BY", [_, _]) => aggregate(&name.to_lowercase(), core(Builtin::MakeRow, args.to_vec()))?,
+        ("CORR" | "REGR_SLOPE", [_, _]) => {
+            let numbers = args.iter().map(|arg| cast(arg.clone(), &DataType::Float64));
+            aggregate(&name.to_lowercase(), core(Builtin::MakeRow, numbers.collect()))?
+        }
+        ("MAX_BY" | "MIN_BY", [] | [_, _, _, ..]) => return wrong(name, &format!("{name}(value, order)")),
+        ("CORR" | "REGR_SLOPE", [] | [_, _, _, ..]) => return wrong(name, &format!("{name}(y, x)")),
         // Without GROUPING SETS, GROUPING and its variants always return 0. With GROUPING SETS, an earlier rewrite has
         // already replaced them.
         ("GROUPING" | "GROUPING_ID", [_, ..]) | ("GROUP_ID", []) => cast(number(0), &DataType::Int64),

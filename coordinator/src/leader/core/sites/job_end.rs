@@ -135,7 +135,8 @@ impl LeaderCore {
             reported.is_some_and(|reported| reported.revision == revision && reported.state == "FINISHED")
         };
         let parts = self.parts_at_sites(job);
-        if parts.is_empty() || !parts.iter().all(has_finished) || run.plan.operators.iter().any(reads_here) {
+        let has_own_input = |op: &PlanOperator| reads_here(op) && !run.plan.feeds_only_broadcasts(op.id);
+        if parts.is_empty() || !parts.iter().all(has_finished) || run.plan.operators.iter().any(has_own_input) {
             return;
         }
         if let Some(run) = self.runs.get_mut(id) {
@@ -151,7 +152,7 @@ impl LeaderCore {
 /// Whether an operator is a source whose rows do not come from sites.
 pub(in super::super) fn reads_here(op: &PlanOperator) -> bool {
     match &op.kind {
-        OperatorKind::Source(source) => {
+        OperatorKind::Source(source) if op.kind.copied_table().is_none() => {
             !matches!(&source.connector, SourceConnector::Bridge(bridge) if bridge.listen.is_empty())
         }
         _ => false,

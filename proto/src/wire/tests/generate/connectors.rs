@@ -35,7 +35,11 @@ impl RandomPlanGenerator {
 
     pub fn source_connector(&mut self) -> SourceConnector {
         let connector = match self.below(7) {
-            5 => SourceConnector::Described(SourceSpec { connector: self.described(), bounded: self.flag() }),
+            5 => SourceConnector::Described(SourceSpec {
+                connector: self.described(),
+                bounded: self.flag(),
+                changelog: self.flag(),
+            }),
             0 => SourceConnector::Filesystem(FilesystemSourceOptions {
                 path: self.text(),
                 monitor_interval_ms: self.option(RandomPlanGenerator::number),
@@ -312,7 +316,13 @@ impl RandomPlanGenerator {
     }
 
     pub fn format(&mut self) -> TableFormat {
-        let format = match self.below(8) {
+        let format = match self.below(9) {
+            8 => TableFormat::Telemetry(TelemetryOptions {
+                format: self.any(),
+                on_error: self.any(),
+                epoch_unit: self.option(RandomPlanGenerator::any),
+                pattern: self.text(),
+            }),
             0 => TableFormat::Json(self.json()),
             3 => TableFormat::Raw(RawOptions {
                 on_error: self.any(),
@@ -351,6 +361,7 @@ impl RandomPlanGenerator {
                 },
                 spelling: self.spelling(),
                 items: self.option(|g| g.bits() as u8),
+                escapes_formulas: self.flag(),
             }),
             _ => TableFormat::ChangelogJson(self.json()),
         };

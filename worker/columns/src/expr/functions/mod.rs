@@ -6,6 +6,8 @@ mod arrays;
 pub mod bitmaps;
 mod bits;
 mod codec;
+#[cfg(feature = "geo")]
+pub mod geo;
 mod json;
 #[cfg(feature = "functions")]
 mod library;
@@ -19,6 +21,8 @@ mod printf;
 mod random;
 #[cfg(feature = "regex")]
 mod regex;
+#[cfg(feature = "spectra")]
+mod spectra;
 mod split;
 pub(crate) mod standard;
 mod substrings;
@@ -27,6 +31,7 @@ mod time;
 mod time_strings;
 mod url;
 mod user_defined;
+mod waveforms;
 
 use super::arithmetic;
 use super::node::ExprNode;
@@ -113,9 +118,14 @@ pub fn feature_of(function_name: &str) -> Option<&'static str> {
     }
     match Builtin::by_name(function_name) {
         Some(Builtin::Split) => None,
-        Some(builtin) if builtin.family() == Family::Metrics => Some(Feature::Learning.name()),
-        Some(builtin) if builtin.family() == Family::Bits => Some(Feature::Readings.name()),
-        Some(builtin) => matches!(builtin.family(), Family::Regex).then_some("regex"),
+        Some(builtin) => match builtin.family() {
+            Family::Metrics => Some(Feature::Learning.name()),
+            Family::Bits | Family::Waveforms => Some(Feature::Readings.name()),
+            Family::Regex => Some("regex"),
+            Family::Spectra => Some("spectra"),
+            Family::Geo => Some("geo"),
+            _ => None,
+        },
         None => standard::by_name(function_name).is_none().then_some("functions"),
     }
 }
@@ -190,7 +200,7 @@ fn kernel(
         Family::Text => text::kernel(builtin, types),
         Family::Pieces => substrings::kernel(builtin, types),
         Family::Codec => codec::kernel(builtin, types),
-        Family::Bits if !Feature::Readings.is_built() => Err(Feature::Readings.missing().message),
+        Family::Bits | Family::Waveforms if !Feature::Readings.is_built() => Err(Feature::Readings.missing().message),
         Family::Bits => bits::kernel(builtin, types, literals),
         Family::Url => url::kernel(builtin),
         Family::Printf => printf::kernel(types),
@@ -201,6 +211,15 @@ fn kernel(
         Family::Random => Ok(random::kernel(builtin, types)),
         Family::Nested => nested::kernel(builtin, types, ty),
         Family::Arrays => arrays::kernel(builtin, types, ty),
+        Family::Waveforms => waveforms::kernel(builtin, literals),
+        #[cfg(feature = "spectra")]
+        Family::Spectra => Ok(spectra::kernel(builtin)),
+        #[cfg(not(feature = "spectra"))]
+        Family::Spectra => Err(Error::not_built("the FFT library (cargo feature `spectra`)").message),
+        #[cfg(feature = "geo")]
+        Family::Geo => Ok(geo::kernel(builtin)),
+        #[cfg(not(feature = "geo"))]
+        Family::Geo => Err(Error::not_built("the geometry library (cargo feature `geo`)").message),
         Family::Maps => maps::kernel(builtin, ty),
         Family::Objects => objects::kernel(builtin, ty, literals, types.len()),
         Family::Percentile => percentile::kernel(builtin, types),

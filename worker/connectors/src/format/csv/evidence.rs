@@ -1,8 +1,9 @@
-//! Infers a file's decimal separator, and its order of day and month, from its values.
+//! Infers a file's decimal separator, its order of day and month, and its notation of times from its values.
 
 use super::layout::{CsvLayout, CsvLayoutDetector, is_number};
 use super::number;
 use super::record::{CsvRecord, CsvSplitResult};
+use crate::format::notation::is_serial_date;
 use crate::time::lenient;
 use ef_proto::connector::{DateOrder, DecimalMark};
 use ef_proto::schema::DataType;
@@ -53,6 +54,24 @@ impl CsvLayoutDetector<'_> {
             (false, true) => Some(DateOrder::MonthFirst),
             _ => None,
         }
+    }
+
+    /// Whether all times are the serial dates of a spreadsheet. Integers alone show this only in DATE columns: in a
+    /// TIMESTAMP column they are epoch milliseconds.
+    pub(super) fn has_serial_dates(&self, text: &[u8], layout: &CsvLayout, whole: bool) -> bool {
+        let is_date = |ty: &DataType| *ty == DataType::Date || ty.is_timestamp();
+        let needs_fraction = self.fields.iter().any(|field| field.ty.is_timestamp());
+        let (mut found, mut fits) = (false, self.options.spelling.epoch_unit.is_none());
+        self.values(text, layout, whole, is_date, |text| {
+            let text = text.trim_ascii();
+            // Words are missing values or summary rows.
+            if text.iter().any(u8::is_ascii_digit) {
+                fits &= is_serial_date(text);
+                found |= !needs_fraction || !text.iter().all(u8::is_ascii_digit);
+            }
+            fits
+        });
+        found && fits
     }
 
     /// Passes the values of all columns of these types to `look`, until it returns false.

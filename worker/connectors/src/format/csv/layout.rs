@@ -36,6 +36,9 @@ pub struct CsvLayout {
     /// unambiguous by itself.
     pub mixed: bool,
     pub order: Option<DateOrder>,
+    /// Whether times are the serial dates of a spreadsheet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_serial_dates: bool,
     /// Whether each delimiter is followed by a space that is not part of the value.
     pub padded: bool,
     /// The header as in the file; empty if there is none.
@@ -55,6 +58,7 @@ impl CsvLayout {
             decimal: options.reading.decimal,
             mixed: false,
             order: options.spelling.date_order,
+            has_serial_dates: false,
             padded: false,
             header: Vec::new(),
             heading: 0,
@@ -298,6 +302,13 @@ impl CsvLayoutDetector<'_> {
                 let first = if order == DateOrder::DayFirst { "day" } else { "month" };
                 notes.push(format!("dates have the {first} first"));
             }
+        }
+        layout.has_serial_dates = self.has_serial_dates(&text[preamble..], &layout, head.whole);
+        if layout.has_serial_dates {
+            notes.push(
+                "times are read as a spreadsheet's serial dates, in days since 1900 ('csv.epoch-unit' overrides this)"
+                    .into(),
+            );
         }
         Ok(Some(DetectedCsvLayout { layout, preamble, notes }))
     }

@@ -4,6 +4,8 @@ use super::CsvDecoder;
 use super::layout::{CsvLayout, HEADING, UNITS_NOTE, is_text, name};
 use super::record::without_line_end;
 use super::units::is_units_line;
+use crate::format::notation::ValueNotation;
+use ef_proto::connector::EpochUnit;
 
 /// The kinds of CSV line that are skipped because they are not rows. One message is logged for each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +16,26 @@ pub(super) enum SkippedLineKind {
     Units,
     Title,
     Footer,
+    Total,
 }
+
+/// The labels, in lower case, of the summary rows that spreadsheets put below a table.
+const TOTALS: [&str; 14] = [
+    "total",
+    "totals",
+    "grand total",
+    "subtotal",
+    "sum",
+    "average",
+    "summe",
+    "gesamt",
+    "gesamtergebnis",
+    "totaal",
+    "totale",
+    "somme",
+    "suma",
+    "合计",
+];
 
 /// Whether a CSV record is a row, is skipped, or cannot be classified yet.
 pub(super) enum CsvRecordKind {
@@ -67,6 +88,11 @@ impl CsvDecoder {
             if self.is_later {
                 self.keep_layout();
             }
+        }
+        if !clean && self.is_total() {
+            let shown: String = String::from_utf8_lossy(record).trim().chars().take(60).collect();
+            self.note(SkippedLineKind::Total, || format!("skipped a summary row: {shown:?}"));
+            return CsvRecordKind::Other;
         }
         // A CSV title line padded with empty fields, such as `Pump 2;;`, would also parse as a row of NULLs.
         let is_padded = || self.record.fields.len() > 1 && (self.record.filled() == 1 || record[0] == b'#');
@@ -124,7 +150,12 @@ impl CsvDecoder {
     /// Applies the current layout to the splitting and parsing of rows.
     pub(super) fn follow_layout(&mut self) {
         self.marks.delimiter = self.layout.delimiter;
-        self.columns.iter_mut().for_each(|column| column.spelling.order = self.layout.order);
+        let mut spelling = self.options.spelling;
+        spelling.date_order = self.layout.order;
+        if self.layout.has_serial_dates {
+            spelling.epoch_unit = Some(EpochUnit::SpreadsheetDays);
+        }
+        self.columns.iter_mut().for_each(|column| column.spelling = ValueNotation::new("csv", spelling));
         self.reads_headers = self.reads_headers();
         self.initials = self.initials();
     }
@@ -151,6 +182,12 @@ impl CsvDecoder {
             && self.record.filled() == 1
             && !digits(self.record.field(0).0)
             && (0..self.fields.len()).any(typed)
+    }
+
+    /// Whether the record's first value is a label such as `Total`.
+    fn is_total(&self) -> bool {
+        let label = self.record.texts().map(name).find(|text| !text.is_empty()).unwrap_or_default();
+        !self.is_whole && TOTALS.iter().any(|total| label.trim_end_matches(':').eq_ignore_ascii_case(total))
     }
 
     fn note(&mut self, left: SkippedLineKind, note: impl FnOnce() -> String) {

@@ -24,6 +24,10 @@ impl CsvEncoder {
     /// Writes a string, quoted if needed. None: it needs quotes, but quoting is disabled.
     fn write_text(&self, text: &[u8], out: &mut Vec<u8>) -> Option<()> {
         let CsvOptions { delimiter, quote, escape, .. } = self.options;
+        if self.options.escapes_formulas && text.trim_ascii_start().first().is_some_and(|first| b"=+-@".contains(first))
+        {
+            return self.write_text(&[b"'", text].concat(), out);
+        }
         let special = |b: &u8| *b == delimiter || *b == b'\n' || *b == b'\r' || Some(*b) == quote || Some(*b) == escape;
         let edge = |b: Option<&u8>| b.is_none_or(|b| *b == b' ' || *b == b'#');
         let null = self.options.null_literal.as_deref().is_some_and(|null| null.as_bytes() == text);

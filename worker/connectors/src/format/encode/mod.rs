@@ -60,6 +60,9 @@ pub fn encoder(format: &TableFormat, schema: &Schema, changelog: bool) -> Result
         TableFormat::Protobuf(options) => Box::new(protobuf::ProtobufEncoder::new(options, schema)?),
         TableFormat::Avro(_) => Box::new(avro::AvroEncoder::new(schema)),
         TableFormat::AvroConfluent(_) => return Err(Error::new(ErrorCode::Internal, NO_REGISTRY)),
+        TableFormat::Telemetry(_) => {
+            return Err(Error::invalid(format!("format '{}' can be read, not written", format.name())));
+        }
     })
 }
 

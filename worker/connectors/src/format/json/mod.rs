@@ -57,7 +57,12 @@ pub struct JsonDecoder {
 
 impl JsonDecoder {
     pub fn new(schema: &Schema, options: &JsonOptions) -> Result<JsonDecoder> {
-        let mut columns = DecoderColumn::spelled(&schema.fields, ValueNotation::new("json", options.spelling))?;
+        JsonDecoder::of_format("json", schema, options)
+    }
+
+    /// `format` is the prefix of the options that error messages name.
+    pub(super) fn of_format(format: &'static str, schema: &Schema, options: &JsonOptions) -> Result<JsonDecoder> {
+        let mut columns = DecoderColumn::spelled(&schema.fields, ValueNotation::new(format, options.spelling))?;
         if options.needs_all {
             columns.iter_mut().for_each(DecoderColumn::need);
         }
@@ -148,6 +153,20 @@ impl JsonDecoder {
             end = cursor.at;
         }
     }
+}
+
+/// Appends one JSON value to a column. After an error the caller must truncate the column.
+pub(super) fn append_value(column: &mut DecoderColumn, json: &[u8]) -> FieldParseResult<()> {
+    let mut cursor = JsonCursor {
+        multiline: true,
+        whole: "value",
+        non_finite: Some(NonFinitePolicy::Keep),
+        ..JsonCursor::new(json)
+    };
+    cursor.space();
+    value::value(column, &mut cursor, &mut Vec::new(), 1)?;
+    cursor.space();
+    if cursor.at == json.len() { Ok(()) } else { Err(cursor.unexpected("nothing after the JSON value")) }
 }
 
 impl RowDecoder for JsonDecoder {

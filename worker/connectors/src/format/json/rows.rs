@@ -6,7 +6,7 @@ use super::cursor::JsonCursor;
 use super::senml::SenmlPack;
 use super::{JsonKeyIndex, value};
 use crate::format::records::{FieldParseResult, problem};
-use ef_proto::connector::JsonOptions;
+use ef_proto::connector::{ANY_MEMBER, JsonOptions};
 
 /// The column builders of a JSON decoder, with the state needed to fill them.
 pub(super) struct JsonRowBuilder {
@@ -110,11 +110,14 @@ fn behind(
 ) -> FieldParseResult<()> {
     let Some((key, inner)) = keys.split_first() else { return row(table, outer, cursor, depth) };
     let around = outer.len();
-    let (mut first, mut name, mut next) = (true, Vec::new(), None);
+    let (mut first, mut name, mut next, mut members) = (true, Vec::new(), None, Vec::new());
     cursor.open(depth)?;
     while cursor.more(b'}', &mut first)? {
         cursor.key(&mut name)?;
         let at = cursor.at;
+        if key == ANY_MEMBER && cursor.peek() == b'{' && table.keys.column(&name).is_none() {
+            members.push((String::from_utf8_lossy(&name).into_owned(), at));
+        }
         cursor.skip(depth + 1)?;
         if name == key.as_bytes() {
             next = Some(at);
@@ -122,6 +125,15 @@ fn behind(
         outer.extend(table.keys.column(&name).map(|column| (column, at)));
     }
     let end = cursor.at;
+    if key == ANY_MEMBER {
+        for (name, at) in members {
+            cursor.at = at;
+            behind(inner, table, outer, cursor, depth + 1).map_err(|problem| problem.within(&name))?;
+        }
+        outer.truncate(around);
+        cursor.at = end;
+        return Ok(());
+    }
     let Some(next) = next else {
         return Err(problem("the field is missing, and 'json.records' expects the rows in this field").within(key));
     };

@@ -22,6 +22,7 @@ mod row;
 mod scan;
 mod session;
 mod sink;
+mod snapshot_source;
 mod source;
 mod target;
 mod tls;
@@ -32,4 +33,5 @@ mod writer;
 
 pub use lookup::lookup;
 pub use sink::PostgresSink;
+pub use snapshot_source::SnapshotSource;
 pub use source::PostgresSource;

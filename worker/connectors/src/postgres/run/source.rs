@@ -2,9 +2,9 @@
 //! others are idle.
 
 use super::dial::PostgresDialler;
-use super::scan::{ScanDeclaration, ScanEvent, ScanPage, ScanPosition, TableScanner};
+use super::scan::{ScanDeclaration, ScanEvent, ScanPosition, ScanThread, TableScanner};
 use crate::connector::OpenContext;
-use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use crate::error::{Error, ErrorContext, Result};
 use crate::format::decode::{DecodeProgress, DecodeStopReason};
 use crate::format::{RowDecoder, decoder};
 use crate::metrics::SourceNotice;
@@ -15,13 +15,9 @@ use arrow_array::RecordBatch;
 use arrow_select::concat::concat_batches;
 use ef_proto::connector::{JsonOptions, TableFormat};
 use ef_proto::plan;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::time::Duration;
+use ef_proto::schema::Field;
 
 const VERSION: u32 = 1;
-
-/// Number of pages queued for the task, so that one is read while another is processed.
-const PAGES: usize = 1;
 
 const ANY_VALUE: &str = "a column declared as STRING reads any `numeric`, date or time, also `NaN` and `infinity`";
 
@@ -39,17 +35,10 @@ pub struct PostgresSource {
 enum Phase {
     /// Another subtask reads the table. The flag: idleness was reported to the task.
     Idle(bool),
-    Unopened(Reading),
-    Running(Reading),
+    Unopened(ScanThread),
+    Running(ScanThread),
     Closed,
     Ended,
-}
-
-/// The channels to the thread that reads a PostgreSQL table.
-struct Reading {
-    pages: Receiver<ScanEvent>,
-    /// Dropping this sender stops the reading thread.
-    _left: SyncSender<()>,
 }
 
 impl PostgresSource {
@@ -71,57 +60,64 @@ impl PostgresSource {
         } else if position.ended {
             Phase::Ended
         } else {
-            let reader = TableScanner {
-                dialler: PostgresDialler::new(&settings.server, format!("edgeflow {}", source.table), place)?,
-                table: settings.table.clone(),
-                declared: ScanDeclaration {
-                    fields: source.physical.fields.clone(),
-                    column: settings.scan.column.clone(),
-                    primary_key: opening.table.primary_key.to_vec(),
-                    watermark: watermark_column(source),
-                },
-                settings: settings.scan.clone(),
-                position: position.clone(),
-                server: place.stall_reasons.reporter(),
-                jitter: jitter(place),
-            };
-            let ((say, pages), (left, leaves)) = (sync_channel(PAGES), sync_channel(0));
-            let thread = std::thread::Builder::new().name(format!("postgres {}", source.table));
-            let spawned = thread.spawn(move || reader.run(&say, &leaves));
-            spawned.unavailable(|| format!("cannot start a thread for table `{}`", source.table))?;
-            Phase::Unopened(Reading { pages, _left: left })
+            Phase::Unopened(scan(settings, opening, source, source.physical.fields.clone(), position.clone())?)
         };
         let decoder = decoder(&TableFormat::Json(JsonOptions::default()), &source.physical)?;
         Ok(PostgresSource { table: source.table.clone(), bounded, decoder, position, phase, notices: Vec::new() })
     }
+}
 
-    /// All rows of a page form one batch, because they share one position.
-    fn batch(&mut self, page: &ScanPage) -> Result<RecordBatch> {
-        let mut batches = Vec::new();
-        for row in &page.rows {
-            // A column of type json may contain line breaks, which the decoder must not see.
-            let mut line: Vec<u8> = row.bytes().map(|b| if matches!(b, b'\n' | b'\r') { b' ' } else { b }).collect();
-            line.push(b'\n');
-            loop {
-                let DecodeProgress { stop, .. } = self.decoder.decode(&line, true);
-                match stop {
-                    DecodeStopReason::Input => break,
-                    DecodeStopReason::Full => batches.push(self.decoder.take()?),
-                    DecodeStopReason::Bad(error) => {
-                        let row: String = row.chars().take(200).collect();
-                        let what = format!("table `{}`: {error}, in the row {row}", self.table);
-                        return Err(Error::invalid(format!("{what}; {ANY_VALUE}")));
-                    }
+/// Starts the thread that reads these columns of the table.
+pub(super) fn scan(
+    settings: &PostgresSettings,
+    opening: &OpenContext<'_>,
+    source: &plan::Source,
+    fields: Vec<Field>,
+    position: ScanPosition,
+) -> Result<ScanThread> {
+    let (place, primary_key) = (opening.place, opening.table.primary_key.to_vec());
+    let scanner = TableScanner {
+        dialler: PostgresDialler::new(&settings.server, format!("edgeflow {}", source.table), place)?,
+        table: settings.table.clone(),
+        declared: ScanDeclaration {
+            fields,
+            column: settings.scan.column.clone(),
+            primary_key,
+            watermark: watermark_column(source),
+        },
+        settings: settings.scan.clone(),
+        position,
+        server: place.stall_reasons.reporter(),
+        jitter: jitter(place),
+    };
+    scanner.start(&source.table)
+}
+
+/// Decodes rows, which are JSON objects, into one batch, because they share one position.
+pub(super) fn batch(decoder: &mut dyn RowDecoder, rows: &[impl AsRef<str>], table: &str) -> Result<RecordBatch> {
+    let mut batches = Vec::new();
+    for row in rows.iter().map(AsRef::as_ref) {
+        // A column of type json may contain line breaks, which the decoder must not see.
+        let mut line: Vec<u8> = row.bytes().map(|b| if matches!(b, b'\n' | b'\r') { b' ' } else { b }).collect();
+        line.push(b'\n');
+        loop {
+            let DecodeProgress { stop, .. } = decoder.decode(&line, true);
+            match stop {
+                DecodeStopReason::Input => break,
+                DecodeStopReason::Full => batches.push(decoder.take()?),
+                DecodeStopReason::Bad(error) => {
+                    let row: String = row.chars().take(200).collect();
+                    return Err(Error::invalid(format!("table `{table}`: {error}, in the row {row}; {ANY_VALUE}")));
                 }
             }
         }
-        batches.push(self.decoder.take()?);
-        let schema = batches[0].schema();
-        if batches.len() == 1 {
-            return Ok(batches.swap_remove(0));
-        }
-        concat_batches(&schema, &batches).internal(|| format!("cannot concatenate the rows of table `{}`", self.table))
     }
+    batches.push(decoder.take()?);
+    let schema = batches[0].schema();
+    if batches.len() == 1 {
+        return Ok(batches.swap_remove(0));
+    }
+    concat_batches(&schema, &batches).internal(|| format!("cannot concatenate the rows of table `{table}`"))
 }
 
 /// The name of the column that the table's WATERMARK is computed from, if that is a single one.
@@ -144,25 +140,21 @@ impl Source for PostgresSource {
                 Ok(PollResult::Opened(0))
             }
             Phase::Running(reading) => {
-                let page = match reading.pages.recv_timeout(Duration::from_millis(5)) {
-                    Ok(ScanEvent::Page(page)) => *page,
-                    Ok(ScanEvent::Failed(error)) => return Err(error),
-                    Ok(ScanEvent::Notice(what)) => {
+                let page = match reading.next() {
+                    Some(ScanEvent::Page(page)) => *page,
+                    Some(ScanEvent::Failed(error)) => return Err(error),
+                    Some(ScanEvent::Notice(what)) => {
                         tracing::warn!("table `{}`: {what}", self.table);
                         self.notices.push(SourceNotice { place: "PostgreSQL".into(), what });
                         self.phase = Phase::Running(reading);
                         return Ok(PollResult::Wait(0));
                     }
-                    Err(RecvTimeoutError::Timeout) => {
+                    None => {
                         self.phase = Phase::Running(reading);
                         return Ok(PollResult::Wait(5));
                     }
-                    Err(RecvTimeoutError::Disconnected) => {
-                        let what = format!("the thread that reads table `{}` has ended", self.table);
-                        return Err(Error::new(ErrorCode::Internal, what));
-                    }
                 };
-                let batch = self.batch(&page)?;
+                let batch = batch(self.decoder.as_mut(), &page.rows, &self.table)?;
                 self.phase = if page.position.ended { Phase::Closed } else { Phase::Running(reading) };
                 let bytes = page.rows.iter().map(|row| row.len() as u64).sum();
                 self.position = page.position;

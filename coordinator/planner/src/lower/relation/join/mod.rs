@@ -1,12 +1,13 @@
 //! Lowers joins, with one file per kind: window joins ([`windowed`]), regular and interval joins ([`regular`]),
-//! event-time temporal joins ([`temporal`]), processing-time temporal joins ([`shared`]), and lookup joins
-//! ([`lookup`]).
+//! event-time temporal joins ([`temporal`]), processing-time temporal joins ([`shared`]), joins with a file of
+//! areas ([`spatial`]), and lookup joins ([`lookup`]).
 
 pub mod interval;
 pub mod lookup;
 pub mod regular;
 pub mod shared;
 pub mod side;
+pub mod spatial;
 pub mod temporal;
 pub mod windowed;
 
@@ -61,6 +62,9 @@ impl RelationLowering<'_> {
             equal.push((expr::lower(l, plans[0].schema())?, expr::lower(r, plans[1].schema())?));
         }
         let inputs = JoinInputs { join, kind, plans, left, right, equal };
+        if let Some(areas) = self.areas_of(&inputs) {
+            return self.spatial_join(inputs, areas);
+        }
         match inputs.windowing()? {
             Some(windowing) => self.window_join(inputs, windowing),
             None => self.regular_join(inputs),

@@ -95,6 +95,7 @@ impl RelationLowering<'_> {
             filter,
             ttl_ms: self.settings.state_ttl_ms,
             shared: None,
+            copied: false,
         };
         Ok(self.versioned(node, both, changelog, windowing, join))
     }

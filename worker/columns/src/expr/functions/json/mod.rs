@@ -11,6 +11,7 @@ pub(super) mod variant;
 
 use super::{LiteralArguments, ParsedArgumentCache};
 use crate::expr::value::{ColumnOrConstant, Kernel, build_texts, map_texts, write_joined, write_some};
+use arrow_array::builder::{ListBuilder, StringBuilder};
 use arrow_array::{ArrayRef, BooleanArray};
 use document::JsonValueKind;
 use ef_proto::function::Builtin;
@@ -23,6 +24,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], literals: &LiteralAr
     match function {
         Builtin::JsonValue => value(literals),
         Builtin::JsonQuery => query(literals),
+        Builtin::JsonItems => Ok(Box::new(items)),
         Builtin::JsonExists => exists(literals),
         Builtin::IsJson => Ok(Box::new(is_json)),
         Builtin::JsonQuote => Ok(map_texts(|text, out| Ok(write_some(Some(quoted(text)), out)))),
@@ -135,6 +137,26 @@ fn query(literals: &LiteralArguments) -> Result<Kernel, String> {
             }
         })
     }))
+}
+
+/// Splits a JSON array into its items: strings without their quotes, and other values as JSON. NULL for anything else.
+fn items(args: &[ColumnOrConstant], rows: usize) -> Result<ArrayRef, String> {
+    let (mut out, mut item) = (ListBuilder::new(StringBuilder::new()), Vec::new());
+    for row in 0..rows {
+        let list = args[0].texts().get(row).and_then(document::read);
+        let list = list.filter(|list| document::kind(list) == JsonValueKind::List);
+        for value in list.map(document::items).unwrap_or_default() {
+            item.clear();
+            match document::kind(value) {
+                JsonValueKind::Text => document::write_single(value, &mut item),
+                _ => document::write(value, &mut item),
+            }
+            let is_null = document::kind(value) == JsonValueKind::Null;
+            out.values().append_option(str::from_utf8(&item).ok().filter(|_| !is_null));
+        }
+        out.append(list.is_some());
+    }
+    Ok(Arc::new(out.finish()))
 }
 
 fn write_list(values: &[&RawValue], out: &mut Vec<u8>) {

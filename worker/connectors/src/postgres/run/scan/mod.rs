@@ -2,7 +2,7 @@
 //!
 //! `order` chooses the columns that the rows are read by, and `position` records how far they are read. `pages` has the queries
 //! that continue after a position. `once` reads a table to its end, and `follow` polls it for new rows. `reset` notices
-//! when the values of a followed column have gone back.
+//! when the values of a followed column have gone back. `snapshot` reads a small table whole whenever it has changed.
 
 mod follow;
 mod once;
@@ -11,7 +11,9 @@ mod pages;
 mod position;
 mod reset;
 mod scanner;
+mod snapshot;
 
 pub use order::ScanDeclaration;
-pub use position::{ScanPage, ScanPosition};
-pub use scanner::{ScanEvent, TableScanner};
+pub use position::ScanPosition;
+pub use scanner::{ScanEvent, ScanThread, TableScanner};
+pub use snapshot::KEY_END;

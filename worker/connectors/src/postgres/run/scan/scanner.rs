@@ -5,7 +5,8 @@ use super::once::BoundedScan;
 use super::order::ScanDeclaration;
 use super::pages::TableReader;
 use super::position::{ScanPage, ScanPosition, ScanStep};
-use crate::error::Error;
+use super::snapshot::SnapshotScan;
+use crate::error::{Error, ErrorCode, ErrorContext};
 use crate::metrics::StallReporter;
 use crate::net::retry::{AttemptError, RetryAttempts, RetryPolicy};
 use crate::postgres::name::TableName;
@@ -16,7 +17,7 @@ use crate::postgres::run::session::{CallResult, PostgresSession};
 use ef_proto::rpc::SubtaskStallKind;
 use rand::Rng;
 use rand::rngs::SmallRng;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
 const HELD_UP: &str = "new rows wait for a transaction that writes to the table and may still commit older rows";
@@ -44,11 +45,44 @@ pub enum ScanEvent {
 enum Scan {
     Bounded(BoundedScan),
     Following(FollowingScan),
+    Snapshots(SnapshotScan),
+}
+
+/// The channels to the thread that reads a PostgreSQL table. Dropping them stops the thread.
+pub struct ScanThread {
+    table: String,
+    events: Receiver<ScanEvent>,
+    _left: SyncSender<()>,
+}
+
+impl ScanThread {
+    /// Waits a moment for the next event.
+    pub fn next(&self) -> Option<ScanEvent> {
+        match self.events.recv_timeout(Duration::from_millis(5)) {
+            Ok(event) => Some(event),
+            Err(RecvTimeoutError::Timeout) => None,
+            Err(RecvTimeoutError::Disconnected) => {
+                let what = format!("the thread that reads table `{}` has ended", self.table);
+                Some(ScanEvent::Failed(Error::new(ErrorCode::Internal, what)))
+            }
+        }
+    }
 }
 
 impl TableScanner {
+    /// Starts the thread. `table` is the table's name in the SQL.
+    pub fn start(self, table: &str) -> Result<ScanThread, Error> {
+        // One page is queued for the task, so that it is read while another is processed.
+        let ((sender, events), (left, leaves)) = (sync_channel(1), sync_channel(0));
+        let thread = std::thread::Builder::new().name(format!("postgres {table}"));
+        thread
+            .spawn(move || self.run(&sender, &leaves))
+            .unavailable(|| format!("cannot start a thread for table `{table}`"))?;
+        Ok(ScanThread { table: table.to_owned(), events, _left: left })
+    }
+
     /// Runs until the table is read, or the source is dropped, which disconnects `left`.
-    pub fn run(mut self, events: &SyncSender<ScanEvent>, left: &Receiver<()>) {
+    fn run(mut self, events: &SyncSender<ScanEvent>, left: &Receiver<()>) {
         let (mut scan, mut pending, mut warned) = (None, None, Vec::new());
         let mut attempts = RetryAttempts::new(RetryPolicy { retries_max: None });
         let waits = |ms| matches!(left.recv_timeout(Duration::from_millis(ms)), Err(RecvTimeoutError::Timeout));
@@ -108,6 +142,7 @@ impl TableScanner {
         match scan {
             Scan::Bounded(scan) => self.dialler.run(scan.step(&self.position)),
             Scan::Following(scan) => self.dialler.run(scan.step(&self.position, pending)),
+            Scan::Snapshots(scan) => self.dialler.run(scan.step()),
         }
     }
 
@@ -117,6 +152,9 @@ impl TableScanner {
         let reader = TableReader::open(session, table, declared, settings, position).await?;
         Ok(match settings.interval_ms {
             None => Scan::Bounded(BoundedScan::open(reader, declared, position).await?),
+            Some(interval_ms) if settings.is_snapshot => {
+                Scan::Snapshots(SnapshotScan::new(reader, declared, interval_ms)?)
+            }
             Some(_) => Scan::Following(FollowingScan::open(reader, declared, settings, position).await?),
         })
     }

@@ -1,4 +1,4 @@
-//! Records how far completed checkpoints have read the ingest log of a broker session. A job that is started without a checkpoint
+//! Records how far completed checkpoints have read an ingest log. A job that is started without a checkpoint
 //! (`efctl run --fresh`) resumes from there: earlier messages have been processed, and only later ones would be lost.
 //!
 //! The file is not synced. If a power loss has damaged it, it is ignored, and messages are read again.
@@ -7,7 +7,7 @@ use std::path::Path;
 
 const FILE: &str = "covered";
 
-/// Stores `next`, the number of the first MQTT message that no completed checkpoint covers. If writing fails, a fresh
+/// Stores `next`, the number of the first message that no completed checkpoint covers. If writing fails, a fresh
 /// start reads some messages again.
 pub fn write(directory: &Path, log: u64, next: u64) {
     let new = directory.join("covered.new");

@@ -1,0 +1,200 @@
+//! Broadcast tables across tiers: decides which broadcast joins run at sites on a copy of their table, and builds the sink
+//! that publishes such a table and the source that receives it.
+//!
+//! A table is copied only if the join's rows must reach a table in a lower tier than its own. Otherwise the rows travel to
+//! the table.
+
+use super::{OperatorPlacement, PlacementInput, feeds, origins, unchecked_places};
+use crate::logical::catalog::SqlCatalog;
+use crate::lower::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, columns, id};
+use crate::text::error::PlannerError;
+use ef_proto::connector::{
+    BroadcastOptions, SinkChangelogMode, SinkConnector, SinkGuarantee, SinkSpec, SourceConnector, SourceSpec,
+    TableCompletion,
+};
+use ef_proto::ids::OperatorId;
+use ef_proto::placement::Tier;
+use ef_proto::plan::{ColumnOrigin, EdgeOutput, OperatorKind, Sink, Source};
+use ef_proto::schema::Schema;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Marks the broadcast joins whose rows go to a table in a lower tier than the joined one.
+pub fn choose_copies(
+    graph: &mut OperatorGraph,
+    placement: &PlacementInput,
+    tiers: &[Tier],
+) -> Result<(), PlannerError> {
+    let places = unchecked_places(graph, placement, tiers)?;
+    // For each operator, the lowest level of the tables that its rows reach.
+    let mut lowest = vec![usize::MAX; graph.nodes.len()];
+    for index in (0..graph.nodes.len()).rev() {
+        if matches!(graph.nodes[index].kind, OperatorKind::Sink(_)) {
+            lowest[index] = places[index].level;
+        }
+        let is_below = table_place(graph, &places, index).is_some_and(|table| lowest[index] < table.level);
+        let node = &mut graph.nodes[index];
+        if let OperatorKind::TemporalJoin(join) = &mut node.kind {
+            join.copied = is_below;
+        }
+        for port in node.streams().filter(|port| port.output == EdgeOutput::Main) {
+            lowest[port.node.0] = lowest[port.node.0].min(lowest[index]);
+        }
+    }
+    Ok(())
+}
+
+/// Unmarks the joins that do not run below their table after all. Returns whether there were any.
+pub fn drop_needless_copies(graph: &mut OperatorGraph, places: &[OperatorPlacement]) -> bool {
+    let mut has_dropped = false;
+    for index in 0..graph.nodes.len() {
+        let is_below = table_place(graph, places, index).is_some_and(|table| places[index].level < table.level);
+        if let OperatorKind::TemporalJoin(join) = &mut graph.nodes[index].kind {
+            has_dropped |= join.copied && !is_below;
+            join.copied &= is_below;
+        }
+    }
+    has_dropped
+}
+
+/// Where the table of a broadcast join is. None: the operator is no broadcast join, or its table is in several places.
+fn table_place<'a>(
+    graph: &OperatorGraph,
+    places: &'a [OperatorPlacement],
+    join: usize,
+) -> Option<&'a OperatorPlacement> {
+    let node = &graph.nodes[join];
+    let ports = node.inputs[node.kind.shared_input()?].iter().flat_map(|port| origins(graph, *port));
+    let mut all = ports.map(|port| &places[port.node.0]);
+    all.next().filter(|first| all.all(|place| place == *first))
+}
+
+/// A table that is copied to the sites of a lower tier.
+#[derive(Clone)]
+pub struct BroadcastTable {
+    /// The id of the sink and of the sources. It does not depend on the join's condition, so that changing it keeps the copies.
+    pub id: OperatorId,
+    pub place: OperatorPlacement,
+    pub ports: Vec<OutputPort>,
+    name: String,
+    /// The columns, with the row kind last.
+    schema: Schema,
+    key: Vec<usize>,
+    options: BroadcastOptions,
+}
+
+/// The table of each join that uses a copy.
+pub fn tables(
+    graph: &OperatorGraph,
+    ids: &[OperatorId],
+    places: &[OperatorPlacement],
+    catalog: &SqlCatalog,
+) -> Result<BTreeMap<NodeId, BroadcastTable>, PlannerError> {
+    let mut tables = BTreeMap::new();
+    for (index, node) in graph.nodes.iter().enumerate() {
+        let (OperatorKind::TemporalJoin(join), Some(place)) = (&node.kind, table_place(graph, places, index)) else {
+            continue;
+        };
+        if !join.copied {
+            continue;
+        }
+        let mut site_column = None;
+        for (left, right) in &join.keys {
+            if is_site_name(graph, catalog, &node.inputs[0], *left)? {
+                site_column = Some(*right);
+            }
+        }
+        let (ports, key) = (node.inputs[1].clone(), join.shared.clone().unwrap_or_default());
+        let mut schema = graph.schema(ports[0]);
+        let row_kind = schema.len() - 1;
+        schema.fields[..row_kind].iter_mut().for_each(|field| field.nullable = true);
+        let columns: Vec<String> = schema.fields.iter().map(|field| format!("{}: {}", field.name, field.ty)).collect();
+        let id = id::derived(ids[ports[0].node.0], &format!("broadcast {columns:?} by {key:?} for {site_column:?}"));
+        let upstream = upstream(graph, &ports);
+        let sources = || upstream.iter().filter_map(|at| source_of(&graph.nodes[*at]));
+        let is_snapshot = |source: &Source| catalog.tables.get(&source.table).is_some_and(|table| table.is_snapshot());
+        let completion = if upstream.iter().any(|at| places[*at] != *place) {
+            TableCompletion::AtOnce
+        } else if graph.ends(&ports) {
+            TableCompletion::End
+        } else if sources().all(is_snapshot) {
+            TableCompletion::Watermark
+        } else {
+            TableCompletion::Silence
+        };
+        let names = sources().map(|source| source.table.as_str()).collect::<Vec<_>>().join(", ");
+        let is_computed = upstream.iter().any(|at| matches!(graph.nodes[*at].kind, OperatorKind::GroupAggregate(_)));
+        let name = if is_computed { format!("aggregates of {names}") } else { names };
+        let options = BroadcastOptions { site: String::new(), site_column, completion };
+        tables.insert(NodeId(index), BroadcastTable { id, place: place.clone(), ports, name, schema, key, options });
+    }
+    Ok(tables)
+}
+
+fn source_of(node: &GraphNode) -> Option<&Source> {
+    if let OperatorKind::Source(source) = &node.kind { Some(source) } else { None }
+}
+
+/// The operators whose rows flow into these ports.
+fn upstream(graph: &OperatorGraph, ports: &[OutputPort]) -> BTreeSet<usize> {
+    let mut found = BTreeSet::new();
+    let mut open: Vec<OutputPort> = ports.iter().flat_map(|port| origins(graph, *port)).collect();
+    while let Some(port) = open.pop() {
+        if found.insert(port.node.0) {
+            open.extend(feeds(graph, &graph.nodes[port.node.0]));
+        }
+    }
+    found
+}
+
+/// Whether a column is the unchanged METADATA column `site` in all of these ports.
+fn is_site_name(
+    graph: &OperatorGraph,
+    catalog: &SqlCatalog,
+    ports: &[OutputPort],
+    column: usize,
+) -> Result<bool, PlannerError> {
+    for port in ports {
+        let node = &graph.nodes[port.node.0];
+        let is_name = match source_of(node) {
+            _ if port.output != EdgeOutput::Main => false,
+            Some(source) => catalog.tables.get(&source.table).is_some_and(|table| {
+                table.column(&node.schema.fields[column].name).is_some_and(|column| table.names_site(column))
+            }),
+            None => match graph.columns(node)?[column].origin {
+                ColumnOrigin::Input(input, from) => is_site_name(graph, catalog, &node.inputs[input], from)?,
+                _ => false,
+            },
+        };
+        if !is_name {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+impl BroadcastTable {
+    /// The sink that publishes the table. `inputs` are its `ports` in the part of the job that has the table.
+    pub fn sink(&self, stream: String, inputs: Vec<OutputPort>) -> GraphNode {
+        let (changelog, guarantee) = (SinkChangelogMode::Upsert, SinkGuarantee::ExactlyOnce);
+        let connector =
+            SinkConnector::Described(SinkSpec { connector: self.options.to_spec(stream), changelog, guarantee });
+        let table = format!("{} to sites", self.name);
+        let sink = Sink { table, connector, format: None, changelog: true, keys: self.key.clone() };
+        GraphNode { kind: OperatorKind::Sink(sink), inputs: vec![inputs], schema: self.schema.clone(), changelog: true }
+    }
+
+    /// The source that keeps the copy of a site.
+    pub fn source(&self, stream: String, site: String) -> GraphNode {
+        let connector = BroadcastOptions { site, ..self.options.clone() }.to_spec(stream);
+        let source = Source {
+            table: self.name.clone(),
+            connector: SourceConnector::Described(SourceSpec { connector, bounded: false, changelog: true }),
+            format: None,
+            physical: self.schema.clone(),
+            metadata: vec![],
+            project: columns::identity(&self.schema),
+            watermark: None,
+        };
+        GraphNode { kind: OperatorKind::Source(source), inputs: vec![], schema: self.schema.clone(), changelog: true }
+    }
+}

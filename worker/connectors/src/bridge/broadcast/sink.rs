@@ -1,0 +1,218 @@
+//! The sink that publishes a broadcast table: it keeps the newest row of each key, stores the table in checkpoints, and
+//! offers each completed checkpoint's version to the sites.
+
+use super::PublishedTable;
+use super::stored::{self, TABLE_BYTES_MAX};
+use crate::bridge::BridgeRegistry;
+use crate::error::{Error, ErrorContext, Result};
+use crate::frame::END_OF_TIME;
+use crate::staged::{DiskSyncStatus, StagedContent, StagedFile, StagedSnapshot};
+use crate::{CommitPermit, Sink, SinkRestore, SubtaskContext};
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int8Type;
+use arrow_array::{Array, ArrayRef, RecordBatch};
+use bytes::Bytes;
+use ef_columns::row_format::RowFormat;
+use ef_proto::checkpoint::{KeyedStateLayout, StateFile};
+use ef_proto::connector::{BroadcastOptions, ConnectorSpec, TableCompletion};
+use ef_proto::ids::Epoch;
+use ef_proto::plan;
+use ef_proto::schema::{RowKind, Schema};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The sink's checkpointed state is this format version and whether the table is complete. The rows are in [`FILE`].
+const VERSION: u8 = 1;
+const FILE: &str = "table";
+
+/// A table without an end counts as complete when it has sent rows and then none for this long, or none at all for longer.
+const SILENT_MS: i64 = 500;
+const EMPTY_MS: i64 = 5_000;
+
+/// Number of versions that may wait for their checkpoint. An older one is skipped.
+const PREPARED_MAX: usize = 2;
+
+/// Publishes a table to the sites that join it.
+pub struct BroadcastSink {
+    name: String,
+    stream: String,
+    options: BroadcastOptions,
+    bridges: BridgeRegistry,
+    /// The key's columns. Without a key, rows are numbered.
+    key: Vec<usize>,
+    keys: RowFormat,
+    values: RowFormat,
+    table: PublishedTable,
+    is_complete: bool,
+    now_ms: i64,
+    /// When an unbounded table counts as complete unless further rows arrive.
+    silent_at_ms: i64,
+    /// The table's version at the last barrier at which it was complete.
+    prepared_version: Option<u64>,
+    prepared: VecDeque<(Epoch, Arc<PublishedTable>)>,
+    committed: watch::Sender<Option<Arc<PublishedTable>>>,
+    upload: TableUpload,
+}
+
+/// Tracks the table's file in the checkpoint store, so that an unchanged table is not uploaded again.
+#[derive(Default)]
+struct TableUpload {
+    /// The sequence number of the last snapshot, and the table's version in it.
+    sequence: u64,
+    version: u64,
+    file: Option<StateFile>,
+    is_confirmed: bool,
+}
+
+impl BroadcastSink {
+    pub fn open(
+        sink: &plan::Sink,
+        spec: &ConnectorSpec,
+        schema: &Schema,
+        place: &SubtaskContext,
+        restore: &SinkRestore<'_>,
+    ) -> Result<BroadcastSink> {
+        let options = stored::options(spec)?;
+        let (table, is_complete) = match (restore.blobs.first().map(Vec::as_slice), restore.files.first()) {
+            (None, _) => (PublishedTable::default(), options.completion == TableCompletion::AtOnce),
+            (Some([VERSION, is_complete]), Some(state)) => {
+                let bytes = std::fs::read(state.directory.path().join(FILE));
+                let bytes = bytes.corrupt(|| format!("cannot read the state of table `{}`", sink.table))?;
+                (PublishedTable::decode(&bytes)?, *is_complete == 1)
+            }
+            _ => return Err(Error::corrupt(format!("the state of table `{}` has an unknown format", sink.table))),
+        };
+        let unfit = || format!("the columns of table `{}` cannot be sent to sites", sink.table);
+        let keys = RowFormat::of(sink.keys.iter().map(|column| &schema.fields[*column])).invalid(unfit)?;
+        let values = RowFormat::of(&schema.fields).invalid(unfit)?;
+        let is_committed = is_complete && !restore.blobs.is_empty();
+        let (committed, offered) = watch::channel(is_committed.then(|| Arc::new(table.clone())));
+        place.bridges.publish(&spec.identity, offered);
+        Ok(BroadcastSink {
+            name: sink.table.clone(),
+            stream: spec.identity.clone(),
+            options,
+            bridges: place.bridges.clone(),
+            key: sink.keys.clone(),
+            keys,
+            values,
+            prepared_version: is_committed.then(|| table.version()),
+            table,
+            is_complete,
+            now_ms: place.now_ms,
+            silent_at_ms: place.now_ms + EMPTY_MS,
+            prepared: VecDeque::new(),
+            committed,
+            upload: TableUpload::default(),
+        })
+    }
+}
+
+impl Sink for BroadcastSink {
+    fn write(&mut self, batch: &RecordBatch) -> Result<()> {
+        let (kinds, columns) = batch.columns().split_last().expect("a changelog has the row kind");
+        let key: Vec<ArrayRef> = self.key.iter().map(|column| columns[*column].clone()).collect();
+        let keys =
+            (!key.is_empty()).then(|| self.keys.encode(&key, "cannot encode the keys of a table")).transpose()?;
+        let rows = self.values.encode(columns, "cannot encode the rows of a table")?;
+        let sites = self.options.site_column.map(|column| columns[column].as_string::<i32>());
+        for (at, kind) in kinds.as_primitive::<Int8Type>().values().iter().enumerate() {
+            let key = match &keys {
+                Some(keys) => Bytes::copy_from_slice(keys.row(at).as_ref()),
+                None => Bytes::copy_from_slice(&self.table.version().to_be_bytes()),
+            };
+            // A row that names no site cannot match at any site.
+            let site =
+                sites.map_or(Some(""), |sites| sites.is_valid(at).then(|| sites.value(at)).filter(|it| !it.is_empty()));
+            match (RowKind::from_i8(*kind), site) {
+                (Some(RowKind::Insert | RowKind::UpdateAfter), Some(site)) => {
+                    self.table.upsert(site, key, Bytes::copy_from_slice(rows.row(at).as_ref()), self.now_ms);
+                }
+                _ => self.table.delete(key, self.now_ms),
+            }
+        }
+        self.silent_at_ms = self.now_ms + SILENT_MS;
+        if self.table.bytes() > TABLE_BYTES_MAX {
+            return Err(Error::invalid(format!(
+                "table `{}` has more than {} MiB, which is the limit for a table that is copied to sites; select fewer \
+                 columns or rows, or join it in the cloud",
+                self.name,
+                TABLE_BYTES_MAX >> 20
+            )));
+        }
+        Ok(())
+    }
+
+    fn on_watermark(&mut self, watermark: i64) {
+        self.is_complete |= watermark == END_OF_TIME || self.options.completion == TableCompletion::Watermark;
+    }
+
+    fn on_clock(&mut self, now_ms: i64) -> Result<()> {
+        self.now_ms = now_ms;
+        self.is_complete |= self.options.completion == TableCompletion::Silence && now_ms >= self.silent_at_ms;
+        Ok(())
+    }
+
+    /// Sites wait for the first version, so it does not wait for the checkpoint interval.
+    fn wants_checkpoint(&mut self) -> bool {
+        let is_first = self.is_complete && self.prepared_version.is_none();
+        if is_first {
+            self.prepared_version = Some(0);
+        }
+        is_first
+    }
+
+    fn prepare(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
+        if self.is_complete && self.prepared_version != Some(self.table.version()) {
+            self.table.compact();
+            self.prepared_version = Some(self.table.version());
+            if self.prepared.len() == PREPARED_MAX {
+                self.prepared.pop_front();
+            }
+            self.prepared.push_back((epoch, Arc::new(self.table.clone())));
+        }
+        Ok(vec![VERSION, self.is_complete.into()])
+    }
+
+    fn stage(&mut self, epoch: Epoch) -> Result<(Vec<u8>, Option<StagedSnapshot>)> {
+        let blob = self.prepare(epoch)?;
+        let (sequence, version) = (self.upload.sequence + 1, self.table.version());
+        let stored = self.upload.file.take().filter(|_| self.upload.is_confirmed && self.upload.version == version);
+        self.upload = TableUpload { sequence, version, file: None, is_confirmed: false };
+        let content = stored.map_or_else(|| StagedContent::Bytes(self.table.encode().into()), StagedContent::Reused);
+        let staged = StagedSnapshot {
+            sequence,
+            db_uid: "broadcast".into(),
+            layout: KeyedStateLayout::Entries,
+            key_groups: 0..0,
+            files: vec![StagedFile { name: FILE.into(), content }],
+            directory: None,
+            synced: DiskSyncStatus::default(),
+        };
+        Ok((blob, Some(staged)))
+    }
+
+    fn uploaded(&mut self, sequence: u64, files: Vec<StateFile>) {
+        if sequence == self.upload.sequence {
+            self.upload.file = files.into_iter().next();
+        }
+    }
+
+    fn confirm(&mut self, sequence: u64) {
+        self.upload.is_confirmed |= sequence == self.upload.sequence;
+    }
+
+    fn commit(&mut self, permit: &CommitPermit) -> Result<()> {
+        while let Some((_, table)) = self.prepared.pop_front_if(|(epoch, _)| *epoch <= permit.epoch()) {
+            self.committed.send_replace(Some(table));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for BroadcastSink {
+    fn drop(&mut self) {
+        self.bridges.withdraw(&self.stream, &self.committed.subscribe());
+    }
+}

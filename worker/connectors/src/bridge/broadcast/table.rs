@@ -1,0 +1,176 @@
+//! The table that a tier publishes: for each site a log of changes, compacted to the newest change of each key. No I/O.
+
+use super::stored::{self, row_bytes, row_hash};
+use crate::error::Result;
+use bytes::Bytes;
+use ef_proto::connector::COPY_BYTES_MAX;
+use ef_proto::placement::is_within;
+use ef_proto::wire::generated::bridge::{StoredTable, StoredTableRow, Subscribe, TableUpdate};
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::Arc;
+
+/// Deleted keys are forgotten once they take this much more than their partition's rows. A site that has missed one of
+/// them then gets the whole partition, which is smaller than the deletions would have been.
+const DELETED_BYTES_SLACK: usize = 256;
+
+/// The rows of a broadcast table at the tier that publishes it.
+#[derive(Clone, Debug)]
+pub struct PublishedTable {
+    /// Counts the changes, starting at 1.
+    version: u64,
+    changed_ms: i64,
+    /// The rows by site. The partition `""` is for all sites.
+    partitions: BTreeMap<Arc<str>, Partition>,
+    /// The partition of each key that has a row.
+    sites: BTreeMap<Bytes, Arc<str>>,
+    bytes: usize,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Partition {
+    /// The newest change of each key, by version. `None`: the key was deleted.
+    log: BTreeMap<u64, (Bytes, Option<Bytes>)>,
+    versions: BTreeMap<Bytes, u64>,
+    checksum: u64,
+    row_bytes: usize,
+    deleted_bytes: usize,
+}
+
+impl Default for PublishedTable {
+    fn default() -> PublishedTable {
+        PublishedTable { version: 1, changed_ms: 0, partitions: BTreeMap::new(), sites: BTreeMap::new(), bytes: 0 }
+    }
+}
+
+impl PublishedTable {
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// The size of all rows.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Sets the row of a key. `site`: the site that gets the row, or `""` for all.
+    pub fn upsert(&mut self, site: &str, key: Bytes, row: Bytes, now_ms: i64) {
+        if self.partitions.get(site).and_then(|partition| partition.row(&key)) == Some(&row) {
+            return;
+        }
+        if self.sites.get(&key).is_some_and(|before| **before != *site) {
+            self.delete(key.clone(), now_ms);
+        }
+        (self.version, self.changed_ms) = (self.version + 1, now_ms);
+        self.record(site, self.version, key, Some(row));
+    }
+
+    pub fn delete(&mut self, key: Bytes, now_ms: i64) {
+        let Some(site) = self.sites.remove(&key) else { return };
+        (self.version, self.changed_ms) = (self.version + 1, now_ms);
+        self.record(&site, self.version, key, None);
+    }
+
+    fn record(&mut self, site: &str, version: u64, key: Bytes, row: Option<Bytes>) {
+        let site = self.partitions.get_key_value(site).map_or_else(|| site.into(), |(known, _)| known.clone());
+        if row.is_some() {
+            self.sites.insert(key.clone(), site.clone());
+        }
+        let partition = self.partitions.entry(site).or_default();
+        self.bytes -= partition.row_bytes;
+        partition.record(version, key, row);
+        self.bytes += partition.row_bytes;
+    }
+
+    /// Forgets deleted keys that take too much memory.
+    pub fn compact(&mut self) {
+        self.partitions.retain(|_, partition| partition.row_bytes > 0);
+        let wasteful = self.partitions.values_mut().filter(|it| it.deleted_bytes > it.row_bytes + DELETED_BYTES_SLACK);
+        for Partition { log, versions, deleted_bytes, .. } in wasteful {
+            log.retain(|_, (_, row)| row.is_some());
+            versions.retain(|_, version| log.contains_key(version));
+            *deleted_bytes = 0;
+        }
+    }
+
+    /// The update that brings a site's copy to this version. The error is the reason why the site can have none.
+    pub fn update_for(&self, copy: &Subscribe) -> std::result::Result<TableUpdate, String> {
+        let own = self.partitions.range::<str, _>((Included(copy.site.as_str()), Unbounded));
+        let own = own.take_while(|(site, _)| site.starts_with(&copy.site));
+        let own =
+            own.filter(|(site, _)| !site.is_empty() && is_within(site, &copy.site)).map(|(_, partition)| partition);
+        let partitions: Vec<&Partition> = self.partitions.get("").into_iter().chain(own).collect();
+        let bytes: usize = partitions.iter().map(|partition| partition.row_bytes).sum();
+        if bytes > COPY_BYTES_MAX {
+            return Err(format!(
+                "the table has {:.1} MiB of rows for this site, and a copy is limited to {} MiB",
+                bytes as f64 / f64::from(1 << 20),
+                COPY_BYTES_MAX >> 20
+            ));
+        }
+        let checksum = partitions.iter().fold(0, |sum: u64, partition| sum.wrapping_add(partition.checksum));
+        let update = TableUpdate { version: self.version, checksum, changed_ms: self.changed_ms, ..Default::default() };
+        if copy.version > 0 && copy.checksum == checksum {
+            return Ok(update);
+        }
+        let is_whole = copy.version == 0 || copy.version >= self.version || bytes == 0;
+        let since = if is_whole { 0 } else { copy.version };
+        let changes = partitions.iter().flat_map(|partition| partition.log.range((Excluded(since), Unbounded)));
+        let changes = changes.filter(|(_, (_, row))| row.is_some() || !is_whole);
+        let sent = |(_, (key, row)): (_, &(Bytes, Option<Bytes>))| StoredTableRow {
+            key: key.clone(),
+            row: row.clone(),
+            ..StoredTableRow::default()
+        };
+        let mut rows: Vec<StoredTableRow> = changes.map(sent).collect();
+        // Deletions come first: a key that has moved between two of the site's partitions has both kinds of change.
+        rows.sort_by_key(|change| change.row.is_some());
+        let changes = stored::encode(&StoredTable { rows, ..StoredTable::default() }).into();
+        Ok(TableUpdate { is_whole, changes, ..update })
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let changes = self.partitions.iter().flat_map(|(site, it)| it.log.iter().map(move |change| (site, change)));
+        let rows = changes.map(|(site, (version, (key, row)))| StoredTableRow {
+            key: key.clone(),
+            row: row.clone(),
+            version: *version,
+            site: site.to_string(),
+        });
+        stored::encode(&StoredTable { version: self.version, changed_ms: self.changed_ms, rows: rows.collect() })
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<PublishedTable> {
+        let StoredTable { version, changed_ms, rows } = stored::decode(bytes)?;
+        let mut table = PublishedTable { version, changed_ms, ..PublishedTable::default() };
+        for StoredTableRow { key, row, version, site } in rows {
+            table.record(&site, version, key, row);
+        }
+        Ok(table)
+    }
+}
+
+impl Partition {
+    fn row(&self, key: &Bytes) -> Option<&Bytes> {
+        self.log.get(self.versions.get(key)?)?.1.as_ref()
+    }
+
+    fn record(&mut self, version: u64, key: Bytes, row: Option<Bytes>) {
+        match self.versions.insert(key.clone(), version).and_then(|before| self.log.remove(&before)) {
+            Some((_, Some(before))) => {
+                self.checksum = self.checksum.wrapping_sub(row_hash(&key, &before));
+                self.row_bytes -= row_bytes(&key, &before);
+            }
+            Some((_, None)) => self.deleted_bytes -= row_bytes(&key, &[]),
+            None => {}
+        }
+        match &row {
+            Some(row) => {
+                self.checksum = self.checksum.wrapping_add(row_hash(&key, row));
+                self.row_bytes += row_bytes(&key, row);
+            }
+            None => self.deleted_bytes += row_bytes(&key, &[]),
+        }
+        self.log.insert(version, (key, row));
+    }
+}

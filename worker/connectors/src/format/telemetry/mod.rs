@@ -1,0 +1,43 @@
+//! Decoders of the formats that devices and their agents send. `cell` stores their typed values in columns.
+
+mod access_log;
+mod cbor;
+mod cell;
+mod edgex;
+#[cfg(test)]
+mod fuzz_tests;
+mod influx;
+mod sparkplug;
+#[cfg(test)]
+mod tests;
+
+use super::decode::RowDecoder;
+use super::records::RecordDecoder;
+use super::transcoded::TranscodingDecoder;
+use crate::error::Result;
+use ef_proto::connector::{OnError, TelemetryFormat, TelemetryOptions, TextCharset};
+use ef_proto::schema::Schema;
+
+pub(super) fn decoder(schema: &Schema, options: &TelemetryOptions) -> Result<Box<dyn RowDecoder>> {
+    let (on_error, charset) = (options.on_error, TextCharset::Auto);
+    let writer = cell::CellWriter { is_lenient: on_error == OnError::Null };
+    Ok(match options.format {
+        TelemetryFormat::Influx => {
+            let parser = influx::LineProtocolParser::new(schema, options.epoch_unit, writer);
+            TranscodingDecoder::boxed(RecordDecoder::new(parser, schema, on_error)?, charset, None)
+        }
+        TelemetryFormat::AccessLog => {
+            let parser = access_log::AccessLogParser::new(schema, &options.pattern, writer)?;
+            TranscodingDecoder::boxed(RecordDecoder::new(parser, schema, on_error)?, charset, None)
+        }
+        TelemetryFormat::Edgex => TranscodingDecoder::for_files(RecordDecoder::new(
+            edgex::EdgexParser::new(schema, writer)?,
+            schema,
+            on_error,
+        )?),
+        TelemetryFormat::Sparkplug => {
+            Box::new(RecordDecoder::new(sparkplug::SparkplugParser::new(schema, writer)?, schema, on_error)?)
+        }
+        TelemetryFormat::Cbor => Box::new(cbor::CborDecoder::new(schema, options)?),
+    })
+}

@@ -1,0 +1,155 @@
+//! Reads the footer and the row groups of one Parquet file, within limits on their size.
+
+use super::store::{FileStore, StoredFile};
+use crate::error::{Error, ErrorContext, Result};
+use crate::frame::{BATCH_BYTES, BATCH_ROWS};
+use arrow_schema::Fields;
+use bytes::{Buf, Bytes};
+use parquet::arrow::ProjectionMask;
+use parquet::arrow::arrow_reader::{
+    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
+};
+use parquet::errors::ParquetError;
+use parquet::file::metadata::ParquetMetaDataReader;
+use parquet::file::reader::{ChunkReader, Length};
+use std::ops::Range;
+use std::sync::Arc;
+
+const FOOTER_BYTES_MAX: u64 = 64 << 20;
+/// Limits the columns that are read of a row group, both compressed and uncompressed.
+const ROW_GROUP_BYTES_MAX: u64 = 1 << 30;
+
+/// The column chunks of a row group, each with its offset in the file.
+struct FetchedChunks(Vec<(u64, Bytes)>);
+
+impl FetchedChunks {
+    fn from(&self, start: u64) -> parquet::errors::Result<Bytes> {
+        let chunk = self.0.iter().find(|(offset, bytes)| (*offset..offset + bytes.len() as u64).contains(&start));
+        let rest = chunk.map(|(offset, bytes)| bytes.slice((start - offset) as usize..));
+        rest.ok_or_else(|| ParquetError::EOF("a page is outside its column chunk".into()))
+    }
+}
+
+impl Length for FetchedChunks {
+    fn len(&self) -> u64 {
+        self.0.iter().map(|(offset, bytes)| offset + bytes.len() as u64).max().unwrap_or(0)
+    }
+}
+
+impl ChunkReader for FetchedChunks {
+    type T = bytes::buf::Reader<Bytes>;
+
+    fn get_read(&self, start: u64) -> parquet::errors::Result<Self::T> {
+        self.from(start).map(Buf::reader)
+    }
+
+    fn get_bytes(&self, start: u64, length: usize) -> parquet::errors::Result<Bytes> {
+        let rest = if length == 0 { Bytes::new() } else { self.from(start)? };
+        (length <= rest.len())
+            .then(|| rest.slice(..length))
+            .ok_or_else(|| ParquetError::EOF("a page exceeds its column chunk".into()))
+    }
+}
+
+/// A Parquet file whose footer has been read.
+pub struct ParquetFile<'a> {
+    store: &'a FileStore,
+    file: &'a StoredFile,
+    metadata: ArrowReaderMetadata,
+}
+
+impl<'a> ParquetFile<'a> {
+    /// Returns `None` if the file does not end with a footer, perhaps because it is still being written.
+    pub fn open(store: &'a FileStore, file: &'a StoredFile) -> Result<Option<ParquetFile<'a>>> {
+        let damaged = || format!("file \"{}\" has a damaged footer", store.show(&file.name));
+        let read = |range: Range<u64>| Ok::<_, Error>(store.read_ranges(&file.name, &[range])?.remove(0));
+        let Some(end) = file.size.checked_sub(8) else { return Ok(None) };
+        let length = match read(end..file.size)?[..] {
+            [a, b, c, d, b'P', b'A', b'R', b'1'] => u64::from(u32::from_le_bytes([a, b, c, d])),
+            [.., b'P', b'A', b'R', b'E'] => {
+                return Err(Error::invalid(format!("file \"{}\" is encrypted", store.show(&file.name))));
+            }
+            _ => return Ok(None),
+        };
+        if length == 0 || length > end.min(FOOTER_BYTES_MAX) {
+            return Err(Error::invalid(format!(
+                "{} of {length} bytes; at most {} MiB are accepted",
+                damaged(),
+                FOOTER_BYTES_MAX >> 20
+            )));
+        }
+        let footer = ParquetMetaDataReader::decode_metadata(&read(end - length..end)?).invalid(damaged)?;
+        let plain = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
+        let mut metadata = ArrowReaderMetadata::try_new(Arc::new(footer), plain.clone()).invalid(damaged)?;
+        if let Some(schema) = with_int96_in_micros(&metadata) {
+            metadata = ArrowReaderMetadata::try_new(metadata.metadata().clone(), plain.with_schema(schema))
+                .invalid(damaged)?;
+        }
+        Ok(Some(ParquetFile { store, file, metadata }))
+    }
+
+    pub fn fields(&self) -> &Fields {
+        self.metadata.schema().fields()
+    }
+
+    pub fn row_groups(&self) -> usize {
+        self.metadata.metadata().num_row_groups()
+    }
+
+    /// Reads a row group from the row `offset` on. The batches have the top-level columns `columns`, in the file's order.
+    pub fn read(&self, group: usize, offset: u64, columns: &[usize]) -> Result<ParquetRecordBatchReader> {
+        let place = || format!("file \"{}\", row group {group}", self.store.show(&self.file.name));
+        let mask = ProjectionMask::roots(self.metadata.parquet_schema(), columns.iter().copied());
+        let row_group = self.metadata.metadata().row_group(group);
+        let (mut ranges, mut bytes) = (Vec::new(), 0u64);
+        for (_, chunk) in row_group.columns().iter().enumerate().filter(|(leaf, _)| mask.leaf_included(*leaf)) {
+            let (start, length) = (
+                chunk.dictionary_page_offset().unwrap_or(chunk.data_page_offset()) as u64,
+                chunk.compressed_size() as u64,
+            );
+            if start.saturating_add(length) > self.file.size {
+                return Err(Error::invalid(format!("{} ends after the end of the file", place())));
+            }
+            bytes = bytes.saturating_add(length.max(chunk.uncompressed_size() as u64));
+            ranges.extend((length > 0).then_some(start..start + length));
+        }
+        if bytes > ROW_GROUP_BYTES_MAX {
+            let what = format!(
+                "{}: its columns have {} MiB; at most {} MiB are accepted",
+                place(),
+                bytes >> 20,
+                ROW_GROUP_BYTES_MAX >> 20
+            );
+            return Err(Error::invalid(what));
+        }
+        let chunks =
+            ranges.iter().map(|range| range.start).zip(self.store.read_ranges(&self.file.name, &ranges)?).collect();
+        let row_bytes = bytes / row_group.num_rows().max(1) as u64;
+        let mut reader =
+            ParquetRecordBatchReaderBuilder::new_with_metadata(FetchedChunks(chunks), self.metadata.clone())
+                .with_row_groups(vec![group])
+                .with_projection(mask)
+                .with_batch_size((BATCH_BYTES / row_bytes.max(1) as usize).clamp(1, BATCH_ROWS));
+        if offset > 0 {
+            reader = reader.with_offset(offset as usize);
+        }
+        reader.build().invalid(place)
+    }
+}
+
+/// A schema in which the top-level INT96 timestamps of Spark, Hive and Flink are read as microseconds, if there are any. As
+/// nanoseconds, the years 1 and 9999 would wrap around.
+fn with_int96_in_micros(metadata: &ArrowReaderMetadata) -> Option<arrow_schema::SchemaRef> {
+    let is_int96 = |ty: &parquet::schema::types::TypePtr| {
+        ty.is_primitive() && ty.get_physical_type() == parquet::basic::Type::INT96
+    };
+    let types = metadata.parquet_schema().root_schema().get_fields();
+    let micros = arrow_schema::DataType::Timestamp(arrow_schema::TimeUnit::Microsecond, None);
+    let fields = metadata.schema().fields().iter().zip(types).map(|(field, ty)| {
+        match is_int96(ty) && !field.data_type().is_nested() {
+            true => Arc::new(field.as_ref().clone().with_data_type(micros.clone())),
+            false => field.clone(),
+        }
+    });
+    types.iter().any(is_int96).then(|| Arc::new(arrow_schema::Schema::new(fields.collect::<Fields>())))
+}

@@ -1,0 +1,125 @@
+//! The source of a PostgreSQL table with `'scan.mode' = 'snapshot'`: it emits the differences between two snapshots of the
+//! table as one batch, so that no checkpoint falls between the changes of one transaction.
+
+use super::scan::{KEY_END, ScanEvent, ScanPosition, ScanThread};
+use super::source::{batch, scan};
+use crate::connector::OpenContext;
+use crate::error::{Error, ErrorContext, Result};
+use crate::format::{RowDecoder, decoder};
+use crate::postgres::options::PostgresSettings;
+use crate::{PollResult, Source, SourceBatch, check_version};
+use arrow_array::{Int8Array, RecordBatch};
+use arrow_schema::SchemaRef;
+use ef_proto::connector::{JsonOptions, TableFormat};
+use ef_proto::plan;
+use ef_proto::schema::{Field, RowKind, Schema};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// The position is this format version, then the snapshot as compressed JSON.
+const VERSION: u8 = 1;
+
+/// A table's rows by key, both as JSON.
+type Snapshot = BTreeMap<String, String>;
+
+/// One subtask of the source. The first subtask reads the table; the others are idle.
+pub struct SnapshotSource {
+    table: String,
+    schema: SchemaRef,
+    decoder: Box<dyn RowDecoder>,
+    thread: Option<ScanThread>,
+    rows: Snapshot,
+    position: Vec<u8>,
+    /// Whether a watermark must still announce that the table has been read once. A declared WATERMARK does so by itself.
+    owes_watermark: bool,
+    events: VecDeque<PollResult>,
+}
+
+impl SnapshotSource {
+    pub fn open(
+        settings: &PostgresSettings,
+        opening: &OpenContext<'_>,
+        source: &plan::Source,
+        restored: &[Vec<u8>],
+    ) -> Result<SnapshotSource> {
+        let (table, reads) = (source.table.clone(), opening.place.index == 0);
+        let position = restored.iter().find(|blob| reads && !blob.is_empty()).cloned().unwrap_or_default();
+        let mut rows = Snapshot::new();
+        if let Some((version, stored)) = position.split_first() {
+            let damaged = || format!("the position of source `{table}` cannot be decoded");
+            check_version(&format!("source `{table}`"), (*version).into(), VERSION.into())?;
+            rows = serde_json::from_slice(&zstd::decode_all(stored).corrupt(damaged)?).corrupt(damaged)?;
+        }
+        let columns = Schema::new(source.physical.fields[..source.physical.len() - 1].to_vec());
+        let is_read =
+            |field: &&Field| columns.index_of(&field.name).is_some() || opening.table.primary_key.contains(&field.name);
+        let fields = opening.table.columns.fields.iter().filter(is_read).cloned().collect();
+        Ok(SnapshotSource {
+            table,
+            schema: source.physical.to_arrow(),
+            decoder: decoder(&TableFormat::Json(JsonOptions::default()), &columns)?,
+            thread: reads.then(|| scan(settings, opening, source, fields, ScanPosition::default())).transpose()?,
+            rows,
+            position,
+            owes_watermark: source.watermark.is_none(),
+            events: [if reads { PollResult::Opened(0) } else { PollResult::Idle }].into(),
+        })
+    }
+
+    /// Replaces the snapshot, and returns the changelog that leads to the new one.
+    fn advance(&mut self, keyed_rows: &[String]) -> Result<SourceBatch> {
+        let mut next = Snapshot::new();
+        for (key, row) in keyed_rows.iter().filter_map(|row| row.split_once(KEY_END)) {
+            if next.insert(key.to_owned(), row.to_owned()).is_some() {
+                let what =
+                    format!("table `{}`: two rows have the key {key}, expected a unique PRIMARY KEY", self.table);
+                return Err(Error::invalid(what));
+            }
+        }
+        let (kinds, rows): (Vec<i8>, Vec<&str>) =
+            changes(&self.rows, &next).map(|(kind, row)| (kind as i8, row)).unzip();
+        let bytes = rows.iter().map(|row| row.len() as u64).sum();
+        let mut columns = batch(self.decoder.as_mut(), &rows, &self.table)?.columns().to_vec();
+        columns.push(Arc::new(Int8Array::from(kinds)));
+        let failed = || format!("cannot encode the rows of table `{}`", self.table);
+        let batch = RecordBatch::try_new(self.schema.clone(), columns).internal(failed)?;
+        let json = serde_json::to_vec(&next).internal(failed)?;
+        self.position = [vec![VERSION], zstd::bulk::compress(&json, 1).internal(failed)?].concat();
+        self.rows = next;
+        Ok(SourceBatch { lane: 0, batch, errors: None, field_errors: 0, field_error: None, bytes })
+    }
+}
+
+fn changes<'a>(old: &'a Snapshot, new: &'a Snapshot) -> impl Iterator<Item = (RowKind, &'a str)> {
+    let deleted = old.iter().filter(|(key, _)| !new.contains_key(*key)).map(|(_, row)| (RowKind::Delete, row));
+    let written = new.iter().flat_map(|(key, row)| match old.get(key) {
+        None => vec![(RowKind::Insert, row)],
+        Some(before) if before == row => Vec::new(),
+        Some(before) => vec![(RowKind::UpdateBefore, before), (RowKind::UpdateAfter, row)],
+    });
+    deleted.chain(written).map(|(kind, row)| (kind, row.as_str()))
+}
+
+impl Source for SnapshotSource {
+    fn poll(&mut self, _: &[i64]) -> Result<PollResult> {
+        if let Some(event) = self.events.pop_front() {
+            return Ok(event);
+        }
+        match self.thread.as_ref().and_then(ScanThread::next) {
+            Some(ScanEvent::Page(page)) => {
+                self.events.extend(std::mem::take(&mut self.owes_watermark).then_some(PollResult::Watermark(0, 0)));
+                self.advance(&page.rows).map(PollResult::Batch)
+            }
+            Some(ScanEvent::Failed(error)) => Err(error),
+            Some(ScanEvent::Notice(_)) | None => Ok(PollResult::Wait(5)),
+        }
+    }
+
+    fn position(&self) -> Result<Vec<u8>> {
+        Ok(self.position.clone())
+    }
+
+    fn bounded(&self) -> bool {
+        false
+    }
+}
