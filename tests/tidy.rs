@@ -16,9 +16,9 @@ const PROTO: &[(&str, &[&str])] = &[
     ("keys", &["ids"]),
     ("function", &["ids", "schema", "keys"]),
     ("expr", &["ids", "schema", "keys", "function"]),
-    ("connector", &["ids", "placement", "secret", "schema", "keys", "function", "expr", "error"]),
+    ("connector", &["ids", "placement", "secret", "schema", "keys", "function", "expr", "error", "features"]),
     ("model", &["keys"]),
-    ("plan", &["model", "ids", "placement", "schema", "keys", "function", "expr", "connector", "zone"]),
+    ("plan", &["model", "ids", "placement", "schema", "keys", "function", "expr", "connector", "zone", "features"]),
     ("error", &[]),
     ("failure", &["error"]),
     ("job_state", &[]),
@@ -206,6 +206,7 @@ const COLUMNS: &[(&str, &[&str])] = &[
     ("time", &["error", "frame"]),
     ("module", &["error"]),
     ("select", &[]),
+    ("row_format", &["error"]),
     ("expr", &["error", "frame", "keys", "module", "select", "time"]),
 ];
 

@@ -194,6 +194,10 @@ impl S3 for Store {
         self.files.get_object(request).await
     }
 
+    async fn copy_object(&self, request: S3Request<CopyObjectInput>) -> S3Result<S3Response<CopyObjectOutput>> {
+        self.files.copy_object(request).await
+    }
+
     async fn head_object(&self, request: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
         // S3 has no directories. `s3s-fs` answers with an internal error, which Flink's client retries for minutes.
         if self.root.join(&request.input.bucket).join(&request.input.key).is_dir() {

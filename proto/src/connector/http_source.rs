@@ -5,7 +5,7 @@ use super::options::{OptionError, TableOptions};
 use super::{OnError, OptionSpec, TableFormat, format, http, units};
 use crate::schema::{DataType, Field, Schema};
 use crate::secret::SecretTemplate;
-use std::net::SocketAddr;
+use core::net::SocketAddr;
 
 pub(super) const INTERVAL: OptionSpec = OptionSpec::new(
     "scan.interval",

@@ -191,7 +191,7 @@ fn a_refusal_names_the_field_and_what_is_known() {
         Some(Kind::WindowAssign(assign)) => assign.window = Some(wire::Window { kind: None }),
         other => panic!("{other:?}"),
     });
-    let known = "is missing or not known; this version knows tumble, hop, cumulate, session, attached";
+    let known = "is missing or not known; this version knows tumble, hop, cumulate, session, attached, calendar";
     assert_eq!(tumble, format!("plan.operators[3].window_assign.window.kind: {known}"));
 
     let join = refusal(|plan| match &mut plan.operators[4].kind {

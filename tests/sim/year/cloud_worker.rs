@@ -35,6 +35,7 @@ struct CloudSourceState {
 pub struct CloudSnapshot {
     sources: BTreeMap<OperatorId, CloudSourceState>,
     pub totals: usize,
+    pub rules: super::rules::SimRulesSnapshot,
 }
 
 /// The state of the simulated cloud's job at each checkpoint, by checkpoint number.
@@ -192,7 +193,7 @@ impl SimCloudDeployment {
             let state = ef_proto::checkpoint::SubtaskState { index: subtask.index, blob, ..Default::default() };
             rpc::DeploymentReport::Acked { epoch, subtask: *subtask, state }
         };
-        (CloudSnapshot { sources, totals }, self.subtasks.iter().map(ack).collect())
+        (CloudSnapshot { sources, totals, rules: Default::default() }, self.subtasks.iter().map(ack).collect())
     }
 
     /// The highest watermark of all sources other than the one at index `at`.

@@ -4,6 +4,7 @@
 use super::world::YearInjectedBug;
 use ef_proto::wire::generated::bridge::{Span, Start};
 use ef_worker::connector::bridge_rules::below::{BridgeSender, ExhaustedSpace, LogShortage, ShortageRemedy, begin};
+use ef_worker::connector::bridge_rules::tables::SiteTableCopy;
 use ef_worker::disk_budget::{DiskBudget, DiskSpace, DiskUse};
 use ef_worker::journal::rules::{Action, Event, SegmentIndex};
 use ef_worker::journal::{JournalLimits, JournalSyncMode};
@@ -52,6 +53,8 @@ pub struct SimSiteMachine {
     pub fenced: bool,
     /// The site's watermark.
     pub watermark: i64,
+    /// The checkpointed copy of the table of rules.
+    pub rules: SiteTableCopy,
     /// Input that the source has accepted, and that the job has not read or not checkpointed yet.
     inbox: VecDeque<SimSiteInput>,
     read_bytes: u64,
@@ -85,6 +88,7 @@ impl SimSiteMachine {
             silent: Vec::new(),
             fenced: false,
             watermark: i64::MIN,
+            rules: SiteTableCopy::default(),
             inbox: VecDeque::new(),
             read_bytes: 0,
             total,
@@ -107,6 +111,7 @@ impl SimSiteMachine {
             sizes: self.sizes.clone(),
             index: self.index.clone(),
             silent: self.silent.clone(),
+            rules: self.rules.clone(),
             inbox: VecDeque::new(),
             others: 0,
             free,
@@ -283,9 +288,13 @@ impl SimSiteMachine {
         is_written
     }
 
+    pub fn can_checkpoint(&self) -> bool {
+        self.free() >= CHECKPOINT_BYTES
+    }
+
     /// Takes a checkpoint of the site. Returns false if the disk has no space for it.
     pub fn checkpoint(&mut self) -> bool {
-        if self.free() < CHECKPOINT_BYTES {
+        if !self.can_checkpoint() {
             return false;
         }
         (self.committed, self.read_bytes) = (self.index.next(), 0);

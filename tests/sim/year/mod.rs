@@ -18,6 +18,7 @@ mod links;
 mod machine;
 mod regional;
 mod revisions;
+mod rules;
 mod site_work;
 mod totals;
 mod world;

@@ -9,6 +9,7 @@ use super::links::{SimBridgeMessage, SimSiteConnection};
 use super::machine::{SimSiteInput, SimSiteMachine};
 use super::regional::{BELOW_REGION, REGION, SimRegionalSite};
 use super::revisions::{self, REGIONS, region_of};
+use super::rules::SimRules;
 use super::totals::{SimRowOutcome, SimWindowTotals};
 use ef_coordinator::leader::{LeaderRequest, rules};
 use ef_proto::error::ErrorCode;
@@ -133,6 +134,8 @@ pub struct YearStats {
     pub texts: u64,
     pub faults: u64,
     pub wrong: u64,
+    /// Versions of the rules that sites have stored.
+    pub copies: u64,
 }
 
 /// The whole state of the year-long fleet simulation: the cloud, its sites, and the active faults.
@@ -151,6 +154,7 @@ pub struct SimFleet {
     pub region: SimRegionalSite,
     pub records: Vec<SimSiteRecord>,
     pub totals: SimWindowTotals,
+    pub rules: SimRules,
     pub calls: BTreeMap<u64, usize>,
     pub last_call: u64,
     pub starts: u64,
@@ -211,6 +215,7 @@ impl SimFleet {
             region: SimRegionalSite::default(),
             records: Vec::new(),
             totals: SimWindowTotals::default(),
+            rules: SimRules::default(),
             calls: BTreeMap::new(),
             last_call: 0,
             starts: 0,
@@ -282,6 +287,7 @@ impl SimFleet {
         for _ in 0..LAST_SCENES {
             self.play(self.next_scene_ms())?;
         }
+        self.check_rules()?;
         self.check_all()
     }
 
@@ -295,6 +301,7 @@ impl SimFleet {
         self.stats.scenes += 1;
         self.take_turns()?;
         self.produce()?;
+        self.change_rules();
         if self.wants_text {
             self.replace_text()?;
         }
@@ -306,6 +313,7 @@ impl SimFleet {
             self.work_on()?;
             self.read()?;
         }
+        self.copy_rules()?;
         self.judge()
     }
 
@@ -375,6 +383,7 @@ impl SimFleet {
             None => 0,
         };
         self.totals.go_back(length);
+        self.rules.restore(started.from.map(|epoch| &self.snapshots[&epoch].rules));
         if !started.has_windows && self.totals.held().1 > 0 {
             let rows = self.totals.drop_open();
             self.stats.dropped += rows as u64;
@@ -393,7 +402,8 @@ impl SimFleet {
         let kept = self.cloud.store.keys().next().copied().unwrap_or_default();
         self.snapshots.retain(|epoch, _| *epoch >= kept);
         let Some(above) = &mut self.above else { return Vec::new() };
-        let (snapshot, acks) = above.snapshot(epoch, self.totals.length(), self.now as i64);
+        let (mut snapshot, acks) = above.snapshot(epoch, self.totals.length(), self.now as i64);
+        snapshot.rules = self.rules.snapshot();
         self.snapshots.insert(epoch, snapshot);
         acks
     }
@@ -401,6 +411,7 @@ impl SimFleet {
     fn complete(&mut self, epoch: Epoch) -> Result<Vec<DeploymentReport>, String> {
         let Some(above) = &self.above else { return Ok(Vec::new()) };
         let said = above.committed(epoch).collect();
+        self.snapshots.get(&epoch).inspect(|snapshot| self.rules.commit(&snapshot.rules));
         let completed = |source| SimBridgeMessage::Up { source, event: above::Event::Completed(epoch) };
         self.mail.extend((0..above.sources.len()).map(completed));
         self.deliver()?;

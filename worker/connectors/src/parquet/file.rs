@@ -10,7 +10,7 @@ use parquet::arrow::arrow_reader::{
     ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
 };
 use parquet::errors::ParquetError;
-use parquet::file::metadata::ParquetMetaDataReader;
+use parquet::file::metadata::{FileMetaData, ParquetMetaData, ParquetMetaDataReader};
 use parquet::file::reader::{ChunkReader, Length};
 use std::ops::Range;
 use std::sync::Arc;
@@ -80,7 +80,8 @@ impl<'a> ParquetFile<'a> {
         }
         let footer = ParquetMetaDataReader::decode_metadata(&read(end - length..end)?).invalid(damaged)?;
         let plain = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
-        let mut metadata = ArrowReaderMetadata::try_new(Arc::new(footer), plain.clone()).invalid(damaged)?;
+        let mut metadata =
+            ArrowReaderMetadata::try_new(Arc::new(with_row_count(footer)), plain.clone()).invalid(damaged)?;
         if let Some(schema) = with_int96_in_micros(&metadata) {
             metadata = ArrowReaderMetadata::try_new(metadata.metadata().clone(), plain.with_schema(schema))
                 .invalid(damaged)?;
@@ -135,6 +136,17 @@ impl<'a> ParquetFile<'a> {
         }
         reader.build().invalid(place)
     }
+}
+
+/// Some writers leave the file's row count at zero, and the reader would then skip the rows of all row groups.
+fn with_row_count(footer: ParquetMetaData) -> ParquetMetaData {
+    let file = footer.file_metadata();
+    if file.num_rows() > 0 {
+        return footer;
+    }
+    let rows = footer.row_groups().iter().fold(0, |rows: i64, group| rows.saturating_add(group.num_rows()));
+    let counted = FileMetaData::new(file.version(), rows, None, None, file.schema_descr_ptr(), None);
+    ParquetMetaData::new(counted, footer.row_groups().to_vec())
 }
 
 /// A schema in which the top-level INT96 timestamps of Spark, Hive and Flink are read as microseconds, if there are any. As

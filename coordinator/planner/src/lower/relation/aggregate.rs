@@ -402,7 +402,7 @@ pub fn call_of(
     let arg = arg.map(|arg| match function.result(&arg.ty) {
         _ if function == AggregateFunction::Avg => exact(arg),
         Ok(made) if made == arg.ty => to_type(arg, &ty),
-        Ok(DataType::Float64) => to_type(arg, &DataType::Float64),
+        Ok(DataType::Float64) if arg.ty.is_numeric() => to_type(arg, &DataType::Float64),
         _ => arg,
     });
     let filter = params.filter.as_deref().map(|filter| condition(filter, rel, schema)).transpose()?;

@@ -482,6 +482,8 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &UserFunctionMap) 
             rename(function, "make_map");
             None
         }
+        // The parser adds this call for `JSON_QUERY(… RETURNING ARRAY<…>)`.
+        _ if name.eq_ignore_ascii_case(Builtin::JsonItems.name()) => None,
         _ => {
             let to = match (Builtin::by_sql(&name), theirs_by_flink_name(&name)) {
                 (Some(builtin), _) => builtin.name(),

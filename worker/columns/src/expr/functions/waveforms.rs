@@ -105,7 +105,7 @@ impl SampleEncoding {
     }
 }
 
-/// SAMPLES. The result is NULL if the bytes are not a whole number of samples.
+/// SAMPLES. The result is NULL if the last sample is incomplete.
 fn samples(literals: &LiteralArguments) -> Result<Kernel, String> {
     let fixed = literals.text(1).map(SampleEncoding::parse).transpose()?;
     Ok(Box::new(move |args, rows| {

@@ -184,10 +184,14 @@ impl CsvDecoder {
             && (0..self.fields.len()).any(typed)
     }
 
-    /// Whether the record's first value is a label such as `Total`.
+    /// Whether the record has a label such as `Total` as its first value, or in place of a number or a time.
     fn is_total(&self) -> bool {
-        let label = self.record.texts().map(name).find(|text| !text.is_empty()).unwrap_or_default();
-        !self.is_whole && TOTALS.iter().any(|total| label.trim_end_matches(':').eq_ignore_ascii_case(total))
+        let values: Vec<String> = self.record.texts().map(name).collect();
+        let typed = (0..self.fields.len()).filter(|column| !is_text(&self.fields[*column].ty));
+        let first = values.iter().find(|value| !value.is_empty());
+        let mut labels = typed.filter_map(|column| values.get(self.layout.place(column))).chain(first);
+        let is_label = |label: &String| TOTALS.iter().any(|it| label.trim_end_matches(':').eq_ignore_ascii_case(it));
+        !self.is_whole && labels.any(is_label)
     }
 
     fn note(&mut self, left: SkippedLineKind, note: impl FnOnce() -> String) {

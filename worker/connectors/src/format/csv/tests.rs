@@ -208,8 +208,8 @@ fn what_is_ambiguous_or_missing_is_refused_with_its_cause() {
         (open(), format!("{row},Inlet,about 21\n"), "line 1: column \"value\": expected a number, found \"about 21\""),
         (
             open(),
-            format!("{row},Inlet,21.5\nTotal,,21.5\n"),
-            "line 2: column \"ts\": expected a timestamp, found \"Total\"",
+            format!("{row},Inlet,21.5\nPaused,,21.5\n"),
+            "line 2: column \"ts\": expected a timestamp, found \"Paused\"",
         ),
         (open(), format!("{row},Inlet,21.5\n2026-03-14 07:0"), "line 2: expected 3 columns, found 1"),
     ] {

@@ -98,7 +98,11 @@ impl EdgexParser {
         let text = value.as_str().unwrap_or(&json);
         let cell = match (name, value) {
             (_, Value::Null) => Cell::Null,
-            ("origin", _) => value.as_i64().map_or(Cell::Text(text.as_bytes()), Cell::Nanos),
+            // JavaScript tools pass it on as a string or a float.
+            ("origin", _) => {
+                let float = || text.parse::<f64>().ok().filter(|it| it.abs() < i64::MAX as f64).map(|it| it as i64);
+                text.trim().parse().ok().or_else(float).map_or(Cell::Text(text.as_bytes()), Cell::Nanos)
+            }
             ("value", _) if column.ty != DataType::String => {
                 match typed(text, reading["valueType"].as_str().unwrap_or_default()) {
                     Some(cell) if !cell.is_for(&column.ty) => Cell::Null,

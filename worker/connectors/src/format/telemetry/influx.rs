@@ -111,9 +111,6 @@ impl<'a> LineCursor<'a> {
             let (byte, length) = match rest[end..] {
                 [b'"', ..] => return Ok(scratch),
                 [_, escaped @ (b'"' | b'\\'), ..] => (escaped, 1),
-                [_, b'n', ..] => (b'\n', 1),
-                [_, b'r', ..] => (b'\r', 1),
-                [_, b't', ..] => (b'\t', 1),
                 _ => (b'\\', 0),
             };
             scratch.push(byte);
@@ -255,7 +252,7 @@ impl LineProtocolParser {
             return Err(cursor.unexpected("a space and fields"));
         }
         self.pairs::<true>(cursor, columns, row, nulled)?;
-        let mut time = self.received_ms.map_or(Cell::Null, Cell::Millis);
+        let mut time = self.received_ms.map_or(Cell::Null, |ms| Cell::Nanos(ms.saturating_mul(1_000_000)));
         if cursor.skip_spaces() && !matches!(cursor.peek(), b'\r' | b'\n') {
             let start = LineCursor { ..*cursor };
             let found = integer(cursor.word()).and_then(|time| nanos(time, self.precision));

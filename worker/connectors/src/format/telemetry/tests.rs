@@ -120,7 +120,8 @@ fn line_protocol_gives_tags_and_fields_by_name() {
     assert_eq!(lenient.unwrap()[0].as_array().unwrap()[2..4], [Value::Null, json!(1)]);
 }
 
-/// `{"id": (_ "a", "b"), "v": 273.15 as a decimal fraction, "ts": 1(1773471600.5), "raw": h'0102', "all": [_ -1, 2(h'0100')], 7: 1.5}`
+/// `{"id": (_ "a", "b"), "v": 273.15 as a decimal fraction, "ts": 1(1773471600.5),
+/// "raw": h'0102', "all": [_ -1, 2(h'0100')], 7: 1.5}`
 pub(super) fn cbor_row() -> Vec<u8> {
     hex(
         "a6 626964 7f61616162ff 6176 c48221196ab3 627473 c1fb41da6d41dc200000 63726177 420102 63616c6c 9f20c2420100ff 07f93e00",

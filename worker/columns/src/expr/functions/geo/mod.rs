@@ -12,7 +12,7 @@ use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 use geo::{
     BoundingRect, Closest, Contains, CoordsIter, Distance, Geometry, Haversine, HaversineClosestPoint, Intersects,
-    Point, Relate,
+    Point, Relate, Validation,
 };
 use geojson::{GeoJson, GeometryValue};
 use rstar::primitives::{GeomWithData, Rectangle};
@@ -27,7 +27,7 @@ pub(super) fn kernel(function: Builtin) -> Kernel {
         Builtin::StGeomFromGeoJson => Box::new(parse_all),
         Builtin::StContains => Box::new(|args, rows| {
             let mut pairs = GeometryPairs::new(args);
-            let each = (0..rows).map(|row| Ok(pairs.get(row)?.map(|(area, place)| contains(area, place))));
+            let each = (0..rows).map(|row| pairs.get(row)?.map(|(area, place)| contains(area, place)).transpose());
             Ok(Arc::new(each.collect::<Result<BooleanArray, String>>()?))
         }),
         _ => Box::new(|args, rows| {
@@ -127,14 +127,25 @@ impl<'a> GeometryPairs<'a> {
 }
 
 /// A point on the boundary of an area is not contained in it.
-fn contains(area: &Geometry, place: &Geometry) -> bool {
-    match (area, place) {
+fn contains(area: &Geometry, place: &Geometry) -> Result<bool, String> {
+    Ok(match (area, place) {
         (_, Geometry::Point(point)) => area.contains(point),
         // The parts of a collection may overlap, which `relate` does not support.
-        (Geometry::GeometryCollection(parts), _) => parts.iter().any(|part| contains(part, place)),
-        (_, Geometry::GeometryCollection(parts)) => !parts.is_empty() && parts.iter().all(|part| contains(area, part)),
-        _ => area.relate(place).is_contains(),
-    }
+        (Geometry::GeometryCollection(parts), _) => {
+            parts.iter().try_fold(false, |found, part| Ok::<_, String>(found || contains(part, place)?))?
+        }
+        (_, Geometry::GeometryCollection(parts)) => {
+            parts.iter().try_fold(!parts.is_empty(), |all, part| Ok::<_, String>(all && contains(area, part)?))?
+        }
+        _ if !area.bounding_rect().zip(place.bounding_rect()).is_some_and(|(a, b)| a.intersects(&b)) => false,
+        _ => {
+            // `relate` panics on geometries such as a polygon that crosses itself.
+            for geometry in [area, place] {
+                geometry.check_validation().map_err(|cause| format!("a geometry is invalid: {cause}"))?;
+            }
+            area.relate(place).is_contains()
+        }
+    })
 }
 
 /// `None` if a geometry is empty.
@@ -176,7 +187,9 @@ impl AreaIndex {
         let (place, before) = (wkb::read(place)?, found.len());
         let Some(vertex) = place.coords_iter().next() else { return Ok(()) };
         let near = self.0.locate_in_envelope_intersecting(AABB::from_point(vertex.into()));
-        found.extend(near.filter(|area| contains(&area.data.1, &place)).map(|area| area.data.0));
+        for GeomWithData { data: (row, area), .. } in near {
+            found.extend(contains(area, &place)?.then_some(*row));
+        }
         found[before..].sort_unstable();
         Ok(())
     }

@@ -16,12 +16,15 @@ fn geometry(json: &str) -> Geometry {
 
 #[test]
 fn concave_areas_exclude_their_notch_their_holes_and_their_boundary() {
-    let is_inside = |position: (f64, f64)| contains(&geometry(YARD), &Point::from(position).into());
+    let is_inside = |position: (f64, f64)| contains(&geometry(YARD), &Point::from(position).into()).unwrap();
     assert_eq!(
         [(1.0, 5.0), (3.0, 5.0), (1.5, 1.5), (0.0, 3.0), (7.0, 1.0)].map(is_inside),
         [true, false, false, false, false]
     );
-    assert!(contains(&geometry(YARD), &geometry(MIXED)) && !contains(&geometry(MIXED), &geometry(YARD)));
+    assert_eq!(
+        [(YARD, MIXED), (MIXED, YARD)].map(|(a, b)| contains(&geometry(a), &geometry(b))),
+        [Ok(true), Ok(false)]
+    );
 }
 
 #[test]
@@ -48,6 +51,14 @@ fn invalid_geometries_are_refused_with_their_cause() {
 }
 
 #[test]
+fn a_polygon_that_crosses_itself_contains_points_but_is_refused_for_lines() {
+    let bow = geometry(r#"{"type":"Polygon","coordinates":[[[0,0],[2,2],[2,0],[0,2],[0,0]]]}"#);
+    assert_eq!(contains(&bow, &Point::new(0.5, 1.0).into()), Ok(true));
+    let line = geometry(r#"{"type":"LineString","coordinates":[[0,1],[1,1]]}"#);
+    assert!(contains(&bow, &line).is_err_and(|error| error.contains("self-intersection")));
+}
+
+#[test]
 fn mutated_geometries_are_refused_or_usable() {
     let variable = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
     let mut rng = SmallRng::seed_from_u64(variable("EDGEFLOW_SEED", 1));
@@ -71,7 +82,7 @@ fn mutated_geometries_are_refused_or_usable() {
             assert_eq!(wkb::read(&written).as_ref(), Ok(&found));
             let metres = distance(&found, &other);
             assert!(metres.is_none_or(|metres| metres.is_nan() || metres >= 0.0), "{found:?}");
-            std::hint::black_box(contains(&found, &other));
+            assert!(contains(&found, &other).err().is_none_or(|error| error.contains("is invalid")));
             (accepted, other) = (accepted + 1, found);
         }
         println!("geometries: {} inputs, {accepted} accepted", round * 10_000);
