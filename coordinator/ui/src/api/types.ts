@@ -234,6 +234,7 @@ export interface Job {
   holdings: Holdings | null;
   counters: Record<string, number>;
   time: TaskTime | null;
+  copies: TableCopy[];
 }
 
 export interface JobDescription {
@@ -539,6 +540,7 @@ export interface SiteJob {
   kept: Losses | null;
   waits: string;
   holdings: Holdings | null;
+  copies: TableCopy[];
 }
 
 export interface SiteLogLine {
@@ -671,6 +673,14 @@ export interface Subtasks {
 export interface TableColumn {
   name: string;
   sql_type: string;
+}
+
+export interface TableCopy {
+  table: string;
+  rows: number;
+  checksum: string;
+  changed_ms: number;
+  current_until_ms: number;
 }
 
 export interface TableRows {
