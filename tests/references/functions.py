@@ -106,6 +106,17 @@ def metres_to_area(row):
     return 0 if shape.intersects(shapely.Point(point)) else metres([point], shapely.get_coordinates(shape.segmentize(2e-6)))
 
 
+def on_grid(kinds):
+    """A valid shape with its vertices on a small grid, so that edges often touch and overlap."""
+    while True:
+        points = random.integers(0, 5, (random.integers(3, 6), 2))
+        cut = shapely.box(0, 0, 4, 4).difference(shapely.MultiPoint(points).convex_hull.envelope)
+        found = [cut, shapely.Polygon(points), shapely.Polygon(points[:3]), shapely.LineString(points[:3]), shapely.MultiPoint(points[:2])]
+        shape = found[random.integers(kinds)]
+        if shape.is_valid and not shape.is_empty:
+            return shapely.to_geojson(shape)
+
+
 def geometries():
     rows = []
     for centre in random.uniform([-179, -70], [179, 70], (1000, 2)):
@@ -120,6 +131,8 @@ def geometries():
         "ST_DISTANCE(ST_POINT(x, y), ST_POINT(u, v))": lambda row: metres([(row["x"], row["y"])], [(row["u"], row["v"])]),
     }, columns, rows)
     compare({"ST_DISTANCE(ST_POINT(x, y), ST_GEOMFROMGEOJSON(a))": metres_to_area}, columns, rows[:300], rtol=1e-4, atol=0.2)
+    touching = {"ST_CONTAINS(ST_GEOMFROMGEOJSON(a), ST_GEOMFROMGEOJSON(b))": lambda row: shape(row["a"]).contains(shape(row["b"]))}
+    compare(touching, "a STRING, b STRING", [{"a": on_grid(2), "b": on_grid(5)} for _ in range(20_000)])
 
     shapes, points = [area(centre, 0.1) for centre in random.uniform(0, 1, (200, 2))], random.uniform(0, 1, (20_000, 2))
     found = run(

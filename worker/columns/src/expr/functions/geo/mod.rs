@@ -2,18 +2,17 @@
 //!
 //! As in GeoJSON, edges are straight lines in longitude and latitude. Distances are in metres on a sphere.
 
+mod containment;
 mod wkb;
 
 use crate::expr::value::{ColumnOrConstant, Kernel, build};
 use arrow_array::builder::BinaryBuilder;
 use arrow_array::types::Float64Type;
 use arrow_array::{ArrayRef, BinaryArray, BooleanArray, Float64Array};
+use containment::contains;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
-use geo::{
-    BoundingRect, Closest, Contains, CoordsIter, Distance, Geometry, Haversine, HaversineClosestPoint, Intersects,
-    Point, Relate, Validation,
-};
+use geo::{BoundingRect, Closest, CoordsIter, Distance, Geometry, Haversine, HaversineClosestPoint, Intersects, Point};
 use geojson::{GeoJson, GeometryValue};
 use rstar::primitives::{GeomWithData, Rectangle};
 use rstar::{AABB, RTree};
@@ -27,7 +26,7 @@ pub(super) fn kernel(function: Builtin) -> Kernel {
         Builtin::StGeomFromGeoJson => Box::new(parse_all),
         Builtin::StContains => Box::new(|args, rows| {
             let mut pairs = GeometryPairs::new(args);
-            let each = (0..rows).map(|row| pairs.get(row)?.map(|(area, place)| contains(area, place)).transpose());
+            let each = (0..rows).map(|row| Ok(pairs.get(row)?.map(|(area, place)| contains(area, place))));
             Ok(Arc::new(each.collect::<Result<BooleanArray, String>>()?))
         }),
         _ => Box::new(|args, rows| {
@@ -126,28 +125,6 @@ impl<'a> GeometryPairs<'a> {
     }
 }
 
-/// A point on the boundary of an area is not contained in it.
-fn contains(area: &Geometry, place: &Geometry) -> Result<bool, String> {
-    Ok(match (area, place) {
-        (_, Geometry::Point(point)) => area.contains(point),
-        // The parts of a collection may overlap, which `relate` does not support.
-        (Geometry::GeometryCollection(parts), _) => {
-            parts.iter().try_fold(false, |found, part| Ok::<_, String>(found || contains(part, place)?))?
-        }
-        (_, Geometry::GeometryCollection(parts)) => {
-            parts.iter().try_fold(!parts.is_empty(), |all, part| Ok::<_, String>(all && contains(area, part)?))?
-        }
-        _ if !area.bounding_rect().zip(place.bounding_rect()).is_some_and(|(a, b)| a.intersects(&b)) => false,
-        _ => {
-            // `relate` panics on geometries such as a polygon that crosses itself.
-            for geometry in [area, place] {
-                geometry.check_validation().map_err(|cause| format!("a geometry is invalid: {cause}"))?;
-            }
-            area.relate(place).is_contains()
-        }
-    })
-}
-
 /// `None` if a geometry is empty.
 fn distance(a: &Geometry, b: &Geometry) -> Option<f64> {
     let to = |geometry: &Geometry, point: Point| match geometry.haversine_closest_point(&point) {
@@ -187,9 +164,7 @@ impl AreaIndex {
         let (place, before) = (wkb::read(place)?, found.len());
         let Some(vertex) = place.coords_iter().next() else { return Ok(()) };
         let near = self.0.locate_in_envelope_intersecting(AABB::from_point(vertex.into()));
-        for GeomWithData { data: (row, area), .. } in near {
-            found.extend(contains(area, &place)?.then_some(*row));
-        }
+        found.extend(near.filter(|area| contains(&area.data.1, &place)).map(|area| area.data.0));
         found[before..].sort_unstable();
         Ok(())
     }

@@ -16,15 +16,12 @@ fn geometry(json: &str) -> Geometry {
 
 #[test]
 fn concave_areas_exclude_their_notch_their_holes_and_their_boundary() {
-    let is_inside = |position: (f64, f64)| contains(&geometry(YARD), &Point::from(position).into()).unwrap();
+    let is_inside = |position: (f64, f64)| contains(&geometry(YARD), &Point::from(position).into());
     assert_eq!(
         [(1.0, 5.0), (3.0, 5.0), (1.5, 1.5), (0.0, 3.0), (7.0, 1.0)].map(is_inside),
         [true, false, false, false, false]
     );
-    assert_eq!(
-        [(YARD, MIXED), (MIXED, YARD)].map(|(a, b)| contains(&geometry(a), &geometry(b))),
-        [Ok(true), Ok(false)]
-    );
+    assert_eq!([(YARD, MIXED), (MIXED, YARD)].map(|(a, b)| contains(&geometry(a), &geometry(b))), [true, false]);
 }
 
 #[test]
@@ -51,11 +48,20 @@ fn invalid_geometries_are_refused_with_their_cause() {
 }
 
 #[test]
-fn a_polygon_that_crosses_itself_contains_points_but_is_refused_for_lines() {
-    let bow = geometry(r#"{"type":"Polygon","coordinates":[[[0,0],[2,2],[2,0],[0,2],[0,0]]]}"#);
-    assert_eq!(contains(&bow, &Point::new(0.5, 1.0).into()), Ok(true));
-    let line = geometry(r#"{"type":"LineString","coordinates":[[0,1],[1,1]]}"#);
-    assert!(contains(&bow, &line).is_err_and(|error| error.contains("self-intersection")));
+fn lines_and_polygons_may_touch_the_boundary_but_not_cross_a_notch_or_cover_a_hole() {
+    for (kind, coordinates, expected) in [
+        ("LineString", "[[0,0],[6,0],[5,5]]", true),
+        ("LineString", "[[0,0],[6,0]]", false),
+        ("LineString", "[[1,5],[5,5]]", false),
+        ("Polygon", "[[[4,0],[6,0],[6,6],[4,6],[4,0]]]", true),
+        ("Polygon", "[[[0,0],[3,0],[3,3],[0,3],[0,0]]]", false),
+        ("Polygon", "[[[1,1],[2,1],[2,2],[1,2],[1,1]]]", false),
+        ("Polygon", "[[[4,0],[6,2],[6,0],[4,2],[4,0]],[[5,1],[5,1],[5,1],[5,1]]]", true),
+    ] {
+        let place = geometry(&format!(r#"{{"type":"{kind}","coordinates":{coordinates}}}"#));
+        assert_eq!(contains(&geometry(YARD), &place), expected, "{coordinates}");
+    }
+    assert!(contains(&geometry(YARD), &geometry(YARD)));
 }
 
 #[test]
@@ -82,7 +88,7 @@ fn mutated_geometries_are_refused_or_usable() {
             assert_eq!(wkb::read(&written).as_ref(), Ok(&found));
             let metres = distance(&found, &other);
             assert!(metres.is_none_or(|metres| metres.is_nan() || metres >= 0.0), "{found:?}");
-            assert!(contains(&found, &other).err().is_none_or(|error| error.contains("is invalid")));
+            std::hint::black_box(contains(&found, &other));
             (accepted, other) = (accepted + 1, found);
         }
         println!("geometries: {} inputs, {accepted} accepted", round * 10_000);
