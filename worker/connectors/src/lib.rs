@@ -77,6 +77,11 @@ pub use ef_columns::expr::pattern as time_pattern;
 use ef_columns::{error, expr, frame, time};
 use source_trait::check_version;
 
-/// All connectors that implement the [`Connector`] trait. To add one, create its folder and list it here.
-pub static CONNECTORS: &[&dyn Connector] =
-    &[&elasticsearch::ElasticsearchConnector, &influxdb::InfluxDbConnector, &postgres::POSTGRES, &postgres::JDBC];
+/// All connectors that implement the [`Connector`] trait. To add one, create its folder and list it here. All of them need
+/// the feature `http`, so a small runtime without it omits them.
+pub static CONNECTORS: &[&dyn Connector] = match ef_proto::features::CLUSTER || cfg!(feature = "http") {
+    true => {
+        &[&elasticsearch::ElasticsearchConnector, &influxdb::InfluxDbConnector, &postgres::POSTGRES, &postgres::JDBC]
+    }
+    false => &[],
+};

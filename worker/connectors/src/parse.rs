@@ -91,10 +91,10 @@ fn extension(name: &str) -> Option<&'static dyn Connector> {
 /// The connector of this name that parses its own options.
 pub(crate) fn connector(name: &str) -> error::Result<&'static dyn Connector> {
     let found = CONNECTORS.iter().find(|connector| connector.about().name == name);
-    found
-        .copied()
-        .or_else(|| extension(name))
-        .ok_or_else(|| Error::invalid(format!("this version of EdgeFlow has no connector '{name}'")))
+    found.copied().or_else(|| extension(name)).ok_or_else(|| match CONNECTORS {
+        [] => Error::not_built(&format!("connector '{name}'")),
+        _ => Error::invalid(format!("this version of EdgeFlow has no connector '{name}'")),
+    })
 }
 
 /// Finds the table's connector in `CONNECTORS`. None: it is a built-in connector whose options have their own type in the plan.

@@ -96,7 +96,7 @@ pub struct CellWriter {
 }
 
 impl CellWriter {
-    #[inline]
+    #[inline(always)]
     pub fn put(self, column: &mut DecoderColumn, cell: Cell<'_>, nulled: &mut NulledFields) -> FieldParseResult<()> {
         if append(column, cell) { Ok(()) } else { self.refuse(column, cell, nulled) }
     }
@@ -122,7 +122,7 @@ impl CellWriter {
 }
 
 /// Returns false, leaving the column unchanged, if it cannot hold the value.
-#[inline]
+#[inline(always)]
 fn append(column: &mut DecoderColumn, cell: Cell<'_>) -> bool {
     match (&mut column.values, cell) {
         (_, Cell::Null) => {
@@ -142,7 +142,11 @@ fn append(column: &mut DecoderColumn, cell: Cell<'_>) -> bool {
         (ValueBuffers::Boolean(values), Cell::Boolean(value)) => values.push(value),
         (ValueBuffers::Bytes(values), Cell::Bytes(bytes)) => values.push(bytes),
         (ValueBuffers::Timestamp { values, unit }, Cell::Nanos(time)) => {
-            values.push(time.div_euclid(1_000_000 / unit.per_milli()))
+            // A constant divisor compiles to a multiplication.
+            values.push(match unit {
+                TimestampUnit::Milli => time.div_euclid(1_000_000),
+                _ => time.div_euclid(1_000_000 / unit.per_milli()),
+            })
         }
         (ValueBuffers::Timestamp { values, unit }, Cell::Millis(time)) => match time.checked_mul(unit.per_milli()) {
             Some(ticks) => values.push(ticks),

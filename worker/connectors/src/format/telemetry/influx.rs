@@ -151,8 +151,23 @@ impl<'a> LineCursor<'a> {
 
 #[inline(always)]
 fn unsigned(digits: &[u8]) -> Option<u64> {
+    let (eights, rest) = digits.as_chunks();
+    let add_eight = |sum: u64, eight: &[u8; 8]| sum.checked_mul(100_000_000)?.checked_add(eight_digits(*eight)?);
     let add = |sum: u64, digit: &u8| sum.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into());
-    digits.first().and(digits.iter().try_fold(0, add))
+    digits.first().and(rest.iter().try_fold(eights.iter().try_fold(0, add_eight)?, add))
+}
+
+/// Adds neighbouring digits, then pairs and then halves, each in one multiplication. A timestamp has 19 digits.
+#[inline(always)]
+fn eight_digits(text: [u8; 8]) -> Option<u64> {
+    const EACH: u64 = 0x0101_0101_0101_0101;
+    let digits = u64::from_le_bytes(text) ^ (0x30 * EACH);
+    if (digits | digits.wrapping_add(6 * EACH)) & (0xf0 * EACH) != 0 {
+        return None;
+    }
+    let pairs = (digits * 10 + (digits >> 8)) & 0x00ff_00ff_00ff_00ff;
+    let halves = (pairs * 100 + (pairs >> 16)) & 0x0000_ffff_0000_ffff;
+    Some((halves & 0xffff) * 10_000 + (halves >> 32))
 }
 
 #[inline(always)]

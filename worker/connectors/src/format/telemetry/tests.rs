@@ -112,6 +112,10 @@ fn line_protocol_gives_tags_and_fields_by_name() {
     assert_eq!(points.read("", &gzip(POINTS)), Ok(expected));
     points.refuses("", b"m v=1\nm", "expected a space and fields");
     points.refuses("", b"m n=3000000000i", "column \"n\": expected an integer");
+    for byte in (0..=255).filter(|byte: &u8| !byte.is_ascii_digit()) {
+        assert!(points.read("", &[&b"m v=1234"[..], &[byte], b"678u"].concat()).is_err(), "{byte}");
+    }
+    points.refuses("", b"m v=18446744073709551616u", "expected a value such as");
     points.refuses("", b"m v=NaN", "column \"v\": expected a value such as");
     points.refuses("", b"m note=\"open", "no closing quote");
     points.refuses("", &gzip(&vec![b' '; 17 << 20]), "longer than 16 MiB when decompressed");
