@@ -335,6 +335,8 @@ impl Connection {
                 }
                 exchanged = link.exchange(open) => exchanged.map_err(|why| self.lost(&why))?,
                 () = at(rest.until()) => rest.end(),
+                // Parsing stopped at a full chunk, so the input may hold complete packets although the socket is silent.
+                () = std::future::ready(()), if open && bytes >= CHUNK_BYTES => {}
             }
         }
     }
