@@ -128,7 +128,7 @@ def sparkplug_metrics(values: list[float], is_birth: bool) -> bytes:
 def mqtt_cpu_seconds(args: argparse.Namespace, format_name: str, messages: list[tuple[str, bytes]]) -> float:
     """The last message has a negative value, which the job prints."""
     port = free_port()
-    Path("broker.conf").write_text(f"listener {port} 127.0.0.1\nallow_anonymous true\nmax_queued_messages 0\n"
+    Path("broker.conf").write_text(f"listener {port} 127.0.0.1\nallow_anonymous true\nmax_queued_messages 10000000\n"
                                    "log_dest stdout\nlog_type subscribe\n")
     sql = f"""CREATE TABLE t (name STRING, `timestamp` TIMESTAMP(3), `value` DOUBLE) WITH ('connector' = 'mqtt',
         'url' = 'mqtt://127.0.0.1:{port}', 'topic' = 'spBv1.0/#', 'format' = '{format_name}'); SELECT * FROM t WHERE `value` < 0"""
