@@ -263,16 +263,16 @@ fn the_end_of_a_burst_does_not_wait_for_the_next_message() {
     let work = tempfile::tempdir().expect("a temporary directory");
     let sql = format!(
         "CREATE TABLE t (n INT) WITH ('connector' = 'mqtt', 'url' = 'mqtt://127.0.0.1:{}', 'topic' = 'bursts', 'format' = 'json',
-           'keep-alive' = '1 h');
+           'qos' = '0', 'keep-alive' = '1 h');
          SELECT n FROM t;",
         broker.port()
     );
     let mut running = EfctlRun::sql(work.path(), &sql).start().expect("efctl starts");
     assert!(subscribed(&broker, 1));
     let mut publisher = broker.session(&TestMqttLogin::new("publisher")).expect("it connects");
-    let burst = vec![format!("{{\"n\":1{}}}", " ".repeat(8_000)).into_bytes(); 200];
+    let burst = vec![format!("{{\"n\":1{}}}", " ".repeat(6_000)).into_bytes(); 900];
     let printed = || std::fs::read_to_string(work.path().join(".stdout")).unwrap_or_default().lines().count();
-    for round in 1..=20 {
+    for round in 1..=8 {
         // The burst accumulates in the socket, and is then read at once.
         running.signal(libc::SIGSTOP);
         publisher.publish("bursts", &burst).expect("it is taken");
