@@ -25,6 +25,11 @@ cksum LICENSE >>"$work/texts"
 
 awk -F '|' -v missing="$work/missing" '
 	function note(sum, name) { if (!((sum, name) in seen)) { seen[sum, name]; names[sum] = names[sum] name "\n" } }
+	function owner(place,  url, terms) {
+		url = repository[place]; sub(/\/[^\/]*$/, "", url)
+		terms = name[place]; sub(/^[^(]*/, "", terms)
+		return url == "" ? place : url terms
+	}
 	NR == FNR { name[$1] = $2; repository[$1] = $3; next }
 	{
 		split($0, part, " ")
@@ -37,14 +42,17 @@ awk -F '|' -v missing="$work/missing" '
 		note(sum, name[place])
 		has[place] = has[place] sum "|"
 		if (!(repository[place] in family)) family[repository[place]] = place
+		if (!(owner(place) in sibling)) sibling[owner(place)] = place
 	}
 	END {
 		note(apache, "the standard library of Rust (MIT OR Apache-2.0), copyright its contributors")
-		# A crate without a file has those of another one of its repository, or the one text of the Apache License.
+		# A crate without a file has those of another one of its repository, or the one text of the Apache License, or those
+		# of a crate with the same owner and licence.
 		for (place in name) {
 			if (place in has) continue
 			found = has[family[repository[place]]]
 			if (found == "" && name[place] ~ /Apache-2.0/) found = apache "|"
+			if (found == "") found = has[sibling[owner(place)]]
 			if (found == "") print name[place] > missing
 			for (at = split(found, sums, "|") - 1; at > 0; at--) note(sums[at], name[place])
 		}
