@@ -83,10 +83,10 @@ const BAD: &[(&str, &str, u64, u64)] = &[
     ("SELECT * FROM TABLE(TUMBLE(TABLE s, DESCRIPTOR(ts)));", "TUMBLE without its argument SIZE", 1, 21),
     ("SELECT * FROM TABLE(TUMBLE(TABLE s, DESCRIPTOR(ts), 10));", "`10` is not an INTERVAL literal", 1, 53),
     (
-        "SELECT * FROM TABLE(TUMBLE(TABLE s, DESCRIPTOR(ts), INTERVAL '1' MONTH));",
+        "SELECT * FROM TABLE(SESSION(TABLE s, DESCRIPTOR(ts), INTERVAL '1' MONTH));",
         "has no fixed length; use days or smaller units",
         1,
-        62,
+        63,
     ),
     (
         "SELECT * FROM TABLE(HOP(TABLE s, DESCRIPTOR(ts), INTERVAL '3' SECOND, INTERVAL '10' SECOND));",

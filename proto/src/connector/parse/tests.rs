@@ -280,7 +280,7 @@ fn the_spelling_of_times_is_an_option_of_each_format_of_text() {
             "{error}"
         );
         let error = spelling("day-first", "sec").expect_err("no unit");
-        assert!(error.message.ends_with("found 'sec', expected 's', 'ms', 'us' or 'ns'"), "{error}");
+        assert!(error.message.ends_with("found 'sec', expected 's', 'ms', 'us', 'ns' or 'spreadsheet'"), "{error}");
     }
 }
 
@@ -294,14 +294,18 @@ fn records_path_is_parsed_into_keys() {
     for (path, keys) in [
         ("$", &[][..]),
         ("$[*]", &[]),
+        ("$.*", &["*"]),
         ("$.readings[*]", &["readings"]),
         ("$.plant['line 1'][*].readings", &["plant", "line 1", "readings"]),
     ] {
         assert_eq!(records(path), Ok(keys.iter().map(|key| key.to_string()).collect()), "{path}");
     }
-    for path in ["readings", "$.", "$..readings", "$.readings[0]", "$.*", "$['a"] {
+    for path in ["readings", "$.", "$..readings", "$.readings[0]", "$.a*", "$['a"] {
         let error: OptionError = records(path).expect_err(path);
-        assert!(error.message.ends_with(&format!("found '{path}', expected a path like '$.readings[*]'")), "{error}");
+        assert!(
+            error.message.ends_with(&format!("found '{path}', expected a path like '$.readings[*]' or '$.*'")),
+            "{error}"
+        );
     }
     let error =
         sink(&[&file[..], &[("json.records", "$.readings")]].concat(), false).expect_err("rows are written flat");
