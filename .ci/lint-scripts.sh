@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 
 files() { git ls-files --cached --others --exclude-standard -- "$@" | grep -vxFf .ci/unlinted.txt || true; }
 
-files '*.sh' .ci/run | xargs shellcheck
+files '*.sh' .ci/run | xargs shellcheck -x
 
 python=$(files '*.py')
 if [ -z "$python" ]; then exit 0; fi

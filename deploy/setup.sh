@@ -8,6 +8,8 @@
 #                               Mosquitto, PostgreSQL, PgBouncer, Redis, InfluxDB, VictoriaMetrics, Prometheus, curl, Chromium and
 #                               Node.js (the web page), Clang and Rust's target for WebAssembly (functions of one's own), DuckDB
 #                               (what queries come to), containerd and, if micromamba is there, Kubernetes and Helm from conda-forge
+#   sh deploy/setup.sh vision   for cameras: ffmpeg, and ONNX Runtime and LiteRT from their makers' Python packages. `test`
+#                               includes it and, if micromamba is there, the RTSP server MediaMTX
 #   sh deploy/setup.sh aarch64  for `make runtime FOR=aarch64` (or armv7): Debian's Rust with its library for that processor,
 #                               a C compiler for it, and QEMU to try the programs
 #   sh deploy/setup.sh aarch64-package  also for `make package FOR=aarch64`: a C++ compiler and OpenSSL for that processor
@@ -41,7 +43,7 @@ if [ -n "$architecture" ]; then
 		if [ ! -e "/usr/lib/$tools/libssl.so" ]; then missing="$missing libssl-dev:$architecture"; fi
 		if [ ! -e "/usr/lib/$tools/libstdc++.so.6" ]; then missing="$missing libstdc++6:$architecture"; fi
 	fi
-elif [ "$stage" != demo ]; then
+elif [ "$stage" != demo ] && [ "$stage" != vision ]; then
 	need c++ g++
 	need protoc protobuf-compiler
 	need pkg-config pkg-config
@@ -53,9 +55,19 @@ elif [ "$stage" != demo ]; then
 	done
 	if [ -z "$found" ] && [ -z "${LIBCLANG_PATH:-}" ]; then missing="$missing libclang-dev"; fi
 fi
+libraries=/usr/local/lib/edgeflow
+lacks_runtimes() { [ ! -e "$libraries/libonnxruntime.so" ] || [ ! -e "$libraries/libLiteRt.so" ]; }
+for_cameras() {
+	need ffmpeg ffmpeg
+	if lacks_runtimes; then need pip3 python3-pip; fi
+}
+if [ "$stage" = vision ]; then for_cameras; fi
 required="$missing"
+sudo=""
+if [ "$(id -u)" != 0 ]; then sudo="sudo"; fi
 
 if [ "$stage" = test ]; then
+	for_cameras
 	need ip iproute2
 	need nft nftables
 	if ! lacks dpkg; then need dpkg-shlibdeps dpkg-dev; fi
@@ -84,8 +96,23 @@ if [ "$stage" = test ]; then
 	missing="$missing$servers"
 fi
 # What no package of Debian has.
+runtimes() {
+	wheels=$(mktemp -d)
+	pip3 install --quiet --root-user-action=ignore --no-deps --only-binary :all: --target "$wheels" \
+		onnxruntime==1.32.0 ai-edge-litert==2.4.1 &&
+		$sudo install -D -m 644 "$wheels"/onnxruntime/capi/libonnxruntime.so.* "$libraries/libonnxruntime.so" &&
+		$sudo install -m 644 "$wheels/ai_edge_litert/libLiteRt.so" "$libraries/libLiteRt.so" &&
+		rm -r "$wheels"
+}
 others() {
+	if [ "$stage" = vision ] && lacks_runtimes; then runtimes; fi
 	if [ "$stage" != test ]; then return; fi
+	if lacks_runtimes; then runtimes || echo "Tests of image models need ONNX Runtime and LiteRT and will say so" >&2; fi
+	mediamtx="$HOME/.cache/edgeflow/mediamtx"
+	if lacks mediamtx && [ ! -x "$mediamtx/bin/mediamtx" ] && ! lacks micromamba; then
+		micromamba create --yes --quiet --prefix "$mediamtx" --channel conda-forge mediamtx ||
+			echo "Tests of RTSP cameras need MediaMTX from conda-forge and will say so" >&2
+	fi
 	if ! lacks rustup; then rustup --quiet target add wasm32-unknown-unknown; fi
 	ui="$(dirname "$0")/../coordinator/ui"
 	if ! lacks npm && [ -d "$ui" ] && ! cmp -s "$ui/package-lock.json" "$ui/node_modules/installed.json"; then
@@ -116,8 +143,6 @@ if ! command -v apt-get >/dev/null 2>&1; then
 	echo "Tests that lack these packages (Debian's names) will say so and not run:$missing" >&2
 	exit 0
 fi
-sudo=""
-if [ "$(id -u)" != 0 ]; then sudo="sudo"; fi
 echo "installing$missing"
 if [ -n "$architecture" ]; then $sudo dpkg --add-architecture "$architecture"; fi
 $sudo apt-get update -qq

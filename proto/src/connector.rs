@@ -15,7 +15,7 @@ mod csv;
 mod datagen;
 mod deferred;
 mod described;
-mod filesystem;
+pub mod filesystem;
 mod format;
 mod guarantees;
 mod http;
@@ -45,7 +45,7 @@ pub use bridge::{
 };
 pub use broadcast::{BROADCAST, BroadcastOptions, COPY_BYTES_MAX, TableCompletion};
 pub use charset::TextCharset;
-pub use common::{CommonTableOptions, DataResidency};
+pub use common::{CommonTableOptions, DataResidency, ImageResidency};
 pub use crossing::{crossing, crossing_name, sent_as};
 pub use csv::{CsvOptions, CsvReadOptions, DecimalMark};
 pub use deferred::{DeferredOptions, ReferenceResolver};
@@ -73,10 +73,13 @@ pub use records::{
 };
 pub use redis::RedisServerOptions;
 pub use redis_sink::{RedisMode, RedisSinkOptions};
-pub use telemetry::{TelemetryFormat, TelemetryOptions};
+pub use telemetry::{IMAGE_FORMAT, TelemetryFormat, TelemetryOptions};
 pub use time_parsing::{DateOrder, EpochUnit, TimeParseOptions};
 pub use units::{MEMORY_ACCEPTED, MEMORY_BYTES_MIN, parse_state_memory};
 pub use units::{parse_boolean, parse_duration_ms, parse_duration_us, parse_instant_ms, parse_memory_bytes};
+
+/// The name of the connector that reads cameras and video files.
+pub const CAMERA: &str = "camera";
 
 /// The key of the METADATA column that every source table offers. The column holds the name of the site that read the row.
 pub const SITE: &str = "site";
@@ -88,6 +91,8 @@ pub fn metadata_refused(connector: &str, key: &str, field: &Field) -> Option<&'s
         "kafka" | "upsert-kafka" => kafka_source::metadata_refused(key, field),
         "mqtt" => mqtt::metadata_refused(key, field),
         "http" => http_source::metadata_refused(key, field),
+        CAMERA if key == "time" => (!field.ty.is_timestamp()).then_some("TIMESTAMP_LTZ(3)"),
+        CAMERA => (field.ty != DataType::String).then_some("STRING"),
         _ => None,
     }
 }

@@ -67,6 +67,8 @@ counters! {
     DroppedRows, "dropped_rows", Rows, Loss, "Rows that sinks skipped, or that were deleted to free space.";
     LostRows, "lost_rows", Rows, Loss, "Rows that were deleted before they could be read.";
     LostBytes, "lost_bytes", Bytes, Loss, "Bytes of monitored files that were deleted before they were read.";
+    DroppedFrames, "dropped_frames", Rows, Loss, "Frames of cameras that were dropped, because the job was too slow.";
+    LostVideo, "lost_video_ms", Milliseconds, Loss, "Time of live video that is missing, because the job restarted.";
     UnscoredRows, "unscored_rows", Rows, Notice, "Rows with NULL outputs, because an input was NULL, or their model had no version or failed.";
     UnlearnedRows, "unlearned_rows", Rows, Notice, "Rows not used for learning, because of an unknown class, a NULL input or a non-finite value.";
     AheadRows, "ahead_rows", Rows, Notice, "Rows too far in the future to advance event time.";

@@ -20,6 +20,7 @@ pub mod keys;
 pub mod losses;
 pub mod machine;
 pub mod model;
+pub mod model_steps;
 pub mod placement;
 pub mod plan;
 pub mod rpc;

@@ -52,6 +52,16 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
         for (what, count, why) in [
             ("dropped rows", dropped, buffer_full),
             ("lost rows", sum(Counter::LostRows), gone),
+            (
+                "dropped frames",
+                sum(Counter::DroppedFrames),
+                " were dropped, because the job is too slow for its cameras",
+            ),
+            (
+                "lost video",
+                sum(Counter::LostVideo).div_ceil(1000),
+                " s of its cameras are missing, because the job restarted",
+            ),
             ("jump in the event time", sum(Counter::TimeJumps), jumped),
         ] {
             if count > 0 {
@@ -83,8 +93,14 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
         let is_of_clock =
             first_late.is_some_and(|late| late.event_time_ms.saturating_sub(late.window_end_ms) > WRONG_CLOCK_MS);
         let first_late = first_late.map(|late| (shown(late.window_end_ms), shown(late.event_time_ms)));
-        let is_in_order =
-            matches!(op.kind, OperatorKind::Over(_) | OperatorKind::Figures(_) | OperatorKind::Resample(_));
+        let is_in_order = matches!(
+            op.kind,
+            OperatorKind::Over(_)
+                | OperatorKind::Figures(_)
+                | OperatorKind::Resample(_)
+                | OperatorKind::Track(_)
+                | OperatorKind::Crossings(_)
+        );
         let late = match (&op.kind, first_late) {
             (kind, first) if is_in_order || matches!(kind, OperatorKind::Join(_) | OperatorKind::TemporalJoin(_)) => {
                 let first = first.map_or_else(String::new, |(time, reached)| {

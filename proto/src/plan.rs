@@ -19,6 +19,7 @@ mod describe;
 mod explain;
 mod group_aggregate;
 mod identity;
+mod images;
 mod inheritance;
 mod join;
 mod learn;
@@ -35,6 +36,7 @@ mod tasks;
 mod temporal_join;
 mod time_series;
 mod top_n;
+mod track;
 mod unnest;
 mod updates;
 mod validate;
@@ -54,7 +56,10 @@ pub use explain::{describe, dot, edge_text, text, with_column_names};
 pub use group_aggregate::GroupAggregate;
 pub use inheritance::StateInheritance;
 pub use join::{Join, JoinInterval, JoinKind};
-pub use learn::{Change, ChangeDetectorKind, Learn, LearnerConfig, LearningAlgorithm, PublishAction, PublishPolicy};
+pub use learn::{
+    Change, ChangeDetectorKind, Learn, LearnerConfig, LearningAlgorithm, PatchMemorySettings, PublishAction,
+    PublishPolicy,
+};
 pub use lookup_join::{LookupJoin, LookupKey, LookupKeyValue};
 pub use over::{FrameUnit, FramedAggregate, LagCall, Over, OverCall, OverFrame};
 pub use pattern::{Match, MatchSkipStrategy, NavigationColumn, PatternItem, PatternItemKind, PatternVariable};
@@ -68,6 +73,7 @@ pub use tasks::{PlanTask, TaskGraph};
 pub use temporal_join::TemporalJoin;
 pub use time_series::{Figures, SILENT_STEPS_MAX, TimeSeriesCall, TimeSeriesFunction, TimeSeriesPart};
 pub use top_n::{SortColumn, TopN};
+pub use track::{CountingLine, Crossings, Track, TrackerSettings};
 pub use unnest::Unnest;
 pub use validate::PlanError;
 pub use window::{TimeDomain, WindowGrid, WindowKind, bound_types, zone_identity};
@@ -194,7 +200,7 @@ macro_rules! operators {
 
 operators! {
     Source, Calc, WindowAssign, WindowAggregate, GroupAggregate, WindowJoin, Join, TopN, Over, Match, TemporalJoin, Unnest,
-    Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink, Figures, Resample, SetEventTime,
+    Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink, Figures, Resample, SetEventTime, Track, Crossings,
 }
 
 impl OperatorKind {

@@ -124,6 +124,9 @@ pub struct SubtaskLoad {
     /// For the source that keeps a site's copy of a broadcast table: the copy that is in use.
     #[serde(default)]
     pub copy: Option<CopyStatus>,
+    /// For an operator with a model: the library and device that run it.
+    #[serde(default)]
+    pub runtime: String,
 }
 
 /// The size and the age of a site's copy of a broadcast table.
@@ -171,6 +174,7 @@ impl SubtaskLoad {
             work_us: 0,
             sample: None,
             copy: None,
+            runtime: String::new(),
         }
     }
 
@@ -202,6 +206,8 @@ pub enum SubtaskStallKind {
     Server,
     /// An on-disk log that buffers rows has reached its size limit.
     Room,
+    /// A camera is offline, or its frames are dropped. The subtask continues.
+    Camera,
 }
 
 /// The site that is holding back a source's event time.

@@ -310,6 +310,21 @@ impl DataType {
         !matches!(self, DataType::Null | DataType::Interval) && !self.is_nested()
     }
 
+    /// The fields of one object in a value of type DETECTIONS.
+    pub fn detection_fields() -> Vec<Field> {
+        let ty = |name| if name == "label" { DataType::String } else { DataType::Float32 };
+        ["label", "score", "x1", "y1", "x2", "y2"].map(|name| Field::new(name, ty(name), true)).into()
+    }
+
+    /// DETECTIONS: the objects in an image.
+    pub fn detections() -> DataType {
+        DataType::Array(Box::new(DataType::Row(DataType::detection_fields())))
+    }
+
+    pub fn is_detections(&self) -> bool {
+        *self == DataType::detections()
+    }
+
     pub const fn is_timestamp(&self) -> bool {
         matches!(self, DataType::Timestamp(_) | DataType::TimestampLtz(_))
     }

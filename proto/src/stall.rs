@@ -60,10 +60,12 @@ pub enum StallKind {
     Site,
     /// The job cannot load the champion of a model, and keeps scoring with an earlier version.
     Model,
+    /// A camera is offline, or its frames are dropped. The job continues without them.
+    Camera,
 }
 
 impl StallKind {
-    pub const ALL: [StallKind; 9] = [
+    pub const ALL: [StallKind; 10] = [
         StallKind::Disk,
         StallKind::Server,
         StallKind::Room,
@@ -73,6 +75,7 @@ impl StallKind {
         StallKind::EventTime,
         StallKind::Site,
         StallKind::Model,
+        StallKind::Camera,
     ];
 
     /// The stall kind's name, as used in messages and metric labels.
@@ -87,6 +90,7 @@ impl StallKind {
             StallKind::EventTime => "event_time",
             StallKind::Site => "site",
             StallKind::Model => "model",
+            StallKind::Camera => "camera",
         }
     }
 }
@@ -148,6 +152,7 @@ pub fn obstacle(plan: &Plan, loads: &[&SubtaskLoad], now_ms: u64) -> Option<Stal
         SubtaskStallKind::Disk => StallKind::Disk,
         SubtaskStallKind::Server => StallKind::Server,
         SubtaskStallKind::Room => StallKind::Room,
+        SubtaskStallKind::Camera => StallKind::Camera,
     };
     let op = plan.operator(subtask.operator)?;
     let has_table = matches!(op.kind, OperatorKind::Source(_) | OperatorKind::Sink(_) | OperatorKind::LookupJoin(_));

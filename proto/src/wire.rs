@@ -27,6 +27,7 @@ mod sinks;
 mod status;
 #[cfg(test)]
 pub(crate) mod tests;
+mod track;
 mod window;
 pub use fault::WireError;
 pub(crate) use frame::MessageFraming;

@@ -140,6 +140,11 @@ pub fn job(description: &JobDescription, now_ms: u64) -> String {
     if !counted.is_empty() {
         page.section("Also counted", counted.join("\n"));
     }
+    let with_model = operators.iter().filter(|operator| !operator.runtimes.is_empty());
+    let runtimes: Vec<String> = with_model.map(|it| format!("{}: {}", it.name, it.runtimes.join(", "))).collect();
+    if !runtimes.is_empty() {
+        page.section("Model runtimes", runtimes.join("\n"));
+    }
     page.section("Plan", plan);
     let from = events.len().saturating_sub(EVENTS_SHOWN);
     let lines: Vec<String> = events[from..].iter().map(event).collect();

@@ -186,12 +186,15 @@ fn waits(facts: &JobDiagnosisInput<'_>, kind: StallKind) -> Finding {
             "Promote a version that fits the job's CREATE MODEL, roll the model back, or change the declared columns.",
             &["efctl model describe MODEL", "efctl model rollback MODEL"],
         ),
+        StallKind::Camera => (
+            "misses frames",
+            "Check the power, address and password of an offline camera; it is retried automatically. If frames are dropped, \
+             lower 'fps', or use a smaller model or more cores.",
+            &["efctl camera look URL", "efctl logs JOB"],
+        ),
     };
-    let severity = if is_slow || matches!(kind, StallKind::EventTime | StallKind::Site | StallKind::Model) {
-        FindingSeverity::Warning
-    } else {
-        FindingSeverity::Critical
-    };
+    let severity =
+        if is_slow || kind >= StallKind::EventTime { FindingSeverity::Warning } else { FindingSeverity::Critical };
     let commands: Vec<String> = commands.iter().map(|command| with_job(command)).collect();
     job.finds(severity, kind.name(), format!("The job {lead}: {reason}"), mend, &commands)
 }

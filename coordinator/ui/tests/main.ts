@@ -6,13 +6,14 @@ import { coordinators } from "./coordinators";
 import { editor } from "./editor";
 import { fleet } from "./fleet";
 import { flink } from "./flink";
+import { frames } from "./frames";
 import { login } from "./login";
 import { scale } from "./scale";
 import { Stage } from "./stage";
 import { tabs } from "./tabs";
 import { tiers } from "./tiers";
 
-const SCENES = { bottleneck, coordinators, editor, fleet, flink, login, scale, tabs, tiers };
+const SCENES = { bottleneck, coordinators, editor, fleet, flink, frames, login, scale, tabs, tiers };
 
 const { scene, chromium, given } = JSON.parse(process.argv[2] ?? "");
 const stage = await Stage.open(chromium, given);

@@ -79,6 +79,12 @@ const RESIDENCY_ROWS: OptionSpec = OptionSpec::new(
     "Aggregates of residency.columns may leave the table's tier if they cover at least this many rows; if \
      unset, only counts may leave the tier.",
 );
+const RESIDENCY_IMAGES: OptionSpec = OptionSpec::new(
+    "residency.images",
+    "'stay', 'blurred' or 'any'",
+    "Whether the images of a camera or of the format image may leave the table's tier: never, only through IMAGE_BLUR, or always.",
+)
+.or("stay");
 const MAX_HOLD: OptionSpec = OptionSpec::new(
     "offline.max-hold",
     "a duration like '30 min', '1 h'",
@@ -101,6 +107,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &SITE_KEY,
     &RESIDENCY_COLUMNS,
     &RESIDENCY_ROWS,
+    &RESIDENCY_IMAGES,
     &MAX_HOLD,
     &OFFLINE_SIZE,
     &OFFLINE_ON_FULL,
@@ -150,6 +157,17 @@ pub struct DataResidency {
     /// `'residency.min-rows'`: aggregates of columns under a data residency rule may be sent towards the cloud if they
     /// cover at least this many rows. `None`: only counts may be sent.
     pub min_rows: Option<u64>,
+    #[serde(default)]
+    pub images: ImageResidency,
+}
+
+/// `'residency.images'`: in which form a table's images may leave its tier.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImageResidency {
+    #[default]
+    Stay,
+    Blurred,
+    Any,
 }
 
 impl DataResidency {
@@ -165,7 +183,13 @@ impl DataResidency {
                 format!("option '{rows}' applies to the columns of '{columns}', which is missing; set both options");
             return Err(RESIDENCY_ROWS.error(options, what));
         }
-        Ok(DataResidency { columns: columns.unwrap_or_default(), min_rows })
+        let forms =
+            [("stay", ImageResidency::Stay), ("blurred", ImageResidency::Blurred), ("any", ImageResidency::Any)];
+        Ok(DataResidency {
+            columns: columns.unwrap_or_default(),
+            min_rows,
+            images: RESIDENCY_IMAGES.choice(options, forms)?,
+        })
     }
 }
 

@@ -24,6 +24,13 @@ pub struct ConnectorSpec {
     pub text: String,
 }
 
+impl ConnectorSpec {
+    /// The value of `'format'`.
+    pub fn format(&self) -> Option<&str> {
+        self.options.get("format").map(String::as_str)
+    }
+}
+
 /// The definition of a source table whose connector parses its own options.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SourceSpec {

@@ -5,7 +5,7 @@ use super::options::{OptionError, TableOptions};
 use super::{OptionSpec, format, parquet, units};
 use serde::{Deserialize, Serialize};
 
-pub(super) const PATH: OptionSpec = OptionSpec::new(
+pub const PATH: OptionSpec = OptionSpec::new(
     "path",
     "a file, a directory or a glob",
     "File, directory or glob that is read, or directory that is written.",
@@ -19,7 +19,7 @@ const COMPRESSION: OptionSpec = OptionSpec::new(
      compress.",
 )
 .or("auto");
-pub(super) const MONITOR_INTERVAL: OptionSpec = OptionSpec::new(
+pub const MONITOR_INTERVAL: OptionSpec = OptionSpec::new(
     "source.monitor-interval",
     "a duration of at least 1 ms like '500 ms', '5 s'",
     "How often to look for new files and rows; if unset, the table ends after the existing files.",
@@ -49,6 +49,22 @@ pub(super) const ROLLING_INTERVAL: OptionSpec = OptionSpec::new(
 )
 .or("30 min");
 
+pub const FILE_NAME: OptionSpec = OptionSpec::new(
+    "file.name",
+    "a relative path like '{camera}/{track}.jpg' that ends in .jpg, .png or .ppm",
+    "Name of the file that a sink of images writes for a row, with column names in braces.",
+);
+pub const MAX_AGE: OptionSpec = OptionSpec::new(
+    "sink.max-age",
+    OptionSpec::DURATION,
+    "A sink of images deletes the older images in its directory.",
+);
+pub const MAX_SIZE: OptionSpec = OptionSpec::new(
+    "sink.max-size",
+    OptionSpec::SIZE,
+    "A sink of images deletes the oldest images in its directory above this size.",
+);
+
 /// All options of the connector.
 pub const OPTIONS: &[&OptionSpec] = &[
     &PATH,
@@ -59,6 +75,9 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &ON_TRUNCATED,
     &ROLLING_SIZE,
     &ROLLING_INTERVAL,
+    &FILE_NAME,
+    &MAX_AGE,
+    &MAX_SIZE,
     &parquet::DEFAULT_PARTITION,
     &parquet::ENDPOINT,
     &parquet::REGION,

@@ -11,7 +11,7 @@ use crate::schema::{DataType, Schema};
 pub(super) const FORMAT: OptionSpec = OptionSpec::new(
     "format",
     "'json', 'csv', 'raw', 'debezium-json', 'protobuf', 'avro', 'avro-confluent', 'parquet', 'influx', 'cbor', 'edgex', \
-     'sparkplug' or 'access-log' (for a table that is read)",
+     'sparkplug', 'access-log' or 'image' (for a table that is read)",
     "Format in which rows are encoded; the options of a format begin with its name, as in csv.header.",
 )
 .required();
@@ -71,6 +71,11 @@ pub(super) fn sink(options: &mut TableOptions, schema: &Schema, changelog: bool)
         "avro" => TableFormat::Avro(records::avro(options, "avro", schema)?),
         "avro-confluent" => TableFormat::AvroConfluent(records::confluent(options, "avro-confluent", schema, true)?),
         "parquet" => return Err(only_for(options, "parquet", "filesystem")),
+        "image" => {
+            return Err(
+                FORMAT.error(options, "option 'format': 'image' is written only to files; use 'raw' for messages")
+            );
+        }
         other => return Err(WRITTEN.unaccepted(options, other)),
     };
     let json = match &format {

@@ -23,5 +23,5 @@ pub use super::records::{
 pub use super::redis::OPTIONS as REDIS;
 pub use super::telemetry::{
     ACCESS_LOG_OPTIONS as ACCESS_LOG, CBOR_OPTIONS as CBOR, FIXED_OPTIONS as EDGEX, FIXED_OPTIONS as SPARKPLUG,
-    INFLUX_OPTIONS as INFLUX,
+    IMAGE_OPTIONS as IMAGE, INFLUX_OPTIONS as INFLUX,
 };

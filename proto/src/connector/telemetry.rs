@@ -1,11 +1,11 @@
 //! Options of the formats that devices and their agents send, and that are only read: `influx`, `cbor`, `edgex`,
-//! `sparkplug` and `access-log`.
+//! `sparkplug`, `access-log` and `image`.
 
 use super::format::{FORMAT, IGNORE_ERRORS, on_error};
 use super::options::{OptionError, TableOptions};
 use super::time_parsing::EPOCH_UNIT;
 use super::{EpochUnit, OnError, OptionSpec, time_parsing};
-use crate::schema::Schema;
+use crate::schema::{DataType, Schema};
 use serde::{Deserialize, Serialize};
 
 const PRECISION: OptionSpec = OptionSpec::new(
@@ -25,6 +25,30 @@ pub const CBOR_OPTIONS: &[&OptionSpec] = &[&EPOCH_UNIT, &IGNORE_ERRORS];
 pub const ACCESS_LOG_OPTIONS: &[&OptionSpec] = &[&PATTERN, &IGNORE_ERRORS];
 /// The options of `edgex` and `sparkplug`.
 pub const FIXED_OPTIONS: &[&OptionSpec] = &[&IGNORE_ERRORS];
+
+pub const IMAGE_FORMAT: &str = "image";
+const SKIP_IMAGES: OptionSpec = OptionSpec::new(
+    "ignore-parse-errors",
+    OptionSpec::FLAG,
+    "An image that is truncated, too large or of another format is skipped and counted, instead of failing the job.",
+)
+.or("true");
+pub const IMAGE_OPTIONS: &[&OptionSpec] = &[&SKIP_IMAGES];
+
+/// Checks that a table of images has one BYTES column and no other physical one, and returns its policy for bad images.
+pub fn image_source(options: &mut TableOptions, physical: &Schema) -> Result<OnError, OptionError> {
+    if !matches!(&physical.fields[..], [image] if image.ty == DataType::Bytes) {
+        return Err(
+            FORMAT.error(options, "format 'image' needs one BYTES column; all others must be METADATA or computed")
+        );
+    }
+    bad_images(options)
+}
+
+/// The policy for images that cannot be read.
+pub fn bad_images(options: &mut TableOptions) -> Result<OnError, OptionError> {
+    Ok(if SKIP_IMAGES.of_format(IMAGE_FORMAT).flag(options)? { OnError::Skip } else { OnError::Fail })
+}
 
 /// The columns that `edgex` offers, in the order in which its decoder produces them.
 pub const EDGEX_COLUMNS: [&str; 14] = [
@@ -71,6 +95,8 @@ pub enum TelemetryFormat {
     Edgex,
     Sparkplug,
     AccessLog,
+    /// A message is one JPEG, PNG or PPM file.
+    Image,
 }
 
 /// The options of a table in a [`TelemetryFormat`].
@@ -92,16 +118,17 @@ impl TelemetryFormat {
             TelemetryFormat::Edgex => "edgex",
             TelemetryFormat::Sparkplug => "sparkplug",
             TelemetryFormat::AccessLog => "access-log",
+            TelemetryFormat::Image => IMAGE_FORMAT,
         }
     }
 
     pub(super) fn by_name(name: &str) -> Option<TelemetryFormat> {
         use TelemetryFormat::*;
-        [Influx, Cbor, Edgex, Sparkplug, AccessLog].into_iter().find(|format| format.name() == name)
+        [Influx, Cbor, Edgex, Sparkplug, AccessLog, Image].into_iter().find(|format| format.name() == name)
     }
 
     pub(super) const fn has_lines(self) -> bool {
-        !matches!(self, TelemetryFormat::Cbor | TelemetryFormat::Sparkplug)
+        !matches!(self, TelemetryFormat::Cbor | TelemetryFormat::Sparkplug | TelemetryFormat::Image)
     }
 }
 
@@ -137,9 +164,11 @@ pub(super) fn parse(
     physical: &Schema,
 ) -> Result<TelemetryOptions, OptionError> {
     let name = format.name();
-    let mut parsed =
-        TelemetryOptions { format, on_error: on_error(options, name)?, epoch_unit: None, pattern: String::new() };
+    let on_error =
+        if format == TelemetryFormat::Image { image_source(options, physical)? } else { on_error(options, name)? };
+    let mut parsed = TelemetryOptions { format, on_error, epoch_unit: None, pattern: String::new() };
     let offered = match format {
+        TelemetryFormat::Image => return Ok(parsed),
         TelemetryFormat::Influx => {
             parsed.epoch_unit = PRECISION.of_format(name).one_of(options, time_parsing::UNITS)?;
             return Ok(parsed);

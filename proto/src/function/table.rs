@@ -247,6 +247,16 @@ functions! {
         StContains "ef_st_contains" ["ST_CONTAINS"] GEOMETRIES [BYTES, BYTES] -> Boolean, LATER;
         StDistance "ef_st_distance" ["ST_DISTANCE"] GEOMETRIES [BYTES, BYTES] -> Float64, LATER;
     }
+    Images {
+        ImageWidth "ef_image_width" ["IMAGE_WIDTH"] "(image)" [BYTES] -> Int32, LATER;
+        ImageHeight "ef_image_height" ["IMAGE_HEIGHT"] "(image)" [BYTES] -> Int32, LATER;
+        ImageJpeg "ef_image_jpeg" ["IMAGE_JPEG"] "(image [, quality])" [BYTES, OPT | DOUBLE] -> Bytes, LATER;
+        ImageCrop "ef_image_crop" ["IMAGE_CROP"] "(image, x1, y1, x2, y2)" [BYTES, DOUBLE, DOUBLE, DOUBLE, DOUBLE] -> Bytes, LATER;
+        ImageDraw "ef_image_draw" ["IMAGE_DRAW"] ANNOTATED [BYTES, ARRAY] => |a| a[1].is_detections().then_some(Bytes), LATER;
+        ImageBlur "ef_image_blur" ["IMAGE_BLUR"] ANNOTATED [BYTES, ARRAY] => |a| a[1].is_detections().then_some(Bytes), LATER;
+        ToGround "ef_to_ground" ["TO_GROUND"] "(x, y, four known points)" [DOUBLE, DOUBLE, TEXT]
+            -> Row(vec![Field::new("x", Float64, true), Field::new("y", Float64, true)]), LATER;
+    }
     Maps {
         MapFromArrays "ef_map_from_arrays" ["MAP_FROM_ARRAYS"] "(array of keys, array of values)" [ARRAY, ARRAY]
             => |a| Some(Map(Box::new(item(a)?), Box::new(item(&a[1..])?))), LATER;
@@ -353,6 +363,7 @@ functions! {
 const NUMBERS: &str = "(array of numbers)";
 const BAND: &str = "(array of numbers, sample rate, from Hz, to Hz)";
 const GEOMETRIES: &str = "(geometry, geometry), as ST_POINT and ST_GEOMFROMGEOJSON return them";
+const ANNOTATED: &str = "(image, DETECTIONS)";
 const ONE_TYPE: &str = "(values of one type)";
 const OPERANDS: &str = "exact numbers, times with intervals, or intervals with integers";
 const SINGLE_ITEMS: &str = "(array of numbers, strings, booleans, dates or times)";

@@ -3,6 +3,7 @@
 use super::explain::{column_names, lasting};
 use super::validate::column;
 use super::*;
+use crate::connector::{OptionError, OptionSpec, TableOptions};
 
 /// The operator for `ML_LEARN`, which trains a model row by row. It emits the input columns, then the prediction that
 /// the model made before it learned from the row.
@@ -13,7 +14,7 @@ pub struct Learn {
     pub model: ModelSpec,
     pub learner: LearnerConfig,
     pub args: Vec<usize>,
-    /// The input column with the training label. `None` for k-means.
+    /// The input column with the training label. `None` if the algorithm needs none.
     pub label: Option<usize>,
     /// The key columns. A separate model is learned for each key.
     pub keys: Vec<usize>,
@@ -31,6 +32,8 @@ pub enum LearningAlgorithm {
     NaiveBayes,
     KMeans,
     BoostedTrees,
+    /// Learns what good parts look like. Its settings are in [`ModelSpec::steps`]; see [`PatchMemorySettings`].
+    PatchMemory,
 }
 
 /// A learning algorithm with its hyperparameters.
@@ -55,6 +58,35 @@ pub struct LearnerConfig {
     /// If set, retrained boosted trees replace the current ones only if they have a lower loss on the newest rows,
     /// which are held out from training.
     pub only_better: bool,
+}
+
+/// The settings of `'algorithm' = 'patch-memory'`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PatchMemorySettings {
+    /// The path of the network that describes the patches of an image. [`ModelSpec::digest`] identifies its content.
+    pub backbone: String,
+    pub memory_vectors: usize,
+    pub sample_vectors: usize,
+}
+
+impl PatchMemorySettings {
+    pub const OPTIONS: [&OptionSpec; 3] = [
+        &OptionSpec::new("backbone", "the path of an ONNX file", "A network whose one output is a map of features.")
+            .required(),
+        &OptionSpec::new("memory.vectors", "a number from 1 to 65536", "The vectors that a version keeps.").or("1024"),
+        &OptionSpec::new("sample.vectors", "a number from 1 to 262144", "The vectors from which they are chosen.")
+            .or("50000"),
+    ];
+
+    pub fn parse(model: &str, steps: &BTreeMap<String, String>) -> Result<PatchMemorySettings, OptionError> {
+        let ([backbone, memory, sample], options) = (Self::OPTIONS, &mut TableOptions::new(model, steps.clone()));
+        let count = |most| move |text: &str| text.trim().parse().ok().filter(|count| (1..=most).contains(count));
+        Ok(PatchMemorySettings {
+            backbone: backbone.text(options)?,
+            memory_vectors: memory.get(options, count(1 << 16))?,
+            sample_vectors: sample.get(options, count(1 << 18))?,
+        })
+    }
 }
 
 /// The policy for publishing a model that a job trains: when a new version is stored in the registry, and what the
@@ -105,14 +137,19 @@ pub enum ChangeDetectorKind {
 
 impl LearningAlgorithm {
     /// All learning algorithms, each with its name in the option `'algorithm'`.
-    pub const ALL: [(&str, LearningAlgorithm); 6] = [
+    pub const ALL: [(&str, LearningAlgorithm); 7] = [
         ("linear-regression", LearningAlgorithm::Linear),
         ("logistic-regression", LearningAlgorithm::Logistic),
         ("softmax-regression", LearningAlgorithm::Softmax),
         ("naive-bayes", LearningAlgorithm::NaiveBayes),
         ("k-means", LearningAlgorithm::KMeans),
         ("boosted-trees", LearningAlgorithm::BoostedTrees),
+        ("patch-memory", LearningAlgorithm::PatchMemory),
     ];
+
+    pub const fn needs_label(self) -> bool {
+        !matches!(self, LearningAlgorithm::KMeans | LearningAlgorithm::PatchMemory)
+    }
 
     pub fn name(self) -> &'static str {
         LearningAlgorithm::ALL.iter().find(|(_, algorithm)| *algorithm == self).map_or("", |(name, _)| name)
@@ -124,6 +161,7 @@ impl LearnerConfig {
     pub fn graph_outputs(&self) -> &'static [&'static str] {
         match self.algorithm {
             LearningAlgorithm::KMeans => &["label"],
+            LearningAlgorithm::PatchMemory => &["score", "x", "y"],
             _ if self.classes.is_empty() => &["value"],
             _ => &["label", "probabilities"],
         }
@@ -155,8 +193,8 @@ impl DescribeOperator for Learn {
         let input = &inputs[0];
         OutputColumn::picked(input, &self.keys, "key")?;
         self.label.map(|label| column(input, label, "label")).transpose()?;
-        if self.label.is_none() != (self.learner.algorithm == LearningAlgorithm::KMeans) {
-            return Err("k-means must have no label column, and all other learning algorithms must have one".into());
+        if self.label.is_some() != self.learner.algorithm.needs_label() {
+            return Err("k-means and patch-memory must have no label column, and other algorithms must have one".into());
         }
         Ok(OutputColumn::passed(0, input, input.len()).chain(self.model.columns(input, &self.args)?).collect())
     }
@@ -166,6 +204,9 @@ impl DescribeOperator for Learn {
         // revision can change the learning rate and keep the state.
         let LearnerConfig { algorithm, scales, classes, .. } = &self.learner;
         let Learn { args, label, keys, .. } = self;
+        if *algorithm == LearningAlgorithm::PatchMemory {
+            return format!("learn {} patches of {} {args:?}", self.model.name, self.model.digest);
+        }
         format!("learn {} {} {scales} {classes:?} {args:?} {label:?} {keys:?}", self.model.name, algorithm.name())
     }
 

@@ -33,6 +33,9 @@ pub struct ModelSpec {
     /// `'null-inputs' = 'missing'`: a NULL input is passed to the model as a missing value, instead of skipping the row.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub null_is_missing: bool,
+    /// The options that [`crate::model_steps`] parses, and those of a patch memory.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub steps: BTreeMap<String, String>,
 }
 
 impl ModelSpec {

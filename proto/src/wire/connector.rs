@@ -22,7 +22,7 @@ enumeration!(TimestampFormat: Sql, Iso8601);
 enumeration!(NonFinitePolicy as NonFinite: Null, Keep);
 enumeration!(DateOrder: DayFirst, MonthFirst);
 enumeration!(EpochUnit: Seconds, Millis, Micros, Nanos, SpreadsheetDays);
-enumeration!(TelemetryFormat: Influx, Cbor, Edgex, Sparkplug, AccessLog);
+enumeration!(TelemetryFormat: Influx, Cbor, Edgex, Sparkplug, AccessLog, Image);
 
 oneof!(SourceConnector in source_connector {
     filesystem: Filesystem, datagen: Datagen, nexmark: Nexmark, kafka: Kafka, mqtt: Mqtt, bridge: Bridge,

@@ -14,7 +14,7 @@ mod wire {
     pub use crate::wire::generated::plan::*;
 }
 
-enumeration!(LearningAlgorithm as Algorithm: Linear, Logistic, Softmax, NaiveBayes, KMeans, BoostedTrees);
+enumeration!(LearningAlgorithm as Algorithm: Linear, Logistic, Softmax, NaiveBayes, KMeans, BoostedTrees, PatchMemory);
 enumeration!(ChangeDetectorKind as Detector: Adwin, PageHinkley);
 enumeration!(PublishAction: Promote, Rollout, Register);
 

@@ -33,7 +33,7 @@ oneof!(OperatorKind in operator {
     group_aggregate: GroupAggregate, window_join: WindowJoin, predict: Predict, sink: Sink, lookup_join: LookupJoin,
     join: Join, top_n: TopN, over: Over, unnest: Unnest, r#match: Match,
     temporal_join: TemporalJoin, score: Score, bins: Bins, guard: Guard, learn: Learn, change: Change,
-    figures: Figures, resample: Resample, set_event_time: SetEventTime,
+    figures: Figures, resample: Resample, set_event_time: SetEventTime, track: Track, crossings: Crossings,
 });
 
 impl From<&PlacementConstraint> for wire::Constraint {
@@ -177,6 +177,7 @@ message!(ModelSpec as Model {
     bindings,
     batch_rows,
     null_is_missing,
+    steps,
 });
 
 impl ModelSpec {

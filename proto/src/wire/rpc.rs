@@ -12,7 +12,7 @@ use crate::rpc::*;
 
 enumeration!(ErrorCode as Code: Invalid, NotFound, Conflict, NotLeader, Denied, Unavailable, Corrupt, Internal);
 enumeration!(DeploymentPhase as Phase: Starting, Running, Leaving);
-enumeration!(SubtaskStallKind as ObstacleKind: Disk, Server, Room);
+enumeration!(SubtaskStallKind as ObstacleKind: Disk, Server, Room, Camera);
 
 message!(DeploymentId { job, region, incarnation } => Deployment {
     job: id(JobId), region, incarnation: id(Incarnation),
@@ -151,6 +151,7 @@ impl From<&SubtaskLoad> for wire::SubtaskLoad {
             work_us: load.work_us,
             sample: load.sample.as_ref().map(Into::into),
             copy: load.copy.as_ref().map(Into::into),
+            runtime: load.runtime.clone(),
             ..wire::SubtaskLoad::default()
         };
         let mut others = load.counts;
@@ -186,6 +187,7 @@ impl TryFrom<wire::SubtaskLoad> for SubtaskLoad {
             work_us: message.work_us,
             sample: message.sample.map(TryInto::try_into).transpose()?,
             copy: message.copy.map(TryInto::try_into).transpose()?,
+            runtime: message.runtime,
         })
     }
 }

@@ -4,6 +4,8 @@ pub mod debloat;
 pub mod error;
 pub mod expr;
 pub mod frame;
+#[cfg(feature = "vision")]
+pub mod images;
 pub mod keys;
 pub mod module;
 pub mod row_format;

@@ -14,6 +14,7 @@
 mod blackhole;
 mod bridge;
 pub mod bugs;
+pub mod camera;
 pub mod codec;
 pub mod connector;
 pub mod datagen;
@@ -36,7 +37,14 @@ pub mod lookup;
 pub mod metrics;
 #[cfg(feature = "mqtt")]
 pub mod mqtt;
-#[cfg(any(feature = "redis", feature = "http", feature = "mqtt", feature = "parquet", feature = "schema-registry"))]
+#[cfg(any(
+    feature = "redis",
+    feature = "http",
+    feature = "mqtt",
+    feature = "parquet",
+    feature = "schema-registry",
+    feature = "vision"
+))]
 mod net;
 pub mod nexmark;
 mod not_null;
@@ -77,11 +85,16 @@ pub use ef_columns::expr::pattern as time_pattern;
 use ef_columns::{error, expr, frame, time};
 use source_trait::check_version;
 
-/// All connectors that implement the [`Connector`] trait. To add one, create its folder and list it here. All of them need
-/// the feature `http`, so a small runtime without it omits them.
+/// All connectors that implement the [`Connector`] trait. To add one, create its folder and list it here. A small runtime
+/// omits those whose feature it lacks.
 pub static CONNECTORS: &[&dyn Connector] = match ef_proto::features::CLUSTER || cfg!(feature = "http") {
-    true => {
-        &[&elasticsearch::ElasticsearchConnector, &influxdb::InfluxDbConnector, &postgres::POSTGRES, &postgres::JDBC]
-    }
+    true => &[
+        &elasticsearch::ElasticsearchConnector,
+        &influxdb::InfluxDbConnector,
+        &postgres::POSTGRES,
+        &postgres::JDBC,
+        &camera::CameraConnector,
+    ],
+    false if cfg!(feature = "vision") => &[&camera::CameraConnector],
     false => &[],
 };

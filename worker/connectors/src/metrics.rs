@@ -4,6 +4,8 @@
 mod stall_reasons;
 mod tap;
 mod task;
+#[cfg(feature = "vision")]
+mod thumbnails;
 mod work;
 
 pub use stall_reasons::{StallReasons, StallReporter};
@@ -50,6 +52,8 @@ pub struct OperatorMetrics {
     pub time: TaskClock,
     pub work: WorkClock,
     pub tap: SampleTap,
+    /// The library and device that run the operator's model.
+    runtime: Mutex<String>,
 }
 
 /// One atomic value for each counter of an operator.
@@ -124,6 +128,10 @@ impl OperatorMetrics {
         *lock(&self.copy) = copy;
     }
 
+    pub fn set_runtime(&self, runtime: String) {
+        *lock(&self.runtime) = runtime;
+    }
+
     pub fn has_copy(&self) -> bool {
         lock(&self.copy).is_some()
     }
@@ -175,6 +183,7 @@ impl LabelledMetrics {
             work_us: self.metrics.work.micros(),
             sample: None,
             copy: *lock(&self.metrics.copy),
+            runtime: lock(&self.metrics.runtime).clone(),
         }
     }
 }

@@ -94,7 +94,7 @@ pub fn sink(
         }
         SinkConnector::Described(SinkSpec { connector: settings, .. }) => {
             let opening = OpenContext::new(&spec.table, settings, spec.changelog, place);
-            connector(&settings.name)?.open_sink(opening, spec, schema, restore)?
+            connector(&settings.name, settings.format())?.open_sink(opening, spec, schema, restore)?
         }
         SinkConnector::Bridge(_) if !Feature::Site.is_built() => return Err(Feature::Site.missing()),
         SinkConnector::Bridge(options) => Box::new(BridgeSink::open(options, schema, place, &restore)?),

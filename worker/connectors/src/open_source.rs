@@ -38,7 +38,7 @@ pub fn source(
         }
         SourceConnector::Described(SourceSpec { connector: settings, .. }) => {
             let opening = OpenContext::new(&source.table, settings, false, place);
-            connector(&settings.name)?.open_source(opening, source, restored, clock)
+            connector(&settings.name, settings.format())?.open_source(opening, source, restored, clock)
         }
         SourceConnector::Bridge(_) if !Feature::Site.is_built() => Err(Feature::Site.missing()),
         SourceConnector::Bridge(options) => Ok(Box::new(BridgeSource::new(source, options, place, restored, clock)?)),

@@ -6,13 +6,14 @@ use crate::connector::{
 };
 use crate::delivery::options::TIME_ZONE;
 use crate::error::{self, Error};
+use crate::filesystem::ImageFilesConnector;
 use crate::http_source::HttpSourceConnector;
 use crate::parquet::ParquetConnector;
 use crate::typed::TYPED;
 use ef_proto::connector::lookup::LookupConnector;
 use ef_proto::connector::{
-    ConnectorSpec, DeferredOptions, LookupSpec, OptionError, SinkConnector, SinkSpec, SourceConnector, SourceSpec,
-    TableFormat, TableOptions,
+    ConnectorSpec, DeferredOptions, IMAGE_FORMAT, LookupSpec, OptionError, SinkConnector, SinkSpec, SourceConnector,
+    SourceSpec, TableFormat, TableOptions,
 };
 use ef_proto::features::CLUSTER;
 
@@ -34,7 +35,7 @@ pub fn names(wanted: TableUse) -> impl Iterator<Item = &'static str> {
 /// Whether the sink of this connector reports [`RejectedRows`](crate::RejectedRows), and so can have an `'error.table'`.
 pub fn rejects_rows(name: &str) -> bool {
     matches!(name, "http" | "redis" | "kafka" | "upsert-kafka" | "mqtt")
-        || connector(name).is_ok_and(|connector| connector.rejects_rows())
+        || connector(name, None).is_ok_and(|connector| connector.rejects_rows())
 }
 
 /// The option by which the sink of this connector takes the session's time zone. None: it needs no time zone.
@@ -79,9 +80,12 @@ pub fn parse_lookup(
     Ok((LookupConnector::Described(LookupSpec { connector, keys }), format))
 }
 
-/// The part of a connector with typed options that parses its own: Parquet files, and the HTTP source.
-fn extension(name: &str) -> Option<&'static dyn Connector> {
+/// The part of a connector with typed options that parses its own: Parquet files, image files, and the HTTP source.
+fn extension(name: &str, format: Option<&str>) -> Option<&'static dyn Connector> {
     match name {
+        "filesystem" if format == Some(IMAGE_FORMAT) => {
+            (CLUSTER || cfg!(feature = "vision")).then_some(&ImageFilesConnector)
+        }
         "filesystem" if CLUSTER || cfg!(feature = "parquet") => Some(&ParquetConnector),
         "http" if CLUSTER || cfg!(feature = "http") => Some(&HttpSourceConnector),
         _ => None,
@@ -89,9 +93,9 @@ fn extension(name: &str) -> Option<&'static dyn Connector> {
 }
 
 /// The connector of this name that parses its own options.
-pub(crate) fn connector(name: &str) -> error::Result<&'static dyn Connector> {
+pub(crate) fn connector(name: &str, format: Option<&str>) -> error::Result<&'static dyn Connector> {
     let found = CONNECTORS.iter().find(|connector| connector.about().name == name);
-    found.copied().or_else(|| extension(name)).ok_or_else(|| match CONNECTORS {
+    found.copied().or_else(|| extension(name, format)).ok_or_else(|| match CONNECTORS {
         [] => Error::not_built(&format!("connector '{name}'")),
         _ => Error::invalid(format!("this version of EdgeFlow has no connector '{name}'")),
     })
@@ -114,8 +118,8 @@ fn find(options: &mut TableOptions, wanted: TableUse) -> Result<Option<&'static 
     let Some(about) = all().find(|about| about.name == found && about.uses.contains(&wanted)) else {
         return Err(options.unaccepted("connector", &found, &expected));
     };
-    let connector = connector(about.name).ok().filter(|_| match about.name {
-        "filesystem" => options.peek("format") == Some("parquet"),
+    let connector = connector(about.name, options.peek("format")).ok().filter(|_| match about.name {
+        "filesystem" => matches!(options.peek("format"), Some("parquet" | IMAGE_FORMAT)),
         "http" => wanted == TableUse::Read,
         _ => true,
     });

@@ -78,6 +78,12 @@ pub trait PartitionTimes {
         None
     }
 
+    /// How much older than the newest row of the last batch a later row of its partition may be. The watermark is held back by
+    /// this, in addition to the table's own delay.
+    fn disorder_ms(&self) -> i64 {
+        0
+    }
+
     /// Called before each [`Source::snapshot`] with the watermark of each partition, so that the snapshot stores them.
     fn save_watermarks(&mut self, watermarks: &[i64]);
 

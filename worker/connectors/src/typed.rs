@@ -102,6 +102,7 @@ pub const FORMATS: &[ConnectorInfo] = &[
     about("edgex", &[Read], "Events of EdgeX Foundry, one row per reading.", option_lists::EDGEX, &[]),
     about("sparkplug", &[Read], "Sparkplug B messages over MQTT, one row per metric.", option_lists::SPARKPLUG, &[]),
     about("access-log", &[Read], "The access log of nginx or Apache.", option_lists::ACCESS_LOG, &[]),
+    about("image", &[Read, Written], "A file or message is one JPEG, PNG or PPM image.", option_lists::IMAGE, &[]),
 ];
 
 #[cfg(test)]

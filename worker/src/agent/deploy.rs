@@ -31,8 +31,10 @@ use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
 use ef_proto::job_config::{JobConfig, JobPriority};
 use ef_proto::keys::range_of;
+use ef_proto::placement::Tier;
 use ef_proto::plan::{self, Calc, EdgeOutput, OperatorKind, Plan, PlanOperator, Source, StateInheritance};
 use ef_proto::rpc::DeployRequest;
+use ef_proto::schema::DataType;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -397,10 +399,17 @@ impl<'a> Builder<'a> {
             OperatorKind::Sink(sink) => OperatorRole::Sink { table: sink.table.clone() },
             _ => OperatorRole::Operator,
         };
-        if CLUSTER && let Some((_, changelog)) = op.kind.table() {
+        if CLUSTER && let Some((_, changelog)) = op.kind.sampled() {
             let is_query = matches!(&op.kind, OperatorKind::Sink(sink) if sink.connector == SinkConnector::Stdout);
             let is_previewed = self.with.id.job.is_preview() && matches!(role, OperatorRole::Sink { .. });
             metrics.tap.attach(&op.schema, changelog, is_query || is_previewed);
+            let mut image_sources = self.plan.operators.iter().filter(|op| op.kind.reads_images()).peekable();
+            if image_sources.peek().is_some() && op.schema.fields.iter().any(|field| field.ty == DataType::Bytes) {
+                // A table keeps its tier only if the coordinator is not at its site.
+                metrics
+                    .tap
+                    .has_images(image_sources.all(|op| op.constraint.tier.is_none_or(|tier| tier == Tier::Cloud)));
+            }
         }
         self.metered.push(LabelledMetrics { subtask, name: op.name.clone(), role, metrics: metrics.clone() });
         metrics

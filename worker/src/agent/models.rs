@@ -88,6 +88,11 @@ impl DeploymentModels {
             OperatorKind::Learn(spec @ plan::Learn { publish: Some(publish), .. }) => {
                 let publisher =
                     ModelVersionPublisher::new(self.registry.clone(), publish, (&plan.name, job, op.id), server);
+                #[cfg(feature = "vision")]
+                if spec.learner.algorithm == plan::LearningAlgorithm::PatchMemory {
+                    use crate::operator::learn::PatchMemoryOperator;
+                    return Ok(Box::new(PatchMemoryOperator::new(spec, publisher, &op.schema, plan.max_parallelism)?));
+                }
                 Box::new(LearnOperator::new(spec, Some(publisher), (input, &op.schema), plan.max_parallelism)?)
             }
             _ => return Err(Error::new(ErrorCode::Internal, "the operator does not use the model registry")),

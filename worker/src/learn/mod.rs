@@ -95,7 +95,7 @@ impl OnlineLearner {
             LearningAlgorithm::Softmax => classes * (2 + inputs),
             LearningAlgorithm::NaiveBayes => classes * (1 + 2 * inputs),
             LearningAlgorithm::KMeans => classes * (1 + inputs),
-            LearningAlgorithm::BoostedTrees => 0,
+            LearningAlgorithm::BoostedTrees | LearningAlgorithm::PatchMemory => 0,
         };
         self.head() + own
     }
@@ -129,7 +129,7 @@ impl OnlineLearner {
             LearningAlgorithm::Softmax => sgd::class_probabilities(own, row, out),
             LearningAlgorithm::NaiveBayes => bayes::probabilities(own, row, out),
             LearningAlgorithm::KMeans => kmeans::nearness(own, row, out),
-            LearningAlgorithm::BoostedTrees => return false,
+            LearningAlgorithm::BoostedTrees | LearningAlgorithm::PatchMemory => return false,
         }
         true
     }
@@ -150,7 +150,7 @@ impl OnlineLearner {
             LearningAlgorithm::Softmax => sgd::learn_class(learner, own, row, label, &mut self.scores),
             LearningAlgorithm::NaiveBayes => bayes::learn(own, row, label as usize, weight(learner, label)),
             LearningAlgorithm::KMeans => kmeans::learn(own, row, learner.rate, &mut self.scores),
-            LearningAlgorithm::BoostedTrees => {}
+            LearningAlgorithm::BoostedTrees | LearningAlgorithm::PatchMemory => {}
         }
     }
 
@@ -175,8 +175,8 @@ impl OnlineLearner {
             LearningAlgorithm::Softmax => sgd::write_classes(writer, own, inputs, &labels),
             LearningAlgorithm::NaiveBayes => bayes::write(writer, own, inputs, &labels),
             LearningAlgorithm::KMeans => kmeans::write(writer, own, inputs, &labels),
-            LearningAlgorithm::BoostedTrees => {
-                unreachable!("boosted trees are written to ONNX when they are fitted, not by this function")
+            LearningAlgorithm::BoostedTrees | LearningAlgorithm::PatchMemory => {
+                unreachable!("boosted trees and patch memories are written to ONNX by their own operators")
             }
         }
     }

@@ -4,7 +4,8 @@
 //! for the batch size of their export. So a graph gets batches only if it gives sample rows the same results in a batch as
 //! alone. A batch of a fixed size is filled up with copies of its last row.
 
-use super::graph::{InferencePlan, ModelGraph};
+use super::graph::ModelGraph;
+use super::runtime::InferencePlan;
 use super::tensor::Tensor;
 
 /// The number of sample rows.
@@ -12,6 +13,9 @@ const SAMPLE_ROWS: usize = 5;
 
 /// The size of the plan for small batches, so that a window of ten rows does not cost as much as a thousand.
 const SMALL_BATCH_ROWS: usize = 32;
+
+/// The most input values in a batch. The tensors inside a network are many times as large, and wide rows gain nothing from batches.
+const BATCH_VALUES_MAX: usize = 1 << 20;
 
 /// An inference plan, and the batches that it takes.
 pub struct BatchPlan {
@@ -41,7 +45,9 @@ impl BatchPlan {
         rows_max: usize,
         is_large: bool,
     ) -> Vec<BatchPlan> {
-        if rows_max == 1 || graph.mixes_rows {
+        let row_values: usize = shapes.iter().map(|shape| shape.iter().product::<usize>()).sum();
+        let rows_max = rows_max.min(BATCH_VALUES_MAX / row_values.max(1));
+        if rows_max <= 1 || graph.mixes_rows {
             return vec![self];
         }
         let compile = |size: Option<usize>| {
@@ -53,7 +59,7 @@ impl BatchPlan {
         let takes_full_batch = |any: &BatchPlan| {
             graph.sample_rows(shapes, &vec![0; any.rows_max]).is_ok_and(|zeros| any.plan.run(zeros, true).is_ok())
         };
-        if (graph.is_interpreted() || is_large && fixed.is_none())
+        if (graph.is_interpreted() || (is_large || graph.is_shared_library) && fixed.is_none())
             && let Some(mut any) = compile(None).filter(agrees)
         {
             // The tensors of a wide graph may exceed the memory limits in a full batch.

@@ -1,13 +1,16 @@
 //! Reads an ONNX file, rejects what cannot run or is known to be miscomputed, and selects the engine: the built-in
 //! `interpreter` if it implements all the graph's operators, otherwise the tract library. Where both can run a graph and
-//! tract is faster, tract is tried first.
+//! tract is faster, tract is tried first. A model's steps may select ONNX Runtime or LiteRT instead.
 
 use super::interpreter::{GraphInterpreter, InterpreterInput};
 use super::operators::RARE;
+use super::runtime::{InferencePlan, InferenceRuntime};
 use super::tensor::{INPUT_VALUES_MAX, Tensor, TensorElementType, TensorValues, value_count, value_count_within};
 use super::{onnx, outline, wire};
 #[cfg(not(feature = "onnx"))]
 use crate::error::Error;
+#[cfg(feature = "vision")]
+use ef_proto::model_steps::{ModelSteps, RuntimeChoice};
 use prost::Message;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,6 +23,11 @@ const REFUSED: [(&str, &str); 5] = [
     ("StringNormalizer", "export the model without its text vectorizer, and compute the features in SQL"),
     ("TfIdfVectorizer", "export the model without its text vectorizer, and compute the features in SQL"),
 ];
+
+const NO_GRAPH: &str = "is not an ONNX model: it has no graph";
+
+/// Ends the remedy for an operator that tract cannot run.
+pub const OTHER_RUNTIME: &str = if cfg!(feature = "vision") { "; or set 'runtime' = 'onnxruntime'" } else { "" };
 
 /// Networks with more weights than this are faster in tract, whose kernels are optimized for large matrices.
 const SMALL_NETWORK_WEIGHTS: i64 = 32 << 10;
@@ -47,9 +55,11 @@ const VECTORIZED_BY_TRACT: [&str; 17] = [
 
 /// A parsed and validated ONNX model, with at least one inference engine that can run it.
 pub struct ModelGraph {
-    interpreter: Option<Arc<GraphInterpreter>>,
-    #[cfg(feature = "onnx")]
-    tract: Option<super::tract::TractEngine>,
+    /// The runtimes that can run the graph, the fastest first.
+    runtimes: Vec<Box<dyn InferenceRuntime>>,
+    is_interpreted: bool,
+    /// The runtime is ONNX Runtime or LiteRT, where one compiled model serves all batch sizes.
+    pub is_shared_library: bool,
     pub inputs: Vec<ModelGraphInput>,
     /// Names of the outputs, in the file's order.
     pub outputs: Vec<String>,
@@ -72,37 +82,20 @@ pub enum EngineChoice {
     Tract,
 }
 
-/// An ONNX model compiled for specific input shapes, ready to run.
-#[derive(Clone)]
-pub enum InferencePlan {
-    Interpreted(Arc<GraphInterpreter>),
-    #[cfg(feature = "onnx")]
-    Tract(super::tract::TractPlan),
-}
-
-impl InferencePlan {
-    /// Computes the graph's outputs. `is_test`: the rows are made up, so an unknown category in them is no error.
-    pub fn run(&self, inputs: Vec<Tensor>, is_test: bool) -> std::result::Result<Vec<Tensor>, String> {
-        match self {
-            InferencePlan::Interpreted(interpreter) => interpreter.run(inputs, is_test),
-            #[cfg(feature = "onnx")]
-            InferencePlan::Tract(plan) => plan.run(inputs),
-        }
-    }
-}
-
 /// An input of a model graph. Unknown dimensions are None.
 #[derive(Clone, Debug)]
 pub struct ModelGraphInput {
     pub name: String,
+    /// The type in which values are passed, and the type that the graph declares.
     pub kind: TensorElementType,
+    pub declared: TensorElementType,
     pub shape: Option<Vec<Option<usize>>>,
 }
 
 impl ModelGraphInput {
     /// Formats the input for error messages: its name and a type such as `f32 [N, 6]`.
     pub fn shown(&self) -> String {
-        format!("`{}` {}", self.name, shown(self.kind, self.shape.as_deref()))
+        format!("`{}` {}", self.name, shown(self.declared, self.shape.as_deref()))
     }
 }
 
@@ -129,12 +122,9 @@ impl ModelGraph {
     pub fn decode_for(bytes: &[u8], choice: EngineChoice) -> std::result::Result<ModelGraph, String> {
         outline::check(bytes)?;
         let model = onnx::OnnxModel::decode(bytes).map_err(|_| outline::DAMAGED)?;
-        let graph = model.graph.as_ref().ok_or("is not an ONNX model: it has no graph")?;
+        let graph = model.graph.as_ref().ok_or(NO_GRAPH)?;
         refuse(graph)?;
-        let constants: HashSet<&str> = graph.initializer.iter().map(|tensor| tensor.name.as_str()).collect();
-        let inputs = graph.input.iter().filter(|input| !constants.contains(input.name.as_str()));
-        let inputs = inputs.map(port).collect::<std::result::Result<Vec<ModelGraphInput>, String>>()?;
-        let outputs: Vec<String> = graph.output.iter().map(|output| output.name.clone()).collect();
+        let inputs = inputs(graph)?;
         let is_sequence = |input: &ModelGraphInput| input.shape.as_ref().is_some_and(|shape| shape.len() > 2);
         let (interprets, fuses, prefers_tract) = match choice {
             EngineChoice::Fastest => {
@@ -146,38 +136,87 @@ impl ModelGraph {
             #[cfg(all(test, feature = "onnx"))]
             EngineChoice::Tract => (false, false, true),
         };
-        let unsupported = GraphInterpreter::unsupported(graph);
+        let narrow =
+            inputs.iter().find(|input| input.kind != input.declared).map(|input| format!("input {}", input.shown()));
+        let unsupported = GraphInterpreter::unsupported(graph).or(narrow);
         let interpreter = (interprets && unsupported.is_none()).then(|| interpreter(&model, graph, &inputs, fuses));
-        let interpreter = interpreter.transpose()?.map(Arc::new);
+        let interpreter = interpreter.transpose()?.map(|it| Box::new(Arc::new(it)) as Box<dyn InferenceRuntime>);
         #[cfg(feature = "onnx")]
         let tract = match &interpreter {
             None => Some(super::tract::TractEngine::new(bytes, graph)?),
             Some(_) => prefers_tract.then(|| super::tract::TractEngine::new(bytes, graph).ok()).flatten(),
         };
+        #[cfg(feature = "onnx")]
+        let tract = tract.map(|tract| Box::new(tract) as Box<dyn InferenceRuntime>);
         #[cfg(not(feature = "onnx"))]
-        if let (Some(what), _) = (unsupported, prefers_tract) {
-            return Err(Error::not_built(&what).message);
-        }
+        let tract = match (unsupported, prefers_tract) {
+            (Some(what), _) => return Err(Error::not_built(&what).message),
+            _ => None,
+        };
+        let is_interpreted = tract.is_none();
+        Ok(ModelGraph {
+            is_interpreted,
+            ..ModelGraph::of_onnx(graph, inputs, tract.into_iter().chain(interpreter).collect())
+        })
+    }
+
+    fn of_onnx(
+        graph: &onnx::OnnxGraph,
+        inputs: Vec<ModelGraphInput>,
+        runtimes: Vec<Box<dyn InferenceRuntime>>,
+    ) -> ModelGraph {
+        let outputs: Vec<String> = graph.output.iter().map(|output| output.name.clone()).collect();
         let is_softmax =
             |node: &onnx::OnnxNode| node.op_type.ends_with("Softmax") && node.output.first() == outputs.first();
-        Ok(ModelGraph {
-            interpreter,
-            #[cfg(feature = "onnx")]
-            tract,
+        ModelGraph {
+            runtimes,
+            is_interpreted: false,
+            is_shared_library: false,
             mixes_rows: has_operator(graph, &["DynamicQuantizeLinear"]),
             ends_in_softmax: graph.node.iter().any(is_softmax),
             inputs,
             outputs,
-        })
+        }
+    }
+
+    /// Reads a model for the runtime that its steps select. `takes_image`: its input is declared as an image.
+    #[cfg(feature = "vision")]
+    pub fn open(bytes: &[u8], steps: &ModelSteps, takes_image: bool) -> std::result::Result<ModelGraph, String> {
+        use super::runtime::litert::{LiteRtModel, LiteRtTensor};
+        use super::runtime::onnxruntime::OnnxRuntimeModel;
+        match choose_runtime(bytes, steps, takes_image)? {
+            RuntimeChoice::LiteRt => {
+                let (model, [inputs, outputs]) = LiteRtModel::load(bytes, steps.device)?;
+                let input = |LiteRtTensor { name, kind, shape, .. }| ModelGraphInput {
+                    name,
+                    kind: kind.widened(),
+                    declared: kind,
+                    shape: Some(shape.into_iter().map(Some).collect()),
+                };
+                let (inputs, outputs) =
+                    (inputs.into_iter().map(input).collect(), outputs.into_iter().map(|it| it.name).collect());
+                let graph = ModelGraph::of_onnx(&onnx::OnnxGraph::default(), inputs, vec![Box::new(Arc::new(model))]);
+                Ok(ModelGraph { outputs, is_shared_library: true, ..graph })
+            }
+            RuntimeChoice::OnnxRuntime => {
+                wire::check(bytes).map_err(outline::not_onnx)?;
+                let graph = onnx::OnnxModel::decode(bytes).map_err(|_| outline::DAMAGED)?.graph.ok_or(NO_GRAPH)?;
+                refuse_external_data(&graph)?;
+                let inputs = inputs(&graph)?;
+                let model =
+                    OnnxRuntimeModel::load(bytes, inputs.iter().map(|input| input.declared).collect(), steps.device)?;
+                Ok(ModelGraph {
+                    is_shared_library: true,
+                    ..ModelGraph::of_onnx(&graph, inputs, vec![Box::new(Arc::new(model))])
+                })
+            }
+            RuntimeChoice::Auto | RuntimeChoice::Tract => ModelGraph::decode(bytes),
+        }
     }
 
     /// Whether only the interpreter runs the graph, so that a plan costs nothing and takes any number of rows.
     pub fn is_interpreted(&self) -> bool {
-        #[cfg(feature = "onnx")]
-        if self.tract.is_some() {
-            return false;
-        }
-        self.interpreter.is_some()
+        self.is_interpreted
     }
 
     /// The number of rows per call, if the graph's inputs declare one.
@@ -194,15 +233,11 @@ impl ModelGraph {
     ) -> std::result::Result<(InferencePlan, Vec<Tensor>), String> {
         let count = value_count(&[rows.unwrap_or(2)]).map_err(|error| format!("the graph's batch {error}"))?;
         let zeros = self.sample_rows(shapes, &vec![0; count])?;
-        #[cfg(feature = "onnx")]
-        match self.tract.as_ref().map(|tract| tract.plan(&zeros, rows.is_none())) {
-            Some(Ok((plan, outputs))) => return Ok((InferencePlan::Tract(plan), outputs)),
-            Some(Err(error)) if self.interpreter.is_none() => return Err(error),
-            _ => {}
+        let mut compiled = Err("no engine can run the graph".to_string());
+        for runtime in &self.runtimes {
+            compiled = compiled.or_else(|_| runtime.compile(&zeros, rows.is_none()));
         }
-        let plan = InferencePlan::Interpreted(self.interpreter.clone().ok_or("no engine can run the graph")?);
-        let outputs = plan.run(zeros, true).map_err(|error| format!("a test run on a row of zeros failed: {error}"))?;
-        Ok((plan, outputs))
+        compiled
     }
 
     /// Makes up inputs for test runs. Each number in `rows` always gives the same row; 0 gives zeros.
@@ -278,19 +313,27 @@ pub fn needs_tract(bytes: &[u8]) -> bool {
     graph.is_none_or(|it| GraphInterpreter::unsupported(&it).is_some() || has_operator(&it, &RARE) || is_large(&it))
 }
 
-/// Returns an error for the first part of the graph that no engine supports.
-pub fn refuse(graph: &onnx::OnnxGraph) -> std::result::Result<(), String> {
-    if let Some(tensor) = graph.initializer.iter().find(|tensor| tensor.data_location == 1) {
+/// Refuses a tensor in another file, which a runtime would read from the worker's disk.
+fn refuse_external_data(graph: &onnx::OnnxGraph) -> std::result::Result<(), String> {
+    let attributes = || graph.node.iter().flat_map(|node| &node.attribute);
+    let mut tensors = graph.initializer.iter().chain(attributes().filter_map(|attribute| attribute.t.as_deref()));
+    if let Some(tensor) = tensors.find(|tensor| tensor.data_location == 1) {
         return Err(format!(
             "keeps the tensor `{}` in another file; register the model with `efctl model register`, which \
              embeds that file",
             tensor.name
         ));
     }
+    attributes().flat_map(|attribute| attribute.g.iter().chain(&attribute.graphs)).try_for_each(refuse_external_data)
+}
+
+/// Returns an error for the first part of the graph that neither the interpreter nor tract supports.
+pub fn refuse(graph: &onnx::OnnxGraph) -> std::result::Result<(), String> {
+    refuse_external_data(graph)?;
     for node in &graph.node {
         let op = node.op_type.as_str();
         if let Some((_, instead)) = REFUSED.iter().find(|(name, _)| *name == op) {
-            return Err(format!("{} is not supported; {instead}", node.shown()));
+            return Err(format!("{} is not supported; {instead}{OTHER_RUNTIME}", node.shown()));
         }
         if op == "Softmax" {
             let quantised = |neighbour: &onnx::OnnxNode| match neighbour.op_type.as_str() {
@@ -300,7 +343,7 @@ pub fn refuse(graph: &onnx::OnnxGraph) -> std::result::Result<(), String> {
             };
             if graph.node.iter().any(quantised) {
                 return Err(format!(
-                    "{} is not supported in quantised form; export with Softmax in floats",
+                    "{} is not supported in quantised form; export with Softmax in floats{OTHER_RUNTIME}",
                     node.shown()
                 ));
             }
@@ -319,5 +362,34 @@ pub fn port(input: &onnx::OnnxValueInfo) -> std::result::Result<ModelGraphInput,
     };
     let dim = |dim: &onnx::OnnxDimension| dim.value.filter(|value| *value > 0).map(|value| value as usize);
     let shape = tensor.shape.as_ref().map(|shape| shape.dim.iter().map(dim).collect());
-    Ok(ModelGraphInput { name: input.name.clone(), kind: TensorElementType::of(tensor.elem_type), shape })
+    let declared = TensorElementType::of(tensor.elem_type);
+    Ok(ModelGraphInput { name: input.name.clone(), kind: declared.widened(), declared, shape })
+}
+
+/// The graph's inputs that are not constants.
+pub fn inputs(graph: &onnx::OnnxGraph) -> std::result::Result<Vec<ModelGraphInput>, String> {
+    let constants: HashSet<&str> = graph.initializer.iter().map(|tensor| tensor.name.as_str()).collect();
+    graph.input.iter().filter(|input| !constants.contains(input.name.as_str())).map(port).collect()
+}
+
+/// Resolves `'runtime' = 'auto'`. `Tract` includes the interpreter.
+#[cfg(feature = "vision")]
+pub fn choose_runtime(
+    bytes: &[u8],
+    steps: &ModelSteps,
+    takes_image: bool,
+) -> std::result::Result<RuntimeChoice, String> {
+    use RuntimeChoice::*;
+    let is_installed = super::runtime::onnxruntime::is_installed;
+    match (steps.runtime, super::stored_steps::is_tflite(bytes)) {
+        (Auto | LiteRt, true) => Ok(LiteRt),
+        (_, true) => Err("is a TensorFlow Lite model; accepted for it: 'runtime' = 'litert'".into()),
+        (LiteRt, false) => Err("is not a TensorFlow Lite model, which 'runtime' = 'litert' needs".into()),
+        (Tract, false) if steps.device != "cpu" => {
+            Err(format!("needs 'device' = '{}', but tract runs only on the CPU", steps.device))
+        }
+        (Auto, false) if steps.device != "cpu" || takes_image && is_installed() => Ok(OnnxRuntime),
+        (Auto | Tract, false) => Ok(Tract),
+        (OnnxRuntime, false) => Ok(OnnxRuntime),
+    }
 }

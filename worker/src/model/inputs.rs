@@ -12,6 +12,7 @@ use ef_proto::schema::{DataType, Field, Schema};
 use std::ops::Range;
 
 /// How a model's SQL input columns fill the input tensors of its ONNX graph.
+#[derive(Default)]
 pub struct ModelInputLayout {
     /// One entry per input of the graph, in the graph's order.
     inputs: Vec<BoundInput>,
@@ -202,6 +203,7 @@ fn misfit(ports: &[ModelGraphInput], fields: &[Field]) -> String {
         [port] => match port.shape.as_deref() {
             _ if port.kind == TensorElementType::Text => "one STRING column for each value".into(),
             Some([_, Some(n)]) => format!("{n} numeric columns or one ARRAY<FLOAT> of {n} values"),
+            Some(shape @ [_, _, _, _]) if shape.contains(&Some(3)) => "one BYTES column with an image".into(),
             Some([_, rest @ ..]) if rest.len() > 1 => {
                 match rest.iter().try_fold(1usize, |n, dim| n.checked_mul((*dim)?)) {
                     Some(n) => format!("one ARRAY<FLOAT> of {n} values"),

@@ -4,7 +4,8 @@
 //! all subtasks of a process (`shared`). Versions from the registry are test-loaded in a child process (`trial`) and
 //! switched at barriers (`assigned`). `import` reads the files of other tools; `write` exports them and learned models.
 //! Trees, linear models and small dense networks run on the built-in `interpreter` with its `operators`, other models on
-//! tract (feature `onnx`). Operators that tract miscomputes are refused at plan time (`graph`).
+//! tract (feature `onnx`), ONNX Runtime or LiteRT (`runtime`). An `image` model has steps around its graph (`stored_steps`).
+//! Operators that tract miscomputes are refused at plan time (`graph`).
 //! A graph's memory is bounded (`budget`, `tract::memory`), and a large file is checked before it is decoded (`outline`).
 //! A row's result does not depend on the other rows of its batch (`batching`). A row with a NULL in any input has NULL in
 //! every output, unless the model takes NULL as a missing value (`inputs`).
@@ -15,12 +16,18 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 mod assigned;
+#[cfg(feature = "vision")]
+mod backbone;
 mod batching;
 mod binding;
 mod budget;
 mod dense;
 pub mod embedded_models;
 mod graph;
+#[cfg(feature = "vision")]
+mod image;
+#[cfg(feature = "vision")]
+mod image_rows;
 mod import;
 mod inputs;
 mod interpreter;
@@ -28,8 +35,11 @@ mod onnx;
 mod operators;
 mod outline;
 mod runner;
+mod runtime;
 mod scores;
 pub mod shared;
+mod steps;
+pub mod stored_steps;
 mod tensor;
 #[cfg(test)]
 mod tests;
@@ -41,9 +51,13 @@ mod wire;
 mod write;
 
 pub use assigned::{ActiveModelVersions, ModelGeneration, OfferedGeneration};
+#[cfg(feature = "vision")]
+pub use backbone::PatchBackbone;
 pub use binding::bound_columns;
 pub use ef_registry::FILE_BYTES_MAX;
 pub use graph::needs_tract;
+#[cfg(feature = "vision")]
+pub use image::{ImageModel, each_image};
 pub use import::ImportedModel;
 pub use inputs::{complete, numbers};
 pub use runner::{ModelPredictions, ModelRunner, inspect};

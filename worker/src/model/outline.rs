@@ -62,7 +62,7 @@ pub fn check_outline(file: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-fn not_onnx(why: impl std::fmt::Display) -> String {
+pub fn not_onnx(why: impl std::fmt::Display) -> String {
     format!("is not an ONNX model: {why}")
 }
 

@@ -7,14 +7,18 @@ use super::graph::{ModelGraph, ModelGraphInput, shown};
 use super::import::ImportedModel;
 use super::inputs::ModelInputLayout;
 use super::tensor::Tensor;
+use super::{steps, stored_steps};
 use crate::error::{Error, ErrorContext, Result};
 use arrow_array::{ArrayRef, new_null_array};
 use arrow_buffer::NullBuffer;
 use ef_columns::select::concat;
+use ef_proto::model_steps::{DEVICE, RUNTIME};
 use ef_proto::plan::ModelSpec;
 use ef_proto::schema::{DataType, Field, Schema};
 use std::collections::BTreeMap;
 use std::path::Path;
+#[cfg(feature = "vision")]
+use {super::image::ImageModel, super::image_rows::ImageScorer, ef_proto::model_steps::DetectionLayout};
 
 /// A model version whose file is larger than this is compiled only once, for any number of rows, instead of once per batch size.
 const SMALL_FILE_BYTES: usize = 1 << 20;
@@ -27,11 +31,24 @@ pub fn inspect(
     options: &BTreeMap<String, String>,
 ) -> Result<ModelSpec> {
     let ImportedModel { onnx, digest, .. } = ImportedModel::read(path)?;
-    let graph = ModelGraph::decode(&onnx).invalid(|| format!("model file `{}`", path.display()))?;
-    if !graph.is_interpreted() {
+    // The machine that submits a job need not have the worker's GPU.
+    let mut declared = ModelSpec { steps: options.clone(), ..without_outputs(inputs.clone()) };
+    if declared.steps.remove(DEVICE.name).is_some_and(|device| device != "cpu") && !stored_steps::is_tflite(&onnx) {
+        declared.steps.entry(RUNTIME.name.into()).or_insert_with(|| "onnxruntime".into());
+    }
+    declared
+        .steps
+        .retain(|name, _| name != "provider" && name != "path" && !name.starts_with("onnx.") && name != "null-inputs");
+    let in_file = || format!("model file `{}`", path.display());
+    let named = |error: Error| error.with_message(format!("{}: {error}", in_file()));
+    let is_image = declared.takes_image();
+    if is_image {
+        super::trial::check(Some(&ModelSpec { outputs: outputs.clone(), ..declared.clone() }), &onnx).map_err(named)?;
+    }
+    let graph = steps::graph(Some(&declared), &onnx).invalid(in_file)?;
+    if !is_image && !graph.is_interpreted() {
         // Not all of tract's allocations can be predicted, so a child process loads the graph first.
-        let named = |error: Error| error.with_message(format!("model file `{}`: {error}", path.display()));
-        super::trial::check(Some(&without_outputs(inputs.clone())), &onnx).map_err(named)?;
+        super::trial::check(Some(&declared), &onnx).map_err(named)?;
     }
     let batch_rows = match options.get("onnx.batch-rows") {
         None => BATCH_ROWS_DEFAULT,
@@ -40,10 +57,17 @@ pub fn inspect(
         })?,
     };
     let names = options.get("onnx.outputs").map(String::as_str);
-    let bounds = ModelInputLayout::new(&graph.inputs, inputs, false)
-        .and_then(|layout| BatchPlan::single(&graph, &layout.shapes()))
-        .and_then(|(_, found)| binding::bind(outputs, &graph, &found, names))
-        .map_err(|what| Error::invalid(format!("model file `{}`: {what}", path.display())))?;
+    let bounds = match is_image {
+        #[cfg(feature = "vision")]
+        true if options.contains_key("backbone") => super::PatchBackbone::new(&declared, onnx).map(|_| Vec::new()),
+        #[cfg(feature = "vision")]
+        true => image_scorer(&ModelSpec { outputs: outputs.clone(), ..declared }, &graph, &onnx, names)
+            .map(|it| it.bounds.unwrap_or_default()),
+        _ => ModelInputLayout::new(&graph.inputs, inputs, false)
+            .and_then(|layout| BatchPlan::single(&graph, &layout.shapes()))
+            .and_then(|(_, found)| binding::bind(outputs, &graph, &found, names)),
+    };
+    let bounds = bounds.map_err(|what| named(Error::invalid(what)))?;
     Ok(ModelSpec {
         name: String::new(),
         provider: "onnx".into(),
@@ -54,13 +78,24 @@ pub fn inspect(
         bindings: bounds.iter().map(|bound| bound.shown(&graph.outputs)).collect(),
         batch_rows,
         null_is_missing: false,
+        steps: BTreeMap::new(),
     })
+}
+
+#[cfg(feature = "vision")]
+fn image_scorer(
+    model: &ModelSpec,
+    graph: &ModelGraph,
+    file: &[u8],
+    names: Option<&str>,
+) -> std::result::Result<ImageScorer, String> {
+    ImageScorer::new(model, graph, &steps::of(Some(model), file)?.0, names)
 }
 
 /// A model that scores one row per call, and has no declared outputs.
 fn without_outputs(inputs: Schema) -> ModelSpec {
-    let (name, provider, path, digest, outputs, bindings, null_is_missing) = Default::default();
-    ModelSpec { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1, null_is_missing }
+    let (name, provider, path, digest, outputs, bindings, null_is_missing, steps) = Default::default();
+    ModelSpec { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1, null_is_missing, steps }
 }
 
 /// Runs `load`, and reports a panic in it as an invalid model file.
@@ -72,7 +107,15 @@ fn caught<T>(load: impl FnOnce() -> std::result::Result<T, String>) -> Result<T>
 /// Describes a model file's inputs and outputs for users. If the input shapes are known, the model is run on a row of zeros.
 pub fn signature(file: &[u8]) -> Result<String> {
     caught(|| {
-        let graph = ModelGraph::decode(file).map_err(|what| format!("the file {what}"))?;
+        let graph = steps::graph(None, file).map_err(|what| format!("the file {what}"))?;
+        #[cfg(feature = "vision")]
+        if let (steps, true) = steps::of(None, file)? {
+            // The preset of classifiers also serves networks whose outputs are features.
+            let detects =
+                steps.layout.is_some_and(|it| it != DetectionLayout::Classes || !steps.detect.labels.is_empty());
+            let outputs = ImageModel::new(&graph, &steps, detects).map(|_| graph.outputs.join("`, `"))?;
+            return Ok(if detects { "image → DETECTIONS".into() } else { format!("image → `{outputs}`") });
+        }
         let shape =
             |port: &ModelGraphInput| port.shape.as_ref()?.get(1..)?.iter().copied().collect::<Option<Vec<usize>>>();
         let mut outputs: Vec<String> = graph.outputs.iter().map(|name| format!("`{name}`")).collect();
@@ -104,6 +147,9 @@ pub struct ModelRunner {
     outputs: Vec<DataType>,
     /// The compiled inference plans by batch size, the smallest first.
     plans: Vec<BatchPlan>,
+    /// Set for a model whose input is an image, which has no `layout`, `bounds` or `plans`.
+    #[cfg(feature = "vision")]
+    images: Option<ImageScorer>,
 }
 
 /// The result of scoring a batch in which the model may fail on some rows.
@@ -121,17 +167,57 @@ pub struct ModelPredictions {
 impl ModelRunner {
     /// Loads and warms up the model. Fails if the file is not the one checked at plan time.
     pub fn load(model: &ModelSpec) -> Result<ModelRunner> {
-        let graph = ModelGraph::decode(&ImportedModel::of_plan(model)?.onnx);
-        let graph = graph.invalid(|| format!("model `{}`: file `{}`", model.name, model.path))?;
-        ModelRunner::new(model, &graph, false).map_err(|what| Error::invalid(format!("model `{}`: {what}", model.name)))
+        let file = ImportedModel::of_plan(model)?.onnx;
+        let graph =
+            steps::graph(Some(model), &file).invalid(|| format!("model `{}`: file `{}`", model.name, model.path))?;
+        ModelRunner::of_file(model, &graph, &file, false)
+            .map_err(|what| Error::invalid(format!("model `{}`: {what}", model.name)))
     }
 
     /// Loads a model version from the registry and binds it to the declared columns.
     pub fn of_version(model: &ModelSpec, file: &[u8]) -> Result<ModelRunner> {
         caught(|| {
-            let graph = ModelGraph::decode(file).map_err(|what| format!("the file {what}"))?;
-            ModelRunner::new(model, &graph, file.len() > SMALL_FILE_BYTES)
+            let graph = steps::graph(Some(model), file).map_err(|what| format!("the file {what}"))?;
+            ModelRunner::of_file(model, &graph, file, file.len() > SMALL_FILE_BYTES)
         })
+    }
+
+    fn of_file(
+        model: &ModelSpec,
+        graph: &ModelGraph,
+        _file: &[u8],
+        is_large: bool,
+    ) -> std::result::Result<ModelRunner, String> {
+        #[cfg(feature = "vision")]
+        if model.takes_image() {
+            let names = Some(model.bindings.join(",")).filter(|names| !names.is_empty());
+            let images = Some(image_scorer(model, graph, _file, names.as_deref())?);
+            let (name, outputs) =
+                (model.name.clone(), model.outputs.fields.iter().map(|field| field.ty.clone()).collect());
+            let (names, layout, bounds, plans) = Default::default();
+            return Ok(ModelRunner { name, names, layout, bounds, outputs, plans, images });
+        }
+        ModelRunner::new(model, graph, is_large)
+    }
+
+    /// Loads a file as a detector, outside any job. `steps` are added to those that the file stores.
+    #[cfg(feature = "vision")]
+    pub fn detector(file: &[u8], steps: BTreeMap<String, String>) -> Result<ImageModel> {
+        let model =
+            ModelSpec { steps, ..without_outputs(Schema::new(vec![Field::new("image", DataType::Bytes, true)])) };
+        caught(|| {
+            let graph = steps::graph(Some(&model), file).map_err(|what| format!("the file {what}"))?;
+            ImageModel::new(&graph, &steps::of(Some(&model), file)?.0, true)
+        })
+    }
+
+    /// The library and the device that run the model, for users.
+    pub fn runtime(&self) -> String {
+        #[cfg(feature = "vision")]
+        if let Some(images) = &self.images {
+            return images.model.description();
+        }
+        self.plans[0].plan.description()
     }
 
     /// Loads an ONNX file that has `inputs` float inputs and no columns declared in SQL, for [`ModelRunner::run`] and
@@ -164,6 +250,8 @@ impl ModelRunner {
             plans: single.with_batches(graph, &shapes, &used, rows_max, is_large),
             layout,
             bounds,
+            #[cfg(feature = "vision")]
+            images: None,
         })
     }
 
@@ -207,6 +295,12 @@ impl ModelRunner {
 
     /// Like [`ModelRunner::predict`], but a row on which the model fails gets NULL outputs. A failing batch is bisected.
     pub fn predict_or_null(&self, args: &[ArrayRef], rows: usize) -> Result<ModelPredictions> {
+        #[cfg(feature = "vision")]
+        if let Some(images) = &self.images {
+            let (columns, errors) = images.score(&args[0], &self.outputs)?;
+            let error = errors.first().map(|error| self.named(Error::invalid(error.clone())));
+            return Ok(ModelPredictions { columns, skipped: args[0].null_count(), failed: errors.len(), error });
+        }
         let valid = self.layout.scorable(args);
         let skipped = valid.as_ref().map_or(0, NullBuffer::null_count);
         match self.predict_valid(args, rows, valid) {

@@ -19,8 +19,9 @@ const RANK_MAX: usize = 32;
 const STRING_BYTES: usize = 40;
 const TENSOR_BYTES: usize = 128;
 
-/// ONNX's type number of unsigned bytes.
-const UINT8: i32 = 2;
+/// ONNX's type numbers of unsigned and signed bytes.
+pub const UINT8: i32 = 2;
+pub const INT8: i32 = 3;
 
 const NOT_NUMBERS: &str = "expects numbers as input, found strings";
 
@@ -72,6 +73,11 @@ impl TensorElementType {
             11 => TensorElementType::Float64,
             other => TensorElementType::Other(other),
         }
+    }
+
+    /// The type in which the values of an input of this type are passed to a runtime, which narrows 8-bit integers again.
+    pub const fn widened(self) -> TensorElementType {
+        if matches!(self, TensorElementType::Other(UINT8 | INT8)) { TensorElementType::Int32 } else { self }
     }
 
     pub const fn is_float(self) -> bool {

@@ -10,9 +10,11 @@ mod nan_origin;
 mod outline;
 mod row_wise;
 
+use super::graph::{self, OTHER_RUNTIME};
+use super::runtime::{InferencePlan as SharedPlan, InferenceRuntime, InferenceSession};
 use super::tensor::{Tensor as Plain, TensorElementType};
 use super::{onnx, operators};
-use convert::{datum_type, from_tract, to_tract};
+use convert::{datum_type, from_tract, to_input};
 use memory::ShapeFault;
 pub use outline::check_outline;
 use prost::Message;
@@ -37,6 +39,8 @@ pub struct TractEngine {
     onnx: tract_onnx::Onnx,
     nodes: NodeNames,
     file_bytes: usize,
+    /// The element type of each input.
+    declared: Vec<TensorElementType>,
 }
 
 /// A model that the tract inference library has compiled for specific input shapes.
@@ -60,13 +64,16 @@ impl TractEngine {
         let mut proto = ModelProto::decode(bytes).map_err(|_| "is not an ONNX model: it is damaged")?;
         nan::keep(&mut proto, &mut onnx)?;
         let nodes = NodeNames(graph.node.iter().map(|node| (node.label().to_string(), node.shown())).collect());
-        Ok(TractEngine { proto, onnx, nodes, file_bytes: bytes.len() })
+        let declared = graph::inputs(graph)?.iter().map(|input| input.declared).collect();
+        Ok(TractEngine { proto, onnx, nodes, file_bytes: bytes.len(), declared })
     }
 
     /// Compiles a plan for inputs like `sample`, or with any number of rows, and returns it with its outputs for `sample`.
-    pub fn plan(&self, sample: &[Plain], takes_any_rows: bool) -> std::result::Result<(TractPlan, Vec<Plain>), String> {
+    fn plan(&self, sample: &[Plain], takes_any_rows: bool) -> std::result::Result<(TractPlan, Vec<Plain>), String> {
         let misfit = |error| self.nodes.explain(&error, MISFIT, REMEDY);
-        let mut model = self.parse(sample.iter().map(|input| (input.kind(), &input.shape[..]))).map_err(misfit)?;
+        let mut model = self
+            .parse(self.declared.iter().zip(sample).map(|(kind, input)| (*kind, &input.shape[..])))
+            .map_err(misfit)?;
         // tract's own analysis reports any other fault.
         if let Ok(Err(fault @ ShapeFault::TooLarge(..))) = caught(|| Ok(memory::check(model.clone(), 0))) {
             return Err(self.nodes.explain_fault(fault));
@@ -121,8 +128,21 @@ impl TractPlan {
         let count = |plan: &Arc<TypedRunnableModel>| plan.order_without_consts().len();
         (count(&self.model), self.fused.as_ref().map(count))
     }
+}
 
-    pub fn run(&self, inputs: Vec<Plain>) -> std::result::Result<Vec<Plain>, String> {
+impl InferenceRuntime for TractEngine {
+    fn compile(&self, sample: &[Plain], takes_any_rows: bool) -> std::result::Result<(SharedPlan, Vec<Plain>), String> {
+        let (plan, outputs) = self.plan(sample, takes_any_rows)?;
+        Ok((Arc::new(plan), outputs))
+    }
+}
+
+impl InferenceSession for TractPlan {
+    fn description(&self) -> String {
+        "tract on cpu".into()
+    }
+
+    fn run(&self, inputs: Vec<Plain>, _: bool) -> std::result::Result<Vec<Plain>, String> {
         let remedy = "check that the inputs, such as indexes, are in the range that the model was trained on";
         let plan = self.fused.as_ref().filter(|_| nan_origin::are_ordinary(&inputs)).unwrap_or(&self.model);
         caught(|| eval(plan, inputs)).map_err(|error| self.nodes.explain(&error, "fails on these values", remedy))
@@ -130,7 +150,10 @@ impl TractPlan {
 }
 
 fn eval(plan: &Arc<TypedRunnableModel>, inputs: Vec<Plain>) -> TractResult<Vec<Plain>> {
-    let inputs = inputs.into_iter().map(|input| Ok(to_tract(input)?.into_tvalue()));
+    let inputs = inputs
+        .into_iter()
+        .enumerate()
+        .map(|(at, input)| Ok(to_input(input, plan.model().input_fact(at)?.datum_type)?.into_tvalue()));
     let found = plan.run(inputs.collect::<TractResult<TVec<TValue>>>()?)?;
     found.iter().map(|tensor| from_tract(tensor)).collect()
 }
@@ -177,7 +200,7 @@ fn register(graph: &onnx::OnnxGraph, onnx: &mut tract_onnx::Onnx) -> std::result
             onnx.op_register.0.insert(node.op_type.clone(), row_wise::build);
         } else if !onnx.op_register.0.contains_key(node.op_type.as_str()) {
             let remedy = "export the model without it, for example by computing that step in SQL";
-            return Err(format!("{} is not supported; {remedy}", node.shown()));
+            return Err(format!("{} is not supported; {remedy}{OTHER_RUNTIME}", node.shown()));
         }
         for attribute in &node.attribute {
             attribute.g.iter().chain(&attribute.graphs).try_for_each(|inner| register(inner, onnx))?;

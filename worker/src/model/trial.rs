@@ -6,6 +6,7 @@
 //! panics.
 
 use super::runner::{ModelRunner, signature};
+use super::steps::check_outline;
 use crate::error::{Error, ErrorContext, Result};
 use ef_proto::plan::ModelSpec;
 use std::io::{Read, Write};
@@ -42,6 +43,8 @@ static HAS_MAIN: AtomicBool = AtomicBool::new(false);
 /// model and should exit.
 pub fn main() -> Option<ExitCode> {
     HAS_MAIN.store(true, Ordering::Relaxed);
+    #[cfg(feature = "vision")]
+    super::runtime::onnxruntime::disable_telemetry();
     std::env::var_os(VARIABLE)?;
     for (resource, most) in [(libc::RLIMIT_CORE, 0), (libc::RLIMIT_CPU, SECONDS as libc::rlim_t)] {
         // SAFETY: the pointer is to a live value.
@@ -77,7 +80,7 @@ pub fn check(model: Option<&ModelSpec>, file: &[u8]) -> Result<String> {
         return run(model, file);
     }
     // The child holds a second copy of the file.
-    super::outline::check(file).map_err(|what| Error::invalid(format!("the file {what}")))?;
+    check_outline(model, file).map_err(|what| Error::invalid(format!("the file {what}")))?;
     let base_bytes = if model.is_some_and(|model| model.batch_rows > 1) { MEMORY_BYTES } else { ROW_MEMORY_BYTES };
     let failed = || "cannot test-load the model in a child process".to_string();
     let mut command = Command::new(if cfg!(target_os = "linux") {

@@ -13,6 +13,23 @@ pub fn pick(columns: &[ArrayRef], rows: &UInt32Array, what: &str) -> Result<Vec<
     columns.iter().map(|column| take(column, rows, None).internal(|| what.into())).collect()
 }
 
+/// An operator that repeats rows ends a batch when its copies of their values reach this size.
+pub const OUTPUT_BYTES: usize = 4 << 20;
+
+/// Estimates the size of each row's strings, bytes and arrays, which an operator copies when it repeats the row.
+pub fn row_bytes(columns: &[ArrayRef], rows: usize) -> Vec<usize> {
+    const ITEM_BYTES: usize = 32;
+    let mut sizes = vec![0; rows];
+    for column in columns {
+        let bytes = column.as_binary_opt::<i32>().map(|bytes| (bytes.value_offsets(), 1));
+        let strings = || column.as_string_opt::<i32>().map(|strings| (strings.value_offsets(), 1));
+        let lists = || column.as_list_opt::<i32>().map(|lists| (lists.value_offsets(), ITEM_BYTES));
+        let Some((offsets, unit)) = bytes.or_else(strings).or_else(lists) else { continue };
+        sizes.iter_mut().zip(offsets.windows(2)).for_each(|(size, ends)| *size += (ends[1] - ends[0]) as usize * unit);
+    }
+    sizes
+}
+
 /// Returns indexes for Arrow's `take` that insert NULLs into a column: each row that has a value gets the next index,
 /// the others NULL.
 pub fn spread(has_value: impl Iterator<Item = bool>) -> UInt32Array {

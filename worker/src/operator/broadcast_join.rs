@@ -215,7 +215,7 @@ impl BroadcastJoinOperator {
         #[cfg(feature = "geo")]
         let (mut areas, positions) =
             (Vec::new(), self.spatial.as_mut().map(|it| it.places(batch, scope.now_ms)).transpose()?);
-        for row in 0..batch.num_rows() {
+        for (row, size) in super::batches::row_bytes(batch.columns(), batch.num_rows()).into_iter().enumerate() {
             let others = candidates(row);
             #[cfg(feature = "geo")]
             let others = match self.spatial.as_ref().zip(positions.as_ref()) {
@@ -229,7 +229,7 @@ impl BroadcastJoinOperator {
             for other in others {
                 pairs.0.push(row as u32);
                 pairs.1.push(*other);
-                bytes += sizes[*other as usize];
+                bytes += size + sizes[*other as usize];
                 if pairs.0.len() == PAIRS || bytes >= PAIR_BYTES {
                     bytes = 0;
                     emit(

@@ -200,6 +200,16 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
         }
     }
 
+    /// Removes the entries that are due by `until_ms`.
+    #[cfg(feature = "vision")]
+    pub fn remove_due(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<()> {
+        while let Some(slots) = self.due(until_ms, store)? {
+            slots.into_iter().for_each(|slot| self.change(slot, |entry| *entry = E::default()));
+            self.settle();
+        }
+        Ok(())
+    }
+
     /// Like [`due`](Self::due), but returns the earliest keys first, with a time before which no other key is due. An
     /// operator that handles these keys only up to that time handles all timers in order.
     pub fn due_in_order(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<Option<(Vec<u32>, i64)>> {

@@ -5,10 +5,14 @@
 //! belongs to the [`ModelVersionPublisher`]. Model versions
 //! are staged at a barrier, so that each is based only on rows that a checkpoint covers.
 
+#[cfg(feature = "vision")]
+mod patches;
 mod publisher;
 mod rows;
 mod trees;
 
+#[cfg(feature = "vision")]
+pub use patches::PatchMemoryOperator;
 pub use publisher::ModelVersionPublisher;
 
 use super::keyed::{KeyedEntryState, KeyedStateEntry};
@@ -107,6 +111,9 @@ impl LearnOperator {
         (input, output): (&Schema, &Schema),
         max_parallelism: u16,
     ) -> Result<LearnOperator> {
+        if plan.learner.algorithm == LearningAlgorithm::PatchMemory {
+            return Err(Error::not_built("'patch-memory' (cargo feature `vision`)"));
+        }
         let inputs = plan.args.len();
         let has_trees = plan.learner.algorithm == LearningAlgorithm::BoostedTrees;
         Ok(LearnOperator {

@@ -17,6 +17,8 @@ pub mod broadcast_join;
 pub mod calc;
 mod change;
 mod contract;
+#[cfg(feature = "vision")]
+mod crossings;
 pub mod deduplicate;
 pub mod group_aggregate;
 mod group_set;
@@ -46,6 +48,8 @@ pub mod temporal_join;
 pub mod testing;
 mod time_series;
 pub mod top_n;
+#[cfg(feature = "vision")]
+mod track;
 pub mod unnest;
 pub mod window_aggregate;
 pub mod window_assign;
@@ -152,6 +156,16 @@ pub fn build(
         }
         OperatorKind::WindowJoin(spec) => {
             Box::new(WindowJoinOperator::new(spec, input(0)?, input(1)?, max_parallelism, key_groups)?)
+        }
+        #[cfg(feature = "vision")]
+        OperatorKind::Track(spec) => Box::new(track::TrackOperator::new(spec, input(0)?, output, max_parallelism)?),
+        #[cfg(feature = "vision")]
+        OperatorKind::Crossings(spec) => {
+            Box::new(crossings::CrossingsOperator::new(spec, input(0)?, output, max_parallelism)?)
+        }
+        #[cfg(not(feature = "vision"))]
+        OperatorKind::Track(_) | OperatorKind::Crossings(_) => {
+            return Err(Error::not_built("TRACK (cargo feature `vision`)"));
         }
         OperatorKind::Unnest(spec) => Box::new(UnnestOperator::new(spec, input(0)?, output)?),
         OperatorKind::Predict(spec) => Box::new(PredictOperator::new(spec, input(0)?, output)?),

@@ -62,5 +62,6 @@ impl StreamOperator for PredictOperator {
 
     fn count(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnscoredRows, self.unscored);
+        metrics.set_runtime(self.runner.runtime());
     }
 }

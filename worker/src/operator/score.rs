@@ -208,5 +208,7 @@ impl StreamOperator for RegistryPredictOperator {
 
     fn count(&self, metrics: &OperatorMetrics) {
         metrics.set(Counter::UnscoredRows, self.unscored);
+        metrics
+            .set_runtime(self.versions.loaded().champion.as_ref().map(|runner| runner.runtime()).unwrap_or_default());
     }
 }

@@ -1,6 +1,6 @@
 //! UNNEST: emits each row once per array element or map entry. Stateless.
 
-use super::batches::pick;
+use super::batches::{OUTPUT_BYTES, pick, row_bytes};
 use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, ErrorContext, Result};
 use arrow_array::cast::AsArray;
@@ -41,7 +41,7 @@ impl UnnestOperator {
         rows: &mut UnnestOutputRows,
         scope: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        let UnnestOutputRows { of, at, numbers } = std::mem::take(rows);
+        let UnnestOutputRows { of, at, numbers, .. } = std::mem::take(rows);
         let (of, at) = (UInt32Array::from(of), UInt32Array::from(at));
         let what = "cannot read the rows of an UNNEST";
         let mut columns = pick(&batch.columns()[..self.spec.column], &of, what)?;
@@ -98,18 +98,28 @@ struct UnnestOutputRows {
     /// The element index of each output row; None if the input row has no elements.
     at: Vec<Option<u32>>,
     numbers: Vec<Option<i32>>,
+    bytes: usize,
+}
+
+impl UnnestOutputRows {
+    /// Adds a copy of an input row of this size. True: the batch is full.
+    fn add(&mut self, row: usize, bytes: usize) -> bool {
+        self.of.push(row as u32);
+        self.bytes += bytes;
+        self.of.len() >= ROWS_MAX || self.bytes >= OUTPUT_BYTES
+    }
 }
 
 impl StreamOperator for UnnestOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let array = batch.column(self.spec.column);
-        let mut rows = UnnestOutputRows::default();
+        let (mut rows, sizes) =
+            (UnnestOutputRows::default(), row_bytes(&batch.columns()[..self.spec.column], batch.num_rows()));
         if let Some(times) = array.as_primitive_opt::<Int64Type>() {
             let none = UnnestElements { columns: vec![], offsets: OffsetBuffer::new_empty() };
             for (row, times) in times.iter().enumerate() {
                 for _ in 0..times.unwrap_or_default().max(0) {
-                    rows.of.push(row as u32);
-                    if rows.of.len() == ROWS_MAX {
+                    if rows.add(row, sizes[row]) {
                         self.emit(&batch, &none, &mut rows, scope)?;
                     }
                 }
@@ -117,7 +127,7 @@ impl StreamOperator for UnnestOperator {
             return if rows.of.is_empty() { Ok(()) } else { self.emit(&batch, &none, &mut rows, scope) };
         }
         let items = UnnestElements::of(array)?;
-        for row in 0..batch.num_rows() {
+        for (row, size) in sizes.into_iter().enumerate() {
             let places = if array.is_null(row) { 0..0 } else { items.offsets[row]..items.offsets[row + 1] };
             if places.is_empty() && self.spec.outer {
                 rows.of.push(row as u32);
@@ -125,10 +135,9 @@ impl StreamOperator for UnnestOperator {
                 rows.numbers.push(None);
             }
             for (number, at) in (1..).zip(places) {
-                rows.of.push(row as u32);
                 rows.at.push(Some(at as u32));
                 rows.numbers.push(Some(number));
-                if rows.of.len() == ROWS_MAX {
+                if rows.add(row, size) {
                     self.emit(&batch, &items, &mut rows, scope)?;
                 }
             }

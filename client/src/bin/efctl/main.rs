@@ -8,6 +8,8 @@ mod audit;
 #[cfg(feature = "small")]
 mod build;
 mod ca;
+#[cfg(feature = "embedded")]
+mod camera;
 mod cancel;
 mod checkpoint;
 #[cfg(feature = "small")]
@@ -97,6 +99,13 @@ enum Command {
     #[cfg(not(feature = "small"))]
     #[command(hide = true)]
     Explain(missing::MissingCommandArgs),
+    /// Look through a camera
+    #[cfg(feature = "embedded")]
+    #[command(subcommand)]
+    Camera(camera::CameraCommand),
+    #[cfg(not(feature = "embedded"))]
+    #[command(hide = true)]
+    Camera(missing::MissingCommandArgs),
     /// List the connectors and formats of tables, or all options of one
     #[cfg(feature = "small")]
     #[command(visible_alias = "connector")]
@@ -284,6 +293,10 @@ fn main() -> ExitCode {
     #[cfg(not(feature = "embedded"))]
     let cli = Cli::parse();
     let ended = match cli.command {
+        #[cfg(feature = "embedded")]
+        Command::Camera(command) => camera::run(command),
+        #[cfg(not(feature = "embedded"))]
+        Command::Camera(_) => Err(missing::run("camera")),
         #[cfg(feature = "small")]
         Command::Build(args) => build::run(args),
         #[cfg(not(feature = "small"))]

@@ -4,7 +4,12 @@ mod change;
 #[cfg(feature = "small")]
 mod files;
 #[cfg(feature = "small")]
+mod images;
+#[cfg(feature = "small")]
 mod samples;
+
+#[cfg(feature = "embedded")]
+pub use images::StepsArgs;
 
 use super::describe::{self, DescribeFormat};
 use super::exit::Exit;
@@ -28,9 +33,9 @@ pub struct ModelArgs {
 
 #[derive(Subcommand)]
 enum ModelSubcommand {
-    /// Store an ONNX file as the next version; the first one becomes the champion
+    /// Store a model file as the next version; the first one becomes the champion
     #[cfg(feature = "small")]
-    Register(files::RegisterModelArgs),
+    Register(Box<files::RegisterModelArgs>),
     /// List the models
     #[command(visible_alias = "ls")]
     List {
@@ -105,7 +110,7 @@ pub async fn run(args: ModelArgs, session: &mut CliSession) -> Result<(), Exit> 
     let knows_jobs = args.registry.is_none();
     match args.what {
         #[cfg(feature = "small")]
-        ModelSubcommand::Register(args) => files::register(args, &registry, session).await,
+        ModelSubcommand::Register(args) => files::register(*args, &registry, session).await,
         #[cfg(feature = "small")]
         ModelSubcommand::Test(args) => files::test(args, &registry, session).await,
         ModelSubcommand::List { output } => {
@@ -127,8 +132,10 @@ pub async fn run(args: ModelArgs, session: &mut CliSession) -> Result<(), Exit> 
         ModelSubcommand::Rollback(args) => change::roll_back(args, &registry, session).await,
         ModelSubcommand::Pull { model, version, output } => {
             let version = registry.version(&model, &version).await?;
-            let path = output.unwrap_or_else(|| format!("{model}-{}.onnx", version.number).into());
-            let written = std::fs::write(&path, registry.file(&version).await?);
+            let file = registry.file(&version).await?;
+            let extension = if file.get(4..8) == Some(b"TFL3") { "tflite" } else { "onnx" };
+            let path = output.unwrap_or_else(|| format!("{model}-{}.{extension}", version.number).into());
+            let written = std::fs::write(&path, file);
             written.map_err(|error| Exit::Failed(format!("cannot write {}: {error}", path.display())))?;
             session.line(format_args!("version {} of `{model}` written to {}", version.number, path.display()))
         }

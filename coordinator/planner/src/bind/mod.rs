@@ -11,7 +11,8 @@ pub mod readings;
 pub mod recognize;
 pub mod relation;
 pub mod sink_casts;
-pub mod window;
+pub mod tracking;
+mod window;
 
 use crate::contract::inspector::ModelInspector;
 use crate::logical::catalog::{CatalogTable, CatalogView, SqlCatalog};

@@ -109,7 +109,7 @@ pub fn set_event_time(call: &TableCall, input: LogicalPlan) -> Result<LogicalPla
     node(call, input, SetEventTime { column: 0, delay_ms: length(call, "DELAY", 0)?.unwrap_or(0) }, vec![time])
 }
 
-fn node(
+pub(super) fn node(
     call: &TableCall,
     input: LogicalPlan,
     operator: impl TableOperator + 'static,
@@ -119,19 +119,19 @@ fn node(
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(node.map_err(|error| from_datafusion(error, call.span))?) }))
 }
 
-fn type_of(input: &LogicalPlan, column: &Column) -> DataType {
+pub(super) fn type_of(input: &LogicalPlan, column: &Column) -> DataType {
     let field = input.schema().maybe_index_of_column(column).map(|at| input.schema().field(at));
     field.and_then(|field| DataType::from_arrow(field.data_type())).unwrap_or(DataType::Null)
 }
 
-fn columns<'a>(call: &'a TableCall, parameter: &str) -> &'a [Ident] {
+pub(super) fn columns<'a>(call: &'a TableCall, parameter: &str) -> &'a [Ident] {
     match call.args.iter().find(|arg| arg.parameter == parameter).map(|arg| &arg.value) {
         Some(ArgumentValue::Descriptor(columns)) => columns,
         _ => &[],
     }
 }
 
-fn time_column(call: &TableCall) -> Result<&Ident, PlannerError> {
+pub(super) fn time_column(call: &TableCall) -> Result<&Ident, PlannerError> {
     let [ident] = columns(call, "TIMECOL") else {
         let message = format!("{} takes one time column", call.function);
         return Err(PlannerError::new(message, call.span).hint("accepted: DESCRIPTOR(ts)"));

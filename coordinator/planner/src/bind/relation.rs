@@ -1,7 +1,7 @@
 //! Plans table functions in FROM as extension nodes on top of their planned input.
 
 use super::window::window;
-use super::{changelog, model, multiset, readings, recognize};
+use super::{changelog, model, multiset, readings, recognize, tracking};
 use crate::logical::catalog::CatalogTable;
 use crate::logical::lookup::LookupSource;
 use crate::logical::models::CatalogModel;
@@ -100,6 +100,8 @@ impl RelationPlanner for TableCalls {
                 Some(TableFunction { gives: TableFunctionOutput::EventTime, .. }) => {
                     readings::set_event_time(call, input)
                 }
+                Some(TableFunction { gives: TableFunctionOutput::Tracks, .. }) => tracking::track(call, input),
+                Some(TableFunction { gives: TableFunctionOutput::Crossings, .. }) => tracking::crossings(call, input),
                 None => Err(PlannerError::new(format!("table function `{name}` does not exist"), call.span)),
             },
         };

@@ -18,7 +18,7 @@ pub trait ModelInspector: Sync {
         options: &BTreeMap<String, String>,
     ) -> Result<ModelSpec, String>;
 
-    /// The WebAssembly module at `path`, at most [`ef_proto::function::module::MODULE_BYTES_MAX`] long.
+    /// The WebAssembly module or the file of labels at `path`, at most [`ef_proto::function::module::MODULE_BYTES_MAX`] long.
     fn module(&self, path: &str) -> Result<Vec<u8>, String> {
         Err(format!("the file `{path}` was not sent with the job; submit with `efctl submit`, which reads it"))
     }

@@ -19,8 +19,8 @@ pub struct CatalogModel {
 #[derive(Clone, Debug)]
 pub struct TrainingSpec {
     pub learner: LearnerConfig,
-    /// For each OUTPUT column of `CREATE MODEL`, the name of the learning algorithm's output that fills it.
-    pub bindings: Vec<String>,
+    /// The declared model, with each OUTPUT column bound to an output of the learning algorithm.
+    pub model: ModelSpec,
     pub publish: PublishPolicy,
 }
 

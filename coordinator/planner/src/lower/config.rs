@@ -276,6 +276,14 @@ pub fn for_sites(config: &mut BTreeMap<String, String>, operators: &[PlanOperato
     }
 }
 
+/// A live camera cannot be replayed, so its job takes a checkpoint every second unless it sets another interval.
+pub fn for_cameras(config: &mut BTreeMap<String, String>, operators: &[PlanOperator]) {
+    let is_camera = |op: &PlanOperator| matches!(&op.kind, OperatorKind::Source(it) if it.connector.name() == ef_proto::connector::CAMERA);
+    if operators.iter().any(is_camera) {
+        config.entry(job_config::INTERVAL.into()).or_insert_with(|| "1 s".into());
+    }
+}
+
 /// The known SET options as the coordinator and workers read them: trimmed, with one canonical spelling for each value.
 pub fn normalised(config: BTreeMap<String, SessionSetting>) -> BTreeMap<String, String> {
     let value = |key: &str, value: String| match (key, value.trim().to_ascii_lowercase().as_str()) {

@@ -117,6 +117,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     let (operators, edges) = spread::spread(&part.graph, &part.ids, &part.constraints, &settings, &overrides)?;
     let mut config = config::normalised(bound.config);
     config::for_sites(&mut config, &operators, settings.at_site);
+    config::for_cameras(&mut config, &operators);
     let (name, max_parallelism) = (settings.name.clone(), settings.max_parallelism);
     let functions = bound.catalog.functions.values();
     let modules = functions.map(|own| (digest_of(&own.reference), own.module.as_ref().clone())).collect();

@@ -88,6 +88,20 @@ impl QueryRewriter<'_> {
                     Some(text) => ArgumentValue::Text(text),
                     None => return wrong(format!("`{value}` is not a string in single quotes"), at),
                 },
+                ParameterKind::TextOrDescriptor => {
+                    match text(value)
+                        .map(ArgumentValue::Text)
+                        .or_else(|| descriptor(value).map(ArgumentValue::Descriptor))
+                    {
+                        Some(value) => value,
+                        None => {
+                            return wrong(
+                                format!("`{value}` is neither a string in single quotes nor a DESCRIPTOR"),
+                                at,
+                            );
+                        }
+                    }
+                }
                 ParameterKind::OptionalWords => match words(value) {
                     Some(words) => ArgumentValue::Words(words),
                     None => return wrong(format!("`{value}` is not a MAP of strings"), at),
@@ -110,7 +124,7 @@ impl QueryRewriter<'_> {
         let is_keyed = shape.parameters.iter().any(|(_, kind)| matches!(kind, ParameterKind::KeyedTable));
         if !call.partition_by.is_empty() && !is_keyed {
             return Err(PlannerError::new(format!("PARTITION BY in {name} is not supported"), at).hint(
-                "accepted: GROUP BY over the window; only SESSION, RESAMPLE, ML_LEARN and ML_CHANGE take PARTITION BY",
+                "accepted: GROUP BY over the window; only SESSION, RESAMPLE, TRACK, CROSSINGS, ML_LEARN and ML_CHANGE take PARTITION BY",
             ));
         }
         Ok(call)

@@ -39,6 +39,8 @@ pub enum TableFunctionOutput {
     Changelog,
     Resampled,
     EventTime,
+    Tracks,
+    Crossings,
 }
 
 /// A built-in machine learning table function, such as `ML_PREDICT`.
@@ -66,6 +68,8 @@ pub enum ParameterKind {
     OptionalDescriptor,
     OptionalWords,
     OptionalText,
+    /// A string literal, or a DESCRIPTOR of the column that has the string.
+    TextOrDescriptor,
     Model,
 }
 
@@ -127,6 +131,19 @@ const ALL: &[TableFunction] = &[
         parameters: &[DATA, TIMECOL, ("DELAY", INTERVAL)],
         usage: "accepted: SET_EVENT_TIME(TABLE t, DESCRIPTOR(ts), INTERVAL '10' MINUTE (delay))",
         gives: TableFunctionOutput::EventTime,
+    },
+    TableFunction {
+        name: "TRACK",
+        parameters: &[("DATA", KeyedTable), TIMECOL, ("OBJECTS", Descriptor), CONFIG],
+        usage: "accepted: TRACK(TABLE t PARTITION BY camera, DESCRIPTOR(ts), DESCRIPTOR(objects) [, MAP['keep', '2 s']])",
+        gives: TableFunctionOutput::Tracks,
+    },
+    TableFunction {
+        name: "CROSSINGS",
+        parameters: &[("DATA", KeyedTable), TIMECOL, ("POSITION", Descriptor), ("LINE", TextOrDescriptor), CONFIG],
+        usage: "accepted: CROSSINGS(TABLE t PARTITION BY (camera, track), DESCRIPTOR(ts), DESCRIPTOR(x, y), '0.2,0.6 0.8,0.6' or \
+                DESCRIPTOR(line) [, MAP['margin', '0.03']])",
+        gives: TableFunctionOutput::Crossings,
     },
     TableFunction {
         name: "ML_PREDICT",

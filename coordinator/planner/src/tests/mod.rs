@@ -46,6 +46,7 @@ impl ModelInspector for AnyModel {
             bindings: outputs.fields.iter().map(|field| field.name.clone()).collect(),
             batch_rows: 1024,
             null_is_missing: false,
+            steps: Default::default(),
         })
     }
 

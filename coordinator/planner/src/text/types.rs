@@ -205,6 +205,7 @@ fn parse_bare(parser: &mut Parser) -> Result<DataType, ParserError> {
             DataType::Map(Box::new(key), Box::new(value))
         }
         "ROW" => parse_row(parser)?,
+        "DETECTIONS" => DataType::detections(),
         _ => {
             return parser.expected(
                 "one of the types CHAR, VARCHAR, STRING, BOOLEAN, BINARY, VARBINARY, BYTES, DECIMAL, TINYINT, SMALLINT, INT, \

@@ -183,7 +183,7 @@ fn show_operator(
         name: op.name.clone(),
         kind: op.kind.name().into(),
         description: plan::describe(plan, op),
-        table: op.kind.table().map_or("", |(table, _)| table).into(),
+        table: op.kind.sampled().map_or("", |(table, _)| table).into(),
         rows_in_per_second: rate(|pace| pace.rows_in),
         rows_out_per_second: rate(|pace| pace.rows_out),
         busy_ms,

@@ -62,7 +62,7 @@ impl LeaderCore {
         let op = operator_of(&plan, operator)?;
         let without =
             || Error::invalid(format!("operator `{}` has no table; only sources and sinks have rows to show", op.name));
-        let (table, changelog) = op.kind.table().ok_or_else(without)?;
+        let (table, changelog) = op.kind.sampled().ok_or_else(without)?;
         let columns = op.schema.fields[..op.schema.len() - usize::from(changelog)].iter();
         let mut shown = TableRows {
             operator: operator.into(),

@@ -50,7 +50,9 @@ impl LeaderCore {
         let loads: Vec<&SubtaskLoad> = run.loads.values().filter(|load| run.counts(load)).collect();
         clocks.look(&run.plan, &loads, now);
         let interval_ms = run.config.interval_ms.unwrap_or_default();
-        let met = obstacle(&run.plan, &loads, now);
+        // A job continues without a camera, so that must not hide anything that stalls it.
+        let mut met = obstacle(&run.plan, &loads, now);
+        let camera = met.take_if(|reason| reason.kind == StallKind::Camera);
         if met.is_some() {
             run.last_blocked_ms = now;
             clocks.rest(now);
@@ -61,7 +63,8 @@ impl LeaderCore {
                 .or_else(|| event_time(&run.plan, &loads, &clocks, &holding, interval_ms, now))
                 .or_else(|| at_sites(&sites))
                 .or(away)
-                .or_else(|| run.switch.stall(&job.scoring.current)),
+                .or_else(|| run.switch.stall(&job.scoring.current))
+                .or(camera),
             // Ignore event time: the sources of a stopping job read no more rows.
             _ => here().or(unsent),
         };

@@ -234,8 +234,11 @@ impl LeaderCore {
             placed.map(|worker| worker.0.clone()).unwrap_or_default()
         };
         let counts = run.map(|run| run.counted(Some(op.id))).unwrap_or_default();
-        let loads = run.into_iter().flat_map(|run| run.loads_of(Some(op.id)));
+        let loads = || run.into_iter().flat_map(|run| run.loads_of(Some(op.id)));
+        let runtimes: std::collections::BTreeSet<&String> =
+            loads().map(|load| &load.runtime).filter(|it| !it.is_empty()).collect();
         OperatorStatus {
+            runtimes: runtimes.into_iter().cloned().collect(),
             id: op.id.to_string(),
             name: op.name.clone(),
             parallelism: op.parallelism,
@@ -247,7 +250,7 @@ impl LeaderCore {
             dropped_rows: counts[Counter::DroppedRows] + counts[Counter::LostRows],
             error_rows: counts[Counter::BadRows],
             memory_bytes: counts[Counter::MemoryBytes],
-            watermark_ms: loads.filter_map(|load| load.watermark_ms).min(),
+            watermark_ms: loads().filter_map(|load| load.watermark_ms).min(),
             counters: counts.into(),
             time: run.and_then(|run| run.busiest(Some(op.id))),
             state_bytes: run.and_then(|run| run.manifest.as_ref()).map_or(0, |last| tasks::state_bytes(last, op.id)),

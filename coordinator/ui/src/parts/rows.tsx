@@ -13,6 +13,10 @@ import { type Column, Table } from "./table";
 /** The maximum number of rows kept in the browser; the coordinator keeps fewer. */
 const ROWS_MAX = 3000;
 
+/** The same for a table of images, and the number of images that are shown. */
+const IMAGE_ROWS_MAX = 200;
+const FRAMES_MAX = 12;
+
 interface Row {
   number: number;
   values: Map<string, unknown>;
@@ -46,7 +50,8 @@ function gathered(known: Row[], { rows, first }: TableRows): Row[] {
   const next = (known.at(-1)?.number ?? -1) + 1;
   const [kept, from] = next > first + rows.length ? [[], 0] : [known, Math.max(next - first, 0)];
   const added = rows.slice(from).map((row, index) => ({ number: first + from + index, values: parse(row) }));
-  return added.length > 0 ? [...kept, ...added].slice(-ROWS_MAX) : kept;
+  const most = added.some(({ values }) => [...values.values()].some(isJpeg)) ? IMAGE_ROWS_MAX : ROWS_MAX;
+  return added.length > 0 ? [...kept, ...added].slice(-most) : kept;
 }
 
 /** One line for each of the first few keys. Retractions are skipped. */
@@ -73,6 +78,36 @@ function lines(rows: Row[], value: string, time?: string, key?: string): Line[] 
       const sorted = [...line].sort(([a], [b]) => a - b);
       return { name, x: sorted.map(([x]) => x), y: sorted.map(([, y]) => y) };
     });
+}
+
+/** A JPEG in Base64, as workers sample an image. The pattern admits nothing that could change the URL's meaning. */
+const isJpeg = (value: unknown): value is string => typeof value === "string" && /^\/9j\/[\w+/]+=*$/.test(value);
+
+/** The newest image of each camera, with the boxes that the worker has drawn. A camera is a row's string values. */
+function Frames({ rows, columns }: { rows: Row[]; columns: TableColumn[] }): JSX.Element | null {
+  const strings = columns.filter(({ sql_type }) => sql_type === "STRING");
+  const time = columns.find(isTime)?.name;
+  const newest = new Map<string, { image: string; at: string }>();
+  for (const { values } of rows) {
+    const image = columns.map(({ name, sql_type }) => sql_type === "BYTES" && values.get(name)).findLast(isJpeg);
+    const camera = strings.map(({ name }) => text(values.get(name))).join(" ");
+    newest.delete(camera);
+    if (image) newest.set(camera, { image, at: time === undefined ? "" : text(values.get(time)) });
+  }
+  if (newest.size === 0) return null;
+  return (
+    <div class="frames">
+      {[...newest]
+        .slice(-FRAMES_MAX)
+        .sort(([a], [b]) => (a < b ? -1 : 1))
+        .map(([camera, { image, at }]) => (
+          <figure key={camera}>
+            <img src={`data:image/jpeg;base64,${image}`} alt={`Newest frame ${camera}`} />
+            <figcaption class="muted">{`${camera} ${at}`}</figcaption>
+          </figure>
+        ))}
+    </div>
+  );
 }
 
 function RowChart({ rows, columns }: { rows: Row[]; columns: TableColumn[] }): JSX.Element | null {
@@ -149,7 +184,7 @@ export function Rows({
     kind: isNumber(of) ? "number" : undefined,
     value: ({ values }) => (isNumber(of) ? Number(values.get(of.name)) : text(values.get(of.name))),
     show: ({ values }) => (
-      <span class={values.get(of.name) == null ? "cell muted" : "cell"}>{text(values.get(of.name))}</span>
+      <span class={values.get(of.name) == null ? "cell muted" : "cell"}>{isJpeg(values.get(of.name)) ? "(image)" : text(values.get(of.name))}</span>
     ),
   });
   const shown = [...(changelog ? [{ name: "_op", sql_type: "" }] : []), ...columns].map(column);
@@ -158,6 +193,7 @@ export function Rows({
     : "No rows yet. A window emits its rows when the watermark passes its end.";
   return (
     <>
+      <Frames rows={rows} columns={columns} />
       <RowChart rows={rows} columns={columns} />
       <div class="fields">
         {!isOver && (

@@ -50,7 +50,7 @@ variants! {
     saw_scalar: LiteralValue { Null, Boolean, Int, Float, Decimal, String, Bytes, Interval, List }
     saw_operator: OperatorKind {
         Source, Calc, WindowAssign, WindowAggregate, GroupAggregate, WindowJoin, Join, TopN, Over, Match, TemporalJoin, Unnest,
-        Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink, Figures, Resample, SetEventTime,
+        Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink, Figures, Resample, SetEventTime, Track, Crossings,
     }
     saw_over: OverCall { Framed, Lag }
     saw_pick: PatternItemKind { First, Last, Aggregate }

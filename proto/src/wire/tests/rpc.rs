@@ -191,6 +191,7 @@ fn subtask_load(g: &mut RandomPlanGenerator) -> SubtaskLoad {
             age_ms: g.number(),
         }),
         copy: None,
+        runtime: g.text(),
     }
 }
 

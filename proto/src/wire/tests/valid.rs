@@ -241,6 +241,7 @@ pub fn plan() -> Plan {
                     bindings: vec!["score".into()],
                     batch_rows: 64,
                     null_is_missing: false,
+                    steps: Default::default(),
                 },
                 args: vec![7],
             }),
@@ -397,8 +398,18 @@ pub fn with_models() -> Plan {
     let reference = crate::model::ModelReference::parse("m@champion").expect("a reference");
     let (name, provider, path, digest, bindings) = Default::default();
     let (inputs, outputs) = (schema(&[Float64]), schema(&[Float64]));
-    let model =
-        ModelSpec { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1, null_is_missing: false };
+    let model = ModelSpec {
+        name,
+        provider,
+        path,
+        digest,
+        inputs,
+        outputs,
+        bindings,
+        batch_rows: 1,
+        null_is_missing: false,
+        steps: Default::default(),
+    };
     let learner = LearnerConfig {
         algorithm: LearningAlgorithm::Linear,
         scales: true,

@@ -70,6 +70,16 @@ impl ListedFile {
         })
     }
 
+    /// The value of a METADATA column, as text.
+    pub fn metadata(&self, key: &str) -> String {
+        match key {
+            "file.path" => self.path.clone(),
+            "file.name" => self.path.rsplit('/').next().unwrap_or_default().into(),
+            "file.size" => self.size.to_string(),
+            _ => self.modified_ms.to_string(),
+        }
+    }
+
     /// Length and crc32 of the first kilobyte, or of `length` bytes, to recognise the file later.
     pub fn head(&self, length: Option<u64>) -> Result<(u64, u32)> {
         if !self.regular {

@@ -17,6 +17,7 @@ mod follow_tests;
 mod identity;
 #[cfg(test)]
 mod identity_tests;
+mod images;
 mod input;
 mod listing;
 mod marker;
@@ -32,4 +33,5 @@ mod source_tests;
 mod splits;
 mod survey;
 
+pub(crate) use images::ImageFilesConnector;
 pub use source::FilesystemSource;

@@ -302,7 +302,7 @@ impl Sink for FileSink {
 }
 
 /// Creates the directory and its parents durably: a power loss would otherwise remove a directory with synced files.
-fn create(directory: &Path) -> Result<()> {
+pub(super) fn create(directory: &Path) -> Result<()> {
     let grown = to_grow(directory);
     fs::create_dir_all(directory).map_err(|e| cannot("create directory", directory, &e))?;
     grown.iter().try_for_each(|parent| sync_directory(parent))

@@ -56,7 +56,7 @@ impl RowDecoder for GzipMessageDecoder {
     }
 
     fn is_full(&self) -> bool {
-        self.expanded >= BATCH_BYTES
+        self.expanded >= BATCH_BYTES || self.decoder.is_full()
     }
 
     fn announce(&mut self, topic: &[u8], received_ms: i64) {

@@ -8,7 +8,7 @@ pub mod decode;
 pub mod encode;
 mod gzip;
 pub mod json;
-#[cfg(any(feature = "http", feature = "kafka", feature = "mqtt"))]
+#[cfg(any(feature = "http", feature = "kafka", feature = "mqtt", feature = "vision"))]
 pub(crate) mod metadata;
 mod notation;
 mod protobuf;

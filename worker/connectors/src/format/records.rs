@@ -4,7 +4,9 @@
 //! removed here, so that no incomplete row remains. Formats whose records are lines can also read files.
 
 use super::column::{DecoderColumn, take_batch};
-use super::decode::{DecodeError, DecodeProgress, DecodeStopReason, NulledFieldErrors, RowDecoder};
+use super::decode::{
+    DecodeError, DecodeProgress, DecodeStopReason, DetectedFileFormat, FileHead, NulledFieldErrors, RowDecoder,
+};
 use super::notation::ValueNotation;
 use crate::error::Result;
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
@@ -145,6 +147,13 @@ impl<R: RecordParser> RecordDecoder<R> {
 }
 
 impl<R: RecordParser> RowDecoder for RecordDecoder<R> {
+    fn examine(&self, head: FileHead<'_>) -> std::result::Result<Option<DetectedFileFormat>, Box<DecodeError>> {
+        match super::signature::image_file(head.bytes) {
+            Some(what) => Err(Box::new(DecodeError { fatal: true, ..problem(what).of_row(0, 0, b"") })),
+            None => Ok(Some(DetectedFileFormat::default())),
+        }
+    }
+
     fn decode(&mut self, input: &[u8], last: bool) -> DecodeProgress {
         let (mut at, mut lines) = (0, 0);
         let mut nulled = NulledFieldErrors::default();

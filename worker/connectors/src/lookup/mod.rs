@@ -141,7 +141,7 @@ pub fn lookup(spec: &LookupJoin, place: &SubtaskContext, clock: ProcessingClock)
     let run: Box<dyn FnOnce() + Send> = match &spec.connector {
         LookupConnector::Described(LookupSpec { connector: settings, .. }) => {
             let opening = OpenContext::new(&spec.table, settings, false, place);
-            connector(&settings.name)?.open_lookup(opening, spec, clock, driver)?
+            connector(&settings.name, None)?.open_lookup(opening, spec, clock, driver)?
         }
         #[cfg(feature = "redis")]
         LookupConnector::Redis(options) => redis::driver(options, spec, place, clock, driver)?,

@@ -13,6 +13,9 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// The most sampled rows of a table with images between two heartbeats.
+const IMAGE_ROWS: usize = 3;
+
 /// Samples the rows that pass through a source or sink, for users to inspect.
 #[derive(Debug, Default)]
 pub struct SampleTap {
@@ -38,6 +41,8 @@ struct Table {
     newest_rows: usize,
     /// Number of rows seen since the last heartbeat.
     passed: u64,
+    /// For a table with images: whether the sample shows them.
+    shows_images: Option<bool>,
 }
 
 impl SampleTap {
@@ -56,14 +61,24 @@ impl SampleTap {
             newest: VecDeque::new(),
             newest_rows: 0,
             passed: 0,
+            shows_images: None,
         }));
         self.is_open.store(always, Ordering::Relaxed);
+    }
+
+    /// Marks the attached table as one with images. Few of its rows are sampled, with thumbnails or without the images.
+    pub fn has_images(&self, shows_images: bool) {
+        if let Some(table) = lock(&self.table).as_mut() {
+            (table.shows_images, table.rows_max, table.first_wanted) =
+                (Some(shows_images), IMAGE_ROWS, table.first_wanted.min(IMAGE_ROWS));
+        }
     }
 
     /// Starts sampling for the next [`RowSample::HEARTBEATS`] heartbeats.
     pub fn open(&self, rows: u32) {
         if let Some(table) = lock(&self.table).as_mut().filter(|table| table.heartbeats.is_some()) {
             (table.rows_max, table.heartbeats) = (rows.clamp(1, RowSample::ROWS) as usize, Some(RowSample::HEARTBEATS));
+            table.rows_max = if table.shows_images.is_some() { IMAGE_ROWS } else { table.rows_max };
             self.is_open.store(true, Ordering::Relaxed);
         }
     }
@@ -93,10 +108,16 @@ impl SampleTap {
             return Some(RowSample::default());
         }
         let (batches, mut encoder) = (table.drain(), lines(&table.schema, table.changelog));
+        #[cfg(feature = "vision")]
+        let images = table.shows_images.map(|shows_images| (table.schema.clone(), shows_images));
         // Release the lock, so that the task does not wait for the encoding.
         drop(guard);
         let (mut rows, mut bytes_left) = (Vec::new(), bytes_max);
         for row in batches.iter().flat_map(|batch| (0..batch.num_rows()).map(|row| batch.slice(row, 1))) {
+            #[cfg(feature = "vision")]
+            let row = images
+                .iter()
+                .fold(row, |row, (schema, shows)| super::thumbnails::with_thumbnails(&row, schema, *shows));
             let mut text = Vec::new();
             if encoder.write(&row, &mut text, &mut |_| {}).is_err() || text.len() > bytes_left {
                 break;

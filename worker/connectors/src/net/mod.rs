@@ -3,7 +3,7 @@
 
 #[cfg(any(feature = "redis", feature = "http", feature = "mqtt", feature = "schema-registry"))]
 pub(super) mod backoff;
-#[cfg(any(feature = "redis", feature = "http", feature = "parquet", feature = "schema-registry"))]
+#[cfg(any(feature = "redis", feature = "http", feature = "parquet", feature = "schema-registry", feature = "vision"))]
 pub(super) mod guard;
 #[cfg(any(feature = "http", feature = "schema-registry"))]
 pub(super) mod http;

@@ -20,7 +20,7 @@ mod ubjson;
 mod unsupported;
 mod xgboost;
 
-use super::{embedded_models, wire};
+use super::{embedded_models, stored_steps, wire};
 use crate::error::{Error, ErrorContext, Result};
 use booster::Booster;
 use document::quoted;
@@ -31,7 +31,7 @@ use std::path::Path;
 /// Marks the digest of a file that is converted to ONNX.
 const CONVERTED: &str = "source-";
 
-/// A model from a file or folder, as one ONNX file.
+/// A model from a file or folder, as one ONNX or TensorFlow Lite file.
 pub struct ImportedModel {
     pub onnx: Vec<u8>,
     /// Identifies the model in a plan. For a converted model this is the digest of the original file, so that a plan stays
@@ -86,7 +86,9 @@ fn read_onnx(path: &Path) -> std::result::Result<ImportedModel, String> {
     const REMEDY: &str = "this standalone binary cannot convert models to ONNX: embed the model with `efctl build`, or use \
          the model registry";
     let file = disk::read(path)?;
-    wire::check(&file).map_err(|why| format!("is not an ONNX model: {why}; {REMEDY}"))?;
+    if !(cfg!(feature = "vision") && stored_steps::is_tflite(&file)) {
+        wire::check(&file).map_err(|why| format!("is not an ONNX model: {why}; {REMEDY}"))?;
+    }
     Ok(ImportedModel::of_onnx(file))
 }
 
@@ -102,6 +104,9 @@ fn read_any(path: &Path) -> std::result::Result<ImportedModel, String> {
 
 /// Converts the content of a file that is in `folder`.
 fn convert(file: Vec<u8>, folder: &Path) -> std::result::Result<ImportedModel, String> {
+    if cfg!(feature = "vision") && stored_steps::is_tflite(&file) {
+        return Ok(ImportedModel::of_onnx(file));
+    }
     let Err(not_onnx) = wire::check(&file) else {
         return external::embed(file, folder).map(ImportedModel::of_onnx);
     };

@@ -76,10 +76,10 @@ fn dense_networks_do_not_multiply_their_weights_in_memory() {
 #[test]
 fn graph_that_is_too_wide_for_a_full_batch_gets_smaller_ones() {
     let file = encoded(vec![node("MatMul", &["x", "w"], &["y"], &[])], vec![filled("w", &[1, 5000], 1.0)], 1);
-    let (name, provider, path, digest, outputs, bindings, null_is_missing) = Default::default();
+    let (name, provider, path, digest, outputs, bindings, null_is_missing, steps) = Default::default();
     let inputs = schema(&[("x", DataType::Float32)]);
     let model =
-        ModelSpec { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1024, null_is_missing };
+        ModelSpec { name, provider, path, digest, inputs, outputs, bindings, batch_rows: 1024, null_is_missing, steps };
     assert_eq!(ModelRunner::of_version(&model, &file).expect("loaded").batch_rows(), 256);
 }
 

@@ -1,7 +1,9 @@
 //! Tests that tract keeps NaN, and that ordinary rows do not pay for it.
 
 use super::*;
-use crate::model::graph::{EngineChoice, InferencePlan, ModelGraph};
+use crate::model::graph::{EngineChoice, ModelGraph};
+use crate::model::runtime::InferencePlan;
+use crate::model::tract::TractPlan;
 
 fn plan(file: &[u8], rows: Option<usize>) -> InferencePlan {
     ModelGraph::decode_for(file, EngineChoice::Tract).and_then(|it| it.plan(rows, &[vec![2]])).expect("compiled").0
@@ -56,7 +58,7 @@ fn ordinary_rows_skip_the_corrections_unless_the_graph_can_compute_nan() {
         plan(&encoded(nodes, constants.map(|(name, dims, value)| filled(name, dims, value)).into(), 2), Some(2))
     };
     let scaled = network(step("Div", &["x", "two"], "in"), 0.5);
-    let InferencePlan::Tract(tract) = &scaled else { panic!("another engine") };
+    let tract: &TractPlan = (&*scaled as &dyn std::any::Any).downcast_ref().expect("the engine is tract");
     let (all, fused) = tract.node_counts();
     assert!(fused.is_some_and(|fused| fused + 2 <= all), "{fused:?} of {all} nodes");
     assert_eq!(nans(&scaled, &[1.0, 2.0, f32::NAN, 2.0]), [false, true]);

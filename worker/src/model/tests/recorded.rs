@@ -83,6 +83,7 @@ impl RecordedCase {
             bindings: graph.outputs.clone(),
             batch_rows: 16,
             null_is_missing: false,
+            steps: Default::default(),
         };
         Ok((ModelRunner::new(&model, &graph, false)?, args))
     }

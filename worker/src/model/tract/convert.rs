@@ -1,6 +1,7 @@
 //! Converts between EdgeFlow's tensors and tract's.
 
-use crate::model::tensor::{Tensor as Plain, TensorElementType, TensorValues};
+use crate::model::runtime::narrowed;
+use crate::model::tensor::{INT8, Tensor as Plain, TensorElementType, TensorValues, UINT8};
 use tract_onnx::prelude::*;
 use tract_onnx::tract_hir::internal::*;
 
@@ -12,6 +13,8 @@ pub fn datum_type(kind: TensorElementType) -> TractResult<DatumType> {
         TensorElementType::Int64 => i64::datum_type(),
         TensorElementType::Boolean => bool::datum_type(),
         TensorElementType::Text => String::datum_type(),
+        TensorElementType::Other(UINT8) => u8::datum_type(),
+        TensorElementType::Other(INT8) => i8::datum_type(),
         TensorElementType::Other(_) => bail!("elements of {kind} are not supported"),
     })
 }
@@ -26,6 +29,16 @@ pub fn to_tract(plain: Plain) -> TractResult<Tensor> {
         TensorValues::Text(values) => tensor1(&values),
     };
     tensor.into_shape(&plain.shape)
+}
+
+/// Converts a value for an input of the graph, which may declare 8-bit integers.
+pub fn to_input(plain: Plain, declared: DatumType) -> TractResult<Tensor> {
+    let narrow = match (&plain.values, declared.unquantized()) {
+        (TensorValues::Int32(values), DatumType::U8) => narrowed::<u8>(values).map(|values| tensor1(&values)),
+        (TensorValues::Int32(values), DatumType::I8) => narrowed::<i8>(values).map(|values| tensor1(&values)),
+        _ => return to_tract(plain),
+    };
+    narrow.map_err(TractError::msg)?.into_shape(&plain.shape)
 }
 
 pub fn from_tract(tensor: &Tensor) -> TractResult<Plain> {

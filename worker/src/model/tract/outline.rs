@@ -16,7 +16,7 @@ pub fn check_outline(mut model: OnnxModel, needs_tract: bool, has_all_attributes
     let constants: HashSet<String> = graph.initializer.iter().map(|constant| constant.name.clone()).collect();
     graph.input.retain(|input| !constants.contains(&input.name));
     let known = |input| {
-        let ModelGraphInput { kind, shape, .. } = port(input).ok()?;
+        let ModelGraphInput { declared: kind, shape, .. } = port(input).ok()?;
         let dims = shape?.into_iter().enumerate().map(|(axis, dim)| dim.or((axis == 0).then_some(1)));
         Some((kind, dims.collect::<Option<Vec<usize>>>()?))
     };

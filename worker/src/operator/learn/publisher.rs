@@ -100,7 +100,10 @@ impl ModelVersionPublisher {
             at_ms: now_ms.max(0) as u64,
             by: self.by.0.clone(),
             source: format!("{}: {why}", plan.learner.algorithm.name()),
-            signature: format!("`input` f32 [N, {inputs}] → `{outputs}`"),
+            signature: match plan.model.takes_image() {
+                true => format!("image → `{outputs}`"),
+                false => format!("`input` f32 [N, {inputs}] → `{outputs}`"),
+            },
             profile: made.profile,
             metrics: metrics.into_iter().filter_map(|(name, value)| Some((name.to_string(), value?))).collect(),
             ..ModelVersion::default()

@@ -296,6 +296,8 @@ impl SourceEventTime {
                 false => batch.cuts(reached, ends, &mut cuts),
             }
         }
+        let disorder_ms = source.map_or(0, PartitionTimes::disorder_ms);
+        cuts.iter_mut().for_each(|(_, watermark)| *watermark = watermark.saturating_sub(disorder_ms));
         let (doubted, _) = time.ahead_rows();
         let span = time.span(&times);
         let mut reached = time.max_ms(&times, span, now_ms);
@@ -328,7 +330,7 @@ impl SourceEventTime {
         }
         self.cuts = cuts;
         Ok(match reached {
-            Some(watermark) => self.partitions.advance(lane, watermark),
+            Some(watermark) => self.partitions.advance(lane, watermark.saturating_sub(disorder_ms)),
             None if is_doubted => self.partitions.doubted(lane),
             None => WatermarkChange::None,
         })

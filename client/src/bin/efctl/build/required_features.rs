@@ -4,7 +4,7 @@ use ef_proto::connector::{ConnectorSpec, SinkConnector, SinkSpec, SourceConnecto
 use ef_proto::features::Feature;
 use ef_proto::function::Builtin;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{LearningAlgorithm, ModelSpec, OperatorKind, Plan, PlanOperator, Sink, Source};
+use ef_proto::plan::{Learn, LearningAlgorithm, ModelSpec, OperatorKind, Plan, PlanOperator, Score, Sink, Source};
 use ef_proto::zone::ZoneRules;
 use ef_worker::expr::feature_of;
 use ef_worker::model::needs_tract;
@@ -61,7 +61,10 @@ fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'sta
     let table = |connector: &str, format: &Option<TableFormat>, more: Option<Feature>| {
         [of_connector(connector), of_format(format), more.map(Feature::name)].into_iter().flatten().collect()
     };
-    let parquet = |files: &ConnectorSpec| {
+    let files = |files: &ConnectorSpec| {
+        if files.format() == Some(ef_proto::connector::IMAGE_FORMAT) {
+            return vec!["vision"];
+        }
         let is_remote =
             files.options.get("path").is_some_and(|path| path.contains("://") && !path.starts_with("file:"));
         ["parquet"].into_iter().chain(is_remote.then_some("remote-stores")).collect()
@@ -73,7 +76,15 @@ fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'sta
         | OperatorKind::Sink(Sink { connector: SinkConnector::Described(SinkSpec { connector, .. }), .. })
             if connector.name == "filesystem" =>
         {
-            parquet(connector)
+            files(connector)
+        }
+        OperatorKind::Source(source) if kind.reads_images() => {
+            [table(source.connector.name(), &source.format, None), vec!["vision"]].concat()
+        }
+        OperatorKind::Track(_) | OperatorKind::Crossings(_) => vec!["vision"],
+        OperatorKind::Predict(predict) if needs_vision(&predict.model) => vec!["vision"],
+        OperatorKind::Score(Score { model, .. }) | OperatorKind::Learn(Learn { model, .. }) if needs_vision(model) => {
+            vec![Feature::Learning.name(), "vision"]
         }
         OperatorKind::Source(source) => {
             let tls =
@@ -106,6 +117,12 @@ fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'sta
         OperatorKind::Match(_) => vec![Feature::Patterns.name()],
         _ => Vec::new(),
     }
+}
+
+/// Whether a model needs ONNX Runtime or LiteRT. A standalone binary runs images with them unless it is asked for tract.
+fn needs_vision(model: &ModelSpec) -> bool {
+    let is_built_in = model.steps.values().all(|value| matches!(value.as_str(), "auto" | "tract" | "cpu"));
+    model.takes_image() || !is_built_in || model.path.ends_with(".tflite")
 }
 
 fn of_connector(name: &str) -> Option<&'static str> {

@@ -1,5 +1,6 @@
 //! `efctl model register|test`, which open a model's file in this process.
 
+use super::images::{self, StepsArgs};
 use super::samples::{self, NumericCsvRows};
 use crate::describe::{DescribeFormat, shown};
 use crate::exit::Exit;
@@ -9,27 +10,33 @@ use ef_client::remote::Models;
 use ef_proto::error::Error;
 use ef_proto::wire::generated::control::ModelVersion;
 use ef_registry::profile;
-use ef_worker::model::{ImportedModel, ModelRunner, trial};
+use ef_worker::model::{ImportedModel, ModelRunner, stored_steps, trial};
 use serde_json::Value;
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("sample").args(["profile", "images"]))]
 pub struct RegisterModelArgs {
     model: String,
-    /// An ONNX, XGBoost or LightGBM file, or an MLflow folder
+    /// An ONNX, TensorFlow Lite, XGBoost or LightGBM file, or an MLflow folder
     file: PathBuf,
+    #[command(flatten)]
+    steps: StepsArgs,
+    /// A directory of images on which --like compares two detectors
+    #[arg(long, value_name = "DIR", requires = "like")]
+    images: Option<PathBuf>,
     /// A CSV file with a sample of the training data, which ML_DRIFT uses as its baseline
     #[arg(long, value_name = "FILE", requires = "columns")]
     profile: Option<PathBuf>,
     /// The columns of that file that are the model's inputs, in input order
     #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "profile")]
     columns: Vec<String>,
-    /// Reject the model unless it gives the same scores for the --profile rows as this version
-    #[arg(long, value_name = "VERSION", requires = "profile")]
+    /// Reject the model unless it gives the same scores for the --profile rows, or objects in the --images, as this version
+    #[arg(long, value_name = "VERSION", requires = "sample")]
     like: Option<String>,
-    /// The largest difference that --like accepts
-    #[arg(long, value_name = "NUMBER", default_value_t = 0.02, requires = "like")]
-    tolerance: f64,
+    /// The largest difference that --like accepts (default: 0.02 for scores, a share of 0.05 for objects)
+    #[arg(long, value_name = "NUMBER", requires = "like")]
+    tolerance: Option<f64>,
     /// Check the file without registering it
     #[arg(long)]
     dry_run: bool,
@@ -50,20 +57,38 @@ pub struct TestModelArgs {
 }
 
 pub async fn register(args: RegisterModelArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
-    let RegisterModelArgs { model, file: path, profile, columns, like, tolerance, dry_run, output } = args;
+    let RegisterModelArgs { model, file: path, steps, images, profile, columns, like, tolerance, dry_run, output } =
+        args;
     ef_proto::model::check_name("model", &model).map_err(Exit::Usage)?;
-    let ImportedModel { onnx: file, notices, .. } = ImportedModel::read(&path)?;
+    let ImportedModel { onnx: mut file, notices, .. } = ImportedModel::read(&path)?;
+    let steps = steps.all()?;
+    if !steps.is_empty() {
+        file = stored_steps::with_steps(&file, &stored_steps::read(&file).into_iter().chain(steps).collect());
+    }
     notices.iter().for_each(|notice| session.tell(format_args!("{}: {notice}", path.display())));
     let unfit = |error: Error| Exit::from(error.with_message(format!("{}: {error}", path.display())));
     let signature = trial::check(None, &file).map_err(unfit)?;
     let rows = profile.map(|profile| samples::read(&profile, &columns)).transpose()?.unwrap_or_default();
     let runner = (!columns.is_empty()).then(|| ModelRunner::of_columns(&file, &columns)).transpose().map_err(unfit)?;
-    if let (Some(like), Some(runner)) = (like, runner) {
+    if let Some(like) = like {
         let other = registry.version(&model, &like).await?;
-        let difference =
-            difference(&runner, &ModelRunner::of_columns(&registry.file(&other).await?, &columns)?, &rows)?;
-        let found =
-            format!("the new model's scores differ from those of version {} by up to {difference:.6}", other.number);
+        let (old, number) = (registry.file(&other).await?, other.number);
+        let (difference, tolerance, found) = match runner {
+            Some(runner) => {
+                let difference = difference(&runner, &ModelRunner::of_columns(&old, &columns)?, &rows)?;
+                let found =
+                    format!("the new model's scores differ from those of version {number} by up to {difference:.6}");
+                (difference, tolerance.unwrap_or(0.02), found)
+            }
+            None => {
+                let (differing, objects) = images::disagreement([&file, &old], &images.unwrap_or_default())?;
+                let share = differing as f64 / objects as f64;
+                let found = format!(
+                    "the new model and version {number} disagree about {differing} of {objects} objects ({share:.3})"
+                );
+                (share, tolerance.unwrap_or(0.05), found)
+            }
+        };
         if difference.is_nan() || difference > tolerance {
             return Err(Exit::Failed(format!(
                 "{} is not registered: {found}; accepted: {tolerance} at most (--tolerance)",
@@ -117,6 +142,11 @@ fn difference(new: &ModelRunner, old: &ModelRunner, rows: &NumericCsvRows) -> Re
 pub async fn test(args: TestModelArgs, registry: &Models, session: &mut CliSession) -> Result<(), Exit> {
     let TestModelArgs { model, version, rows, mut columns } = args;
     let version = registry.version(&model, &version).await?;
+    if version.signature.starts_with("image") {
+        return Err(Exit::Usage(
+            "the model takes images; try it with `efctl model pull` and `efctl camera look`".into(),
+        ));
+    }
     if columns.is_empty() {
         columns.extend(version.profile.iter().map(|feature| feature.name.clone()));
     }

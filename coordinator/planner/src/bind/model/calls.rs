@@ -179,7 +179,7 @@ impl ModelFunctionCall<'_> {
         };
         let (mut wanted, keys, learner) = (self.inputs(&declared.model)?, self.keys()?, training.learner);
         let has_label = self.descriptors.len() == 2;
-        if has_label == (learner.algorithm == LearningAlgorithm::KMeans) {
+        if has_label != learner.algorithm.needs_label() {
             let message = format!(
                 "ML_LEARN of {} {} a label is not supported",
                 learner.algorithm.name(),
@@ -187,13 +187,19 @@ impl ModelFunctionCall<'_> {
             );
             return wrong(
                 message,
-                "accepted: DESCRIPTOR(label), DESCRIPTOR(column, …); for k-means, only DESCRIPTOR(column, …)",
+                "accepted: DESCRIPTOR(label), DESCRIPTOR(column, …); for k-means and patch-memory, only DESCRIPTOR(column, …)",
             );
         }
         if learner.algorithm == LearningAlgorithm::BoostedTrees && !keys.is_empty() {
             return wrong(
                 "boosted trees with PARTITION BY are not supported".into(),
                 "accepted: one model for all keys, without PARTITION BY, with the key among its inputs",
+            );
+        }
+        if learner.algorithm == LearningAlgorithm::PatchMemory && !keys.is_empty() {
+            return wrong(
+                "patch-memory with PARTITION BY is not supported".into(),
+                "accepted: one model for each kind of part",
             );
         }
         if has_label {
@@ -208,8 +214,7 @@ impl ModelFunctionCall<'_> {
             }
             wanted.push((column, matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64)));
         }
-        let (model, label) =
-            (ModelSpec { bindings: training.bindings, ..declared.model.clone() }, has_label.then_some(0));
+        let (model, label) = (training.model, has_label.then_some(0));
         let publish = keys.is_empty().then_some(training.publish);
         let learn = Learn { model, learner, args: vec![], label, keys: vec![], ttl_ms: None, publish };
         self.node(Arc::new(LearnTableFunction(learn)), [wanted, keys].concat())

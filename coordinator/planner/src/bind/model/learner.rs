@@ -1,5 +1,6 @@
 //! The options of `'provider' = 'learn'`. Each algorithm reads only its own options, so all others are rejected.
 
+use crate::contract::inspector::ModelInspector;
 use crate::logical::models::TrainingSpec;
 use ef_proto::connector::{OptionError, OptionSpec, TableOptions, parse_duration_ms};
 use ef_proto::plan::{LearnerConfig, LearningAlgorithm, ModelSpec, PublishAction, PublishPolicy};
@@ -12,8 +13,7 @@ const CLASSES_MAX: usize = 256;
 /// Maximum number of values in the training window of boosted trees. Limited because the window is stored in every checkpoint.
 const WINDOW_VALUES_MAX: u64 = 8 << 20;
 
-const ALGORITHMS: &str =
-    "'linear-regression', 'logistic-regression', 'softmax-regression', 'naive-bayes', 'k-means' or 'boosted-trees'";
+const ALGORITHMS: &str = "'linear-regression', 'logistic-regression', 'softmax-regression', 'naive-bayes', 'k-means', 'boosted-trees' or 'patch-memory'";
 const POSITIVE: &str = "a number greater than 0";
 const NOT_NEGATIVE: &str = "a number of 0 or more";
 
@@ -104,7 +104,23 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &IF,
 ];
 
-pub fn training(model: &ModelSpec, options: &mut TableOptions) -> Result<TrainingSpec, OptionError> {
+pub fn training(
+    files: &dyn ModelInspector,
+    model: &ModelSpec,
+    options: &mut TableOptions,
+) -> Result<TrainingSpec, OptionError> {
+    if ALGORITHM.peek(options) == Some(LearningAlgorithm::PatchMemory.name()) {
+        // One image has hundreds of patches, so few make a first version.
+        let publish = publish(options, &MIN_ROWS.or("20"))?;
+        if publish.on_loss || publish.on_drift {
+            return Err(ON.error(options, "'patch-memory' has no loss and no drift; use 'publish.interval'"));
+        }
+        return Ok(TrainingSpec {
+            learner: learner(model, options)?,
+            model: super::patch_memory::declared(files, model, options)?,
+            publish,
+        });
+    }
     let is_number = |ty: &DataType| ty.is_numeric() && !matches!(ty, DataType::Decimal { .. });
     if let Some(input) = model.inputs.fields.iter().find(|input| !is_number(&input.ty)) {
         let what = format!("INPUT `{}` is {}, expected DOUBLE, FLOAT or an integer type", input.name, input.ty);
@@ -119,7 +135,7 @@ pub fn training(model: &ModelSpec, options: &mut TableOptions) -> Result<Trainin
         return Err(options.error("null-inputs", what));
     }
     let bindings = bindings(model, &learner).map_err(|what| options.error("", what))?;
-    Ok(TrainingSpec { learner, bindings, publish: publish(options)? })
+    Ok(TrainingSpec { learner, model: ModelSpec { bindings, ..model.clone() }, publish: publish(options, &MIN_ROWS)? })
 }
 
 fn learner(model: &ModelSpec, options: &mut TableOptions) -> Result<LearnerConfig, OptionError> {
@@ -143,7 +159,7 @@ fn learner(model: &ModelSpec, options: &mut TableOptions) -> Result<LearnerConfi
         only_better: false,
     };
     // Naive Bayes and boosted trees are insensitive to the scale of their inputs.
-    if !matches!(algorithm, NaiveBayes | BoostedTrees) {
+    if !matches!(algorithm, NaiveBayes | BoostedTrees | PatchMemory) {
         learner.scales = SCALE.choice(options, [("standard", true), ("none", false)])?;
         learner.rate = RATE.get(options, positive)?;
     }
@@ -230,7 +246,7 @@ fn bindings(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String>, S
     })
 }
 
-fn publish(options: &mut TableOptions) -> Result<PublishPolicy, OptionError> {
+fn publish(options: &mut TableOptions, min_rows: &OptionSpec) -> Result<PublishPolicy, OptionError> {
     use PublishAction::*;
     let causes = |text: &str| {
         let words: BTreeSet<&str> = text.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
@@ -247,6 +263,6 @@ fn publish(options: &mut TableOptions) -> Result<PublishPolicy, OptionError> {
         );
     }
     rollout::plan(&rollout).map_err(|what| ACTION.error(options, what))?;
-    let (interval_ms, min_rows) = (INTERVAL.get(options, parse_duration_ms)?, MIN_ROWS.get(options, count)?);
+    let (interval_ms, min_rows) = (INTERVAL.get(options, parse_duration_ms)?, min_rows.get(options, count)?);
     Ok(PublishPolicy { interval_ms, on_loss, on_drift, min_rows, action, rollout })
 }

@@ -3,7 +3,9 @@
 pub mod calls;
 pub mod learner;
 mod measures;
+mod patch_memory;
 pub mod sharing;
+mod steps;
 
 use crate::contract::inspector::ModelInspector;
 use crate::logical::models::{CatalogModel, ScoreTableFunction};
@@ -13,6 +15,7 @@ use ef_proto::connector::{OptionError, OptionSpec, TableOptions};
 use ef_proto::model::{CHAMPION, ModelReference, check_name};
 use ef_proto::plan::{ModelSpec, Score};
 use ef_proto::schema::{DataType, Field, Schema};
+use std::collections::BTreeMap;
 
 const PROVIDERS: &str = "accepted: 'provider' = 'onnx' (a file), 'registry' or 'learn'";
 
@@ -66,7 +69,7 @@ pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<Cat
     };
     if provider != "onnx" {
         check_metadata(statement)?;
-        return of_registry(statement, provider).map_err(of_option);
+        return of_registry(files, statement, provider).map_err(of_option);
     }
     if let Some((_, key)) = outputs.iter().find(|(_, key)| key.is_some()) {
         let error = PlannerError::new(
@@ -78,24 +81,34 @@ pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<Cat
     let Some(path) = options.values.get("path") else {
         return wrong(format!("model `{}` has no 'path'", name.text), "accepted: 'path' = 'model.onnx'");
     };
-    let null_is_missing = check_file_options(statement).map_err(of_option)?;
+    let (null_is_missing, steps) = check_file_options(files, statement).map_err(of_option)?;
     let model = files
-        .inspect(path, inputs, &own_outputs(statement), &options.values)
+        .inspect(
+            path,
+            inputs,
+            &own_outputs(statement),
+            &options.values.clone().into_iter().chain(steps.clone()).collect(),
+        )
         .map_err(|error| PlannerError::new(format!("model `{}`: {error}", name.text), name.span))?;
-    let model = ModelSpec { name: name.text.clone(), null_is_missing, ..model };
+    let model = ModelSpec { name: name.text.clone(), null_is_missing, steps, ..model };
     Ok(CatalogModel { model, scoring: None, training: None })
 }
 
-/// Checks the options of a model in a file, and returns [`ModelSpec::null_is_missing`]. The inspector applies the others.
-fn check_file_options(statement: &CreateModel) -> Result<bool, OptionError> {
+/// Checks the options of a model in a file, and returns [`ModelSpec::null_is_missing`] and the steps. The inspector applies the
+/// others.
+fn check_file_options(
+    files: &dyn ModelInspector,
+    statement: &CreateModel,
+) -> Result<(bool, BTreeMap<String, String>), OptionError> {
     let mut options = TableOptions::new(&statement.name.text, statement.options.values.clone());
     options.take("provider");
     options.take("path");
     OUTPUTS.take(&mut options);
     batch_rows(&mut options)?;
     let null_is_missing = null_is_missing(&mut options)?;
+    let steps = steps::of_file(files, &mut options, &statement.inputs)?;
     options.finish()?;
-    Ok(null_is_missing)
+    Ok((null_is_missing, steps))
 }
 
 fn batch_rows(options: &mut TableOptions) -> Result<u32, OptionError> {
@@ -131,7 +144,11 @@ fn check_metadata(statement: &CreateModel) -> Result<(), PlannerError> {
     }
 }
 
-fn of_registry(statement: &CreateModel, provider: &str) -> Result<CatalogModel, OptionError> {
+fn of_registry(
+    files: &dyn ModelInspector,
+    statement: &CreateModel,
+    provider: &str,
+) -> Result<CatalogModel, OptionError> {
     let mut options = TableOptions::new(&statement.name.text, statement.options.values.clone());
     options.take("provider");
     let path = NAME.take(&mut options).unwrap_or_else(|| statement.name.text.clone());
@@ -161,6 +178,7 @@ fn of_registry(statement: &CreateModel, provider: &str) -> Result<CatalogModel, 
         bindings: bindings.unwrap_or_default(),
         batch_rows: batch_rows(&mut options)?,
         null_is_missing: null_is_missing(&mut options)?,
+        steps: steps::of_registry(&mut options, &statement.inputs)?,
     };
     if !model.bindings.is_empty() && model.bindings.len() != model.outputs.len() {
         let (found, declared) = (model.bindings.len(), model.outputs.len());
@@ -173,7 +191,8 @@ fn of_registry(statement: &CreateModel, provider: &str) -> Result<CatalogModel, 
     let (metadata, slow_ms) = (metadata.collect(), SLOW.duration_ms(&mut options)?);
     let score = Score { reference, model: model.clone(), metadata, args: vec![], split_keys: vec![], slow_ms };
     let outputs = statement.outputs.iter().map(|(field, _)| nullable(field)).collect();
-    let training = (provider == "learn").then(|| learner::training(&model, &mut options)).transpose()?;
+    let training = (provider == "learn").then(|| learner::training(files, &model, &mut options)).transpose()?;
+    steps::refuse_graph_options(&options)?;
     options.finish()?;
     Ok(CatalogModel { model, scoring: Some(ScoreTableFunction { score, outputs }), training })
 }

@@ -1,4 +1,4 @@
-//! Plans an `ML_PREDICT` or `ML_LEARN` that a job reads in several places, such as through a view, as one operator.
+//! Plans an `ML_PREDICT`, `ML_LEARN` or `TRACK` that a job reads in several places, such as through a view, as one operator.
 //!
 //! Each query is optimised by itself, so each copy of the call would get its own filters and columns, and thus its own
 //! operator. The guards would then count each row once per copy, and two learners would publish the same model.
@@ -86,7 +86,11 @@ fn add_columns(plan: &LogicalPlan, needed: &mut [Vec<Column>]) -> Result<()> {
 fn model_call(plan: &LogicalPlan) -> Option<&OperatorNode> {
     let LogicalPlan::Extension(extension) = plan else { return None };
     let call = extension.node.as_any().downcast_ref::<OperatorNode>()?;
-    matches!(call.kind(), OperatorKind::Predict(_) | OperatorKind::Score(_) | OperatorKind::Learn(_)).then_some(call)
+    matches!(
+        call.kind(),
+        OperatorKind::Predict(_) | OperatorKind::Score(_) | OperatorKind::Learn(_) | OperatorKind::Track(_)
+    )
+    .then_some(call)
 }
 
 fn calls(plan: &LogicalPlan) -> Result<Vec<OperatorNode>> {

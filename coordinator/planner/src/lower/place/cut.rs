@@ -48,6 +48,7 @@ pub fn part(
 ) -> Result<JobPartGraph, PlannerError> {
     let Some(cut) = cut.filter(|cut| !cut.tiers.is_empty()) else {
         residency::check(&graph, placement, None)?;
+        super::images::check(&graph, placement, None)?;
         return Ok(whole(graph, ids, placement));
     };
     broadcast::choose_copies(&mut graph, placement, &cut.tiers)?;
@@ -87,6 +88,7 @@ fn divided(
         places = super::places(&graph, placement, &cut.tiers, limits)?;
     }
     residency::check(&graph, placement, Some((&places, cut)))?;
+    super::images::check(&graph, placement, Some((&places, cut)))?;
     let is_divided = places.iter().any(|place| place.level < top);
     if !is_divided && cut.is_top() {
         return Ok(whole(graph, ids, placement));

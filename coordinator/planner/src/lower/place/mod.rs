@@ -8,6 +8,7 @@
 pub mod bridge;
 pub mod broadcast;
 pub mod cut;
+pub mod images;
 pub mod intermediate;
 pub mod placed;
 pub mod residency;
@@ -169,6 +170,9 @@ impl<'a> PlacementSolver<'a> {
                 let (job, fed) = (self.declared(None), self.meeting(node));
                 return Ok(if job.level > fed.level { job } else { fed });
             }
+            (OperatorKind::TopN(first), _) if first.inserts && self.is_needed_at_sites(index, node) => {
+                first.keys.iter().any(|key| self.input_columns(node, 0).contains(key))
+            }
             (OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_), _) => false,
             (kind, _) if kind.joins_copy() => true,
             (kind, _) => match kind.about().facts().inputs.as_slice() {
@@ -184,6 +188,35 @@ impl<'a> PlacementSolver<'a> {
             },
         };
         Ok(if stays { self.meeting(node) } else { self.top() })
+    }
+
+    /// Whether a deduplication reads images or tracks, or feeds a table in the tier of its input. Any other one stays in the
+    /// top tier, where jobs of earlier releases have its state.
+    fn is_needed_at_sites(&self, index: usize, node: &GraphNode) -> bool {
+        let (nodes, level) = (&self.graph.nodes, self.meeting(node).level);
+        let (mut upstream, mut downstream) = (BTreeSet::from([index]), BTreeSet::from([index]));
+        for at in (0..=index).rev() {
+            upstream.extend(
+                nodes[at]
+                    .inputs
+                    .iter()
+                    .flatten()
+                    .map(|port| port.node.0)
+                    .filter(|_| upstream.contains(&at))
+                    .collect::<Vec<_>>(),
+            );
+        }
+        for (at, node) in nodes.iter().enumerate().skip(index) {
+            if node.streams().any(|port| downstream.contains(&port.node.0)) {
+                downstream.insert(at);
+            }
+        }
+        let is_local_sink = |at: &usize| {
+            matches!(nodes[*at].kind, OperatorKind::Sink(_))
+                && self.table(*at).is_some_and(|it| self.declared(Some(it)).level == level)
+        };
+        upstream.iter().any(|at| nodes[*at].kind.reads_images() || matches!(nodes[*at].kind, OperatorKind::Track(_)))
+            || level == 0 && downstream.iter().any(is_local_sink)
     }
 
     fn top(&self) -> OperatorPlacement {

@@ -21,8 +21,8 @@ use datafusion_expr::{LogicalPlan, TableScan};
 use ef_connectors::connector::TableUse;
 use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::connector::{
-    CommonTableOptions, DataResidency, DeferredOptions, KafkaSourceOptions, KafkaTopics, OptionError, SourceConnector,
-    TableFormat, TableOptions,
+    CAMERA, CommonTableOptions, DataResidency, DeferredOptions, KafkaSourceOptions, KafkaTopics, OptionError,
+    SourceConnector, TableFormat, TableOptions,
 };
 use ef_proto::expr::Expr;
 use ef_proto::function::Builtin;
@@ -387,7 +387,12 @@ impl SourceTableUsage {
                     .substitute(&values),
                 idle_timeout_ms: self.common.idle_timeout_ms,
                 max_ahead_ms: self.common.max_ahead_ms,
-                progress: if connector.is_bounded() { self.progress } else { WatermarkProgress::ByRow },
+                progress: match self.progress {
+                    // Videos are read in the order of their times.
+                    WatermarkProgress::LookAhead if connector.name() == CAMERA => WatermarkProgress::ByRow,
+                    progress if connector.is_bounded() => progress,
+                    _ => WatermarkProgress::ByRow,
+                },
             }),
         };
         // Prune unread columns, unless the format identifies columns by position.

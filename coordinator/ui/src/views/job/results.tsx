@@ -8,6 +8,9 @@ import { Card, Note } from "../../parts/bits";
 import { Rows } from "../../parts/rows";
 
 const isSink = (operator: GraphOperator): boolean => operator.kind === "Sink";
+const isSource = (operator: GraphOperator): boolean => operator.kind === "Source";
+/** An ML_PREDICT over images, whose rows show each frame with its boxes. */
+const isModel = (operator: GraphOperator): boolean => !isSink(operator) && !isSource(operator);
 const name = (operator: GraphOperator): string =>
   isSink(operator) && operator.table === "stdout" ? "the SELECT" : operator.table;
 
@@ -22,7 +25,7 @@ export function Results({
 }): JSX.Element {
   const [chosen, choose] = useState("");
   const all = graph.operators.filter((operator) => operator.table);
-  const tables = [...all.filter(isSink), ...all.filter((operator) => !isSink(operator) && !isPreview)];
+  const tables = isPreview ? all.filter(isSink) : [isModel, isSink, isSource].flatMap((is) => all.filter(is));
   const table = tables.find((operator) => operator.id === chosen) ?? tables[0];
   if (!mayOperate())
     return <Note severity="notice">Viewing rows requires the operator role. Viewers see only metrics.</Note>;
@@ -36,7 +39,7 @@ export function Results({
       <select value={table.id} onChange={(event) => choose(event.currentTarget.value)}>
         {tables.map((operator) => (
           <option key={operator.id} value={operator.id}>
-            {name(operator)} ({isSink(operator) ? "sink" : "source"})
+            {name(operator)} ({isSink(operator) ? "sink" : isSource(operator) ? "source" : "model"})
           </option>
         ))}
       </select>

@@ -16,6 +16,7 @@ impl RandomPlanGenerator {
             bindings: self.list(3, RandomPlanGenerator::text),
             batch_rows: self.bits() as u32,
             null_is_missing: self.flag(),
+            steps: [(self.text(), self.text())].into(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Random time-series operators.
+//! Random time-series and tracking operators.
 
 use super::RandomPlanGenerator;
 use crate::plan::*;
@@ -8,7 +8,7 @@ impl RandomPlanGenerator {
         let (keys, time, zone) =
             (self.list(3, RandomPlanGenerator::index), self.index(), self.option(RandomPlanGenerator::text));
         let length = |g: &mut RandomPlanGenerator| g.bits() as i64;
-        match self.below(3) {
+        match self.below(5) {
             0 => {
                 let figures = self.list(3, |g| TimeSeriesCall {
                     measure: g.any(),
@@ -25,6 +25,15 @@ impl RandomPlanGenerator {
                 let (step_ms, max_age_ms, forget_ms) = (length(self), self.option(length), length(self));
                 let linear = self.list(3, RandomPlanGenerator::index);
                 OperatorKind::Resample(Resample { keys, time, step_ms, zone, max_age_ms, forget_ms, linear })
+            }
+            2 => {
+                let settings =
+                    TrackerSettings { min_score: self.float(), min_frames: self.bits() as u32, keep_ms: self.number() };
+                OperatorKind::Track(Track { keys, time, objects: self.index(), settings })
+            }
+            3 => {
+                let (x, y, margin, keep_ms) = (self.index(), self.index(), self.float(), self.number());
+                OperatorKind::Crossings(Crossings { keys, time, x, y, margin, keep_ms })
             }
             _ => OperatorKind::SetEventTime(SetEventTime { column: time, delay_ms: length(self) }),
         }

@@ -8,6 +8,8 @@ mod bits;
 mod codec;
 #[cfg(feature = "geo")]
 pub mod geo;
+#[cfg(feature = "vision")]
+mod images;
 mod json;
 #[cfg(feature = "functions")]
 mod library;
@@ -124,6 +126,7 @@ pub fn feature_of(function_name: &str) -> Option<&'static str> {
             Family::Regex => Some("regex"),
             Family::Spectra => Some("spectra"),
             Family::Geo => Some("geo"),
+            Family::Images => Some("vision"),
             _ => None,
         },
         None => standard::by_name(function_name).is_none().then_some("functions"),
@@ -220,6 +223,10 @@ fn kernel(
         Family::Geo => Ok(geo::kernel(builtin)),
         #[cfg(not(feature = "geo"))]
         Family::Geo => Err(Error::not_built("the geometry library (cargo feature `geo`)").message),
+        #[cfg(feature = "vision")]
+        Family::Images => images::kernel(builtin, ty, literals),
+        #[cfg(not(feature = "vision"))]
+        Family::Images => Err(Error::not_built("the image library (cargo feature `vision`)").message),
         Family::Maps => maps::kernel(builtin, ty),
         Family::Objects => objects::kernel(builtin, ty, literals, types.len()),
         Family::Percentile => percentile::kernel(builtin, types),

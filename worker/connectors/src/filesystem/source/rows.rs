@@ -8,7 +8,6 @@ use crate::format::{DecodeStartPosition, DecodeStopReason};
 use crate::metrics::SourceNotice;
 use arrow_array::{RecordBatch, RecordBatchOptions};
 use ef_proto::connector::OnError;
-use std::path::Path;
 use std::sync::Arc;
 
 /// A batch is emitted after this many undecodable rows were skipped, even if it is not full.
@@ -208,16 +207,9 @@ impl FilesystemSource {
             .is_some_and(|(of, columns)| *of == index && columns.first().is_some_and(|column| column.len() >= rows));
         if !cached {
             let file = &self.inputs[index].file;
-            let name = Path::new(&file.path).file_name().and_then(|name| name.to_str()).unwrap_or(&file.path);
             let mut columns = Vec::new();
             for (_, field, key) in &self.metadata {
-                let text = match key.as_str() {
-                    "file.path" => file.path.clone(),
-                    "file.name" => name.to_string(),
-                    "file.size" => file.size.to_string(),
-                    _ => file.modified_ms.to_string(),
-                };
-                columns.push(crate::format::constant(field, &text, rows)?);
+                columns.push(crate::format::constant(field, &file.metadata(key), rows)?);
             }
             self.constants = Some((index, columns));
         }

@@ -6,6 +6,8 @@ mod cell;
 mod edgex;
 #[cfg(test)]
 mod fuzz_tests;
+#[cfg(feature = "vision")]
+mod image;
 mod influx;
 mod sparkplug;
 #[cfg(test)]
@@ -38,6 +40,10 @@ pub(super) fn decoder(schema: &Schema, options: &TelemetryOptions) -> Result<Box
         TelemetryFormat::Sparkplug => {
             Box::new(RecordDecoder::new(sparkplug::SparkplugParser::new(schema, writer)?, schema, on_error)?)
         }
+        #[cfg(feature = "vision")]
+        TelemetryFormat::Image => Box::new(image::ImageDecoder::new(schema, on_error)),
+        #[cfg(not(feature = "vision"))]
+        TelemetryFormat::Image => return Err(crate::error::Error::not_built("the format 'image'")),
         TelemetryFormat::Cbor => Box::new(cbor::CborDecoder::new(schema, options)?),
     })
 }

@@ -22,6 +22,7 @@ impl Table {
         use DataType::*;
         let map = |value| Map(Box::new(String), Box::new(value));
         let columns = match format {
+            TelemetryFormat::Image => vec![("image", Bytes)],
             TelemetryFormat::Influx => vec![
                 ("measurement", String),
                 ("room", String),

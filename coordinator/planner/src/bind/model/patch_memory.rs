@@ -1,0 +1,38 @@
+//! The declaration of a model with `'algorithm' = 'patch-memory'`.
+
+use crate::contract::inspector::ModelInspector;
+use ef_proto::connector::{OptionError, TableOptions};
+use ef_proto::model_steps::{FIT, GRAPH_OPTIONS, ModelSteps, PRESET};
+use ef_proto::plan::{ModelSpec, PatchMemorySettings};
+use ef_proto::schema::{DataType, Schema};
+
+/// Returns the model as `ML_LEARN` needs it: with the backbone's steps and digest, and its outputs bound by position.
+pub fn declared(
+    files: &dyn ModelInspector,
+    model: &ModelSpec,
+    options: &mut TableOptions,
+) -> Result<ModelSpec, OptionError> {
+    let (outputs, names) = (&model.outputs.fields, ["score", "x", "y"]);
+    let are_floats = outputs.iter().all(|output| matches!(output.ty, DataType::Float32 | DataType::Float64));
+    let is_named_elsewhere = |(at, output): (usize, &ef_proto::schema::Field)| {
+        names.contains(&output.name.as_str()) && names[at] != output.name
+    };
+    if !model.takes_image() || !are_floats || outputs.len() > 3 || outputs.iter().enumerate().any(is_named_elsewhere) {
+        return Err(options
+            .error("", "'patch-memory' needs INPUT (image BYTES) OUTPUT (score FLOAT [, x FLOAT, y FLOAT])".into()));
+    }
+    if PRESET.peek(options).is_none() && FIT.peek(options).is_none() {
+        return Err(PRESET.missing(options));
+    }
+    let mut steps = ModelSteps::take(options, &[GRAPH_OPTIONS, &PatchMemorySettings::OPTIONS].concat())?;
+    if *steps.entry(FIT.name.into()).or_insert_with(|| "stretch".into()) != "stretch" {
+        return Err(FIT.error(options, "'patch-memory' inspects the whole image, so 'image.fit' must be 'stretch'"));
+    }
+    steps.extend(model.steps.clone());
+    let path = PatchMemorySettings::parse(&model.name, &steps)?.backbone;
+    let backbone = files
+        .inspect(&path, &model.inputs, &Schema::default(), &steps)
+        .map_err(|what| options.error("backbone", what))?;
+    let bindings = names[..outputs.len()].iter().map(|name| name.to_string()).collect();
+    Ok(ModelSpec { steps, digest: backbone.digest, bindings, ..model.clone() })
+}

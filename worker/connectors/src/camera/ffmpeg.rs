@@ -1,0 +1,212 @@
+//! Runs ffmpeg for one camera, and reads its frames: PPM images on standard output, and their times on a second pipe.
+//!
+//! The address of a network camera goes to standard input, so its password is in no process listing. A job chooses neither the
+//! executable nor any argument, and the allowed protocols and formats exclude playlists, which could name other files or hosts.
+
+use super::address::RevealedAddress;
+use super::options::{CameraAddress, CameraKind, CameraOptions};
+use super::pipes::{PipedChild, ReadLimit, SECOND_OUTPUT};
+use crate::error::{Error, ErrorCode, Result};
+use crate::metrics::steady_ms;
+use crate::net::guard::AddressGuard;
+use crate::secrets::SecretResolver;
+use ef_vision::IMAGE_BYTES_MAX;
+use std::io::{self, ErrorKind};
+use std::process::Command;
+use std::sync::atomic::AtomicBool;
+
+const VARIABLE: &str = "EDGEFLOW_FFMPEG";
+
+/// The variables that ffmpeg and hardware decoders need. The others hold the worker's secrets and proxies.
+const PASSED_VARIABLES: [&str; 5] = ["PATH", "LD_LIBRARY_PATH", "LIBVA_", "CUDA_", "NVIDIA_"];
+
+const FILE_FORMATS: &str = "mov,matroska,avi,mpegts,mpeg,flv,asf,ogg,ivf,h264,hevc,m4v,mjpeg,mpjpeg,jpeg_pipe,image2,dhav,gif,nut,yuv4mpegpipe";
+
+/// The longest PPM header, and the longest line with a frame's time.
+const LINE_BYTES_MAX: usize = 1024;
+
+/// One frame as ffmpeg has decoded it.
+pub struct DecodedFrame {
+    /// The time by the stream's own clock.
+    pub stream_ms: i64,
+    pub ppm: Vec<u8>,
+}
+
+/// A running ffmpeg that decodes one camera or file. It must be used and dropped by the thread that opened it.
+pub struct FrameDecoder {
+    child: PipedChild,
+    address: RevealedAddress,
+    kind: CameraKind,
+    /// The bytes that were read ahead from the images and from their times.
+    unread: [Vec<u8>; 2],
+}
+
+impl FrameDecoder {
+    /// Starts ffmpeg; for a file, `seek_ms` after its beginning. The error is `Unavailable` if a later attempt may succeed.
+    pub fn open(
+        camera: &CameraAddress,
+        options: &CameraOptions,
+        secrets: &SecretResolver,
+        seek_ms: u64,
+    ) -> Result<FrameDecoder> {
+        let address =
+            RevealedAddress::new(camera, options, secrets, AddressGuard::of_process()).map_err(unavailable)?;
+        let mut command = Command::new(std::env::var_os(VARIABLE).unwrap_or_else(|| "ffmpeg".into()));
+        let is_passed = |name: &std::ffi::OsStr| {
+            PASSED_VARIABLES.iter().any(|it| name.as_encoded_bytes().starts_with(it.as_bytes()))
+        };
+        command.env_clear().envs(std::env::vars_os().filter(|(name, _)| is_passed(name)));
+        command.args("-v error -nostdin -filter_complex_threads 1 -threads 1".split(' '));
+        command.args(["-hwaccel", options.hwaccel].iter().filter(|_| options.hwaccel != "none"));
+        command.args(["-skip_frame", "nokey"].iter().filter(|_| options.keyframes_only));
+        let script = input(&mut command, camera.kind, &address.url, options.timeout_ms, seek_ms);
+        outputs(&mut command, options);
+        let child = PipedChild::spawn(command, &script).map_err(|error| match error.kind() {
+            ErrorKind::NotFound | ErrorKind::PermissionDenied => Error::invalid(format!(
+                "ffmpeg cannot be started ({error}); install version 5.1 or later with `sh deploy/setup.sh vision`, or set {VARIABLE}"
+            )),
+            _ => unavailable(format!("ffmpeg cannot be started: {error}")),
+        })?;
+        Ok(FrameDecoder { child, address, kind: camera.kind, unread: Default::default() })
+    }
+
+    /// Waits at most `wait_ms` for the next frame. None: a file has ended. The end of a live stream is an error, although ffmpeg
+    /// exits with 0.
+    pub fn next(&mut self, wait_ms: u64, is_cancelled: &AtomicBool) -> Result<Option<DecodedFrame>> {
+        let limit = ReadLimit { deadline_ms: steady_ms().saturating_add_unsigned(wait_ms), is_cancelled };
+        let cause = match self.frame(limit) {
+            Ok(frame) => return Ok(Some(frame)),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => match self.child.status(limit) {
+                Some(status) if status.success() && self.kind == CameraKind::File => return Ok(None),
+                Some(status) if status.code().is_none() => {
+                    return Err(unavailable(format!("ffmpeg has died ({status})")));
+                }
+                _ if self.kind == CameraKind::File => {
+                    return Err(Error::invalid(self.complaint().unwrap_or_else(|| "ffmpeg has failed".into())));
+                }
+                _ => self.complaint().unwrap_or_else(|| "its stream has ended".into()),
+            },
+            Err(error) if error.kind() == ErrorKind::TimedOut => {
+                format!("no frame has arrived for {} s", wait_ms / 1000)
+            }
+            Err(error) => format!("the output of ffmpeg cannot be read: {error}"),
+        };
+        Err(unavailable(cause))
+    }
+
+    /// The first errors that ffmpeg has reported, without secrets and memory addresses.
+    pub fn complaint(&self) -> Option<String> {
+        let errors = String::from_utf8_lossy(&self.child.errors);
+        // An incomplete last line may end in a part of a secret, which would not be recognized.
+        let lines = errors.split_inclusive('\n').filter(|line| line.ends_with('\n') && !line.starts_with(' '));
+        let mut lines: Vec<&str> =
+            lines.map(|line| line.rsplit("] ").next().unwrap_or(line).trim_start_matches("pipe:0: ").trim()).collect();
+        lines.retain(|line| !line.is_empty() && !line.starts_with("Impossible to open"));
+        lines.dedup();
+        // After a damaged stream, the last lines tell why it has ended.
+        let lines = &lines[lines.len().saturating_sub(2)..];
+        (!lines.is_empty()).then(|| self.address.hide(&lines.join("; ")).chars().take(300).collect())
+    }
+
+    fn frame(&mut self, limit: ReadLimit<'_>) -> io::Result<DecodedFrame> {
+        let invalid = || io::Error::from(ErrorKind::InvalidData);
+        let header = [self.line(0, limit)?, self.line(0, limit)?, self.line(0, limit)?];
+        let mut sides = header[1].split_whitespace().map(str::parse::<usize>);
+        let bytes = sides
+            .try_fold(3usize, |bytes, side| bytes.checked_mul(side.ok()?))
+            .filter(|bytes| *bytes <= IMAGE_BYTES_MAX);
+        let mut ppm = header.concat().into_bytes();
+        let length = ppm.len() + bytes.ok_or_else(invalid)?;
+        let ahead = self.unread[0].len().min(length - ppm.len());
+        ppm.extend(self.unread[0].drain(..ahead));
+        let mut filled = ppm.len();
+        ppm.resize(length, 0);
+        while filled < length {
+            filled += self.read(0, &mut ppm[filled..], limit)?;
+        }
+        loop {
+            // After its comments, `framecrc` writes the stream, the decoding time, the presentation time and more.
+            let line = self.line(1, limit)?;
+            if !line.starts_with('#') {
+                let stream_ms = line.split(',').nth(2).and_then(|time| time.trim().parse().ok());
+                return Ok(DecodedFrame {
+                    stream_ms: stream_ms.filter(|ms: &i64| ms.unsigned_abs() < 1 << 53).ok_or_else(invalid)?,
+                    ppm,
+                });
+            }
+        }
+    }
+
+    /// The next line of an output, with its line end.
+    fn line(&mut self, output: usize, limit: ReadLimit<'_>) -> io::Result<String> {
+        loop {
+            if let Some(end) = memchr::memchr(b'\n', &self.unread[output]) {
+                return Ok(self.unread[output].drain(..=end).map(char::from).collect());
+            }
+            if self.unread[output].len() > LINE_BYTES_MAX {
+                return Err(ErrorKind::InvalidData.into());
+            }
+            let mut buffer = [0; 256];
+            let length = self.read(output, &mut buffer, limit)?;
+            self.unread[output].extend_from_slice(&buffer[..length]);
+        }
+    }
+
+    fn read(&mut self, output: usize, buffer: &mut [u8], limit: ReadLimit<'_>) -> io::Result<usize> {
+        Some(self.child.read(output, buffer, limit)?)
+            .filter(|length| *length > 0)
+            .ok_or_else(|| ErrorKind::UnexpectedEof.into())
+    }
+}
+
+fn unavailable(message: String) -> Error {
+    Error::new(ErrorCode::Unavailable, message)
+}
+
+/// Adds the arguments for the input, and returns the script for standard input.
+fn input(command: &mut Command, kind: CameraKind, url: &str, timeout_ms: u64, seek_ms: u64) -> String {
+    let (protocols, formats, settings) = match kind {
+        CameraKind::File => {
+            // With `-copyts`, a frame has the same time whether or not ffmpeg has skipped to it.
+            command.args(["-protocol_whitelist", "file", "-format_whitelist", FILE_FORMATS, "-copyts"]);
+            command
+                .args(["-ss".into(), format!("{seek_ms}ms")].iter().filter(|_| seek_ms > 0))
+                .args(["-i", &format!("file:{url}")]);
+            return String::new();
+        }
+        CameraKind::Device => {
+            command.args(["-f", "v4l2", "-i", url]);
+            return String::new();
+        }
+        CameraKind::Rtsp => (
+            "pipe,rtsp,rtsps,rtp,tcp,tls",
+            "concat,rtsp,mpegts",
+            "option rtsp_transport tcp\noption allowed_media_types video\n",
+        ),
+        // MJPEG has no times of its own.
+        CameraKind::Mjpeg => {
+            ("pipe,http,https,tcp,tls", "concat,mpjpeg,mjpeg,jpeg_pipe", "option use_wallclock_as_timestamps 1\n")
+        }
+    };
+    command.args(["-protocol_whitelist", protocols, "-format_whitelist", formats]);
+    command.args("-analyzeduration 500000 -fpsprobesize 0 -safe 0 -f concat -i pipe:0".split(' '));
+    let (quoted, timeout_us) = (url.replace('\'', r"'\''"), timeout_ms * 1000);
+    format!(
+        "ffconcat version 1.0\nfile '{quoted}'\noption timeout {timeout_us}\noption analyzeduration 1000000\noption fpsprobesize 0\n{settings}"
+    )
+}
+
+fn outputs(command: &mut Command, CameraOptions { fps, width, .. }: &CameraOptions) {
+    // The first frame of each period is selected. The filter `fps` would invent frames while a camera stalls.
+    let select =
+        format!(r"select=isnan(prev_selected_t)+not(eq(floor(t*{fps}+1e-6)\,floor(prev_selected_t*{fps}+1e-6)))");
+    command
+        .arg("-filter_complex")
+        .arg(format!(r"[0:v]{select},scale=min({width}\,iw):-2,format=rgb24,split[images][times]"));
+    for (stream, codec, format, descriptor) in
+        [("images", "ppm", "image2pipe", 1), ("times", "wrapped_avframe", "framecrc", SECOND_OUTPUT)]
+    {
+        let common = "-threads 1 -fps_mode passthrough -enc_time_base 1:1000 -flush_packets 1";
+        command.args(format!("-map [{stream}] {common} -c:v {codec} -f {format} pipe:{descriptor}").split(' '));
+    }
+}

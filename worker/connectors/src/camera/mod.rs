@@ -1,0 +1,79 @@
+//! `'connector' = 'camera'`: frames of live cameras and of video files, as PPM images.
+//!
+//! `ffmpeg` decodes each camera in a child process, so a decoder that crashes or hangs affects one camera. The rules of a
+//! `live` camera are in `feed` and `clock`, without I/O. A `video` file is replayed exactly. `source` makes rows of both.
+
+#[cfg(feature = "vision")]
+mod address;
+#[cfg(feature = "vision")]
+mod clock;
+#[cfg(feature = "vision")]
+mod feed;
+#[cfg(feature = "vision")]
+mod ffmpeg;
+#[cfg(feature = "vision")]
+mod live;
+mod options;
+#[cfg(feature = "vision")]
+mod pipes;
+#[cfg(feature = "vision")]
+mod source;
+#[cfg(feature = "vision")]
+mod video;
+
+#[cfg(feature = "vision")]
+pub use ffmpeg::{DecodedFrame, FrameDecoder};
+pub use options::CameraOptions;
+
+use crate::connector::{Connector, ConnectorInfo, SourceProperties, TableDeclaration, TableUse};
+use ef_proto::connector::{CAMERA, OptionError, TableOptions};
+use ef_proto::schema::DataType;
+
+/// The source of camera frames.
+pub struct CameraConnector;
+
+const ABOUT: ConnectorInfo = ConnectorInfo {
+    name: CAMERA,
+    help: "Frames of RTSP and MJPEG cameras, or of video files.",
+    uses: &[TableUse::Read],
+    options: options::OPTIONS,
+    metadata: &["camera", "time"],
+};
+
+impl Connector for CameraConnector {
+    fn about(&self) -> &'static ConnectorInfo {
+        &ABOUT
+    }
+
+    fn reads(&self, table: &TableDeclaration<'_>, given: &mut TableOptions) -> Result<SourceProperties, OptionError> {
+        let options = CameraOptions::parse(given)?;
+        if !matches!(&table.columns.fields[..], [image] if image.ty == DataType::Bytes && image.nullable) {
+            let what = "a camera needs one BYTES column that may be NULL; all others must be METADATA or computed";
+            return Err(given.error("connector", what.into()));
+        }
+        let names: Vec<&str> = options.cameras.iter().map(|camera| camera.name.as_str()).collect();
+        // Positions are stored by name, so cameras may be added, removed and moved.
+        let identity = if options.is_live() { "live cameras" } else { "video files" }.into();
+        let text = format!("camera {}", names.join(", "));
+        Ok(SourceProperties { text, identity, bounded: !options.is_live(), ..SourceProperties::default() })
+    }
+
+    #[cfg(feature = "vision")]
+    fn open_source(
+        &self,
+        mut opening: crate::connector::OpenContext<'_>,
+        source: &ef_proto::plan::Source,
+        restored: &[Vec<u8>],
+        clock: crate::ProcessingClock,
+    ) -> crate::error::Result<Box<dyn crate::Source>> {
+        let (mut options, place) = (CameraOptions::parse(&mut opening.options)?, opening.place);
+        let (is_live, positions) = (options.is_live(), source::restored(restored)?);
+        options.cameras =
+            options.cameras.into_iter().skip(place.index as usize).step_by(place.parallelism as usize).collect();
+        let frames: Box<dyn source::FrameSupply> = match is_live {
+            true => Box::new(live::LiveCameras::open(&options, place, &positions, clock)?),
+            false => Box::new(video::VideoFiles::open(&options, place, &positions, clock)?),
+        };
+        Ok(Box::new(source::CameraSource::new(source, &options, is_live, frames)))
+    }
+}

@@ -1,0 +1,237 @@
+//! Writes one file for each row, exactly once.
+//!
+//! An image is first written to a hidden staging directory, and the checkpoint lists it with its final name. When the checkpoint
+//! has completed, it is renamed. A staged file that is missing at a restore has therefore been published, and one that the
+//! checkpoint does not list is deleted. No file is overwritten: a name that is taken gets a suffix.
+
+use super::ImageFilesOptions;
+use super::name::FileNameTemplate;
+use super::retention::ImageRetention;
+use crate::error::{ErrorContext, Result};
+use crate::filesystem::sink::create;
+use crate::format::encode::text::PlainTextFormatter;
+use crate::sync::lock;
+use crate::{CommitPermit, Sink, SubtaskContext, check_version};
+use arrow_array::RecordBatch;
+use arrow_array::cast::AsArray;
+use ef_proto::ids::Epoch;
+use ef_proto::schema::{DataType, Schema};
+use ef_vision::{ImageHeader, ImageKind, JPEG_QUALITY, RgbImage};
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+const VERSION: u32 = 1;
+
+/// The directory of unpublished images, inside the table's.
+const STAGING: &str = ".staging";
+
+/// With this many unpublished images the sink asks for a checkpoint, which keeps its state small.
+const STAGED_FOR_CHECKPOINT: usize = 1_000;
+
+/// Makes the check for a free name and the rename one step for all subtasks of this process.
+static PUBLISHING: Mutex<()> = Mutex::new(());
+
+#[derive(Clone, Serialize, Deserialize)]
+struct StagedImage {
+    /// The file's name in the staging directory: `job-operator.incarnation-subtask-number`.
+    staged: String,
+    /// The final path in the table's directory.
+    stem: String,
+    extension: String,
+    /// The checkpoint that first listed the image.
+    #[serde(skip)]
+    epoch: Option<Epoch>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredImages {
+    version: u32,
+    images: Vec<StagedImage>,
+}
+
+pub struct ImageFilesSink {
+    directory: PathBuf,
+    template: FileNameTemplate,
+    kind: ImageKind,
+    formatter: PlainTextFormatter,
+    image_column: usize,
+    /// The name of this run's staged files, up to their number.
+    prefix: String,
+    staged: Vec<StagedImage>,
+    /// Only the first subtask deletes old images.
+    retention: Option<ImageRetention>,
+    wants_checkpoint: bool,
+    files: u64,
+    bytes: u64,
+    dropped: u64,
+}
+
+impl ImageFilesSink {
+    pub fn open(
+        options: ImageFilesOptions,
+        schema: &Schema,
+        place: &SubtaskContext,
+        restored: &[Vec<u8>],
+    ) -> Result<ImageFilesSink> {
+        let (directory, template) =
+            (PathBuf::from(options.path), options.file_name.expect("the planner has required it"));
+        create(&directory.join(STAGING))?;
+        let owner = format!("{}-{}.", place.job, place.operator);
+        let retention = ImageRetention::new(&directory, &template.extension, options.max_age_ms, options.max_bytes);
+        let sink = ImageFilesSink {
+            kind: match template.extension.to_ascii_lowercase().as_str() {
+                "png" => ImageKind::Png,
+                "ppm" => ImageKind::Ppm,
+                _ => ImageKind::Jpeg,
+            },
+            directory,
+            template,
+            formatter: PlainTextFormatter::new(schema),
+            image_column: schema
+                .fields
+                .iter()
+                .position(|field| field.ty == DataType::Bytes)
+                .expect("the planner has required it"),
+            prefix: format!("{owner}{}-{}-", place.incarnation, place.index),
+            staged: Vec::new(),
+            retention: retention.filter(|_| place.index == 0),
+            wants_checkpoint: false,
+            files: 0,
+            bytes: 0,
+            dropped: 0,
+        };
+        // Each subtask publishes all restored images that are on its machine, so none is left for the clean-up to find.
+        for blob in restored {
+            let stored: StoredImages =
+                serde_json::from_slice(blob).corrupt(|| "the state of a sink of images".into())?;
+            check_version("a sink of images", stored.version, VERSION)?;
+            sink.publish(&stored.images)?;
+        }
+        sink.delete_unpublished(&owner, place.incarnation).unavailable(|| sink.cannot("clean up"))?;
+        Ok(sink)
+    }
+
+    fn cannot(&self, what: &str) -> String {
+        format!("cannot {what} images in \"{}\"", self.directory.display())
+    }
+
+    fn delete_unpublished(&self, owner: &str, incarnation: u64) -> io::Result<()> {
+        let _turn = lock(&PUBLISHING);
+        for entry in fs::read_dir(self.directory.join(STAGING))? {
+            let entry = entry?;
+            let run = entry
+                .file_name()
+                .to_str()
+                .and_then(|name| name.strip_prefix(owner)?.split('-').next()?.parse::<u64>().ok());
+            if run.is_some_and(|run| run < incarnation) {
+                fs::remove_file(entry.path())
+                    .or_else(|error| if entry.path().exists() { Err(error) } else { Ok(()) })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn publish(&self, images: &[StagedImage]) -> Result<()> {
+        let (_turn, mut changed) = (lock(&PUBLISHING), BTreeSet::new());
+        for StagedImage { staged, stem, extension, .. } in images {
+            let (from, mut to) =
+                (self.directory.join(STAGING).join(staged), self.directory.join(format!("{stem}.{extension}")));
+            if !from.try_exists().unavailable(|| self.cannot("publish"))? {
+                continue;
+            }
+            if to.exists() {
+                let unique = ef_proto::keys::hash_bytes(staged.as_bytes());
+                to = self.directory.join(format!("{stem}-{unique:016x}.{extension}"));
+            }
+            let parent = to.parent().unwrap_or(&self.directory);
+            create(parent)?;
+            // A subtask of another process may have been faster.
+            fs::rename(&from, &to)
+                .or_else(|error| if from.exists() { Err(error) } else { Ok(()) })
+                .unavailable(|| self.cannot("publish"))?;
+            changed.insert(parent.to_owned());
+        }
+        changed.iter().try_for_each(|directory| sync(directory)).unavailable(|| self.cannot("publish"))
+    }
+
+    /// The image in the format of the file's extension.
+    fn converted<'a>(&self, image: &'a [u8]) -> std::result::Result<Cow<'a, [u8]>, String> {
+        Ok(match ImageHeader::read(image)?.kind == self.kind {
+            true => image.into(),
+            false => RgbImage::decode(image)?.encode(self.kind, JPEG_QUALITY).into(),
+        })
+    }
+}
+
+fn sync(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
+}
+
+impl Sink for ImageFilesSink {
+    fn write(&mut self, batch: &RecordBatch) -> Result<()> {
+        let views = self.formatter.views(batch)?;
+        for (row, image) in batch.column(self.image_column).as_binary::<i32>().iter().enumerate() {
+            let image = match image.ok_or_else(|| "the image is NULL".into()).and_then(|image| self.converted(image)) {
+                Ok(image) => image,
+                Err(cause) => {
+                    if self.dropped == 0 {
+                        tracing::warn!("a row is not written to \"{}\": {cause}", self.directory.display());
+                    }
+                    self.dropped += 1;
+                    continue;
+                }
+            };
+            let staged = format!("{}{}", self.prefix, self.files);
+            let written = File::create(self.directory.join(STAGING).join(&staged));
+            written
+                .and_then(|mut file| file.write_all(&image).and_then(|()| file.sync_data()))
+                .unavailable(|| self.cannot("write"))?;
+            let stem = self.template.stem(|column| self.formatter.text(&views, column, row));
+            self.staged.push(StagedImage { staged, stem, extension: self.template.extension.clone(), epoch: None });
+            (self.files, self.bytes) = (self.files + 1, self.bytes + image.len() as u64);
+            self.wants_checkpoint |= self.staged.len() == STAGED_FOR_CHECKPOINT;
+        }
+        Ok(())
+    }
+
+    fn prepare(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
+        if self.staged.last().is_some_and(|image| image.epoch.is_none()) {
+            sync(&self.directory.join(STAGING)).unavailable(|| self.cannot("write"))?;
+        }
+        self.staged.iter_mut().for_each(|image| image.epoch = image.epoch.or(Some(epoch)));
+        serde_json::to_vec(&StoredImages { version: VERSION, images: self.staged.clone() })
+            .internal(|| "the state of a sink of images".into())
+    }
+
+    fn commit(&mut self, permit: &CommitPermit) -> Result<()> {
+        let count = self.staged.partition_point(|image| image.epoch.is_some_and(|epoch| epoch <= permit.epoch()));
+        self.publish(&self.staged[..count])?;
+        self.staged.drain(..count);
+        if let Some(retention) = self.retention.as_mut().filter(|_| count > 0) {
+            retention.published();
+        }
+        Ok(())
+    }
+
+    fn on_clock(&mut self, now_ms: i64) -> Result<()> {
+        self.retention.iter_mut().for_each(|retention| retention.on_clock(now_ms));
+        Ok(())
+    }
+
+    fn wants_checkpoint(&mut self) -> bool {
+        std::mem::take(&mut self.wants_checkpoint)
+    }
+
+    fn bytes_written(&self) -> u64 {
+        self.bytes
+    }
+
+    fn rows_dropped(&self) -> u64 {
+        self.dropped
+    }
+}

@@ -1,0 +1,161 @@
+//! Runs ONNX graphs with ONNX Runtime, on the CPU or with one of its execution providers.
+
+use super::pool::SessionPool;
+use super::{InferenceSession, library, narrowed};
+use crate::model::tensor::{INT8, Tensor, TensorElementType, TensorValues, UINT8};
+use ort::environment::Environment;
+use ort::ep::{self, ExecutionProviderDispatch};
+use ort::logging::LogLevel;
+use ort::session::{Session, SessionInputValue};
+use ort::value::{DynValue, Tensor as OrtTensor, TensorElementType as OrtType};
+use std::sync::{Arc, LazyLock};
+
+const VARIABLE: &str = "EDGEFLOW_ONNXRUNTIME";
+
+/// The library stores a device id and events unless this is set when it is loaded. Its API does not prevent that.
+const NO_TELEMETRY: &str = "ORT_DISABLE_TELEMETRY";
+
+static LOADED: LazyLock<Result<Environment, String>> = LazyLock::new(|| {
+    disable_telemetry();
+    let environment = ort::init_from(library::path(VARIABLE, "libonnxruntime.so"));
+    let environment = environment.map_err(|cause| library::missing("ONNX Runtime", VARIABLE, cause))?;
+    let log = |_, _: &str, _: &str, _: &str, message: &str| tracing::debug!("ONNX Runtime: {message}");
+    environment
+        .with_telemetry(false)
+        .with_logger(Arc::new(log))
+        .build()
+        .map_err(|cause| library::missing("ONNX Runtime", VARIABLE, cause))
+});
+
+/// EdgeFlow's binaries call this before they start a thread.
+pub fn disable_telemetry() {
+    if std::env::var_os(NO_TELEMETRY).is_none_or(|value| value != "1") {
+        // SAFETY: Rust's own readers of the environment take a lock. Only an application that embeds EdgeFlow gets here with
+        // other threads running; the manual asks it to set the variable itself.
+        unsafe { std::env::set_var(NO_TELEMETRY, "1") };
+    }
+}
+
+/// Whether `'runtime' = 'auto'` takes this runtime. A library that the user names but that fails to load is an error, not a
+/// reason to run at a fraction of the speed.
+pub fn is_installed() -> bool {
+    std::env::var_os(VARIABLE).is_some_and(|path| !path.is_empty())
+        || std::env::var_os(VARIABLE).is_none() && LOADED.is_ok()
+}
+
+/// A model in ONNX Runtime.
+pub struct OnnxRuntimeModel {
+    sessions: SessionPool<Session>,
+    /// The element type of each input.
+    declared: Vec<TensorElementType>,
+    device: &'static str,
+}
+
+impl OnnxRuntimeModel {
+    pub fn load(
+        file: &[u8],
+        declared: Vec<TensorElementType>,
+        device: &'static str,
+    ) -> Result<OnnxRuntimeModel, String> {
+        let file = file.to_vec();
+        Ok(OnnxRuntimeModel { sessions: SessionPool::new(move || open(&file, device))?, declared, device })
+    }
+}
+
+fn open(file: &[u8], device: &str) -> Result<Session, String> {
+    let environment = LOADED.as_ref().map_err(String::clone)?;
+    let options = || -> ort::Result<_> {
+        Ok(Session::builder(environment)?.with_intra_threads(1)?.with_log_level(LogLevel::Error)?)
+    };
+    let mut options = options().map_err(|error| format!("cannot be loaded, because ONNX Runtime fails: {error}"))?;
+    if let Some(provider) = provider(device)? {
+        options = options.with_execution_providers([provider.error_on_failure()]).map_err(|error| {
+            let cause = error.to_string();
+            format!("needs 'device' = '{device}', which this worker's ONNX Runtime cannot use: {}", cause.trim())
+        })?;
+    }
+    options
+        .commit_from_memory(file)
+        .map_err(|error| format!("is refused by ONNX Runtime: {}", error.to_string().trim()))
+}
+
+fn provider(device: &str) -> Result<Option<ExecutionProviderDispatch>, String> {
+    Ok(Some(match device {
+        "cpu" => return Ok(None),
+        "cuda" => ep::CUDA::default().build(),
+        "tensorrt" => ep::TensorRT::default().build(),
+        "openvino" => ep::OpenVINO::default().with_device_type("AUTO").build(),
+        // Without a backend, this provider leaves the graph to the CPU.
+        "qnn" => ep::QNN::default().with_backend_path("libQnnHtp.so").build(),
+        "rknpu" => ep::RKNPU::default().build(),
+        _ => {
+            return Err(format!(
+                "is an ONNX model, but 'device' = '{device}' is for LiteRT; accepted: cuda, tensorrt, openvino, qnn or rknpu"
+            ));
+        }
+    }))
+}
+
+impl InferenceSession for OnnxRuntimeModel {
+    fn run(&self, inputs: Vec<Tensor>, _: bool) -> Result<Vec<Tensor>, String> {
+        let inputs =
+            inputs.into_iter().zip(&self.declared).map(|(input, declared)| Ok(to_ort(input, *declared)?.into()));
+        let inputs = inputs.collect::<Result<Vec<SessionInputValue>, String>>()?;
+        self.sessions.with(|session| {
+            let outputs = session.run(&inputs[..]).map_err(|error| error.to_string().trim().to_owned())?;
+            outputs
+                .iter()
+                .map(|(name, value)| from_ort(&value).map_err(|what| format!("output `{name}` {what}")))
+                .collect()
+        })
+    }
+
+    fn description(&self) -> String {
+        format!("onnxruntime on {}", self.device)
+    }
+}
+
+fn to_ort(Tensor { shape, values }: Tensor, declared: TensorElementType) -> Result<DynValue, String> {
+    macro_rules! value {
+        ($values:expr) => {
+            OrtTensor::from_array((shape, $values)).map(OrtTensor::into_dyn)
+        };
+    }
+    let value = match values {
+        TensorValues::Int32(values) if declared == TensorElementType::Other(UINT8) => value!(narrowed::<u8>(&values)?),
+        TensorValues::Int32(values) if declared == TensorElementType::Other(INT8) => value!(narrowed::<i8>(&values)?),
+        TensorValues::Float32(values) => value!(values),
+        TensorValues::Float64(values) => value!(values),
+        TensorValues::Int32(values) => value!(values),
+        TensorValues::Int64(values) => value!(values),
+        TensorValues::Boolean(values) => value!(values),
+        TensorValues::Text(values) => OrtTensor::from_string_array((shape, &values[..])).map(OrtTensor::into_dyn),
+    };
+    value.map_err(|error| error.to_string())
+}
+
+fn from_ort(value: &DynValue) -> Result<Tensor, String> {
+    let shaped = |shape: &[i64], values| Tensor::new(shape.iter().map(|length| *length as usize).collect(), values);
+    macro_rules! tensor {
+        ($element:ty, $variant:ident) => {
+            value.try_extract_tensor::<$element>().map(|(shape, values)| {
+                shaped(shape, TensorValues::$variant(values.iter().copied().map(Into::into).collect()))
+            })
+        };
+    }
+    let tensor = match value.dtype().tensor_type().filter(|_| value.dtype().is_tensor()) {
+        Some(OrtType::Float32) => tensor!(f32, Float32),
+        Some(OrtType::Float64) => tensor!(f64, Float64),
+        Some(OrtType::Uint8) => tensor!(u8, Int64),
+        Some(OrtType::Int8) => tensor!(i8, Int64),
+        Some(OrtType::Int32) => tensor!(i32, Int32),
+        Some(OrtType::Int64) => tensor!(i64, Int64),
+        Some(OrtType::Bool) => tensor!(bool, Boolean),
+        Some(OrtType::String) => {
+            value.try_extract_strings().map(|(shape, values)| shaped(shape, TensorValues::Text(values)))
+        }
+        Some(other) => return Err(format!("has the type {other}; export it as 32-bit floats")),
+        None => return Err("is not a tensor; export the model without ZipMap".into()),
+    };
+    tensor.map_err(|error| format!("cannot be read: {error}"))
+}

@@ -1,0 +1,47 @@
+//! Combines the steps that a model's file stores with those of its declaration, and reads the file for their runtime.
+
+use super::graph::ModelGraph;
+use super::outline;
+use ef_proto::plan::ModelSpec;
+#[cfg(feature = "vision")]
+use {
+    super::graph::choose_runtime,
+    super::stored_steps,
+    ef_proto::model_steps::{ModelSteps, RuntimeChoice},
+};
+
+/// The steps of a model, and whether it takes an image. Without a declaration, a preset shows that.
+#[cfg(feature = "vision")]
+pub fn of(model: Option<&ModelSpec>, file: &[u8]) -> Result<(ModelSteps, bool), String> {
+    let mut all = stored_steps::read(file);
+    all.extend(model.into_iter().flat_map(|model| model.steps.clone()));
+    let steps =
+        ModelSteps::parse("", &all).map_err(|error| format!("stores steps that are not valid: {}", error.message))?;
+    let takes_image = model.map_or(steps.image.is_some(), ModelSpec::takes_image);
+    Ok((steps, takes_image))
+}
+
+/// Reads a model's graph. The error continues "the file …".
+pub fn graph(model: Option<&ModelSpec>, file: &[u8]) -> Result<ModelGraph, String> {
+    #[cfg(feature = "vision")]
+    return of(model, file).and_then(|(steps, takes_image)| ModelGraph::open(file, &steps, takes_image));
+    #[cfg(not(feature = "vision"))]
+    {
+        let is_default = |value: &String| matches!(value.as_str(), "auto" | "tract" | "cpu");
+        if model.is_some_and(|model| model.takes_image() || !model.steps.values().all(is_default)) {
+            return Err(crate::error::Error::not_built("needs the cargo feature `vision`, which").message);
+        }
+        ModelGraph::decode(file)
+    }
+}
+
+/// Rejects a large file early that the interpreter and tract would reject after decoding it.
+pub fn check_outline(_model: Option<&ModelSpec>, file: &[u8]) -> Result<(), String> {
+    #[cfg(feature = "vision")]
+    if of(_model, file).and_then(|(steps, takes_image)| choose_runtime(file, &steps, takes_image))?
+        != RuntimeChoice::Tract
+    {
+        return Ok(());
+    }
+    outline::check(file)
+}

@@ -1,0 +1,169 @@
+//! `CROSSINGS`: emits a row when the step between two of a key's positions cuts a line. Positions near the line are ignored.
+//! Rows are taken as they arrive; one that is older than the last of its key is late.
+//!
+//! State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`LastPosition`].
+
+use super::batches::pick;
+use super::keyed::{KeyedEntryState, KeyedStateEntry};
+use super::state::AnyKeyedState;
+use super::window_assign::times_ms;
+use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use crate::error::{ErrorContext, Result};
+use crate::keys::RowSelection;
+use crate::metrics::OperatorMetrics;
+use arrow_array::cast::AsArray;
+use arrow_array::types::Float64Type;
+use arrow_array::{ArrayRef, Int32Array, RecordBatch, UInt32Array};
+use arrow_schema::SchemaRef;
+use ef_proto::counters::Counter;
+use ef_proto::plan::{self, CountingLine};
+use ef_proto::schema::Schema;
+use prost::Message;
+use std::sync::Arc;
+
+#[derive(Clone, PartialEq, Message)]
+struct LastPosition {
+    /// The last position outside the margin.
+    #[prost(double, tag = "1")]
+    x: f64,
+    #[prost(double, tag = "2")]
+    y: f64,
+    /// The time of the key's last row, which may have been inside the margin.
+    #[prost(sint64, tag = "3")]
+    seen_ms: i64,
+    #[prost(sint64, optional, tag = "4")]
+    expires_ms: Option<i64>,
+}
+
+impl KeyedStateEntry for LastPosition {
+    const OWNER: &'static str = "a CROSSINGS";
+
+    fn put(&self, out: &mut Vec<u8>) {
+        self.encode(out).expect("a vector grows");
+    }
+
+    fn get(bytes: &mut &[u8]) -> Result<LastPosition> {
+        LastPosition::decode(bytes).corrupt(|| "cannot decode the state of a CROSSINGS".into())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.expires_ms.is_none()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        0
+    }
+
+    fn due_ms(&self) -> Option<i64> {
+        self.expires_ms
+    }
+}
+
+impl LastPosition {
+    /// Takes the key's next position, and returns the direction if it has crossed the line.
+    fn step(&mut self, line: &CountingLine, point: [f64; 2], time_ms: i64, plan: &plan::Crossings) -> Option<i32> {
+        let is_known = self.expires_ms.is_some_and(|expires_ms| time_ms < expires_ms);
+        let is_clear = line.distance(point) >= plan.margin;
+        if is_known || is_clear {
+            (self.seen_ms, self.expires_ms) =
+                (time_ms, Some(time_ms.saturating_add_unsigned(plan.keep_ms + 1).min(i64::MAX - 1)));
+        }
+        let before =
+            is_clear.then(|| [std::mem::replace(&mut self.x, point[0]), std::mem::replace(&mut self.y, point[1])]);
+        line.crossing(before.filter(|_| is_known)?, point)
+    }
+}
+
+/// The `CROSSINGS` operator, which counts tracks at a line.
+pub struct CrossingsOperator {
+    plan: plan::Crossings,
+    positions: KeyedEntryState<LastPosition>,
+    schema: SchemaRef,
+    untimely: UntimelyRowCounts,
+    /// The number of rows whose line is invalid, and the first error. A mistake in a table of rules must not stop all sites.
+    bad_rows: u64,
+    first_error: Option<String>,
+}
+
+impl CrossingsOperator {
+    pub fn new(
+        plan: &plan::Crossings,
+        input: &Schema,
+        output: &Schema,
+        max_parallelism: u16,
+    ) -> Result<CrossingsOperator> {
+        Ok(CrossingsOperator {
+            plan: plan.clone(),
+            positions: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
+            schema: output.to_arrow(),
+            untimely: UntimelyRowCounts::default(),
+            bad_rows: 0,
+            first_error: None,
+        })
+    }
+}
+
+impl StreamOperator for CrossingsOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        let [xs, ys] = [self.plan.x, self.plan.y].map(|at| batch.column(at).as_primitive::<Float64Type>());
+        let (mut times, mut rows, mut directions) = (Vec::new(), Vec::new(), Vec::new());
+        times_ms(batch.column(self.plan.time), &mut times)?;
+        self.positions.tick(scope.now_ms);
+        let slots = self.positions.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
+        let mut parsed = ("", CountingLine::parse(""));
+        for (row, (text, (x, y))) in keys[keys.len() - 1].as_string::<i32>().iter().zip(xs.iter().zip(ys)).enumerate() {
+            let (Some(text), Some(x), Some(y)) = (text, x.filter(|x| x.is_finite()), y.filter(|y| y.is_finite()))
+            else {
+                continue;
+            };
+            if parsed.0 != text {
+                parsed = (text, CountingLine::parse(text));
+            }
+            let last = self.positions.entry(slots[row]);
+            match (&parsed.1, times[row]) {
+                (Err(error), _) => {
+                    self.bad_rows += 1;
+                    self.first_error.get_or_insert_with(|| format!("CROSSINGS: {error}"));
+                }
+                (_, None) => self.untimely.null_time_rows += 1,
+                (_, Some(time_ms)) if !last.is_empty() && time_ms < last.seen_ms => {
+                    self.untimely.count_late(1, time_ms, last.seen_ms)
+                }
+                (Ok(line), Some(time_ms)) => {
+                    let direction =
+                        self.positions.change(slots[row], |last| last.step(line, [x, y], time_ms, &self.plan));
+                    rows.extend(direction.map(|_| row as u32));
+                    directions.extend(direction);
+                }
+            }
+        }
+        self.positions.settle();
+        let mut columns = pick(batch.columns(), &UInt32Array::from(rows), "cannot select the rows of a CROSSINGS")?;
+        columns.push(Arc::new(Int32Array::from(directions)));
+        scope.emit(&self.schema, columns, "cannot build the output of a CROSSINGS")
+    }
+
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+        self.positions.remove_due(watermark, scope.store)
+    }
+
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+        Some(&self.positions)
+    }
+
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+        Some(&mut self.positions)
+    }
+
+    fn untimely(&self) -> UntimelyRowCounts {
+        self.untimely
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::BadRows, self.bad_rows);
+        if let Some(error) = &self.first_error {
+            metrics.first_error.get_or_init(|| error.clone());
+        }
+    }
+}

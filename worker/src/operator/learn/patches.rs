@@ -1,0 +1,195 @@
+//! `ML_LEARN` with `'algorithm' = 'patch-memory'`: each image is first scored with the newest version, and then sampled.
+//!
+//! State: one `KeyedEntryState` entry, a protobuf-encoded `PatchMemoryState`, and the blob of the [`ModelVersionPublisher`].
+
+use super::publisher::ModelVersionPublisher;
+use crate::error::{Error, ErrorContext, Result};
+use crate::frame::END_OF_TIME;
+use crate::keys::RowSelection;
+use crate::learn::publish_trigger::PublishTrigger;
+use crate::metrics::OperatorMetrics;
+use crate::model::{ImportedModel, PatchBackbone, Tensor, TensorValues, bound_columns, each_image};
+use crate::operator::keyed::{KeyedEntryState, KeyedStateEntry};
+use crate::operator::state::AnyKeyedState;
+use crate::operator::{CheckpointPublisher, OperatorContext, StreamOperator};
+use crate::state::KeyedStateStore;
+use arrow_array::RecordBatch;
+use arrow_schema::SchemaRef;
+use ef_proto::counters::Counter;
+use ef_proto::plan::{self, ModelSpec, PatchMemorySettings};
+use ef_proto::schema::Schema;
+use ef_vision::{PatchSample, farthest_patch};
+use prost::Message;
+
+#[derive(Clone, PartialEq, Message)]
+struct PatchMemoryState {
+    /// The sampled vectors, and the number of vectors that they were drawn from.
+    #[prost(float, repeated, tag = "1")]
+    sample: Vec<f32>,
+    #[prost(uint64, tag = "2")]
+    seen: u64,
+    /// The vectors of the newest version.
+    #[prost(float, repeated, tag = "3")]
+    memory: Vec<f32>,
+    #[prost(message, required, tag = "4")]
+    trigger: PublishTrigger,
+}
+
+impl PatchMemoryState {
+    fn with_sample<T>(&mut self, work: impl FnOnce(&mut PatchSample) -> T) -> T {
+        let mut sample = PatchSample { values: std::mem::take(&mut self.sample), seen: self.seen };
+        let result = work(&mut sample);
+        (self.sample, self.seen) = (sample.values, sample.seen);
+        result
+    }
+}
+
+impl KeyedStateEntry for PatchMemoryState {
+    const OWNER: &'static str = "an ML_LEARN";
+
+    fn put(&self, out: &mut Vec<u8>) {
+        self.encode(out).expect("a vector grows");
+    }
+
+    fn get(bytes: &mut &[u8]) -> Result<PatchMemoryState> {
+        PatchMemoryState::decode(bytes).corrupt(|| "cannot decode the state of a patch memory".into())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.seen == 0
+    }
+
+    fn heap_bytes(&self) -> usize {
+        4 * (self.sample.len() + self.memory.len())
+    }
+
+    fn due_ms(&self) -> Option<i64> {
+        None
+    }
+}
+
+/// The `ML_LEARN` operator for images of good parts.
+pub struct PatchMemoryOperator {
+    plan: plan::Learn,
+    backbone: PatchBackbone,
+    state: KeyedEntryState<PatchMemoryState>,
+    publisher: ModelVersionPublisher,
+    schema: SchemaRef,
+    unlearned: u64,
+    has_logged: bool,
+}
+
+impl PatchMemoryOperator {
+    pub fn new(
+        plan: &plan::Learn,
+        publisher: ModelVersionPublisher,
+        output: &Schema,
+        max_parallelism: u16,
+    ) -> Result<Self> {
+        let path = PatchMemorySettings::parse(&plan.model.name, &plan.model.steps)?.backbone;
+        let file = ImportedModel::of_plan(&ModelSpec { path: path.clone(), ..plan.model.clone() })?.onnx;
+        Ok(PatchMemoryOperator {
+            plan: plan.clone(),
+            backbone: PatchBackbone::new(&plan.model, file).invalid(|| format!("backbone `{path}`"))?,
+            state: KeyedEntryState::new(Vec::new(), max_parallelism, None)?,
+            publisher,
+            schema: output.to_arrow(),
+            unlearned: 0,
+            has_logged: false,
+        })
+    }
+
+    /// Creates a version if one is due. `is_last`: the input has ended.
+    fn make_version(&mut self, is_last: bool, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let PatchMemoryOperator { plan, backbone, state, publisher, .. } = self;
+        let Some(publish) = plan.publish.as_ref().filter(|_| is_last || publisher.has_capacity()) else {
+            return Ok(());
+        };
+        let slot = state.find(&[], RowSelection::All(1), scope.store)?[0];
+        let trigger = &state.entry(slot).trigger;
+        let why =
+            trigger.due(publish, scope.now_ms).or((is_last && trigger.has_news()).then_some("its input has ended"));
+        if let Some(why) = why.map(str::to_owned) {
+            let (file, statistics) = state.change(slot, |state| {
+                state.memory =
+                    state.with_sample(|sample| sample.memory(backbone.length, backbone.settings.memory_vectors));
+                (backbone.version(&state.memory), state.trigger.make(&[], scope.now_ms))
+            });
+            publisher.add(plan, file.map_err(Error::invalid)?, statistics, &why, scope.now_ms);
+        }
+        state.settle();
+        Ok(())
+    }
+}
+
+impl StreamOperator for PatchMemoryOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let PatchMemoryOperator { plan, backbone, state, .. } = self;
+        state.tick(scope.now_ms);
+        let slot = state.find(&[], RowSelection::All(1), scope.store)?[0];
+        let memory = &state.entry(slot).memory;
+        let described = each_image(batch.column(plan.args[0]), |image| {
+            let patches = backbone.patches(image)?;
+            Ok(((!memory.is_empty()).then(|| farthest_patch(&patches, memory, backbone.length)), patches))
+        });
+        let mut scores: Vec<Option<[f32; 3]>> = Vec::new();
+        for described in described {
+            if let Some(Err(error)) = described.as_ref().filter(|_| !self.has_logged) {
+                tracing::warn!("model `{}`: {error}; such rows are not learned", plan.model.name);
+                self.has_logged = true;
+            }
+            let Some(Ok((farthest, patches))) = described else {
+                self.unlearned += 1;
+                scores.push(None);
+                continue;
+            };
+            scores.push(farthest.map(|(patch, score)| [score, backbone.centre(patch)[0], backbone.centre(patch)[1]]));
+            state.change(slot, |state| {
+                state.with_sample(|sample| sample.add(&patches, backbone.length, backbone.settings.sample_vectors));
+                plan.publish.iter().for_each(|publish| state.trigger.learned(publish, &[], None));
+            });
+        }
+        state.settle();
+        let values =
+            |at: usize| TensorValues::Float32(scores.iter().map(|row| row.map_or(0.0, |row| row[at])).collect());
+        let (tensors, valid) =
+            ([0, 1, 2].map(|at| Tensor::new(vec![scores.len(), 1], values(at))), scores.iter().map(Option::is_some));
+        let outputs = bound_columns(&plan.model, plan.learner.graph_outputs(), &tensors, Some(valid.collect()))?;
+        scope.emit(&self.schema, [batch.columns(), &outputs].concat(), "cannot append a model's outputs to the rows")
+    }
+
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+        if watermark == END_OF_TIME { self.make_version(true, scope) } else { Ok(()) }
+    }
+
+    fn before_barrier(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
+        self.make_version(false, scope)
+    }
+
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
+        self.state.write(store)?;
+        Ok(ModelVersionPublisher::NOTHING.to_vec())
+    }
+
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
+        self.publisher.restore(blobs)?;
+        self.state.restore(store, blobs.is_empty())
+    }
+
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+        Some(&self.state)
+    }
+
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+        Some(&mut self.state)
+    }
+
+    fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {
+        Some(&mut self.publisher)
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::UnlearnedRows, self.unlearned);
+        metrics.set_runtime(self.backbone.model.description());
+    }
+}

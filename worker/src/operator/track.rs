@@ -1,0 +1,242 @@
+//! `TRACK`: one tracker per key, fed with frames as they arrive. A frame that is not newer than the last of its key is late.
+//! NULL objects mean that there was no picture, which changes nothing.
+//!
+//! State: see [`KeyedEntryState`]; an entry is a protobuf-encoded [`StoredTracker`]. It is removed when the watermark has passed
+//! the end of all its tracks, which no later frame could continue anyway.
+
+use super::batches::{OUTPUT_BYTES, pick, row_bytes};
+use super::keyed::{KeyedEntryState, KeyedStateEntry};
+use super::state::AnyKeyedState;
+use super::window_assign::times_ms;
+use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
+use crate::error::{ErrorContext, Result};
+use crate::frame::BATCH_ROWS;
+use crate::keys::RowSelection;
+use crate::metrics::OperatorMetrics;
+use arrow_array::builder::{BooleanBuilder, Float32Builder, Int64Builder, StringBuilder};
+use arrow_array::types::{TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType};
+use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow_schema::SchemaRef;
+use ef_columns::images::DetectionsReader;
+use ef_proto::counters::Counter;
+use ef_proto::plan;
+use ef_proto::schema::{DataType, Schema, TimestampUnit};
+use ef_vision::{BoundingBox, TrackState, TrackedObject, Tracker};
+use prost::Message;
+use std::sync::Arc;
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredTracker {
+    #[prost(sint64, optional, tag = "1")]
+    frame_ms: Option<i64>,
+    #[prost(sint64, optional, tag = "2")]
+    expires_ms: Option<i64>,
+    #[prost(message, repeated, tag = "3")]
+    tracks: Vec<StoredTrack>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredTrack {
+    #[prost(sint64, tag = "1")]
+    id: i64,
+    #[prost(sint64, tag = "2")]
+    first_ms: i64,
+    #[prost(sint64, tag = "3")]
+    seen_ms: i64,
+    #[prost(uint32, tag = "4")]
+    frames: u32,
+    /// The position, the speed and the covariance.
+    #[prost(float, repeated, tag = "5")]
+    filter: Vec<f32>,
+    #[prost(string, repeated, tag = "6")]
+    labels: Vec<String>,
+    #[prost(uint32, repeated, tag = "7")]
+    votes: Vec<u32>,
+}
+
+#[derive(Default)]
+struct CameraTracks {
+    tracker: Tracker,
+    expires_ms: Option<i64>,
+}
+
+impl KeyedStateEntry for CameraTracks {
+    const OWNER: &'static str = "a TRACK";
+
+    fn put(&self, out: &mut Vec<u8>) {
+        let stored = |track: &TrackState| {
+            let TrackState { id, first_ms, seen_ms, frames, .. } = *track;
+            let (labels, votes) = track.votes.iter().cloned().unzip();
+            let filter = [&track.position[..], &track.speed, &track.covariance].concat();
+            StoredTrack { id, first_ms, seen_ms, frames, filter, labels, votes }
+        };
+        let tracks = self.tracker.tracks.iter().map(stored).collect();
+        StoredTracker { frame_ms: self.tracker.frame_ms, expires_ms: self.expires_ms, tracks }
+            .encode(out)
+            .expect("a vector grows");
+    }
+
+    fn get(bytes: &mut &[u8]) -> Result<CameraTracks> {
+        let restored = |StoredTrack { id, first_ms, seen_ms, frames, filter, labels, votes }| {
+            let (position, rest) = filter.split_first_chunk()?;
+            let (speed, rest) = rest.split_first_chunk()?;
+            let (covariance, votes) = (rest.try_into().ok()?, labels.into_iter().zip(votes).collect());
+            Some(TrackState { id, first_ms, seen_ms, frames, position: *position, speed: *speed, covariance, votes })
+        };
+        let damaged = || "cannot decode the state of a TRACK".to_string();
+        let StoredTracker { frame_ms, expires_ms, tracks } = StoredTracker::decode(bytes).corrupt(damaged)?;
+        let tracks =
+            tracks.into_iter().map(restored).collect::<Option<_>>().ok_or("a track is incomplete").corrupt(damaged)?;
+        Ok(CameraTracks { tracker: Tracker { frame_ms, tracks }, expires_ms })
+    }
+
+    fn is_empty(&self) -> bool {
+        self.expires_ms.is_none()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.tracker.tracks.capacity() * 2 * size_of::<TrackState>()
+    }
+
+    fn due_ms(&self) -> Option<i64> {
+        self.expires_ms
+    }
+}
+
+/// The columns that `TRACK` appends, while they are built.
+#[derive(Default)]
+struct TrackColumns {
+    /// The input row of each output row.
+    rows: Vec<u32>,
+    labels: StringBuilder,
+    /// The score, the box, and the middle of its lower edge.
+    numbers: [Float32Builder; 7],
+    ids: Int64Builder,
+    first_seen: Int64Builder,
+    is_new: BooleanBuilder,
+}
+
+impl TrackColumns {
+    fn push(&mut self, row: usize, TrackedObject { id, first_ms, is_new, object }: TrackedObject<'_>) {
+        let BoundingBox { x1, y1, x2, y2 } = object.area;
+        self.rows.push(row as u32);
+        self.labels.append_value(object.label);
+        self.numbers
+            .iter_mut()
+            .zip([object.score, x1, y1, x2, y2, (x1 + x2) / 2.0, y2])
+            .for_each(|(to, it)| to.append_value(it));
+        self.ids.append_value(id);
+        self.first_seen.append_value(first_ms);
+        self.is_new.append_value(is_new);
+    }
+
+    fn finish(&mut self, time: &DataType) -> Vec<ArrayRef> {
+        let (DataType::Timestamp(unit) | DataType::TimestampLtz(unit)) = time else {
+            unreachable!("the plan is valid")
+        };
+        let (ticks, ty) = (self.first_seen.finish(), time.to_arrow());
+        let tick = |ms: i64| ms.saturating_mul(unit.per_milli());
+        let first_seen: ArrayRef = match unit {
+            TimestampUnit::Milli => Arc::new(ticks.unary::<_, TimestampMillisecondType>(tick).with_data_type(ty)),
+            TimestampUnit::Micro => Arc::new(ticks.unary::<_, TimestampMicrosecondType>(tick).with_data_type(ty)),
+            TimestampUnit::Nano => Arc::new(ticks.unary::<_, TimestampNanosecondType>(tick).with_data_type(ty)),
+        };
+        let [score, x1, y1, x2, y2, x, y] =
+            self.numbers.each_mut().map(|numbers| Arc::new(numbers.finish()) as ArrayRef);
+        let (label, id, is_new) =
+            (Arc::new(self.labels.finish()), Arc::new(self.ids.finish()), Arc::new(self.is_new.finish()));
+        vec![label, score, x1, y1, x2, y2, id, first_seen, is_new, x, y]
+    }
+}
+
+/// The `TRACK` operator, which gives each object an id that it keeps from frame to frame.
+pub struct TrackOperator {
+    plan: plan::Track,
+    cameras: KeyedEntryState<CameraTracks>,
+    time: DataType,
+    schema: SchemaRef,
+    added: TrackColumns,
+    untimely: UntimelyRowCounts,
+    untracked: u64,
+}
+
+impl TrackOperator {
+    pub fn new(plan: &plan::Track, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<TrackOperator> {
+        Ok(TrackOperator {
+            plan: plan.clone(),
+            cameras: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, None)?,
+            time: input.fields[plan.time].ty.clone(),
+            schema: output.to_arrow(),
+            added: TrackColumns::default(),
+            untimely: UntimelyRowCounts::default(),
+            untracked: 0,
+        })
+    }
+
+    /// Emits the collected rows, in batches whose copies of the input's images and boxes have a bounded size.
+    fn emit(&mut self, batch: &RecordBatch, sizes: &[usize], scope: &mut OperatorContext<'_>) -> Result<()> {
+        let (rows, added) = (UInt32Array::from(std::mem::take(&mut self.added.rows)), self.added.finish(&self.time));
+        let (mut from, mut bytes) = (0, 0);
+        for (at, row) in rows.values().iter().enumerate() {
+            bytes += sizes[*row as usize];
+            if bytes >= OUTPUT_BYTES || at + 1 == rows.len() {
+                let mut columns =
+                    pick(batch.columns(), &rows.slice(from, at + 1 - from), "cannot select the frames of a TRACK")?;
+                columns.extend(added.iter().map(|column| column.slice(from, at + 1 - from)));
+                scope.emit(&self.schema, columns, "cannot build the output of a TRACK")?;
+                (from, bytes) = (at + 1, 0);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl StreamOperator for TrackOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        let (settings, sizes, mut times) =
+            (self.plan.settings, row_bytes(batch.columns(), batch.num_rows()), Vec::new());
+        times_ms(batch.column(self.plan.time), &mut times)?;
+        self.cameras.tick(scope.now_ms);
+        let slots = self.cameras.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
+        let detections = DetectionsReader::new(batch.column(self.plan.objects));
+        for (row, (slot, time_ms)) in slots.into_iter().zip(times).enumerate() {
+            let Some(objects) = detections.get(row) else { continue };
+            match (time_ms, self.cameras.entry(slot).tracker.frame_ms) {
+                (None, _) => self.untimely.null_time_rows += 1,
+                (Some(time_ms), Some(last_ms)) if time_ms <= last_ms => self.untimely.count_late(1, time_ms, last_ms),
+                (Some(time_ms), _) => self.cameras.change(slot, |camera| {
+                    camera.expires_ms = Some(time_ms.saturating_add_unsigned(settings.keep_ms + 1).min(i64::MAX - 1));
+                    let (tracked, untracked) = camera.tracker.step(&objects, time_ms, &settings);
+                    tracked.into_iter().for_each(|object| self.added.push(row, object));
+                    self.untracked += untracked as u64;
+                }),
+            }
+            if self.added.rows.len() >= BATCH_ROWS {
+                self.emit(&batch, &sizes, scope)?;
+            }
+        }
+        self.cameras.settle();
+        self.emit(&batch, &sizes, scope)
+    }
+
+    fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+        self.cameras.remove_due(watermark, scope.store)
+    }
+
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+        Some(&self.cameras)
+    }
+
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+        Some(&mut self.cameras)
+    }
+
+    fn untimely(&self) -> UntimelyRowCounts {
+        self.untimely
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::DroppedRows, self.untracked);
+    }
+}
