@@ -178,3 +178,24 @@ fn predictive_maintenance_finds_the_planted_pumps_and_no_others() {
         "{stdout}"
     );
 }
+
+#[test]
+fn footfall_with_cameras_counts_the_drawn_visitors_of_three_shops() {
+    if let Err(lack) = executables::find("ffmpeg", "ffmpeg") {
+        return missing("the example with cameras", &lack);
+    }
+    let counts = objects(&printed("footfall/cameras.sh", &[]));
+    assert_eq!(counts.iter().map(|row| row["entered"].as_u64()).collect::<Vec<_>>(), [Some(12), Some(9), Some(16)]);
+}
+
+#[test]
+fn quality_inspection_rejects_the_drawn_defects_and_stores_their_rate() {
+    if let Some(lack) =
+        [("influxd", "influxdb"), ("mosquitto", "mosquitto")].iter().find_map(|it| executables::find(it.0, it.1).err())
+    {
+        return missing("the example of quality inspection", &lack);
+    }
+    let printed = printed("quality-inspection/run.sh", &[]);
+    let count = |start: &str| printed.lines().filter(|line| line.starts_with(start)).count();
+    assert!(count("{\"part\"") > 10 && count("quality,") == 12, "{printed}");
+}

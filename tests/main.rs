@@ -11,6 +11,7 @@ mod bad_rows;
 mod bridge;
 mod broadcast_tables;
 mod browser;
+mod cameras;
 mod changed_windows;
 mod changelog;
 mod chaos;

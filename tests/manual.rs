@@ -23,6 +23,8 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/metrics.md", "scrape_configs:", "Prometheus"),
     ("docs/api.md", "curl", "a job `hot`"),
     ("docs/apply.md", "", "a coordinator; tests/apply.rs runs these steps"),
+    ("docs/cameras.md", "sh deploy", "a build; the example has a test of its own"),
+    ("docs/cameras.md", "efctl camera look", "a camera; tests/cameras runs this command"),
     ("docs/cluster.md", "efctl cluster start", "Ctrl-C"),
     ("docs/cluster.md", "efctl submit hot.sql --replace", "a job `hot`"),
     ("docs/cluster.md", "max by", "Prometheus"),
@@ -38,6 +40,9 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/functions.md", "CREATE FUNCTION", "the module that the line above it makes"),
     ("docs/functions.md", "///", "Rust"),
     ("docs/high-availability.md", "", "three machines; tests/coordinators runs these steps"),
+    ("docs/image-models.md", "efctl model register", "a detector; tests/cameras runs these commands"),
+    ("docs/image-models.md", "sh deploy", "Mosquitto and InfluxDB; the example has a test of its own"),
+    ("docs/image-models.md", "CREATE MODEL surface", "a backbone; tests/cameras runs this job"),
     ("docs/influxdb.md", "", "QuestDB; the example has a test of its own"),
     ("docs/install.md", "sh deploy/examples", "Kafka, Mosquitto and Redis; the example has a test of its own"),
     ("docs/kubernetes.md", "", "Kubernetes; tests/kubernetes.rs runs these steps"),
@@ -330,6 +335,7 @@ fn sources() -> String {
         "worker",
         "worker/columns",
         "worker/connectors",
+        "worker/vision",
     ];
     let mut folders: Vec<_> = packages.map(|name| root().join(name).join("src")).into();
     let mut text = String::new();

@@ -18,7 +18,23 @@ const PROTO: &[(&str, &[&str])] = &[
     ("expr", &["ids", "schema", "keys", "function"]),
     ("connector", &["ids", "placement", "secret", "schema", "keys", "function", "expr", "error", "features"]),
     ("model", &["keys"]),
-    ("plan", &["model", "ids", "placement", "schema", "keys", "function", "expr", "connector", "zone", "features"]),
+    ("model_steps", &["connector"]),
+    (
+        "plan",
+        &[
+            "model",
+            "model_steps",
+            "ids",
+            "placement",
+            "schema",
+            "keys",
+            "function",
+            "expr",
+            "connector",
+            "zone",
+            "features",
+        ],
+    ),
     ("error", &[]),
     ("failure", &["error"]),
     ("job_state", &[]),
@@ -207,7 +223,8 @@ const COLUMNS: &[(&str, &[&str])] = &[
     ("module", &["error"]),
     ("select", &[]),
     ("row_format", &["error"]),
-    ("expr", &["error", "frame", "keys", "module", "select", "time"]),
+    ("images", &[]),
+    ("expr", &["error", "frame", "images", "keys", "module", "select", "time"]),
 ];
 
 /// The shared modules of the connectors crate, each with the modules that it may use. Every other module implements or
@@ -255,6 +272,10 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("worker", &["ef_coordinator", "datafusion_sql", "sqlparser"]),
     ("worker/columns", &["ef_coordinator", "ef_worker", "datafusion_sql", "sqlparser"]),
     ("worker/connectors", &["ef_coordinator", "ef_worker", "datafusion", "sqlparser"]),
+    (
+        "worker/vision",
+        &["ef_coordinator", "ef_worker", "ef_columns", "arrow", "std::fs", "std::time::Instant", "SystemTime"],
+    ),
 ];
 
 /// Maximum line length. rustfmt wraps code at 120 columns but not comments, which may be a word longer.

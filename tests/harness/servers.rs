@@ -11,6 +11,7 @@ pub mod http;
 pub mod influxdb;
 pub mod kafka;
 mod maven;
+pub mod mediamtx;
 pub mod mosquitto;
 pub mod opensearch;
 pub mod pgbouncer;

@@ -418,6 +418,7 @@ export interface OperatorStatus {
   counters: Record<string, number>;
   time: TaskTime | null;
   state_bytes: number;
+  runtimes: string[];
 }
 
 export interface Overview {

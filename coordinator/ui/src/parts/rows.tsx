@@ -184,7 +184,9 @@ export function Rows({
     kind: isNumber(of) ? "number" : undefined,
     value: ({ values }) => (isNumber(of) ? Number(values.get(of.name)) : text(values.get(of.name))),
     show: ({ values }) => (
-      <span class={values.get(of.name) == null ? "cell muted" : "cell"}>{isJpeg(values.get(of.name)) ? "(image)" : text(values.get(of.name))}</span>
+      <span class={values.get(of.name) == null ? "cell muted" : "cell"}>
+        {isJpeg(values.get(of.name)) ? "(image)" : text(values.get(of.name))}
+      </span>
     ),
   });
   const shown = [...(changelog ? [{ name: "_op", sql_type: "" }] : []), ...columns].map(column);

@@ -1,0 +1,100 @@
+//! Images, cameras and tracks. The references in `../shared/data/vision` were computed with onnxruntime, LiteRT, OpenCV and
+//! another implementation of ByteTrack.
+
+mod defects;
+mod images;
+mod live;
+mod planning;
+mod sites;
+mod videos;
+
+use ef_tests::missing::missing;
+use ef_tests::servers::executables;
+use ef_tests::table::{JsonRow, objects};
+use ef_tests::{EfctlRun, shared};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// A directory for a test. None, with the test reported as skipped, if ffmpeg or a runtime is not installed.
+fn workspace(what: &str) -> Option<tempfile::TempDir> {
+    let has = |variable: &str, file: &str| {
+        std::env::var_os(variable).is_some() || Path::new("/usr/local/lib/edgeflow").join(file).exists()
+    };
+    let has_runtimes = has("EDGEFLOW_ONNXRUNTIME", "libonnxruntime.so") && has("EDGEFLOW_LITERT", "libLiteRt.so");
+    if executables::find("ffmpeg", "ffmpeg").is_err() || !has_runtimes {
+        missing(what, "ffmpeg, ONNX Runtime or LiteRT is not installed: `sh deploy/setup.sh vision` installs them");
+        return None;
+    }
+    Some(tempfile::tempdir().expect("a temporary directory"))
+}
+
+fn data(name: &str) -> String {
+    shared::folder().join("data/vision").join(name).display().to_string()
+}
+
+/// The rows of a file of references, by column name.
+fn expected(name: &str) -> Vec<BTreeMap<String, String>> {
+    let text = shared::text(Path::new(&data(&format!("expected/{name}.csv"))));
+    let cells = |line: &str| line.split(',').map(String::from).collect::<Vec<_>>();
+    let header = cells(text.lines().next().expect("a header"));
+    text.lines().skip(1).map(|line| header.iter().cloned().zip(cells(line)).collect()).collect()
+}
+
+/// Declares the model `detector` from a file of YOLOX-Nano.
+fn yolox(file: &str, options: &str) -> String {
+    format!(
+        "CREATE MODEL detector INPUT (image BYTES) OUTPUT (objects DETECTIONS)
+         WITH ('provider' = 'onnx', 'path' = '{}', 'preset' = 'yolox', 'labels' = '{}' {options});",
+        data(&format!("models/{file}")),
+        data("models/coco_labels.txt")
+    )
+}
+
+fn select(work: &Path, sql: &str) -> Vec<JsonRow> {
+    objects(&EfctlRun::sql(work, sql).done().success().stdout)
+}
+
+/// The rows that a job has written to the directory `name`.
+fn written(work: &Path, name: &str) -> Vec<JsonRow> {
+    if work.join(name).exists() { objects(&ef_tests::rows::directory(&work.join(name))) } else { Vec::new() }
+}
+
+fn json_sink(name: &str, options: &str) -> String {
+    format!("CREATE TABLE {name} WITH ('connector' = 'filesystem', 'path' = '{name}', 'format' = 'json' {options}) AS")
+}
+
+fn number(row: &JsonRow, column: &str) -> f64 {
+    row[column].as_f64().unwrap_or_else(|| panic!("`{column}` is no number in {row:?}"))
+}
+
+/// All files below a directory, hidden ones included.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut found: Vec<PathBuf> =
+        entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect();
+    found.sort();
+    found
+}
+
+/// Writes a video or images of a moving test pattern with a counter.
+fn pattern(path: &Path, seconds: u32, arguments: &str) {
+    let mut command = std::process::Command::new("ffmpeg");
+    command.args(
+        format!("-v error -nostdin -f lavfi -i testsrc=size=320x192:rate=10:duration={seconds} {arguments}")
+            .split_whitespace(),
+    );
+    assert!(command.arg(path).status().expect("ffmpeg starts").success());
+}
+
+/// Writes `detector.onnx` of the example, which finds warm colours.
+fn example_detector(work: &Path) -> PathBuf {
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples");
+    let mut command = std::process::Command::new("python3");
+    command
+        .arg("-B")
+        .arg(examples.join("footfall/shops.py"))
+        .arg("detector")
+        .env("PYTHONPATH", examples.join("common"));
+    std::fs::write(work.join("detector.onnx"), command.output().expect("python3 starts").stdout).expect("writable");
+    work.join("detector.onnx")
+}

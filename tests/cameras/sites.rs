@@ -1,0 +1,154 @@
+//! Three sites with a camera each: exact totals in the cloud, and no image on any link.
+
+use super::videos::{snapshots, views};
+use super::*;
+use ef_tests::fleet::ServeProcess;
+use ef_tests::fleet::jobs::await_site;
+use ef_tests::proxy::LinkProxy;
+use ef_tests::wait::{self, PATIENCE};
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+
+/// Forwards connections to `server`, and records all that their clients send.
+fn wiretap(server: SocketAddr, heard: Arc<Mutex<Vec<u8>>>) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("bound");
+    let pump = |from: &TcpStream, to: &TcpStream, heard: Arc<Mutex<Vec<u8>>>| {
+        let ([mut from, mut to], mut buffer) =
+            ([from, to].map(|stream| stream.try_clone().expect("a descriptor")), [0; 16 << 10]);
+        std::thread::spawn(move || {
+            while let Ok(length @ 1..) = from.read(&mut buffer) {
+                heard.lock().expect("no panic").extend_from_slice(&buffer[..length]);
+                let _ = to.write_all(&buffer[..length]);
+            }
+            let _ = to.shutdown(Shutdown::Both);
+        });
+    };
+    std::thread::spawn(move || {
+        for (client, server) in
+            listener.incoming().flatten().filter_map(|client| Some((client, TcpStream::connect(server).ok()?)))
+        {
+            pump(&client, &server, heard.clone());
+            pump(&server, &client, Arc::default());
+        }
+    });
+    address
+}
+
+/// Whether the bytes contain the beginning of a frame or of a JPEG, also in Base64.
+fn has_image(bytes: &[u8]) -> bool {
+    [&b"P6\n768 432"[..], b"\xff\xd8\xff\xe0", b"JFIF\0", b"/9j/4A", b"UDYKNzY4"]
+        .iter()
+        .any(|mark| bytes.windows(mark.len()).any(|it| it == *mark))
+}
+
+#[test]
+#[ignore = "needs ../shared"]
+fn totals_equal_the_sites_own_although_one_is_offline_one_is_killed_and_the_detector_changes() {
+    let Some(work) = workspace("three sites") else { return };
+    let (top, heard) = (work.path().join("cloud"), Arc::new(Mutex::new(Vec::new())));
+    let cloud = ServeProcess::start(&top, &[]);
+    let (tap, names) = (wiretap(cloud.address, heard.clone()), ["a", "b", "c"]);
+    let links = names.map(|_| LinkProxy::start(tap, 0));
+    let mut sites = [0, 1, 2].map(|at| {
+        let parent = format!("http://{}", links[at].address());
+        ServeProcess::start(
+            &work.path().join(names[at]),
+            &["--tier", "gateway", "--site", names[at], "--parent", &parent],
+        )
+    });
+    names.iter().for_each(|name| await_site(&cloud, name, "its connection", |site| site["state"] == "CONNECTED"));
+    let labels = data("models/coco_labels.txt");
+    for file in ["models/yolox_nano.onnx", "models/yolox_nano_int8.onnx"] {
+        cloud
+            .ctl
+            .efctl(&["model", "register", "detector", &data(file), "--preset", "yolox", "--labels", &labels])
+            .success();
+    }
+    let (here, start) = (
+        ", 'tier' = 'gateway'",
+        ", 'file.start-time' = '2026-12-01 00:00:00', 'file.speed' = '4', 'watermark.max-behind' = 'off', 'watermark.max-ahead' = 'off'",
+    );
+    let sql = format!(
+        "CREATE MODEL detector INPUT (image BYTES) OUTPUT (objects DETECTIONS, version BIGINT METADATA) WITH ('provider' = 'registry', 'detect.keep' = 'person');
+         {} {} {} SELECT ms, version FROM seen; {} SELECT ms, direction FROM passes;
+         {} SELECT COUNT(*) AS n, SUM(ms) AS ms FROM TUMBLE(TABLE passes, DESCRIPTOR(ts), INTERVAL '30' SECOND) GROUP BY window_start, window_end;
+         {} SELECT COUNT(image) AS n, SUM(ms) AS ms FROM TUMBLE(TABLE seen, DESCRIPTOR(ts), INTERVAL '30' SECOND) GROUP BY window_start, window_end;",
+        views(&data("video/shop.mp4"), &format!("{here}{start}"), "0.8,0 0.8,1"),
+        snapshots(here),
+        json_sink("own_frames", here),
+        json_sink("own_passes", here),
+        json_sink("all_passes", ""),
+        json_sink("all_frames", "")
+    );
+    let job = cloud.ctl.submit("footfall", &sql, &[]);
+    let own = |site: &str, table: &str| written(&work.path().join(site), &format!("own_{table}"));
+    let await_frames = |site: &str, count: usize| {
+        assert!(
+            wait::until(PATIENCE, || own(site, "frames").len() >= count),
+            "{site}: {:?}",
+            cloud.ctl.efctl(&["why", &job])
+        )
+    };
+    names.iter().for_each(|site| await_frames(site, 1));
+    links[2].cut();
+    cloud
+        .ctl
+        .efctl(&[
+            "model",
+            "rollout",
+            "detector",
+            "2",
+            "--steps",
+            "100%",
+            "--sites",
+            "50%;100%",
+            "--every",
+            "1s",
+            "--min-rows",
+            "10",
+        ])
+        .success();
+    for _ in 0..3 {
+        sites[0].restart();
+        await_frames("a", own("a", "frames").len() + 1);
+    }
+    await_frames("c", own("c", "frames").len() + 30);
+    assert!(own("c", "frames").iter().all(|row| row["version"] == 1), "the offline site keeps its version");
+    links[2].heal();
+    cloud.ctl.wait_state(&job, "FINISHED", 3 * PATIENCE);
+
+    for table in ["frames", "passes"] {
+        let (at_sites, in_cloud) =
+            (names.map(|site| own(site, table)).concat(), written(&top, &format!("all_{table}")));
+        let sum = |rows: &[JsonRow], column| rows.iter().map(|row| number(row, column)).sum::<f64>();
+        println!(
+            "{table}: {} in the cloud, {:?} at the sites",
+            sum(&in_cloud, "n"),
+            names.map(|site| own(site, table).len())
+        );
+        assert_eq!(
+            (sum(&in_cloud, "n"), sum(&in_cloud, "ms")),
+            (at_sites.len() as f64, sum(&at_sites, "ms")),
+            "{table}"
+        );
+    }
+    let column = |site: &str, name: &str| {
+        own(site, "frames").iter().map(|row| number(row, name) as i64).collect::<BTreeSet<_>>()
+    };
+    for site in names {
+        assert_eq!((own(site, "passes").len(), own(site, "frames").len()), (6, column("b", "ms").len()), "{site}");
+        assert_eq!((column(site, "ms"), column(site, "version")), (column("b", "ms"), [1, 2].into()), "{site}");
+        let snapshots = files(&work.path().join(site).join("snapshots"));
+        assert!(
+            snapshots.len() == 6 && snapshots.iter().all(|path| has_image(&std::fs::read(path).expect("readable"))),
+            "{snapshots:?}"
+        );
+    }
+    let heard = heard.lock().expect("no panic");
+    println!("the three sites have sent {} bytes", heard.len());
+    assert!(!has_image(&heard) && heard.len() < 768 * 432 * 3, "{} bytes", heard.len());
+    assert_eq!(files(&top).into_iter().find(|path| std::fs::read(path).is_ok_and(|bytes| has_image(&bytes))), None);
+}
