@@ -86,9 +86,13 @@ fn pattern(path: &Path, seconds: u32, arguments: &str) {
     assert!(command.arg(path).status().expect("ffmpeg starts").success());
 }
 
+fn examples() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples")
+}
+
 /// Writes `detector.onnx` of the example, which finds warm colours.
 fn example_detector(work: &Path) -> PathBuf {
-    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples");
+    let examples = examples();
     let mut command = std::process::Command::new("python3");
     command
         .arg("-B")

@@ -202,6 +202,29 @@ fn register_accepts_a_faithful_quantization_and_refuses_a_ruined_one() {
 }
 
 #[test]
+fn onnx_runtime_takes_an_ordinary_model_that_tract_refuses() {
+    let Some(work) = workspace("an ordinary model in ONNX Runtime") else { return };
+    let script = "import onnx_writer; g = onnx_writer.Graph(1, 2, 2); open('det.onnx', 'wb').write(g.file(g.node('Det', 'image'), 1))";
+    let mut python = std::process::Command::new("python3");
+    python.args(["-B", "-c", script]).env("PYTHONPATH", examples().join("common")).current_dir(work.path());
+    assert!(python.status().expect("python3 starts").success());
+    let run = |options: &str| {
+        let sql = format!(
+            "CREATE VIEW t AS SELECT ARRAY[3e0, 1, 2, 4] AS matrix;
+             CREATE MODEL det INPUT (matrix ARRAY<DOUBLE>) OUTPUT (det FLOAT) WITH ({options});
+             SELECT ROUND(det) AS det FROM ML_PREDICT(TABLE t, MODEL det, DESCRIPTOR(matrix));"
+        );
+        EfctlRun::sql(work.path(), &sql).args(&["--registry", "registry"]).done()
+    };
+    assert!(run("'provider' = 'onnx', 'path' = 'det.onnx'").stderr.contains("or set 'runtime' = 'onnxruntime'"));
+    let register = ["model", "--registry", "registry", "register", "det", "det.onnx", "--runtime", "onnxruntime"];
+    EfctlRun::new(work.path(), &register).done().success();
+    for options in ["'provider' = 'onnx', 'path' = 'det.onnx', 'runtime' = 'onnxruntime'", "'provider' = 'registry'"] {
+        assert_eq!(run(options).success().stdout.trim(), r#"{"det":10.0}"#);
+    }
+}
+
+#[test]
 fn monitored_images_become_one_file_each_although_the_job_is_killed() {
     let Some(work) = workspace("a sink of images") else { return };
     let (stock, input, out) = (work.path().join("stock"), work.path().join("in"), work.path().join("out"));

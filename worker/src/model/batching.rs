@@ -14,7 +14,7 @@ const SAMPLE_ROWS: usize = 5;
 /// The size of the plan for small batches, so that a window of ten rows does not cost as much as a thousand.
 const SMALL_BATCH_ROWS: usize = 32;
 
-/// The most input values in a batch. The tensors inside a network are many times as large, and wide rows gain nothing from batches.
+/// The most input values in a batch. A network's inner tensors are much larger, and wide rows gain nothing from batches.
 const BATCH_VALUES_MAX: usize = 1 << 20;
 
 /// An inference plan, and the batches that it takes.

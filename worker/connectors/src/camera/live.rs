@@ -34,7 +34,7 @@ struct SharedCameras {
     options: CameraOptions,
     secrets: SecretResolver,
     feeds: Mutex<(CameraFeeds, ProcessingClock)>,
-    /// An error that no retry mends, such as a missing ffmpeg.
+    /// An error that no retry fixes, such as a missing ffmpeg.
     fatal: Mutex<Option<Error>>,
     is_closed: AtomicBool,
 }

@@ -92,6 +92,23 @@ impl OperatorGraph {
         OutputPort { node, output: EdgeOutput::Main }
     }
 
+    /// Whether a source of images or a `TRACK` is upstream of the node.
+    pub fn follows_images_or_tracks(&self, node: NodeId) -> bool {
+        let mut is_upstream = vec![false; node.0 + 1];
+        is_upstream[node.0] = true;
+        while let Some(is_last_upstream) = is_upstream.pop() {
+            let node = &self.nodes[is_upstream.len()];
+            if !is_last_upstream {
+                continue;
+            }
+            if node.kind.reads_images() || matches!(node.kind, OperatorKind::Track(_)) {
+                return true;
+            }
+            node.inputs.iter().flatten().for_each(|port| is_upstream[port.node.0] = true);
+        }
+        false
+    }
+
     /// Records a connector's raw table options, if workers must parse them again after filling in site labels or secrets.
     pub fn give(&mut self, port: OutputPort, given: DeferredOptions) {
         if given.is_needed() {

@@ -179,7 +179,7 @@ impl ImageLineage<'_> {
         );
         let hint = match node.kind {
             OperatorKind::TopN(_) => {
-                "accepted: the first row of each key with ORDER BY PROCTIME(), which stores only the key"
+                "accepted: the first row of each key in the order of a column AS PROCTIME(), which stores only the key"
             }
             _ => {
                 "accepted: write the images to a table with 'format' = 'image', and keep only their names or numbers here"

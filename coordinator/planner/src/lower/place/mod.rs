@@ -194,18 +194,7 @@ impl<'a> PlacementSolver<'a> {
     /// top tier, where jobs of earlier releases have its state.
     fn is_needed_at_sites(&self, index: usize, node: &GraphNode) -> bool {
         let (nodes, level) = (&self.graph.nodes, self.meeting(node).level);
-        let (mut upstream, mut downstream) = (BTreeSet::from([index]), BTreeSet::from([index]));
-        for at in (0..=index).rev() {
-            upstream.extend(
-                nodes[at]
-                    .inputs
-                    .iter()
-                    .flatten()
-                    .map(|port| port.node.0)
-                    .filter(|_| upstream.contains(&at))
-                    .collect::<Vec<_>>(),
-            );
-        }
+        let mut downstream = BTreeSet::from([index]);
         for (at, node) in nodes.iter().enumerate().skip(index) {
             if node.streams().any(|port| downstream.contains(&port.node.0)) {
                 downstream.insert(at);
@@ -215,8 +204,7 @@ impl<'a> PlacementSolver<'a> {
             matches!(nodes[*at].kind, OperatorKind::Sink(_))
                 && self.table(*at).is_some_and(|it| self.declared(Some(it)).level == level)
         };
-        upstream.iter().any(|at| nodes[*at].kind.reads_images() || matches!(nodes[*at].kind, OperatorKind::Track(_)))
-            || level == 0 && downstream.iter().any(is_local_sink)
+        self.graph.follows_images_or_tracks(NodeId(index)) || level == 0 && downstream.iter().any(is_local_sink)
     }
 
     fn top(&self) -> OperatorPlacement {

@@ -250,6 +250,7 @@ impl PendingRelation {
             ..TopN::default()
         });
         self.ports = vec![graph.add(kind, vec![self.ports.clone()], self.base.clone(), self.changelog)];
-        Ok(())
+        // Such a deduplication runs at the sites, and only rows without a row kind can be sent from there.
+        if self.inserts && graph.follows_images_or_tracks(self.ports[0].node) { self.plain(graph) } else { Ok(()) }
     }
 }

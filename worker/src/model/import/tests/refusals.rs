@@ -33,7 +33,8 @@ fn other_formats_are_named_with_their_export() {
         (b"a,b\n1,2\n", "not an ONNX model", "accepted: ONNX"),
         (b"", "empty", "accepted: ONNX"),
     ];
-    for (file, what, remedy) in cases {
+    let is_supported = |file: &[u8]| cfg!(feature = "vision") && crate::model::stored_steps::is_tflite(file);
+    for (file, what, remedy) in cases.iter().filter(|(file, ..)| !is_supported(file)) {
         let error = refusal(*file);
         assert!(error.contains(what) && error.contains(remedy), "{what}: {error}");
     }
