@@ -16,7 +16,7 @@ pub struct OptionSpec<N = &'static str> {
     pub default: Option<&'static str>,
     /// Marks the option as required in the documentation. The requirement itself is enforced by [`OptionSpec::get`].
     pub required: bool,
-    /// A one-sentence description.
+    /// A one-sentence description. Empty in a standalone binary, which never shows it.
     pub help: &'static str,
 }
 
@@ -32,6 +32,7 @@ impl OptionSpec {
 
     /// An option without a default.
     pub const fn new(name: &'static str, accepts: &'static str, help: &'static str) -> OptionSpec {
+        let help = if cfg!(feature = "lean") { "" } else { help };
         OptionSpec { name, accepts, default: None, required: false, help }
     }
 
