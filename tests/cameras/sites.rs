@@ -69,7 +69,7 @@ fn totals_equal_the_sites_own_although_one_is_offline_one_is_killed_and_the_dete
     }
     let (here, start) = (
         ", 'tier' = 'gateway'",
-        ", 'file.start-time' = '2026-12-01 00:00:00', 'file.speed' = '4', 'watermark.max-behind' = 'off', 'watermark.max-ahead' = 'off'",
+        ", 'file.start-time' = '2026-12-01 00:00:00', 'file.speed' = '2', 'watermark.max-behind' = 'off', 'watermark.max-ahead' = 'off'",
     );
     let sql = format!(
         "CREATE MODEL detector INPUT (image BYTES) OUTPUT (objects DETECTIONS, version BIGINT METADATA) WITH ('provider' = 'registry', 'detect.keep' = 'person');
@@ -94,30 +94,22 @@ fn totals_equal_the_sites_own_although_one_is_offline_one_is_killed_and_the_dete
     };
     names.iter().for_each(|site| await_frames(site, 1));
     links[2].cut();
-    cloud
-        .ctl
-        .efctl(&[
-            "model",
-            "rollout",
-            "detector",
-            "2",
-            "--steps",
-            "100%",
-            "--sites",
-            "50%;100%",
-            "--every",
-            "1s",
-            "--min-rows",
-            "10",
-        ])
-        .success();
+    let rollout: Vec<&str> =
+        "model rollout detector 2 --steps 100% --sites 50%;100% --every 1s --min-rows 10".split(' ').collect();
+    cloud.ctl.efctl(&rollout).success();
+    let has_switched = |site: &str| own(site, "frames").iter().any(|row| row["version"] == 2);
+    assert!(
+        wait::until(PATIENCE, || has_switched("a") || has_switched("b")),
+        "{:?}",
+        cloud.ctl.efctl(&["model", "describe", "detector"])
+    );
+    await_frames("c", own("c", "frames").len() + 10);
+    assert!(!has_switched("c"), "the offline site keeps its version");
+    links[2].heal();
     for _ in 0..3 {
         sites[0].restart();
         await_frames("a", own("a", "frames").len() + 1);
     }
-    await_frames("c", own("c", "frames").len() + 30);
-    assert!(own("c", "frames").iter().all(|row| row["version"] == 1), "the offline site keeps its version");
-    links[2].heal();
     cloud.ctl.wait_state(&job, "FINISHED", 3 * PATIENCE);
 
     for table in ["frames", "passes"] {
@@ -140,7 +132,8 @@ fn totals_equal_the_sites_own_although_one_is_offline_one_is_killed_and_the_dete
     };
     for site in names {
         assert_eq!((own(site, "passes").len(), own(site, "frames").len()), (6, column("b", "ms").len()), "{site}");
-        assert_eq!((column(site, "ms"), column(site, "version")), (column("b", "ms"), [1, 2].into()), "{site}");
+        assert_eq!(column(site, "version"), [1, 2].into(), "{site}");
+        assert_eq!(column(site, "ms"), column("b", "ms"), "{site}");
         let snapshots = files(&work.path().join(site).join("snapshots"));
         assert!(
             snapshots.len() == 6 && snapshots.iter().all(|path| has_image(&std::fs::read(path).expect("readable"))),

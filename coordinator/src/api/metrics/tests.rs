@@ -220,7 +220,7 @@ fn each_stall_reason_has_its_own_sample() {
         });
         mine.map(|(_, labels, value)| (labels.last().expect("for").1.clone(), *value)).collect::<Vec<_>>()
     };
-    let kinds = ["disk", "server", "room", "workers", "failure", "checkpoint", "event_time", "site", "model"];
+    let kinds = ["disk", "server", "room", "workers", "failure", "checkpoint", "event_time", "site", "model", "camera"];
     let only = |reason: &str| kinds.map(|kind| (kind.to_string(), f64::from(u8::from(kind == reason)))).to_vec();
     assert_eq!(waiting("edgeflow_job_waiting", "job", "c"), only("event_time"));
     assert_eq!(waiting("edgeflow_job_waiting", "job", "a"), only("none"));

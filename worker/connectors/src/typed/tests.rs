@@ -25,6 +25,7 @@ const SAMPLES: &[Sample] = &[
     ("filesystem", TableUse::Read, &[("path", "in"), JSON]),
     ("filesystem", TableUse::Written, &[("path", "out"), JSON]),
     ("filesystem", TableUse::Written, &[("path", "out"), ("format", "parquet")]),
+    ("filesystem", TableUse::Written, &[("path", "out"), ("format", "image"), ("file.name", "{X}.jpg")]),
     (
         "kafka",
         TableUse::Read,
@@ -135,7 +136,10 @@ fn each_connector_lists_the_options_that_its_parser_asks_for() {
         let (mut asked, mut used) = (BTreeSet::new(), Vec::new());
         for (connector, way, pairs) in SAMPLES.iter().filter(|(connector, ..)| *connector == about.name) {
             used.push(*way);
-            for columns in columns(connector) {
+            for mut columns in columns(connector) {
+                if pairs.contains(&("format", "image")) {
+                    columns[1].ty = DataType::Bytes;
+                }
                 let is_sequence = pairs.iter().any(|(key, _)| *key == "fields.X.kind");
                 if is_sequence && columns[0].ty.is_timestamp() {
                     continue;
@@ -205,10 +209,14 @@ fn each_format_lists_the_options_that_its_parser_asks_for() {
             let (connector, pairs, column) = match about.name {
                 "parquet" => ("filesystem", &[("path", "p"), pairs[3]][..], "X"),
                 "edgex" | "sparkplug" => ("mqtt", &[("url", "mqtt://broker"), pairs[0], pairs[3]][..], "value"),
+                "image" if *way == TableUse::Written => {
+                    ("filesystem", &[("path", "p"), pairs[3], ("file.name", "a.jpg")][..], "X")
+                }
                 "access-log" => ("kafka", &pairs[..], "status"),
                 _ => ("kafka", &pairs[..], "X"),
             };
-            let (result, options) = parsed(connector, *way, pairs, vec![Field::new(column, DataType::String, true)]);
+            let ty = if about.name == "image" { DataType::Bytes } else { DataType::String };
+            let (result, options) = parsed(connector, *way, pairs, vec![Field::new(column, ty, true)]);
             result.unwrap_or_else(|error| panic!("{} {way:?}: {error}", about.name));
             let own = options.asked().filter_map(|key| key.strip_prefix(about.name)?.strip_prefix('.'));
             // `descriptor` is an internal option, which the planner derives from the protobuf descriptor file, so it is

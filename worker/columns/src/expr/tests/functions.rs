@@ -61,12 +61,15 @@ fn each_function_accepts_its_declared_arguments() {
     pool.extend([Expr::literal(LiteralValue::Bytes(vec![1; 4]), DataType::Bytes), null(DataType::Null)]);
     let (schema, rows) =
         batch(vec![(&DataType::Int64, column(&DataType::Int64, &[LiteralValue::Int(1), LiteralValue::Int(2)]))]);
+    let image = Expr::literal(LiteralValue::Bytes(b"P6 2 1 255 abcdef".into()), DataType::Bytes);
+    let image_pool = [image, int(1), float(0.5), null(DataType::detections()), text("0,0:0,0 1,0:6,0 1,1:6,4 0,1:0,4")];
     let mut rng = SmallRng::seed_from_u64(7);
     for function in Builtin::ALL {
-        let mut evaluated = 0;
+        let (mut evaluated, is_of_images) = (0, function.family() == ef_proto::function::Family::Images);
+        let (pool, most) = if is_of_images { (&image_pool[..], 6) } else { (&pool[..], 5) };
         for _ in 0..2_000 {
             let mut args: Vec<Expr> = Vec::new();
-            for place in 0..rng.random_range(0..5) {
+            for place in 0..rng.random_range(0..most) {
                 let takes = |arg: &&Expr| function.kind(place) & kinds::of(&arg.ty) != 0;
                 // Half of the time, reuse the first argument, because operators need two arguments of the same type.
                 let again = args.first().filter(|_| rng.random_bool(0.5)).filter(takes).cloned();
