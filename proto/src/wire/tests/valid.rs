@@ -454,6 +454,8 @@ pub fn with_models() -> Plan {
         Figures { keys: keys(), time: 2, window: None, zone: None, figures: vec![figure], passes: true, ttl_ms: None };
     let resample =
         Resample { keys: keys(), time: 2, step_ms: 5, zone: None, max_age_ms: Some(9), forget_ms: 9, linear: args() };
+    let seen = [DataType::String, DataType::Float64, TIME, DataType::detections(), Int64];
+    let settings = TrackerSettings { min_score: 0.25, min_frames: 3, keep_ms: 7 };
     let chain = [
         OperatorKind::Score(score),
         OperatorKind::Learn(learn),
@@ -462,7 +464,10 @@ pub fn with_models() -> Plan {
         OperatorKind::Resample(resample),
         OperatorKind::Figures(figures),
         OperatorKind::Bins(Bins { reference: reference.clone(), features: vec!["x".into()], args: args() }),
-        OperatorKind::Calc(Calc { filter: None, project: vec![Expr::column(input.len() + 1, Int64); 3] }),
+        OperatorKind::Calc(Calc { filter: None, project: seen.map(|ty| Expr::literal(LiteralValue::Null, ty)).into() }),
+        OperatorKind::Track(Track { time: 2, objects: 3, keys: keys(), settings }),
+        OperatorKind::Crossings(Crossings { time: 2, x: 1, y: 1, keys: keys(), margin: 0.5, keep_ms: 9 }),
+        OperatorKind::Calc(Calc { filter: None, project: vec![Expr::column(4, Int64); 3] }),
         OperatorKind::Guard(Guard { reference, guards: vec!["wrong".into()], changelog: false, late_labels: false }),
         sink(SinkConnector::Blackhole, None, false),
     ];

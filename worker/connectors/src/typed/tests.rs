@@ -25,7 +25,6 @@ const SAMPLES: &[Sample] = &[
     ("filesystem", TableUse::Read, &[("path", "in"), JSON]),
     ("filesystem", TableUse::Written, &[("path", "out"), JSON]),
     ("filesystem", TableUse::Written, &[("path", "out"), ("format", "parquet")]),
-    ("filesystem", TableUse::Written, &[("path", "out"), ("format", "image"), ("file.name", "{X}.jpg")]),
     (
         "kafka",
         TableUse::Read,
@@ -67,6 +66,10 @@ const SAMPLES: &[Sample] = &[
     ("model-guard", TableUse::Written, &[("model", "failure")]),
     ("blackhole", TableUse::Written, &[]),
 ];
+
+/// A table of images has options of its own, and none of those for files of rows.
+const IMAGES: Sample =
+    ("filesystem", TableUse::Written, &[("path", "out"), ("format", "image"), ("file.name", "{X}.jpg")]);
 
 /// Options that a connector accepts but ignores: Redis and HTTP accept each other's lookup options, and a key option is
 /// redundant where the PRIMARY KEY is the key.
@@ -134,7 +137,9 @@ fn each_connector_lists_the_options_that_its_parser_asks_for() {
     };
     for about in TYPED {
         let (mut asked, mut used) = (BTreeSet::new(), Vec::new());
-        for (connector, way, pairs) in SAMPLES.iter().filter(|(connector, ..)| *connector == about.name) {
+        for (connector, way, pairs) in
+            SAMPLES.iter().chain([&IMAGES]).filter(|(connector, ..)| *connector == about.name)
+        {
             used.push(*way);
             for mut columns in columns(connector) {
                 if pairs.contains(&("format", "image")) {
