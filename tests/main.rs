@@ -62,6 +62,7 @@ mod kafka_sink;
 mod kafka_source;
 mod kubernetes;
 mod late;
+mod learners;
 mod lookup;
 mod lost_disks;
 mod manual;

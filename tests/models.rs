@@ -80,9 +80,6 @@ fn recorded_outputs_of_tree_mlp_and_convolution_are_met() {
     shared::say(&format!("recorded cases: 3 ran (models, {rows} rows)"));
 }
 
-/// The exported cases that pass a sequence as a nested array, which `ML_PREDICT` does not accept.
-const SEQUENCES: [&str; 2] = ["torch-gru-of-any-length", "torch-lstm-of-readings"];
-
 /// Runs the `job.sql` of an exported case in `work`, and compares its rows with `expected.csv`. With `registers`, or if the
 /// job asks for it, the model comes from a registry.
 fn check_exported(case: &Path, work: &Path, registers: bool) {
@@ -117,13 +114,15 @@ fn exported_models_give_the_predictions_of_their_tools() {
     let mut ran = 0;
     for entry in std::fs::read_dir(&folder).expect("readable") {
         let case = entry.expect("readable").path();
-        if case.join("job.sql").exists() && !SEQUENCES.iter().any(|name| case.ends_with(name)) {
+        if case.join("job.sql").exists() {
             check_exported(&case, tempfile::tempdir().expect("a temporary directory").path(), false);
             ran += 1;
         }
     }
-    assert!(ran >= 20, "{ran} cases");
-    for name in ["inputs-by-name", "int8-dynamic", "null-is-missing", "torch-example-of-32-rows"] {
+    assert!(ran >= 22, "{ran} cases");
+    for name in
+        ["inputs-by-name", "int8-dynamic", "null-is-missing", "torch-example-of-32-rows", "torch-gru-of-any-length"]
+    {
         check_exported(&folder.join(name), tempfile::tempdir().expect("a temporary directory").path(), true);
     }
     shared::say(&format!("recorded cases: {ran} ran (exported models)"));

@@ -70,7 +70,7 @@ counters! {
     DroppedFrames, "dropped_frames", Rows, Loss, "Frames of cameras that were dropped, because the job was too slow.";
     LostVideo, "lost_video_ms", Milliseconds, Loss, "Time of live video that is missing, because the job restarted.";
     UnscoredRows, "unscored_rows", Rows, Notice, "Rows with NULL outputs, because an input was NULL, or their model had no version or failed.";
-    UnlearnedRows, "unlearned_rows", Rows, Notice, "Rows not used for learning, because of an unknown class, a NULL input or a non-finite value.";
+    UnlearnedRows, "unlearned_rows", Rows, Notice, "Rows not used for learning, because of an unknown class or category, a NULL input or an invalid value.";
     AheadRows, "ahead_rows", Rows, Notice, "Rows too far in the future to advance event time.";
     TimeJumps, "time_jumps", Count, Notice, "Values of sensors that were not carried across a jump of event time by years.";
     Duplicates, "duplicates", Rows, Notice, "Messages skipped as duplicates of an earlier key, and rows that a restored site sent again.";

@@ -9,6 +9,9 @@ pub mod pattern;
 
 use crate::schema::DataType;
 
+/// The longest vector of ML_FEATURE_HASH, whose rows are dense arrays.
+pub const FEATURE_HASH_LENGTH_MAX: i64 = 4096;
+
 /// Flags that describe special properties of a built-in scalar or aggregate function.
 pub mod marks {
     /// The function is never constant-folded during planning, and never pushed below a filter.

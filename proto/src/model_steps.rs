@@ -75,6 +75,16 @@ const TILES: OptionSpec = OptionSpec::new(
 )
 .or("1x1");
 
+/// The shape of one row's ARRAY input, for a graph that leaves an axis open or has its batch axis second.
+pub const SHAPE: OptionSpec =
+    OptionSpec::new("onnx.shape", "the length of each axis, like '16,3'", "The shape of the ARRAY input.");
+
+/// Parses the value of [`SHAPE`].
+pub fn parse_shape(text: &str) -> Option<Vec<usize>> {
+    let axis = |text: &str| text.trim().parse().ok().filter(|length| (1..=1 << 23).contains(length));
+    text.split(',').map(axis).collect::<Option<Vec<usize>>>().filter(|shape| shape.len() <= 8)
+}
+
 /// The option of `CREATE MODEL` with the path of a file from which [`LABELS`] are read when the job is planned.
 pub const LABELS_FILE: OptionSpec =
     OptionSpec::new("labels", "the path of a file", "A file with the name of one class per line.");

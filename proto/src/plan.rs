@@ -23,10 +23,12 @@ mod images;
 mod inheritance;
 mod join;
 mod learn;
+mod learner;
 mod lookup_join;
 mod over;
 mod pattern;
 mod predict;
+mod recommend;
 mod resample;
 mod score;
 mod set_event_time;
@@ -56,14 +58,16 @@ pub use explain::{describe, dot, edge_text, text, with_column_names};
 pub use group_aggregate::GroupAggregate;
 pub use inheritance::StateInheritance;
 pub use join::{Join, JoinInterval, JoinKind};
-pub use learn::{
-    Change, ChangeDetectorKind, Learn, LearnerConfig, LearningAlgorithm, PatchMemorySettings, PublishAction,
-    PublishPolicy,
+pub use learn::{Change, ChangeDetectorKind, Federation, Learn, PublishAction, PublishPolicy};
+pub use learner::{
+    AnomalySettings, BaselineAdaptation, InputEncoding, LearnerConfig, LearningAlgorithm, PatchMemorySettings,
+    PolicySettings,
 };
 pub use lookup_join::{LookupJoin, LookupKey, LookupKeyValue};
 pub use over::{FrameUnit, FramedAggregate, LagCall, Over, OverCall, OverFrame};
 pub use pattern::{Match, MatchSkipStrategy, NavigationColumn, PatternItem, PatternItemKind, PatternVariable};
 pub use predict::{ModelSpec, Predict};
+pub use recommend::{Recommend, RecommenderSettings};
 pub use resample::Resample;
 pub use score::{Bins, Guard, Score};
 pub use set_event_time::SetEventTime;
@@ -201,6 +205,7 @@ macro_rules! operators {
 operators! {
     Source, Calc, WindowAssign, WindowAggregate, GroupAggregate, WindowJoin, Join, TopN, Over, Match, TemporalJoin, Unnest,
     Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink, Figures, Resample, SetEventTime, Track, Crossings,
+    Recommend,
 }
 
 impl OperatorKind {

@@ -37,6 +37,7 @@ pub mod shared;
 pub mod table;
 pub mod wait;
 pub mod web;
+pub mod wiretap;
 pub mod workload;
 pub mod workload_fixture;
 

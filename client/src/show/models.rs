@@ -94,6 +94,17 @@ fn stored(model: &ModelDescription, waits: &str, now_ms: u64) -> DescriptionBuil
         ]
     });
     page.table("Versions", &versions);
+    if let Some(version) = model.versions.iter().rfind(|version| !version.compared.is_empty()) {
+        let compared = Table::of(&version.compared, |algorithm| {
+            vec![
+                fixed("VERSION", version.number),
+                fixed("ALGORITHM", &algorithm.name),
+                fixed("LOSS", format_args!("{:.5}", algorithm.loss)),
+                fixed("CHOSEN", or_nothing(if algorithm.chosen { "yes" } else { "" })),
+            ]
+        });
+        page.table("Algorithms", &compared);
+    }
     page
 }
 

@@ -193,7 +193,15 @@ mod tests {
     #[test]
     fn learned_version_is_acted_on_once_and_interrupts_no_rollout() {
         let (action, rollout) = (PublishAction::Rollout, Default::default());
-        let publish = PublishPolicy { interval_ms: 1, on_loss: false, on_drift: false, min_rows: 1, action, rollout };
+        let publish = PublishPolicy {
+            interval_ms: 1,
+            on_loss: false,
+            on_drift: false,
+            min_rows: 1,
+            action,
+            rollout,
+            every_ms: None,
+        };
         let mut entry = ModelChange::default();
         for (version, kind) in [(1, "PROMOTE"), (2, "ROLLOUT"), (3, "REGISTER")] {
             entry = after(&entry).learned(version, &publish).unwrap().unwrap();
@@ -215,8 +223,15 @@ mod tests {
         let undoings = [request("rollback", 0, ""), request("promote", 1, "")];
         for (action, published) in [(PublishAction::Promote, "PROMOTE"), (PublishAction::Rollout, "ROLLOUT")] {
             let rollout = Default::default();
-            let publish =
-                PublishPolicy { interval_ms: 1, on_loss: false, on_drift: false, min_rows: 1, action, rollout };
+            let publish = PublishPolicy {
+                interval_ms: 1,
+                on_loss: false,
+                on_drift: false,
+                min_rows: 1,
+                action,
+                rollout,
+                every_ms: None,
+            };
             let learn = |entry: &ModelChange, version| after(entry).learned(version, &publish).unwrap().unwrap();
             for undoing in &undoings {
                 let mut entry = learn(&learn(&ModelChange::default(), 1), 2);

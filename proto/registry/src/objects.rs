@@ -223,21 +223,35 @@ impl ModelRegistry {
         publish: &PublishPolicy,
         now_ms: u64,
     ) -> Result<u32> {
-        let (model, last) = (version.model.clone(), self.last(&version.model, VERSIONS).await?);
-        let mut found = None;
-        for number in (last.saturating_sub(REPEATS_WITHIN) + 1..=last).rev() {
-            let known = self.version(&model, number).await?;
-            if (&known.checkpoint, &known.sha256) == (&version.checkpoint, &version.sha256) {
-                found = Some(known);
-                break;
-            }
-        }
-        let version = match found {
+        let model = version.model.clone();
+        let version = match self.already_published(&version).await? {
             Some(known) => known,
             None => self.add(version, bytes).await?,
         };
         self.append(&model, &version.by, now_ms, |next| next.learned(version.number, publish)).await?;
         Ok(version.number)
+    }
+
+    /// Finds a learned version that was stored before a crash. A version of an event time window is the same in every run, and may
+    /// be published before its checkpoint, so its window identifies it. Its `number` is where a replay expects it, or 0.
+    async fn already_published(&self, version: &ModelVersion) -> Result<Option<ModelVersion>> {
+        let (last, end_ms) = (self.last(&version.model, VERSIONS).await?, version.window_end_ms);
+        let expected = Some(version.number).filter(|number| (1..last).contains(number));
+        let mut unrelated = 0;
+        for number in expected.into_iter().chain((1..=last).rev()) {
+            let known = self.version(&version.model, number).await?;
+            let is_same_origin =
+                if end_ms == 0 { known.checkpoint == version.checkpoint } else { known.window_end_ms == end_ms };
+            if is_same_origin && known.sha256 == version.sha256 {
+                return Ok(Some(known));
+            }
+            let are_windows = end_ms != 0 && known.window_end_ms != 0;
+            unrelated += u32::from(!are_windows);
+            if are_windows && known.window_end_ms < end_ms && Some(number) != expected || unrelated == REPEATS_WITHIN {
+                break;
+            }
+        }
+        Ok(None)
     }
 
     /// The last entry of a model's change log; a default entry if the log is empty.

@@ -309,6 +309,11 @@ functions! {
         // Computes a drift metric: the population stability index (PSI), or the share of missing values.
         MlDrift "ef_ml_drift" [] "(metric, counts, shares)" [TEXT, BYTES, BYTES] -> Float64;
     }
+    Hashing {
+        // The planner passes each column's name before its value.
+        MlFeatureHash "ef_ml_feature_hash" ["ML_FEATURE_HASH"] "(length, column, …) with strings, numbers, booleans or arrays of strings"
+            [WHOLE, MANY | TEXT, MANY | TEXT | NUMBER | BOOLEAN | TEXTS] -> Array(Box::new(Float32)), LATER;
+    }
     Time {
         // The zone applies to strings that do not name their own.
         ToTimestampLtz "ef_to_timestamp_ltz" ["TO_TIMESTAMP_LTZ"] "(number [, 0 or 3]) or (string [, pattern [, zone]])"

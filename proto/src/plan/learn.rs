@@ -3,7 +3,7 @@
 use super::explain::{column_names, lasting};
 use super::validate::column;
 use super::*;
-use crate::connector::{OptionError, OptionSpec, TableOptions};
+use crate::model::ModelReference;
 
 /// The operator for `ML_LEARN`, which trains a model row by row. It emits the input columns, then the prediction that
 /// the model made before it learned from the row.
@@ -21,71 +21,54 @@ pub struct Learn {
     pub ttl_ms: Option<u64>,
     /// When the model is published to the registry. `None`: it stays in the operator's state.
     pub publish: Option<PublishPolicy>,
+    /// The event time column, if the training window or the versions follow event time. The input is then sorted by it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<usize>,
+    /// The BOOLEAN column that starts a new warm-up of a baseline.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reset: Option<usize>,
+    /// Set if the operator is one half of a federated learner, and then it has other output columns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub federation: Option<Federation>,
 }
 
-/// The algorithm with which `ML_LEARN` trains a model on a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LearningAlgorithm {
-    Linear,
-    Logistic,
-    Softmax,
-    NaiveBayes,
-    KMeans,
-    BoostedTrees,
-    /// Learns what good parts look like. Its settings are in [`ModelSpec::steps`]; see [`PatchMemorySettings`].
-    PatchMemory,
-}
-
-/// A learning algorithm with its hyperparameters.
+/// One half of a federated learner. The half at each site emits [`Federation::summary`] rows. The half in the top tier merges
+/// the newest row of each site into model versions, and emits nothing.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct LearnerConfig {
-    pub algorithm: LearningAlgorithm,
-    /// Inputs are standardised by their running mean and variance.
-    pub scales: bool,
-    /// The labels of a classifier, or the numbers of the clusters. Empty for a regression.
-    pub classes: Vec<String>,
-    pub rate: f64,
-    pub intercept_rate: f64,
-    pub l2: f64,
-    /// Gradients of the loss are clipped to this value.
-    pub clip: f64,
-    /// The weight of rows of the positive (second) class in binary classification.
-    pub positive_weight: f64,
-    /// Boosted trees are fitted to at most this many of the newest rows.
-    pub window_rows: u64,
-    /// The training budget of boosted trees: a larger value gives more trees.
-    pub budget: f64,
-    /// If set, retrained boosted trees replace the current ones only if they have a lower loss on the newest rows,
-    /// which are held out from training.
-    pub only_better: bool,
+pub struct Federation {
+    pub merges: bool,
+    /// The site for which the half at the sites is planned.
+    pub site: String,
+    /// A site sends no summary of fewer rows.
+    pub min_rows: u64,
+    /// The version at which the sites compute a Newton step.
+    pub reference: ModelReference,
 }
 
-/// The settings of `'algorithm' = 'patch-memory'`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PatchMemorySettings {
-    /// The path of the network that describes the patches of an image. [`ModelSpec::digest`] identifies its content.
-    pub backbone: String,
-    pub memory_vectors: usize,
-    pub sample_vectors: usize,
+impl Federation {
+    /// The columns of the rows that sites send.
+    pub fn summary() -> Schema {
+        use DataType::{Bytes, Int64, String};
+        let columns = [("site", String), ("base_version", Int64), ("rows", Int64), ("sums", Bytes)];
+        Schema::new(columns.into_iter().map(|(name, ty)| Field::new(name, ty, true)).collect())
+    }
 }
 
-impl PatchMemorySettings {
-    pub const OPTIONS: [&OptionSpec; 3] = [
-        &OptionSpec::new("backbone", "the path of an ONNX file", "A network whose one output is a map of features.")
-            .required(),
-        &OptionSpec::new("memory.vectors", "a number from 1 to 65536", "The vectors that a version keeps.").or("1024"),
-        &OptionSpec::new("sample.vectors", "a number from 1 to 262144", "The vectors from which they are chosen.")
-            .or("50000"),
-    ];
+impl Learn {
+    /// The settings of a federated learner, if this is its half at the sites.
+    pub fn at_sites(&self) -> Option<&Federation> {
+        self.federation.as_ref().filter(|federation| !federation.merges)
+    }
 
-    pub fn parse(model: &str, steps: &BTreeMap<String, String>) -> Result<PatchMemorySettings, OptionError> {
-        let ([backbone, memory, sample], options) = (Self::OPTIONS, &mut TableOptions::new(model, steps.clone()));
-        let count = |most| move |text: &str| text.trim().parse().ok().filter(|count| (1..=most).contains(count));
-        Ok(PatchMemorySettings {
-            backbone: backbone.text(options)?,
-            memory_vectors: memory.get(options, count(1 << 16))?,
-            sample_vectors: sample.get(options, count(1 << 18))?,
-        })
+    fn name(&self) -> &'static str {
+        self.federation
+            .as_ref()
+            .map_or("Learn", |federation| if federation.merges { "LearnMerge" } else { "LearnSums" })
+    }
+
+    /// The numbers in a training row after encoding.
+    pub fn columns(&self) -> usize {
+        self.learner.columns(self.model.inputs.len())
     }
 }
 
@@ -102,6 +85,9 @@ pub struct PublishPolicy {
     pub action: PublishAction,
     /// The validated options for gradually rolling out each published model version.
     pub rollout: BTreeMap<String, String>,
+    /// If set, a version is published at each multiple of this length in event time, and for no other reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub every_ms: Option<u64>,
 }
 
 /// The action taken on a model version that a job has trained: make it the default version (champion), roll it out
@@ -135,49 +121,11 @@ pub enum ChangeDetectorKind {
     PageHinkley,
 }
 
-impl LearningAlgorithm {
-    /// All learning algorithms, each with its name in the option `'algorithm'`.
-    pub const ALL: [(&str, LearningAlgorithm); 7] = [
-        ("linear-regression", LearningAlgorithm::Linear),
-        ("logistic-regression", LearningAlgorithm::Logistic),
-        ("softmax-regression", LearningAlgorithm::Softmax),
-        ("naive-bayes", LearningAlgorithm::NaiveBayes),
-        ("k-means", LearningAlgorithm::KMeans),
-        ("boosted-trees", LearningAlgorithm::BoostedTrees),
-        ("patch-memory", LearningAlgorithm::PatchMemory),
-    ];
-
-    pub const fn needs_label(self) -> bool {
-        !matches!(self, LearningAlgorithm::KMeans | LearningAlgorithm::PatchMemory)
-    }
-
-    pub fn name(self) -> &'static str {
-        LearningAlgorithm::ALL.iter().find(|(_, algorithm)| *algorithm == self).map_or("", |(name, _)| name)
-    }
-}
-
-impl LearnerConfig {
-    /// The output names of the ONNX graphs that the learner publishes.
-    pub fn graph_outputs(&self) -> &'static [&'static str] {
-        match self.algorithm {
-            LearningAlgorithm::KMeans => &["label"],
-            LearningAlgorithm::PatchMemory => &["score", "x", "y"],
-            _ if self.classes.is_empty() => &["value"],
-            _ => &["label", "probabilities"],
-        }
-    }
-
-    /// The class labels as numbers. `None` if they are strings.
-    pub fn numbered_classes(&self) -> Option<Vec<i64>> {
-        self.classes.iter().map(|class| class.parse().ok()).collect()
-    }
-}
-
 impl OperatorKind {
     /// Whether the operator publishes model versions to the registry. It does so when their checkpoint completes, like
     /// a transactional sink.
     pub fn publishes_models(&self) -> bool {
-        matches!(self, OperatorKind::Learn(learn) if learn.publish.is_some())
+        matches!(self, OperatorKind::Learn(learn) if learn.publish.is_some() && learn.at_sites().is_none())
     }
 }
 
@@ -191,12 +139,35 @@ impl DescribeOperator for Learn {
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
         let input = &inputs[0];
+        let summary = || Federation::summary().fields.into_iter().map(|field| field.ty);
+        if self.federation.as_ref().is_some_and(|federation| federation.merges) {
+            return match input.fields.iter().map(|field| field.ty.clone()).eq(summary()) {
+                true => Ok(summary().map(OutputColumn::new).collect()),
+                false => Err("the input does not have the columns of a site's summary".into()),
+            };
+        }
         OutputColumn::picked(input, &self.keys, "key")?;
         self.label.map(|label| column(input, label, "label")).transpose()?;
-        if self.label.is_some() != self.learner.algorithm.needs_label() {
-            return Err("k-means and patch-memory must have no label column, and other algorithms must have one".into());
+        self.time.map(|time| column(input, time, "time")).transpose()?;
+        if self.reset.is_some_and(|reset| column(input, reset, "reset") != Ok(&DataType::Boolean)) {
+            return Err("the reset column is not BOOLEAN".into());
         }
-        Ok(OutputColumn::passed(0, input, input.len()).chain(self.model.columns(input, &self.args)?).collect())
+        if self.label.is_some() != self.learner.algorithm.needs_label() {
+            return Err("a supervised algorithm must have a label column, and any other must have none".into());
+        }
+        if ![0, self.model.inputs.len()].contains(&self.learner.encodings.len()) {
+            return Err("the encodings do not match the model's inputs".into());
+        }
+        let outputs = self.model.columns(input, &self.args)?;
+        if self.federation.is_some() {
+            let learned: Vec<usize> = self.args.iter().copied().chain(self.label).collect();
+            let of_type = |ty| match ty {
+                DataType::Bytes => OutputColumn::made(ty, learned.clone(), "ML_LEARN({})"),
+                _ => OutputColumn::new(ty),
+            };
+            return Ok(summary().map(of_type).collect());
+        }
+        Ok(OutputColumn::passed(0, input, input.len()).chain(outputs).collect())
     }
 
     fn identity(&self) -> String {
@@ -207,17 +178,36 @@ impl DescribeOperator for Learn {
         if *algorithm == LearningAlgorithm::PatchMemory {
             return format!("learn {} patches of {} {args:?}", self.model.name, self.model.digest);
         }
-        format!("learn {} {} {scales} {classes:?} {args:?} {label:?} {keys:?}", self.model.name, algorithm.name())
+        let mut text =
+            format!("learn {} {} {scales} {classes:?} {args:?} {label:?} {keys:?}", self.model.name, algorithm.name());
+        for InputEncoding { categories, length } in &self.learner.encodings {
+            text += &format!(" input {categories:?} {length}");
+        }
+        if let Some(PolicySettings { actions, lowest, counts, .. }) = &self.learner.policy {
+            text += &format!(" table {actions} {lowest:?} {counts:?}");
+        }
+        if self.learner.window_ms.is_some() {
+            text += " by time";
+        }
+        if let Some(federation) = &self.federation {
+            text += if federation.merges { " of sites" } else { " at a site" };
+        }
+        text
     }
 
     fn label(&self, _: &Schema) -> String {
-        format!("Learn({})", self.model.name)
+        format!("{}({})", self.name(), self.model.name)
+    }
+
+    fn reference(&self) -> Option<&ModelReference> {
+        self.at_sites().map(|federation| &federation.reference)
     }
 
     fn text(&self, inputs: &[Schema], _: &Schema, _: Option<String>) -> String {
         let names = |columns: &[usize]| column_names(&inputs[0], columns);
         format!(
-            "Learn(model={} ({}), label=[{}], inputs=[{}], keys=[{}]{})",
+            "{}(model={} ({}), label=[{}], inputs=[{}], keys=[{}]{})",
+            self.name(),
             self.model.name,
             self.learner.algorithm.name(),
             names(self.label.as_slice()),

@@ -39,6 +39,12 @@ pub struct ModelSpec {
 }
 
 impl ModelSpec {
+    /// Whether a build without the cargo feature `vision` supports the steps.
+    pub fn has_built_in_steps(&self) -> bool {
+        let is_default = |value: &str| matches!(value, "auto" | "tract" | "cpu");
+        self.steps.iter().all(|(name, value)| name == crate::model_steps::SHAPE.name || is_default(value))
+    }
+
     /// The model's output columns for the input columns `args`.
     pub(super) fn columns(&self, input: &Schema, args: &[usize]) -> Result<Vec<OutputColumn>, String> {
         if args.len() != self.inputs.len() {

@@ -5,7 +5,8 @@ use super::fault::{columns, list, narrow, nested, required};
 use super::message::message;
 use crate::model::{ModelAssignment, ModelReference, PinnedVersion, ServedModel};
 use crate::plan::{
-    Bins, Change, ChangeDetectorKind, Guard, Learn, LearnerConfig, LearningAlgorithm, PublishAction, PublishPolicy,
+    AnomalySettings, BaselineAdaptation, Bins, Change, ChangeDetectorKind, Federation, Guard, InputEncoding, Learn,
+    LearnerConfig, LearningAlgorithm, PolicySettings, PublishAction, PublishPolicy, Recommend, RecommenderSettings,
     Score,
 };
 
@@ -14,7 +15,9 @@ mod wire {
     pub use crate::wire::generated::plan::*;
 }
 
-enumeration!(LearningAlgorithm as Algorithm: Linear, Logistic, Softmax, NaiveBayes, KMeans, BoostedTrees, PatchMemory);
+enumeration!(LearningAlgorithm as Algorithm: Linear, Logistic, Softmax, NaiveBayes, KMeans, BoostedTrees, PatchMemory,
+    Mahalanobis, IsolationForest, StandardScaler, Auto, QLearning);
+enumeration!(BaselineAdaptation: Never, Normal, Always);
 enumeration!(ChangeDetectorKind as Detector: Adwin, PageHinkley);
 enumeration!(PublishAction: Promote, Rollout, Register);
 
@@ -30,7 +33,11 @@ message!(Learn {
     keys: columns,
     ttl_ms,
     publish: optional(nested),
+    time: optional(narrow),
+    reset: optional(narrow),
+    federation: optional(nested),
 });
+message!(Federation { merges, site, min_rows, reference: required });
 message!(LearnerConfig as Learner {
     algorithm: known,
     scales,
@@ -43,8 +50,18 @@ message!(LearnerConfig as Learner {
     window_rows,
     budget,
     only_better,
+    window_ms,
+    encodings: list,
+    has_distance,
+    anomalies: optional(nested),
+    policy: optional(nested),
 });
-message!(PublishPolicy as Publish { interval_ms, on_loss, on_drift, min_rows, action: known, rollout });
+message!(InputEncoding { categories, length });
+message!(AnomalySettings { threshold, warm_up_rows, adapt: known });
+message!(PolicySettings { actions, discount, explore, lowest, counts });
+message!(Recommend { keys: columns, item: narrow, ttl_ms, settings: required });
+message!(RecommenderSettings { history, count, remember, max_neighbours, max_items, half_life });
+message!(PublishPolicy as Publish { interval_ms, on_loss, on_drift, min_rows, action: known, rollout, every_ms });
 message!(Change { detector: known, value: narrow, keys: columns, ttl_ms, delta, threshold });
 
 message!(ModelAssignment as Assignment { generation, models: list });

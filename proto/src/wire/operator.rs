@@ -34,6 +34,7 @@ oneof!(OperatorKind in operator {
     join: Join, top_n: TopN, over: Over, unnest: Unnest, r#match: Match,
     temporal_join: TemporalJoin, score: Score, bins: Bins, guard: Guard, learn: Learn, change: Change,
     figures: Figures, resample: Resample, set_event_time: SetEventTime, track: Track, crossings: Crossings,
+    recommend: Recommend,
 });
 
 impl From<&PlacementConstraint> for wire::Constraint {

@@ -500,7 +500,13 @@ impl<'a> Builder<'a> {
                 {
                     let stall_reasons = self.no_stall_reasons();
                     let (job, bug) = ((self.plan, &self.with.id.job), self.with.config.bugs.switch_at_once);
-                    let operator = models.operator(job, (op, index), &inputs[0], stall_reasons.reporter(), bug);
+                    let operator = models.operator(
+                        job,
+                        (op, index),
+                        &inputs[0],
+                        (stall_reasons.reporter(), &self.with.bridges),
+                        bug,
+                    );
                     self.stall_reasons.insert(subtask, stall_reasons);
                     operator
                 }

@@ -1,12 +1,13 @@
 //! A running job's use of the model registry. This module loads the model versions that the job starts with and those
 //! that the coordinator announces later, and builds the operators that use them.
 
+use crate::connector::BridgeRegistry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::metrics::StallReporter;
 use crate::model::{ModelGeneration, OfferedGeneration};
 use crate::operator::{
     StreamOperator, bins::DriftBinsOperator, guard::ModelGuardOperator, learn::LearnOperator,
-    learn::ModelVersionPublisher, score::RegistryPredictOperator,
+    learn::ModelVersionPublisher, learn::SiteMergeOperator, learn::SiteSumsOperator, score::RegistryPredictOperator,
 };
 use ef_proto::ids::{JobId, OperatorId, SubtaskId};
 use ef_proto::model::ModelAssignment;
@@ -75,7 +76,7 @@ impl DeploymentModels {
         (plan, job): (&Plan, &JobId),
         (op, index): (&plan::PlanOperator, u32),
         input: &Schema,
-        server: StallReporter,
+        (server, bridges): (StallReporter, &BridgeRegistry),
         switches_at_once: bool,
     ) -> Result<Box<dyn StreamOperator>> {
         let versions = || self.offered.versions(op.id);
@@ -85,9 +86,19 @@ impl DeploymentModels {
             }
             OperatorKind::Bins(spec) => Box::new(DriftBinsOperator::new(spec, versions()?, &op.schema)),
             OperatorKind::Guard(spec) => Box::new(ModelGuardOperator::new(spec, versions()?, index)),
+            OperatorKind::Learn(spec) if let Some(federation) = spec.at_sites() => {
+                Box::new(SiteSumsOperator::new(spec, federation, versions()?, plan.max_parallelism)?)
+            }
             OperatorKind::Learn(spec @ plan::Learn { publish: Some(publish), .. }) => {
                 let publisher =
                     ModelVersionPublisher::new(self.registry.clone(), publish, (&plan.name, job, op.id), server);
+                if spec.federation.is_some() {
+                    return Ok(Box::new(SiteMergeOperator::new(
+                        spec,
+                        Some((publisher, bridges.clone())),
+                        plan.max_parallelism,
+                    )?));
+                }
                 #[cfg(feature = "vision")]
                 if spec.learner.algorithm == plan::LearningAlgorithm::PatchMemory {
                     use crate::operator::learn::PatchMemoryOperator;

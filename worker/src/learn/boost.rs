@@ -11,45 +11,7 @@ const HELD_OUT: usize = 5;
 
 /// The maximum number of tree nodes in a model, which is limited because the model file is stored in the checkpoint
 /// manifest. A node takes about 32 bytes.
-const NODES_MAX: usize = 40_000;
-
-/// A ring buffer of the newest training rows, each as inputs followed by label. Values are `f32` like the exported ONNX graph's
-/// inputs, so that split thresholds stay exact.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct TrainingWindow {
-    #[prost(float, repeated, tag = "1")]
-    values: Vec<f32>,
-    /// The position of the oldest value in the ring buffer, once it is full.
-    #[prost(uint64, tag = "2")]
-    oldest: u64,
-}
-
-impl TrainingWindow {
-    pub fn push(&mut self, row: &[f64], label: f64, rows_max: u64) {
-        let values = row.iter().chain([&label]).map(|value| *value as f32);
-        let (length, most) = (row.len() + 1, rows_max as usize * (row.len() + 1));
-        if self.values.len() != most && self.oldest != 0 || self.values.len() > most {
-            // The job's SQL was changed to use a training window of another size.
-            let all = self.ordered();
-            *self = TrainingWindow { values: all[all.len().saturating_sub(most)..].to_vec(), oldest: 0 };
-        }
-        if self.values.len() < most {
-            return self.values.extend(values);
-        }
-        self.values[self.oldest as usize..][..length].iter_mut().zip(values).for_each(|(old, new)| *old = new);
-        self.oldest = (self.oldest + length as u64) % most as u64;
-    }
-
-    /// Returns the rows, oldest first.
-    pub fn ordered(&self) -> Vec<f32> {
-        let (newer, older) = self.values.split_at(self.oldest as usize);
-        [older, newer].concat()
-    }
-
-    pub fn heap_bytes(&self) -> usize {
-        4 * self.values.capacity()
-    }
-}
+pub const NODES_MAX: usize = 40_000;
 
 /// Predicts for each row of a matrix the probabilities of both classes, or the regression value.
 pub fn predict(trees: &ModelRunner, values: Vec<f32>, inputs: usize) -> Result<Vec<f64>> {
@@ -63,30 +25,8 @@ pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize, old: Option<&Mo
     let old = old.filter(|_| learner.only_better);
     let held_out = if old.is_some() { rows.len() / (inputs + 1) / HELD_OUT } else { 0 };
     let (fitted, newest) = rows.split_at(rows.len() - held_out * (inputs + 1));
-    let targets: Vec<f64> = fitted.chunks_exact(inputs + 1).map(|row| f64::from(row[inputs])).collect();
-    if targets.iter().all(|target| Some(target) == targets.first()) {
-        return Ok(None);
-    }
-    let columns =
-        (0..inputs).flat_map(|input| fitted.iter().skip(input).step_by(inputs + 1).map(|value| f64::from(*value)));
-    let columns: Vec<f64> = columns.collect();
-    let grown = std::panic::catch_unwind(|| library::grow(learner, &columns, &targets));
-    let (mut trees, base) = grown
-        .map_err(|_| Error::invalid("cannot train boosted trees: no trees can be fitted to these training rows"))??;
-    let mut nodes = 0;
-    trees.retain(|tree| {
-        nodes += tree.len();
-        nodes <= NODES_MAX
-    });
-    if trees.is_empty() {
-        trees.push(vec![TreeNode::Leaf(0.0)]);
-    }
-    let mut writer = OnnxGraphWriter::new(learner.algorithm.name(), inputs);
-    writer.trees(&trees, base);
-    let file = match learner.classes.is_empty() {
-        true => writer.value(),
-        false => writer.classes(&[0.0, 1.0], &[0.0, 0.0], &labels(learner), true),
-    };
+    let Some((trees, base)) = grow(learner, fitted, inputs, NODES_MAX)? else { return Ok(None) };
+    let file = write(learner, &trees, base, inputs);
     let is_worse = match old.filter(|_| held_out > 0) {
         Some(old) => {
             mean_loss(&ModelRunner::of_learner(&file, inputs)?, newest, inputs)? >= mean_loss(old, newest, inputs)?
@@ -94,6 +34,43 @@ pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize, old: Option<&Mo
         None => false,
     };
     Ok((!is_worse).then_some(file))
+}
+
+/// Trees, and the base score to which their leaves are added.
+pub type BoostedTrees = (Vec<Vec<TreeNode>>, f64);
+
+/// Fits trees, and returns the first ones that have at most `nodes_max` nodes together. None if all rows have the same label.
+pub fn grow(learner: &LearnerConfig, rows: &[f32], inputs: usize, nodes_max: usize) -> Result<Option<BoostedTrees>> {
+    let targets: Vec<f64> = rows.chunks_exact(inputs + 1).map(|row| f64::from(row[inputs])).collect();
+    if targets.iter().all(|target| Some(target) == targets.first()) {
+        return Ok(None);
+    }
+    let columns =
+        (0..inputs).flat_map(|input| rows.iter().skip(input).step_by(inputs + 1).map(|value| f64::from(*value)));
+    let columns: Vec<f64> = columns.collect();
+    let grown = std::panic::catch_unwind(|| library::grow(learner, &columns, &targets));
+    let (mut trees, base) = grown
+        .map_err(|_| Error::invalid("cannot train boosted trees: no trees can be fitted to these training rows"))??;
+    truncate(&mut trees, nodes_max);
+    Ok(Some((trees, base)))
+}
+
+/// Keeps the first trees, up to this many nodes.
+pub fn truncate(trees: &mut Vec<Vec<TreeNode>>, nodes_max: usize) {
+    let mut nodes = 0;
+    trees.retain(|tree| {
+        nodes += tree.len();
+        nodes <= nodes_max
+    });
+}
+
+pub fn write(learner: &LearnerConfig, trees: &[Vec<TreeNode>], base: f64, inputs: usize) -> Vec<u8> {
+    let (mut writer, constant) = (OnnxGraphWriter::new(learner.algorithm.name(), inputs), [vec![TreeNode::Leaf(0.0)]]);
+    writer.trees(if trees.is_empty() { &constant } else { trees }, base);
+    match learner.classes.is_empty() {
+        true => writer.value(),
+        false => writer.classes(&[0.0, 1.0], &[0.0, 0.0], &labels(learner), true),
+    }
 }
 
 /// The mean log loss for a classifier, or the mean squared error for a regression.
@@ -118,7 +95,7 @@ pub fn not_built() -> Error {
 mod library {
     use super::*;
 
-    pub fn grow(_: &LearnerConfig, _: &[f64], _: &[f64]) -> Result<(Vec<Vec<TreeNode>>, f64)> {
+    pub fn grow(_: &LearnerConfig, _: &[f64], _: &[f64]) -> Result<BoostedTrees> {
         Err(not_built())
     }
 }
@@ -149,7 +126,7 @@ pub(super) mod library {
     }
 
     /// Fits the trees and returns them with the base score.
-    pub fn grow(learner: &LearnerConfig, columns: &[f64], targets: &[f64]) -> Result<(Vec<Vec<TreeNode>>, f64)> {
+    pub fn grow(learner: &LearnerConfig, columns: &[f64], targets: &[f64]) -> Result<BoostedTrees> {
         let booster = booster(learner, columns, targets)?;
         let from_the_root = |tree: &perpetual::tree::core::Tree| {
             let (mut order, mut nodes) = (vec![0], Vec::new());

@@ -56,7 +56,13 @@ fn merge_closest(clusters: &mut [f64], length: usize, row_distance: f64) -> Opti
 
 /// Exports the model as ONNX. The nearest centre `c` has the highest `2 c·x − c·c`. Both `c` and `x` are taken relative
 /// to the first centre, because `f32` would lose the difference between large numbers.
-pub fn write(mut writer: OnnxGraphWriter, clusters: &[f64], inputs: usize, labels: &TensorValues) -> Vec<u8> {
+pub fn write(
+    mut writer: OnnxGraphWriter,
+    clusters: &[f64],
+    inputs: usize,
+    labels: &TensorValues,
+    has_distance: bool,
+) -> Vec<u8> {
     let origin = &clusters[1..=inputs];
     writer.scale(origin.iter().copied(), vec![1.0; inputs]);
     let (mut coefficients, mut intercepts) = (Vec::new(), Vec::new());
@@ -65,5 +71,13 @@ pub fn write(mut writer: OnnxGraphWriter, clusters: &[f64], inputs: usize, label
         intercepts.push(if cluster[0] > 0.0 { -dot(&centre, &centre) } else { NEVER });
         coefficients.extend(centre.iter().map(|centre| 2.0 * centre));
     }
-    writer.classes(&coefficients, &intercepts, labels, false)
+    let row = writer.current();
+    writer.classifier(&coefficients, &intercepts, labels, None);
+    if !has_distance {
+        return writer.file();
+    }
+    writer.look_up(&Vec::from_iter(coefficients.iter().map(|doubled| doubled / 2.0)), inputs);
+    writer.combine("Sub", &row);
+    writer.norm(inputs, 1.0);
+    writer.output("distance", 1)
 }

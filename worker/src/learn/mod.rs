@@ -1,6 +1,5 @@
-//! Online models that learn one row at a time, change detectors, and the rules for when a trained model is published as
-//! a new version.
-//! Everything is pure except for the thread that fits trees.
+//! The algorithms of `ML_LEARN`, `ML_RECOMMEND` and `ML_CHANGE`, and the rules for when a trained model is published as a new
+//! version. Everything here is pure. This file has the online models, which learn one row at a time.
 //!
 //! The parameters of an online model are one `f64` vector: the number of rows learned, the scaler's means and
 //! variances, then the algorithm's own. The arithmetic matches that of the Python library River row by row, so that
@@ -8,15 +7,27 @@
 
 mod bayes;
 pub mod boost;
+mod cholesky;
 pub mod detect;
+pub mod federated;
+pub mod fit;
+mod forest;
+pub mod item_graph;
 mod kmeans;
+mod mahalanobis;
+mod moments;
+mod newton;
 pub mod publish_trigger;
+pub mod q_table;
+mod random;
 mod sgd;
 #[cfg(test)]
 mod tests;
+pub mod window;
 
+use crate::error::Error;
 use crate::model::{OnnxGraphWriter, TensorValues};
-use ef_proto::plan::{LearnerConfig, LearningAlgorithm};
+use ef_proto::plan::{AnomalySettings, BaselineAdaptation, LearnerConfig, LearningAlgorithm};
 
 /// An algorithm that trains a model one row at a time, for a fixed number of inputs. It holds no model state, so one
 /// instance serves all keys.
@@ -27,6 +38,8 @@ pub struct OnlineLearner {
     scaled: Vec<f64>,
     /// A reused buffer with the model's score for each class.
     scores: Vec<f64>,
+    /// A reused buffer with the frozen copy of a baseline that still learns.
+    frozen: Vec<f64>,
 }
 
 /// A classifier's class labels, as stored in its ONNX graph.
@@ -34,9 +47,21 @@ pub fn labels(learner: &LearnerConfig) -> TensorValues {
     learner.numbered_classes().map_or_else(|| TensorValues::Text(learner.classes.clone()), TensorValues::Int64)
 }
 
-/// The number of values that a model outputs per row: one probability per class, or a single number.
-pub fn width(learner: &LearnerConfig) -> usize {
-    learner.classes.len().max(1)
+/// The number of values that a model outputs per row: one per class, a single number, the scaled inputs, or a score with the
+/// position of its cause.
+pub fn width(learner: &LearnerConfig, inputs: usize) -> usize {
+    match learner.algorithm {
+        LearningAlgorithm::StandardScaler => inputs,
+        LearningAlgorithm::Mahalanobis => 2,
+        _ => learner.classes.len().max(1),
+    }
+}
+
+/// The error for parameters that no longer fit into a published model.
+pub fn diverged() -> Error {
+    Error::invalid(
+        "the model's parameters have diverged to infinity; lower 'learning-rate' or 'clip', or set 'scale' = 'standard'",
+    )
 }
 
 /// The index of the highest score; the first one on a tie.
@@ -45,13 +70,15 @@ pub fn winner(scores: &[f64]) -> usize {
 }
 
 /// The loss of a prediction, with which a learner monitors its own quality. `label` is the class index or the regression target.
-pub fn loss(learner: &LearnerConfig, scores: &[f64], label: f64) -> f64 {
-    match learner.algorithm {
-        // The loss of k-means is the distance to the nearest centre.
+pub fn loss(learner: &LearnerConfig, scores: &[f64], label: f64) -> Option<f64> {
+    Some(match learner.algorithm {
+        LearningAlgorithm::StandardScaler => return None,
+        _ if learner.has_window() && !learner.algorithm.needs_label() => return None,
+        // The loss of k-means is the distance to the nearest centre, and that of a baseline is the score.
         LearningAlgorithm::KMeans => (-scores[winner(scores)]).sqrt(),
         _ if learner.classes.is_empty() => (scores[0] - label).abs(),
         _ => 1.0 - scores[label as usize],
-    }
+    })
 }
 
 fn dot(left: &[f64], right: &[f64]) -> f64 {
@@ -84,7 +111,8 @@ const NEVER: f64 = -1e30;
 
 impl OnlineLearner {
     pub fn new(learner: &LearnerConfig, inputs: usize) -> OnlineLearner {
-        OnlineLearner { learner: learner.clone(), inputs, scaled: vec![0.0; inputs], scores: vec![0.0; width(learner)] }
+        let (scaled, scores) = (vec![0.0; inputs], vec![0.0; width(learner, inputs)]);
+        OnlineLearner { learner: learner.clone(), inputs, scaled, scores, frozen: Vec::new() }
     }
 
     /// The length of the model's parameter vector. In a new model all parameters are 0.
@@ -95,7 +123,8 @@ impl OnlineLearner {
             LearningAlgorithm::Softmax => classes * (2 + inputs),
             LearningAlgorithm::NaiveBayes => classes * (1 + 2 * inputs),
             LearningAlgorithm::KMeans => classes * (1 + inputs),
-            LearningAlgorithm::BoostedTrees | LearningAlgorithm::PatchMemory => 0,
+            LearningAlgorithm::Mahalanobis => mahalanobis::length(inputs),
+            _ => 0,
         };
         self.head() + own
     }
@@ -117,10 +146,29 @@ impl OnlineLearner {
         }
     }
 
+    /// Whether the model has learned the rows that it needs to predict.
+    pub fn is_warm(&self, parameters: &[f64]) -> bool {
+        parameters.first().is_some_and(|rows| self.learner.anomalies.is_none_or(|it| *rows >= it.warm_up_rows as f64))
+    }
+
+    /// Whether the model is a baseline that learns no further rows.
+    pub fn is_final(&self, parameters: &[f64]) -> bool {
+        self.learner.anomalies.is_some_and(|it| it.adapt == BaselineAdaptation::Never) && self.is_warm(parameters)
+    }
+
+    /// Whether the model learns a row for which it has predicted these scores.
+    pub fn learns(&self, scores: &[f64]) -> bool {
+        match self.learner.anomalies {
+            Some(AnomalySettings { adapt: BaselineAdaptation::Never, .. }) => false,
+            Some(AnomalySettings { adapt: BaselineAdaptation::Normal, threshold, .. }) => scores[0] <= threshold,
+            _ => true,
+        }
+    }
+
     /// Writes [`width`] scores to `out`; for k-means, the negative squared distances. Returns false if the model cannot
     /// predict yet.
-    pub fn predict(&mut self, parameters: &[f64], row: &[f64], out: &mut [f64]) -> bool {
-        self.scale(parameters, row);
+    pub fn predict(&mut self, parameters: &[f64], input: &[f64], out: &mut [f64]) -> bool {
+        self.scale(parameters, input);
         let (own, row) = (&parameters[self.head()..], &self.scaled);
         match self.learner.algorithm {
             LearningAlgorithm::Linear => out[0] = sgd::score(own, row),
@@ -129,15 +177,33 @@ impl OnlineLearner {
             LearningAlgorithm::Softmax => sgd::class_probabilities(own, row, out),
             LearningAlgorithm::NaiveBayes => bayes::probabilities(own, row, out),
             LearningAlgorithm::KMeans => kmeans::nearness(own, row, out),
-            LearningAlgorithm::BoostedTrees | LearningAlgorithm::PatchMemory => return false,
+            LearningAlgorithm::StandardScaler => out.copy_from_slice(row),
+            LearningAlgorithm::Mahalanobis if self.is_warm(parameters) => {
+                let mut baseline = own;
+                if !mahalanobis::is_frozen(own) {
+                    own.clone_into(&mut self.frozen);
+                    mahalanobis::freeze(&mut self.frozen, self.inputs);
+                    baseline = &self.frozen;
+                }
+                let (score, cause) = mahalanobis::score(baseline, input, &mut self.scaled);
+                out.copy_from_slice(&[score, cause as f64]);
+            }
+            _ => return false,
         }
         true
     }
 
-    /// Learns from one row. `label` is the class index or the regression target; k-means ignores it.
+    /// Learns from one row. `label` is the class index or the regression target; an unsupervised model ignores it.
     pub fn learn(&mut self, parameters: &mut [f64], row: &[f64], label: f64) {
         parameters[0] += 1.0;
         let (rows, head) = (parameters[0], self.head());
+        if self.learner.algorithm == LearningAlgorithm::Mahalanobis {
+            mahalanobis::learn(&mut parameters[head..], row, rows, &mut self.scaled);
+            if self.is_final(parameters) {
+                mahalanobis::freeze(&mut parameters[head..], self.inputs);
+            }
+            return;
+        }
         if self.learner.scales {
             let (means, variances) = parameters[1..head].split_at_mut(self.inputs);
             add_moments(means, variances, row, rows);
@@ -150,12 +216,16 @@ impl OnlineLearner {
             LearningAlgorithm::Softmax => sgd::learn_class(learner, own, row, label, &mut self.scores),
             LearningAlgorithm::NaiveBayes => bayes::learn(own, row, label as usize, weight(learner, label)),
             LearningAlgorithm::KMeans => kmeans::learn(own, row, learner.rate, &mut self.scores),
-            LearningAlgorithm::BoostedTrees | LearningAlgorithm::PatchMemory => {}
+            _ => {}
         }
     }
 
-    /// Exports the model, including its scaler, as an ONNX file.
-    pub fn write(&self, parameters: &[f64]) -> Vec<u8> {
+    /// Exports the model, including its scaler, as an ONNX file. `names` are those of the inputs. None if the model has diverged.
+    pub fn write(&self, parameters: &[f64], names: &[String]) -> Option<Vec<u8>> {
+        // A baseline's parameters are not written as they are, and may be larger.
+        if !parameters.iter().all(|value| (*value as f32).is_finite() || self.learner.anomalies.is_some()) {
+            return None;
+        }
         let (inputs, labels) = (self.inputs, labels(&self.learner));
         let mut writer = OnnxGraphWriter::new(self.learner.algorithm.name(), inputs);
         if self.learner.scales {
@@ -164,7 +234,7 @@ impl OnlineLearner {
             writer.scale(means.iter().copied(), variances.iter().map(scale));
         }
         let own = &parameters[self.head()..];
-        match self.learner.algorithm {
+        Some(match self.learner.algorithm {
             LearningAlgorithm::Linear => {
                 writer.linear(&own[1..], &own[..1]);
                 writer.value()
@@ -174,10 +244,10 @@ impl OnlineLearner {
             }
             LearningAlgorithm::Softmax => sgd::write_classes(writer, own, inputs, &labels),
             LearningAlgorithm::NaiveBayes => bayes::write(writer, own, inputs, &labels),
-            LearningAlgorithm::KMeans => kmeans::write(writer, own, inputs, &labels),
-            LearningAlgorithm::BoostedTrees | LearningAlgorithm::PatchMemory => {
-                unreachable!("boosted trees and patch memories are written to ONNX by their own operators")
-            }
-        }
+            LearningAlgorithm::KMeans => kmeans::write(writer, own, inputs, &labels, self.learner.has_distance),
+            LearningAlgorithm::StandardScaler => writer.output("scaled", inputs),
+            LearningAlgorithm::Mahalanobis => mahalanobis::write(writer, own, names, self.learner.anomalies?.threshold),
+            other => unreachable!("'{}' does not learn row by row", other.name()),
+        })
     }
 }

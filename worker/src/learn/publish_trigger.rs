@@ -6,7 +6,7 @@ use super::detect::AdwinDetector;
 use crate::expr::functions::metrics::psi;
 use ef_proto::keys::hash_u64;
 use ef_proto::plan::PublishPolicy;
-use ef_proto::wire::generated::control::FeatureProfile;
+use ef_proto::wire::generated::control::{ComparedAlgorithm, FeatureProfile};
 use ef_registry::profile;
 
 /// The number of training rows that are sampled to describe a new model version's input distribution (its feature profile).
@@ -56,10 +56,17 @@ pub struct PublishTrigger {
 }
 
 /// The training statistics that are published with a model version.
+#[derive(Default)]
 pub struct VersionStatistics {
     pub profile: Vec<FeatureProfile>,
     pub rows: u64,
     pub loss: Option<f64>,
+    /// The number of sites of a federated model.
+    pub sites: Option<usize>,
+    /// These three are described at the message `ModelVersion`.
+    pub window_end_ms: i64,
+    pub parameters: Vec<f64>,
+    pub compared: Vec<ComparedAlgorithm>,
 }
 
 impl PublishTrigger {
@@ -153,7 +160,7 @@ impl PublishTrigger {
             profile: profile.clone(),
             ..PublishTrigger::default()
         };
-        VersionStatistics { profile, rows, loss }
+        VersionStatistics { profile, rows, loss, ..VersionStatistics::default() }
     }
 
     pub fn heap_bytes(&self) -> usize {

@@ -1,5 +1,11 @@
 //! Compares the online learning algorithms with their exported ONNX graphs and with a naive recomputation.
 
+mod anomalies;
+mod event_time;
+mod policies;
+mod recommender;
+mod sites;
+
 use super::*;
 use crate::model::{ModelRunner, Tensor};
 use ef_proto::keys::hash_u64;
@@ -29,6 +35,7 @@ fn learner(algorithm: LearningAlgorithm, classes: usize) -> LearnerConfig {
         window_rows: 1000,
         budget: 0.5,
         only_better: true,
+        ..LearnerConfig::default()
     }
 }
 
@@ -45,8 +52,8 @@ fn published_graph_predicts_like_its_learner() {
         let (learner, kinds) = (learner(algorithm, classes), classes.max(2));
         let mut online = OnlineLearner::new(&learner, 3);
         let parameters = learned(&mut online, (0..3000).map(|at| sample(at, kinds)));
-        let graph = ModelRunner::of_learner(&online.write(&parameters), 3).unwrap();
-        let (mut scores, mut pairs) = (vec![0.0; width(&learner)], std::collections::BTreeMap::new());
+        let graph = ModelRunner::of_learner(&online.write(&parameters, &[]).unwrap(), 3).unwrap();
+        let (mut scores, mut pairs) = (vec![0.0; width(&learner, 3)], std::collections::BTreeMap::new());
         for (row, label) in (3000..3200).map(|at| sample(at, kinds)) {
             assert!(online.predict(&parameters, &row, &mut scores));
             let outputs =
@@ -87,7 +94,7 @@ fn detectors_find_one_change_soon_after_it() {
 
 #[test]
 fn window_has_the_newest_rows_also_after_its_size_has_changed() {
-    let mut window = boost::TrainingWindow::default();
+    let mut window = window::TrainingWindow::default();
     for (row, most) in (0..30).zip([[4; 10], [7; 10], [3; 10]].concat()) {
         window.push(&[f64::from(row)], 0.0, most);
         let rows: Vec<f32> = window.ordered().into_iter().step_by(2).collect();
@@ -113,7 +120,7 @@ fn published_trees_predict_like_the_library_for_every_row() {
         let booster =
             boost::library::booster(&learner, &columns, &rows.iter().map(|row| row.1).collect::<Vec<_>>()).unwrap();
         let theirs = booster.predict(&perpetual::Matrix::new(&columns, rows.len(), 3), false);
-        for (ours, score) in ours.chunks(width(&learner)).zip(theirs) {
+        for (ours, score) in ours.chunks(width(&learner, 3)).zip(theirs) {
             let theirs = if classes == 0 { score } else { 1.0 / (1.0 + (-score).exp()) };
             assert!((ours[ours.len() - 1] - theirs).abs() < 1e-5, "{ours:?}, {theirs}");
         }
@@ -124,7 +131,8 @@ fn published_trees_predict_like_the_library_for_every_row() {
 fn classifier_has_no_version_before_its_second_class() {
     use ef_proto::plan::{PublishAction, PublishPolicy};
     let (action, rollout) = (PublishAction::Promote, Default::default());
-    let publish = PublishPolicy { interval_ms: 1, on_loss: false, on_drift: false, min_rows: 2, action, rollout };
+    let publish =
+        PublishPolicy { every_ms: None, interval_ms: 1, on_loss: false, on_drift: false, min_rows: 2, action, rollout };
     let mut watch = publish_trigger::PublishTrigger::default();
     for (class, is_due) in [(1.0, false), (1.0, false), (1.0, false), (0.0, true), (0.0, true), (1.0, true)] {
         watch.learns_class(class);
@@ -142,7 +150,15 @@ fn classifier_has_no_version_before_its_second_class() {
 fn version_is_due_after_min_rows_and_an_interval_drift_or_loss_change() {
     use ef_proto::plan::{PublishAction, PublishPolicy};
     let (action, rollout) = (PublishAction::Promote, Default::default());
-    let publish = PublishPolicy { interval_ms: 100, on_loss: true, on_drift: true, min_rows: 1000, action, rollout };
+    let publish = PublishPolicy {
+        every_ms: None,
+        interval_ms: 100,
+        on_loss: true,
+        on_drift: true,
+        min_rows: 1000,
+        action,
+        rollout,
+    };
     let (mut watch, mut rows) = (publish_trigger::PublishTrigger::default(), 0..);
     for (offset, loss, now_ms, why) in [
         (0.0, 0.1, 10, Some("its first rows")),

@@ -52,6 +52,8 @@ pub struct LoadedVersions {
     /// The input distribution (feature profile) of the champion, the model version in production. Set only for an
     /// operator that measures drift.
     pub profile: Vec<FeatureProfile>,
+    /// The exact parameters of the champion. Set only for a federated learner.
+    pub parameters: Vec<f64>,
 }
 
 impl Drop for LoadedVersions {
@@ -105,6 +107,9 @@ impl ModelGeneration {
                     if let Some(candidate) = &served.candidate {
                         loaded.candidate = Some(load(candidate).await?);
                     }
+                }
+                (OperatorKind::Learn(_), Some(PinnedVersion { number, .. })) => {
+                    loaded.parameters = registry.version(&reference.model, *number).await?.parameters;
                 }
                 (OperatorKind::Bins(bins), Some(PinnedVersion { number, .. })) => {
                     loaded.profile = registry.version(&reference.model, *number).await?.profile;

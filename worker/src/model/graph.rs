@@ -56,7 +56,7 @@ const VECTORIZED_BY_TRACT: [&str; 17] = [
 /// A parsed and validated ONNX model, with at least one inference engine that can run it.
 pub struct ModelGraph {
     /// The runtimes that can run the graph, the fastest first.
-    runtimes: Vec<Box<dyn InferenceRuntime>>,
+    pub runtimes: Vec<Box<dyn InferenceRuntime>>,
     is_interpreted: bool,
     /// The runtime is ONNX Runtime or LiteRT, where one compiled model serves all batch sizes.
     pub is_shared_library: bool,
@@ -67,6 +67,8 @@ pub struct ModelGraph {
     pub mixes_rows: bool,
     /// The first output is a softmax or its logarithm, so its columns are classes.
     pub ends_in_softmax: bool,
+    /// A recurrent layer takes the first axis of the first input for time.
+    pub is_recurrent_over_first_axis: bool,
 }
 
 /// Which engine runs a graph. Tests force each one in turn.
@@ -174,6 +176,9 @@ impl ModelGraph {
             is_shared_library: false,
             mixes_rows: has_operator(graph, &["DynamicQuantizeLinear"]),
             ends_in_softmax: graph.node.iter().any(is_softmax),
+            is_recurrent_over_first_axis: inputs
+                .first()
+                .is_some_and(|it| super::time_major::feeds_recurrent_layer(graph, &it.name)),
             inputs,
             outputs,
         }

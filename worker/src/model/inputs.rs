@@ -1,5 +1,6 @@
 //! Binds a model's declared input columns to the inputs of its ONNX graph, and converts rows to tensors.
 
+use super::arrays;
 use super::graph::ModelGraphInput;
 use super::tensor::{INPUT_VALUES_MAX, Tensor, TensorElementType, TensorValues, value_count_within};
 use crate::error::{Error, Result};
@@ -8,6 +9,8 @@ use arrow_array::types::*;
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType};
 use arrow_buffer::NullBuffer;
 use arrow_schema::DataType as Arrow;
+use ef_proto::model_steps::{SHAPE, parse_shape};
+use ef_proto::plan::ModelSpec;
 use ef_proto::schema::{DataType, Field, Schema};
 use std::ops::Range;
 
@@ -28,11 +31,18 @@ struct BoundInput {
     shape: Vec<usize>,
 }
 
+/// The value of `'onnx.shape'`.
+pub fn declared_shape(model: &ModelSpec) -> Option<Vec<usize>> {
+    parse_shape(model.steps.get(SHAPE.name)?)
+}
+
 impl ModelInputLayout {
-    /// Binds the columns to the graph's inputs: by name if there is one column per input, and otherwise in order.
+    /// Binds the columns to the graph's inputs: by name if there is one column per input, and otherwise in order. `array_shape` is
+    /// the shape of an ARRAY column, if it is known.
     pub fn new(
         ports: &[ModelGraphInput],
         columns: &Schema,
+        array_shape: Option<&[usize]>,
         null_is_missing: bool,
     ) -> std::result::Result<Self, String> {
         let fields = &columns.fields[..];
@@ -42,14 +52,14 @@ impl ModelInputLayout {
             // An input of unknown width takes the columns that the inputs after it leave.
             let open =
                 named.as_ref().map_or(next..fields.len().saturating_sub(ports.len() - at - 1), |it| it[at]..it[at] + 1);
-            let fitted = fields.get(open.clone()).and_then(|fields| fit(port, fields));
-            let (count, shape) = fitted.ok_or_else(|| misfit(ports, fields))?;
+            let fitted = fields.get(open.clone()).and_then(|fields| fit(port, fields, array_shape));
+            let (count, shape) = fitted.ok_or_else(|| misfit(ports, fields, array_shape))?;
             value_count_within(&shape, INPUT_VALUES_MAX).map_err(|error| format!("input {} {error}", port.shown()))?;
             inputs.push(BoundInput { port: port.clone(), columns: open.start..open.start + count, shape });
             next += count;
         }
         if next != fields.len() {
-            return Err(misfit(ports, fields));
+            return Err(misfit(ports, fields, array_shape));
         }
         Ok(ModelInputLayout { inputs, null_is_missing })
     }
@@ -73,26 +83,41 @@ impl ModelInputLayout {
         })
     }
 
-    /// Fails if one of the `valid` rows has an array whose length the graph does not take.
-    pub fn check_arrays(&self, args: &[ArrayRef], valid: Option<&NullBuffer>) -> Result<()> {
+    /// Removes the rows whose array has another shape than the graph takes from `valid`. Returns the error of the first.
+    pub fn remove_misfits(&self, args: &[ArrayRef], valid: &mut Option<NullBuffer>) -> Option<Error> {
+        let (mut error, mut found) = (None, Vec::new());
         for BoundInput { port, columns, shape } in &self.inputs {
-            let Some(lists) = args[columns.start].as_list_opt::<i32>() else { continue };
-            let width: usize = shape.iter().product();
-            let rows = (0..lists.len()).filter(|row| valid.is_none_or(|valid| valid.is_valid(*row)));
-            if let Some(length) = rows.map(|row| lists.value_length(row) as usize).find(|length| *length != width) {
-                return Err(Error::invalid(format!(
-                    "an array of {length} values was passed to the model input {}, which takes {width} values",
-                    port.shown()
-                )));
+            let (column, width) = (&args[columns.start], shape.iter().product::<usize>());
+            if column.as_list_opt::<i32>().is_none() {
+                continue;
             }
+            let fits = |row: usize| {
+                if valid.as_ref().is_some_and(|valid| valid.is_null(row)) {
+                    return false;
+                }
+                let is_regular = arrays::shape(column, row, &mut found);
+                // [16, 3] and [3, 16] have the same size, so only a flat array is reshaped.
+                let fits = is_regular && (found == *shape || found == [width]);
+                if !fits && error.is_none() {
+                    let (found, port) = (arrays::shown(is_regular.then_some(&found)), port.shown());
+                    let takes = format!(
+                        "takes {width} values{}",
+                        if shape.len() > 1 { format!(" as {shape:?}") } else { String::new() }
+                    );
+                    error =
+                        Some(Error::invalid(format!("{found} was passed to the model input {port}, which {takes}")));
+                }
+                fits
+            };
+            *valid = Some((0..column.len()).map(fits).collect());
         }
-        Ok(())
+        error
     }
 
     /// Converts the columns to `f64` once, for all calls of [`ModelInputLayout::tensors`]. A NULL becomes NaN.
     pub fn convert(args: &[ArrayRef]) -> Result<Vec<Vec<f64>>> {
         let convert = |arg: &ArrayRef| {
-            let column = arg.as_list_opt::<i32>().map_or(arg, |lists| lists.values());
+            let column = arrays::items(arg);
             if column.data_type() == &Arrow::Utf8 {
                 return Ok(Vec::new());
             }
@@ -105,7 +130,7 @@ impl ModelInputLayout {
         args.iter().map(convert).collect()
     }
 
-    /// Builds the graph's inputs from these `rows` of the columns, whose arrays have passed the check of their lengths.
+    /// Builds the graph's inputs from these `rows` of the columns, whose arrays fit.
     pub fn tensors(&self, args: &[ArrayRef], converted: &[Vec<f64>], rows: &[usize]) -> Vec<Tensor> {
         let tensor = |BoundInput { port, columns, shape }: &BoundInput| {
             let (args, converted) = (&args[columns.clone()], &converted[columns.clone()]);
@@ -137,9 +162,9 @@ fn row_major<T: Copy + Default>(
     cast: impl Fn(f64) -> T,
 ) -> Vec<T> {
     let mut values = vec![T::default(); rows.len() * width];
-    if let Some(lists) = first.as_list_opt::<i32>() {
+    if first.as_list_opt::<i32>().is_some() {
         for (values, row) in values.chunks_exact_mut(width).zip(rows) {
-            let items = &converted[0][lists.value_offsets()[*row] as usize..][..width];
+            let items = &converted[0][arrays::start(first, *row)..][..width];
             values.iter_mut().zip(items).for_each(|(value, item)| *value = cast(*item));
         }
     } else {
@@ -177,16 +202,21 @@ fn by_name(ports: &[ModelGraphInput], fields: &[Field]) -> std::result::Result<O
 }
 
 /// Fills an input with the first of `fields`. Returns how many it takes, and its shape without the row axis.
-fn fit(port: &ModelGraphInput, fields: &[Field]) -> Option<(usize, Vec<usize>)> {
+fn fit(port: &ModelGraphInput, fields: &[Field], array_shape: Option<&[usize]>) -> Option<(usize, Vec<usize>)> {
     let fits = |ty: &DataType| match ty {
         DataType::String => port.kind == TensorElementType::Text,
         DataType::Boolean => port.kind.is_number() || port.kind == TensorElementType::Boolean,
         DataType::Decimal { .. } => false,
         _ => ty.is_numeric() && port.kind.is_number(),
     };
-    if let DataType::Array(item) = &fields.first()?.ty {
-        let shape: Vec<usize> = port.shape.as_ref()?.get(1..)?.iter().copied().collect::<Option<_>>()?;
-        return (!shape.is_empty() && item.is_numeric() && fits(item)).then_some((1, shape));
+    if let (depth @ 1.., item) = arrays::depth(&fields.first()?.ty) {
+        let axes = port.shape.as_ref().map(|shape| shape.get(1..).unwrap_or_default());
+        let shape: Vec<usize> = match array_shape {
+            Some(shape) => axes.is_none_or(|axes| arrays::fits(axes, shape)).then(|| shape.to_vec())?,
+            None => axes?.iter().copied().collect::<Option<_>>()?,
+        };
+        let has_axes = !shape.is_empty() && [1, shape.len()].contains(&depth);
+        return (has_axes && item.is_numeric() && fits(item)).then_some((1, shape));
     }
     let (count, shape) = match port.shape.as_deref() {
         Some([_]) => (1, Vec::new()),
@@ -198,7 +228,7 @@ fn fit(port: &ModelGraphInput, fields: &[Field]) -> Option<(usize, Vec<usize>)> 
 }
 
 /// The error for columns that do not fit the graph, with the columns that would.
-fn misfit(ports: &[ModelGraphInput], fields: &[Field]) -> String {
+fn misfit(ports: &[ModelGraphInput], fields: &[Field], array_shape: Option<&[usize]>) -> String {
     let hint = match ports {
         [port] => match port.shape.as_deref() {
             _ if port.kind == TensorElementType::Text => "one STRING column for each value".into(),
@@ -206,8 +236,8 @@ fn misfit(ports: &[ModelGraphInput], fields: &[Field]) -> String {
             Some(shape @ [_, _, _, _]) if shape.contains(&Some(3)) => "one BYTES column with an image".into(),
             Some([_, rest @ ..]) if rest.len() > 1 => {
                 match rest.iter().try_fold(1usize, |n, dim| n.checked_mul((*dim)?)) {
-                    Some(n) => format!("one ARRAY<FLOAT> of {n} values"),
-                    None => "a model exported so that only the first axis is dynamic".into(),
+                    Some(n) => format!("an ARRAY with {} axes, or one ARRAY<FLOAT> of {n} values", rest.len()),
+                    None => format!("an ARRAY with {} axes, or a flat one with 'onnx.shape'", rest.len()),
                 }
             }
             _ => "numeric columns".into(),
@@ -222,8 +252,9 @@ fn misfit(ports: &[ModelGraphInput], fields: &[Field]) -> String {
     };
     let ports: Vec<String> = ports.iter().map(ModelGraphInput::shown).collect();
     let columns: Vec<String> = fields.iter().map(|field| format!("{} {}", field.name, field.ty)).collect();
+    let shape = array_shape.map(|shape| format!(" of the shape {shape:?}")).unwrap_or_default();
     format!(
-        "INPUT ({}) does not fit the graph's inputs {}; {hint} would be accepted",
+        "INPUT ({}){shape} does not fit the graph's inputs {}; {hint} would be accepted",
         columns.join(", "),
         ports.join(", ")
     )
@@ -235,8 +266,8 @@ pub fn complete(args: &[ArrayRef]) -> Option<NullBuffer> {
         let nulls = NullBuffer::union(nulls.as_ref(), arg.logical_nulls().as_ref());
         match arg.as_list_opt::<i32>() {
             // An array that contains a NULL element counts as a NULL input.
-            Some(list) if list.values().null_count() > 0 => {
-                let whole = |i: usize| list.is_valid(i) && list.value(i).null_count() == 0;
+            Some(list) if arrays::has_null(list.values(), 0..list.values().len()) => {
+                let whole = |i: usize| !arrays::has_null(arg, i..i + 1);
                 NullBuffer::union(nulls.as_ref(), Some(&(0..list.len()).map(whole).collect::<Vec<_>>().into()))
             }
             _ => nulls,

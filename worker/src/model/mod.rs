@@ -15,6 +15,7 @@ use ef_proto::schema::Schema;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+mod arrays;
 mod assigned;
 #[cfg(feature = "vision")]
 mod backbone;
@@ -43,6 +44,7 @@ pub mod stored_steps;
 mod tensor;
 #[cfg(test)]
 mod tests;
+mod time_major;
 #[cfg(feature = "onnx")]
 mod tract;
 mod trees;
@@ -62,7 +64,7 @@ pub use import::ImportedModel;
 pub use inputs::{complete, numbers};
 pub use runner::{ModelPredictions, ModelRunner, inspect};
 pub use tensor::{Tensor, TensorValues};
-pub use write::{OnnxGraphWriter, TreeNode};
+pub use write::{OnnxGraphWriter, TreeNode, with_encoded_inputs};
 
 /// The default of `'onnx.batch-rows'`: rows per inference call.
 pub const BATCH_ROWS_DEFAULT: u32 = 1024;

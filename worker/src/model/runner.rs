@@ -1,20 +1,23 @@
 //! A model at plan time ([`inspect`]) and at run time ([`ModelRunner`]).
 
+mod open_axes;
+
 use super::BATCH_ROWS_DEFAULT;
 use super::batching::BatchPlan;
 use super::binding::{self, ModelOutputBinding, OutputColumnBuilder};
 use super::graph::{ModelGraph, ModelGraphInput, shown};
 use super::import::ImportedModel;
-use super::inputs::ModelInputLayout;
+use super::inputs::{ModelInputLayout, declared_shape};
 use super::tensor::Tensor;
-use super::{steps, stored_steps};
+use super::{steps, stored_steps, time_major};
 use crate::error::{Error, ErrorContext, Result};
 use arrow_array::{ArrayRef, new_null_array};
 use arrow_buffer::NullBuffer;
 use ef_columns::select::concat;
-use ef_proto::model_steps::{DEVICE, RUNTIME};
+use ef_proto::model_steps::{DEVICE, RUNTIME, SHAPE};
 use ef_proto::plan::ModelSpec;
 use ef_proto::schema::{DataType, Field, Schema};
+use open_axes::OpenAxes;
 use std::collections::BTreeMap;
 use std::path::Path;
 #[cfg(feature = "vision")]
@@ -36,9 +39,8 @@ pub fn inspect(
     if declared.steps.remove(DEVICE.name).is_some_and(|device| device != "cpu") && !stored_steps::is_tflite(&onnx) {
         declared.steps.entry(RUNTIME.name.into()).or_insert_with(|| "onnxruntime".into());
     }
-    declared
-        .steps
-        .retain(|name, _| name != "provider" && name != "path" && !name.starts_with("onnx.") && name != "null-inputs");
+    let is_step = |name: &str| !["provider", "path", "null-inputs"].contains(&name) && !name.starts_with("onnx.");
+    declared.steps.retain(|name, _| is_step(name) || name == SHAPE.name);
     let in_file = || format!("model file `{}`", path.display());
     let named = |error: Error| error.with_message(format!("{}: {error}", in_file()));
     let is_image = declared.takes_image();
@@ -57,15 +59,18 @@ pub fn inspect(
         })?,
     };
     let names = options.get("onnx.outputs").map(String::as_str);
+    let graph_outputs = graph.outputs.clone();
     let bounds = match is_image {
         #[cfg(feature = "vision")]
         true if options.contains_key("backbone") => super::PatchBackbone::new(&declared, onnx).map(|_| Vec::new()),
         #[cfg(feature = "vision")]
         true => image_scorer(&ModelSpec { outputs: outputs.clone(), ..declared }, &graph, &onnx, names)
             .map(|it| it.bounds.unwrap_or_default()),
-        _ => ModelInputLayout::new(&graph.inputs, inputs, false)
-            .and_then(|layout| BatchPlan::single(&graph, &layout.shapes()))
-            .and_then(|(_, found)| binding::bind(outputs, &graph, &found, names)),
+        _ => {
+            let bindings = names.into_iter().map(Into::into).collect();
+            ModelRunner::of_file(&ModelSpec { outputs: outputs.clone(), bindings, ..declared }, graph, &onnx, false)
+                .map(|it| it.bounds)
+        }
     };
     let bounds = bounds.map_err(|what| named(Error::invalid(what)))?;
     Ok(ModelSpec {
@@ -75,7 +80,7 @@ pub fn inspect(
         digest,
         inputs: inputs.clone(),
         outputs: outputs.clone(),
-        bindings: bounds.iter().map(|bound| bound.shown(&graph.outputs)).collect(),
+        bindings: bounds.iter().map(|bound| bound.shown(&graph_outputs)).collect(),
         batch_rows,
         null_is_missing: false,
         steps: BTreeMap::new(),
@@ -147,6 +152,8 @@ pub struct ModelRunner {
     outputs: Vec<DataType>,
     /// The compiled inference plans by batch size, the smallest first.
     plans: Vec<BatchPlan>,
+    /// Set if the arrays decide the shape of the input. `layout` and `plans` then serve only to check the model.
+    open: Option<Box<OpenAxes>>,
     /// Set for a model whose input is an image, which has no `layout`, `bounds` or `plans`.
     #[cfg(feature = "vision")]
     images: Option<ImageScorer>,
@@ -170,7 +177,7 @@ impl ModelRunner {
         let file = ImportedModel::of_plan(model)?.onnx;
         let graph =
             steps::graph(Some(model), &file).invalid(|| format!("model `{}`: file `{}`", model.name, model.path))?;
-        ModelRunner::of_file(model, &graph, &file, false)
+        ModelRunner::of_file(model, graph, &file, false)
             .map_err(|what| Error::invalid(format!("model `{}`: {what}", model.name)))
     }
 
@@ -178,26 +185,30 @@ impl ModelRunner {
     pub fn of_version(model: &ModelSpec, file: &[u8]) -> Result<ModelRunner> {
         caught(|| {
             let graph = steps::graph(Some(model), file).map_err(|what| format!("the file {what}"))?;
-            ModelRunner::of_file(model, &graph, file, file.len() > SMALL_FILE_BYTES)
+            ModelRunner::of_file(model, graph, file, file.len() > SMALL_FILE_BYTES)
         })
     }
 
     fn of_file(
         model: &ModelSpec,
-        graph: &ModelGraph,
+        graph: ModelGraph,
         _file: &[u8],
         is_large: bool,
     ) -> std::result::Result<ModelRunner, String> {
         #[cfg(feature = "vision")]
         if model.takes_image() {
             let names = Some(model.bindings.join(",")).filter(|names| !names.is_empty());
-            let images = Some(image_scorer(model, graph, _file, names.as_deref())?);
+            let images = Some(image_scorer(model, &graph, _file, names.as_deref())?);
             let (name, outputs) =
                 (model.name.clone(), model.outputs.fields.iter().map(|field| field.ty.clone()).collect());
             let (names, layout, bounds, plans) = Default::default();
-            return Ok(ModelRunner { name, names, layout, bounds, outputs, plans, images });
+            return Ok(ModelRunner { name, names, layout, bounds, outputs, plans, open: None, images });
         }
-        ModelRunner::new(model, graph, is_large)
+        let graph = time_major::with_batch_first(graph, model);
+        match OpenAxes::of(model, &graph) {
+            Some(axes) => OpenAxes::runner(model, graph, axes),
+            None => ModelRunner::new(model, &graph, is_large),
+        }
     }
 
     /// Loads a file as a detector, outside any job. `steps` are added to those that the file stores.
@@ -237,7 +248,16 @@ impl ModelRunner {
         graph: &ModelGraph,
         is_large: bool,
     ) -> std::result::Result<ModelRunner, String> {
-        let layout = ModelInputLayout::new(&graph.inputs, &model.inputs, model.null_is_missing)?;
+        ModelRunner::of_shape(model, graph, is_large, declared_shape(model).as_deref())
+    }
+
+    fn of_shape(
+        model: &ModelSpec,
+        graph: &ModelGraph,
+        is_large: bool,
+        array_shape: Option<&[usize]>,
+    ) -> std::result::Result<ModelRunner, String> {
+        let layout = ModelInputLayout::new(&graph.inputs, &model.inputs, array_shape, model.null_is_missing)?;
         let (shapes, names) = (layout.shapes(), Some(model.bindings.join(",")).filter(|names| !names.is_empty()));
         let (single, found) = BatchPlan::single(graph, &shapes)?;
         let bounds = binding::bind(&model.outputs, graph, &found, names.as_deref())?;
@@ -250,6 +270,7 @@ impl ModelRunner {
             plans: single.with_batches(graph, &shapes, &used, rows_max, is_large),
             layout,
             bounds,
+            open: None,
             #[cfg(feature = "vision")]
             images: None,
         })
@@ -283,14 +304,10 @@ impl ModelRunner {
         Ok(self.names.iter().cloned().zip(outputs.into_iter().map(values)).collect())
     }
 
-    /// Fails if a row has an array of another length than the graph takes.
-    pub fn check_arrays(&self, args: &[ArrayRef]) -> Result<()> {
-        self.layout.check_arrays(args, self.layout.scorable(args).as_ref()).map_err(|error| self.named(error))
-    }
-
     /// Runs inference on `rows` rows of the declared inputs and returns the declared output columns.
     pub fn predict(&self, args: &[ArrayRef], rows: usize) -> Result<Vec<ArrayRef>> {
-        self.predict_valid(args, rows, self.layout.scorable(args)).map_err(|error| self.named(error))
+        let ModelPredictions { columns, error, .. } = self.predict_or_null(args, rows)?;
+        error.map_or(Ok(columns), Err)
     }
 
     /// Like [`ModelRunner::predict`], but a row on which the model fails gets NULL outputs. A failing batch is bisected.
@@ -301,10 +318,15 @@ impl ModelRunner {
             let error = errors.first().map(|error| self.named(Error::invalid(error.clone())));
             return Ok(ModelPredictions { columns, skipped: args[0].null_count(), failed: errors.len(), error });
         }
-        let valid = self.layout.scorable(args);
+        if let Some(open) = &self.open {
+            return open.predict(self, args);
+        }
+        let mut valid = self.layout.scorable(args);
         let skipped = valid.as_ref().map_or(0, NullBuffer::null_count);
+        let error = self.layout.remove_misfits(args, &mut valid).map(|error| self.named(error));
+        let failed = valid.as_ref().map_or(0, NullBuffer::null_count) - skipped;
         match self.predict_valid(args, rows, valid) {
-            Ok(columns) => return Ok(ModelPredictions { columns, skipped, failed: 0, error: None }),
+            Ok(columns) => return Ok(ModelPredictions { columns, skipped, failed, error }),
             Err(error) if rows == 1 => {
                 return Ok(ModelPredictions {
                     columns: self.nulls(1),
@@ -343,7 +365,6 @@ impl ModelRunner {
         if scored.is_empty() {
             return Ok(self.nulls(rows));
         }
-        self.layout.check_arrays(args, valid.as_ref())?;
         let converted = ModelInputLayout::convert(args)?;
         let mut columns = self.outputs.iter().map(OutputColumnBuilder::new).collect::<Result<Vec<_>>>()?;
         let mut widths = vec![None; columns.len()];

@@ -27,8 +27,7 @@ pub fn graph(model: Option<&ModelSpec>, file: &[u8]) -> Result<ModelGraph, Strin
     return of(model, file).and_then(|(steps, takes_image)| ModelGraph::open(file, &steps, takes_image));
     #[cfg(not(feature = "vision"))]
     {
-        let is_default = |value: &String| matches!(value.as_str(), "auto" | "tract" | "cpu");
-        if model.is_some_and(|model| model.takes_image() || !model.steps.values().all(is_default)) {
+        if model.is_some_and(|model| model.takes_image() || !model.has_built_in_steps()) {
             return Err(crate::error::Error::not_built("needs the cargo feature `vision`, which").message);
         }
         ModelGraph::decode(file)

@@ -5,6 +5,7 @@ mod limits;
 #[cfg(feature = "onnx")]
 mod nan;
 mod recorded;
+mod sequences;
 
 use super::*;
 use arrow_array::cast::AsArray;

@@ -1,6 +1,11 @@
 //! Writes the ONNX graphs of learned and imported models: one chain of operators over a matrix of rows, which is either the
 //! graph's input or assembled from one input per column. Opset 17, and ai.onnx.ml 3.
 
+mod branches;
+mod encoded_inputs;
+
+pub use encoded_inputs::with_encoded_inputs;
+
 use super::onnx::{
     self, OnnxAttribute, OnnxDimension, OnnxInitializer, OnnxNode, OnnxShape, OnnxType, OnnxValueInfo, PRODUCER,
     TensorType,
@@ -15,6 +20,7 @@ const ML: &str = "ai.onnx.ml";
 const FLOAT: i32 = 1;
 const INT64: i32 = 7;
 const STRING: i32 = 8;
+const BOOLEAN: i32 = 9;
 const DOUBLE: i32 = 11;
 const OF_FLOAT: i32 = 1;
 const OF_INT: i32 = 2;
@@ -324,6 +330,18 @@ impl OnnxGraphWriter {
         labels: &TensorValues,
         function: Option<ProbabilityFunction>,
     ) -> Vec<u8> {
+        self.classifier(coefficients, intercepts, labels, function);
+        self.file()
+    }
+
+    /// Appends a linear classifier and declares its outputs. The chain continues with the label.
+    pub fn classifier(
+        &mut self,
+        coefficients: &[f64],
+        intercepts: &[f64],
+        labels: &TensorValues,
+        function: Option<ProbabilityFunction>,
+    ) {
         let mut attributes = linear(coefficients, intercepts);
         let (kind, labels) = match labels {
             TensorValues::Text(names) => (STRING, texts("classlabels_strings", names.iter().map(String::as_str))),
@@ -341,11 +359,12 @@ impl OnnxGraphWriter {
         let [label, probabilities] = ["label", "probabilities"].map(|name| self.unused_name(name.into()));
         self.graph.output.push(value(&label, kind, None));
         self.graph.output.extend(function.map(|_| value(&probabilities, FLOAT, Some(intercepts.len()))));
-        self.node(ML, "LinearClassifier", attributes).output = vec![label, probabilities];
-        self.file()
+        self.node(ML, "LinearClassifier", attributes).output = vec![label.clone(), probabilities];
+        self.last = label;
     }
 
-    fn file(self) -> Vec<u8> {
+    /// Returns the file of a graph whose outputs are declared.
+    pub fn file(self) -> Vec<u8> {
         let opsets = [("", 17), (ML, 3)].map(|(domain, version)| onnx::OnnxOpset { domain: domain.into(), version });
         let (graph, producer_name) = (Some(self.graph), PRODUCER.into());
         onnx::OnnxModel { ir_version: 8, producer_name, graph, opset_import: opsets.into() }.encode_to_vec()

@@ -15,6 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub trait KeyedStateEntry: Default {
     /// The operator's name for error messages; see [`KeyedValues::OWNER`].
     const OWNER: &'static str;
+    /// See [`KeyedValues::PREFIX`].
+    const PREFIX: &'static [u8] = &[];
 
     fn put(&self, out: &mut Vec<u8>);
     fn get(bytes: &mut &[u8]) -> Result<Self>;
@@ -53,6 +55,7 @@ pub struct KeyedEntries<E> {
 
 impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     const OWNER: &'static str = E::OWNER;
+    const PREFIX: &'static [u8] = E::PREFIX;
     const NEEDED: bool = true;
 
     fn resize(&mut self, slots: usize) {

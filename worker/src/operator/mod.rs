@@ -34,6 +34,7 @@ mod map_store;
 pub mod over;
 pub mod pattern;
 pub mod predict;
+mod recommend;
 mod resample;
 pub mod score;
 mod search_from_end;
@@ -68,10 +69,11 @@ use deduplicate::DeduplicateOperator;
 use group_aggregate::GroupAggregateOperator;
 use interval_join::IntervalJoinOperator;
 use join::RegularJoinOperator;
-use learn::LearnOperator;
+use learn::{LearnOperator, QLearningOperator, SiteMergeOperator};
 use over::{NonTimeOverOperator, OverWindowOperator};
 use pattern::MatchRecognizeOperator;
 use predict::PredictOperator;
+use recommend::RecommendOperator;
 use resample::ResampleOperator;
 use session::SessionWindowOperator;
 use set_event_time::SetEventTimeOperator;
@@ -107,7 +109,9 @@ pub fn build(
         }
         OperatorKind::Match(_) if !Feature::Patterns.is_built() => return Err(Feature::Patterns.missing()),
         OperatorKind::Predict(_) if !Feature::Trees.is_built() => return Err(Feature::Trees.missing()),
-        OperatorKind::Learn(_) | OperatorKind::Change(_) if !Feature::Learning.is_built() => {
+        OperatorKind::Learn(_) | OperatorKind::Change(_) | OperatorKind::Recommend(_)
+            if !Feature::Learning.is_built() =>
+        {
             return Err(Feature::Learning.missing());
         }
         OperatorKind::Figures(_) | OperatorKind::Resample(_) if !Feature::Readings.is_built() => {
@@ -169,6 +173,13 @@ pub fn build(
         }
         OperatorKind::Unnest(spec) => Box::new(UnnestOperator::new(spec, input(0)?, output)?),
         OperatorKind::Predict(spec) => Box::new(PredictOperator::new(spec, input(0)?, output)?),
+        OperatorKind::Recommend(spec) => Box::new(RecommendOperator::new(spec, input(0)?, output, max_parallelism)?),
+        OperatorKind::Learn(spec) if spec.federation.is_some() => {
+            Box::new(SiteMergeOperator::new(spec, None, max_parallelism)?)
+        }
+        OperatorKind::Learn(spec) if spec.learner.algorithm == ef_proto::plan::LearningAlgorithm::QLearning => {
+            Box::new(QLearningOperator::new(spec, input(0)?, output, max_parallelism)?)
+        }
         OperatorKind::Learn(spec) => Box::new(LearnOperator::new(spec, None, (input(0)?, output), max_parallelism)?),
         OperatorKind::Change(spec) => Box::new(ChangeDetectionOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::Score(_) | OperatorKind::Bins(_) | OperatorKind::Guard(_) => {

@@ -1,7 +1,7 @@
 //! `ML_PREDICT`: appends a model's outputs to each input row.
 //!
-//! A row on which the graph fails, such as one with an unknown category, gets NULL outputs and is counted: failing the task
-//! would only make it read the same row again.
+//! A row on which the graph fails, such as one with an unknown category or a short array, gets NULL outputs and is counted:
+//! failing the task would only make it read the same row again.
 
 use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, Result};
@@ -49,7 +49,6 @@ impl PredictOperator {
 impl StreamOperator for PredictOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         let args: Vec<ArrayRef> = self.args.iter().map(|column| batch.column(*column).clone()).collect();
-        self.runner.check_arrays(&args)?;
         let ModelPredictions { columns, skipped, failed, error } =
             self.runner.predict_or_null(&args, batch.num_rows())?;
         self.unscored += (skipped + failed) as u64;

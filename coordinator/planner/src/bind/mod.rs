@@ -10,8 +10,9 @@ pub mod multiset;
 pub mod readings;
 pub mod recognize;
 pub mod relation;
+pub mod settings;
 pub mod sink_casts;
-pub mod tracking;
+mod tracking;
 mod window;
 
 use crate::contract::inspector::ModelInspector;

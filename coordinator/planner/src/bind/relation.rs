@@ -100,6 +100,9 @@ impl RelationPlanner for TableCalls {
                 Some(TableFunction { gives: TableFunctionOutput::EventTime, .. }) => {
                     readings::set_event_time(call, input)
                 }
+                Some(TableFunction { gives: TableFunctionOutput::Recommendations, .. }) => {
+                    model::recommend::plan(call, input)
+                }
                 Some(TableFunction { gives: TableFunctionOutput::Tracks, .. }) => tracking::track(call, input),
                 Some(TableFunction { gives: TableFunctionOutput::Crossings, .. }) => tracking::crossings(call, input),
                 None => Err(PlannerError::new(format!("table function `{name}` does not exist"), call.span)),

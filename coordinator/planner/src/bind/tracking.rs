@@ -2,6 +2,7 @@
 
 use super::columns::{find, place, time_attribute};
 use super::readings::{columns, node, time_column, type_of};
+use super::settings::{check_settings, setting};
 use crate::logical::nodes::{TableOperator, TimeAttribute};
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
 use crate::text::diagnose::from_datafusion;
@@ -153,26 +154,6 @@ fn typed_columns<const N: usize>(
     found.try_into().map_err(|found: Vec<Column>| {
         wrong(format!("{} has {} columns", parameter.to_lowercase(), found.len()), call.span)
     })
-}
-
-fn settings(call: &TableCall) -> impl Iterator<Item = &(String, String)> {
-    call.args.iter().flat_map(|arg| if let ArgumentValue::Words(pairs) = &arg.value { &pairs[..] } else { &[] })
-}
-
-fn check_settings(call: &TableCall, known: &[&str]) -> Result<()> {
-    settings(call).find(|(key, _)| !known.contains(&key.as_str())).map_or(Ok(()), |(key, _)| {
-        let error = PlannerError::new(format!("{} has no setting '{key}'", call.function), call.span);
-        Err(error.hint(format!("accepted: '{}'", known.join("', '"))))
-    })
-}
-
-fn setting<T>(call: &TableCall, key: &str, accepted: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>> {
-    let Some((_, text)) = settings(call).filter(|(name, _)| name == key).last() else { return Ok(None) };
-    let error = || {
-        PlannerError::new(format!("{}: '{key}' is '{text}'", call.function), call.span)
-            .hint(format!("accepted: {accepted}"))
-    };
-    parse(text.trim()).map(Some).ok_or_else(error)
 }
 
 fn keep_ms(call: &TableCall) -> Result<Option<u64>> {

@@ -21,7 +21,10 @@ pub struct TrainingSpec {
     pub learner: LearnerConfig,
     /// The declared model, with each OUTPUT column bound to an output of the learning algorithm.
     pub model: ModelSpec,
-    pub publish: PublishPolicy,
+    /// None for an algorithm that has no versions.
+    pub publish: Option<PublishPolicy>,
+    /// `'federated.min-rows'`, if the model is federated.
+    pub federated_rows: Option<u64>,
 }
 
 /// The `ML_PREDICT` table function for a model from the model registry. Its arguments are the model's inputs, then the
@@ -34,10 +37,14 @@ pub struct ScoreTableFunction {
     pub outputs: Vec<Field>,
 }
 
-/// The `ML_LEARN` table function, which trains a model on a stream. Its arguments are the model's inputs, the label if
-/// there is one, then the PARTITION BY keys.
+/// The `ML_LEARN` table function, which trains a model on a stream. Its arguments are the model's inputs, those of the label,
+/// time and reset columns that it has, then the PARTITION BY keys.
 #[derive(Debug)]
-pub struct LearnTableFunction(pub Learn);
+pub struct LearnTableFunction {
+    pub learn: Learn,
+    /// See [`Score::slow_ms`].
+    pub slow_ms: u64,
+}
 
 /// The first step of the `ML_DRIFT` table function, which assigns each model input value to a histogram bin.
 #[derive(Debug)]
@@ -99,20 +106,27 @@ impl TableOperator for LearnTableFunction {
     }
 
     fn arg_type(&self, arg: usize) -> Option<&DataType> {
-        self.0.model.arg_type(arg)
+        self.learn.model.arg_type(arg)
     }
 
     fn added(&self) -> &[Field] {
-        self.0.model.added()
+        self.learn.model.added()
     }
 
     fn make(&self, mut args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind {
-        let mut keys = args.split_off(self.0.model.inputs.len());
-        let label = self.0.label.map(|_| keys.remove(0));
+        let mut keys = args.split_off(self.learn.model.inputs.len());
+        let [label, time, reset] =
+            [self.learn.label, self.learn.time, self.learn.reset].map(|it| it.map(|_| keys.remove(0)));
         // Without PARTITION BY keys the operator has a single state for all rows, which must not expire, so the state
         // TTL does not apply.
         let ttl_ms = ttl_ms.filter(|_| !keys.is_empty());
-        OperatorKind::Learn(Learn { args, label, keys, ttl_ms, ..self.0.clone() })
+        OperatorKind::Learn(Learn { args, label, time, reset, keys, ttl_ms, ..self.learn.clone() })
+    }
+
+    fn federated_scoring(&self, args: &[usize]) -> Option<Score> {
+        let (reference, model) = (self.learn.federation.as_ref()?.reference.clone(), self.learn.model.clone());
+        let (metadata, args) = (vec![String::new(); model.outputs.len()], args[..model.inputs.len()].to_vec());
+        Some(Score { reference, model, metadata, split_keys: args.clone(), args, slow_ms: self.slow_ms })
     }
 }
 

@@ -192,6 +192,11 @@ pub trait TableOperator: fmt::Debug + Send + Sync {
 
     /// Builds the operator. `args` are the input positions of [`OperatorNode::args`], and `ttl_ms` is the state TTL.
     fn make(&self, args: Vec<usize>, ttl_ms: Option<u64>) -> OperatorKind;
+
+    /// For a federated learner, which emits only sums: the operator that appends the columns, with the published versions.
+    fn federated_scoring(&self, _args: &[usize]) -> Option<ef_proto::plan::Score> {
+        None
+    }
 }
 
 /// The logical plan node of a table function that runs as one operator, such as `ML_PREDICT`. It outputs the input's

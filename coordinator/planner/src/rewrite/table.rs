@@ -45,6 +45,12 @@ impl QueryRewriter<'_> {
                         }
                     }
                 }
+                // A learner without a label has one DESCRIPTOR less before its CONFIG.
+                FunctionArg::Unnamed(FunctionArgExpr::Expr(value))
+                    if name == "ML_LEARN" && i == 3 && words(value).is_some() =>
+                {
+                    (4, value)
+                }
                 FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => (i, value),
                 other => return wrong(format!("unexpected argument `{other}` of {name}"), span(other.span())),
             };
@@ -124,7 +130,8 @@ impl QueryRewriter<'_> {
         let is_keyed = shape.parameters.iter().any(|(_, kind)| matches!(kind, ParameterKind::KeyedTable));
         if !call.partition_by.is_empty() && !is_keyed {
             return Err(PlannerError::new(format!("PARTITION BY in {name} is not supported"), at).hint(
-                "accepted: GROUP BY over the window; only SESSION, RESAMPLE, TRACK, CROSSINGS, ML_LEARN and ML_CHANGE take PARTITION BY",
+                "accepted: GROUP BY over the window; only SESSION, RESAMPLE, TRACK, CROSSINGS, ML_LEARN, ML_CHANGE and ML_RECOMMEND take \
+                 PARTITION BY",
             ));
         }
         Ok(call)

@@ -41,6 +41,7 @@ pub enum TableFunctionOutput {
     EventTime,
     Tracks,
     Crossings,
+    Recommendations,
 }
 
 /// A built-in machine learning table function, such as `ML_PREDICT`.
@@ -155,9 +156,22 @@ const ALL: &[TableFunction] = &[
         name: "ML_LEARN",
         // ML_LEARN has two optional DESCRIPTOR parameters, for the label and the inputs. If only one is given, it names
         // the inputs.
-        parameters: &[("INPUT", KeyedTable), MODEL, ("LABEL", OptionalDescriptor), ("ARGS", OptionalDescriptor)],
-        usage: "accepted: ML_LEARN(TABLE t [PARTITION BY key], MODEL m, DESCRIPTOR(label), DESCRIPTOR(column, …))",
+        parameters: &[
+            ("INPUT", KeyedTable),
+            MODEL,
+            ("LABEL", OptionalDescriptor),
+            ("ARGS", OptionalDescriptor),
+            CONFIG,
+        ],
+        usage: "accepted: ML_LEARN(TABLE t [PARTITION BY key], MODEL m, [DESCRIPTOR(label),] DESCRIPTOR(column, …) \
+                [, MAP['reset', 'column']])",
         gives: TableFunctionOutput::Model(MlFunction::Learn),
+    },
+    TableFunction {
+        name: "ML_RECOMMEND",
+        parameters: &[("INPUT", KeyedTable), ("ITEM", Descriptor), CONFIG],
+        usage: "accepted: ML_RECOMMEND(TABLE clicks PARTITION BY customer, DESCRIPTOR(item) [, MAP['count', '10']])",
+        gives: TableFunctionOutput::Recommendations,
     },
     TableFunction {
         name: "ML_EVALUATE",

@@ -245,12 +245,14 @@ fn manual_lists_each_set_option() {
 
 #[test]
 fn manual_lists_each_option_of_models() {
-    use crate::bind::model::{OPTIONS, learner};
-    let text = std::fs::read_to_string(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/models.md"))
-        .expect("the manual");
-    let names = OPTIONS.iter().chain(learner::OPTIONS).map(|option| option.name);
+    use crate::bind::model::{OPTIONS, learner, learner_inputs, publishing};
+    let page = |name| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("../../docs/{name}.md"));
+    let pages = ["anomalies", "inference", "registry", "learning", "federated", "reinforcement-learning"];
+    let text = pages.map(|name| std::fs::read_to_string(page(name)).expect("the manual")).concat();
+    let all = [OPTIONS, learner::OPTIONS, learner_inputs::OPTIONS, publishing::OPTIONS].concat();
+    let names = all.iter().map(|option| option.name);
     let missing: Vec<&str> = names.filter(|name| !text.contains(&format!("`{name}`"))).collect();
-    assert!(missing.is_empty(), "docs/models.md lacks {missing:?}");
+    assert!(missing.is_empty(), "the pages about models lack {missing:?}");
 }
 
 #[test]

@@ -48,6 +48,38 @@ fn mistakes_are_named() {
         (learner("y DOUBLE", "naive-bayes", ", 'null-inputs' = 'missing'"), "needs 'algorithm' = 'boosted-trees'"),
         (learner("y DOUBLE", "boosted-trees", "") + learn, "boosted trees with PARTITION BY"),
         (learner("y INT", "k-means", ", 'clusters' = '2'") + learn, "k-means with a label"),
+        (learner("y DOUBLE", "isolation-forest", ", 'threshold' = '3'"), "a number between 0 and 1"),
+        (learner("y INT", "mahalanobis", ""), "OUTPUT `y` is INT, expected BOOLEAN for whether"),
+        (learner("y DOUBLE", "mahalanobis", ", 'warm-up.rows' = '1'"), "must exceed the 1 numbers"),
+        (learner("y DOUBLE", "auto", "").replace("x DOUBLE) OUTPUT", "x STRING) OUTPUT"), "'categories.x'"),
+        (learner("y DOUBLE", "auto", "").replace("x DOUBLE) OUTPUT", "x ARRAY<FLOAT>) OUTPUT"), "'input.length'"),
+        (learner("y INT", "q-learning", ", 'actions' = '2'"), "needs an integer type or BOOLEAN"),
+        (
+            learner("y INT", "q-learning", ", 'actions' = '2', 'range.x' = '0, 99999'")
+                .replace("x DOUBLE) OUTPUT", "x INT) OUTPUT"),
+            "200000 values",
+        ),
+        (learner("y DOUBLE", "auto", ", 'federated' = 'true'"), "'auto' cannot be federated"),
+        (learner("y DOUBLE", "naive-bayes", ", 'federated' = 'true'") + learn, "a federated model with PARTITION BY"),
+        (learner("y DOUBLE", "auto", ", 'publish.every' = '1 d', 'publish.interval' = '1 h'"), "both given"),
+        (
+            learner("y DOUBLE", "auto", ", 'window.time' = '1 d'")
+                + "SELECT * FROM ML_LEARN(TABLE (SELECT n, v FROM s), MODEL m, DESCRIPTOR(n), DESCRIPTOR(v));",
+            "need event time",
+        ),
+        (
+            learner("y DOUBLE", "mahalanobis", "")
+                + "SELECT * FROM ML_LEARN(TABLE s, MODEL m, DESCRIPTOR(v), MAP['reset', 'k']);",
+            "the reset column `k` is STRING",
+        ),
+        (model("y DOUBLE", "'provider' = 'registry', 'onnx.shape' = '16,3'"), "one INPUT of type ARRAY"),
+        (format!("{TABLES}SELECT ML_FEATURE_HASH(5000, k) FROM s;"), "from 1 to 4096"),
+        (format!("{TABLES}SELECT ML_FEATURE_HASH(50, k, v + 1) FROM s;"), "argument 3 is not a column"),
+        (format!("{TABLES}SELECT * FROM ML_RECOMMEND(TABLE s, DESCRIPTOR(k));"), "needs PARTITION BY"),
+        (
+            format!("{TABLES}SELECT * FROM ML_RECOMMEND(TABLE s PARTITION BY k, DESCRIPTOR(v));"),
+            "the item `v` is DOUBLE",
+        ),
         (registered.clone() + learn, "cannot learn"),
         (registered.clone() + "SELECT * FROM ML_PREDICT(TABLE s, MODEL `m$0`, DESCRIPTOR(v));", "no version `0`"),
         (

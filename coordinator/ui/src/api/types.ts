@@ -69,6 +69,12 @@ export interface ClusterResponse {
   state: string;
 }
 
+export interface ComparedAlgorithm {
+  name: string;
+  loss: number;
+  chosen: boolean;
+}
+
 export interface Contents {
   windows: number;
   keys: number;
@@ -400,6 +406,9 @@ export interface ModelVersion {
   signature: string;
   profile: FeatureProfile[];
   metrics: Record<string, number>;
+  window_end_ms: number;
+  parameters: number[];
+  compared: ComparedAlgorithm[];
 }
 
 export interface OperatorStatus {

@@ -17,6 +17,7 @@ import { Action } from "../parts/action";
 import { Badge, Card, Note, Sentence, Title, Waiting } from "../parts/bits";
 import { type Column, numbers, Table } from "../parts/table";
 import { href } from "../route";
+import { Algorithms } from "./model/algorithms";
 import { Comparison, guardLabel } from "./model/comparison";
 
 const version = (number: number | null | undefined): string => (number ? `v${number}` : NOTHING);
@@ -185,6 +186,7 @@ export function Model({ name }: { name: string }): JSX.Element {
         </Note>
       )}
       <Comparison model={model} />
+      <Algorithms model={model} />
       <Card title="Versions">
         <Table
           label="Versions"

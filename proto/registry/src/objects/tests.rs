@@ -37,7 +37,8 @@ async fn writers_that_race_get_different_numbers_and_one_champion() {
 async fn repeated_commit_finds_its_version_and_does_not_undo_a_rollback() {
     let directory = tempfile::tempdir().unwrap();
     let (action, rollout) = (PublishAction::Promote, BTreeMap::new());
-    let publish = PublishPolicy { interval_ms: 1, on_loss: false, on_drift: false, min_rows: 1, action, rollout };
+    let publish =
+        PublishPolicy { interval_ms: 1, on_loss: false, on_drift: false, min_rows: 1, action, rollout, every_ms: None };
     let commit = async |content: &str| {
         let (version, bytes) = version(content);
         open(&directory).publish(ModelVersion { checkpoint: content.into(), ..version }, bytes, &publish, 1).await

@@ -51,6 +51,7 @@ variants! {
     saw_operator: OperatorKind {
         Source, Calc, WindowAssign, WindowAggregate, GroupAggregate, WindowJoin, Join, TopN, Over, Match, TemporalJoin, Unnest,
         Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink, Figures, Resample, SetEventTime, Track, Crossings,
+        Recommend,
     }
     saw_over: OverCall { Framed, Lag }
     saw_pick: PatternItemKind { First, Last, Aggregate }

@@ -419,9 +419,7 @@ pub fn with_models() -> Plan {
         l2: 0.0,
         clip: 1e12,
         positive_weight: 1.0,
-        window_rows: 0,
-        budget: 0.0,
-        only_better: false,
+        ..LearnerConfig::default()
     };
     let mut plan = plan();
     let mut input = plan.operator(OperatorId(2)).expect("it has one").schema.clone();
@@ -434,7 +432,11 @@ pub fn with_models() -> Plan {
         split_keys: keys(),
         slow_ms: 9,
     };
-    let learn = Learn { model, learner, args: args(), label: Some(1), keys: keys(), ttl_ms: None, publish: None };
+    let (ttl_ms, publish, time, reset, federation) = Default::default();
+    let learn =
+        Learn { model, learner, args: args(), label: Some(1), keys: keys(), ttl_ms, publish, time, reset, federation };
+    let limits =
+        RecommenderSettings { history: 1, count: 2, remember: 3, max_neighbours: 4, max_items: 5, half_life: 6 };
     let change = Change {
         detector: ChangeDetectorKind::Adwin,
         value: 1,
@@ -467,6 +469,7 @@ pub fn with_models() -> Plan {
         OperatorKind::Calc(Calc { filter: None, project: seen.map(|ty| Expr::literal(LiteralValue::Null, ty)).into() }),
         OperatorKind::Track(Track { time: 2, objects: 3, keys: keys(), settings }),
         OperatorKind::Crossings(Crossings { time: 2, x: 1, y: 1, keys: keys(), margin: 0.5, keep_ms: 9 }),
+        OperatorKind::Recommend(Recommend { keys: keys(), item: 4, ttl_ms: None, settings: limits }),
         OperatorKind::Calc(Calc { filter: None, project: vec![Expr::column(4, Int64); 3] }),
         OperatorKind::Guard(Guard { reference, guards: vec!["wrong".into()], changelog: false, late_labels: false }),
         sink(SinkConnector::Blackhole, None, false),

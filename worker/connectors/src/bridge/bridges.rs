@@ -167,6 +167,12 @@ impl BridgeRegistry {
         sources.hubs.values().for_each(|hub| sources.share_site_status(hub));
     }
 
+    /// Whether a child site, or one of its ancestors, has been deleted.
+    pub fn is_deleted(&self, site: &str) -> bool {
+        let sources = lock(&self.sources.0);
+        site.match_indices('/').map(|(end, _)| &site[..end]).chain([site]).any(|name| sources.deleted.contains(name))
+    }
+
     /// Lets sites subscribe to a broadcast table, in place of any that was published under this name before.
     pub(super) fn publish(&self, stream: &str, table: CommittedTable) {
         lock(&self.sources.0).tables.insert(stream.to_owned(), table);

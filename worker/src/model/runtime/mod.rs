@@ -15,7 +15,7 @@ use super::tensor::Tensor;
 use std::sync::Arc;
 
 /// A library that has read a model.
-pub trait InferenceRuntime {
+pub trait InferenceRuntime: Send + Sync {
     /// Compiles the model for inputs like `sample`, or for any number of rows. Also returns the outputs for `sample`.
     fn compile(&self, sample: &[Tensor], takes_any_rows: bool) -> Result<(InferencePlan, Vec<Tensor>), String>;
 }

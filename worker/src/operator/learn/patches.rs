@@ -115,7 +115,7 @@ impl PatchMemoryOperator {
                     state.with_sample(|sample| sample.memory(backbone.length, backbone.settings.memory_vectors));
                 (backbone.version(&state.memory), state.trigger.make(&[], scope.now_ms))
             });
-            publisher.add(plan, file.map_err(Error::invalid)?, statistics, &why, scope.now_ms);
+            publisher.add(plan, file.map_err(Error::invalid)?, statistics, &why, scope.now_ms)?;
         }
         state.settle();
         Ok(())

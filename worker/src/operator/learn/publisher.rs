@@ -2,11 +2,15 @@
 //! the checkpoint at a barrier and sent to the model registry when that checkpoint completes, so no version is based on
 //! rows that a crash rolls back. After a crash the restored versions are published again, and the registry ignores
 //! duplicates.
+//!
+//! A backlog can end more periods of `'publish.every'` between two barriers than a checkpoint should hold. These versions are then
+//! published at once. That is safe, because a replay creates the same ones.
 
 use crate::connector::PublishProgress;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::learn::publish_trigger::VersionStatistics;
 use crate::metrics::StallReporter;
+use crate::model::with_encoded_inputs;
 use crate::operator::CheckpointPublisher;
 use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::plan::{self, PublishPolicy};
@@ -15,12 +19,18 @@ use ef_proto::wire::generated::control::ModelVersion;
 use ef_registry::{ModelRegistry, sha256};
 use futures::FutureExt;
 use prost::Message;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 /// `ML_LEARN` creates no new model version while this many still wait for their checkpoint or for the model registry.
 const STAGED_MAX: usize = 1;
+
+/// The most versions of `'publish.every'` that wait for a checkpoint, and their total size.
+const PERIODS_MAX: usize = 32;
+const PERIOD_BYTES_MAX: usize = 4 << 20;
 
 /// The retry interval while the model registry is unreachable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -50,14 +60,18 @@ pub struct ModelVersionPublisher {
     /// The origin recorded with each model version: the job's name, and the job and operator ids.
     by: (String, String),
     runtime: Handle,
-    server: std::sync::Arc<StallReporter>,
-    /// The model version created since the last barrier, if any.
-    made: Option<StagedModelVersion>,
+    server: Arc<StallReporter>,
+    /// The model versions created since the last barrier.
+    made: Vec<StagedModelVersion>,
+    /// The number of the last published version.
+    last_number: u32,
+    /// Set when the task is cancelled.
+    pub(super) cancelled: Arc<AtomicBool>,
     waiting: PublisherState,
     /// The last completed checkpoint. Model versions staged up to this epoch are to be published.
     complete: Epoch,
     /// The background task that sends the oldest staged model version to the registry.
-    storing: Option<JoinHandle<Result<()>>>,
+    storing: Option<JoinHandle<Result<u32>>>,
 }
 
 impl ModelVersionPublisher {
@@ -78,7 +92,9 @@ impl ModelVersionPublisher {
             by: (format!("job {name}"), format!("{job}/{operator}")),
             runtime: Handle::current(),
             server: server.into(),
-            made: None,
+            made: Vec::new(),
+            last_number: 0,
+            cancelled: Arc::default(),
             waiting: PublisherState::default(),
             complete: Epoch(0),
             storing: None,
@@ -89,26 +105,64 @@ impl ModelVersionPublisher {
         self.waiting.staged.len() < STAGED_MAX
     }
 
-    /// Adds a model version to stage at the next barrier, replacing any other added since the last barrier.
-    pub fn add(&mut self, plan: &plan::Learn, file: Vec<u8>, made: VersionStatistics, why: &str, now_ms: i64) {
-        let metrics = [("rows", Some(made.rows as f64)), ("loss", made.loss)];
-        let (inputs, outputs) = (plan.args.len(), plan.learner.graph_outputs().join("`, `"));
+    /// Adds a model version to stage at the next barrier. Unless it belongs to a period of event time, it replaces any other that
+    /// was added since the last barrier. `file` takes a matrix of encoded rows, or an image.
+    pub fn add(
+        &mut self,
+        plan: &plan::Learn,
+        file: Vec<u8>,
+        made: VersionStatistics,
+        why: &str,
+        now_ms: i64,
+    ) -> Result<()> {
+        let file = with_encoded_inputs(file, &plan.model.inputs, &plan.learner.encodings)?;
+        let metrics =
+            [("rows", Some(made.rows as f64)), ("loss", made.loss), ("sites", made.sites.map(|sites| sites as f64))];
+        let algorithm = match made.compared.iter().find(|algorithm| algorithm.chosen) {
+            Some(chosen) => format!("auto ({})", chosen.name),
+            None if plan.federation.is_some() => format!("federated {}", plan.learner.algorithm.name()),
+            None => plan.learner.algorithm.name().into(),
+        };
         let version = ModelVersion {
             model: plan.model.path.clone(),
             sha256: sha256(&file),
             bytes: file.len() as u64,
             at_ms: now_ms.max(0) as u64,
             by: self.by.0.clone(),
-            source: format!("{}: {why}", plan.learner.algorithm.name()),
-            signature: match plan.model.takes_image() {
-                true => format!("image → `{outputs}`"),
-                false => format!("`input` f32 [N, {inputs}] → `{outputs}`"),
-            },
+            checkpoint: self.by.1.clone(),
+            source: format!("{algorithm}: {why}"),
+            signature: signature(plan),
             profile: made.profile,
             metrics: metrics.into_iter().filter_map(|(name, value)| Some((name.to_string(), value?))).collect(),
+            window_end_ms: made.window_end_ms,
+            parameters: made.parameters,
+            compared: made.compared,
             ..ModelVersion::default()
         };
-        self.made = Some(StagedModelVersion { epoch: 0, version, file: file.into() });
+        if self.publish.every_ms.is_none() {
+            self.made.clear();
+        }
+        self.made.push(StagedModelVersion { epoch: 0, version, file: file.into() });
+        let all = self.made.iter().chain(&self.waiting.staged).map(|staged| staged.file.len());
+        let is_full = all.clone().count() > PERIODS_MAX || all.sum::<usize>() > PERIOD_BYTES_MAX;
+        if is_full && self.publish.every_ms.is_some() { self.publish_now() } else { Ok(()) }
+    }
+
+    /// Publishes all versions without waiting for their checkpoint, and returns when the registry has them.
+    fn publish_now(&mut self) -> Result<()> {
+        self.waiting.staged.append(&mut self.made);
+        self.waiting.staged.iter_mut().for_each(|staged| staged.epoch = 0);
+        self.store_next();
+        while !matches!(self.published()?, PublishProgress::All) {
+            if self.cancelled.load(Ordering::Relaxed) {
+                return Err(Error::new(
+                    ErrorCode::Unavailable,
+                    "the task was cancelled while it published model versions",
+                ));
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
     }
 
     /// Restores the staged model versions and publishes them at once, because the restored checkpoint is complete.
@@ -128,7 +182,8 @@ impl ModelVersionPublisher {
 
     fn store_next(&mut self) {
         let next = self.waiting.staged.first().filter(|next| next.epoch <= self.complete.0 && self.storing.is_none());
-        let Some(StagedModelVersion { version, file, .. }) = next.cloned() else { return };
+        let Some(StagedModelVersion { mut version, file, .. }) = next.cloned() else { return };
+        version.number = if version.window_end_ms == 0 { 0 } else { self.last_number + 1 };
         let (registry, publish, server) = (self.registry.clone(), self.publish.clone(), self.server.clone());
         self.storing = Some(self.runtime.spawn(async move {
             loop {
@@ -147,7 +202,7 @@ impl ModelVersionPublisher {
                     }
                     stored => {
                         server.clear();
-                        return stored.map(|number| {
+                        return stored.inspect(|number| {
                             tracing::info!("version {number} of model `{}` is published", version.model)
                         });
                     }
@@ -157,9 +212,28 @@ impl ModelVersionPublisher {
     }
 }
 
+/// Describes the inputs and outputs of a learner's versions for users.
+fn signature(plan: &plan::Learn) -> String {
+    let inputs = match &plan.model.inputs.fields {
+        _ if plan.model.takes_image() => "image".into(),
+        fields if plan.learner.encodings.is_empty() => format!("`input` f32 [N, {}]", fields.len()),
+        fields => {
+            let input = |(field, encoding): (&ef_proto::schema::Field, &plan::InputEncoding)| match encoding
+                .categories
+                .is_empty()
+            {
+                true => format!("`{}` f32 [N, {}]", field.name, encoding.columns()),
+                false => format!("`{}` string [N]", field.name),
+            };
+            fields.iter().zip(&plan.learner.encodings).map(input).collect::<Vec<_>>().join(", ")
+        }
+    };
+    format!("{inputs} → `{}`", plan.learner.graph_outputs().join("`, `"))
+}
+
 impl CheckpointPublisher for ModelVersionPublisher {
     fn stage(&mut self, epoch: Epoch) -> Vec<u8> {
-        if let Some(mut made) = self.made.take() {
+        for mut made in self.made.drain(..) {
             (made.epoch, made.version.checkpoint) = (epoch.0, format!("{}/{epoch}", self.by.1));
             self.waiting.staged.push(made);
         }
@@ -174,7 +248,7 @@ impl CheckpointPublisher for ModelVersionPublisher {
     fn published(&mut self) -> Result<PublishProgress> {
         if let Some(ended) = self.storing.as_mut().and_then(|storing| storing.now_or_never()) {
             self.storing = None;
-            ended.internal(|| "publishing a version".into())??;
+            self.last_number = ended.internal(|| "publishing a version".into())??;
             self.waiting.staged.remove(0);
             self.store_next();
         }

@@ -101,11 +101,16 @@ fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'sta
             let is_network = models.get(&predict.model.digest).is_some_and(|file| needs_tract(file));
             [Feature::Trees.name()].into_iter().chain(is_network.then_some("onnx")).collect()
         }
-        OperatorKind::Learn(learn) if learn.learner.algorithm == LearningAlgorithm::BoostedTrees => vec!["boosting"],
+        OperatorKind::Learn(learn)
+            if matches!(learn.learner.algorithm, LearningAlgorithm::BoostedTrees | LearningAlgorithm::Auto) =>
+        {
+            vec!["boosting"]
+        }
         OperatorKind::Score(_)
         | OperatorKind::Bins(_)
         | OperatorKind::Guard(_)
         | OperatorKind::Learn(_)
+        | OperatorKind::Recommend(_)
         | OperatorKind::Change(_) => {
             vec![Feature::Learning.name()]
         }
@@ -121,8 +126,7 @@ fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'sta
 
 /// Whether a model needs ONNX Runtime or LiteRT. A standalone binary runs images with them unless it is asked for tract.
 fn needs_vision(model: &ModelSpec) -> bool {
-    let is_built_in = model.steps.values().all(|value| matches!(value.as_str(), "auto" | "tract" | "cpu"));
-    model.takes_image() || !is_built_in || model.path.ends_with(".tflite")
+    model.takes_image() || !model.has_built_in_steps() || model.path.ends_with(".tflite")
 }
 
 fn of_connector(name: &str) -> Option<&'static str> {

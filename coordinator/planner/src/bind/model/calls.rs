@@ -1,8 +1,10 @@
 //! Calls of `ML_PREDICT`, `ML_LEARN`, `ML_EVALUATE`, `ML_DRIFT` and `ML_CHANGE`: their arguments become an [`OperatorNode`].
 
+mod learn;
+
 use super::measures;
 use crate::bind::columns::{find, place};
-use crate::logical::models::{CatalogModel, ChangeTableFunction, DriftBinsTableFunction, LearnTableFunction};
+use crate::logical::models::{CatalogModel, ChangeTableFunction, DriftBinsTableFunction};
 use crate::logical::nodes::{OperatorNode, TableOperator};
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
 use crate::statement::table_functions::MlFunction;
@@ -13,7 +15,7 @@ use datafusion_common::Column;
 use datafusion_expr::{Cast, Expr, Extension, LogicalPlan, LogicalPlanBuilder};
 use datafusion_sql::sqlparser::ast::Ident;
 use ef_proto::model::ModelReference;
-use ef_proto::plan::{Bins, Change, ChangeDetectorKind, Learn, LearningAlgorithm, ModelSpec};
+use ef_proto::plan::{Bins, Change, ChangeDetectorKind, ModelSpec};
 use ef_proto::schema::{DataType, Field};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -84,6 +86,14 @@ fn declared(models: &BTreeMap<String, Arc<CatalogModel>>, name: &str, at: SqlSpa
     Ok(CatalogModel { training: None, ..model })
 }
 
+/// Whether both types are numbers, or arrays of numbers with the same number of axes.
+fn are_numbers(one: &DataType, other: &DataType) -> bool {
+    match (one, other) {
+        (DataType::Array(one), DataType::Array(other)) => are_numbers(one, other),
+        _ => one.is_numeric() && other.is_numeric(),
+    }
+}
+
 impl ModelFunctionCall<'_> {
     fn error(&self, message: String, at: SqlSpan) -> PlannerError {
         PlannerError::new(message, at).or_at(self.call.span)
@@ -114,7 +124,7 @@ impl ModelFunctionCall<'_> {
         let fitted = |(ident, Field { name: input, ty, .. }): (&Ident, &Field)| {
             let (column, found) = self.column(ident)?;
             // Models are trained on floats; a DOUBLE column may feed a FLOAT input.
-            if found == *ty || found.casts_implicitly(ty) || found.is_numeric() && ty.is_numeric() {
+            if found.casts_implicitly(ty) || are_numbers(&found, ty) {
                 return Ok((column, (found != *ty).then(|| ty.clone())));
             }
             let message = format!("input `{input}` of model `{name}` is {ty}, column `{}` is {found}", ident.value);
@@ -157,6 +167,13 @@ impl ModelFunctionCall<'_> {
     }
 
     fn predict(&self, declared: &CatalogModel) -> Result<LogicalPlan> {
+        if declared.training.as_ref().is_some_and(|training| training.publish.is_none()) {
+            let message =
+                format!("model `{}` has no versions: its tables stay in the job's state", declared.model.name);
+            return Err(self
+                .error(message, self.call.span)
+                .hint("accepted: ML_LEARN, with 'learning-rate' = '0' to stop learning"));
+        }
         let (mut wanted, [keys]) = (self.inputs(&declared.model)?, self.config(["split-key"])?);
         for key in keys.into_iter().flat_map(|keys| keys.split(',')) {
             let column = find(&self.input, &Ident::new(key.trim())).map_err(|error| error.or_at(self.config.1))?;
@@ -166,58 +183,6 @@ impl ModelFunctionCall<'_> {
             Some(scoring) => self.node(Arc::new(scoring.clone()), wanted),
             None => self.node(Arc::new(declared.model.clone()), wanted),
         }
-    }
-
-    fn learn(&self, declared: &CatalogModel) -> Result<LogicalPlan> {
-        let name = &declared.model.name;
-        let wrong = |message: String, hint: &str| Err(self.error(message, self.call.span).hint(hint));
-        let Some(training) = declared.training.clone() else {
-            return wrong(
-                format!("model `{name}` cannot learn, so ML_LEARN cannot train it"),
-                "accepted: a model with 'provider' = 'learn', without a version",
-            );
-        };
-        let (mut wanted, keys, learner) = (self.inputs(&declared.model)?, self.keys()?, training.learner);
-        let has_label = self.descriptors.len() == 2;
-        if has_label != learner.algorithm.needs_label() {
-            let message = format!(
-                "ML_LEARN of {} {} a label is not supported",
-                learner.algorithm.name(),
-                if has_label { "with" } else { "without" }
-            );
-            return wrong(
-                message,
-                "accepted: DESCRIPTOR(label), DESCRIPTOR(column, …); for k-means and patch-memory, only DESCRIPTOR(column, …)",
-            );
-        }
-        if learner.algorithm == LearningAlgorithm::BoostedTrees && !keys.is_empty() {
-            return wrong(
-                "boosted trees with PARTITION BY are not supported".into(),
-                "accepted: one model for all keys, without PARTITION BY, with the key among its inputs",
-            );
-        }
-        if learner.algorithm == LearningAlgorithm::PatchMemory && !keys.is_empty() {
-            return wrong(
-                "patch-memory with PARTITION BY is not supported".into(),
-                "accepted: one model for each kind of part",
-            );
-        }
-        if has_label {
-            let (ident, column, ty) = self.single("label")?;
-            let is_text = ty == DataType::String;
-            if learner.numbered_classes().is_none() && !is_text || is_text && learner.classes.is_empty() {
-                let message = format!("the label `{}` is {ty}, which model `{name}` does not predict", ident.value);
-                return wrong(
-                    message,
-                    "accepted: a STRING label if the model's 'classes' are strings, else a number or a BOOLEAN",
-                );
-            }
-            wanted.push((column, matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64)));
-        }
-        let (model, label) = (training.model, has_label.then_some(0));
-        let publish = keys.is_empty().then_some(training.publish);
-        let learn = Learn { model, learner, args: vec![], label, keys: vec![], ttl_ms: None, publish };
-        self.node(Arc::new(LearnTableFunction(learn)), [wanted, keys].concat())
     }
 
     /// Plans `ML_EVALUATE`: scores the rows with the model, and compares its first output with the label column.

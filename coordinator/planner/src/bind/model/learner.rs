@@ -1,19 +1,32 @@
 //! The options of `'provider' = 'learn'`. Each algorithm reads only its own options, so all others are rejected.
 
+use super::{learner_inputs, learner_outputs, publishing};
 use crate::contract::inspector::ModelInspector;
 use crate::logical::models::TrainingSpec;
 use ef_proto::connector::{OptionError, OptionSpec, TableOptions, parse_duration_ms};
-use ef_proto::plan::{LearnerConfig, LearningAlgorithm, ModelSpec, PublishAction, PublishPolicy};
-use ef_proto::schema::DataType;
-use ef_registry::rollout;
-use std::collections::{BTreeMap, BTreeSet};
+use ef_proto::plan::LearningAlgorithm::{self, *};
+use ef_proto::plan::{AnomalySettings, BaselineAdaptation, LearnerConfig, ModelSpec, PolicySettings};
 
 const CLASSES_MAX: usize = 256;
 
-/// Maximum number of values in the training window of boosted trees. Limited because the window is stored in every checkpoint.
+/// Maximum number of values in a training window. Limited because the window is stored in every checkpoint.
 const WINDOW_VALUES_MAX: u64 = 8 << 20;
 
-const ALGORITHMS: &str = "'linear-regression', 'logistic-regression', 'softmax-regression', 'naive-bayes', 'k-means', 'boosted-trees' or 'patch-memory'";
+/// A window of event time holds several times the rows of one fit, because later fits sample other rows.
+const TIME_WINDOW_VALUES_MAX: u64 = 1 << 20;
+
+/// The most numbers in an encoded row: in general, for an algorithm that keeps their products, and for naive Bayes, whose graph
+/// grows with their square.
+const COLUMNS_MAX: usize = 8192;
+const COVARIANCE_COLUMNS_MAX: usize = 128;
+const BAYES_COLUMNS_MAX: usize = 512;
+
+/// The most values in the table of Q-learning.
+const TABLE_VALUES_MAX: u64 = 1 << 16;
+
+const ALGORITHMS: &str = "'mahalanobis', 'isolation-forest', 'auto', 'boosted-trees', 'naive-bayes', 'linear-regression', \
+    'logistic-regression', 'softmax-regression', 'k-means', 'standard-scaler', 'q-learning' or 'patch-memory'";
+const FRACTION: &str = "a number from 0 to 1";
 const POSITIVE: &str = "a number greater than 0";
 const NOT_NEGATIVE: &str = "a number of 0 or more";
 
@@ -43,45 +56,38 @@ const WEIGHT: OptionSpec =
 const CLUSTERS: OptionSpec =
     OptionSpec::new("clusters", "a number from 2 to 256", "The number of clusters that k-means finds.").required();
 const TASK: OptionSpec =
-    OptionSpec::new("task", "'classification' or 'regression'", "What trees predict.").or("classification");
-const WINDOW: OptionSpec =
-    OptionSpec::new("window.rows", OptionSpec::COUNT, "Trees are trained on this many of the newest rows.").or("50000");
+    OptionSpec::new("task", "'classification' or 'regression'", "What the model predicts.").or("classification");
+const WINDOW: OptionSpec = OptionSpec::new("window.rows", OptionSpec::COUNT, "The most rows of a fit.").or("50000");
 const BUDGET: OptionSpec = OptionSpec::new(
     "budget",
     "a number from 0.1 to 2",
     "The training budget of boosted trees: a larger one builds more trees.",
 )
 .or("1");
-const INTERVAL: OptionSpec = OptionSpec::new(
-    "publish.interval",
-    OptionSpec::DURATION,
-    "The time between two published model versions; `0 s` disables the timer.",
-)
-.or("15 min");
-const ON: OptionSpec = OptionSpec::new(
-    "publish.on",
-    "'loss', 'drift' or both",
-    "Also publish a model version when the training loss changes or an input drifts.",
-)
-.or("");
-const MIN_ROWS: OptionSpec = OptionSpec::new(
-    "publish.min-rows",
-    OptionSpec::COUNT,
-    "The minimum number of training rows before the first model version and between versions.",
-)
-.or("1000");
-const ACTION: OptionSpec = OptionSpec::new(
-    "publish.action",
-    "'promote', 'rollout' or 'register'",
-    "What happens to a model version after it is published.",
-)
-.or("promote");
 const IF: OptionSpec = OptionSpec::new(
     "publish.if",
     "'always' or 'better'",
     "With 'better', new trees are published only if they are better than the current trees.",
 )
 .or("always");
+
+const WINDOW_TIME: OptionSpec =
+    OptionSpec::new("window.time", OptionSpec::DURATION, "The length of the training window in event time.");
+const THRESHOLD: OptionSpec = OptionSpec::new("threshold", POSITIVE, "A row with a higher score is unusual.").or("3");
+const WARM_UP: OptionSpec =
+    OptionSpec::new("warm-up.rows", OptionSpec::COUNT, "The rows that a baseline learns before it scores.").or("1000");
+const ADAPT: OptionSpec =
+    OptionSpec::new("adapt", "'never', 'normal' or 'always'", "The rows that a baseline learns after its warm-up.")
+        .or("never");
+const ACTIONS: OptionSpec =
+    OptionSpec::new("actions", "a number from 2 to 256", "The number of actions of Q-learning.").required();
+const DISCOUNT: OptionSpec =
+    OptionSpec::new("discount", "a number from 0 to less than 1", "The weight of later rewards.").or("0.9");
+const EXPLORE: OptionSpec = OptionSpec::new("explore", FRACTION, "The fraction of random actions.").or("0.1");
+const FEDERATED: OptionSpec =
+    OptionSpec::new("federated", OptionSpec::FLAG, "Sites send sums instead of rows.").or("false");
+const FEDERATED_ROWS: OptionSpec =
+    OptionSpec::new("federated.min-rows", "an integer greater than 1", "A site sends no sums of fewer rows.").or("100");
 
 #[cfg(test)]
 pub const OPTIONS: &[&OptionSpec] = &[
@@ -97,11 +103,16 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &TASK,
     &WINDOW,
     &BUDGET,
-    &INTERVAL,
-    &ON,
-    &MIN_ROWS,
-    &ACTION,
     &IF,
+    &WINDOW_TIME,
+    &THRESHOLD,
+    &WARM_UP,
+    &ADAPT,
+    &ACTIONS,
+    &DISCOUNT,
+    &EXPLORE,
+    &FEDERATED,
+    &FEDERATED_ROWS,
 ];
 
 pub fn training(
@@ -109,160 +120,212 @@ pub fn training(
     model: &ModelSpec,
     options: &mut TableOptions,
 ) -> Result<TrainingSpec, OptionError> {
-    if ALGORITHM.peek(options) == Some(LearningAlgorithm::PatchMemory.name()) {
-        // One image has hundreds of patches, so few make a first version.
-        let publish = publish(options, &MIN_ROWS.or("20"))?;
-        if publish.on_loss || publish.on_drift {
-            return Err(ON.error(options, "'patch-memory' has no loss and no drift; use 'publish.interval'"));
-        }
-        return Ok(TrainingSpec {
-            learner: learner(model, options)?,
-            model: super::patch_memory::declared(files, model, options)?,
-            publish,
-        });
+    let algorithm = ALGORITHM.choice(options, LearningAlgorithm::ALL)?;
+    let mut learner = LearnerConfig { algorithm, positive_weight: 1.0, ..LearnerConfig::default() };
+    if algorithm == PatchMemory {
+        let publish = Some(publishing::policy(options, &learner, false)?);
+        let model = super::patch_memory::declared(files, model, options)?;
+        return Ok(TrainingSpec { learner, model, publish, federated_rows: None });
     }
-    let is_number = |ty: &DataType| ty.is_numeric() && !matches!(ty, DataType::Decimal { .. });
-    if let Some(input) = model.inputs.fields.iter().find(|input| !is_number(&input.ty)) {
-        let what = format!("INPUT `{}` is {}, expected DOUBLE, FLOAT or an integer type", input.name, input.ty);
-        return Err(options.error("", what));
-    }
-    let learner = learner(model, options)?;
-    if model.null_is_missing && learner.algorithm != LearningAlgorithm::BoostedTrees {
+    if model.null_is_missing && algorithm != BoostedTrees {
         let what = format!(
             "'null-inputs' = 'missing' needs 'algorithm' = 'boosted-trees'; for '{}', fill the gaps with COALESCE",
-            learner.algorithm.name()
+            algorithm.name()
         );
         return Err(options.error("null-inputs", what));
     }
-    let bindings = bindings(model, &learner).map_err(|what| options.error("", what))?;
-    Ok(TrainingSpec { learner, model: ModelSpec { bindings, ..model.clone() }, publish: publish(options, &MIN_ROWS)? })
+    let federated_rows = federated_rows(algorithm, options)?;
+    let is_federated = federated_rows.is_some();
+    if algorithm == QLearning {
+        q_learning(&mut learner, model, options)?;
+    } else {
+        learner.encodings = learner_inputs::encodings(model, options)?;
+        window(&mut learner, model, federated_rows, options)?;
+        hyperparameters(&mut learner, is_federated, options)?;
+        check_size(&learner, model, is_federated).map_err(|what| options.error("", what))?;
+    }
+    learner.has_distance =
+        algorithm == KMeans && model.outputs.fields.iter().any(|it| learner_outputs::is_float(&it.ty));
+    let bindings = learner_outputs::bindings(model, &learner).map_err(|what| options.error("", what))?;
+    let publish = (algorithm != QLearning).then(|| publishing::policy(options, &learner, is_federated)).transpose()?;
+    Ok(TrainingSpec { learner, model: ModelSpec { bindings, ..model.clone() }, publish, federated_rows })
 }
 
-fn learner(model: &ModelSpec, options: &mut TableOptions) -> Result<LearnerConfig, OptionError> {
-    use LearningAlgorithm::*;
-    let number = |accepts: fn(f64) -> bool| {
-        move |text: &str| text.trim().parse().ok().filter(|n: &f64| n.is_finite() && accepts(*n))
-    };
+/// `'federated.min-rows'`, if the model is federated.
+fn federated_rows(algorithm: LearningAlgorithm, options: &mut TableOptions) -> Result<Option<u64>, OptionError> {
+    if !FEDERATED.flag(options)? {
+        return Ok(None);
+    }
+    if !matches!(algorithm, StandardScaler | NaiveBayes | Mahalanobis | Linear | Logistic | BoostedTrees) {
+        let what = format!(
+            "'{}' cannot be federated; accepted: 'logistic-regression', 'linear-regression', 'naive-bayes', 'boosted-trees', \
+             'mahalanobis' or 'standard-scaler'",
+            algorithm.name()
+        );
+        return Err(FEDERATED.error(options, what));
+    }
+    if let Some(key) =
+        ["window.time", "publish.every", "publish.if"].into_iter().find(|key| options.peek(key).is_some())
+    {
+        return Err(
+            options.error(key, format!("a federated model takes no '{key}'; use 'window.rows' and 'publish.interval'"))
+        );
+    }
+    FEDERATED_ROWS.get(options, |text| count(text).filter(|rows| *rows > 1)).map(Some)
+}
+
+fn window(
+    learner: &mut LearnerConfig,
+    model: &ModelSpec,
+    federated_rows: Option<u64>,
+    options: &mut TableOptions,
+) -> Result<(), OptionError> {
+    learner.window_ms = WINDOW_TIME.given(options, length_ms)?;
+    if !learner.has_window() && federated_rows.is_none() {
+        return Ok(());
+    }
+    let values = if learner.window_ms.is_some() { TIME_WINDOW_VALUES_MAX } else { WINDOW_VALUES_MAX };
+    let (most, is_given) = (values / (learner.columns(model.inputs.len()) as u64 + 1), WINDOW.peek(options).is_some());
+    let rows = WINDOW.get(options, count)?;
+    if is_given && rows > most {
+        let what = format!("option 'window.rows': the training window of this model can hold at most {most} rows");
+        return Err(WINDOW.error(options, what));
+    }
+    learner.window_rows = rows.min(most);
+    if federated_rows.is_some_and(|rows| rows > learner.window_rows) {
+        let what = format!("'federated.min-rows' exceeds the {} rows of the training window", learner.window_rows);
+        return Err(FEDERATED_ROWS.error(options, what));
+    }
+    Ok(())
+}
+
+fn hyperparameters(
+    learner: &mut LearnerConfig,
+    is_federated: bool,
+    options: &mut TableOptions,
+) -> Result<(), OptionError> {
     let (positive, not_negative) = (number(|n| n > 0.0), number(|n| n >= 0.0));
-    let algorithm = ALGORITHM.choice(options, LearningAlgorithm::ALL)?;
-    let mut learner = LearnerConfig {
-        algorithm,
-        scales: false,
-        classes: Vec::new(),
-        rate: 0.0,
-        intercept_rate: 0.0,
-        l2: 0.0,
-        clip: 0.0,
-        positive_weight: 1.0,
-        window_rows: 0,
-        budget: 0.0,
-        only_better: false,
-    };
-    // Naive Bayes and boosted trees are insensitive to the scale of their inputs.
-    if !matches!(algorithm, NaiveBayes | BoostedTrees | PatchMemory) {
-        learner.scales = SCALE.choice(options, [("standard", true), ("none", false)])?;
-        learner.rate = RATE.get(options, positive)?;
-    }
-    if matches!(algorithm, Linear | Logistic | Softmax) {
-        learner.intercept_rate = INTERCEPT_RATE.get(options, not_negative)?;
-        (learner.l2, learner.clip) = (L2.get(options, not_negative)?, CLIP.get(options, positive)?);
-    }
+    let algorithm = learner.algorithm;
     let mut classifies = matches!(algorithm, Logistic | Softmax | NaiveBayes);
-    if algorithm == BoostedTrees {
-        classifies = TASK.choice(options, [("classification", true), ("regression", false)])?;
-        learner.budget = BUDGET.get(options, number(|n| (0.1..=2.0).contains(&n)))?;
-        learner.only_better = IF.choice(options, [("always", false), ("better", true)])?;
-        learner.window_rows = WINDOW.get(options, count)?;
-        let most = WINDOW_VALUES_MAX / (model.inputs.len() as u64 + 1);
-        if learner.window_rows > most {
-            return Err(WINDOW.error(
-                options,
-                format!("option 'window.rows': the training window of this model can hold at most {most} rows"),
-            ));
+    match algorithm {
+        Logistic if is_federated => {
+            (learner.scales, learner.l2) = (true, L2.or("1").accepting(POSITIVE).get(options, positive)?)
         }
-    }
-    if algorithm == KMeans {
-        let clusters = CLUSTERS.get(options, |text| count(text).filter(|k| (2..=CLASSES_MAX as u64).contains(k)))?;
-        learner.classes = (0..clusters).map(|cluster| cluster.to_string()).collect();
+        Linear if is_federated => (learner.scales, learner.l2) = (true, L2.get(options, not_negative)?),
+        Linear | Logistic | Softmax | KMeans => {
+            learner.scales = SCALE.choice(options, [("standard", true), ("none", false)])?;
+            learner.rate = RATE.get(options, positive)?;
+            if algorithm == KMeans {
+                let clusters = CLUSTERS.get(options, choices)?;
+                learner.classes = (0..clusters).map(|cluster| cluster.to_string()).collect();
+            } else {
+                learner.intercept_rate = INTERCEPT_RATE.get(options, not_negative)?;
+                (learner.l2, learner.clip) = (L2.get(options, not_negative)?, CLIP.get(options, positive)?);
+            }
+        }
+        BoostedTrees | Auto => {
+            classifies = TASK.choice(options, [("classification", true), ("regression", false)])?;
+            if algorithm == BoostedTrees {
+                learner.budget = BUDGET.get(options, number(|n| (0.1..=2.0).contains(&n)))?;
+                learner.only_better = IF.choice(options, [("always", false), ("better", true)])?;
+            } else {
+                learner.scales = SCALE.choice(options, [("standard", true), ("none", false)])?;
+            }
+        }
+        StandardScaler => learner.scales = true,
+        Mahalanobis | IsolationForest => learner.anomalies = Some(anomalies(learner, is_federated, options)?),
+        NaiveBayes | PatchMemory | QLearning => {}
     }
     if classifies {
-        learner.classes = CLASSES.get(options, classes)?;
+        learner.classes = CLASSES.get(options, |text| learner_inputs::distinct(text, 2, CLASSES_MAX))?;
         match (learner.classes.len(), algorithm) {
             (2, _) => learner.positive_weight = WEIGHT.get(options, positive)?,
-            (_, Softmax | NaiveBayes) => {}
+            (_, Softmax | NaiveBayes | Auto) => {}
             _ => {
                 return Err(CLASSES
                     .error(options, "this algorithm supports only two classes; use 'softmax-regression' for more"));
             }
         }
     }
-    Ok(learner)
+    Ok(())
 }
 
-fn count(text: &str) -> Option<u64> {
+fn anomalies(
+    learner: &LearnerConfig,
+    is_federated: bool,
+    options: &mut TableOptions,
+) -> Result<AnomalySettings, OptionError> {
+    use BaselineAdaptation::*;
+    let threshold = match learner.algorithm {
+        IsolationForest => {
+            THRESHOLD.or("0.6").accepting("a number between 0 and 1").get(options, number(|n| n > 0.0 && n < 1.0))?
+        }
+        _ => THRESHOLD.get(options, number(|n| n > 0.0))?,
+    };
+    if learner.has_window() {
+        return Ok(AnomalySettings { threshold, warm_up_rows: 0, adapt: Always });
+    }
+    let adapt = ADAPT.choice(options, [("never", Never), ("normal", Normal), ("always", Always)])?;
+    if is_federated && adapt == Normal {
+        return Err(ADAPT.error(options, "a federated baseline accepts 'adapt' = 'never' or 'always'"));
+    }
+    Ok(AnomalySettings { threshold, warm_up_rows: WARM_UP.get(options, count)?, adapt })
+}
+
+fn q_learning(learner: &mut LearnerConfig, model: &ModelSpec, options: &mut TableOptions) -> Result<(), OptionError> {
+    let fraction = number(|n| (0.0..=1.0).contains(&n));
+    let ((lowest, counts), actions) = (learner_inputs::ranges(model, options)?, ACTIONS.get(options, choices)?);
+    let values = counts.iter().fold(u64::from(actions), |values, count| values.saturating_mul((*count).into()));
+    if values > TABLE_VALUES_MAX {
+        let what = format!(
+            "the table of 'q-learning' would have {values} values, and at most {TABLE_VALUES_MAX} are accepted; narrow the inputs \
+             with options like 'range.{}' = '0, 3'",
+            model.inputs.fields[0].name
+        );
+        return Err(options.error("", what));
+    }
+    learner.rate = RATE.or("0.1").accepting(FRACTION).get(options, fraction)?;
+    let discount = DISCOUNT.get(options, number(|n| (0.0..1.0).contains(&n)))?;
+    learner.policy =
+        Some(PolicySettings { actions, discount, explore: EXPLORE.get(options, fraction)?, lowest, counts });
+    Ok(())
+}
+
+fn check_size(learner: &LearnerConfig, model: &ModelSpec, is_federated: bool) -> Result<(), String> {
+    let columns = learner.columns(model.inputs.len());
+    let most = match learner.algorithm {
+        Mahalanobis => COVARIANCE_COLUMNS_MAX,
+        Linear | Logistic if is_federated => COVARIANCE_COLUMNS_MAX,
+        _ if learner.encodings.is_empty() => columns,
+        NaiveBayes => BAYES_COLUMNS_MAX * 2 / learner.classes.len(),
+        _ => COLUMNS_MAX,
+    };
+    if columns > most {
+        let name = learner.algorithm.name();
+        return Err(format!(
+            "the inputs make {columns} numbers for each row, and this '{name}' model accepts at most {most}"
+        ));
+    }
+    match learner.anomalies.map(|it| it.warm_up_rows).filter(|rows| (1..=columns as u64).contains(rows)) {
+        Some(rows) => Err(format!("'warm-up.rows' is {rows}, but must exceed the {columns} numbers in a row")),
+        None => Ok(()),
+    }
+}
+
+fn number(accepts: fn(f64) -> bool) -> impl Fn(&str) -> Option<f64> + Copy {
+    move |text| text.trim().parse().ok().filter(|n: &f64| n.is_finite() && accepts(*n))
+}
+
+pub fn count(text: &str) -> Option<u64> {
     text.trim().parse().ok().filter(|count| *count > 0)
 }
 
-fn classes(text: &str) -> Option<Vec<String>> {
-    let classes: Vec<&str> = text.split(',').map(str::trim).collect();
-    let distinct: BTreeSet<&str> = classes.iter().copied().filter(|class| !class.is_empty()).collect();
-    let is_accepted = distinct.len() == classes.len() && (2..=CLASSES_MAX).contains(&classes.len());
-    is_accepted.then(|| classes.into_iter().map(Into::into).collect())
+/// Parses a number of clusters or actions.
+fn choices(text: &str) -> Option<u32> {
+    text.trim().parse().ok().filter(|count| (2..=CLASSES_MAX as u32).contains(count))
 }
 
-/// For each OUTPUT column of `CREATE MODEL`, the name of the learning algorithm's output that fills it.
-fn bindings(model: &ModelSpec, learner: &LearnerConfig) -> Result<Vec<String>, String> {
-    let is_float = |ty: &DataType| matches!(ty, DataType::Float32 | DataType::Float64);
-    let fields = &model.outputs.fields;
-    let (label, probabilities) = match *learner.graph_outputs() {
-        [value] if learner.classes.is_empty() => {
-            let is_one = matches!(&fields[..], [field] if is_float(&field.ty));
-            return if is_one {
-                Ok(vec![value.into()])
-            } else {
-                Err("a regression has one OUTPUT of type DOUBLE, but this model declares other outputs".into())
-            };
-        }
-        [label, probabilities] => (label, Some(probabilities)),
-        ref others => (others[0], None),
-    };
-    let numbers = learner.numbered_classes();
-    let fits = |ty: &DataType| match ty {
-        DataType::Array(item) => is_float(item) && probabilities.is_some(),
-        DataType::Float32 | DataType::Float64 => probabilities.is_some(),
-        DataType::Boolean => numbers.as_deref() == Some(&[0, 1]),
-        DataType::Int32 | DataType::Int64 => numbers.is_some(),
-        ty => *ty == DataType::String && numbers.is_none(),
-    };
-    if let Some(field) = fields.iter().find(|field| !fits(&field.ty)) {
-        let class = if numbers.is_some() { "BIGINT (or BOOLEAN for 0 and 1)" } else { "STRING" };
-        let more = probabilities.map_or("", |_| ", DOUBLE or ARRAY<DOUBLE> for probabilities");
-        return Err(format!("OUTPUT `{}` is {}, expected {class} for the class{more}", field.name, field.ty));
-    }
-    let classes = learner.classes.len();
-    let found = ModelSpec::by_type(&model.outputs, label, probabilities.unwrap_or_default(), classes);
-    found.ok_or_else(|| {
-        format!("the model gives {classes} probabilities; declare one OUTPUT column for each, or a single ARRAY column")
-    })
-}
-
-fn publish(options: &mut TableOptions, min_rows: &OptionSpec) -> Result<PublishPolicy, OptionError> {
-    use PublishAction::*;
-    let causes = |text: &str| {
-        let words: BTreeSet<&str> = text.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
-        let (loss, drift) = (words.contains("loss"), words.contains("drift"));
-        (words.len() == usize::from(loss) + usize::from(drift)).then_some((loss, drift))
-    };
-    let (on_loss, on_drift) = ON.get(options, causes)?;
-    let action = ACTION.choice(options, [("promote", Promote), ("rollout", Rollout), ("register", Register)])?;
-    let given = |name: &&str| Some((name.to_string(), options.take(&format!("rollout.{name}"))?));
-    let rollout: BTreeMap<String, String> = rollout::OPTIONS.iter().filter_map(given).collect();
-    if !rollout.is_empty() && action != Rollout {
-        return Err(
-            ACTION.error(options, "options 'rollout.…' are given, but they require 'publish.action' = 'rollout'")
-        );
-    }
-    rollout::plan(&rollout).map_err(|what| ACTION.error(options, what))?;
-    let (interval_ms, min_rows) = (INTERVAL.get(options, parse_duration_ms)?, min_rows.get(options, count)?);
-    Ok(PublishPolicy { interval_ms, on_loss, on_drift, min_rows, action, rollout })
+/// Parses a positive duration of at most a century.
+pub fn length_ms(text: &str) -> Option<u64> {
+    parse_duration_ms(text).filter(|ms| (1..=100 * 366 * 86_400_000).contains(ms))
 }

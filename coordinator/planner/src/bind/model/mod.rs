@@ -2,13 +2,17 @@
 
 pub mod calls;
 pub mod learner;
+pub mod learner_inputs;
+mod learner_outputs;
 mod measures;
 mod patch_memory;
+pub mod publishing;
+pub mod recommend;
 pub mod sharing;
 mod steps;
 
 use crate::contract::inspector::ModelInspector;
-use crate::logical::models::{CatalogModel, ScoreTableFunction};
+use crate::logical::models::{CatalogModel, ScoreTableFunction, TrainingSpec};
 use crate::statement::tree::CreateModel;
 use crate::text::error::PlannerError;
 use ef_proto::connector::{OptionError, OptionSpec, TableOptions};
@@ -52,7 +56,8 @@ const SLOW: OptionSpec = OptionSpec::new(
 
 /// The options of models, except those for training.
 #[cfg(test)]
-pub const OPTIONS: &[&OptionSpec] = &[&NAME, &ALIAS, &VERSION, &OUTPUTS, &BATCH_ROWS, &NULL_INPUTS, &SLOW];
+pub const OPTIONS: &[&OptionSpec] =
+    &[&NAME, &ALIAS, &VERSION, &OUTPUTS, &BATCH_ROWS, &NULL_INPUTS, &SLOW, &ef_proto::model_steps::SHAPE];
 
 pub fn create(files: &dyn ModelInspector, statement: &CreateModel) -> Result<CatalogModel, PlannerError> {
     let CreateModel { name, inputs, outputs, options, .. } = statement;
@@ -189,9 +194,16 @@ fn of_registry(
     let metadata =
         statement.outputs.iter().map(|(_, key)| key.as_ref().map(|key| key.text.clone()).unwrap_or_default());
     let (metadata, slow_ms) = (metadata.collect(), SLOW.duration_ms(&mut options)?);
-    let score = Score { reference, model: model.clone(), metadata, args: vec![], split_keys: vec![], slow_ms };
+    let mut score = Score { reference, model: model.clone(), metadata, args: vec![], split_keys: vec![], slow_ms };
     let outputs = statement.outputs.iter().map(|(field, _)| nullable(field)).collect();
     let training = (provider == "learn").then(|| learner::training(files, &model, &mut options)).transpose()?;
+    // The outputs of an unsupervised model are bound by their types, which only the learner knows.
+    if let Some(TrainingSpec { learner, model, .. }) = &training
+        && (learner.anomalies.is_some() || learner.has_distance)
+        && score.model.bindings.is_empty()
+    {
+        score.model.bindings.clone_from(&model.bindings);
+    }
     steps::refuse_graph_options(&options)?;
     options.finish()?;
     Ok(CatalogModel { model, scoring: Some(ScoreTableFunction { score, outputs }), training })

@@ -1,4 +1,4 @@
-//! Plans an `ML_PREDICT`, `ML_LEARN` or `TRACK` that a job reads in several places, such as through a view, as one operator.
+//! Plans an `ML_PREDICT`, `ML_LEARN`, `ML_RECOMMEND` or `TRACK` that a job reads in several places as one operator.
 //!
 //! Each query is optimised by itself, so each copy of the call would get its own filters and columns, and thus its own
 //! operator. The guards would then count each row once per copy, and two learners would publish the same model.
@@ -88,7 +88,11 @@ fn model_call(plan: &LogicalPlan) -> Option<&OperatorNode> {
     let call = extension.node.as_any().downcast_ref::<OperatorNode>()?;
     matches!(
         call.kind(),
-        OperatorKind::Predict(_) | OperatorKind::Score(_) | OperatorKind::Learn(_) | OperatorKind::Track(_)
+        OperatorKind::Predict(_)
+            | OperatorKind::Score(_)
+            | OperatorKind::Learn(_)
+            | OperatorKind::Recommend(_)
+            | OperatorKind::Track(_)
     )
     .then_some(call)
 }

@@ -2,7 +2,9 @@
 
 use crate::contract::inspector::ModelInspector;
 use ef_proto::connector::{OptionError, TableOptions};
-use ef_proto::model_steps::{GRAPH_OPTIONS, JOB_OPTIONS, LABELS, LABELS_FILE, ModelSteps, PRESET, read_labels};
+use ef_proto::model_steps::{
+    GRAPH_OPTIONS, JOB_OPTIONS, LABELS, LABELS_FILE, ModelSteps, PRESET, SHAPE, parse_shape, read_labels,
+};
 use ef_proto::schema::{DataType, Schema};
 use std::collections::BTreeMap;
 
@@ -20,13 +22,13 @@ pub fn of_file(
             labels.map_err(|what| LABELS_FILE.error(options, format!("file `{path}` of 'labels': {what}")))?,
         );
     }
-    check_input(&steps, options, inputs).map(|()| steps)
+    with_shape(steps, options, inputs)
 }
 
 /// The steps that a job adds to each version of a registry model.
 pub fn of_registry(options: &mut TableOptions, inputs: &Schema) -> Result<BTreeMap<String, String>, OptionError> {
     let steps = ModelSteps::take(options, JOB_OPTIONS)?;
-    check_input(&steps, options, inputs).map(|()| steps)
+    with_shape(steps, options, inputs)
 }
 
 /// Rejects the options that the versions of a registry model have for themselves.
@@ -37,6 +39,22 @@ pub fn refuse_graph_options(options: &TableOptions) -> Result<(), OptionError> {
             format!("option '{}' belongs to a model's version; give it to `efctl model register`", option.name),
         ))
     })
+}
+
+/// Checks the steps against the inputs, and adds `'onnx.shape'`.
+fn with_shape(
+    mut steps: BTreeMap<String, String>,
+    options: &mut TableOptions,
+    inputs: &Schema,
+) -> Result<BTreeMap<String, String>, OptionError> {
+    check_input(&steps, options, inputs)?;
+    if let Some(shape) = SHAPE.given(options, |text| parse_shape(text).map(|_| text.to_owned()))? {
+        if inputs.fields.iter().filter(|input| matches!(input.ty, DataType::Array(_))).count() != 1 {
+            return Err(SHAPE.error(options, "option 'onnx.shape' is for a model with one INPUT of type ARRAY"));
+        }
+        steps.insert(SHAPE.name.into(), shape);
+    }
+    Ok(steps)
 }
 
 fn check_input(steps: &BTreeMap<String, String>, options: &TableOptions, inputs: &Schema) -> Result<(), OptionError> {

@@ -329,6 +329,7 @@ impl JobPartBuilder<'_> {
                 OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Slices => {
                     what = "slices of "
                 }
+                OperatorKind::Learn(learn) if learn.at_sites().is_some() => what = "sums of ",
                 _ => {}
             }
             from.extend(node.streams());

@@ -174,6 +174,7 @@ impl<'a> PlacementSolver<'a> {
                 first.keys.iter().any(|key| self.input_columns(node, 0).contains(key))
             }
             (OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_), _) => false,
+            (OperatorKind::Learn(learn), _) if learn.at_sites().is_some() => true,
             (kind, _) if kind.joins_copy() => true,
             (kind, _) => match kind.about().facts().inputs.as_slice() {
                 [InputRequirement { rows: InputDistribution::ByKey(keys), .. }] => {

@@ -3,7 +3,7 @@
 //! A value is tracked through every expression, join, window and model. Using it in WHERE, HAVING or ON does not count
 //! as leaving, although the filtered rows reveal something about it. Counts may leave, and so may aggregates over
 //! enough rows: with HAVING COUNT(v) >= n, where n is at least `'residency.min-rows'`, AVG(v) does not reveal a single
-//! value.
+//! value. The same holds for the sums of a federated learner.
 
 use super::{OperatorPlacement, PlacementInput, feeds};
 use crate::bind::bound::InsertTarget;
@@ -205,6 +205,13 @@ impl ResidencyChecker<'_> {
                 };
                 calc.project.iter().map(|expr| self.made(expr, &input, &names).map(moved)).collect()
             }
+            kind @ OperatorKind::Learn(learn) if let Some(federation) = learn.at_sites() => {
+                let input = self.input(node, 0);
+                let least = |kept: &RestrictedValue| self.residency(kept.source)?.min_rows;
+                let learned = learn.args.iter().chain(&learn.label).filter_map(|column| input[*column].as_ref());
+                let has_enough_rows = learned.filter_map(least).all(|least| least <= federation.min_rows);
+                self.passed(node, kind)?.into_iter().map(|value| value.filter(|_| !has_enough_rows)).collect()
+            }
             kind => self.passed(node, kind)?,
         })
     }
@@ -321,6 +328,13 @@ impl ResidencyChecker<'_> {
             }
             (Some(count), None) if !gathers => {
                 format!("accepted: 'residency.min-rows' = '10' in table `{name}`, with HAVING {count} >= 10")
+            }
+            (_, Some(least)) if matches!(kind, OperatorKind::Learn(learn) if learn.federation.as_ref().is_some_and(|it| it.merges)) =>
+            {
+                format!("accepted: a 'federated.min-rows' of {least} or more, as 'residency.min-rows' demands")
+            }
+            _ if matches!(kind, OperatorKind::Learn(learn) if learn.keys.is_empty() && learn.federation.is_none()) => {
+                "accepted: a model with 'federated' = 'true', whose sites send only sums".into()
             }
             _ if is_late => "accepted: no 'late.table', because late rows contain all columns".into(),
             _ if matches!(kind, OperatorKind::GroupAggregate(_) | OperatorKind::TopN(_)) => format!(

@@ -4,6 +4,7 @@
 pub mod aggregate;
 pub mod changelog;
 pub mod expr;
+mod federated;
 pub mod join;
 pub mod numbering;
 pub mod over;
@@ -234,7 +235,8 @@ impl RelationLowering<'_> {
 
     pub fn operator(&mut self, node: &OperatorNode) -> Result<PendingRelation, PlannerError> {
         let needs_labels = match node.kind() {
-            OperatorKind::Learn(learn) => learn.label.is_some(),
+            // A reward arrives with its row, and the action must not wait.
+            OperatorKind::Learn(learn) => learn.label.is_some() && learn.learner.policy.is_none(),
             // The other readers of a shared call must not wait.
             _ => self.needs_labels && node.shared.is_none(),
         };
@@ -281,7 +283,13 @@ impl RelationLowering<'_> {
             rel.roles.fill(ColumnTimeRole::Plain);
             (rel.roles[at[time]], rel.windowing) = (ColumnTimeRole::Rowtime, None);
         }
-        let kind = node.operator.make(at, self.ttl_ms(&rel));
+        let kind = match (node.operator.federated_scoring(&at), node.operator.make(at, self.ttl_ms(&rel))) {
+            (Some(score), OperatorKind::Learn(learn)) => {
+                federated::add_learner(&mut self.graph, learn, rel.ports.clone(), &self.sources.site);
+                OperatorKind::Score(score)
+            }
+            (_, kind) => kind,
+        };
         let port = self.graph.add(kind, vec![rel.ports.clone()], schema.clone(), false);
         let mut out = PendingRelation::of(vec![port], schema, false);
         out.roles[..rel.roles.len()].copy_from_slice(&rel.roles);

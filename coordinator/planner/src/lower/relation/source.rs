@@ -37,7 +37,7 @@ pub struct SourceLowering {
     tables: BTreeMap<String, SourceTableUsage>,
     /// The name of this site, for the METADATA column `site`. It affects no operator id, because a source is identified
     /// by its table.
-    site: String,
+    pub site: String,
     /// How long an upsert source retains the newest row of each key in state. None: forever.
     ttl_ms: Option<u64>,
     /// Whether changelog events may be delivered twice; see [`PlannerSettings::events_duplicate`].

@@ -224,3 +224,22 @@ fn only_counts_leave_as_partial_results() {
     let says = "`AVG(speed)` would leave tier gateway for a GROUP BY at tier cloud";
     assert!(error.contains(says) && error.contains("METADATA `site`"), "{error}");
 }
+
+#[test]
+fn federated_learner_sends_sums_of_enough_rows() {
+    let sql = |options: &str| {
+        let query = format!(
+            "CREATE MODEL f INPUT (x DOUBLE) OUTPUT (s DOUBLE) WITH ('provider' = 'learn', 'algorithm' = 'mahalanobis'{options});
+             INSERT INTO below (d) SELECT s FROM ML_LEARN(TABLE cars, MODEL f, DESCRIPTOR(speed))"
+        );
+        text(&query, MIN_ROWS)
+    };
+    assert_eq!(refusal(&sql(", 'federated' = 'true', 'federated.min-rows' = '10'")), None);
+    for (sql, hint) in [
+        (sql(", 'federated' = 'true', 'federated.min-rows' = '9'"), "a 'federated.min-rows' of 10 or more"),
+        (sql("").replace("INTO below", "INTO above"), "'federated' = 'true'"),
+    ] {
+        let error = refusal(&sql).expect("refused").to_string();
+        assert!(error.contains("column `speed`") && error.contains(hint), "{error}");
+    }
+}

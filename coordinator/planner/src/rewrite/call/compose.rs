@@ -2,12 +2,12 @@
 //! of COLLECT, and BITMAP_OR_CARDINALITY_AGG counts the bits of BITMAP_OR_AGG. So they support state, partial results
 //! and retractions wherever the inner functions do.
 
-use crate::text::build::{call, cast, number, string};
+use crate::text::build::{call, cast, literal_number, number, string};
 use crate::text::error::PlannerError;
 use crate::text::token::span;
 use datafusion_sql::sqlparser::ast::{Expr, Ident};
 use datafusion_sql::sqlparser::tokenizer::Span as TokenSpan;
-use ef_proto::function::Builtin;
+use ef_proto::function::{Builtin, FEATURE_HASH_LENGTH_MAX};
 use ef_proto::schema::DataType;
 
 /// Rewrites a call of a composed function, whose arguments are already rewritten. Returns None for other functions.
@@ -101,4 +101,30 @@ fn collected(item: Expr, value: &Expr, mode: &Expr, at: TokenSpan) -> Expr {
         function.filter = Some(Box::new(Expr::IsNotNull(Box::new(value.clone()))));
     }
     array
+}
+
+/// The arguments of ML_FEATURE_HASH with each column's name before its value, because the name is part of the hash.
+pub fn hashed_columns(args: &[Expr], at: TokenSpan) -> Result<Vec<Expr>, PlannerError> {
+    let wrong = |what: String| {
+        PlannerError::new(format!("ML_FEATURE_HASH {what}"), span(at)).hint(format!(
+            "accepted: ML_FEATURE_HASH(length, column, …) with a length from 1 to {FEATURE_HASH_LENGTH_MAX}; give an expression a \
+             name in a view"
+        ))
+    };
+    let length = args.first().and_then(literal_number).filter(|length| (1..=FEATURE_HASH_LENGTH_MAX).contains(length));
+    let (Some(length), [_, columns @ ..], true) = (length, args, args.len() > 1) else {
+        return Err(wrong("needs a valid length and at least one column".into()));
+    };
+    let mut all = vec![number(length)];
+    for (position, column) in (2..).zip(columns) {
+        let name = match column {
+            Expr::Identifier(name) => Some(name),
+            Expr::CompoundIdentifier(names) => names.last(),
+            _ => None,
+        };
+        let name =
+            name.ok_or_else(|| wrong(format!("hashes the names of columns, but argument {position} is not a column")))?;
+        all.extend([string(&name.value), column.clone()]);
+    }
+    Ok(all)
 }

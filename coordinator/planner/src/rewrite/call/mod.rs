@@ -454,6 +454,7 @@ fn function_call(function: &mut Function, at: TokenSpan, own: &UserFunctionMap) 
             let scaled = binary(&random, BinaryOperator::Multiply, &nested(bound.clone()));
             core(Builtin::Floor, vec![scaled]).map(|whole| cast(whole, &DataType::Int32))
         }
+        ("ML_FEATURE_HASH", _) => core(Builtin::MlFeatureHash, compose::hashed_columns(&args, at)?),
         ("RAND", [_]) => core(Builtin::Rand, args.clone()),
         ("RAND_INTEGER", [_, _]) => core(Builtin::RandInteger, args.clone()),
         ("RAND_INTEGER", _) => return wrong("RAND_INTEGER(bound), RAND_INTEGER(seed, bound)"),

@@ -40,7 +40,7 @@ impl RandomPlanGenerator {
         let (args, keys) = (self.list(3, RandomPlanGenerator::index), self.list(3, RandomPlanGenerator::index));
         let (reference, texts, ttl_ms) =
             (self.reference(), self.list(3, RandomPlanGenerator::text), self.option(RandomPlanGenerator::number));
-        match self.below(5) {
+        match self.below(6) {
             0 => {
                 let (model, slow_ms) = (self.model(), self.number());
                 OperatorKind::Score(Score { reference, model, metadata: texts, args, split_keys: keys, slow_ms })
@@ -56,11 +56,35 @@ impl RandomPlanGenerator {
                 let (detector, value, delta, threshold) = (self.any(), self.index(), self.float(), self.float());
                 OperatorKind::Change(Change { detector, value, keys, ttl_ms, delta, threshold })
             }
+            4 => {
+                let [history, count, remember, max_neighbours, max_items, half_life] =
+                    [(); 6].map(|()| self.bits() as u32);
+                let settings = RecommenderSettings { history, count, remember, max_neighbours, max_items, half_life };
+                OperatorKind::Recommend(Recommend { keys, item: self.index(), ttl_ms, settings })
+            }
             _ => {
                 let (model, learner, label) =
                     (self.model(), self.learner(texts), self.option(RandomPlanGenerator::index));
                 let publish = self.option(RandomPlanGenerator::publish);
-                OperatorKind::Learn(Learn { model, learner, args, label, keys, ttl_ms, publish })
+                let (time, reset) = (self.option(RandomPlanGenerator::index), self.option(RandomPlanGenerator::index));
+                let federation = self.option(|g| Federation {
+                    merges: g.flag(),
+                    site: g.text(),
+                    min_rows: g.number(),
+                    reference: g.reference(),
+                });
+                OperatorKind::Learn(Learn {
+                    model,
+                    learner,
+                    args,
+                    label,
+                    keys,
+                    ttl_ms,
+                    publish,
+                    time,
+                    reset,
+                    federation,
+                })
             }
         }
     }
@@ -78,6 +102,24 @@ impl RandomPlanGenerator {
             window_rows: self.number(),
             budget: self.float(),
             only_better: self.flag(),
+            window_ms: self.option(RandomPlanGenerator::number),
+            encodings: self.list(2, |g| InputEncoding {
+                categories: g.list(2, RandomPlanGenerator::text),
+                length: g.bits() as u32,
+            }),
+            has_distance: self.flag(),
+            anomalies: self.option(|g| AnomalySettings {
+                threshold: g.float(),
+                warm_up_rows: g.number(),
+                adapt: g.any(),
+            }),
+            policy: self.option(|g| PolicySettings {
+                actions: g.bits() as u32,
+                discount: g.float(),
+                explore: g.float(),
+                lowest: g.list(2, |g| g.bits() as i64),
+                counts: g.list(2, |g| g.bits() as u32),
+            }),
         }
     }
 
@@ -89,6 +131,7 @@ impl RandomPlanGenerator {
             min_rows: self.number(),
             action: self.any(),
             rollout: self.list(3, |g| (g.text(), g.text())).into_iter().collect(),
+            every_ms: self.option(RandomPlanGenerator::number),
         }
     }
 }

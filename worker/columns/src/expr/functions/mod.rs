@@ -8,6 +8,7 @@ mod bits;
 mod codec;
 #[cfg(feature = "geo")]
 pub mod geo;
+mod hashing;
 #[cfg(feature = "vision")]
 mod images;
 mod json;
@@ -121,7 +122,7 @@ pub fn feature_of(function_name: &str) -> Option<&'static str> {
     match Builtin::by_name(function_name) {
         Some(Builtin::Split) => None,
         Some(builtin) => match builtin.family() {
-            Family::Metrics => Some(Feature::Learning.name()),
+            Family::Metrics | Family::Hashing => Some(Feature::Learning.name()),
             Family::Bits | Family::Waveforms => Some(Feature::Readings.name()),
             Family::Regex => Some("regex"),
             Family::Spectra => Some("spectra"),
@@ -231,8 +232,9 @@ fn kernel(
         Family::Objects => objects::kernel(builtin, ty, literals, types.len()),
         Family::Percentile => percentile::kernel(builtin, types),
         Family::Bitmaps => bitmaps::kernel(builtin, types),
-        Family::Metrics if !Feature::Learning.is_built() => Err(Feature::Learning.missing().message),
+        Family::Metrics | Family::Hashing if !Feature::Learning.is_built() => Err(Feature::Learning.missing().message),
         Family::Metrics => metrics::kernel(builtin, types, literals),
+        Family::Hashing => hashing::kernel(types, literals),
         Family::Time => time::kernel(builtin, types, ty, literals),
     }
 }

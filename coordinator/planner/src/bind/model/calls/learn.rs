@@ -1,0 +1,123 @@
+//! Calls of `ML_LEARN`.
+
+use super::{ColumnArgument, ModelFunctionCall, Result};
+use crate::logical::models::{CatalogModel, LearnTableFunction, TrainingSpec};
+use crate::logical::time::{TimeAttributeKind, attribute};
+use crate::text::diagnose::from_datafusion;
+use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion_sql::sqlparser::ast::Ident;
+use ef_proto::plan::{Federation, Learn, LearnerConfig, LearningAlgorithm};
+use ef_proto::schema::DataType;
+use std::sync::Arc;
+
+impl ModelFunctionCall<'_> {
+    fn refuse<T>(&self, message: String, hint: &str) -> Result<T> {
+        Err(self.error(message, self.call.span).hint(hint))
+    }
+
+    pub(super) fn learn(mut self, declared: &CatalogModel) -> Result<LogicalPlan> {
+        let (Some(training), Some(scoring)) = (declared.training.clone(), &declared.scoring) else {
+            return self.refuse(
+                format!("model `{}` cannot learn, so ML_LEARN cannot train it", declared.model.name),
+                "accepted: a model with 'provider' = 'learn', without a version",
+            );
+        };
+        let (inputs, keys) = (self.inputs(&declared.model)?, self.keys()?);
+        let (label, reset) = (self.label(&training)?, self.reset(&training)?);
+        if !keys.is_empty() {
+            self.check_keyed(&training)?;
+        }
+        let TrainingSpec { learner, model, publish, federated_rows } = training;
+        let follows_time = learner.window_ms.is_some() || publish.as_ref().is_some_and(|it| it.every_ms.is_some());
+        let time = follows_time.then(|| self.sort_by_event_time()).transpose()?;
+        let federation = federated_rows.map(|min_rows| Federation {
+            merges: false,
+            site: String::new(),
+            min_rows,
+            reference: scoring.score.reference.clone(),
+        });
+        let is_given = |column: &Option<ColumnArgument>| column.as_ref().map(|_| 0);
+        let learn = Learn {
+            model,
+            learner,
+            args: vec![],
+            label: is_given(&label),
+            keys: vec![],
+            ttl_ms: None,
+            publish: publish.filter(|_| keys.is_empty()),
+            time: is_given(&time),
+            reset: is_given(&reset),
+            federation,
+        };
+        let wanted = inputs.into_iter().chain(label).chain(time).chain(reset).chain(keys).collect();
+        self.node(Arc::new(LearnTableFunction { learn, slow_ms: scoring.score.slow_ms }), wanted)
+    }
+
+    fn label(&self, TrainingSpec { learner, model, .. }: &TrainingSpec) -> Result<Option<ColumnArgument>> {
+        let has_label = self.descriptors.len() == 2;
+        if has_label != learner.algorithm.needs_label() {
+            let (name, with) = (learner.algorithm.name(), if has_label { "with" } else { "without" });
+            let hint = if has_label {
+                "accepted: only DESCRIPTOR(column, …)"
+            } else {
+                "accepted: DESCRIPTOR(label), DESCRIPTOR(column, …)"
+            };
+            return self.refuse(format!("ML_LEARN of {name} {with} a label is not supported"), hint);
+        }
+        if !has_label {
+            return Ok(None);
+        }
+        let (ident, column, ty) = self.single("label")?;
+        let is_text = ty == DataType::String;
+        if learner.numbered_classes().is_none() && !is_text || is_text && learner.classes.is_empty() {
+            return self.refuse(
+                format!("the label `{}` is {ty}, which model `{}` does not predict", ident.value, model.name),
+                "accepted: a STRING label if the model's 'classes' are strings, else a number or a BOOLEAN",
+            );
+        }
+        Ok(Some((column, matches!(ty, DataType::Decimal { .. }).then_some(DataType::Float64))))
+    }
+
+    fn reset(&self, TrainingSpec { learner, federated_rows, .. }: &TrainingSpec) -> Result<Option<ColumnArgument>> {
+        let [Some(name)] = self.config(["reset"])? else { return Ok(None) };
+        if learner.algorithm != LearningAlgorithm::Mahalanobis || learner.has_window() || federated_rows.is_some() {
+            let hint = "accepted: 'algorithm' = 'mahalanobis', without 'window.time' or 'federated'";
+            return self.refuse("the setting 'reset' needs a model with a warm-up".into(), hint);
+        }
+        match self.column(&Ident::new(name.trim())).map_err(|error| error.or_at(self.config.1))? {
+            (column, DataType::Boolean) => Ok(Some((column, None))),
+            (_, ty) => self.refuse(format!("the reset column `{name}` is {ty}"), "accepted: BOOLEAN"),
+        }
+    }
+
+    /// Refuses PARTITION BY for a model that exists only as published versions.
+    fn check_keyed(&self, training: &TrainingSpec) -> Result<()> {
+        let LearnerConfig { algorithm, window_ms, .. } = training.learner;
+        let one = "accepted: one model for all keys, without PARTITION BY, with the key among its inputs";
+        let (what, hint) = match algorithm {
+            LearningAlgorithm::BoostedTrees => ("boosted trees", one),
+            LearningAlgorithm::PatchMemory => (algorithm.name(), "accepted: one model for each kind of part"),
+            _ if algorithm.needs_window() => (algorithm.name(), one),
+            _ if window_ms.is_some() => ("'window.time'", one),
+            _ if training.federated_rows.is_some() => ("a federated model", one),
+            _ if training.publish.as_ref().is_some_and(|it| it.every_ms.is_some()) => ("'publish.every'", one),
+            _ => return Ok(()),
+        };
+        self.refuse(format!("ML_LEARN of {what} with PARTITION BY is not supported"), hint)
+    }
+
+    /// Sorts the input by its event time, so that the versions do not depend on the order of arrival. Returns that column.
+    fn sort_by_event_time(&mut self) -> Result<ColumnArgument> {
+        let mut columns = self.input.schema().columns().into_iter().enumerate();
+        let Some((_, time)) = columns.find(|(at, _)| attribute(&self.input, *at) == Ok(TimeAttributeKind::Event))
+        else {
+            let message =
+                "'window.time' and 'publish.every' need event time, but the input of ML_LEARN has no time attribute";
+            return self.refuse(message.into(), "accepted: an input with the column of a WATERMARK FOR");
+        };
+        let sorted = LogicalPlanBuilder::from(self.input.clone()).sort([Expr::Column(time.clone()).sort(true, true)]);
+        self.input =
+            sorted.and_then(LogicalPlanBuilder::build).map_err(|error| from_datafusion(error, self.call.span))?;
+        Ok((time, None))
+    }
+}

@@ -1,0 +1,91 @@
+//! The options of a learner that decide when it publishes a version, and what then happens to it.
+
+use super::learner::{count, length_ms};
+use ef_proto::connector::{OptionError, OptionSpec, TableOptions, parse_duration_ms};
+use ef_proto::plan::{BaselineAdaptation, LearnerConfig, LearningAlgorithm, PublishAction, PublishPolicy};
+use ef_registry::rollout;
+use std::collections::{BTreeMap, BTreeSet};
+
+const INTERVAL: OptionSpec = OptionSpec::new(
+    "publish.interval",
+    OptionSpec::DURATION,
+    "The time between two published model versions; `0 s` disables the timer.",
+)
+.or("15 min");
+const ON: OptionSpec = OptionSpec::new(
+    "publish.on",
+    "'loss', 'drift' or both",
+    "Also publish a model version when the training loss changes or an input drifts.",
+)
+.or("");
+const MIN_ROWS: OptionSpec = OptionSpec::new(
+    "publish.min-rows",
+    OptionSpec::COUNT,
+    "The minimum number of training rows before the first model version and between versions.",
+)
+.or("1000");
+const ACTION: OptionSpec = OptionSpec::new(
+    "publish.action",
+    "'promote', 'rollout' or 'register'",
+    "What happens to a model version after it is published.",
+)
+.or("promote");
+const EVERY: OptionSpec =
+    OptionSpec::new("publish.every", OptionSpec::DURATION, "The event time between two published model versions.");
+
+#[cfg(test)]
+pub const OPTIONS: &[&OptionSpec] = &[&INTERVAL, &ON, &MIN_ROWS, &ACTION, &EVERY];
+
+pub fn policy(
+    options: &mut TableOptions,
+    learner: &LearnerConfig,
+    is_federated: bool,
+) -> Result<PublishPolicy, OptionError> {
+    let is_patch_memory = learner.algorithm == LearningAlgorithm::PatchMemory;
+    let every_ms = if is_federated || is_patch_memory { None } else { EVERY.given(options, length_ms)? };
+    if let Some(other) = [INTERVAL, ON].iter().find(|other| every_ms.is_some() && other.peek(options).is_some()) {
+        let what = format!("'publish.every' and '{}' are both given, expected one of them", other.name);
+        return Err(other.error(options, what));
+    }
+    let min_rows = match () {
+        // One image has hundreds of patches, so few make a first version.
+        () if is_patch_memory => MIN_ROWS.or("20"),
+        () if every_ms.is_some() || is_federated => MIN_ROWS.or("100"),
+        () => MIN_ROWS,
+    };
+    let mut publish = PublishPolicy { every_ms, ..triggers(options, &min_rows)? };
+    if is_patch_memory && (publish.on_loss || publish.on_drift) {
+        return Err(ON.error(options, "'patch-memory' has no loss and no drift; use 'publish.interval'"));
+    }
+    if is_federated && (publish.on_loss || publish.on_drift || publish.interval_ms == 0) {
+        return Err(
+            ON.error(options, "a federated model needs a 'publish.interval' above 0, and takes no 'publish.on'")
+        );
+    }
+    // Such a baseline learns no further rows to wait for.
+    if let Some(baseline) = learner.anomalies.filter(|it| it.adapt == BaselineAdaptation::Never) {
+        publish.min_rows = publish.min_rows.min(baseline.warm_up_rows);
+    }
+    Ok(publish)
+}
+
+fn triggers(options: &mut TableOptions, min_rows: &OptionSpec) -> Result<PublishPolicy, OptionError> {
+    use PublishAction::*;
+    let causes = |text: &str| {
+        let words: BTreeSet<&str> = text.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
+        let (loss, drift) = (words.contains("loss"), words.contains("drift"));
+        (words.len() == usize::from(loss) + usize::from(drift)).then_some((loss, drift))
+    };
+    let (on_loss, on_drift) = ON.get(options, causes)?;
+    let action = ACTION.choice(options, [("promote", Promote), ("rollout", Rollout), ("register", Register)])?;
+    let given = |name: &&str| Some((name.to_string(), options.take(&format!("rollout.{name}"))?));
+    let rollout: BTreeMap<String, String> = rollout::OPTIONS.iter().filter_map(given).collect();
+    if !rollout.is_empty() && action != Rollout {
+        return Err(
+            ACTION.error(options, "options 'rollout.…' are given, but they require 'publish.action' = 'rollout'")
+        );
+    }
+    rollout::plan(&rollout).map_err(|what| ACTION.error(options, what))?;
+    let (interval_ms, min_rows) = (INTERVAL.get(options, parse_duration_ms)?, min_rows.get(options, count)?);
+    Ok(PublishPolicy { interval_ms, on_loss, on_drift, min_rows, action, rollout, every_ms: None })
+}

@@ -1,0 +1,76 @@
+//! The isolation forest (Liu, Ting and Zhou, 2008), with the defaults and scores of scikit-learn. Random splits isolate an unusual
+//! row after few steps. The score is `2^(-mean path length / usual path length)`, from 0 to 1.
+
+use super::random::SeededRandom;
+use crate::model::{OnnxGraphWriter, TreeNode};
+use ef_proto::plan::LearnerConfig;
+use std::f64::consts::LN_2;
+
+const TREES: usize = 100;
+const TREE_ROWS: usize = 256;
+
+/// The mean path length in a tree that isolates each of these rows.
+fn path_length(rows: usize) -> f64 {
+    const EULER: f64 = 0.577_215_664_901_532_9;
+    let count = rows as f64;
+    if rows <= 2 { count - 1.0 } else { 2.0 * ((count - 1.0).ln() + EULER) - 2.0 * (count - 1.0) / count }
+}
+
+struct TreeGrower {
+    random: SeededRandom,
+    /// For each depth, the inputs that are still to be drawn. Drawing without replacement gives each input the same number of
+    /// splits, so the scores depend less on the seed.
+    decks: Vec<Vec<usize>>,
+    inputs: usize,
+    /// What one step of a path adds to the logarithm of the score.
+    step: f64,
+}
+
+impl TreeGrower {
+    /// A random input that is not constant in these rows, and a random threshold with rows on both sides.
+    fn split(&mut self, rows: &[&[f32]], depth: u32) -> Option<(usize, f32)> {
+        let deck = self.decks.get_mut(depth as usize).filter(|_| rows.len() > 1)?;
+        // The rest of this deck and a whole new one.
+        (0..deck.len() + self.inputs).find_map(|_| {
+            if deck.is_empty() {
+                deck.extend(0..self.inputs);
+            }
+            let input = deck.swap_remove(self.random.below(deck.len()));
+            let (low, high) =
+                rows.iter().fold((f32::MAX, f32::MIN), |(low, high), row| (low.min(row[input]), high.max(row[input])));
+            let threshold = f64::from(low) + self.random.fraction() * (f64::from(high) - f64::from(low));
+            (low < high).then(|| (input, (threshold as f32).clamp(low.next_up(), high)))
+        })
+    }
+
+    /// Appends the subtree of these rows to `tree`, and returns the position of its root.
+    fn grow(&mut self, rows: &[&[f32]], depth: u32, tree: &mut Vec<TreeNode>) -> usize {
+        let at = tree.len();
+        tree.push(TreeNode::Leaf(((f64::from(depth) + path_length(rows.len())) * self.step) as f32));
+        if let Some((feature, threshold)) = self.split(rows, depth) {
+            let (below, above): (Vec<&[f32]>, _) = rows.iter().partition(|row| row[feature] < threshold);
+            let (yes, no) = (self.grow(&below, depth + 1, tree), self.grow(&above, depth + 1, tree));
+            tree[at] = TreeNode::Branch { feature, threshold, yes, no, missing_is_yes: false };
+        }
+        at
+    }
+}
+
+/// Fits a forest to rows of `inputs` values and an unused label, and returns its ONNX file. None for fewer than two rows.
+pub fn fit(learner: &LearnerConfig, rows: &[f32], inputs: usize) -> Option<Vec<u8>> {
+    let mut numbers: Vec<usize> = (0..rows.len() / (inputs + 1)).collect();
+    let count = Some(numbers.len().min(TREE_ROWS)).filter(|count| *count > 1)?;
+    let (depth_max, step) = (count.next_power_of_two().ilog2(), -LN_2 / (TREES as f64 * path_length(count)));
+    let mut grower = TreeGrower { random: SeededRandom(0), decks: vec![Vec::new(); depth_max as usize], inputs, step };
+    let mut trees: Vec<Vec<TreeNode>> = (0..TREES).map(|_| Vec::new()).collect();
+    for tree in &mut trees {
+        let sample: Vec<&[f32]> =
+            (0..count).map(|at| &rows[grower.random.draw(&mut numbers, at) * (inputs + 1)..][..inputs]).collect();
+        grower.grow(&sample, 0, tree);
+    }
+    let mut writer = OnnxGraphWriter::new(learner.algorithm.name(), inputs);
+    writer.trees(&trees, 0.0);
+    writer.exp();
+    writer.declare_anomaly_score(learner.anomalies?.threshold);
+    Some(writer.file())
+}

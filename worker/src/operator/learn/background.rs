@@ -1,0 +1,36 @@
+//! Runs one fit at a time on a thread of its own, so that the stream does not wait for it.
+
+use crate::error::{Error, ErrorCode, ErrorContext, Result};
+use std::thread::JoinHandle;
+
+/// A fit in progress, if any, whose result is a `T`.
+pub struct BackgroundFit<T>(Option<JoinHandle<Result<T>>>);
+
+impl<T> Default for BackgroundFit<T> {
+    fn default() -> Self {
+        BackgroundFit(None)
+    }
+}
+
+impl<T: Send + 'static> BackgroundFit<T> {
+    pub fn is_started(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Starts a fit. An earlier one is waited for, so that only one uses memory at a time, and its result is dropped.
+    pub fn start(&mut self, fit: impl FnOnce() -> Result<T> + Send + 'static) -> Result<()> {
+        drop(self.0.take().map(JoinHandle::join));
+        let started = std::thread::Builder::new().name("fit".into()).spawn(fit);
+        self.0 = Some(started.unavailable(|| "cannot start a thread that fits a model".into())?);
+        Ok(())
+    }
+
+    /// Returns the result of the fit once it has finished.
+    pub fn finish(&mut self, waits: bool) -> Result<Option<T>> {
+        let Some(ended) = self.0.take_if(|fit| waits || fit.is_finished()) else { return Ok(None) };
+        ended
+            .join()
+            .map_err(|_| Error::new(ErrorCode::Internal, "the thread that fits a model has panicked"))?
+            .map(Some)
+    }
+}

@@ -1,0 +1,212 @@
+//! When `ML_LEARN` creates its versions: by processing time at barriers, or with `'publish.every'` at the end of each period of
+//! event time.
+//!
+//! A fit to a training window runs in the background, and its version is created at a later barrier. The stream waits only for
+//! the first and the last fit, and for each fit while it reads a backlog.
+
+use super::rows::{column_names, profiled_inputs};
+use super::{LearnOperator, OperatorContext};
+use crate::error::Result;
+use crate::keys::RowSelection;
+use crate::learn::diverged;
+use crate::learn::fit::FittedModel;
+use crate::learn::publish_trigger::{PublishTrigger, VersionStatistics};
+use crate::operator::window_assign::times_ms;
+use arrow_array::RecordBatch;
+
+/// Until the first model exists, a batch is learned in parts of at least this many rows.
+const PART_ROWS_MIN: u64 = 64;
+
+/// The moment at which a learner may create a model version.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum VersionOccasion {
+    /// Before a barrier. A training window is fitted in the background.
+    Barrier,
+    /// Between two rows, while there is no fitted model to predict with. The next row waits for it.
+    FirstFit,
+    /// The input has ended, so anything learned since the last version makes one due.
+    End,
+}
+
+impl LearnOperator {
+    /// The slot of the only model of a learner without PARTITION BY.
+    pub(super) fn slot(&mut self, scope: &mut OperatorContext<'_>) -> Result<u32> {
+        self.models.tick(scope.now_ms);
+        Ok(self.models.find(&[], RowSelection::All(1), scope.store)?[0])
+    }
+
+    /// The length of the periods of event time, if they decide the versions.
+    pub(super) fn every_ms(&self) -> Option<u64> {
+        self.publisher.as_ref().and(self.plan.publish.as_ref()?.every_ms)
+    }
+
+    /// The number of rows still to learn before the first fit. None if the learner waits for none.
+    fn rows_until_first_fit(&mut self, scope: &mut OperatorContext<'_>) -> Result<Option<u64>> {
+        let (Some(publish), Some(_), Some(_)) = (self.plan.publish.clone(), &self.trainer, &self.publisher) else {
+            return Ok(None);
+        };
+        let slot = self.slot(scope)?;
+        let rows =
+            self.models.entry(slot).watch.as_deref().map_or(Some(publish.min_rows), |it| it.rows_until_first(&publish));
+        self.models.settle();
+        Ok(rows)
+    }
+
+    /// Processes a batch. A file may be read to its end before the first barrier, so the first fit does not wait for one.
+    pub(super) fn process_with_first_fit(
+        &mut self,
+        mut batch: RecordBatch,
+        scope: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        while let Some(missing) = self.rows_until_first_fit(scope)? {
+            let rows = missing.max(PART_ROWS_MIN).min(batch.num_rows() as u64) as usize;
+            self.process(&batch.slice(0, rows), scope)?;
+            self.make_version(VersionOccasion::FirstFit, scope)?;
+            if rows == batch.num_rows() {
+                return Ok(());
+            }
+            batch = batch.slice(rows, batch.num_rows() - rows);
+        }
+        self.process(&batch, scope)
+    }
+
+    /// Creates a model version if one is due by processing time.
+    pub(super) fn make_version(&mut self, occasion: VersionOccasion, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let (is_last, waits) = (occasion == VersionOccasion::End, occasion != VersionOccasion::Barrier);
+        let is_possible = self.publisher.as_ref().is_some_and(|publisher| is_last || publisher.has_capacity());
+        let Some(publish) = self.plan.publish.clone().filter(|_| is_possible) else { return Ok(()) };
+        let slot = self.slot(scope)?;
+        let (model, name) = (self.models.entry(slot), &self.plan.model.name);
+        let (watch, is_warm) = (model.watch.as_deref(), self.online.is_warm(&model.parameters));
+        if is_last && watch.is_some_and(PublishTrigger::knows_one_class) {
+            tracing::warn!("no version of model `{name}` is published: all its training rows have the same label");
+        } else if is_last && watch.is_some() && !is_warm {
+            tracing::warn!("the input has ended during the warm-up of model `{name}`, so no version is published");
+        }
+        let due = watch.and_then(|watch| watch.due(&publish, scope.now_ms)).map(str::to_owned);
+        let is_due = is_warm && if is_last { watch.is_some_and(PublishTrigger::has_news) } else { due.is_some() };
+        let made = match &mut self.trainer {
+            Some(trainer) => {
+                if is_due && (waits || !trainer.is_fitting()) {
+                    trainer.start(model, model.training_rows(&self.plan.learner, None))?;
+                }
+                trainer.finish(waits)?
+            }
+            None => is_due.then(|| self.online_model(slot)).transpose()?.map(Some),
+        };
+        if let Some(made) = made {
+            self.publish(slot, made, (&due.unwrap_or_else(|| "its input has ended".into()), 0), scope.now_ms)?;
+        }
+        self.models.settle();
+        Ok(())
+    }
+
+    fn online_model(&self, slot: u32) -> Result<FittedModel> {
+        let file =
+            self.online.write(&self.models.entry(slot).parameters, &column_names(&self.plan)).ok_or_else(diverged)?;
+        Ok(FittedModel { file, compared: Vec::new() })
+    }
+
+    /// Makes a model the current one and passes it to the publisher. None: a fit has kept the old one.
+    fn publish(
+        &mut self,
+        slot: u32,
+        made: Option<FittedModel>,
+        (why, window_end_ms): (&str, i64),
+        now_ms: i64,
+    ) -> Result<()> {
+        let LearnOperator { plan, models, publisher: Some(publisher), trainer, .. } = self else { return Ok(()) };
+        models.change(slot, |model| {
+            let names: Vec<&str> = profiled_inputs(plan).map(|(name, _)| name).collect();
+            let statistics = model.watch.get_or_insert_default().make(&names, now_ms);
+            let Some(FittedModel { file, compared }) = made else { return Ok(()) };
+            if trainer.is_some() {
+                model.fitted.clone_from(&file);
+            }
+            if let Some(chosen) = compared.iter().find(|it| it.chosen) {
+                model.retraining.get_or_insert_default().leader.clone_from(&chosen.name);
+            }
+            publisher.add(plan, file, VersionStatistics { window_end_ms, compared, ..statistics }, why, now_ms)
+        })
+    }
+
+    /// Processes a batch that is sorted by event time, and ends each period that it passes.
+    pub(super) fn process_by_period(
+        &mut self,
+        batch: &RecordBatch,
+        every_ms: u64,
+        scope: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let (mut times, mut from, every_ms) = (Vec::new(), 0, every_ms as i64);
+        self.plan.time.map_or(Ok(()), |time| times_ms(batch.column(time), &mut times))?;
+        while let Some(time_ms) = times.get(from).map(|time| time.unwrap_or(i64::MIN)) {
+            self.end_period(time_ms, scope)?;
+            let end_ms = time_ms.saturating_add(every_ms - time_ms.rem_euclid(every_ms));
+            let rows = times[from..].partition_point(|time| *time < Some(end_ms)).max(1);
+            self.process(&batch.slice(from, rows), scope)?;
+            let slot = self.slot(scope)?;
+            self.models.change(slot, |model| model.retraining.get_or_insert_default().period_end_ms = Some(end_ms));
+            from += rows;
+        }
+        Ok(())
+    }
+
+    /// Creates the version of the current period, if event time has reached its end.
+    pub(super) fn end_period(&mut self, time_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let slot = self.slot(scope)?;
+        let end_ms = self.models.entry(slot).retraining.as_ref().and_then(|it| it.period_end_ms);
+        let (Some(end_ms), Some(publish)) = (end_ms.filter(|end_ms| *end_ms <= time_ms), self.plan.publish.clone())
+        else {
+            self.models.settle();
+            return Ok(());
+        };
+        self.finish_period(true, scope)?;
+        self.models.change(slot, |model| model.retraining.get_or_insert_default().period_end_ms = None);
+        let (model, learner) = (self.models.entry(slot), &self.plan.learner);
+        if self.trainer.is_none() {
+            let is_due = model.watch.as_ref().is_some_and(|it| it.rows >= publish.min_rows && it.has_news());
+            if is_due && self.online.is_warm(&model.parameters) {
+                self.publish(slot, Some(self.online_model(slot)?), (&period_reason(end_ms), end_ms), scope.now_ms)?;
+            }
+            return Ok(());
+        }
+        let rows = model.training_rows(learner, Some(end_ms));
+        if ((rows.values.len() / (self.plan.columns() + 1)) as u64) < publish.min_rows.min(learner.window_rows) {
+            return Ok(());
+        }
+        // In a backlog, a period passes in much less than its length.
+        let is_live = self
+            .period_ended_ms
+            .zip(publish.every_ms)
+            .is_some_and(|(ended_ms, every_ms)| scope.now_ms.abs_diff(ended_ms) > every_ms / 2);
+        self.period_ended_ms = Some(scope.now_ms);
+        self.models.change(slot, |model| {
+            let retraining = model.retraining.get_or_insert_default();
+            (retraining.fitting, retraining.fitting_end_ms) = (Some(rows), end_ms);
+        });
+        self.finish_period(!is_live, scope)
+    }
+
+    /// Starts the fit of the period that has ended, if it is not running, and creates its version once it has finished.
+    pub(super) fn finish_period(&mut self, waits: bool, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let slot = self.slot(scope)?;
+        let model = self.models.entry(slot);
+        if let (Some(trainer), Some(retraining)) = (&mut self.trainer, &model.retraining)
+            && let Some(rows) = &retraining.fitting
+        {
+            if !trainer.is_fitting() {
+                trainer.start(model, rows.clone())?;
+            }
+            if let (Some(made), end_ms) = (trainer.finish(waits)?, retraining.fitting_end_ms) {
+                self.models.change(slot, |model| model.retraining.get_or_insert_default().fitting = None);
+                self.publish(slot, made, (&period_reason(end_ms), end_ms), scope.now_ms)?;
+            }
+        }
+        self.models.settle();
+        Ok(())
+    }
+}
+
+fn period_reason(end_ms: i64) -> String {
+    format!("its rows before {}", ef_proto::losses::shown(end_ms))
+}

@@ -1,0 +1,74 @@
+//! Models that `ML_LEARN` fits to a training window, such as boosted trees. A background thread fits them, and rows are predicted
+//! with the graph of the last finished fit.
+
+use super::background::BackgroundFit;
+use super::rows::{LearnerBatch, column_names};
+use super::state::LearnedModelState;
+use crate::error::Result;
+use crate::learn::boost;
+use crate::learn::fit::{FittedModel, PreviousModel, fit};
+use crate::learn::window::TrainingRows;
+use crate::model::ModelRunner;
+use ef_proto::plan::{self, LearnerConfig, LearningAlgorithm};
+use std::sync::Arc;
+
+/// Fits a model to a training window on a background thread, and predicts with the current one.
+pub struct WindowTrainer {
+    learner: LearnerConfig,
+    names: Vec<String>,
+    /// The current model, loaded lazily from the file in the state.
+    runner: Option<Arc<ModelRunner>>,
+    fitting: BackgroundFit<Option<FittedModel>>,
+}
+
+impl WindowTrainer {
+    pub fn new(plan: &plan::Learn) -> Result<WindowTrainer> {
+        if !boost::IS_BUILT
+            && matches!(plan.learner.algorithm, LearningAlgorithm::BoostedTrees | LearningAlgorithm::Auto)
+        {
+            return Err(boost::not_built());
+        }
+        Ok(WindowTrainer {
+            learner: plan.learner.clone(),
+            names: column_names(plan),
+            runner: None,
+            fitting: BackgroundFit::default(),
+        })
+    }
+
+    fn runner(&mut self, file: &[u8]) -> Result<Option<Arc<ModelRunner>>> {
+        if self.runner.is_none() && !file.is_empty() {
+            self.runner = Some(Arc::new(ModelRunner::of_learner(file, self.names.len())?));
+        }
+        Ok(self.runner.clone())
+    }
+
+    /// Predicts all rows, if a model has been fitted yet.
+    pub fn predict(&mut self, file: &[u8], rows: &mut LearnerBatch) -> Result<()> {
+        self.runner(file)?.map_or(Ok(()), |runner| rows.predict_with(&runner, self.learner.algorithm.needs_label()))
+    }
+
+    pub fn is_fitting(&self) -> bool {
+        self.fitting.is_started()
+    }
+
+    pub fn start(&mut self, model: &LearnedModelState, rows: TrainingRows) -> Result<()> {
+        let (learner, names, runner) = (self.learner.clone(), self.names.clone(), self.runner(&model.fitted)?);
+        let leader = model.retraining.as_ref().map(|it| it.leader.clone()).unwrap_or_default();
+        self.fitting
+            .start(move || fit(&learner, &rows, &names, &PreviousModel { runner: runner.as_deref(), leader: &leader }))
+    }
+
+    /// Returns the result of a finished fit, which is None if the old model is kept.
+    pub fn finish(&mut self, waits: bool) -> Result<Option<Option<FittedModel>>> {
+        let fitted = self.fitting.finish(waits)?;
+        match fitted {
+            Some(Some(_)) => self.runner = None,
+            Some(None) => tracing::info!(
+                "keeping the old model: all rows of the training window have the same label, or the new trees are no better"
+            ),
+            None => {}
+        }
+        Ok(fitted)
+    }
+}

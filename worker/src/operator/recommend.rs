@@ -1,0 +1,207 @@
+//! `ML_RECOMMEND`: counts each click, and appends the items that are proposed to its customer afterwards.
+//!
+//! State: the customers are a `KeyedEntryState` with the prefix `c`, which can expire and spill. An entry is the handles of the
+//! customer's items (u64 each). The items stay in memory. An item's store key is key group 0, `i` and its number (u32 BE). Its value
+//! is [`NEVER_EXPIRES`], its generation (u32), clicks (f32) and length-prefixed key, then the number (u32) and count (f32) of each
+//! neighbour. The non-keyed blob is a format version and the clicks since the last halving (u32).
+
+use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
+use super::state::AnyKeyedState;
+use super::{OperatorContext, StreamOperator, key_types};
+use crate::error::{Error, ErrorContext, Result};
+use crate::keys::RowSelection;
+use crate::learn::item_graph::{ItemCounts, ItemGraph, ItemHandle};
+use crate::metrics::OperatorMetrics;
+use crate::state::{KeyedStateStore, StateStoreKind};
+use arrow_array::{Array, ArrayRef, ListArray, RecordBatch};
+use arrow_buffer::OffsetBuffer;
+use arrow_schema::{Field, SchemaRef};
+use ef_columns::row_format::RowFormat;
+use ef_proto::checkpoint::StateSummary;
+use ef_proto::counters::Counter;
+use ef_proto::plan;
+use ef_proto::schema::Schema;
+use std::sync::Arc;
+
+const FORMAT: u8 = 1;
+const ITEM_PREFIX: [u8; 3] = [0, 0, b'i'];
+
+/// The header of a `KeyedEntryState` value with a timer, which the scan for expired customers skips.
+const NEVER_EXPIRES: [u8; 16] = [0; 16];
+
+/// A longer item, after encoding, is not counted.
+const ITEM_BYTES_MAX: usize = 1024;
+
+/// The most proposed items in one output batch.
+const BATCH_ITEMS_MAX: usize = 1 << 16;
+
+/// The latest items of a customer, oldest first.
+#[derive(Default)]
+struct CustomerHistory(Vec<ItemHandle>);
+
+impl KeyedStateEntry for CustomerHistory {
+    const OWNER: &'static str = "an ML_RECOMMEND";
+    const PREFIX: &'static [u8] = b"c";
+
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend(self.0.iter().flat_map(|handle| handle.to_le_bytes()));
+    }
+
+    fn get(bytes: &mut &[u8]) -> Result<CustomerHistory> {
+        (0..bytes.len().div_ceil(8))
+            .map(|_| take_i64(bytes).map(i64::cast_unsigned))
+            .collect::<Result<_>>()
+            .map(CustomerHistory)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        8 * self.0.capacity()
+    }
+
+    fn due_ms(&self) -> Option<i64> {
+        None
+    }
+}
+
+/// The `ML_RECOMMEND` operator.
+pub struct RecommendOperator {
+    plan: plan::Recommend,
+    customers: KeyedEntryState<CustomerHistory>,
+    graph: ItemGraph,
+    format: RowFormat,
+    schema: SchemaRef,
+    unlearned: u64,
+}
+
+impl RecommendOperator {
+    pub fn new(
+        plan: &plan::Recommend,
+        input: &Schema,
+        output: &Schema,
+        max_parallelism: u16,
+    ) -> Result<RecommendOperator> {
+        Ok(RecommendOperator {
+            plan: plan.clone(),
+            customers: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            graph: ItemGraph::new(plan.settings, Vec::new(), 0),
+            format: RowFormat::of([&input.fields[plan.item]]).internal(|| "the item of ML_RECOMMEND".into())?,
+            schema: output.to_arrow(),
+            unlearned: 0,
+        })
+    }
+
+    fn process(&mut self, batch: &RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        let (column, slots) = (
+            batch.column(self.plan.item),
+            self.customers.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?,
+        );
+        let items = self.format.encode(std::slice::from_ref(column), "the items of ML_RECOMMEND")?;
+        // The encoded proposals, where each ends, and how many each row has.
+        let (mut bytes, mut ends, mut lengths, mut valid) = (Vec::new(), vec![0], Vec::new(), Vec::new());
+        for (row, (slot, item)) in slots.into_iter().zip(&items).enumerate() {
+            let (before, item) = (ends.len(), item.data());
+            let is_click =
+                keys.iter().chain([column]).all(|column| column.is_valid(row)) && item.len() <= ITEM_BYTES_MAX;
+            if is_click {
+                self.customers.change(slot, |CustomerHistory(history)| {
+                    self.graph.click(history, item);
+                    self.graph.propose(history, |item| {
+                        bytes.extend_from_slice(item);
+                        ends.push(bytes.len());
+                    });
+                });
+            }
+            self.unlearned += u64::from(!is_click);
+            lengths.push(ends.len() - before);
+            valid.push(is_click);
+        }
+        self.customers.settle();
+        let proposed =
+            self.format.decode(ends.windows(2).map(|it| &bytes[it[0]..it[1]]), "an item of ML_RECOMMEND")?.remove(0);
+        let field = Arc::new(Field::new_list_field(proposed.data_type().clone(), true));
+        let lists: ArrayRef =
+            Arc::new(ListArray::new(field, OffsetBuffer::from_lengths(lengths), proposed, Some(valid.into())));
+        scope.emit(&self.schema, [batch.columns(), &[lists]].concat(), "cannot append the proposed items to the rows")
+    }
+}
+
+fn put_item(item: &ItemCounts, out: &mut Vec<u8>) {
+    out.extend(NEVER_EXPIRES.into_iter().chain(item.generation.to_le_bytes()).chain(item.clicks.to_le_bytes()));
+    put_bytes(&item.key, out);
+    out.extend(item.neighbours.iter().flat_map(|(other, count)| [*other, count.to_bits()]).flat_map(u32::to_le_bytes));
+}
+
+fn get_item(value: &[u8]) -> Result<ItemCounts> {
+    let value = &mut value.strip_prefix(&NEVER_EXPIRES).unwrap_or_default();
+    let (generation, clicks, key) = (take_u32(value)?, f32::from_bits(take_u32(value)?), take_bytes(value)?.into());
+    let mut neighbours = Vec::with_capacity(value.len() / 8);
+    while !value.is_empty() {
+        neighbours.push((take_u32(value)?, f32::from_bits(take_u32(value)?)));
+    }
+    Ok(ItemCounts { key, generation, clicks, neighbours, is_dirty: false })
+}
+
+impl StreamOperator for RecommendOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+        self.customers.tick(scope.now_ms);
+        let (rows, part) = (batch.num_rows(), (BATCH_ITEMS_MAX / self.plan.settings.count.max(1) as usize).max(1));
+        (0..rows).step_by(part).try_for_each(|from| self.process(&batch.slice(from, part.min(rows - from)), scope))
+    }
+
+    fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
+        self.customers.write(store)?;
+        let (writes_all, mut value) = (store.kind() != StateStoreKind::Disk, Vec::new());
+        for (number, item) in (0u32..).zip(&mut self.graph.items) {
+            if std::mem::take(&mut item.is_dirty) || writes_all {
+                value.clear();
+                put_item(item, &mut value);
+                store.put(&[&ITEM_PREFIX[..], &number.to_be_bytes()].concat(), &value)?;
+            }
+        }
+        Ok([&[FORMAT][..], &self.graph.clicks.to_le_bytes()].concat())
+    }
+
+    fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
+        let clicks = match blobs.first().map(|blob| blob.split_first()) {
+            None => 0,
+            Some(Some((&FORMAT, mut rest))) => take_u32(&mut rest)?,
+            Some(_) => return Err(self.customers.unknown_form()),
+        };
+        let mut items = Vec::new();
+        store.scan(&ITEM_PREFIX, &[&ITEM_PREFIX[..], &[0xff; 5]].concat(), &mut |_, value| {
+            items.push(get_item(value)?);
+            Ok(true)
+        })?;
+        if items.iter().flat_map(|item| &item.neighbours).any(|(other, _)| *other as usize >= items.len()) {
+            return Err(Error::corrupt("the state of an ML_RECOMMEND lacks an item"));
+        }
+        self.graph = ItemGraph::new(self.plan.settings, items, clicks);
+        self.customers.restore(store, blobs.is_empty())
+    }
+
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+        Some(&self.customers)
+    }
+
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+        Some(&mut self.customers)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.customers.memory_bytes() + self.graph.memory_bytes()
+    }
+
+    fn contents(&self) -> Option<StateSummary> {
+        let customers = self.customers.contents();
+        Some(StateSummary { keys: customers.keys + self.graph.item_count() as u64, ..customers })
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::UnlearnedRows, self.unlearned);
+    }
+}
