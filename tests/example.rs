@@ -19,9 +19,18 @@ fn planted() -> BTreeSet<u64> {
 
 /// Runs a script in `deploy/examples` and returns its output.
 fn printed(script: &str, args: &[&str]) -> String {
+    printed_with(script, args, &[])
+}
+
+fn printed_with(script: &str, args: &[&str], environment: &[(&str, &str)]) -> String {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples").join(script);
     let mut command = Command::new("timeout");
-    command.args(["-k", "10", "400", "sh"]).arg(script).args(args).stdin(Stdio::null());
+    command
+        .args(["-k", "10", "400", "sh"])
+        .arg(script)
+        .args(args)
+        .envs(environment.iter().copied())
+        .stdin(Stdio::null());
     let done = command.env("EFCTL", ef_tests::efctl()).output().expect("sh starts");
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     String::from_utf8_lossy(&done.stdout).into_owned()
@@ -198,4 +207,27 @@ fn quality_inspection_rejects_the_drawn_defects_and_stores_their_rate() {
     let printed = printed("quality-inspection/run.sh", &[]);
     let count = |start: &str| printed.lines().filter(|line| line.starts_with(start)).count();
     assert!(count("{\"part\"") > 10 && count("quality,") == 12, "{printed}");
+}
+
+#[test]
+fn recommender_proposes_items_of_the_clicked_department() {
+    let needed = [("java", "default-jre-headless"), ("mvn", "maven"), ("redis-server", "redis-server")];
+    if let Some(lack) = needed.iter().find_map(|it| executables::find(it.0, it.1).err()) {
+        return missing("the example of a recommender", &lack);
+    }
+    let printed = printed("recommender/run.sh", &[]);
+    assert_eq!(printed.lines().filter(|line| line.starts_with("{\"clicked\"")).count(), 4, "{printed}");
+}
+
+#[test]
+fn traffic_lights_learn_to_beat_the_fixed_plan_and_obey_the_cloud() {
+    if let Some(lack) =
+        [("sumo", "sumo"), ("mosquitto", "mosquitto")].iter().find_map(|it| executables::find(it.0, it.1).err())
+    {
+        return missing("the example of traffic lights", &lack);
+    }
+    let results = objects(&printed_with("traffic-lights/run.sh", &[], &[("HOURS", "2"), ("SEEDS", "101")]));
+    let lost: Vec<f64> = results.iter().filter_map(|row| row["seconds_lost"].as_f64()).collect();
+    assert!(matches!(lost[..], [plan, rule, learned, _] if rule < plan / 2.0 && learned < 0.8 * plan), "{results:?}");
+    assert!(results[2]["longest_green"].as_u64() > Some(10) && results[3]["longest_green"] == 10, "{results:?}");
 }

@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# What the examples with cameras share: efctl, a working directory, and servers that end with the script. The script sets
+# What several examples share: efctl, a working directory, and servers that end with the script. The script sets
 # `here` to its directory and `needs` to the executables that it runs.
 efctl="${EFCTL:-${CARGO_TARGET_DIR:-${here:?}/../../../target}/release/efctl}"
 PATH="$PATH:/usr/sbin"
@@ -31,4 +31,14 @@ wait_for() {
 		}
 		sleep 0.2
 	done
+}
+
+# serve NAME FLAGS…
+serve() {
+	name=$1
+	shift
+	mkdir -p "$work/$name"
+	(cd "$work/$name" && exec "$efctl" serve --data-dir data --http 127.0.0.1:0 "$@") >"$work/$name.log" 2>&1 &
+	pids="$! $pids"
+	wait_for "$name" grep -q '^ready' "$work/$name.log"
 }

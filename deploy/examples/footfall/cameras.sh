@@ -23,15 +23,6 @@ if [ -z "${VIDEOS:-}" ]; then
 	python3 "$here/shops.py" detector >"$work/detector.onnx"
 fi
 
-# serve NAME FLAGS…
-serve() {
-	name=$1
-	shift
-	mkdir -p "$work/$name"
-	(cd "$work/$name" && exec "$efctl" serve --data-dir data --http 127.0.0.1:0 "$@") >"$work/$name.log" 2>&1 &
-	pids="$! $pids"
-	wait_for "$name" grep -q '^ready' "$work/$name.log"
-}
 port=$(free_port)
 cloud() { "$efctl" --coordinator "http://127.0.0.1:$port" "$@"; }
 is_connected() { cloud get sites | grep "^$1 .*CONNECTED"; }

@@ -71,47 +71,15 @@ set -- ${free:-19092 19093 11883 16379}
 kafka_port=$1 controller_port=$2 mqtt_port=$3 redis_port=$4
 kafka=127.0.0.1:$kafka_port mqtt=127.0.0.1:$mqtt_port redis=127.0.0.1:$redis_port
 
-jars="${KAFKA_HOME:+$KAFKA_HOME/libs}"
-if [ -z "$jars" ]; then
-	jars="${CARGO_TARGET_DIR:-$root/target}/example-kafka"
-	if [ ! -e "$jars/complete" ]; then
-		echo "fetching Apache Kafka"
-		mvn -q -B -Dstyle.color=never -f "$here/pom.xml" dependency:copy-dependencies -DoutputDirectory="$jars" -DincludeScope=runtime
-		touch "$jars/complete"
-	fi
-fi
+. "$here/../common/kafka.sh"
 
 echo "starting Kafka ($kafka), Mosquitto ($mqtt) and Redis ($redis)"
-cat >"$work/kafka.properties" <<P
-process.roles=broker,controller
-node.id=1
-controller.quorum.voters=1@127.0.0.1:$controller_port
-listeners=PLAINTEXT://$kafka,CONTROLLER://127.0.0.1:$controller_port
-advertised.listeners=PLAINTEXT://$kafka
-controller.listener.names=CONTROLLER
-inter.broker.listener.name=PLAINTEXT
-listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT
-log.dirs=$work/kafka
-offsets.topic.replication.factor=1
-transaction.state.log.replication.factor=1
-transaction.state.log.min.isr=1
-share.coordinator.state.topic.replication.factor=1
-share.coordinator.state.topic.min.isr=1
-offsets.topic.num.partitions=4
-transaction.state.log.num.partitions=4
-group.initial.rebalance.delay.ms=0
-auto.create.topics.enable=false
-P
-kafka() { java -Xmx384m -XX:+UseSerialGC -Dorg.slf4j.simpleLogger.defaultLogLevel=warn -cp "$jars/*" "$@"; }
-kafka kafka.tools.StorageTool format -t "MkU3OEVBNTcwNTJENDM2Qg" -c "$work/kafka.properties" >"$work/kafka.log" 2>&1
-kafka kafka.Kafka "$work/kafka.properties" >>"$work/kafka.log" 2>&1 &
-pids="$pids $!"
+start_kafka "$kafka" "$controller_port"
 printf 'listener %s 127.0.0.1\nallow_anonymous true\nmax_queued_messages 0\n' "$mqtt_port" >"$work/mosquitto.conf"
 mosquitto -c "$work/mosquitto.conf" >"$work/mosquitto.log" 2>&1 &
 pids="$pids $!"
 redis-server --port "$redis_port" --bind 127.0.0.1 --save '' --dir "$work" >"$work/redis.log" 2>&1 &
 pids="$pids $!"
-topic() { kafka org.apache.kafka.tools.TopicCommand --bootstrap-server "$kafka" --create --if-not-exists --partitions 3 --topic "$1"; }
 wait_for Kafka 60 topic sensor-readings
 for name in alert-signals pump-health-5min; do topic "$name" >/dev/null 2>&1; done
 wait_for Redis 10 redis-cli -p "$redis_port" ping
