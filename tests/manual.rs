@@ -49,6 +49,8 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("docs/models.md", "rows, and the labels", "a picture"),
     ("docs/postgres.md", "dir=", "PostgreSQL; the script has a test of its own"),
     ("docs/postgres.md", "sh deploy/examples", "PostgreSQL; the script has a test of its own"),
+    ("docs/recommendations.md", "sh deploy", "Kafka and Redis; the example has a test of its own"),
+    ("docs/reinforcement-learning.md", "sh deploy", "SUMO and Mosquitto; the example has a test of its own"),
     ("docs/standalone.md", "efctl build motors.sql", "three machines; devices have a test of their own"),
     ("docs/time-series.md", "sh deploy/examples", "Mosquitto; the example has a test of its own"),
     ("docs/run.md", "sudo", "systemd"),
