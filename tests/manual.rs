@@ -70,6 +70,11 @@ const SERVERS: [&str; 2] = ["efctl serve", "export PATH"];
 /// Tables that an example of the manual reads but another page declares: (page, start of the example, DDL of the tables).
 const GIVEN: &[(&str, &str, &str)] = &[
     (
+        "docs/anomalies.md",
+        "SELECT * FROM scored",
+        "CREATE VIEW scored AS SELECT machine, ts, amps > 9 AS unusual, 'amps' AS cause FROM readings;",
+    ),
+    (
         "docs/sql.md",
         "CREATE TABLE rules",
         "CREATE TABLE readings (device STRING, kind STRING, v DOUBLE, proc_time AS PROCTIME()) WITH ('connector' = 'datagen');",

@@ -43,14 +43,14 @@ fn has_input(bytes: &[u8], rows: &[Row]) -> bool {
     bytes.windows(8).any(|bytes| marks.contains(bytes))
 }
 
-fn job(table_options: &str, model_options: &str) -> String {
+fn job(table_options: &str, model_options: &str, sink_tier: &str) -> String {
     format!(
         "SET 'execution.checkpointing.interval' = '200 ms';
          CREATE TABLE machines ({AI4I_INPUTS}, failed INT) WITH ('connector' = 'filesystem', 'path' = 'in', 'format' = 'csv',
            'source.monitor-interval' = '100 ms', 'tier' = 'gateway' {table_options});
          CREATE MODEL failure INPUT ({AI4I_INPUTS}) OUTPUT (p DOUBLE)
          WITH ('provider' = 'learn', 'algorithm' = 'logistic-regression', 'publish.interval' = '100 ms' {model_options});
-         CREATE TABLE o WITH ('connector' = 'blackhole') AS
+         CREATE TABLE o WITH ('connector' = 'blackhole', 'tier' = '{sink_tier}') AS
          SELECT p FROM ML_LEARN(TABLE machines, MODEL failure, DESCRIPTOR(failed), {AI4I_COLUMNS});"
     )
 }
@@ -97,7 +97,7 @@ fn three_sites_reach_the_central_weights_despite_a_cut_link_and_kills() {
         println!("version {} has {rows} rows, and is within {:e} of {weights:.4?}", found["number"], error(&found));
     };
     let residency = ", 'residency.columns' = 'air,process,rpm,torque,wear'";
-    let id = cloud.ctl.submit("federated", &job(residency, ", 'federated' = 'true'"), &[]);
+    let id = cloud.ctl.submit("federated", &job(residency, ", 'federated' = 'true'", "gateway"), &[]);
     (0..3).for_each(|site| feed(site, "1.csv", &own[site][..1000]));
     await_version(&cloud, 3000, &[]);
 
@@ -122,7 +122,7 @@ fn three_sites_reach_the_central_weights_despite_a_cut_link_and_kills() {
 
     // The wiretap does find the rows of a learner that is not federated.
     cloud.ctl.efctl(&["cancel", &id]).success();
-    cloud.ctl.submit("central", &job("", ""), &[]);
+    cloud.ctl.submit("central", &job("", "", "cloud"), &[]);
     assert!(wait::until(PATIENCE, heard_input));
 }
 

@@ -65,7 +65,7 @@ class Job:
 def write_routes(path: Path) -> None:
     flows = [
         f'<flow id="{start}{half}" from="{start}A0" to="A0{end}" begin="{1800 * half}" end="{1800 * half + 1800}" '
-        f'probability="{(700 if road == half else 200) / 3600}"/>'
+        f'departSpeed="max" probability="{(700 if road == half else 200) / 3600}"/>'
         for half in (0, 1)
         for road in (0, 1)
         for start, end in ROADS[road]

@@ -232,8 +232,9 @@ impl ModelRegistry {
         Ok(version.number)
     }
 
-    /// Finds a learned version that was stored before a crash. A version of an event time window is the same in every run, and may
-    /// be published before its checkpoint, so its window identifies it. Its `number` is where a replay expects it, or 0.
+    /// Finds a learned version that was stored before a crash. A version of an event time window is the same in every run,
+    /// and may be published before its checkpoint, so its window identifies it. Its `number` is where a replay expects it,
+    /// or 0.
     async fn already_published(&self, version: &ModelVersion) -> Result<Option<ModelVersion>> {
         let (last, end_ms) = (self.last(&version.model, VERSIONS).await?, version.window_end_ms);
         let expected = Some(version.number).filter(|number| (1..last).contains(number));

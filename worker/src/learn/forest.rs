@@ -1,5 +1,5 @@
-//! The isolation forest (Liu, Ting and Zhou, 2008), with the defaults and scores of scikit-learn. Random splits isolate an unusual
-//! row after few steps. The score is `2^(-mean path length / usual path length)`, from 0 to 1.
+//! The isolation forest (Liu, Ting and Zhou, 2008), with the defaults and scores of scikit-learn. Random splits isolate an
+//! unusual row after few steps. The score is `2^(-mean path length / usual path length)`, from 0 to 1.
 
 use super::random::SeededRandom;
 use crate::model::{OnnxGraphWriter, TreeNode};

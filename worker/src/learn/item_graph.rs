@@ -1,7 +1,8 @@
 //! An item-to-item recommender: how often each item was clicked, and how often two items were clicked by the same customer.
 //!
-//! A click adds 1 to n(item), and to c(item, j) and c(j, item) for each j of the customer's latest items. The score of an item k is
-//! the sum of c(j, k) / √(n(j) n(k)) over these j. Items are numbered, and a number is reused after its item has been dropped.
+//! A click adds 1 to n(item), and to c(item, j) and c(j, item) for each j of the customer's latest items. The score of an
+//! item k is the sum of c(j, k) / √(n(j) n(k)) over these j. Items are numbered, and a number is reused after its item has
+//! been dropped.
 
 use ef_proto::plan::RecommenderSettings;
 use std::cmp::Reverse;
@@ -202,7 +203,8 @@ impl ItemGraph {
             best.truncate(count);
             best.get(count - 1).map_or(f32::MIN_POSITIVE, |(score, _)| *score)
         };
-        // The scores are read and cleared in one pass: over all items if they are few, which vectorizes, or else over the neighbours.
+        // The scores are read and cleared in one pass: over all items if they are few, which vectorizes, or else over the
+        // neighbours.
         if scores.len() < DENSE_FACTOR * latest.iter().map(|number| items[*number].neighbours.len()).sum::<usize>() {
             for (block, (scores, norms)) in
                 scores.as_chunks::<BLOCK>().0.iter().zip(norms.as_chunks::<BLOCK>().0).enumerate()

@@ -1,7 +1,7 @@
 //! The weighted moments of rows, which sites can compute separately and their parent can merge.
 //!
-//! They are stored as the total weight, the mean of each column, and then either the population variances or the lower triangle of
-//! the covariance. Unlike raw sums of products, these stay accurate when the means are large.
+//! They are stored as the total weight, the mean of each column, and then either the population variances or the lower
+//! triangle of the covariance. Unlike raw sums of products, these stay accurate when the means are large.
 
 use super::cholesky;
 

@@ -19,7 +19,8 @@ const JITTER: f64 = 1e-10;
 /// Newton's method overshoots far from the optimum. So a step is at most this long, or a quarter of the length of the weights.
 const STEP_MAX: f64 = 2.0;
 
-/// A version with a higher mean log loss is too far from a site's rows to start a step from, for example after its inputs changed.
+/// A version with a higher mean log loss is too far from a site's rows to start a step from, for example after its inputs
+/// changed.
 const LOSS_MAX: f64 = 3.0;
 
 /// The limits of a site's own fit.

@@ -31,7 +31,8 @@ pub fn has_null(column: &ArrayRef, rows: Range<usize>) -> bool {
         })
 }
 
-/// Writes the length of each axis of a row's array to `shape`. Returns false if its inner arrays differ in length, or one is NULL.
+/// Writes the length of each axis of a row's array to `shape`. Returns false if its inner arrays differ in length, or one
+/// is NULL.
 pub fn shape(mut column: &ArrayRef, row: usize, shape: &mut Vec<usize>) -> bool {
     let mut rows = row..row + 1;
     shape.clear();

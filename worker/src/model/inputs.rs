@@ -37,8 +37,8 @@ pub fn declared_shape(model: &ModelSpec) -> Option<Vec<usize>> {
 }
 
 impl ModelInputLayout {
-    /// Binds the columns to the graph's inputs: by name if there is one column per input, and otherwise in order. `array_shape` is
-    /// the shape of an ARRAY column, if it is known.
+    /// Binds the columns to the graph's inputs: by name if there is one column per input, and otherwise in order.
+    /// `array_shape` is the shape of an ARRAY column, if it is known.
     pub fn new(
         ports: &[ModelGraphInput],
         columns: &Schema,

@@ -1,9 +1,9 @@
 //! `ML_RECOMMEND`: counts each click, and appends the items that are proposed to its customer afterwards.
 //!
 //! State: the customers are a `KeyedEntryState` with the prefix `c`, which can expire and spill. An entry is the handles of the
-//! customer's items (u64 each). The items stay in memory. An item's store key is key group 0, `i` and its number (u32 BE). Its value
-//! is [`NEVER_EXPIRES`], its generation (u32), clicks (f32) and length-prefixed key, then the number (u32) and count (f32) of each
-//! neighbour. The non-keyed blob is a format version and the clicks since the last halving (u32).
+//! customer's items (u64 each). The items stay in memory. An item's store key is key group 0, `i` and its number (u32 BE).
+//! Its value is [`NEVER_EXPIRES`], its generation (u32), clicks (f32) and length-prefixed key, then the number (u32) and
+//! count (f32) of each neighbour. The non-keyed blob is a format version and the clicks since the last halving (u32).
 
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
 use super::state::AnyKeyedState;

@@ -1,7 +1,8 @@
-//! The settings in the MAP argument of a table function.
+//! The settings in the MAP argument of a table function, and parsers for values that models take too.
 
 use crate::rewrite::table_call::{ArgumentValue, TableCall};
 use crate::text::error::PlannerError;
+use ef_proto::connector::parse_duration_ms;
 
 type Result<T> = std::result::Result<T, PlannerError>;
 
@@ -23,4 +24,14 @@ pub fn setting<T>(call: &TableCall, key: &str, accepted: &str, parse: impl Fn(&s
             .hint(format!("accepted: {accepted}"))
     };
     parse(text.trim()).map(Some).ok_or_else(error)
+}
+
+/// Parses a positive integer.
+pub fn count(text: &str) -> Option<u64> {
+    text.trim().parse().ok().filter(|count| *count > 0)
+}
+
+/// Parses a positive duration of at most a century.
+pub fn length_ms(text: &str) -> Option<u64> {
+    parse_duration_ms(text).filter(|ms| (1..=100 * 366 * 86_400_000).contains(ms))
 }

@@ -3,8 +3,8 @@
 //! rows that a crash rolls back. After a crash the restored versions are published again, and the registry ignores
 //! duplicates.
 //!
-//! A backlog can end more periods of `'publish.every'` between two barriers than a checkpoint should hold. These versions are then
-//! published at once. That is safe, because a replay creates the same ones.
+//! A backlog can end more periods of `'publish.every'` between two barriers than a checkpoint should hold. These versions
+//! are then published at once. That is safe, because a replay creates the same ones.
 
 use crate::connector::PublishProgress;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};

@@ -87,7 +87,8 @@ fn numbers_or_nan(column: &ArrayRef) -> Result<Vec<f64>> {
     Ok(values)
 }
 
-/// Writes the numbers of one input into each of `rows`. An unknown category or a wrong length becomes infinity, which no learner uses.
+/// Writes the numbers of one input into each of `rows`. An unknown category or a wrong length becomes infinity, which no
+/// learner uses.
 fn encode<'a>(column: &ArrayRef, encoding: &InputEncoding, rows: impl Iterator<Item = &'a mut [f64]>) -> Result<()> {
     if let Some(strings) = column.as_string_opt::<i32>() {
         let positions: HashMap<&str, usize> = encoding.categories.iter().map(String::as_str).zip(0..).collect();

@@ -1,5 +1,5 @@
-//! The half of a federated `ML_LEARN` in the top tier. It keeps the newest sums of each site, and publishes their merged model. So
-//! there are no rounds: an offline site counts with what it sent last, until it is deleted.
+//! The half of a federated `ML_LEARN` in the top tier. It keeps the newest sums of each site, and publishes their merged
+//! model. So there are no rounds: an offline site counts with what it sent last, until it is deleted.
 //!
 //! State: one `KeyedEntryState` entry, a protobuf-encoded `MergeState`, and the blob of the [`ModelVersionPublisher`].
 

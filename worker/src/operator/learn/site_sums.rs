@@ -1,7 +1,8 @@
-//! The half of a federated `ML_LEARN` at a site. It keeps a training window, and emits one row with its sums per publish interval,
-//! if the window or the version that they refer to has changed.
+//! The half of a federated `ML_LEARN` at a site. It keeps a training window, and emits one row with its sums per publish
+//! interval, if the window or the version that they refer to has changed.
 //!
-//! State: one `KeyedEntryState` entry, a protobuf-encoded `SiteWindowState`. Sums that a crash interrupts are still due afterwards.
+//! State: one `KeyedEntryState` entry, a protobuf-encoded `SiteWindowState`. Sums that a crash interrupts are still due
+//! afterwards.
 
 use super::background::BackgroundFit;
 use super::rows::{LearnerBatch, TrainingLabel, column_names, parts};

@@ -1,6 +1,7 @@
 //! The options of `'provider' = 'learn'`. Each algorithm reads only its own options, so all others are rejected.
 
 use super::{learner_inputs, learner_outputs, publishing};
+use crate::bind::settings::{count, length_ms};
 use crate::contract::inspector::ModelInspector;
 use crate::logical::models::TrainingSpec;
 use ef_proto::connector::{OptionError, OptionSpec, TableOptions, parse_duration_ms};
@@ -316,16 +317,7 @@ fn number(accepts: fn(f64) -> bool) -> impl Fn(&str) -> Option<f64> + Copy {
     move |text| text.trim().parse().ok().filter(|n: &f64| n.is_finite() && accepts(*n))
 }
 
-pub fn count(text: &str) -> Option<u64> {
-    text.trim().parse().ok().filter(|count| *count > 0)
-}
-
 /// Parses a number of clusters or actions.
 fn choices(text: &str) -> Option<u32> {
     text.trim().parse().ok().filter(|count| (2..=CLASSES_MAX as u32).contains(count))
-}
-
-/// Parses a positive duration of at most a century.
-pub fn length_ms(text: &str) -> Option<u64> {
-    parse_duration_ms(text).filter(|ms| (1..=100 * 366 * 86_400_000).contains(ms))
 }

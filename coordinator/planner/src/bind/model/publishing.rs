@@ -1,6 +1,6 @@
 //! The options of a learner that decide when it publishes a version, and what then happens to it.
 
-use super::learner::{count, length_ms};
+use crate::bind::settings::{count, length_ms};
 use ef_proto::connector::{OptionError, OptionSpec, TableOptions, parse_duration_ms};
 use ef_proto::plan::{BaselineAdaptation, LearnerConfig, LearningAlgorithm, PublishAction, PublishPolicy};
 use ef_registry::rollout;

@@ -4,7 +4,8 @@ use crate::lower::graph::{OperatorGraph, OutputPort};
 use ef_proto::connector::SinkConnector;
 use ef_proto::plan::{Federation, Learn, OperatorKind, Sink};
 
-/// Adds a branch that learns from `rows`. It ends in a sink that gets no rows, whose name identifies the bridge between the halves.
+/// Adds a branch that learns from `rows`. It ends in a sink that gets no rows, whose name identifies the bridge between the
+/// halves.
 pub fn add_learner(graph: &mut OperatorGraph, learn: Learn, rows: Vec<OutputPort>, site: &str) {
     let half = |merges, site: &str| learn.federation.clone().map(|it| Federation { merges, site: site.into(), ..it });
     let sums = Learn { federation: half(false, site), ..learn.clone() };
