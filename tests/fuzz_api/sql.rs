@@ -87,9 +87,12 @@ const DOUBLING: &[&str] = &[
     "SELECT a FROM @ WHERE a IN (SELECT a FROM @)",
     "SELECT a FROM @ GROUP BY ROLLUP(a)",
     "SELECT * FROM @ x, @ y",
-    "SELECT a + a AS a FROM @",
+    DOUBLED_COLUMN,
     "SELECT ROW(a, a) AS a FROM @",
 ];
+
+/// Doubles a condition on `a` that is pushed below it. The planner leaves such a condition above.
+const DOUBLED_COLUMN: &str = "SELECT a + a AS a FROM @";
 
 /// Statements that must be rejected: one for each way to make the planner's work explode.
 pub fn oversized() -> Vec<String> {
@@ -100,7 +103,7 @@ pub fn oversized() -> Vec<String> {
     };
     let mut all: Vec<String> =
         SUFFIXES.iter().map(|suffix| select(format!("r{}", suffix.repeat(36_000 / suffix.len())))).collect();
-    all.extend(DOUBLING.iter().map(|template| with(template, 40)));
+    all.extend(DOUBLING.iter().filter(|template| **template != DOUBLED_COLUMN).map(|template| with(template, 40)));
     all.extend(
         ["RANK() OVER (ORDER BY @)", "LISTAGG(@)", "STDDEV(@)", "(SELECT @ FROM t)"]
             .map(|it| select(nested(it, "a", 22))),
@@ -157,7 +160,8 @@ pub fn explosive_but_valid() -> Vec<String> {
     vec![
         select(nested("REPLACE(@, 'a', 'aaaaaaaaaa')", "'a'", 12)),
         layered(false, &["SELECT s || s AS s FROM @"; 40], "SELECT s FROM @"),
-        layered(false, &["SELECT a + a AS a FROM @"; 40], "SELECT a FROM @"),
+        layered(false, &[DOUBLED_COLUMN; 40], "SELECT a FROM @"),
+        layered(false, &[DOUBLED_COLUMN; 40], "SELECT a FROM @ WHERE a IS NULL"),
         layered(false, &["SELECT a / CHAR_LENGTH(s) AS a, s FROM @"; 300], "SELECT a FROM @"),
     ]
 }

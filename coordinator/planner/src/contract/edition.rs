@@ -39,6 +39,7 @@ pub enum PlannerEdition {
     /// - Beside ROLLUP, CUBE and GROUPING SETS, a subquery's own columns and aggregates are left alone.
     /// - An uncorrelated subquery over an aggregate without keys has a row for empty input: its COUNT is 0.
     /// - An interval join that feeds a model guard or a learner holds its rows until their horizon has passed.
+    /// - A condition stays above a projection whose expressions it would repeat many times.
     #[default]
     Third,
 }

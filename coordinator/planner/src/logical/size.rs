@@ -1,6 +1,7 @@
 //! Limits for the size of a plan: views, WITH, and expressions that repeat their arguments multiply it.
 
 use super::opaque::{self, OpaqueOperation};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::text::diagnose::{from_datafusion, span_of};
 use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::limits::{
@@ -13,7 +14,8 @@ use datafusion_expr::{Expr, LogicalPlan};
 use ef_proto::schema::DataType;
 use std::collections::HashMap;
 
-/// Maximum number of expression nodes that the optimizer may add when it moves conditions below projections.
+/// Maximum number of expression nodes that the optimizer may add when it moves conditions below projections. Since
+/// the third planner edition, it leaves such conditions where they are.
 const INLINED_PARTS_MAX: usize = 50_000;
 
 /// Rejects an expression that expands to many more nodes than its `written` form has.
@@ -118,7 +120,7 @@ fn merged(plan: &LogicalPlan, uses: &[usize], above: usize, added: &mut usize) -
     }
     let own = outputs.iter().chain(conditions).map(|expr| depth(expr, MERGED_DEPTH_MAX)).max().unwrap_or(0);
     let above = if matches!(plan, LogicalPlan::Aggregate(_)) { own } else { above + own };
-    if *added > INLINED_PARTS_MAX {
+    if *added > INLINED_PARTS_MAX && !since(PlannerEdition::Third) {
         let error = PlannerError::new("a condition has too many parts once its columns are expanded", SqlSpan::UNKNOWN);
         return Err(error.hint("accepted: fewer views or subqueries that each use a computed column several times"));
     }

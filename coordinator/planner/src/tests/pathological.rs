@@ -236,3 +236,20 @@ fn any_prefix_of_a_file_works_or_is_an_error() {
         }
     }
 }
+
+#[test]
+fn plan_of_stacked_views_grows_with_their_number() {
+    let size = |views: usize| {
+        let view = |i: usize| {
+            format!(
+                "CREATE VIEW v{} AS SELECT CASE WHEN a > 99 THEN a / 10 ELSE a END AS a FROM v{i} WHERE a > -5;\n",
+                i + 1
+            )
+        };
+        let stack: String = (0..views).map(view).collect();
+        let sql = format!("{SOURCE}CREATE VIEW v0 AS SELECT a FROM t;\n{stack}SELECT a FROM v{views};");
+        format!("{:?}", planned(&sql, 1)).len()
+    };
+    let (few, many) = (size(6), size(60));
+    assert!(many <= 13 * few, "{few} bytes, then {many}");
+}

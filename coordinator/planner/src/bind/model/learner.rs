@@ -4,7 +4,7 @@ use super::{learner_inputs, learner_outputs, publishing};
 use crate::bind::settings::{count, length_ms};
 use crate::contract::inspector::ModelInspector;
 use crate::logical::models::TrainingSpec;
-use ef_proto::connector::{OptionError, OptionSpec, TableOptions, parse_duration_ms};
+use ef_proto::connector::{OptionError, OptionSpec, TableOptions};
 use ef_proto::plan::LearningAlgorithm::{self, *};
 use ef_proto::plan::{AnomalySettings, BaselineAdaptation, LearnerConfig, ModelSpec, PolicySettings};
 

@@ -1,0 +1,66 @@
+//! Pushes filters down only while they stay small.
+//!
+//! Below a projection, a condition repeats the expression of each column that it reads. Over views that each use a
+//! computed column twice, it would double with every view.
+
+use crate::contract::edition::{PlannerEdition, since};
+use datafusion_common::Result;
+use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion_expr::{Expr, LogicalPlan};
+use datafusion_optimizer::optimizer::ApplyOrder;
+use datafusion_optimizer::push_down_filter::PushDownFilter;
+use datafusion_optimizer::{OptimizerConfig, OptimizerRule};
+
+/// Maximum number of expression nodes by which a condition may grow in one step, apart from one copy of each column.
+const REPEATED_PARTS_MAX: usize = 200;
+
+/// DataFusion's rule that pushes filters down, except where a condition would repeat large expressions.
+#[derive(Debug, Default)]
+pub struct PushDownSmallFilter(PushDownFilter);
+
+impl OptimizerRule for PushDownSmallFilter {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.0.apply_order()
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        if repeated_parts(&plan) > REPEATED_PARTS_MAX && since(PlannerEdition::Third) {
+            return Ok(Transformed::no(plan));
+        }
+        self.0.rewrite(plan, config)
+    }
+}
+
+/// The number of nodes that the filters at the top of `plan` would repeat below the next operator.
+fn repeated_parts(mut plan: &LogicalPlan) -> usize {
+    let mut conditions = Vec::new();
+    while let LogicalPlan::Filter(filter) = plan {
+        conditions.push(&filter.predicate);
+        plan = &filter.input;
+    }
+    let outputs = match plan {
+        LogicalPlan::Projection(projection) => &projection.expr,
+        LogicalPlan::Aggregate(aggregate) => &aggregate.group_expr,
+        _ => return 0,
+    };
+    let mut uses = vec![0usize; plan.schema().fields().len()];
+    for (column, count) in conditions.iter().flat_map(|condition| condition.column_refs_counts()) {
+        plan.schema().maybe_index_of_column(column).into_iter().for_each(|at| uses[at] += count);
+    }
+    let repeated = outputs.iter().zip(uses).filter(|(_, uses)| *uses > 1);
+    repeated.map(|(output, uses)| (uses - 1) * growth(output)).sum()
+}
+
+/// The number of nodes by which an expression is larger than a column.
+fn growth(expr: &Expr) -> usize {
+    let mut parts = 0;
+    let _ = expr.apply(|part| {
+        parts += usize::from(!matches!(part, Expr::Alias(_)));
+        Ok(TreeNodeRecursion::Continue)
+    });
+    parts - 1
+}
