@@ -101,6 +101,9 @@ pub trait Source: Send {
     /// Passes the metrics of the job's other sources in this process. Called once, before the first `poll`.
     fn beside(&mut self, _others: Vec<Arc<OperatorMetrics>>) {}
 
+    /// Passes a waker that ends the wait after [`PollResult::Wait`] early. Called once, before the first `poll`.
+    fn set_waker(&mut self, _waker: std::task::Waker) {}
+
     /// The next event. Blocks for at most 10 ms, and returns `Wait` if there is no data. `watermarks` has the watermark
     /// of each open partition, by number (`i64::MIN` before its first): a source with several partitions reads the one
     /// that is furthest behind, so that files of the same time range do not make each other late.

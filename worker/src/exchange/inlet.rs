@@ -90,7 +90,7 @@ impl<C: Send> GateInlet for SharedGate<C> {
         let ends = matches!(frame, StreamElement::End);
         queue.bytes += bytes;
         queue.frames.push_back((frame, bytes));
-        self.wake(&mut state);
+        self.wake_receiver(&mut state);
         drop(state);
         if ends {
             self.notify_sender(channel, |line| line.done = true);
@@ -107,7 +107,7 @@ impl<C: Send> GateInlet for SharedGate<C> {
         let mut state = self.lock();
         // Keep the first error, which is the root cause.
         state.failed.get_or_insert(error);
-        self.wake(&mut state);
+        self.wake_receiver(&mut state);
         drop(state);
         self.notify_sender(channel, |line| line.broken = Some(message));
     }

@@ -14,7 +14,7 @@ use ef_proto::counters::Counter;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
-use std::task::Waker;
+use std::task::{Wake, Waker};
 use std::time::Duration;
 
 /// The error for sending to a task that has already ended.
@@ -28,7 +28,7 @@ pub enum GateInput<C> {
     Control(C),
     /// A channel from another worker broke before its end. Returned once.
     Failed(Error),
-    /// Nothing arrived before the timeout.
+    /// Nothing arrived before the timeout, or before the gate's waker was used.
     Timeout,
 }
 
@@ -73,6 +73,8 @@ pub(super) struct GateState<C> {
     /// The queue that `receive` checks first: queues are read round-robin.
     next: usize,
     receiver_waits: bool,
+    /// Set by the gate's waker: the next wait ends at once.
+    is_woken: bool,
     pub closed: bool,
 }
 
@@ -110,11 +112,19 @@ impl<C> SharedGate<C> {
     }
 
     /// Wakes the receiving task because a frame or a control message has arrived.
-    pub fn wake(&self, state: &mut GateState<C>) {
+    pub fn wake_receiver(&self, state: &mut GateState<C>) {
         if state.receiver_waits {
             state.receiver_waits = false;
             self.readable.notify_one();
         }
+    }
+}
+
+impl<C> Wake for SharedGate<C> {
+    fn wake(self: Arc<Self>) {
+        let mut state = self.lock();
+        state.is_woken = true;
+        self.wake_receiver(&mut state);
     }
 }
 
@@ -166,6 +176,7 @@ pub fn gate<C>(channels: usize, credit_bytes: usize) -> InputGate<C> {
                 failed: None,
                 next: 0,
                 receiver_waits: false,
+                is_woken: false,
                 closed: false,
             }),
             readable: Condvar::new(),
@@ -211,7 +222,7 @@ impl<C> GateSender<C> {
                 queue.bytes += bytes;
                 queue.rows += rows;
                 queue.frames.push_back((frame, bytes));
-                self.shared.wake(&mut state);
+                self.shared.wake_receiver(&mut state);
                 return Ok(());
             }
             queue.sender_waits = true;
@@ -233,7 +244,7 @@ impl<C> GateSender<C> {
     pub fn fail(&self, error: Error) {
         let mut state = self.shared.lock();
         state.failed.get_or_insert(error);
-        self.shared.wake(&mut state);
+        self.shared.wake_receiver(&mut state);
     }
 
     /// Cancels the task. It gets `message` as its last control message, and its input gate is closed so that blocked
@@ -276,6 +287,14 @@ impl<C> InputGate<C> {
 
     pub fn sender(&self, channel: usize) -> GateSender<C> {
         GateSender { shared: self.shared.clone(), channel }
+    }
+
+    /// A waker that ends the task's wait for input.
+    pub fn waker(&self) -> Waker
+    where
+        C: Send + 'static,
+    {
+        Waker::from(self.shared.clone())
     }
 
     /// The next control message; does not wait.
@@ -322,7 +341,7 @@ impl<C> InputGate<C> {
                     return GateInput::Frame(channel, frame);
                 }
             }
-            if waited {
+            if std::mem::take(&mut state.is_woken) || waited {
                 return GateInput::Timeout;
             }
             state.receiver_waits = true;

@@ -88,6 +88,7 @@ impl SourceTask {
             self.source.stop();
             return Ok(drain);
         }
+        self.source.set_waker(self.gate.waker());
         let mut clocked_at = (self.clock)();
         let mut wait = Duration::ZERO;
         let (mut is_full, mut has_ended) = (false, false);

@@ -9,6 +9,7 @@ use crate::sync::lock;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::task::Waker;
 use std::thread::Thread;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -47,6 +48,8 @@ pub struct SharedSlotState {
     pub wake: Notify,
     /// The connection's thread, which is parked while messages accumulate.
     pub connection: OnceLock<Thread>,
+    /// Wakes the task when it has messages to read.
+    pub task: OnceLock<Waker>,
     /// The task has read all records below this number.
     read: AtomicU64,
     /// Records below this number can be deleted.
@@ -112,6 +115,8 @@ impl SharedSlotState {
             let Some(gone) = state.ring.pop_front() else { break };
             state.ring_bytes -= gone.bytes.capacity();
         }
+        drop(state);
+        self.task.get().into_iter().for_each(Waker::wake_by_ref);
     }
 
     /// Unparks the connection's thread, because the log writer has finished a write.

@@ -36,7 +36,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 /// The longest time that the source asks its task to wait before polling again.
-const WAIT_MS: u64 = 5;
+const WAIT_MS: u64 = 10;
 
 /// Maximum rows per batch, so that a task that has briefly fallen behind needs no more memory than one that keeps up.
 const BATCH_ROWS: usize = 1_024;
@@ -373,6 +373,10 @@ fn with_key<T>(column: &dyn Array, row: usize, take: impl FnOnce(&[u8]) -> T) ->
 }
 
 impl Source for MqttSourceReader {
+    fn set_waker(&mut self, waker: std::task::Waker) {
+        self.slots.iter().for_each(|slot| _ = slot.ingest.shared.task.set(waker.clone()));
+    }
+
     fn limit_rows(&mut self, rows: usize) {
         self.rows_max = rows.min(BATCH_ROWS);
     }
