@@ -38,6 +38,9 @@ pub enum WatermarkChange {
 #[derive(Clone, Debug, Default)]
 pub struct WatermarkMerger {
     channels: Vec<Channel>,
+    /// A binary tree whose leaves are the watermarks of the active channels. Node `i` is the minimum of nodes `2i` and
+    /// `2i + 1`, so that a source with thousands of partitions does not scan them for each batch.
+    least: Vec<i64>,
     current: Option<i64>,
     /// The maximum watermark of any channel, excluding `END_OF_TIME`.
     greatest: Option<i64>,
@@ -61,12 +64,14 @@ impl WatermarkMerger {
             self.channels.resize(channel + 1, closed);
         }
         self.channels[channel] = Channel { watermark: i64::MIN, idle: false, closed: false, settled: false };
+        self.update_least(channel);
     }
 
     /// Opens a channel whose watermark is already known. The merged watermark is updated when a channel next advances.
     pub fn open_at(&mut self, channel: usize, watermark: i64) {
         self.open(channel);
         self.channels[channel].watermark = watermark;
+        self.update_least(channel);
     }
 
     /// The merged watermark, once there is one.
@@ -86,7 +91,7 @@ impl WatermarkMerger {
         c.watermark = c.watermark.max(watermark);
         c.idle = false;
         let was_idle = std::mem::replace(&mut self.idle, false);
-        match self.merged() {
+        match self.merged(channel) {
             // Notify downstream that the task is active again, even if its watermark is unchanged or does not exist yet.
             WatermarkChange::None if was_idle => {
                 self.settled = None;
@@ -126,14 +131,14 @@ impl WatermarkMerger {
 
     pub fn idle(&mut self, channel: usize) -> WatermarkChange {
         self.channels[channel].idle = true;
-        self.merged()
+        self.merged(channel)
     }
 
     /// Closes a channel, which then holds nothing back. Closing the last one does not end event time: an unbounded
     /// source may open another.
     pub fn close(&mut self, channel: usize) -> WatermarkChange {
         self.channels[channel].closed = true;
-        self.merged()
+        self.merged(channel)
     }
 
     /// Marks the task idle until a channel advances. Used if no channel has been active for long enough, or if
@@ -142,26 +147,42 @@ impl WatermarkMerger {
         if std::mem::replace(&mut self.idle, true) { WatermarkChange::None } else { WatermarkChange::Idle(None) }
     }
 
-    fn merged(&mut self) -> WatermarkChange {
-        let open = || self.channels.iter().filter(|c| !c.closed);
-        let live = || open().filter(|c| c.watermark != END_OF_TIME);
-        if live().next().is_none() {
-            return if open().next().is_some() { self.reach(END_OF_TIME) } else { WatermarkChange::None };
+    fn update_least(&mut self, channel: usize) {
+        let mut changed = channel..channel + 1;
+        if self.least.len() < 2 * self.channels.len() {
+            self.least = vec![END_OF_TIME; 2 * self.channels.len().next_power_of_two()];
+            changed = 0..self.channels.len();
         }
-        match live().filter(|c| !c.idle).map(|c| c.watermark).min() {
-            Some(least) => match self.reach(least) {
+        for channel in changed {
+            let Channel { watermark, idle, closed, .. } = self.channels[channel];
+            let mut node = self.least.len() / 2 + channel;
+            self.least[node] = if idle || closed { END_OF_TIME } else { watermark };
+            while node > 1 {
+                self.least[node / 2] = self.least[node].min(self.least[node ^ 1]);
+                node /= 2;
+            }
+        }
+    }
+
+    /// Computes the merged watermark after this channel has changed.
+    fn merged(&mut self, channel: usize) -> WatermarkChange {
+        self.update_least(channel);
+        if self.least[1] != END_OF_TIME {
+            return match self.reach(self.least[1]) {
                 // Report the new watermark as part of the idle status, because a plain advance would mark the task as
                 // active downstream.
                 WatermarkChange::Advanced(watermark) if self.idle => WatermarkChange::Idle(Some(watermark)),
                 change => change,
+            };
+        }
+        let open = || self.channels.iter().filter(|c| !c.closed);
+        match open().map(|c| c.watermark).filter(|watermark| *watermark != END_OF_TIME).max() {
+            Some(most) => match (self.reach(most), self.rest()) {
+                (WatermarkChange::Advanced(watermark), _) => WatermarkChange::Idle(Some(watermark)),
+                (_, rest) => rest,
             },
-            None => {
-                let most = live().map(|c| c.watermark).max().unwrap_or(i64::MIN);
-                match (self.reach(most), self.rest()) {
-                    (WatermarkChange::Advanced(watermark), _) => WatermarkChange::Idle(Some(watermark)),
-                    (_, rest) => rest,
-                }
-            }
+            None if open().next().is_some() => self.reach(END_OF_TIME),
+            None => WatermarkChange::None,
         }
     }
 

@@ -48,6 +48,7 @@ impl FilesystemSource {
         let now = (self.clock)();
         let Some(mut monitor) = self.monitor.take() else { return Ok(()) };
         let done = self.scan_with(&mut monitor, now);
+        self.forget_file_order();
         monitor.next_scan = now + monitor.interval_ms;
         self.monitor = Some(monitor);
         done

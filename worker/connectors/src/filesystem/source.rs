@@ -25,7 +25,8 @@ use ef_proto::connector::{FilesystemSourceOptions as Options, TableFormat};
 use ef_proto::counters::Counter;
 use ef_proto::plan;
 use ef_proto::schema::{Field, Schema};
-use std::collections::{BTreeSet, VecDeque};
+use open_files::QueuedFile;
+use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 mod open_files;
@@ -57,6 +58,14 @@ pub struct FilesystemSource {
     /// Number of source partition ids (one per file being read) allocated so far, including freed ones, which are reused.
     partition_count: usize,
     closed_partitions: BTreeSet<usize>,
+    /// The open partitions, lowest watermark first. Empty if it has to be rebuilt.
+    read_order: BinaryHeap<QueuedFile>,
+    /// Whether a file may be skipped for now.
+    has_rests: bool,
+    /// An upper bound of the number of file handles that can be closed.
+    closable_handles: usize,
+    /// An upper bound of the number of compressed files that are being read.
+    packed_readers: usize,
     pub(super) polls: u64,
     pub(super) events: VecDeque<PollResult>,
     errors: ErrorRows,
@@ -150,6 +159,10 @@ impl FilesystemSource {
             inputs: Vec::new(),
             partition_count: 0,
             closed_partitions: BTreeSet::new(),
+            read_order: BinaryHeap::new(),
+            has_rests: false,
+            closable_handles: 0,
+            packed_readers: 0,
             polls: 0,
             events: VecDeque::new(),
             errors: ErrorRows::default(),
@@ -311,6 +324,7 @@ impl Source for FilesystemSource {
             let result = self.read(index, &mut bytes);
             let partition = self.inputs[index].partition.as_mut().expect("only open partitions are read");
             let number = partition.number;
+            self.has_rests |= partition.rests;
             if partition.done {
                 self.close_partition(index);
             }

@@ -8,6 +8,7 @@ use crate::error::{Error, ErrorContext, Result};
 use crate::filesystem::input::{FilePartition, InputFile};
 use crate::filesystem::listing::{self, FileCodec};
 use crate::filesystem::reader::FileChunkReader;
+use std::cmp::Reverse;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
@@ -16,6 +17,9 @@ const PACKED_MAX: usize = 512;
 
 /// Size of one read. Larger reads are no faster.
 const BUFFER_BYTES: usize = 64 << 10;
+
+/// The last known watermark of a file, its partition number, and its index among the input files.
+pub(super) type QueuedFile = Reverse<(i64, usize, usize)>;
 
 impl FilesystemSource {
     /// Opens a source partition for a file, with the lowest free number, so that arrays indexed by partition stay as
@@ -26,33 +30,59 @@ impl FilesystemSource {
             self.partition_count - 1
         });
         self.events.push_back(PollResult::Opened(number));
+        self.read_order.clear();
         self.inputs[index].partition =
             Some(FilePartition { number, reader: None, quiet_since: None, rests: false, done: false });
     }
 
     pub(super) fn of_partition(&self, partition: usize) -> Option<&InputFile> {
-        self.inputs.iter().find(|input| input.partition.as_ref().is_some_and(|open| open.number == partition))
+        // A bounded source numbers its partitions like its files.
+        let mut likeliest_first = self.inputs.get(partition).into_iter().chain(&self.inputs);
+        likeliest_first.find(|input| input.partition.as_ref().is_some_and(|open| open.number == partition))
     }
 
     pub(in crate::filesystem) fn close_partition(&mut self, index: usize) {
         if let Some(partition) = self.inputs[index].partition.take() {
             self.closed_partitions.insert(partition.number);
             self.events.push_back(PollResult::Closed(partition.number));
+            self.closable_handles += usize::from(self.inputs[index].handle.is_some());
         }
     }
 
     /// The index of the input file whose partition has the lowest watermark; ties go to the lowest partition number.
-    pub(super) fn furthest_behind(&self, watermarks: &[i64]) -> Option<usize> {
-        let open = self.inputs.iter().enumerate().filter_map(|(index, input)| Some((index, input.partition.as_ref()?)));
-        open.filter(|(_, partition)| partition.quiet_since.is_none() && !partition.rests)
-            .min_by_key(|(_, partition)| {
-                (watermarks.get(partition.number).copied().unwrap_or(i64::MIN), partition.number)
-            })
-            .map(|(index, _)| index)
+    pub(super) fn furthest_behind(&mut self, watermarks: &[i64]) -> Option<usize> {
+        let queued = |index: usize| {
+            let partition =
+                self.inputs[index].partition.as_ref().filter(|open| open.quiet_since.is_none() && !open.rests)?;
+            Some(Reverse((watermarks.get(partition.number).copied().unwrap_or(i64::MIN), partition.number, index)))
+        };
+        if self.read_order.is_empty() {
+            (0..self.inputs.len()).filter_map(queued).for_each(|file| self.read_order.push(file));
+        }
+        // Watermarks only rise, so the first entry is the lowest once it is up to date.
+        while let Some(first @ Reverse((.., index))) = self.read_order.peek().copied() {
+            let current = queued(index);
+            if current == Some(first) {
+                return Some(index);
+            }
+            self.read_order.pop();
+            current.into_iter().for_each(|file| self.read_order.push(file));
+        }
+        None
+    }
+
+    /// Drops what is known about the input files as a whole, after a directory scan has changed them.
+    pub(in crate::filesystem) fn forget_file_order(&mut self) {
+        self.read_order.clear();
+        (self.closable_handles, self.packed_readers) = (PLAIN_MAX, PACKED_MAX);
     }
 
     /// Resumes reading the files that were temporarily skipped (an empty pipe, an overlong row). Returns whether there were any.
     pub(super) fn end_rests(&mut self) -> bool {
+        if !std::mem::take(&mut self.has_rests) {
+            return false;
+        }
+        self.read_order.clear();
         let mut any = false;
         for partition in self.inputs.iter_mut().filter_map(|input| input.partition.as_mut()) {
             any |= std::mem::take(&mut partition.rests);
@@ -64,18 +94,20 @@ impl FilesystemSource {
     /// file is missing or was replaced, which the next scan handles.
     pub(super) fn open_reader(&mut self, index: usize) -> Result<bool> {
         let packed = self.inputs[index].file.codec != FileCodec::Plain;
-        if packed {
+        if packed && self.packed_readers >= PACKED_MAX {
             let readers = self.inputs.iter().filter(|input| {
                 input.file.codec != FileCodec::Plain
                     && input.partition.as_ref().is_some_and(|partition| partition.reader.is_some())
             });
-            if readers.count() >= PACKED_MAX {
+            self.packed_readers = readers.count();
+            if self.packed_readers >= PACKED_MAX {
                 return Err(Error::invalid(format!(
                     "more than {PACKED_MAX} compressed files cover the same time range and would have to be \
                      read at once; merge them, or raise the parallelism"
                 )));
             }
         }
+        self.packed_readers += usize::from(packed);
         if self.inputs[index].handle.is_none() {
             self.close_oldest();
             let input = &mut self.inputs[index];
@@ -117,7 +149,11 @@ impl FilesystemSource {
             let cheap = input.file.codec == FileCodec::Plain || input.partition.is_none();
             input.handle.is_some() && input.file.regular && cheap && input.missing == 0
         };
-        if self.inputs.iter_mut().filter(closable).count() < PLAIN_MAX {
+        if self.closable_handles >= PLAIN_MAX {
+            self.closable_handles = self.inputs.iter_mut().filter(closable).count();
+        }
+        self.closable_handles += 1;
+        if self.closable_handles <= PLAIN_MAX {
             return;
         }
         if let Some(oldest) = self.inputs.iter_mut().filter(closable).min_by_key(|input| input.used) {
