@@ -118,7 +118,21 @@ fn whole(
 type Rescale = fn(i128, i8, i8) -> Option<i128>;
 
 /// Rounds the shortest decimal representation: ROUND(1.005, 2) is 1.01, although the double is slightly less than 1.005.
-fn round_float(value: f64, digits: i64, rescale: Rescale) -> f64 {
+fn round_float(value: f64, digits: i64, truncate: bool) -> f64 {
+    if let 0..=15 = digits {
+        // The scaled value is within two units in the last place of the scaled decimal, which matters only at a boundary.
+        let unit = POWERS[digits as usize] as i64 as f64;
+        let shifted = value.abs() * unit + if truncate { 0.0 } else { 0.5 };
+        let whole = shifted as i64 as f64;
+        let margin = shifted * 1e-14;
+        if shifted - whole > margin && whole + 1.0 - shifted > margin {
+            return (whole / unit).copysign(value);
+        }
+    }
+    round_as_decimal(value, digits, if truncate { decimal::cut } else { decimal::rescale })
+}
+
+fn round_as_decimal(value: f64, digits: i64, rescale: Rescale) -> f64 {
     // No double has significant digits beyond decimal place 340, so rounding there changes nothing.
     if !value.is_finite() || digits > 340 {
         return value;
@@ -161,14 +175,14 @@ fn rounded(types: &[DataType], ty: DataType, truncate: bool) -> Result<Kernel, S
             DataType::Float64 => {
                 let values = args[0].cells::<arrow_array::Float64Array>();
                 build::<Float64Type>(rows, &ty, |row| {
-                    Ok(values.get(row).zip(digits(row)).map(|(v, d)| round_float(v, d, rescale)))
+                    Ok(values.get(row).zip(digits(row)).map(|(v, d)| round_float(v, d, truncate)))
                 })
             }
             DataType::Float32 => {
                 let values = args[0].cells::<arrow_array::Float32Array>();
                 build::<Float32Type>(rows, &ty, |row| {
                     let widened = |v: f32| v.to_string().parse::<f64>().unwrap_or(v as f64);
-                    Ok(values.get(row).zip(digits(row)).map(|(v, d)| round_float(widened(v), d, rescale) as f32))
+                    Ok(values.get(row).zip(digits(row)).map(|(v, d)| round_float(widened(v), d, truncate) as f32))
                 })
             }
             DataType::Decimal { precision, scale } => {
@@ -204,4 +218,28 @@ fn rounded(types: &[DataType], ty: DataType, truncate: bool) -> Result<Kernel, S
             }
         }
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    #[test]
+    fn rounding_by_arithmetic_equals_rounding_the_decimal() {
+        let mut rng = SmallRng::seed_from_u64(1);
+        for _ in 0..200_000 {
+            let whole = rng.random::<i64>() >> rng.random_range(0..64);
+            let short: f64 = format!("{whole}e{}", rng.random_range(-20..2)).parse().unwrap();
+            let value =
+                [short, short.next_up(), short.next_down(), f64::from_bits(rng.random())][rng.random_range(0..4)];
+            let digits = rng.random_range(-1..18);
+            for (truncate, rescale) in [(false, decimal::rescale as Rescale), (true, decimal::cut)] {
+                let (found, expected) =
+                    (round_float(value, digits, truncate), round_as_decimal(value, digits, rescale));
+                assert_eq!(found.to_bits(), expected.to_bits(), "{value:e} to {digits} digits, truncate: {truncate}");
+            }
+        }
+    }
 }

@@ -30,6 +30,8 @@ impl CsvSyntax {
 #[derive(Default)]
 pub(super) struct CsvRecord {
     content: Vec<u8>,
+    /// The number of bytes between two fields in the buffer.
+    gap: usize,
     pub fields: Vec<CsvField>,
 }
 
@@ -56,7 +58,7 @@ pub(super) enum CsvSplitResult {
 impl CsvRecord {
     #[inline]
     pub fn field(&self, index: usize) -> (&[u8], &CsvField) {
-        let start = if index == 0 { 0 } else { self.fields[index - 1].end };
+        let start = if index == 0 { 0 } else { self.fields[index - 1].end + self.gap };
         let piece = &self.fields[index];
         (&self.content[start..piece.end], piece)
     }
@@ -74,13 +76,42 @@ impl CsvRecord {
         (0..self.fields.len()).rev().find(full).map_or(0, |last| last + 1)
     }
 
+    /// Splits a line without quotes, escapes or NULL literals, and returns its length. Most lines are such.
+    fn split_plain(&mut self, marks: &CsvSyntax, input: &[u8]) -> Option<usize> {
+        const LOW_BITS: u64 = u64::from_le_bytes([0x7f; 8]);
+        let end = memchr::memchr3(b'\n', marks.quote.unwrap_or(b'\n'), marks.escape.unwrap_or(b'\n'), input)?;
+        if input[end] != b'\n' || marks.null_literal.is_some() || matches!(marks.delimiter, b'\n' | b'\r') {
+            return None;
+        }
+        let line = without_line_end(&input[..=end]);
+        self.content.extend_from_slice(line);
+        self.content.extend_from_slice(&[!marks.delimiter; 7]);
+        self.gap = 1;
+        let plain = |end| CsvField { end, quoted: false, null: false };
+        for (number, word) in self.content.as_chunks::<8>().0.iter().enumerate() {
+            // Compare eight bytes at once: the highest bit of each byte that equals the delimiter is set.
+            let other = u64::from_le_bytes(*word) ^ u64::from_le_bytes([marks.delimiter; 8]);
+            let mut found = !(((other & LOW_BITS) + LOW_BITS) | other | LOW_BITS);
+            while found != 0 {
+                self.fields.push(plain(8 * number + found.trailing_zeros() as usize / 8));
+                found &= found - 1;
+            }
+        }
+        self.fields.push(plain(line.len()));
+        Some(end + 1)
+    }
+
     /// Splits the first record of `input`. `last`: the input is complete.
     pub fn split(&mut self, marks: &CsvSyntax, input: &[u8], last: bool) -> CsvSplitResult {
         let CsvSyntax { delimiter, quote, escape, .. } = *marks;
         let literal = marks.null_literal.as_deref();
-        let CsvRecord { content, fields } = self;
-        content.clear();
-        fields.clear();
+        self.content.clear();
+        self.fields.clear();
+        if let Some(length) = self.split_plain(marks, input) {
+            return CsvSplitResult::Record(length);
+        }
+        self.gap = 0;
+        let CsvRecord { content, fields, .. } = self;
         let mut at = 0;
         loop {
             let begin = at;

@@ -12,8 +12,19 @@ const LEVELS_MAX: usize = 128;
 
 /// Parses a document. Returns `None` if it is not valid JSON.
 pub fn read(text: &str) -> Option<&RawValue> {
-    let is_flat = text.len() <= 2 * LEVELS_MAX || levels(text) <= LEVELS_MAX;
-    if is_flat { serde_json::from_str(text).ok() } else { None }
+    if is_flat(text) { serde_json::from_str(text).ok() } else { None }
+}
+
+/// Parses a document and finds its field of this name, in one pass.
+pub fn read_field<'a>(text: &'a str, name: &str) -> Option<&'a RawValue> {
+    let mut document = serde_json::Deserializer::from_str(text);
+    let found = document.deserialize_map(Field(name)).ok()??;
+    (document.end().is_ok() && is_flat(text)).then_some(found)
+}
+
+fn is_flat(text: &str) -> bool {
+    let brackets = || text.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
+    text.len() <= 2 * LEVELS_MAX || brackets() <= LEVELS_MAX || levels(text) <= LEVELS_MAX
 }
 
 fn levels(text: &str) -> usize {
@@ -157,6 +168,9 @@ impl Visitor<'_> for KeyEquals<'_> {
 /// Writes a scalar as text: a string without quotes, a number as Java's BigDecimal writes it.
 pub fn write_single(value: &RawValue, out: &mut Vec<u8>) {
     match kind(value) {
+        JsonValueKind::Text if !value.get().contains('\\') => {
+            out.extend_from_slice(&value.get().as_bytes()[1..value.get().len() - 1])
+        }
         JsonValueKind::Text => out.extend_from_slice(text(value).unwrap_or_default().as_bytes()),
         JsonValueKind::Number => write_number(value.get(), out),
         _ => out.extend_from_slice(value.get().as_bytes()),
@@ -227,6 +241,10 @@ pub fn write_text(text: &str, out: &mut Vec<u8>) {
 /// an exponent where plain notation cannot represent the scale.
 pub fn write_number(number: &str, out: &mut Vec<u8>) {
     let (sign, digits) = number.strip_prefix('-').map_or(("", number), |digits| ("-", digits));
+    if matches!(digits.as_bytes(), [b'1'..=b'9', rest @ ..] if rest.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.')))
+    {
+        return out.extend_from_slice(number.as_bytes());
+    }
     let (mantissa, exponent) = digits.split_once(['e', 'E']).unwrap_or((digits, ""));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let is_whole = whole.len() == digits.len();

@@ -44,8 +44,7 @@ enum Miss {
 /// Looks up the single value at `path`, which must be of a kind that `fits` accepts.
 fn looked_up<'a>(text: &'a str, path: &JsonPath, fits: fn(JsonValueKind) -> bool) -> Result<&'a RawValue, Miss> {
     let miss = || if path.is_lax { Miss::Empty } else { Miss::Wrong };
-    let document = document::read(text).ok_or_else(miss)?;
-    match path.find(document) {
+    match path.find_in(text) {
         PathMatch::One(value) if fits(document::kind(value)) => Ok(value),
         _ => Err(miss()),
     }
@@ -92,8 +91,7 @@ fn query(literals: &LiteralArguments) -> Result<Kernel, String> {
         build_texts(rows, |row, out| {
             let Some((text, path)) = texts.get(row).zip(paths.get(row)) else { return Ok(false) };
             let path_of_row = prepared.of(path)?;
-            let document = document::read(text);
-            let found = document.map_or(PathMatch::Nothing, |document| path_of_row.find(document));
+            let found = path_of_row.find_in(text);
             let (is_list, is_nested) = match &found {
                 PathMatch::One(value) => {
                     let kind = document::kind(value);
@@ -177,7 +175,7 @@ fn exists(literals: &LiteralArguments) -> Result<Kernel, String> {
                 continue;
             };
             let path_of_row = prepared.of(path)?;
-            let found = document::read(text).map_or(PathMatch::Nothing, |document| path_of_row.find(document));
+            let found = path_of_row.find_in(text);
             match found {
                 // Flink treats a JSON null as not existing.
                 PathMatch::One(value) => out.append_value(document::kind(value) != JsonValueKind::Null),

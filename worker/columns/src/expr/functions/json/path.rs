@@ -76,8 +76,13 @@ impl JsonPath {
         }
     }
 
-    pub fn find<'a>(&self, document: &'a RawValue) -> PathMatch<'a> {
-        find(&self.steps, document)
+    /// Finds the path in a document that is not parsed yet. Invalid JSON has no match.
+    pub fn find_in<'a>(&self, text: &'a str) -> PathMatch<'a> {
+        let (document, steps) = match self.steps.as_slice() {
+            [Step::Key(key), rest @ ..] => (document::read_field(text, key), rest),
+            steps => (document::read(text), steps),
+        };
+        document.map_or(PathMatch::Nothing, |document| find(steps, document))
     }
 }
 
@@ -296,8 +301,7 @@ mod tests {
 
     fn found(path: &str) -> String {
         let text = r#"{"a":{"b c":[10,20,30],"n":null},"l":[{"n":1,"s":"x"},{"n":2},{"n":3,"s":"y"}]}"#;
-        let document = document::read(text).expect("JSON");
-        match JsonPath::parse(path).unwrap_or_else(|e| panic!("{e}")).find(document) {
+        match JsonPath::parse(path).unwrap_or_else(|e| panic!("{e}")).find_in(text) {
             PathMatch::Nothing => "nothing".into(),
             PathMatch::One(value) => value.get().into(),
             PathMatch::Many(values) => format!("many {}", values.iter().map(|v| v.get()).collect::<Vec<_>>().join(" ")),
