@@ -15,7 +15,7 @@ use std::path::Path;
 
 /// For each query: output table, whether it updates rows, its columns, and the SQL. Rows with equal times and keys come
 /// from one file, so that each query has exactly one correct result.
-const QUERIES: [(&str, bool, &str, &str); 24] = [
+const QUERIES: [(&str, bool, &str, &str); 28] = [
     (
         "over_time",
         false,
@@ -117,6 +117,29 @@ const QUERIES: [(&str, bool, &str, &str); 24] = [
         "p INT, n BIGINT, most BIGINT",
         "SELECT `partition`, COUNT(DISTINCT k), MAX(amount) FROM input GROUP BY `partition`",
     ),
+    (
+        "top_of_sums",
+        true,
+        "k STRING, total BIGINT",
+        "SELECT k, total FROM (SELECT k, `partition`, SUM(amount) AS total FROM input GROUP BY k, `partition`)
+         ORDER BY total DESC, k LIMIT 5",
+    ),
+    (
+        "long_hops",
+        false,
+        "p INT, window_end TIMESTAMP(3), n BIGINT, total BIGINT, most BIGINT, median DOUBLE",
+        "SELECT `partition`, window_end, COUNT(DISTINCT k), SUM(amount), MAX(amount), PERCENTILE(amount, 0.5)
+         FROM HOP(TABLE input, DESCRIPTOR(ts), INTERVAL '0.5' SECOND, INTERVAL '6' SECOND)
+         GROUP BY `partition`, window_start, window_end",
+    ),
+    (
+        "cumulated",
+        false,
+        "k STRING, window_end TIMESTAMP(3), n BIGINT, total BIGINT",
+        "SELECT k, window_end, COUNT(DISTINCT amount), SUM(amount)
+         FROM CUMULATE(TABLE input, DESCRIPTOR(ts), INTERVAL '1' SECOND, INTERVAL '10' SECOND) GROUP BY k, window_start, window_end",
+    ),
+    ("medians", true, "k STRING, median DOUBLE", "SELECT k, PERCENTILE(amount, 0.5) FROM input GROUP BY k"),
     ("both_have", true, "k STRING", "SELECT k FROM few INTERSECT SELECT k FROM others"),
     (
         "ruled",
@@ -258,6 +281,53 @@ fn over_by_a_value_is_updated_by_later_rows() {
     assert_eq!(table(&work.path().join("sums")), expected(&sums));
     let places = [(r#"{"k":"c","n":1,"s":1}"#, 1), (r#"{"k":"b","n":3,"s":4}"#, 1), (r#"{"k":"a","n":5,"s":9}"#, 1)];
     assert_eq!(table(&work.path().join("places")), expected(&places));
+}
+
+#[test]
+fn percentiles_of_groups_frames_and_windows_equal_those_of_the_sorted_rows() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let values: Vec<f64> = (0..3_000).map(|i| f64::from(i * 7919 % 1_009 % (i + 1)) / 4.0 - 50.0).collect();
+    let lines: String = values.iter().enumerate().map(|(i, value)| format!("{i},{value}\n")).collect();
+    std::fs::write(work.path().join("in.csv"), lines).expect("writable");
+    let calls = |over: &str, last: &str| {
+        format!(
+            "{last} AS i, PERCENTILE(v, 0.5) {over} AS a, PERCENTILE(v, ARRAY[0.999, 0, 1, 0.31]) {over} AS b,
+             PERCENTILE(CAST(v AS DECIMAL(9, 2)), 0.9) {over} AS c"
+        )
+    };
+    let hop =
+        "HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '10' SECOND, INTERVAL '200' SECOND) GROUP BY window_start, window_end";
+    let queries = [
+        ("changelog-json", 3_000, format!("{} FROM t", calls("", "MAX(i)"))),
+        ("json", 200, format!("{} FROM t WINDOW w AS (ORDER BY ts ROWS 199 PRECEDING)", calls("OVER w", "i"))),
+        ("json", 200, format!("{} FROM {hop} HAVING COUNT(*) = 200", calls("", "MAX(i)"))),
+    ];
+    for (number, (format, length, query)) in queries.into_iter().enumerate() {
+        let sql = format!(
+            "CREATE TABLE t (i INT, v DOUBLE, ts AS TO_TIMESTAMP_LTZ(i, 0), WATERMARK FOR ts AS ts)
+             WITH ('connector' = 'filesystem', 'path' = 'in.csv', 'format' = 'csv');
+             CREATE TABLE o WITH ('connector' = 'filesystem', 'path' = '{number}', 'format' = '{format}') AS SELECT {query};"
+        );
+        EfctlRun::sql(work.path(), &sql).done().success();
+        let rows = table(&work.path().join(number.to_string()));
+        assert_eq!(rows.len(), [1, 3_000, 281][number], "{query}");
+        for row in rows.keys() {
+            let row: serde_json::Value = serde_json::from_str(row).expect("a row");
+            let end = row["i"].as_u64().expect("a row number") as usize + 1;
+            let mut sorted = values[end.saturating_sub(length)..end].to_vec();
+            sorted.sort_by(f64::total_cmp);
+            let found = [&row["a"], &row["b"][0], &row["b"][1], &row["b"][2], &row["b"][3], &row["c"]];
+            for (found, fraction) in found.into_iter().zip([0.5, 0.999, 0.0, 1.0, 0.31, 0.9]) {
+                let place: f64 = fraction * (sorted.len() - 1) as f64;
+                let (below, above) = (sorted[place.floor() as usize], sorted[place.ceil() as usize]);
+                let expected = below + (above - below) * place.fract();
+                assert!(
+                    found.as_f64().is_some_and(|found| (found - expected).abs() < 1e-9),
+                    "{fraction} of {row}: {query}"
+                );
+            }
+        }
+    }
 }
 
 #[test]

@@ -514,6 +514,8 @@ impl<'a> Builder<'a> {
             };
             let mut operator = operator.map_err(named)?;
             operator.set_position(IdleEventTime::new(self.plan.states_before(op.id), self.plan.feeds_state(op.id)));
+            operator
+                .set_percentile_fractions(&|column| operator::percentiles::fractions_read(self.plan, op.id, column));
             if op.kind.has_state() {
                 let restored = self.restored.remove(&subtask).unwrap_or_default();
                 let restored = self.inherited(op, subtask, &key_groups, restored).map_err(named)?;

@@ -1,5 +1,6 @@
 //! The operator interface: how a task calls an operator, and how the operator emits rows.
 
+use super::percentiles::ColumnFractions;
 use super::state::AnyKeyedState;
 use crate::connector::PublishProgress;
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
@@ -182,6 +183,9 @@ pub trait StreamOperator: Send {
 
     /// All upstream tasks of this input have reached the end of time, so it gets no more rows in this run.
     fn on_input_end(&mut self, _input: usize, _now_ms: i64) {}
+
+    /// Declares which output columns are read only by PERCENTILE. Called once, before the first row.
+    fn set_percentile_fractions(&mut self, _of_column: &ColumnFractions<'_>) {}
 
     /// Called once at the start with the operator's position among the job's stateful operators. That position
     /// determines how its event time advances while its input is idle.

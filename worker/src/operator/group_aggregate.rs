@@ -8,6 +8,7 @@ mod changed;
 mod tests;
 
 use super::accumulate::GroupAccumulators;
+use super::percentiles::{ColumnFractions, PercentileFractions};
 use super::state::{AnyKeyedState, KeySlots, KeyedState, KeyedValues};
 use super::{OperatorContext, StreamOperator, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
@@ -97,6 +98,7 @@ pub struct GroupAggregateOperator {
     plan: plan::GroupAggregate,
     schema: SchemaRef,
     state: KeyedState<GroupAggregateValues>,
+    fractions: PercentileFractions,
     /// For each group, the number of the last batch that updated it, so that a batch lists each updated group only once.
     touched_in: Vec<u32>,
     batch: u32,
@@ -123,6 +125,7 @@ impl GroupAggregateOperator {
             plan: plan.clone(),
             schema: output.to_arrow(),
             state: KeyedState::of(groups, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            fractions: PercentileFractions::default(),
             touched_in: Vec::new(),
             batch: 0,
             touched: Vec::new(),
@@ -164,7 +167,7 @@ impl StreamOperator for GroupAggregateOperator {
         // The previous results of the keys that already existed.
         let known: Vec<u32> = touched.iter().copied().filter(|group| self.state.is_live(*group)).collect();
         let values = &mut self.state.values;
-        let old = values.accumulators.finish(&known)?;
+        let old = values.accumulators.finish_for(&known, &self.fractions)?;
 
         let signs = if self.plan.retracting {
             let ops = batch.column(batch.num_columns() - 1).as_primitive_opt::<Int8Type>();
@@ -183,7 +186,7 @@ impl StreamOperator for GroupAggregateOperator {
         };
         values.accumulators.update(&groups, batch.columns(), signs, values.arrived, RowSelection::All(rows))?;
         values.arrived += rows as u64;
-        let new = values.accumulators.finish(&touched)?;
+        let new = values.accumulators.finish_for(&touched, &self.fractions)?;
 
         // Each output row is collected as three values: an index into the concatenation of the old and new results, the
         // index of its key among the updated keys, and its row kind.
@@ -249,6 +252,11 @@ impl StreamOperator for GroupAggregateOperator {
         self.groups = groups;
         self.touched = touched;
         Ok(())
+    }
+
+    fn set_percentile_fractions(&mut self, of_column: &ColumnFractions<'_>) {
+        let columns = self.plan.keys.len()..self.plan.keys.len() + self.plan.aggregates.len();
+        self.fractions = PercentileFractions::new(&mut columns.into_iter(), of_column);
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {

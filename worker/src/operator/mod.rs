@@ -17,6 +17,7 @@ pub mod broadcast_join;
 pub mod calc;
 mod change;
 mod contract;
+mod counted_tree;
 #[cfg(feature = "vision")]
 mod crossings;
 pub mod deduplicate;
@@ -33,6 +34,7 @@ pub mod lookup_join;
 mod map_store;
 pub mod over;
 pub mod pattern;
+pub mod percentiles;
 pub mod predict;
 mod recommend;
 mod resample;

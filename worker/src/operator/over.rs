@@ -14,6 +14,7 @@ mod tests;
 
 pub use by_value::NonTimeOverOperator;
 
+use super::percentiles::{ColumnFractions, PercentileFractions};
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, KeyedState};
 use super::window_assign::times_ms;
@@ -27,6 +28,7 @@ use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::Schema;
+use frames::FrameState;
 use retention::OverKeyRetention;
 use std::collections::BTreeSet;
 use stored::{BufferedOverRow, OverWindowValues};
@@ -157,6 +159,13 @@ impl StreamOperator for OverWindowOperator {
             self.forget();
         }
         Ok(())
+    }
+
+    fn set_percentile_fractions(&mut self, of_column: &ColumnFractions<'_>) {
+        let first = self.output.fields().len() - self.plan.calls.len();
+        let of_frame =
+            |frame: &FrameState| PercentileFractions::new(&mut frame.calls.iter().map(|call| first + call), of_column);
+        self.state.values.fractions = self.state.values.frames.iter().map(of_frame).collect();
     }
 
     fn on_settled(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {

@@ -8,6 +8,8 @@
 //! key group (u16 BE), the key's bytes. Value: last update (i64), then for each row the lengths of its sort key and its
 //! data (u32 each), and both in Arrow's row format.
 
+mod rows;
+
 use super::batches::take_retractions;
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, KeySlots, KeyedState, KeyedValues};
@@ -21,32 +23,20 @@ use bytes::Buf;
 use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::{RowKind, Schema};
 use foldhash::fast::RandomState;
+use rows::{BY_ARRIVAL, BY_SORT_KEY, RankedRow, RankedRows, RowOrder};
 use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The estimated memory per row in addition to its data.
-const OVERHEAD: usize = 56;
+const OVERHEAD: usize = 96;
 
-/// A Top-N row: its encoded sort key followed by its encoded data.
-struct RankedRow {
-    bytes: Box<[u8]>,
-    order: u32,
-}
-
-impl RankedRow {
-    fn order(&self) -> &[u8] {
-        &self.bytes[..self.order as usize]
-    }
-
-    fn row(&self) -> &[u8] {
-        &self.bytes[self.order as usize..]
-    }
-}
+/// Restored rows are numbered from 0, and new ones from here.
+const FIRST_ARRIVAL: i64 = 1 << 40;
 
 /// The in-memory state of a Top-N operator: each key's rows in sort order. Rows that compare equal are in arrival order.
-#[derive(Default)]
 struct TopNValues {
-    rows: Vec<Vec<Arc<RankedRow>>>,
+    rows: Vec<RankedRows>,
+    order: RowOrder,
     bytes: usize,
 }
 
@@ -54,12 +44,12 @@ impl KeyedValues for TopNValues {
     const OWNER: &'static str = "a Top-N";
 
     fn resize(&mut self, slots: usize) {
-        self.rows.resize_with(slots, Vec::new);
+        self.rows.resize_with(slots, RankedRows::default);
     }
 
     fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
         out.extend_from_slice(&changed_ms.to_le_bytes());
-        for entry in &self.rows[slot as usize] {
+        for entry in self.rows[slot as usize].iter() {
             out.extend_from_slice(&entry.order.to_le_bytes());
             out.extend_from_slice(&(entry.row().len() as u32).to_le_bytes());
             out.extend_from_slice(&entry.bytes);
@@ -73,13 +63,14 @@ impl KeyedValues for TopNValues {
             let (order, row) = (number()?, number()?);
             let bytes: Box<[u8]> = value.split_off(..(order + row) as usize).ok_or_else(damaged)?.into();
             self.bytes += bytes.len() + OVERHEAD;
-            self.rows[slot as usize].push(Arc::new(RankedRow { bytes, order }));
+            let rows = &mut self.rows[slot as usize];
+            rows.insert(Arc::new(RankedRow { bytes, order, tie: rows.len() as i64 }), self.order);
         }
         Ok(())
     }
 
     fn is_empty(&self, slot: u32) -> bool {
-        self.rows[slot as usize].is_empty()
+        self.rows[slot as usize].len() == 0
     }
 
     fn reset(&mut self, slot: u32) {
@@ -88,12 +79,12 @@ impl KeyedValues for TopNValues {
     }
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
-        *self = TopNValues::default();
+        (self.rows, self.bytes) = (Vec::new(), 0);
         Ok(())
     }
 
     fn memory_bytes(&self) -> usize {
-        self.bytes + self.rows.capacity() * size_of::<Vec<Arc<RankedRow>>>()
+        self.bytes + self.rows.capacity() * size_of::<RankedRows>()
     }
 }
 
@@ -111,16 +102,22 @@ pub struct TopNOperator {
     state: KeyedState<TopNValues>,
     orders: RowFormat,
     rows: RowFormat,
+    /// The number of the last row that arrived.
+    arrived: i64,
 }
 
 impl TopNOperator {
     pub fn new(plan: &plan::TopN, input: &Schema, output: &Schema, max_parallelism: u16) -> Result<TopNOperator> {
         let cannot = || "rows cannot be sorted by these columns in a Top-N".to_string();
         let columns = input.len() - usize::from(plan.retracting);
+        // In processing time the newest arrival goes first, without comparing times, because the clock may have jumped back.
+        let order = if plan.time == Some(TimeDomain::Processing) { BY_ARRIVAL } else { BY_SORT_KEY };
+        let values = TopNValues { rows: Vec::new(), order, bytes: 0 };
         Ok(TopNOperator {
+            arrived: FIRST_ARRIVAL,
             limit: usize::try_from(plan.limit).unwrap_or(usize::MAX),
             output: output.to_arrow(),
-            state: KeyedState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
+            state: KeyedState::of(values, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             orders: RowFormat::ordered(&plan.order, input).invalid(cannot)?,
             rows: RowFormat::of(&input.fields[..columns]).invalid(cannot)?,
             plan: plan.clone(),
@@ -128,9 +125,8 @@ impl TopNOperator {
     }
 
     /// The key's current top N rows.
-    fn first(&self, slot: u32) -> &[Arc<RankedRow>] {
-        let rows = &self.state.values.rows[slot as usize];
-        &rows[..rows.len().min(self.limit)]
+    fn first(&self, slot: u32) -> Vec<Arc<RankedRow>> {
+        self.state.values.rows[slot as usize].iter().take(self.limit).cloned().collect()
     }
 
     /// Appends the changes between a key's previous and current top N rows.
@@ -153,8 +149,9 @@ impl TopNOperator {
             }
             return;
         }
-        let lacks =
-            |rows: &[Arc<RankedRow>], entry: &Arc<RankedRow>| !rows.iter().any(|other| Arc::ptr_eq(other, entry));
+        let lacks = |rows: &[Arc<RankedRow>], entry: &Arc<RankedRow>| {
+            rows.binary_search_by(|other| (self.state.values.order)(other, entry)).is_err()
+        };
         let mut gone = before.iter().filter(|old| lacks(after, old));
         for new in after.iter().filter(|new| lacks(before, new)) {
             match gone.next() {
@@ -170,27 +167,13 @@ impl TopNOperator {
         gone.for_each(|old| change(RowKind::Delete, old, 0));
     }
 
-    /// The index at which to insert a new row.
-    fn place(&self, held: &[Arc<RankedRow>], order: &[u8]) -> usize {
-        match self.plan.time {
-            None => held.partition_point(|entry| entry.order() <= order),
-            Some(TimeDomain::Event { .. }) => held.partition_point(|entry| entry.order() < order),
-            // The newest arrival always goes first, without comparing times, because the processing clock may have jumped back.
-            Some(TimeDomain::Processing) => 0,
-        }
-    }
-
-    /// The index of the row to retract; among equal rows, the first.
-    fn find(&self, held: &[Arc<RankedRow>], order: &[u8], row: &[u8]) -> Option<usize> {
-        if self.plan.replaces {
-            return (!held.is_empty()).then_some(0);
-        }
-        if self.plan.time == Some(TimeDomain::Processing) {
-            return held.iter().position(|entry| entry.row() == row);
-        }
-        let from = held.partition_point(|entry| entry.order() < order);
-        let equal = held[from..].iter().take_while(|entry| entry.order() == order);
-        equal.enumerate().find(|(_, entry)| entry.row() == row).map(|(at, _)| from + at)
+    /// Whether a new row with this sort key ranks after all of the key's rows.
+    fn ranks_last(&self, held: &RankedRows, order: &[u8]) -> bool {
+        held.last().is_none_or(|last| match self.plan.time {
+            None => last.order() <= order,
+            Some(TimeDomain::Event { .. }) => last.order() < order,
+            Some(TimeDomain::Processing) => false,
+        })
     }
 
     fn too_many(&self) -> Error {
@@ -234,36 +217,37 @@ impl StreamOperator for TopNOperator {
             let (order, row) = (orders.row(at), rows.row(at));
             let (order, row) = (order.as_ref(), row.as_ref());
             let held = &self.state.values.rows[slot as usize];
-            let place = self.place(held, order);
-            let found = match retracts[at] {
-                false if !self.plan.retracting && self.plan.strict && held.len() >= self.limit => {
-                    return Err(self.too_many());
-                }
-                false if !self.plan.retracting && place >= self.limit => continue,
+            let is_full = !self.plan.retracting && held.len() >= self.limit;
+            let retracted = match retracts[at] {
+                false if is_full && self.plan.strict => return Err(self.too_many()),
+                false if is_full && self.ranks_last(held, order) => continue,
                 false => None,
-                // The row to retract may be missing because the state TTL has removed it.
-                true => match self.find(held, order, row) {
-                    Some(found) => Some(found),
-                    None => continue,
-                },
+                true if self.plan.replaces => held.iter().next().cloned(),
+                true => self.state.values.rows[slot as usize].find(row),
             };
+            // The row to retract may be missing because the state TTL has removed it.
+            if retracts[at] && retracted.is_none() {
+                continue;
+            }
             if known.insert(slot) {
-                touched.push((slot, self.first(slot).to_vec()));
+                touched.push((slot, self.first(slot)));
                 self.state.changed(slot);
             }
-            let TopNValues { rows: held, bytes: held_bytes } = &mut self.state.values;
+            let TopNValues { rows: held, bytes: held_bytes, order: by } = &mut self.state.values;
             let held = &mut held[slot as usize];
-            let gone = match found {
-                Some(found) => Some(held.remove(found)),
-                None => {
-                    let bytes: Box<[u8]> = [order, row].concat().into();
-                    *held_bytes += bytes.len() + OVERHEAD;
-                    held.insert(place, Arc::new(RankedRow { bytes, order: order.len() as u32 }));
-                    let forgets = !self.plan.retracting || self.plan.replaces;
-                    if forgets && held.len() > self.limit { held.pop() } else { None }
-                }
-            };
-            *held_bytes -= gone.map_or(0, |gone| gone.bytes.len() + OVERHEAD);
+            let gone = retracted.or_else(|| {
+                let bytes: Box<[u8]> = [order, row].concat().into();
+                *held_bytes += bytes.len() + OVERHEAD;
+                self.arrived += 1;
+                let tie = if self.plan.time.is_some() { -self.arrived } else { self.arrived };
+                held.insert(Arc::new(RankedRow { bytes, order: order.len() as u32, tie }), *by);
+                let forgets = !self.plan.retracting || self.plan.replaces;
+                if forgets && held.len() > self.limit { held.last().cloned() } else { None }
+            });
+            if let Some(gone) = gone {
+                *held_bytes -= gone.bytes.len() + OVERHEAD;
+                held.remove(gone, *by);
+            }
         }
         let held = &self.state.values.rows;
         if self.plan.strict && touched.iter().any(|(slot, _)| held[*slot as usize].len() > self.limit) {
@@ -271,7 +255,7 @@ impl StreamOperator for TopNOperator {
         }
         let mut changes = Vec::new();
         for (slot, before) in &touched {
-            self.compare(before, self.first(*slot), &mut changes);
+            self.compare(before, &self.first(*slot), &mut changes);
         }
         self.emit(&changes, scope)?;
         touched.iter().for_each(|(slot, _)| self.state.touch(*slot));

@@ -1,4 +1,4 @@
-//! Multiset accumulators that keep every value: for DISTINCT, and for MIN and MAX over a changelog.
+//! Multiset accumulators that keep every value: for COLLECT, DISTINCT, and MIN and MAX over a changelog.
 
 use super::AccumulatorRows;
 use super::bitmaps::of_values;
@@ -7,13 +7,13 @@ use super::numbers::{AccumulatorState, FixedWidthCell, SumState, VarianceState};
 use super::sums::{SumAvgAccumulator, VarianceAccumulator};
 use super::value_types::{AccumulatorValue, take};
 use crate::error::{Error, ErrorContext, Result};
-use arrow_array::{ArrayRef, BinaryArray, Int32Array, Int64Array, MapArray, StructArray};
+use crate::expr::functions::percentile_place;
+use crate::operator::counted_tree::CountedTree;
+use arrow_array::{ArrayRef, BinaryArray, Int32Array, MapArray, StructArray};
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::DataType as Arrow;
 use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use ef_proto::schema::DataType;
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 /// An accumulator that stores each distinct value with its count: for DISTINCT aggregates, and MIN and MAX with retractions.
@@ -27,20 +27,26 @@ pub struct MultisetAccumulator<L> {
 pub struct MultisetState<L> {
     /// The number of rows with each value. A negative count means that a retraction arrived before its row. Zero counts
     /// are removed.
-    counts: BTreeMap<L, i64>,
+    counts: CountedTree<L>,
     /// The heap bytes of all entries, maintained incrementally.
     heap: usize,
 }
 
 impl<L: AccumulatorValue> AccumulatorState for MultisetState<L> {
+    const SUBTRACTS: bool = true;
+
     fn merge(&mut self, other: &Self) -> Result<()> {
-        other.counts.iter().for_each(|(value, n)| self.add(value.clone(), *n));
+        other.counts.iter().for_each(|(value, n)| self.add(value.clone(), n));
         Ok(())
     }
 
+    fn subtract(&mut self, other: &Self) {
+        other.counts.iter().for_each(|(value, n)| self.add(value.clone(), -n));
+    }
+
     fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&(self.counts.len() as u32).to_le_bytes());
-        for (value, n) in &self.counts {
+        out.extend_from_slice(&(self.counts.iter().count() as u32).to_le_bytes());
+        for (value, n) in self.counts.iter() {
             value.put(out);
             out.extend_from_slice(&n.to_le_bytes());
         }
@@ -62,25 +68,40 @@ impl<L: AccumulatorValue> AccumulatorState for MultisetState<L> {
 }
 
 impl<L: AccumulatorValue> MultisetState<L> {
+    #[inline(never)]
     fn add(&mut self, value: L, n: i64) {
         let bytes = value.heap_bytes() + std::mem::size_of::<L>() + 16;
-        match self.counts.entry(value) {
-            Entry::Vacant(entry) => {
-                entry.insert(n);
-                self.heap += bytes;
-            }
-            Entry::Occupied(mut entry) => {
-                *entry.get_mut() += n;
-                if *entry.get() == 0 {
-                    entry.remove();
-                    self.heap -= bytes;
-                }
-            }
+        match self.counts.add(value, n, L::cmp) {
+            0 => self.heap += bytes,
+            before if before + n == 0 => self.heap -= bytes,
+            _ => {}
         }
     }
 
-    fn values(&self) -> impl DoubleEndedIterator<Item = &L> {
-        self.counts.iter().filter(|(_, n)| **n > 0).map(|(value, _)| value)
+    fn counted(&self) -> impl Iterator<Item = (&L, i64)> {
+        self.counts.iter().filter(|(_, n)| *n > 0)
+    }
+
+    fn values(&self) -> impl Iterator<Item = &L> {
+        self.counted().map(|(value, _)| value)
+    }
+
+    /// Calls `each` with the values on both sides of each fraction and with the greatest value, in order. Each stands
+    /// for all rows since the one before, so that these percentiles are the same as those of all values.
+    fn around(&self, fractions: &[f64], each: &mut dyn FnMut(&L, i64)) {
+        let (rows, mut passed) = (self.counts.rows(), 0);
+        let mut up_to = |rank: i64| {
+            if let Some((value, reached)) = (rank >= passed).then(|| self.counts.at_rank(rank)).flatten() {
+                each(value, reached - passed);
+                passed = reached;
+            }
+        };
+        for fraction in fractions {
+            let place = percentile_place(*fraction, rows as f64);
+            up_to(place.floor() as i64 - 1);
+            up_to(place.ceil() as i64 - 1);
+        }
+        up_to(rows - 1);
     }
 
     fn moments(&self, ty: &DataType) -> Result<VarianceState> {
@@ -117,9 +138,8 @@ impl<L: AccumulatorValue> AccumulatorKind for MultisetAccumulator<L> {
         let AggregateCall { function, ty, arg_ty, .. } = &self.of;
         let exact = !matches!(arg_ty, DataType::Float32 | DataType::Float64);
         match function {
-            F::Count => Ok(Arc::new(Int64Array::from_iter_values(cells.map(|bag| bag.values().count() as i64)))),
-            F::Min => L::build(ty, cells.map(|bag| bag.values().next().cloned()).collect()),
-            F::Max => L::build(ty, cells.map(|bag| bag.values().next_back().cloned()).collect()),
+            F::Min => L::build(ty, cells.map(|bag| bag.counts.at_rank(0).map(|(value, _)| value.clone())).collect()),
+            F::Max => L::build(ty, cells.map(|bag| bag.counts.last().cloned()).collect()),
             F::Sum | F::Avg if exact && matches!(arg_ty, DataType::Decimal { .. }) => {
                 let sums: Vec<SumState<i128>> = cells.map(exact_sum).collect::<Result<_>>()?;
                 SumAvgAccumulator::<i128> { of: self.of.clone(), sum: std::marker::PhantomData }
@@ -143,15 +163,13 @@ impl<L: AccumulatorValue> AccumulatorKind for MultisetAccumulator<L> {
                 let moments: Vec<VarianceState> = cells.map(|bag| bag.moments(arg_ty)).collect::<Result<_>>()?;
                 VarianceAccumulator { of: self.of.clone() }.finish(&mut moments.iter())
             }
-            F::Collect => self.times(cells),
+            F::Collect => self.collect(cells, None),
             F::BitmapBuild | F::BitmapOr | F::BitmapAnd | F::BitmapXor => {
-                let values = |bag: &'_ MultisetState<L>| {
-                    let there = bag.counts.iter().filter(|(_, n)| **n > 0).map(|(value, n)| (value, *n));
-                    of_values(*function, self.of.distinct, there)
-                };
+                let values = |bag: &MultisetState<L>| of_values(*function, self.of.distinct, bag.counted());
                 Ok(Arc::new(cells.map(values).collect::<Result<BinaryArray>>()?))
             }
-            F::FirstValue
+            F::Count
+            | F::FirstValue
             | F::LastValue
             | F::ArrayAgg
             | F::Own
@@ -167,8 +185,13 @@ impl<L: AccumulatorValue> AccumulatorKind for MultisetAccumulator<L> {
 }
 
 impl<L: AccumulatorValue> MultisetAccumulator<L> {
-    /// Builds the result of COLLECT: a map from each value to its count.
-    fn times(&self, cells: &mut dyn Iterator<Item = &MultisetState<L>>) -> Result<ArrayRef> {
+    /// Builds the result of COLLECT: a map from each value to its count. With `fractions`, in ascending order, the map
+    /// has only what PERCENTILE needs for them.
+    pub fn collect(
+        &self,
+        cells: &mut dyn Iterator<Item = &MultisetState<L>>,
+        fractions: Option<&[f64]>,
+    ) -> Result<ArrayRef> {
         let (DataType::Map(value, _), Arrow::Map(entries, _)) = (&self.of.ty, self.of.ty.to_arrow()) else {
             return Err(Error::invalid(format!("the result type of COLLECT must be a map, not {}", self.of.ty)));
         };
@@ -178,9 +201,18 @@ impl<L: AccumulatorValue> MultisetAccumulator<L> {
         let (mut values, mut times, mut lengths) = (Vec::new(), Vec::new(), Vec::new());
         for bag in cells {
             let before = values.len();
-            for (value, n) in bag.counts.iter().filter(|(_, n)| **n > 0) {
+            let mut push = |value: &L, n: i64| {
                 values.push(Some(value.clone()));
-                times.push(if self.of.distinct { 1 } else { *n as i32 });
+                times.push(n as i32);
+            };
+            match fractions {
+                Some(fractions) => bag.around(fractions, &mut |value, mut n| {
+                    while n > 0 {
+                        push(value, n.min(i32::MAX.into()));
+                        n -= i64::from(i32::MAX);
+                    }
+                }),
+                None => bag.counted().for_each(|(value, n)| push(value, if self.of.distinct { 1 } else { n })),
             }
             lengths.push(values.len() - before);
         }

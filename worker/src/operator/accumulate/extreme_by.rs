@@ -2,7 +2,7 @@
 //! order, the one with the smallest value is chosen, so the result does not depend on the order of arrival.
 
 use super::kinds::needed;
-use super::{Accumulator, AccumulatorRows, accumulator};
+use super::{Accumulator, AccumulatorRows, MergedCells, accumulator};
 use crate::error::{Error, ErrorContext, Result};
 use crate::operator::row_format::RowFormat;
 use arrow_array::cast::AsArray;
@@ -53,10 +53,10 @@ impl Accumulator for ExtremeByAccumulator {
         self.bytes.update(Some(&encoded), &AccumulatorRows { mask: mask.as_ref().or(rows.mask), ..*rows })
     }
 
-    fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()> {
+    fn merge(&mut self, cells: MergedCells<'_>, other: &dyn Accumulator) -> Result<()> {
         let other: &ExtremeByAccumulator =
             (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
-        self.bytes.merge(groups, other.bytes.as_ref())
+        self.bytes.merge(cells, other.bytes.as_ref())
     }
 
     fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {

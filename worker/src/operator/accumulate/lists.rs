@@ -39,8 +39,11 @@ impl<L: AccumulatorValue> ArrayAggState<L> {
 
 impl<L: AccumulatorValue> AccumulatorState for ArrayAggState<L> {
     fn merge(&mut self, other: &Self) -> Result<()> {
+        // Only the values that arrived after the first of `other` have to move.
+        let Some((first, _)) = other.values.first() else { return Ok(()) };
+        let from = self.values.partition_point(|(sequence, _)| sequence <= first);
         other.values.iter().for_each(|(sequence, value)| self.push(*sequence, value.clone()));
-        self.values.sort_by_key(|(sequence, _)| *sequence);
+        self.values[from..].sort_by_key(|(sequence, _)| *sequence);
         Ok(())
     }
 

@@ -7,6 +7,7 @@
 use crate::error::{Error, ErrorCode, Result};
 use crate::expr::known_as;
 use crate::keys::RowSelection;
+use crate::operator::percentiles::PercentileFractions;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
 use arrow_buffer::BooleanBuffer;
@@ -21,25 +22,31 @@ mod bitmaps;
 mod columns;
 mod correlation;
 mod counts;
+mod distinct_count;
 mod extreme_by;
 mod kinds;
 mod lists;
 mod nested;
 mod numbers;
 mod rewrite;
+mod sliding;
 mod sums;
 mod user_defined;
 mod value_types;
 use bags::MultisetAccumulator;
 use bitmaps::{AND, BitmapBuildAccumulator, BitmapCombineAccumulator, OR, XOR};
 use counts::NumberCounts;
+use distinct_count::DistinctCountAccumulator;
 use kinds::{AccumulatorKind, BytesMinMaxAccumulator, CountAccumulator, FirstLastAccumulator, MinMaxAccumulator};
 use lists::ArrayAggAccumulator;
 use nested::NestedValueAccumulator;
 use numbers::{AccumulatorState, FixedWidthCell};
 pub use rewrite::AccumulatorMigration;
+use sliding::MergedCells;
+pub use sliding::SlidingAccumulators;
 use sums::{RetractableVarianceAccumulator, SumAvgAccumulator, VarianceAccumulator};
 use user_defined::UserDefinedAccumulator;
+use value_types::AccumulatorValue;
 
 /// The rows of a batch that an aggregate function is updated with: each row's group, which rows to skip and which are
 /// retractions.
@@ -101,7 +108,7 @@ impl AccumulatorRows<'_> {
 trait Accumulator: Any + Send {
     fn resize(&mut self, groups: usize);
     fn update(&mut self, arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<()>;
-    fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()>;
+    fn merge(&mut self, cells: MergedCells<'_>, other: &dyn Accumulator) -> Result<()>;
     fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()>;
     fn states(&self, groups: &[u32]) -> Result<Vec<ArrayRef>>;
     fn finish(&self, groups: &[u32]) -> Result<ArrayRef>;
@@ -147,10 +154,21 @@ impl<K: AccumulatorKind> Accumulator for AccumulatorColumn<K> {
         Ok(())
     }
 
-    fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()> {
+    fn merge(&mut self, cells: MergedCells<'_>, other: &dyn Accumulator) -> Result<()> {
         let other: &AccumulatorColumn<K> =
             (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
-        groups.iter().zip(&other.cells).try_for_each(|(to, cell)| self.merge_cell(*to, cell))
+        for (i, to) in cells.to.iter().enumerate() {
+            let other = &other.cells[cells.from.at(i)];
+            if K::Cell::SUBTRACTS && cells.subtracts {
+                let cell = &mut self.cells[*to as usize];
+                self.heap -= cell.heap_bytes();
+                cell.subtract(other);
+                self.heap += cell.heap_bytes();
+            } else {
+                self.merge_cell(*to, other)?;
+            }
+        }
+        Ok(())
     }
 
     fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {
@@ -195,6 +213,15 @@ fn column<K: AccumulatorKind>(kind: K) -> Box<dyn Accumulator> {
     Box::new(AccumulatorColumn { kind, cells: Vec::new(), heap: 0 })
 }
 
+/// Whether the aggregate counts the rows of each distinct value, even without retractions.
+fn keeps_values(of: &AggregateCall) -> bool {
+    match of.function {
+        F::Collect => true,
+        F::Min | F::Max | F::MinBy | F::MaxBy | F::FirstValue | F::LastValue | F::ArrayAgg | F::Own => false,
+        _ => of.distinct && of.arg.is_some(),
+    }
+}
+
 /// Creates the accumulator for one aggregate.
 fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulator>> {
     if of.function == F::Own {
@@ -225,7 +252,14 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
     }
     let of = of.clone();
     let extreme = matches!(of.function, F::Min | F::Max);
-    let is_bag = of.distinct && !extreme && of.arg.is_some() && !matches!(of.function, F::FirstValue | F::LastValue);
+    let is_bag = keeps_values(&of);
+    if is_bag && of.function == F::Count {
+        return Ok(match (bytes, decimal) {
+            (true, _) => column(DistinctCountAccumulator::<Box<[u8]>>(PhantomData)),
+            (_, true) => column(DistinctCountAccumulator::<i128>(PhantomData)),
+            _ => column(DistinctCountAccumulator::<i64>(PhantomData)),
+        });
+    }
     if of.function == F::ArrayAgg {
         return Ok(match (bytes, decimal) {
             (true, _) => column(ArrayAggAccumulator::<Box<[u8]>> { of, value: PhantomData }),
@@ -234,7 +268,7 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
         });
     }
     let is_bitmap = matches!(of.function, F::BitmapBuild | F::BitmapOr | F::BitmapAnd | F::BitmapXor);
-    if is_bag || ((extreme || is_bitmap) && retracting) || of.function == F::Collect {
+    if is_bag || ((extreme || is_bitmap) && retracting) {
         return Ok(match (bytes, decimal) {
             (true, _) => column(MultisetAccumulator::<Box<[u8]>> { of, value: PhantomData }),
             (_, true) => column(MultisetAccumulator::<i128> { of, value: PhantomData }),
@@ -328,14 +362,6 @@ impl GroupAccumulators {
         Ok(())
     }
 
-    /// Merges group i of `other` into group `groups[i]`.
-    pub fn merge(&mut self, groups: &[u32], other: &GroupAccumulators) -> Result<()> {
-        self.list
-            .iter_mut()
-            .zip(&other.list)
-            .try_for_each(|((_, mine), (_, theirs))| mine.merge(groups, theirs.as_ref()))
-    }
-
     /// Merges partial results ([`AggregateCall::state_types`] for each aggregate, in order) into the groups.
     pub fn merge_states(&mut self, groups: &[u32], mut states: &[ArrayRef]) -> Result<()> {
         for (of, accumulator) in &mut self.list {
@@ -360,7 +386,24 @@ impl GroupAccumulators {
 
     /// Returns the final results of the groups, one column per aggregate.
     pub fn finish(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
-        self.list.iter().map(|(_, accumulator)| accumulator.finish(groups)).collect()
+        self.finish_for(groups, &PercentileFractions::default())
+    }
+
+    /// Like [`GroupAccumulators::finish`], but a COLLECT that only PERCENTILE reads has only the values that it needs.
+    pub fn finish_for(&self, groups: &[u32], fractions: &PercentileFractions) -> Result<Vec<ArrayRef>> {
+        fn around<L: AccumulatorValue>(of: &dyn Any, groups: &[u32], fractions: &[f64]) -> Option<Result<ArrayRef>> {
+            let AccumulatorColumn { kind, cells, .. } =
+                of.downcast_ref::<AccumulatorColumn<MultisetAccumulator<L>>>()?;
+            Some(kind.collect(&mut groups.iter().map(|group| &cells[*group as usize]), Some(fractions)))
+        }
+        let finish = |(call, (of, accumulator)): (usize, &(AggregateCall, Box<dyn Accumulator>))| {
+            let any: &dyn Any = accumulator.as_ref();
+            let fractions = fractions.of_call(call).filter(|_| of.function == F::Collect && !of.distinct);
+            let few =
+                fractions.and_then(|at| around::<i64>(any, groups, at).or_else(|| around::<i128>(any, groups, at)));
+            few.unwrap_or_else(|| accumulator.finish(groups))
+        };
+        self.list.iter().enumerate().map(finish).collect()
     }
 
     /// Appends a group's encoded state to `out`.
@@ -452,8 +495,10 @@ mod tests {
         let column: ArrayRef = Arc::new(StringArray::from_iter_values((0..100).map(|i| format!("value {i}"))));
         let mut slice = make();
         slice.update(&[0; 100], std::slice::from_ref(&column), None, 0, RowSelection::All(100)).unwrap();
-        let mut merged = make();
-        (0..800).for_each(|_| merged.merge(&[0], &slice).unwrap());
+        let mut merged = SlidingAccumulators::new(std::slice::from_ref(&of)).unwrap();
+        merged.resize(1);
+        (0..800).for_each(|_| merged.push_newer(&[0], &slice).unwrap());
+        let merged = merged.window(&[0]).unwrap();
         assert_eq!(merged.memory_bytes(), slice.memory_bytes());
     }
 }

@@ -1,6 +1,6 @@
 //! Aggregates over arrays, maps and rows: values are encoded in Arrow's row format and passed to a bytes accumulator.
 
-use super::{Accumulator, AccumulatorRows, accumulator};
+use super::{Accumulator, AccumulatorRows, MergedCells, accumulator};
 use crate::error::{Error, ErrorContext, Result};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryArray, ListArray, new_null_array};
@@ -66,10 +66,10 @@ impl Accumulator for NestedValueAccumulator {
         self.bytes.update(arg.as_ref(), rows)
     }
 
-    fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()> {
+    fn merge(&mut self, cells: MergedCells<'_>, other: &dyn Accumulator) -> Result<()> {
         let other: &NestedValueAccumulator =
             (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
-        self.bytes.merge(groups, other.bytes.as_ref())
+        self.bytes.merge(cells, other.bytes.as_ref())
     }
 
     fn merge_states(&mut self, groups: &[u32], states: &[ArrayRef]) -> Result<()> {

@@ -12,8 +12,13 @@ pub trait FixedWidthCell<T>: Copy + Default + Send {
 
 /// The operations on a group's accumulator state that do not depend on the argument type.
 pub trait AccumulatorState: Clone + Default + Send {
+    /// Whether [`AccumulatorState::subtract`] is implemented.
+    const SUBTRACTS: bool = false;
+
     /// Merges another accumulator state into this one.
     fn merge(&mut self, other: &Self) -> Result<()>;
+    /// Undoes the merge of `other`, exactly.
+    fn subtract(&mut self, _other: &Self) {}
     fn put(&self, out: &mut Vec<u8>);
     fn get(input: &mut &[u8]) -> Result<Self>;
     /// The heap memory that this state uses, in addition to its own size.

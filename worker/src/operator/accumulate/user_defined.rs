@@ -2,7 +2,7 @@
 //! states are opaque bytes, stored here.
 
 use super::value_types::AccumulatorValue;
-use super::{Accumulator, AccumulatorRows};
+use super::{Accumulator, AccumulatorRows, MergedCells};
 use crate::error::{Error, ErrorCode, Result};
 use crate::module::ModuleFunction;
 use arrow_array::cast::AsArray;
@@ -119,12 +119,12 @@ impl Accumulator for UserDefinedAccumulator {
         Ok(())
     }
 
-    fn merge(&mut self, groups: &[u32], other: &dyn Accumulator) -> Result<()> {
+    fn merge(&mut self, cells: MergedCells<'_>, other: &dyn Accumulator) -> Result<()> {
         let other: &UserDefinedAccumulator =
             (other as &dyn Any).downcast_ref().expect("panes of one operator have the same aggregates");
         let (mut to, mut merged): (Vec<u32>, Vec<Option<&[u8]>>) = (Vec::new(), Vec::new());
-        for (i, group) in groups.iter().enumerate() {
-            let Some(theirs) = &other.states[i] else { continue };
+        for (i, group) in cells.to.iter().enumerate() {
+            let Some(theirs) = &other.states[cells.from.at(i)] else { continue };
             if self.states[*group as usize].is_none() {
                 self.set(*group, Some(theirs.clone()));
                 continue;

@@ -31,9 +31,11 @@ const fn flip(bits: i64) -> i64 {
 
 /// A Rust type in which aggregate functions store SQL values in their state.
 pub trait AccumulatorValue: Ord + Clone + Default + Send + 'static {
-    type View<'a>: Copy + Ord;
+    type View<'a>: Copy + Ord + std::hash::Hash;
 
     fn own(view: Self::View<'_>) -> Self;
+    fn view(&self) -> Self::View<'_>;
+    fn equals(&self, view: Self::View<'_>) -> bool;
     /// Calls `each` for every row of `column`, including NULLs; the caller's mask decides which rows count.
     fn read(column: &ArrayRef, each: impl FnMut(usize, Self::View<'_>)) -> Result<()>;
     fn build(ty: &DataType, values: Vec<Option<Self>>) -> Result<ArrayRef>;
@@ -57,6 +59,14 @@ impl AccumulatorValue for i64 {
     #[inline(always)]
     fn own(view: i64) -> i64 {
         view
+    }
+
+    fn view(&self) -> i64 {
+        *self
+    }
+
+    fn equals(&self, view: i64) -> bool {
+        *self == view
     }
 
     fn read(column: &ArrayRef, mut each: impl FnMut(usize, i64)) -> Result<()> {
@@ -117,6 +127,14 @@ impl AccumulatorValue for i128 {
         view
     }
 
+    fn view(&self) -> i128 {
+        *self
+    }
+
+    fn equals(&self, view: i128) -> bool {
+        *self == view
+    }
+
     fn read(column: &ArrayRef, mut each: impl FnMut(usize, i128)) -> Result<()> {
         column.as_primitive::<Decimal128Type>().values().iter().enumerate().for_each(|(i, v)| each(i, *v));
         Ok(())
@@ -149,6 +167,14 @@ impl AccumulatorValue for Box<[u8]> {
 
     fn own(view: &[u8]) -> Box<[u8]> {
         view.into()
+    }
+
+    fn view(&self) -> &[u8] {
+        self
+    }
+
+    fn equals(&self, view: &[u8]) -> bool {
+        **self == *view
     }
 
     fn read(column: &ArrayRef, mut each: impl FnMut(usize, &[u8])) -> Result<()> {

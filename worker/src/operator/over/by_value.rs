@@ -159,7 +159,7 @@ impl NonTimeOverOperator {
                 let to = from + 1 + held[from + 1..].iter().take_while(|next| peers(next)).count();
                 let rows: Vec<ArrayRef> = columns.iter().map(|column| column.slice(from, to - from)).collect();
                 frame.update(&vec![0; to - from], &rows, &[])?;
-                let found = frame.finish(&[0])?;
+                let found = frame.finish(&[0], None)?;
                 budget.spend(&mut bytes, &found)?;
                 for (part, found) in parts.iter_mut().zip(found) {
                     part.extend(std::iter::repeat_n(found, to - from));

@@ -63,9 +63,9 @@ impl OverWindowOperator {
             }
         }
         let mut frames = std::mem::take(&mut groups.frames);
-        for frame in &mut frames {
+        for (number, frame) in frames.iter_mut().enumerate() {
             let steps = groups.steps(frame, ids, until_ms);
-            groups.aggregate(frame, steps, &order, &columns, &mut results, scope.out.budget())?;
+            groups.aggregate((number, frame), steps, &order, &columns, &mut results, scope.out.budget())?;
         }
         groups.frames = frames;
         columns.extend(results.into_iter().flatten());
@@ -112,7 +112,7 @@ impl OverWindowValues {
     /// `columns` hold the rows to emit in time order; `order` gives each row's index when they are grouped by key.
     fn aggregate(
         &self,
-        frame: &mut FrameState,
+        (frame_number, frame): (usize, &mut FrameState),
         mut steps: Vec<OverFrameStep>,
         order: &[u32],
         columns: &[ArrayRef],
@@ -151,7 +151,7 @@ impl OverWindowValues {
             frame.update(&groups[from..to], &slices, &signs[from..to])?;
             from = to;
             let ids: Vec<u32> = wave.iter().map(|step| step.group).collect();
-            let wave_results = frame.finish(&ids)?;
+            let wave_results = frame.finish(&ids, self.fractions.get(frame_number))?;
             budget.spend(&mut bytes, &wave_results)?;
             finished.push(wave_results);
             for step in wave {

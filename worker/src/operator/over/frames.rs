@@ -5,6 +5,7 @@ use super::damaged;
 use crate::error::Result;
 use crate::keys::RowSelection;
 use crate::operator::accumulate::GroupAccumulators;
+use crate::operator::percentiles::PercentileFractions;
 use arrow_array::ArrayRef;
 use bytes::Buf;
 use ef_proto::function::marks::BLENDED;
@@ -131,8 +132,8 @@ impl FrameState {
     }
 
     /// Returns one result column per call.
-    pub fn finish(&self, groups: &[u32]) -> Result<Vec<ArrayRef>> {
-        self.accumulators.finish(groups)
+    pub fn finish(&self, groups: &[u32], fractions: Option<&PercentileFractions>) -> Result<Vec<ArrayRef>> {
+        self.accumulators.finish_for(groups, fractions.unwrap_or(&PercentileFractions::default()))
     }
 
     /// The index of the key's first row that the OVER frame still needs. None for an unbounded frame, which needs no rows.

@@ -8,6 +8,7 @@ use super::damaged;
 use super::frames::FrameState;
 use super::retention::OverKeyRetention;
 use crate::error::Result;
+use crate::operator::percentiles::PercentileFractions;
 use crate::operator::row_format::RowFormat;
 use crate::operator::search_from_end::first_not;
 use crate::operator::state::{KeySlots, KeyedValues, StateTtl};
@@ -71,6 +72,8 @@ pub type OverRowPosition = (u32, usize);
 pub struct OverWindowValues {
     pub list: Vec<OverKeyState>,
     pub frames: Vec<FrameState>,
+    /// For each frame, what PERCENTILE reads of its results. Empty if that is unknown.
+    pub fractions: Vec<PercentileFractions>,
     calls: Vec<OverCall>,
     row_by_row: bool,
     converter: RowFormat,
@@ -90,6 +93,7 @@ impl OverWindowValues {
         Ok(OverWindowValues {
             list: Vec::new(),
             frames: FrameState::of(&plan.calls, row_by_row)?,
+            fractions: Vec::new(),
             calls: plan.calls.clone(),
             row_by_row,
             converter,

@@ -89,13 +89,15 @@ fn changelog_materializes_to_the_top_n_of_each_key() {
         let (mut top, mut world) = (make(&plan), OperatorTestEnv::new(store));
         top.restore(&mut world.store, &[]).expect("a fresh start");
         let mut table: Vec<Pair> = Vec::new();
+        // Every third run has one key with hundreds of rows.
+        let (keys, retracted) = if seed % 3 == 0 { (1, 0.2) } else { (4, 0.45) };
         for _ in 0..30 {
             let mut rows = Vec::new();
             for _ in 0..rng.random_range(1..20) {
-                if plan.retracting && !table.is_empty() && rng.random_bool(0.45) {
+                if plan.retracting && !table.is_empty() && rng.random_bool(retracted) {
                     rows.push((table.swap_remove(rng.random_range(0..table.len())), true));
                 } else {
-                    let row = (rng.random_range(0..4), Some(rng.random_range(0..30)).filter(|value| *value > 0));
+                    let row = (rng.random_range(0..keys), Some(rng.random_range(0..30)).filter(|value| *value > 0));
                     table.push(row);
                     rows.push((row, false));
                 }

@@ -1,5 +1,6 @@
 //! Fires windows: merges a window's slices, emits the result and drops the slices that no later window needs.
 
+use super::merged::{PivotedWindow, slices_between};
 use super::pane::{SliceSpan, WindowPane};
 use super::{SPARE, WindowAggregateOperator};
 use crate::error::Result;
@@ -9,6 +10,9 @@ use crate::operator::OperatorContext;
 use crate::operator::accumulate::GroupAccumulators;
 use arrow_array::{ArrayRef, Int64Array, TimestampMillisecondArray};
 use std::sync::Arc;
+
+/// Receives the keys of a slice that is being removed.
+type PaneConsumer<'a> = dyn Fn(&WindowAggregateOperator, &WindowPane, &mut OperatorContext<'_>) -> Result<()> + 'a;
 
 impl WindowAggregateOperator {
     /// Fires, in order, every window that ends by `time` (its last millisecond, end - 1, is reached).
@@ -35,65 +39,71 @@ impl WindowAggregateOperator {
         Ok(last)
     }
 
-    /// The slices of a window that have rows.
-    pub(super) fn slices(&self, (end, start): SliceSpan) -> Vec<SliceSpan> {
+    /// The slice of a window that has rows in only one.
+    fn only_slice(&self, (end, start): SliceSpan) -> Option<SliceSpan> {
         if self.slicer.is_none() {
-            return vec![(end, start)];
+            return Some((end, start));
         }
-        let inside = |span: &SliceSpan| span.0 > start && span.0 <= end;
-        self.panes.range(..=(end, i64::MAX)).map(|(span, _)| *span).filter(inside).collect()
+        let mut spans = self.panes.range(slices_between(start, end)).map(|(span, _)| *span);
+        spans.next().filter(|_| spans.next().is_none())
     }
 
     /// Emits the window that ends at `end` and drops the slices that no later window needs.
     pub(super) fn fire(&mut self, first: SliceSpan, end: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         let window = (end, self.slicer.map_or(first.1, |slicer| slicer.window_start(end)));
         if !self.shown.windows.remove(&window) {
-            self.emit_slices(window, scope)?;
+            let is_last_use = |span: &SliceSpan| self.panes[span].spilled && self.last_end(*span) == Some(end);
+            match self.only_slice(window).filter(is_last_use) {
+                Some(span) => self.drain(span, scope, &|this, part, scope| this.emit_pane(part, window, scope))?,
+                None => self.emit_slices(window, scope)?,
+            }
         }
         self.drop_slices(first, end, scope)
     }
 
     /// Emits a window from its slices without dropping them.
     pub(super) fn emit_slices(&mut self, window: SliceSpan, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let (spans, (end, start)) = (self.slices(window), window);
-        for span in &spans {
-            let pane = self.panes.get_mut(span).expect("listed above");
+        if let Some(span) = self.only_slice(window) {
+            let pane = self.panes.get_mut(&span).expect("the slice of the window");
             if pane.spilled {
-                self.arrived = self.arrived.max(1 + pane.unspill(*span, scope.store)?);
+                self.arrived = self.arrived.max(1 + pane.unspill(span, scope.store)?);
             }
+            return self.emit_pane(&self.panes[&span], window, scope);
         }
-        if let [span] = spans[..] {
-            let pane = self.panes.get(&span).expect("listed above");
-            let all: Vec<u32> = (0..pane.keys.bound() as u32).collect();
-            self.emit_window(&pane.keys, &pane.accumulators, &all, (start, end), scope)?;
-        } else if !spans.is_empty() {
-            let groups = self.merged.merge(&mut self.panes, &spans)?;
-            self.emit_window(&self.merged.keys, &self.merged.accumulators, &groups, (start, end), scope)?;
-            self.merged.tidy(groups.len(), &mut self.panes);
+        let (end, start) = window;
+        let pivoted = PivotedWindow { start, pivot: self.slicer.map_or(start, |slicer| slicer.pivot(start)), end };
+        let entering = self.panes.range_mut(slices_between(self.merged.begin(pivoted), end));
+        for (span, pane) in entering.filter(|(_, pane)| pane.spilled) {
+            self.arrived = self.arrived.max(1 + pane.unspill(*span, scope.store)?);
         }
+        let groups = self.merged.merge(&mut self.panes, pivoted)?;
+        self.emit_window(&self.merged.keys, self.merged.accumulators.last_window(), &groups, window, scope)?;
+        self.merged.tidy(groups.len(), &mut self.panes);
         Ok(())
     }
 
-    /// Drops the slices that no later window needs. This window's slices are always the oldest ones.
-    fn drop_slices(&mut self, first: SliceSpan, end: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        while let Some(entry) = self.panes.first_entry() {
-            let span = *entry.key();
-            let last = self.slicer.map_or(Some(span.0), |slicer| slicer.last_window_end(span.0));
-            if self.slicer.is_some() && last.is_some_and(|last| last > end) || (self.slicer.is_none() && span != first)
-            {
-                break;
+    /// Removes a slice, and passes its keys to `each`. A spilled slice may be larger than memory, so it is read in parts
+    /// of whole key groups.
+    fn drain(&mut self, span: SliceSpan, scope: &mut OperatorContext<'_>, each: &PaneConsumer<'_>) -> Result<()> {
+        let mut pane = self.panes.remove(&span).expect("a slice of the operator");
+        self.merged.remove(span, &pane)?;
+        if pane.spilled {
+            pane.put(span, self.max_parallelism, scope.store)?;
+            let stored = std::mem::take(&mut pane.stored);
+            pane.clear();
+            for group in stored.iter() {
+                if pane.keys.len() >= BATCH_ROWS {
+                    each(self, &pane, scope)?;
+                    pane.delete(span, self.max_parallelism, scope.store)?;
+                    pane.clear();
+                }
+                pane.stored.clear();
+                pane.stored.insert(group);
+                pane.spilled = true;
+                self.arrived = self.arrived.max(1 + pane.unspill(span, scope.store)?);
             }
-            let mut pane = entry.remove();
-            if self.disk {
-                pane.unspill(span, scope.store)?;
-            }
-            self.forget(pane, span, scope)?;
         }
-        Ok(())
-    }
-
-    /// Deletes a window slice from the state store, and keeps its emptied tables for reuse. All its keys must be in memory.
-    fn forget(&mut self, mut pane: WindowPane, span: SliceSpan, scope: &mut OperatorContext<'_>) -> Result<()> {
+        each(self, &pane, scope)?;
         if self.disk {
             pane.delete(span, self.max_parallelism, scope.store)?;
         }
@@ -104,17 +114,37 @@ impl WindowAggregateOperator {
         Ok(())
     }
 
+    /// Drops the slices that no later window needs. This window's slices are always the oldest ones.
+    fn drop_slices(&mut self, first: SliceSpan, end: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+        while let Some(span) = self.panes.keys().next().copied() {
+            let is_needed = match self.slicer {
+                Some(slicer) => slicer.last_window_end(span.0).is_some_and(|last| last > end),
+                None => span != first,
+            };
+            if is_needed {
+                break;
+            }
+            self.drain(span, scope, &|_, _, _| Ok(()))?;
+        }
+        Ok(())
+    }
+
+    fn emit_pane(&self, pane: &WindowPane, window: SliceSpan, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let all: Vec<u32> = (0..pane.keys.bound() as u32).collect();
+        self.emit_window(&pane.keys, &pane.accumulators, &all, window, scope)
+    }
+
     fn emit_window(
         &self,
         keys: &KeyTable,
         accumulators: &GroupAccumulators,
         groups: &[u32],
-        (start, end): (i64, i64),
+        (end, start): SliceSpan,
         scope: &mut OperatorContext<'_>,
     ) -> Result<()> {
         for groups in groups.chunks(BATCH_ROWS) {
             let mut columns = keys.export(groups)?;
-            columns.extend(accumulators.finish(groups)?);
+            columns.extend(accumulators.finish_for(groups, &self.fractions)?);
             let rows = groups.len();
             columns.extend([self.bound(start, rows), self.bound(end, rows), self.instant(end - 1, rows)]);
             scope.emit(&self.schema, columns, "window aggregate's output")?;
@@ -136,25 +166,19 @@ impl WindowAggregateOperator {
 
     /// Emits the window slices up to `until` as partial results.
     pub(super) fn flush(&mut self, until: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        while let Some(entry) = self.panes.first_entry() {
-            let span = *entry.key();
-            if span.0.saturating_sub(1) > until {
-                break;
-            }
-            let mut pane = entry.remove();
-            if self.disk {
-                pane.unspill(span, scope.store)?;
-            }
-            let all: Vec<u32> = (0..pane.keys.bound() as u32).collect();
-            for groups in all.chunks(BATCH_ROWS) {
-                let mut columns = pane.keys.export(groups)?;
-                columns.extend(pane.accumulators.states(groups)?);
-                // Insert `slice_end` before the last column, the row count.
-                let slice_end = Int64Array::from(vec![span.0; groups.len()]);
-                columns.insert(columns.len() - 1, Arc::new(slice_end));
-                scope.emit(&self.schema, columns, "partial results")?;
-            }
-            self.forget(pane, span, scope)?;
+        while let Some(span) = self.panes.keys().next().copied().filter(|span| span.0.saturating_sub(1) <= until) {
+            self.drain(span, scope, &|this, pane, scope| {
+                let all: Vec<u32> = (0..pane.keys.bound() as u32).collect();
+                for groups in all.chunks(BATCH_ROWS) {
+                    let mut columns = pane.keys.export(groups)?;
+                    columns.extend(pane.accumulators.states(groups)?);
+                    // Insert `slice_end` before the last column, the row count.
+                    let slice_end = Int64Array::from(vec![span.0; groups.len()]);
+                    columns.insert(columns.len() - 1, Arc::new(slice_end));
+                    scope.emit(&this.schema, columns, "partial results")?;
+                }
+                Ok(())
+            })?;
         }
         Ok(())
     }

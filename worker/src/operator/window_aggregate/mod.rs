@@ -8,6 +8,7 @@
 //! At a site (`AggregationPhase::Slices`), windows are not merged: a slice is emitted as partial results when the watermark
 //! passes its end. Later rows for it that still belong to an open window are emitted with the next watermark.
 
+use super::percentiles::{ColumnFractions, PercentileFractions};
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
@@ -70,6 +71,7 @@ pub struct WindowAggregateOperator {
     panes: BTreeMap<SliceSpan, WindowPane>,
     spare: Vec<WindowPane>,
     merged: SliceMergeTable,
+    fractions: PercentileFractions,
     /// Windows that end at or before this time have fired.
     progress: i64,
     watermark: i64,
@@ -132,6 +134,7 @@ impl WindowAggregateOperator {
             panes: BTreeMap::new(),
             spare: Vec::new(),
             merged,
+            fractions: PercentileFractions::default(),
             progress: i64::MIN,
             watermark: i64::MIN,
             pause: IdleEventTime::default(),
@@ -202,6 +205,11 @@ impl StreamOperator for WindowAggregateOperator {
         self.pause.begin(since_ms.filter(|_| !self.processing() && !self.plan.phase.is_partial()));
         self.shown.due = i64::MIN;
         self.rests = true;
+    }
+
+    fn set_percentile_fractions(&mut self, of_column: &ColumnFractions<'_>) {
+        let columns = self.plan.keys.len()..self.plan.keys.len() + self.plan.aggregates.len();
+        self.fractions = PercentileFractions::new(&mut columns.into_iter(), of_column);
     }
 
     fn set_position(&mut self, pause: IdleEventTime) {

@@ -149,15 +149,17 @@ impl WindowAggregateOperator {
         // slice its range.
         let mut distinct: Vec<SliceSpan> = Vec::new();
         for span in &scratch.spans {
-            if distinct.last() != Some(span) && !distinct.contains(span) {
-                distinct.push(*span);
+            if distinct.last() != Some(span)
+                && let Err(at) = distinct.binary_search(span)
+            {
+                distinct.insert(at, *span);
             }
         }
         let mut ends = vec![0usize; distinct.len() + 1];
         let mut last = 0;
         let ordinal = |span: &SliceSpan| {
             if distinct[last] != *span {
-                last = distinct.iter().position(|known| known == span).expect("collected above");
+                last = distinct.binary_search(span).expect("collected above");
             }
             ends[last + 1] += 1;
             last as u32
@@ -212,6 +214,7 @@ impl WindowAggregateOperator {
             let sliced = self.slicer.is_some();
             self.shown.changed(|window| if sliced { window.1 < span.0 && span.0 <= window.0 } else { *window == span });
         }
+        self.merged.changed(span);
         self.pane(span)?;
         let pane = self.panes.get_mut(&span).expect("made above");
         let SliceAssignBuffers { hashes, groups, .. } = &mut self.scratch;

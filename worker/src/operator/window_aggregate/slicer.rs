@@ -3,6 +3,9 @@
 
 use ef_proto::plan::{CalendarWindows, WindowGrid, WindowKind};
 
+/// HOP windows of at most this many slides are merged from all their slices.
+const OVERLAP_MAX: i64 = 6;
+
 /// Maps times to slices and slices to windows, for TUMBLE, HOP and CUMULATE. A slice is identified by its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowSlicer {
@@ -75,6 +78,15 @@ impl WindowSlicer {
             return calendar.window_start(end);
         }
         if self.cumulate { self.floor(end - 1, self.size) } else { end - self.size }
+    }
+
+    /// The time at which the slices of the window that begins at `start` are divided for merging. Many consecutive HOP
+    /// windows share it. Windows that overlap little are cheaper to merge from their start.
+    pub fn pivot(&self, start: i64) -> i64 {
+        if self.cumulate || self.calendar.is_some() || self.size / self.step <= OVERLAP_MAX {
+            return start;
+        }
+        self.floor(start.saturating_sub(1), self.size).saturating_add(self.size)
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod pauses;
 mod slices;
+mod sliding;
 mod zones;
 
 use super::*;
@@ -258,6 +259,7 @@ fn windows() -> Vec<WindowKind> {
         WindowKind::Hop { size_ms: 12, slide_ms: 5, offset_ms: 0 },
         WindowKind::Hop { size_ms: 20, slide_ms: 5, offset_ms: -2 },
         WindowKind::Hop { size_ms: 4, slide_ms: 10, offset_ms: 0 },
+        WindowKind::Hop { size_ms: 45, slide_ms: 6, offset_ms: 1 },
         WindowKind::Cumulate { max_ms: 20, step_ms: 5, offset_ms: 0 },
     ]
 }

@@ -36,6 +36,8 @@ mod url;
 mod user_defined;
 mod waveforms;
 
+pub use percentile::percentile_place;
+
 use super::arithmetic;
 use super::node::ExprNode;
 use super::value::Kernel;

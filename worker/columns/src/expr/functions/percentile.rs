@@ -11,6 +11,11 @@ use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
+/// The position of a percentile among `count` sorted values, counted from 1.
+pub fn percentile_place(fraction: f64, count: f64) -> f64 {
+    fraction * (count - 1.0) + 1.0
+}
+
 /// The sorted values from which one PERCENTILE result is computed, each with its cumulative count.
 struct CumulativeCounts(Vec<(f64, f64)>);
 
@@ -28,7 +33,7 @@ impl CumulativeCounts {
 
     fn at(&self, share: f64) -> f64 {
         let count = self.0.last().map_or(0.0, |(_, count)| *count);
-        let place = share * (count - 1.0) + 1.0;
+        let place = percentile_place(share, count);
         let (below, above) = (place.floor(), place.ceil());
         let first = self.0.partition_point(|(_, count)| *count < below).min(self.0.len() - 1);
         match self.0.get(first + 1) {

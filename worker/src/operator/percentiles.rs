@@ -1,0 +1,55 @@
+//! Finds the fractions at which PERCENTILE reads an aggregate's result.
+//!
+//! PERCENTILE is planned as COLLECT, followed by a Calc that searches the collected map. If nothing else reads the map,
+//! the aggregate emits only the few values around those fractions, and a result costs the same for any number of rows.
+//! The plan and the state are those of a full COLLECT.
+
+use ef_proto::expr::{Expr, ExprKind, LiteralValue};
+use ef_proto::function::Builtin;
+use ef_proto::ids::OperatorId;
+use ef_proto::plan::{EdgeOutput, OperatorKind, Plan};
+
+/// For an output column, the fractions that are read, in ascending order. None: all of the column is needed.
+pub type ColumnFractions<'a> = dyn Fn(usize) -> Option<Vec<f64>> + 'a;
+
+/// The fractions that are read of each aggregate call.
+#[derive(Default)]
+pub struct PercentileFractions(Vec<Option<Vec<f64>>>);
+
+impl PercentileFractions {
+    /// `columns` are the output columns of the calls.
+    pub fn new(columns: &mut dyn Iterator<Item = usize>, of_column: &ColumnFractions<'_>) -> PercentileFractions {
+        PercentileFractions(columns.map(of_column).collect())
+    }
+
+    pub fn of_call(&self, call: usize) -> Option<&[f64]> {
+        self.0.get(call)?.as_deref()
+    }
+}
+
+/// The constant fractions at which an operator's consumers read this column, if they read it in no other way.
+pub fn fractions_read(plan: &Plan, id: OperatorId, column: usize) -> Option<Vec<f64>> {
+    let mut fractions = Vec::new();
+    for edge in plan.outputs_of(id).filter(|edge| edge.output == EdgeOutput::Main) {
+        let OperatorKind::Calc(calc) = &plan.operator(edge.to)?.kind else { return None };
+        calc.filter.iter().chain(&calc.project).try_for_each(|expr| visit(expr, column, &mut fractions))?;
+    }
+    (!fractions.is_empty()).then_some(fractions)
+}
+
+fn visit(expr: &Expr, column: usize, fractions: &mut Vec<f64>) -> Option<()> {
+    let is_column = |expr: &Expr| matches!(expr.kind, ExprKind::Column(index) if index == column);
+    match &expr.kind {
+        ExprKind::Call { function, args } if function == Builtin::Percentile.name() && is_column(args.first()?) => {
+            let ExprKind::Literal(literal) = &args.get(1)?.kind else { return None };
+            let list = if let LiteralValue::List(list) = literal { list } else { std::slice::from_ref(literal) };
+            for item in list {
+                let LiteralValue::Float(fraction @ 0.0..=1.0) = item else { return None };
+                fractions.insert(fractions.partition_point(|known| known < fraction), *fraction);
+            }
+            Some(())
+        }
+        _ if is_column(expr) => None,
+        _ => expr.children().into_iter().try_for_each(|child| visit(child, column, fractions)),
+    }
+}
