@@ -117,6 +117,8 @@ impl<T: Clone> Node<T> {
         match self {
             Node::Leaf(entries) => match entries.binary_search_by(|entry| compare(&entry.0, &value)) {
                 Err(at) => {
+                    // Many multisets never get a second value.
+                    entries.reserve_exact(usize::from(entries.is_empty()));
                     entries.insert(at, (value, times));
                     0
                 }

@@ -28,7 +28,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The estimated memory per row in addition to its data.
-const OVERHEAD: usize = 96;
+const OVERHEAD: usize = 112;
 
 /// Restored rows are numbered from 0, and new ones from here.
 const FIRST_ARRIVAL: i64 = 1 << 40;
@@ -61,10 +61,10 @@ impl KeyedValues for TopNValues {
         while !value.is_empty() {
             let mut number = || value.try_get_u32_le().map_err(|_| damaged());
             let (order, row) = (number()?, number()?);
-            let bytes: Box<[u8]> = value.split_off(..(order + row) as usize).ok_or_else(damaged)?.into();
+            let bytes: Arc<[u8]> = value.split_off(..(order + row) as usize).ok_or_else(damaged)?.into();
             self.bytes += bytes.len() + OVERHEAD;
             let rows = &mut self.rows[slot as usize];
-            rows.insert(Arc::new(RankedRow { bytes, order, tie: rows.len() as i64 }), self.order);
+            rows.insert(RankedRow::new(bytes, order, rows.len() as i64), self.order);
         }
         Ok(())
     }
@@ -90,7 +90,7 @@ impl KeyedValues for TopNValues {
 
 struct TopNOutputChange {
     kind: RowKind,
-    entry: Arc<RankedRow>,
+    entry: RankedRow,
     number: i64,
 }
 
@@ -125,13 +125,13 @@ impl TopNOperator {
     }
 
     /// The key's current top N rows.
-    fn first(&self, slot: u32) -> Vec<Arc<RankedRow>> {
+    fn first(&self, slot: u32) -> Vec<RankedRow> {
         self.state.values.rows[slot as usize].iter().take(self.limit).cloned().collect()
     }
 
     /// Appends the changes between a key's previous and current top N rows.
-    fn compare(&self, before: &[Arc<RankedRow>], after: &[Arc<RankedRow>], changes: &mut Vec<TopNOutputChange>) {
-        let mut change = |kind, entry: &Arc<RankedRow>, at: usize| {
+    fn compare(&self, before: &[RankedRow], after: &[RankedRow], changes: &mut Vec<TopNOutputChange>) {
+        let mut change = |kind, entry: &RankedRow, at: usize| {
             changes.push(TopNOutputChange { kind, entry: entry.clone(), number: at as i64 + 1 });
         };
         if self.plan.numbered {
@@ -149,7 +149,7 @@ impl TopNOperator {
             }
             return;
         }
-        let lacks = |rows: &[Arc<RankedRow>], entry: &Arc<RankedRow>| {
+        let lacks = |rows: &[RankedRow], entry: &RankedRow| {
             rows.binary_search_by(|other| (self.state.values.order)(other, entry)).is_err()
         };
         let mut gone = before.iter().filter(|old| lacks(after, old));
@@ -211,7 +211,7 @@ impl StreamOperator for TopNOperator {
         let orders = self.orders.encode(&by, "encoding an order")?;
         let rows = self.rows.encode(batch.columns(), "encoding rows")?;
         // The keys whose rows changed, each with its previous top N.
-        let mut touched: Vec<(u32, Vec<Arc<RankedRow>>)> = Vec::new();
+        let mut touched: Vec<(u32, Vec<RankedRow>)> = Vec::new();
         let mut known: HashSet<u32, RandomState> = HashSet::default();
         for (at, slot) in slots.into_iter().enumerate() {
             let (order, row) = (orders.row(at), rows.row(at));
@@ -236,11 +236,11 @@ impl StreamOperator for TopNOperator {
             let TopNValues { rows: held, bytes: held_bytes, order: by } = &mut self.state.values;
             let held = &mut held[slot as usize];
             let gone = retracted.or_else(|| {
-                let bytes: Box<[u8]> = [order, row].concat().into();
+                let bytes: Arc<[u8]> = [order, row].concat().into();
                 *held_bytes += bytes.len() + OVERHEAD;
                 self.arrived += 1;
                 let tie = if self.plan.time.is_some() { -self.arrived } else { self.arrived };
-                held.insert(Arc::new(RankedRow { bytes, order: order.len() as u32, tie }), *by);
+                held.insert(RankedRow::new(bytes, order.len() as u32, tie), *by);
                 let forgets = !self.plan.retracting || self.plan.replaces;
                 if forgets && held.len() > self.limit { held.last().cloned() } else { None }
             });
