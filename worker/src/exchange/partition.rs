@@ -4,7 +4,7 @@ use crate::error::{ErrorContext, Result};
 use crate::keys::hash_rows;
 use arrow_array::{RecordBatch, UInt32Array};
 use arrow_buffer::ScalarBuffer;
-use arrow_select::take::take_record_batch;
+use ef_columns::select::take_record_batch;
 use ef_proto::keys::{key_group, owner_of};
 
 /// Splits a subtask's output batches by key group, into one batch for each receiving subtask.

@@ -5,12 +5,12 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_buffer::NullBuffer;
-use arrow_select::take::take;
+use ef_columns::select::take;
 use ef_proto::schema::RowKind;
 
 /// Takes rows by index; a NULL index yields NULL. `what` is the prefix of the error message.
 pub fn pick(columns: &[ArrayRef], rows: &UInt32Array, what: &str) -> Result<Vec<ArrayRef>> {
-    columns.iter().map(|column| take(column, rows, None).internal(|| what.into())).collect()
+    columns.iter().map(|column| take(column, rows).internal(|| what.into())).collect()
 }
 
 /// An operator that repeats rows ends a batch when its copies of their values reach this size.

@@ -18,9 +18,8 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
 use arrow_array::{ArrayRef, Int8Array, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
-use arrow_select::take::take;
 use changed::mark_changes;
-use ef_columns::select::concat;
+use ef_columns::select::{concat, take};
 use ef_proto::plan::{self, AggregateCall};
 use ef_proto::schema::{RowKind, Schema};
 
@@ -237,11 +236,11 @@ impl StreamOperator for GroupAggregateOperator {
                 columns.extend(new);
             } else {
                 for column in &mut columns {
-                    *column = take(column, &keys, None).internal(|| "keys of changes".into())?;
+                    *column = take(column, &keys).internal(|| "keys of changes".into())?;
                 }
                 for (old, new) in old.iter().zip(&new) {
                     let both = concat(&[old, new]).internal(|| "values of changes".into())?;
-                    columns.push(take(&both, &values, None).internal(|| "values of changes".into())?);
+                    columns.push(take(&both, &values).internal(|| "values of changes".into())?);
                 }
             }
             columns.push(std::sync::Arc::new(Int8Array::from(kinds)));

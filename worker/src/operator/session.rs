@@ -216,7 +216,7 @@ impl StreamOperator for SessionWindowOperator {
         // Remove the keys that got only late rows and so have no session.
         self.state.settle();
         if !late.is_empty() && self.plan.late_output {
-            let late = arrow_select::take::take_record_batch(&batch, &UInt32Array::from(late))
+            let late = ef_columns::select::take_record_batch(&batch, &UInt32Array::from(late))
                 .internal(|| "late rows".into())?;
             scope.out.emit_to(EdgeOutput::Late, late)?;
         }

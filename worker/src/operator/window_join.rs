@@ -14,7 +14,7 @@ use arrow_array::types::TimestampMillisecondType;
 use arrow_array::{Array, RecordBatch, UInt32Array};
 use arrow_schema::{DataType as Arrow, TimeUnit};
 use arrow_select::concat::concat_batches;
-use arrow_select::take::take_record_batch;
+use ef_columns::select::take_record_batch;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan;
 use ef_proto::schema::Schema;

@@ -44,10 +44,8 @@ impl ColumnOrConstant {
             ColumnOrConstant::Array(array) => array.clone(),
             ColumnOrConstant::Constant(array) if rows == 1 => array.clone(),
             ColumnOrConstant::Constant(array) if array.is_null(0) => new_null_array(array.data_type(), rows),
-            ColumnOrConstant::Constant(array) => {
-                arrow_select::take::take(array, &UInt32Array::from(vec![0; rows]), None)
-                    .expect("index 0 of an array of one row is in range")
-            }
+            ColumnOrConstant::Constant(array) => crate::select::take(array, &UInt32Array::from(vec![0; rows]))
+                .expect("index 0 of an array of one row is in range"),
         }
     }
 

@@ -103,7 +103,7 @@ impl OpenAxes {
         // Each row's position in `parts`, whose first has one row of NULLs.
         let (mut parts, mut positions) = (vec![owner.nulls(1)], vec![(0, 0); column.len()]);
         for (shape, rows) in by_shape {
-            let taken = arrow_select::take::take(column, &UInt32Array::from(rows.clone()), None).internal(failed)?;
+            let taken = ef_columns::select::take(column, &UInt32Array::from(rows.clone())).internal(failed)?;
             match self.compiled(shape.as_deref()).and_then(|runner| runner.predict_or_null(&[taken], rows.len())) {
                 Ok(part) => {
                     rows.iter().enumerate().for_each(|(at, row)| positions[*row as usize] = (parts.len(), at));

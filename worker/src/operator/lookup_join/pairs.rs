@@ -9,7 +9,7 @@ use crate::operator::OperatorContext;
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::{ArrowError, Schema as ArrowSchema, SchemaRef};
-use arrow_select::take::take;
+use ef_columns::select::take;
 use ef_proto::plan::LookupJoin;
 use ef_proto::schema::Schema;
 use std::sync::Arc;
@@ -178,11 +178,11 @@ impl LookupOutputBuilder {
         let found: UInt32Array = pairs.iter().map(|pair| pair.1).collect();
         let lefts = sides.batch.columns().iter().map(|column| match all {
             true => Ok(column.clone()),
-            false => take(column, &left, None),
+            false => take(column, &left),
         });
         let rights = self.right.iter().map(|origin| match origin {
-            LookupColumnSource::Key(key) => take(&sides.keys[*key], &matched, None),
-            LookupColumnSource::Value(value) => take(&sides.values[*value], &found, None),
+            LookupColumnSource::Key(key) => take(&sides.keys[*key], &matched),
+            LookupColumnSource::Value(value) => take(&sides.values[*value], &found),
         });
         let columns: std::result::Result<Vec<ArrayRef>, ArrowError> = lefts.chain(rights).collect();
         columns.internal(|| "cannot combine input rows with their lookup results".into())

@@ -9,7 +9,7 @@ use crate::operator::batches::spread;
 use crate::operator::{BatchBudget, OperatorContext};
 use arrow_array::{Array, ArrayRef, UInt32Array};
 use arrow_select::concat::concat;
-use arrow_select::take::take;
+use ef_columns::select::take;
 use ef_proto::plan;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,13 +86,13 @@ impl OverWindowValues {
         let values = self.decode(places.iter().filter_map(source))?.swap_remove(lag.column);
         let at = spread(places.iter().map(|place| source(place).is_some()));
         let Some(column) = lag.default.filter(|_| at.null_count() > 0) else {
-            return take(&values, &at, None).internal(|| "values of LAG".into());
+            return take(&values, &at).internal(|| "values of LAG".into());
         };
         // Append the LAG default values after the lagged values, so that one index array can select from both.
         let defaults = self.decode(places.iter().copied())?.swap_remove(column);
         let all = concat(&[&values, &defaults]).internal(|| "values of LAG".into())?;
         let at = at.iter().enumerate().map(|(row, at)| at.unwrap_or((values.len() + row) as u32));
-        take(&all, &UInt32Array::from_iter_values(at), None).internal(|| "values of LAG".into())
+        take(&all, &UInt32Array::from_iter_values(at)).internal(|| "values of LAG".into())
     }
 
     /// Returns, for each key and row, which rows enter and exit the OVER frame.
@@ -139,7 +139,7 @@ impl OverWindowValues {
         let mut changes: Vec<ArrayRef> = columns.iter().map(|column| column.slice(0, 0)).collect();
         for column in &frame.columns {
             let all = concat(&[&columns[*column], &earlier[*column]]).internal(merged)?;
-            changes[*column] = take(&all, &rows, None).internal(merged)?;
+            changes[*column] = take(&all, &rows).internal(merged)?;
         }
         let (mut from, mut finished, mut bytes) = (0, Vec::new(), 0);
         // For each row to emit, the index of its aggregate result.
@@ -163,7 +163,7 @@ impl OverWindowValues {
         for (number, call) in frame.calls.iter().enumerate() {
             let parts: Vec<&dyn Array> = finished.iter().map(|columns| columns[number].as_ref()).collect();
             let all = concat(&parts).internal(merged)?;
-            results[*call] = Some(take(&all, &order, None).internal(merged)?);
+            results[*call] = Some(take(&all, &order).internal(merged)?);
         }
         Ok(())
     }

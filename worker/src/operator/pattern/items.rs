@@ -16,7 +16,7 @@ use arrow_buffer::BooleanBuffer;
 use arrow_row::{RowConverter, SortField};
 use arrow_select::concat::concat;
 use arrow_select::interleave::interleave;
-use arrow_select::take::take;
+use ef_columns::select::take;
 use ef_proto::expr::Expr;
 use ef_proto::plan::{Match, NavigationColumn, PatternItem, PatternItemKind};
 use ef_proto::schema::{Field, Schema};
@@ -231,7 +231,7 @@ impl PatternExpressions {
                 from if from.iter().all(Option::is_none) => new_null_array(values[*item].data_type(), from.len()),
                 from => {
                     let at: UInt32Array = from.iter().map(|row| row.map(|row| place(row) as u32)).collect();
-                    take(&columns[*column], &at, None)
+                    take(&columns[*column], &at)
                         .internal(|| "cannot read the values of a MATCH_RECOGNIZE pattern".into())?
                 }
             };

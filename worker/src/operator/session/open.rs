@@ -190,8 +190,7 @@ impl SessionWindowValues {
             let places = UInt32Array::from(chosen.clone());
             let mut part = columns.to_vec();
             for index in GroupAccumulators::columns(&self.aggregates) {
-                part[index] =
-                    arrow_select::take::take(&part[index], &places, None).internal(|| "rows of sessions".into())?;
+                part[index] = ef_columns::select::take(&part[index], &places).internal(|| "rows of sessions".into())?;
             }
             self.accumulators.update(sessions, &part, None, *first, RowSelection::Some(chosen))?;
         }

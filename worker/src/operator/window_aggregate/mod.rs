@@ -168,7 +168,7 @@ impl StreamOperator for WindowAggregateOperator {
         let late = self.assign(&batch)?;
         if !late.is_empty() && self.plan.late_output {
             let rows = UInt32Array::from(late);
-            let late = arrow_select::take::take_record_batch(&batch, &rows).internal(|| "late rows".into())?;
+            let late = ef_columns::select::take_record_batch(&batch, &rows).internal(|| "late rows".into())?;
             scope.out.emit_to(EdgeOutput::Late, late)?;
         }
         self.add(&batch)?;

@@ -178,8 +178,7 @@ impl WindowAggregateOperator {
         let rows = UInt32Array::from(sorted.clone());
         let mut columns = batch.columns().to_vec();
         for index in self.read_columns(batch) {
-            columns[index] =
-                arrow_select::take::take(&columns[index], &rows, None).internal(|| "rows by slice".into())?;
+            columns[index] = ef_columns::select::take(&columns[index], &rows).internal(|| "rows by slice".into())?;
         }
         for (i, span) in distinct.iter().enumerate() {
             let (from, len) = (starts[i], starts[i + 1] - starts[i]);

@@ -10,8 +10,8 @@ use crate::error::{Error, ErrorContext, Result};
 use crate::exchange::{BatchCompression, EncodedBatch, IpcBatchEncoder, decode};
 use arrow_array::{RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
-use arrow_select::take::take_record_batch;
 use bytes::{Buf, Bytes};
+use ef_columns::select::take_record_batch;
 use std::collections::BTreeMap;
 
 /// Marks a source's checkpoint blob that starts with held-back (parked) late rows. No source position starts with these bytes.

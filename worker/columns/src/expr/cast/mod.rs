@@ -150,5 +150,5 @@ fn shown(array: &ArrayRef, offsets: &[i32], items: usize) -> Result<ArrayRef, St
         return Ok(array.clone());
     }
     let every = UInt32Array::from_iter_values(0..array.len() as u32);
-    arrow_select::take::take(array, &every, None).map_err(|e| e.to_string())
+    crate::select::take(array, &every).map_err(|e| e.to_string())
 }

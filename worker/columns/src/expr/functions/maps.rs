@@ -111,7 +111,7 @@ fn of_arrays(keys: &ArrayRef, values: &ArrayRef, rows: usize) -> Result<Argument
         value_at.extend(of_values.map(|at| at as u32));
     }
     let take = |column: &ArrayRef, at: Vec<u32>| {
-        arrow_select::take::take(column, &arrow_array::UInt32Array::from(at), None).map_err(|e| e.to_string())
+        crate::select::take(column, &arrow_array::UInt32Array::from(at)).map_err(|e| e.to_string())
     };
     Ok(ArgumentEntries { keys: take(keys.values(), key_at)?, values: take(values.values(), value_at)?, places })
 }

@@ -60,7 +60,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                 let (first, last) = (offsets[0] as usize, offsets[rows] as usize);
                 let row_of_item: UInt32Array =
                     (0..rows).flat_map(|row| (offsets[row]..offsets[row + 1]).map(move |_| row as u32)).collect();
-                let wanted = arrow_select::take::take(&args[1].to_array(rows), &row_of_item, None);
+                let wanted = crate::select::take(&args[1].to_array(rows), &row_of_item);
                 let wanted = wanted.map_err(|e| e.to_string())?;
                 let items = list.values().slice(first, last - first);
                 let same = same(&[ColumnOrConstant::Array(items), ColumnOrConstant::Array(wanted)], last - first)?;
@@ -93,7 +93,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                             (1..=length).contains(&index).then(|| (list.value_offsets()[row] as i64 + index - 1) as u32)
                         })
                         .collect();
-                    arrow_select::take::take(list.values(), &places, None).map_err(|e| e.to_string())
+                    crate::select::take(list.values(), &places).map_err(|e| e.to_string())
                 })
             }
             DataType::Map(key, _) => {
@@ -107,7 +107,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                     let (first, last) = (offsets[0] as usize, offsets[rows] as usize);
                     let row_of_entry: UInt32Array =
                         (0..rows).flat_map(|row| (offsets[row]..offsets[row + 1]).map(move |_| row as u32)).collect();
-                    let wanted = arrow_select::take::take(&wanted, &row_of_entry, None).map_err(|e| e.to_string())?;
+                    let wanted = crate::select::take(&wanted, &row_of_entry).map_err(|e| e.to_string())?;
                     let keys = map.keys().slice(first, last - first);
                     let same = equal(&[ColumnOrConstant::Array(keys), ColumnOrConstant::Array(wanted)], last - first)?;
                     let same = same.as_boolean();
@@ -118,7 +118,7 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
                             map.is_valid(row).then_some(found as u32)
                         })
                         .collect();
-                    arrow_select::take::take(map.values(), &places, None).map_err(|e| e.to_string())
+                    crate::select::take(map.values(), &places).map_err(|e| e.to_string())
                 })
             }
             other => return Err(format!("the type {other} has no elements: an array or a map is expected")),
