@@ -113,3 +113,53 @@ fn merged_trees_give_the_weighted_mean_of_the_margins() {
     };
     assert!((value(&sites) - value(&sites[..1]) - value(&sites[1..])).abs() < 0.01);
 }
+
+/// Ten sites, each with one range of tool wear. The reference values are those of a central fit in scikit-learn.
+#[cfg(feature = "boosting")]
+#[test]
+#[ignore = "needs ../shared"]
+fn ten_sites_with_milling_machines_reach_the_reference_model() {
+    let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared/data/ai4i2020.csv")).unwrap();
+    let parse = |line: &str| [3, 4, 5, 6, 7, 8].map(|at| line.split(',').nth(at).unwrap().parse::<f32>().unwrap());
+    let (judged, taught): (Vec<_>, Vec<_>) =
+        (1..).zip(text.lines().skip(1).map(parse)).partition(|(id, _)| id % 5 == 0);
+    let deal = |site_of: fn(usize, &[f32; 6]) -> usize| {
+        let of_site = |site| taught.iter().enumerate().filter(move |(at, (_, row))| site_of(*at, row) == site);
+        Vec::from_iter((0..10).map(|site| Vec::from_iter(of_site(site).flat_map(|(_, (_, row))| *row))))
+    };
+    let (by_wear, in_turn) = (deal(|_, row| (row[4] as usize / 22).min(9)), deal(|at, _| at % 10));
+    let names = ["air", "process", "rpm", "torque", "wear"].map(String::from);
+    let auc = |file: &[u8]| {
+        let inputs = judged.iter().flat_map(|(_, row)| &row[..5]).copied().collect();
+        let scores = boost::predict(&ModelRunner::of_learner(file, 5).unwrap(), inputs, 5).unwrap();
+        let [healthy, failed] = [0.0, 1.0].map(|label| {
+            Vec::from_iter(judged.iter().zip(scores.chunks(2)).filter(|it| it.0.1[5] == label).map(|it| it.1[1]))
+        });
+        let wins = failed.iter().flat_map(|one| healthy.iter().map(move |other| one.total_cmp(other) as i64 + 1));
+        wins.sum::<i64>() as f64 / (2 * failed.len() * healthy.len()) as f64
+    };
+    let at_once = |learner: &LearnerConfig, sites: &[Vec<f32>]| {
+        let sums = sites.iter().filter_map(|rows| SiteSums::of(learner, rows, 5, &[]).unwrap());
+        merge(learner, &Vec::from_iter(sums), &names, &[]).unwrap()
+    };
+
+    let learner = federated(Logistic, 2);
+    let (mut newest, mut version, mut file) = (std::collections::BTreeMap::new(), Vec::new(), Vec::new());
+    for step in 0..15 {
+        for site in (0..10).filter(|site| (site + step) % 10 >= 3) {
+            newest.insert(site, SiteSums::of(&learner, &by_wear[site], 5, &version).unwrap().unwrap());
+        }
+        let merged = merge(&learner, &Vec::from_iter(newest.values().cloned()), &names, &version).unwrap();
+        (version, file) = (merged.parameters, merged.file);
+    }
+    let central = at_once(&learner, &[by_wear.concat()]).parameters;
+    let trees = LearnerConfig { budget: 1.0, ..federated(BoostedTrees, 2) };
+    let others = [(&federated(NaiveBayes, 2), &by_wear), (&trees, &by_wear), (&trees, &in_turn)];
+    let [bayes, own_trees, dealt_trees] = others.map(|(learner, sites)| auc(&at_once(learner, sites).file));
+    let (weights, logistic) = (&version[11..], auc(&file));
+    let error = weights.iter().zip(&central[11..]).map(|(one, other)| (one - other).abs()).fold(0.0, f64::max);
+    println!("{weights:.4?}, within {error:e}; AUC {logistic:.4}, {bayes:.4}, {own_trees:.3}, {dealt_trees:.3}");
+    assert!(error < 1e-6 && is_close(weights, &[-4.7859, 1.5632, -1.1626, 1.9710, 2.6723, 0.7294], 1e-4));
+    assert!((logistic - 0.8949).abs() < 1e-4 && (bayes - 0.9116).abs() < 1e-3);
+    assert!(own_trees > 0.88 && dealt_trees > 0.94);
+}
