@@ -36,7 +36,7 @@ pub fn interleave(parts: &[&dyn Array], places: &[(usize, usize)]) -> Result<Arr
     take(&concat(parts)?, &rows)
 }
 
-/// Gathers the rows at these positions. A NULL position gives NULL.
+/// Gathers the rows at these positions. A NULL position gives NULL. A NULL list or map keeps none of its items.
 pub fn take(values: &dyn Array, rows: &UInt32Array) -> Result<ArrayRef, ArrowError> {
     let (ty, gaps) = (values.data_type(), rows.nulls().filter(|gaps| gaps.null_count() > 0));
     if rows.null_count() == rows.len() || *ty == DataType::Null {
@@ -67,11 +67,11 @@ pub fn take(values: &dyn Array, rows: &UInt32Array) -> Result<ArrayRef, ArrowErr
         }
         _ => {
             let data = values.to_data();
-            let mut taken = MutableArrayData::new(vec![&data], gaps.is_some(), at.len());
-            for row in rows {
-                match row {
-                    Some(row) => taken.try_extend(0, row as usize, row as usize + 1)?,
-                    None => taken.try_extend_nulls(1)?,
+            let mut taken = MutableArrayData::new(vec![&data], nulls.is_some(), at.len());
+            for (i, row) in at.iter().enumerate() {
+                match &nulls {
+                    Some(nulls) if nulls.is_null(i) => taken.try_extend_nulls(1)?,
+                    _ => taken.try_extend(0, *row as usize, *row as usize + 1)?,
                 }
             }
             Ok(make_array(taken.freeze()))

@@ -15,7 +15,7 @@ const HEAD_BYTES: usize = 15;
 /// A Top-N row: its encoded sort key followed by its encoded data.
 #[derive(Clone)]
 pub struct RankedRow {
-    /// The start of the sort key, and a last byte that is 1 if it goes on. In the index by data, a hash instead.
+    /// The start of the sort key, and a last byte that is 1 if it is longer. In the index by data, a hash instead.
     head: [u64; 2],
     /// Orders rows with equal sort keys. Unique among the rows of a key.
     tie: i64,
