@@ -34,7 +34,7 @@ pub fn multiply(triangle: &mut [f64], size: usize) {
 }
 
 /// Replaces `v` by `L⁻¹ v`.
-#[inline]
+#[inline(always)]
 pub fn forward(factor: &[f64], vector: &mut [f64]) {
     for at in 0..vector.len() {
         let row = &factor[length(at)..][..=at];
@@ -43,7 +43,7 @@ pub fn forward(factor: &[f64], vector: &mut [f64]) {
 }
 
 /// Replaces `v` by `L⁻ᵀ v`. After [`forward`], that gives `A⁻¹ v`.
-#[inline]
+#[inline(always)]
 pub fn backward(factor: &[f64], vector: &mut [f64]) {
     for at in (0..vector.len()).rev() {
         let row = &factor[length(at)..][..=at];

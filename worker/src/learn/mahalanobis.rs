@@ -60,8 +60,25 @@ pub fn learn(baseline: &mut [f64], row: &[f64], rows: f64, deviations: &mut [f64
 
 /// Returns a row's score, and the position of the input that contributes most to it. The baseline must be frozen. `terms` is a
 /// buffer with the length of a row.
-#[inline]
 pub fn score(baseline: &[f64], row: &[f64], terms: &mut [f64]) -> (f64, usize) {
+    // With a constant length, the loops are unrolled and the terms stay in registers.
+    fn short<const N: usize>(baseline: &[f64], row: &[f64]) -> (f64, usize) {
+        distance(&baseline[..length(N)], &row[..N], &mut [0.0; N])
+    }
+    match row.len() {
+        2 => short::<2>(baseline, row),
+        3 => short::<3>(baseline, row),
+        4 => short::<4>(baseline, row),
+        5 => short::<5>(baseline, row),
+        6 => short::<6>(baseline, row),
+        7 => short::<7>(baseline, row),
+        8 => short::<8>(baseline, row),
+        _ => distance(baseline, row, terms),
+    }
+}
+
+#[inline(always)]
+fn distance(baseline: &[f64], row: &[f64], terms: &mut [f64]) -> (f64, usize) {
     let (means, factor) = baseline[1..].split_at(row.len());
     let deviations = || row.iter().zip(means).map(|(value, mean)| value - mean);
     terms.iter_mut().zip(deviations()).for_each(|(term, deviation)| *term = deviation);

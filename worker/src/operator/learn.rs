@@ -45,6 +45,9 @@ use std::sync::atomic::AtomicBool;
 use versions::VersionOccasion;
 use window_trainer::WindowTrainer;
 
+/// The number of rows whose models are loaded into the CPU cache together.
+const PRELOADED_ROWS: usize = 32;
+
 /// The `ML_LEARN` operator: for each row, the model of its key first predicts and then learns.
 pub struct LearnOperator {
     plan: plan::Learn,
@@ -139,6 +142,12 @@ impl LearnOperator {
         })
     }
 
+    /// Reads the start of these models, so that their cache misses overlap.
+    fn preload(&self, slots: &[u32]) {
+        let cache_lines = slots.iter().flat_map(|slot| self.models.entry(*slot).parameters.iter().step_by(8).take(8));
+        std::hint::black_box(cache_lines.fold(0, |any, value| any ^ value.to_bits()));
+    }
+
     /// Predicts and learns all rows of a batch, and emits them.
     fn process(&mut self, batch: &RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         for batch in parts(&self.plan, batch) {
@@ -149,9 +158,11 @@ impl LearnOperator {
                 self.learn(slot, &mut rows, 0..batch.num_rows())?;
             } else {
                 let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-                for (at, slot) in
-                    self.models.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?.into_iter().enumerate()
-                {
+                let slots = self.models.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
+                for (at, slot) in slots.iter().copied().enumerate() {
+                    if at % PRELOADED_ROWS == 0 {
+                        self.preload(&slots[at..slots.len().min(at + PRELOADED_ROWS)]);
+                    }
                     let parameters = &self.models.entry(slot).parameters;
                     // A final baseline is not written again, unless that keeps it from expiring.
                     if !self.online.is_final(parameters) || rows.resets(at) || self.plan.ttl_ms.is_some() {
