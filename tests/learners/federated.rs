@@ -7,6 +7,7 @@ use ef_tests::proxy::LinkProxy;
 use ef_tests::wait::{self, PATIENCE};
 use ef_tests::wiretap::wiretap;
 use std::collections::HashSet;
+use std::io::Read;
 use std::sync::{Arc, Mutex};
 
 /// The five inputs of AI4I and the label.
@@ -40,7 +41,24 @@ fn has_input(bytes: &[u8], rows: &[Row]) -> bool {
     let floats = rows.iter().map(|row| [row[0], row[1]].map(|value| (value as f32).to_le_bytes()).concat());
     let text = rows.iter().map(|row| format!("{:.1},{:.1}", row[0], row[1]).as_bytes()[..8].to_vec());
     let marks: HashSet<Vec<u8>> = doubles.map(|value| value.to_le_bytes().to_vec()).chain(floats).chain(text).collect();
-    bytes.windows(8).any(|bytes| marks.contains(bytes))
+    [bytes, &decompressed(bytes)].concat().windows(8).any(|bytes| marks.contains(bytes))
+}
+
+/// Tries the link's two compressions at each offset. Of a column of DOUBLEs, this gives the first values.
+fn decompressed(bytes: &[u8]) -> Vec<u8> {
+    let mut found = Vec::new();
+    for rest in (0..bytes.len()).map(|at| &bytes[at..]) {
+        if rest.starts_with(&[0x28, 0xb5, 0x2f, 0xfd]) {
+            let _ = zstd::Decoder::new(rest).and_then(|frame| frame.single_frame().read_to_end(&mut found));
+        }
+        let mut numbers = [0f64; 256];
+        let read = pco::wrapped::FileDecompressor::new(rest).and_then(|(file, rest)| {
+            let (mut chunk, rest) = file.chunk_decompressor::<f64, _>(rest)?;
+            chunk.page_decompressor(rest, numbers.len())?.read(&mut numbers)
+        });
+        found.extend(numbers.iter().filter(|_| read.is_ok()).flat_map(|number| number.to_le_bytes()));
+    }
+    found
 }
 
 fn job(table_options: &str, model_options: &str, sink_tier: &str) -> String {
@@ -116,7 +134,10 @@ fn three_sites_reach_the_central_weights_despite_a_cut_link_and_kills() {
     await_site(&cloud, "c", "its absence", |site| site["state"] != "CONNECTED");
     cloud.ctl.efctl(&["delete", "site", "c"]).success();
     await_version(&cloud, own[0].len() + own[1].len(), &central(&own[..2].concat()));
-    let heard_input = || has_input(&heard.lock().expect("no panic"), &all);
+    let heard_input = || {
+        let heard = heard.lock().expect("no panic").clone();
+        has_input(&heard, &all)
+    };
     println!("the sites have sent {} bytes", heard.lock().expect("no panic").len());
     assert!(!heard_input());
 
