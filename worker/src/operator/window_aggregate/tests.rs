@@ -250,7 +250,13 @@ fn agrees(
             && (world.store.kind == StateStoreKind::Memory || world.store.map.is_empty())),
         "fired windows leave nothing behind"
     );
-    late == oracle.late && same_rows(&sorted(got), &sorted(oracle.out))
+    late == oracle.late && same_rows(&by_window(got), &by_window(oracle.out))
+}
+
+/// Sorts results by window and key. Windows with the same rows may differ in the last digit, so values must not decide.
+fn by_window(mut rows: Vec<Vec<TestValue>>) -> Vec<Vec<TestValue>> {
+    rows.iter_mut().for_each(|row| row.rotate_right(BOUNDS.len()));
+    sorted(rows)
 }
 
 fn windows() -> Vec<WindowKind> {

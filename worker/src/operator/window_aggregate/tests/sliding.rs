@@ -23,7 +23,7 @@ fn run(window: &WindowKind, count: i64, disturbed: bool) -> (Vec<Vec<TestValue>>
         }
     }
     operator.on_watermark(END_OF_TIME, &mut out.scope()).unwrap();
-    (rows, sorted(rows_of(&out.sink.main)), operator.merged.merged_groups)
+    (rows, by_window(rows_of(&out.sink.main)), operator.merged.merged_groups)
 }
 
 fn windows(size_ms: i64) -> [WindowKind; 2] {
@@ -50,7 +50,7 @@ fn moving_windows_equal_a_recomputation_and_restarts_change_no_digit() {
         };
         rows.iter().for_each(|row| oracle.row(row));
         oracle.watermark(END_OF_TIME);
-        assert!(same_rows(&results, &sorted(oracle.out)), "{window:?}");
+        assert!(same_rows(&results, &by_window(oracle.out)), "{window:?}");
         assert_eq!(format!("{results:?}"), format!("{:?}", run(&window, 600, true).1), "{window:?}");
     }
 }
