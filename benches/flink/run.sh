@@ -2,6 +2,7 @@
 # Runs a file of SQL with config.yaml in Apache Flink, and prints one line of figures.
 # Usage: run.sh FILE [NAME=VALUE]…: ${NAME} in the file becomes VALUE. The last statement is the job; its input is there, and it
 # ends where the input ended when it began. With BOOTSTRAP and IN_TOPIC the rows are those of the topic, else ROWS says how many.
+# With - as FILE, each line of standard input names a file, and all of them run in one JVM.
 # Needs Java 17 and, for the first run, Maven. JAVA_OPTS wins over the options here, and FLINK_CONF_DIR names another
 # folder for config.yaml.
 set -eu
@@ -21,9 +22,11 @@ fi
 # Flink's own files and the checkpoints.
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
+# A background process would get /dev/null as its standard input.
+exec 3<&0
 # shellcheck disable=SC2086 # several options
 "$java" -Xms2g -Xmx2g -XX:+UseParallelGC -Djava.io.tmpdir="$scratch" -Dorg.slf4j.simpleLogger.defaultLogLevel=error \
-	${JAVA_OPTS:-} -cp "$built/bench.jar:$built/lib/*" edgeflow.bench.Main "${FLINK_CONF_DIR:-$here}" "$@" &
+	${JAVA_OPTS:-} -cp "$built/bench.jar:$built/lib/*" edgeflow.bench.Main "${FLINK_CONF_DIR:-$here}" "$@" <&3 &
 pid=$!
 trap 'kill "$pid"; wait "$pid" || exit 1' INT TERM
 wait "$pid"

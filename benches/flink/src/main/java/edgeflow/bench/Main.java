@@ -1,12 +1,16 @@
 package edgeflow.bench;
 
 import com.sun.management.OperatingSystemMXBean;
+import java.io.BufferedReader;
+import java.io.InputStreamReader;
 import java.lang.management.ManagementFactory;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.configuration.CheckpointingOptions;
@@ -16,6 +20,7 @@ import org.apache.flink.core.execution.JobClient;
 import org.apache.flink.core.fs.FileSystem;
 import org.apache.flink.table.api.EnvironmentSettings;
 import org.apache.flink.table.api.TableEnvironment;
+import org.apache.flink.util.ExceptionUtils;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.common.TopicPartition;
@@ -24,17 +29,18 @@ import org.apache.kafka.common.TopicPartition;
  * Runs a file of SQL in a Flink cluster within this process until its bounded source ends, and prints what that took: from
  * the moment the job is RUNNING, and over the whole life of the process (total_...).
  *
- * <p>Arguments: the folder of config.yaml, the file, and what its variables stand for, as NAME=VALUE.
+ * <p>Arguments: the folder of config.yaml, the file, and what its variables stand for, as NAME=VALUE. If the file is "-",
+ * each line of standard input names a file. Each gets one line of output, which starts with "error=" if its job fails.
  */
 public final class Main {
+    private static final Pattern SET = Pattern.compile("\\s*SET '([^']*)' = '([^']*)'\\s*");
+
     public static void main(String[] args) throws Exception {
         Path home = Path.of(args[0]);
-        String sql = Files.readString(Path.of(args[1]));
         Map<String, String> variables = new HashMap<>();
         for (String variable : List.of(args).subList(2, args.length)) {
             String[] parts = variable.split("=", 2);
             variables.put(parts[0], parts[1]);
-            sql = sql.replace("${" + parts[0] + "}", parts[1]);
         }
         Configuration config = GlobalConfiguration.loadConfiguration(home.toString());
         if (!config.contains(CheckpointingOptions.CHECKPOINTS_DIRECTORY)) {
@@ -43,6 +49,28 @@ public final class Main {
         }
         FileSystem.initialize(config, null);
 
+        if (!args[1].equals("-")) {
+            measure(config, Path.of(args[1]), variables);
+            return;
+        }
+        BufferedReader files = new BufferedReader(new InputStreamReader(System.in));
+        for (String file = files.readLine(); file != null; file = files.readLine()) {
+            // A job must not pay for the garbage of the one before it.
+            System.gc();
+            try {
+                measure(config.clone(), Path.of(file), variables);
+            } catch (Exception e) {
+                Throwable cause = ExceptionUtils.findThrowable(e, t -> t.getCause() == null).orElse(e);
+                System.out.println("error=" + cause.toString().replace('\n', ' '));
+            }
+        }
+    }
+
+    private static void measure(Configuration config, Path file, Map<String, String> variables) throws Exception {
+        String sql = Files.readString(file);
+        for (Map.Entry<String, String> variable : variables.entrySet()) {
+            sql = sql.replace("${" + variable.getKey() + "}", variable.getValue());
+        }
         JobClient job = submit(config, sql);
         awaitRunning(job);
         long begin = System.nanoTime();
@@ -67,7 +95,12 @@ public final class Main {
                 TableEnvironment.create(EnvironmentSettings.newInstance().withConfiguration(config).build());
         JobClient job = null;
         for (String statement : sql.strip().split(";")) {
-            job = tables.executeSql(statement).getJobClient().orElse(null);
+            Matcher option = SET.matcher(statement);
+            if (option.matches()) {
+                tables.getConfig().set(option.group(1), option.group(2));
+            } else {
+                job = tables.executeSql(statement).getJobClient().orElse(null);
+            }
         }
         return job;
     }

@@ -1,0 +1,63 @@
+"""Runs jobs in Flink 2.3, through `benches/flink/run.sh`.
+
+The method favors Flink wherever there is a choice:
+
+- One JVM runs all jobs, and has run a warm-up job before the first measurement.
+- Each job runs twice, and the lower CPU time counts.
+- CPU time is that of all JVM threads from the moment the job is RUNNING until it ends. It excludes the start of the JVM and of
+  the cluster, and planning. EdgeFlow's time includes its start and planning.
+- The JVM is not pinned to a core, so the JIT compiler does not have to wait for the job.
+- Parallelism is 1, state is on the heap, objects are reused, and there are no checkpoints (`flink/config.yaml`).
+- Updating jobs are measured twice more with mini-batches, which are off by default in Flink. Like EdgeFlow's batches, they merge
+  consecutive changes of a row.
+
+Flink's blackhole sink does not count rows, so its results are not checked here; `tests/flink` compares results.
+"""
+
+import contextlib
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+from catalog import Job
+from inputs import Input
+from streaming import JobFailed, script, sink_options
+
+HERE = Path(__file__).resolve().parent
+RUNS = 2
+MINI_BATCH = """SET 'table.exec.mini-batch.enabled' = 'true';
+SET 'table.exec.mini-batch.allow-latency' = '1 s';
+SET 'table.exec.mini-batch.size' = '8192';
+"""
+
+
+class Flink:
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        directory.mkdir(parents=True, exist_ok=True)
+        environment = {"FLINK_CONF_DIR": str(HERE / "flink"), **os.environ}
+        command = ["sh", str(HERE.parent / "flink" / "run.sh"), "-"]
+        pipe = subprocess.PIPE
+        self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, env=environment, encoding="utf-8")
+
+    def cpu_seconds(self, job: Job, sources: list[Input], mini_batch: bool = False) -> float:
+        file = self.directory / f"{job.name}.sql"
+        sql = script(sources, job.sql, sink_options(job.output, self.directory / "output"))
+        file.write_text((MINI_BATCH if mini_batch else "") + sql, encoding="utf-8")
+        return min(self._run(file) for _ in range(RUNS))
+
+    def _run(self, file: Path) -> float:
+        assert self.process.stdin and self.process.stdout
+        shutil.rmtree(self.directory / "output", ignore_errors=True)
+        with contextlib.suppress(BrokenPipeError):
+            print(file, file=self.process.stdin, flush=True)
+        for line in self.process.stdout:
+            if line.startswith("error="):
+                raise JobFailed(f"Flink failed: {line.removeprefix('error=')}")
+            if line.startswith("rows="):
+                return float(dict(field.split("=") for field in line.split())["cpu_s"])
+        raise SystemExit("Flink has exited; it needs Java 17 and Maven")
+
+    def close(self) -> None:
+        self.process.communicate()
