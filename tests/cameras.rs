@@ -51,7 +51,8 @@ fn yolox(file: &str, options: &str) -> String {
 }
 
 fn select(work: &Path, sql: &str) -> Vec<JsonRow> {
-    objects(&EfctlRun::sql(work, sql).done().success().stdout)
+    // CI compiles tract without optimization. It then needs 40 s of CPU time to load and run a quantized model.
+    objects(&EfctlRun::sql(work, sql).done_slowly().success().stdout)
 }
 
 /// The rows that a job has written to the directory `name`.

@@ -149,17 +149,25 @@ impl EfctlRun {
             self.command.stderr(std::fs::File::options().write(true).open("/dev/full")?);
         }
         let child = self.command.spawn().context("cannot start efctl")?;
-        Ok(RunningEfctl { child, out, err })
+        Ok(RunningEfctl { child, patience: PATIENCE, out, err })
     }
 
     pub fn done(self) -> FinishedRun {
         self.start().and_then(RunningEfctl::wait).expect("efctl runs")
+    }
+
+    /// Like [`EfctlRun::done`], for a run that computes for most of a minute and shares its core with other tests.
+    pub fn done_slowly(self) -> FinishedRun {
+        let mut running = self.start().expect("efctl starts");
+        running.patience *= 5;
+        running.wait().expect("efctl runs")
     }
 }
 
 /// A started `efctl`, killed when the value is dropped.
 pub struct RunningEfctl {
     child: Child,
+    patience: Duration,
     out: PathBuf,
     err: PathBuf,
 }
@@ -195,11 +203,11 @@ impl RunningEfctl {
 
     /// Waits until `condition` holds or the process has exited; polls every few milliseconds.
     pub fn until(&mut self, mut condition: impl FnMut() -> bool) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let (patience, deadline) = (self.patience, Instant::now() + self.patience);
         while !condition() && !self.ended() {
             if Instant::now() > deadline {
                 let said = std::fs::read_to_string(&self.err).unwrap_or_default();
-                bail!("nothing came of it in {PATIENCE:?}; it goes on, and has said:\n{said}");
+                bail!("nothing came of it in {patience:?}; it goes on, and has said:\n{said}");
             }
             std::thread::yield_now();
             std::thread::park_timeout(Duration::from_millis(2));
