@@ -264,6 +264,15 @@ impl DecoderColumn {
         self.len += 1;
     }
 
+    /// Marks the `count` values that were just appended to `values` as valid.
+    #[inline]
+    pub fn valid_many(&mut self, count: usize) {
+        if self.validity.len != 0 {
+            self.validity.extend(true, count);
+        }
+        self.len += count;
+    }
+
     /// Appends NULLs, with a zero for each value. The caller checks whether the column allows them.
     pub fn nulls(&mut self, count: usize) {
         if count == 0 {

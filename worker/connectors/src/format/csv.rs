@@ -4,8 +4,10 @@
 //! parsed like the contents of JSON strings. A record whose number of fields differs from the header or the schema is
 //! an error; with [`OnError::Null`], missing and unreadable fields are NULL and extra fields are skipped. Unusual input
 //! is examined only when a value or a row cannot be read directly: other notations (`cell`), and `lines` that are not
-//! rows, including the `headers` of further tables in the same file.
+//! rows, including the `headers` of further tables in the same file. Runs of ordinary records are read a column at
+//! a time (`bulk`).
 
+mod bulk;
 mod cell;
 mod evidence;
 mod headers;
@@ -30,6 +32,7 @@ use crate::error::{Error, Result};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
+use bulk::CsvRunBuffers;
 use cell::{CsvCellResult, other_cell, parts};
 use ef_proto::connector::{CsvOptions, DecimalMark, OnError};
 use ef_proto::schema::{DataType, Field, Schema};
@@ -73,6 +76,7 @@ pub struct CsvDecoder {
     /// Whether the input is a message, whose rows must all be in one batch.
     is_whole: bool,
     record: CsvRecord,
+    runs: CsvRunBuffers,
     /// Log messages about skipped lines, one for each kind of line.
     notes: Vec<String>,
     noted: Vec<SkippedLineKind>,
@@ -110,9 +114,15 @@ impl CsvDecoder {
             grows: false,
             is_whole: false,
             record: CsvRecord::default(),
+            runs: CsvRunBuffers::default(),
             notes: Vec::new(),
             noted: Vec::new(),
         })
+    }
+
+    #[cfg(test)]
+    pub(super) fn splitter(&mut self) -> &mut super::bulk::LineBlockSplitter {
+        &mut self.runs.splitter
     }
 
     /// Adds the record as the next row. Returns the number of fields that are NULL because they could not be read, and
@@ -319,6 +329,10 @@ impl RowDecoder for CsvDecoder {
                 break DecodeStopReason::Full;
             }
             let rest = &input[at..];
+            if !is_full && self.runs.splitter.is_due() {
+                at += self.decode_run(rest, self.bytes + at);
+                continue;
+            }
             // Empty lines and comments are not records.
             let blank = if rest[0] <= b' ' || rest[0] == self.marks.delimiter {
                 self.empty_line(rest, last)

@@ -1,6 +1,7 @@
 //! Converts bytes to columns and back. Decoders write directly into column builders; connectors provide the bytes.
 
 mod avro;
+mod bulk;
 mod charset;
 mod column;
 pub mod csv;

@@ -35,7 +35,7 @@ pub(crate) fn expected(ty: &DataType) -> &'static str {
 pub(crate) fn append(column: &mut DecoderColumn, text: &[u8]) -> bool {
     match &mut column.values {
         ValueBuffers::String(v) => {
-            if std::str::from_utf8(text).is_err() {
+            if !text.is_ascii() && std::str::from_utf8(text).is_err() {
                 return false;
             }
             v.push(text);

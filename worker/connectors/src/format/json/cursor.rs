@@ -15,6 +15,45 @@ pub(crate) struct ShortJsonNumber {
     pub decimals: usize,
 }
 
+/// The largest integer up to which `f64` is exact. Dividing such an integer by an exact power of ten (up to 10^22;
+/// 10^10 for `f32`) gives the correctly rounded float.
+const EXACT_F64: u64 = 1 << 53;
+const EXACT_F32: u64 = 1 << 24;
+
+/// The conversions return None where they would not be exact, or not correctly rounded.
+impl ShortJsonNumber {
+    #[inline(always)]
+    pub fn to_f64(&self) -> Option<f64> {
+        let magnitude = self.mantissa as i64 as f64 / POW10[self.decimals] as i64 as f64;
+        (self.mantissa <= EXACT_F64).then_some(f64::from_bits(magnitude.to_bits() | u64::from(self.negative) << 63))
+    }
+
+    #[inline(always)]
+    pub fn to_f32(&self) -> Option<f32> {
+        let magnitude = self.mantissa as i64 as f32 / POW10[self.decimals] as i64 as f32;
+        (self.mantissa <= EXACT_F32 && self.decimals <= 10).then_some(if self.negative {
+            -magnitude
+        } else {
+            magnitude
+        })
+    }
+
+    #[inline(always)]
+    pub fn to_i64(&self) -> Option<i64> {
+        let number = self.mantissa as i64;
+        (self.decimals == 0).then_some(if self.negative { -number } else { number })
+    }
+
+    /// The unscaled value of a DECIMAL(precision, scale).
+    #[inline(always)]
+    pub fn to_decimal(&self, precision: u8, scale: i8) -> Option<i128> {
+        let factor = POW10.get(usize::try_from(scale).ok()?.checked_sub(self.decimals)?)?;
+        let magnitude = self.mantissa.checked_mul(*factor)?;
+        let fits = POW10.get(usize::from(precision)).is_none_or(|limit| magnitude < *limit);
+        fits.then_some(if self.negative { -i128::from(magnitude) } else { i128::from(magnitude) })
+    }
+}
+
 pub(super) const POW10: [u64; 20] = {
     let mut table = [1; 20];
     let mut i = 1;
@@ -25,8 +64,8 @@ pub(super) const POW10: [u64; 20] = {
     table
 };
 
-const ONES: u64 = 0x0101_0101_0101_0101;
-const HIGH: u64 = 0x8080_8080_8080_8080;
+pub(crate) const ONES: u64 = 0x0101_0101_0101_0101;
+pub(crate) const HIGH: u64 = 0x8080_8080_8080_8080;
 
 /// A position in JSON text, with methods that read or skip the token there.
 pub(crate) struct JsonCursor<'a> {
@@ -53,11 +92,20 @@ fn word(input: &[u8], at: usize) -> Option<u64> {
 
 /// The value of eight digits; each byte of `digits` is 0 to 9, and the first digit is the lowest byte.
 #[inline(always)]
-fn eight(digits: u64) -> u64 {
+pub(crate) fn eight_digits(digits: u64) -> u64 {
     let pairs = digits.wrapping_mul(10).wrapping_add(digits >> 8);
     let low = (pairs & 0x0000_00ff_0000_00ff).wrapping_mul(0x000f_4240_0000_0064);
     let high = ((pairs >> 16) & 0x0000_00ff_0000_00ff).wrapping_mul(0x0000_2710_0000_0001);
     low.wrapping_add(high) >> 32
+}
+
+/// Sets the highest bit of each byte that is a quote, a backslash or a control character. Bytes after the first such one
+/// may be marked wrongly.
+#[inline(always)]
+pub(crate) fn special_bytes(word: u64) -> u64 {
+    let (quote, back) = (word ^ (ONES * b'"' as u64), word ^ (ONES * b'\\' as u64));
+    (quote.wrapping_sub(ONES) & !quote | back.wrapping_sub(ONES) & !back | word.wrapping_sub(ONES * 0x20) & !word)
+        & HIGH
 }
 
 /// The run of digits at `at`: its value (of about the last 19 digits, if there are more) and its length.
@@ -72,11 +120,11 @@ fn digits(input: &[u8], mut at: usize) -> (u64, usize) {
             let count = other.trailing_zeros() as usize / 8;
             if count > 0 {
                 // Fewer than eight digits are left: shift them so that the unused bytes become leading zeros.
-                value = value.wrapping_mul(POW10[count]).wrapping_add(eight(digits << (64 - 8 * count)));
+                value = value.wrapping_mul(POW10[count]).wrapping_add(eight_digits(digits << (64 - 8 * count)));
             }
             return (value, at + count - start);
         }
-        value = value.wrapping_mul(POW10[8]).wrapping_add(eight(digits));
+        value = value.wrapping_mul(POW10[8]).wrapping_add(eight_digits(digits));
         at += 8;
     }
     while let Some(byte @ b'0'..=b'9') = input.get(at) {
@@ -237,15 +285,8 @@ impl<'a> JsonCursor<'a> {
     fn plain_run(&self, mut at: usize) -> (usize, bool) {
         let mut high = 0;
         while let Some(word) = word(self.input, at) {
-            let quote = word ^ (ONES * b'"' as u64);
-            let back = word ^ (ONES * b'\\' as u64);
-            let stop = (quote.wrapping_sub(ONES) & !quote
-                | back.wrapping_sub(ONES) & !back
-                | word.wrapping_sub(ONES * 0x20) & !word)
-                & HIGH;
+            let stop = special_bytes(word);
             if stop != 0 {
-                // Testing eight bytes at once for quotes, backslashes and control characters is exact only up to the
-                // first match, so ignore the bytes after it.
                 let bits = stop.trailing_zeros() - 7;
                 high |= word & HIGH & !(u64::MAX << bits);
                 return (at + bits as usize / 8, high == 0);
@@ -284,7 +325,6 @@ impl<'a> JsonCursor<'a> {
     }
 
     /// Appends the string whose opening quote is at the cursor, with its escapes resolved.
-    #[cold]
     #[inline(never)]
     pub fn escaped_string(&mut self, out: &mut Vec<u8>) -> FieldParseResult<()> {
         let mut at = self.at + 1;
@@ -294,8 +334,19 @@ impl<'a> JsonCursor<'a> {
             if !ascii {
                 utf8(run)?;
             }
-            out.extend_from_slice(run);
+            match self.input[at..].first_chunk::<16>() {
+                // Runs between escapes are short, and a copy of fixed size needs no call.
+                Some(sixteen) if run.len() <= 16 => {
+                    out.extend_from_slice(sixteen);
+                    out.truncate(out.len() - 16 + run.len());
+                }
+                _ => out.extend_from_slice(run),
+            }
             match self.input.get(end) {
+                Some(b'\\') if self.input.get(end + 1) == Some(&b'"') => {
+                    out.push(b'"');
+                    at = end + 2;
+                }
                 Some(b'"') => {
                     self.at = end + 1;
                     return Ok(());

@@ -7,9 +7,10 @@
 //! nullable field NULL. Integers may be written `1.0` or `1e3`. The module `notation` handles times.
 //!
 //! An array at the root of a line or message gives one row per item; a line may hold several objects, and a message
-//! several lines. `document` reads files that are not line-delimited; `rows` finds nested rows, and `records` detects
+//! several lines. `bulk` reads runs of flat objects a column at a time. `document` reads files that are not line-delimited; `rows` finds nested rows, and `records` detects
 //! where they are in a file that is one object.
 
+mod bulk;
 mod connect;
 mod cursor;
 pub(crate) mod debezium;
@@ -22,6 +23,7 @@ mod senml;
 mod tests;
 mod value;
 
+pub(super) use cursor::{HIGH, JsonCursor, ONES, ShortJsonNumber, eight_digits, special_bytes};
 pub(crate) use document::JsonFileLayout;
 pub(crate) use keys::JsonKeyIndex;
 
@@ -33,7 +35,7 @@ use crate::error::Result;
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
-use cursor::JsonCursor;
+use bulk::JsonRunDecoder;
 use ef_proto::connector::{JsonOptions, NonFinitePolicy, OnError};
 use ef_proto::schema::Schema;
 use records::DetectedRowsPath;
@@ -45,6 +47,7 @@ pub struct JsonDecoder {
     schema: SchemaRef,
     table: JsonRowBuilder,
     rows: JsonRowsLocation,
+    runs: JsonRunDecoder,
     /// Number of input bytes that were decoded into the batch that is being built.
     bytes: usize,
     on_error: OnError,
@@ -77,12 +80,18 @@ impl JsonDecoder {
             schema: schema.to_arrow(),
             table,
             rows: JsonRowsLocation::new(options),
+            runs: JsonRunDecoder::default(),
             bytes: 0,
             on_error: options.on_error,
             non_finite: options.non_finite,
             form: JsonFileLayout::Lines,
             is_found: false,
         })
+    }
+
+    #[cfg(test)]
+    pub(super) fn splitter(&mut self) -> &mut super::bulk::LineBlockSplitter {
+        &mut self.runs.splitter
     }
 
     fn cursor<'a>(&self, input: &'a [u8]) -> JsonCursor<'a> {
@@ -216,6 +225,11 @@ impl RowDecoder for JsonDecoder {
             }
             if self.table.rows >= BATCH_ROWS || self.bytes + start >= BATCH_BYTES {
                 break DecodeStopReason::Full;
+            }
+            if self.runs.splitter.is_due() && matches!(self.rows, JsonRowsLocation::Root) {
+                let (run, length) = self.runs.decode(&mut self.table, &input[start..end], self.bytes + start);
+                (lines, cursor.at) = (lines + run as u64, start + length);
+                continue;
             }
             let rows = self.table.rows;
             cursor.nulled = 0;

@@ -4,17 +4,12 @@ use super::super::column::{DecoderColumn, ValueBuffers, pay_nulls};
 use super::super::notation::ConnectLogicalType;
 use super::super::scalar;
 use super::connect;
-use super::cursor::{JsonCursor, POW10};
+use super::cursor::JsonCursor;
 use super::keys::JsonKeyIndex;
 use crate::format::records::{FieldParseError, FieldParseResult, problem};
 use crate::time::civil;
 use ef_proto::connector::NonFinitePolicy;
 use std::collections::HashMap;
-
-/// The largest integer up to which `f64` is exact. Dividing such an integer by an exact power of ten (up to 10^22;
-/// 10^10 for `f32`) gives the correctly rounded float.
-const EXACT_F64: u64 = 1 << 53;
-const EXACT_F32: u64 = 1 << 24;
 
 /// Duplicate keys of a MAP are found by comparing up to this many entries with each other; larger maps use hashing.
 const SMALL_MAP: usize = 16;
@@ -88,11 +83,8 @@ pub(super) fn value(
     let start = cursor.at;
     match &mut column.values {
         ValueBuffers::Float64(values) => {
-            if let Some(short) = cursor.short()
-                && short.mantissa <= EXACT_F64
-            {
-                let magnitude = short.mantissa as f64 / POW10[short.decimals] as f64;
-                values.push(if short.negative { -magnitude } else { magnitude });
+            if let Some(number) = cursor.short().and_then(|short| short.to_f64()) {
+                values.push(number);
                 column.valid();
                 return Ok(());
             }
@@ -135,12 +127,8 @@ pub(super) fn value(
             }
         }
         ValueBuffers::Float32(values) => {
-            if let Some(short) = cursor.short()
-                && short.mantissa <= EXACT_F32
-                && short.decimals <= 10
-            {
-                let magnitude = short.mantissa as f32 / POW10[short.decimals] as f32;
-                values.push(if short.negative { -magnitude } else { magnitude });
+            if let Some(number) = cursor.short().and_then(|short| short.to_f32()) {
+                values.push(number);
                 column.valid();
                 return Ok(());
             }
@@ -153,9 +141,7 @@ pub(super) fn value(
 
 #[inline(always)]
 fn whole(cursor: &mut JsonCursor) -> Option<i64> {
-    let short = cursor.short()?;
-    let number = short.mantissa as i64;
-    (short.decimals == 0).then_some(if short.negative { -number } else { number })
+    cursor.short()?.to_i64()
 }
 
 #[inline(never)]
