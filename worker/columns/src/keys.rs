@@ -195,6 +195,9 @@ impl KeyTable {
                 rows.each(|i, row| {
                     if big && i + AHEAD < n {
                         index.prefetch(hashes[rows.at(i + AHEAD)]);
+                        let likely = |ahead: usize| index.find(hashes[rows.at(i + ahead)], |_| true);
+                        likely(AHEAD / 2).into_iter().for_each(|group| arena.prefetch_span(group));
+                        likely(AHEAD / 4).into_iter().for_each(|group| arena.prefetch_bytes(group));
                     }
                     if nulls.is_some_and(|nulls| nulls.is_null(row)) {
                         if *null == NO_GROUP {

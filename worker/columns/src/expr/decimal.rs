@@ -29,15 +29,17 @@ pub(crate) fn fits(value: i128, precision: u8) -> bool {
 }
 
 fn power256(n: u32) -> i256 {
-    let mut power = i256::ONE;
-    for _ in 0..n.min(76) {
-        power = power.wrapping_mul(i256::from_i128(10));
-    }
-    power
+    let (n, first) = (n.min(76) as usize, n.min(38) as usize);
+    i256::from_i128(POWERS[first]).wrapping_mul(i256::from_i128(POWERS[n - first]))
 }
 
 /// `a / b` rounded half up: ties go to the larger magnitude.
 fn divide_half_up(a: i256, b: i256) -> i256 {
+    let narrow = |value: i256| value.to_i128().map(i128::unsigned_abs).filter(|value| *value < 1 << 126);
+    if let Some((dividend, divisor)) = narrow(a).zip(narrow(b)) {
+        let quotient = ((dividend + divisor / 2) / divisor) as i128;
+        return i256::from_i128(if a.is_negative() == b.is_negative() { quotient } else { -quotient });
+    }
     let (quotient, rest) = (a.wrapping_div(b), a.wrapping_rem(b).wrapping_abs());
     // Round up if the remainder is at least half the divisor. Subtract instead of doubling the remainder, which could
     // overflow 256 bits.
@@ -114,6 +116,16 @@ pub(crate) fn write(out: &mut Vec<u8>, value: i128, scale: i8) {
         out.push(b'.');
         out.extend_from_slice(fraction.as_bytes());
     }
+}
+
+/// Rounds a DOUBLE's shortest decimal form to a scale without printing it. None if the value is too near a tie for that.
+pub(crate) fn round_double(value: f64, scale: i8) -> Option<i128> {
+    let unit = *POWERS[..16].get(usize::try_from(scale).ok()?)? as i64 as f64;
+    // The scaled value is within two units in the last place of the scaled decimal.
+    let shifted = value.abs() * unit + 0.5;
+    let (whole, margin) = (shifted as i64, shifted * 1e-14);
+    let is_clear = shifted - whole as f64 > margin && whole as f64 + 1.0 - shifted > margin;
+    is_clear.then(|| i128::from(if value < 0.0 { -whole } else { whole }))
 }
 
 /// Parses `[+-]digits[.digits][e[+-]digits]` at a scale, rounding half up. Returns `None` on invalid input or overflow.

@@ -87,6 +87,7 @@ fn general(parts: &[PatternToken], text: &str) -> bool {
         let step = match parts.get(part) {
             None if rest.is_empty() => return true,
             None => None,
+            Some(PatternToken::Many) if part + 1 == parts.len() => return true,
             Some(PatternToken::Many) => {
                 part += 1;
                 back = Some((part, rest));
@@ -103,6 +104,11 @@ fn general(parts: &[PatternToken], text: &str) -> bool {
             (None, Some((after, from))) => {
                 let Some(c) = from.chars().next() else { return false };
                 *from = &from[c.len_utf8()..];
+                if let Some(PatternToken::Text(next)) = parts.get(*after) {
+                    // The first byte of a character occurs only where characters begin.
+                    let Some(skipped) = memchr::memchr(next.as_bytes()[0], from.as_bytes()) else { return false };
+                    *from = &from[skipped..];
+                }
                 (part, rest) = (*after, *from);
             }
             (None, None) => return false,

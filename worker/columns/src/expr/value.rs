@@ -1,11 +1,10 @@
 //! The result of a node of a compiled expression: a column, or a constant for all rows. Also the helpers with which
 //! kernels read and build columns. Constants are expanded per row only if a caller needs a column.
 
-use arrow_array::builder::StringBuilder;
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::*;
-use arrow_buffer::{BooleanBuffer, IntervalMonthDayNano, NullBuffer, OffsetBuffer};
+use arrow_buffer::{BooleanBuffer, IntervalMonthDayNano, NullBuffer, NullBufferBuilder, OffsetBuffer};
 use ef_proto::expr::LiteralValue;
 use ef_proto::schema::{DataType, TimestampUnit};
 use std::sync::Arc;
@@ -180,24 +179,20 @@ pub(crate) fn build_texts(
     rows: usize,
     mut write: impl FnMut(usize, &mut Vec<u8>) -> Result<bool, String>,
 ) -> Result<ArrayRef, String> {
-    let mut builder = StringBuilder::with_capacity(rows, rows * 16);
-    let mut text = Vec::new();
+    let (mut bytes, mut offsets) = (Vec::with_capacity(rows * 16), Vec::with_capacity(rows + 1));
+    let (mut text, mut nulls) = (Vec::new(), NullBufferBuilder::new(rows));
+    offsets.push(0);
     for row in 0..rows {
         text.clear();
-        if write(row, &mut text)? {
-            // Check the total size, because an Arrow string column's offsets are i32.
-            if builder.values_slice().len() + text.len() > i32::MAX as usize {
-                return Err("the strings of one batch are longer than 2 GiB".into());
-            }
-            builder.append_value(
-                std::str::from_utf8(&text)
-                    .map_err(|_| "the bytes are not UTF-8, so they cannot form a string".to_string())?,
-            );
-        } else {
-            builder.append_null();
+        let is_valid = write(row, &mut text)?;
+        nulls.append(is_valid);
+        if is_valid {
+            bytes.extend_from_slice(&text);
         }
+        offsets.push(i32::try_from(bytes.len()).map_err(|_| "the strings of one batch are longer than 2 GiB")?);
     }
-    Ok(Arc::new(builder.finish()))
+    let strings = StringArray::try_new(OffsetBuffer::new(offsets.into()), bytes.into(), nulls.finish());
+    Ok(Arc::new(strings.map_err(|_| "the bytes are not UTF-8, so they cannot form a string")?))
 }
 
 /// Vectorizes a function from string to string; NULL stays NULL. `write` appends one row's result to the buffer, or
@@ -243,11 +238,13 @@ pub(crate) fn build<T: ArrowPrimitiveType>(
     ty: &DataType,
     mut value: impl FnMut(usize) -> Result<Option<T::Native>, String>,
 ) -> Result<ArrayRef, String> {
-    let mut builder = PrimitiveArray::<T>::builder(rows);
-    for row in 0..rows {
-        builder.append_option(value(row)?);
+    let (mut values, mut nulls) = (vec![T::Native::default(); rows], NullBufferBuilder::new(rows));
+    for (row, slot) in values.iter_mut().enumerate() {
+        let value = value(row)?;
+        nulls.append(value.is_some());
+        *slot = value.unwrap_or_default();
     }
-    Ok(typed(builder.finish(), ty))
+    Ok(typed(PrimitiveArray::<T>::new(values.into(), nulls.finish()), ty))
 }
 
 /// A reader that returns signed integers, dates, times and timestamps as i64, without converting their unit or zone.

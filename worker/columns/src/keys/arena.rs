@@ -35,6 +35,17 @@ impl KeyArena {
         &self.bytes[start as usize..start as usize + len as usize]
     }
 
+    /// Prefetches the position of a key's bytes. Once that is cached, `prefetch_bytes` can find them without waiting.
+    #[inline(always)]
+    pub fn prefetch_span(&self, group: u32) {
+        super::prefetch(self.spans.as_ptr().wrapping_add(group as usize));
+    }
+
+    #[inline(always)]
+    pub fn prefetch_bytes(&self, group: u32) {
+        super::prefetch(self.bytes.as_ptr().wrapping_add(self.spans[group as usize].0 as usize));
+    }
+
     pub fn set(&mut self, group: u32, bytes: &[u8]) -> Result<()> {
         if self.garbage > 4096 && self.garbage * 2 > self.bytes.len() {
             self.compact();

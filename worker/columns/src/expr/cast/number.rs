@@ -97,7 +97,11 @@ fn float_to_decimal<A: ArrowPrimitiveType<Native: ryu::Float + Into<f64>>>(to: D
     let DataType::Decimal { precision, scale } = to else { return None };
     Some(Box::new(move |args, _| {
         let input = args[0].primitive::<A>();
-        let f = |v: A::Native| decimal::parse(ryu::Buffer::new().format(v).as_bytes(), precision, scale);
+        let is_double = size_of::<A::Native>() == 8;
+        let f = |v: A::Native| match is_double.then(|| decimal::round_double(v.into(), scale)).flatten() {
+            Some(rounded) => decimal::fits(rounded, precision).then_some(rounded),
+            None => decimal::parse(ryu::Buffer::new().format(v).as_bytes(), precision, scale),
+        };
         let output = convert::<A, Decimal128Type>(input, &to, true, f, |_| String::new())?;
         if !safe && output.null_count() > input.null_count() {
             let strange = input.iter().flatten().map(Into::into).find(|v: &f64| !v.is_finite());

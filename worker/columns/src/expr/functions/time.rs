@@ -221,6 +221,14 @@ fn to_timestamp_ltz(types: Vec<DataType>, ty: DataType, literals: &LiteralArgume
                 Ok(millis.filter(known))
             })
         }
+        // Most event times are epoch milliseconds, which need no copy.
+        DataType::Int64
+            if factor == 1
+                && args[0].array().len() == rows
+                && args[0].primitive::<Int64Type>().values().iter().all(known) =>
+        {
+            crate::expr::value::of_ticks(args[0].primitive::<Int64Type>().clone(), &ty)
+        }
         integer => {
             let values = longs(&args[0], integer)?;
             build::<TimestampMillisecondType>(rows, &ty, |row| {

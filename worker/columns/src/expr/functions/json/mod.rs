@@ -7,6 +7,7 @@
 mod construct;
 mod document;
 mod path;
+mod scan;
 pub(super) mod variant;
 
 use super::{LiteralArguments, ParsedArgumentCache};

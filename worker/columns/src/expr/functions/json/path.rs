@@ -2,6 +2,7 @@
 //! preceded by `lax` or `strict`.
 
 use super::document::{self, JsonValueKind};
+use super::scan;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use std::cmp::Ordering;
@@ -19,7 +20,7 @@ pub struct JsonPath {
 
 /// One step of a JSON path, such as a key, an array index or a filter.
 #[derive(Debug)]
-enum Step {
+pub enum Step {
     Key(String),
     /// An array index, counted from the end if it is negative.
     Index(i64),
@@ -33,7 +34,7 @@ enum Step {
 
 /// The condition of a filter in a JSON path, as in `[?(@.n > 1)]`.
 #[derive(Debug)]
-enum PathFilter {
+pub enum PathFilter {
     All(Vec<PathFilter>),
     Any(Vec<PathFilter>),
     Not(Box<PathFilter>),
@@ -78,10 +79,13 @@ impl JsonPath {
 
     /// Finds the path in a document that is not parsed yet. Invalid JSON has no match.
     pub fn find_in<'a>(&self, text: &'a str) -> PathMatch<'a> {
-        let (document, steps) = match self.steps.as_slice() {
-            [Step::Key(key), rest @ ..] => (document::read_field(text, key), rest),
-            steps => (document::read(text), steps),
-        };
+        let is_simple = self.steps.iter().all(|step| matches!(step, Step::Key(_) | Step::Index(0..)));
+        let (document, steps) =
+            match (is_simple.then(|| scan::find(text, &self.steps)).flatten(), self.steps.as_slice()) {
+                (Some(found), _) => (found.and_then(|found| document::read(&text[found])), &[][..]),
+                (None, [Step::Key(key), rest @ ..]) => (document::read_field(text, key), rest),
+                (None, steps) => (document::read(text), steps),
+            };
         document.map_or(PathMatch::Nothing, |document| find(steps, document))
     }
 }
@@ -338,5 +342,29 @@ mod tests {
             let error = JsonPath::parse(path).expect_err(path);
             assert!(error.contains("expected `$`, then"), "{error}");
         }
+    }
+
+    #[test]
+    fn single_pass_agrees_with_the_general_parser_on_every_damaged_document() {
+        let text =
+            r#" {"a":{"b":[1, -0.5 ,{"c":"x y"},[]],"d":null}, "e":true,"a" : {"b":[10,false,{"c":{}}]},"b":"ä"}"#;
+        let paths =
+            ["$", "$.a.b[2].c", "$.a.d", "$.a.b[1]", "$.b", "$[0]", "$.e.b"].map(|path| JsonPath::parse(path).unwrap());
+        let mut answered = 0;
+        for (at, old) in text.char_indices() {
+            for new in ["", "0", "-", ".", "e", ",", ":", "\"", "\\", "\t", "\u{1}", "{", "}", "[", "]"] {
+                for rest in [&text[at..], &text[at + old.len_utf8()..]] {
+                    let text = [&text[..at], new, rest].concat();
+                    for path in &paths {
+                        let general = document::read(&text).map_or(PathMatch::Nothing, |all| find(&path.steps, all));
+                        let Some(found) = scan::find(&text, &path.steps) else { continue };
+                        let expected = if let PathMatch::One(value) = general { Some(value.get()) } else { None };
+                        assert_eq!(found.map(|found| &text[found]), expected, "{path:?} in {text}");
+                        answered += 1;
+                    }
+                }
+            }
+        }
+        assert!(answered > 2_000, "{answered}");
     }
 }
