@@ -1,6 +1,6 @@
 //! Runs (partial matches) of a pattern with a condition that reads more than one row, such as `b AS b.v > a.v`. Its
-//! result differs between runs, so each run keeps its own path. The condition is evaluated once per row, vectorized
-//! over all runs that need it.
+//! result differs between runs, so each run keeps its own path. A simple condition is interpreted for each run;
+//! any other is evaluated once per row, vectorized over all runs that need it.
 //!
 //! Runs whose conditions read equal values behave identically from then on. When there are many runs, such runs are
 //! merged and represented by the newest, so a row costs one step per distinct value rather than per run.
@@ -35,6 +35,12 @@ pub struct PartialMatch {
 pub trait ConditionEvaluator {
     /// For each partial match in `runs`, whether the row satisfies this variable's condition.
     fn fits(&mut self, variable: usize, rows: &mut PatternRowBuffer, runs: &[&PartialMatch]) -> Result<Vec<bool>>;
+    /// Whether [`ConditionEvaluator::fits_one`] can evaluate all conditions.
+    fn is_scalar(&self) -> bool;
+    /// Whether the row satisfies this variable's condition for one partial match.
+    fn fits_one(&self, variable: usize, rows: &PatternRowBuffer, path: &MatchPath) -> bool;
+    /// A buffer that all keys share.
+    fn transitions(&mut self) -> &mut Vec<RunTransition>;
     /// Whether any DEFINE condition of the pattern reads an aggregate.
     fn adds_up(&self) -> bool;
     /// For each partial match, its aggregate states after the newest row is assigned to the given pattern variable.
@@ -62,7 +68,7 @@ pub struct IndividualPartialMatches {
 }
 
 /// One way in which the current row can extend a partial match; there may be several.
-struct RunTransition {
+pub struct RunTransition {
     run: usize,
     place: PatternPosition,
 }
@@ -156,17 +162,24 @@ impl IndividualPartialMatches {
         judge: &mut dyn ConditionEvaluator,
         done: &mut BTreeMap<u64, MatchPath>,
     ) -> Result<()> {
-        let mut runs = std::mem::take(&mut self.runs);
+        let runs = &mut self.runs;
         runs.push_back(PartialMatch::new(MatchPath::begin(rows.end() - 1), RunAggregateStates::new(), false));
-        let mut next = ways(rules, rows, &runs, judge)?;
-        next.sort_by_key(|next| next.run);
-        let mut sums = sums(rules, rows, &runs, &next, judge)?;
+        let mut next = std::mem::take(judge.transitions());
+        next.clear();
+        if judge.is_scalar() {
+            runs.iter()
+                .enumerate()
+                .for_each(|(run, of)| transitions_of(rules, rows, (run, &of.path), judge, &mut next));
+        } else {
+            transitions_of_all(rules, rows, runs, judge, &mut next)?;
+        }
+        let mut sums = sums(rules, rows, runs, &next, judge)?.into_iter();
         // A partial match that has completed is not extended: any longer match from it would start at the same row.
-        let mut continues = vec![false; runs.len()];
-        next.iter().for_each(|next| continues[next.run] = true);
         let (mut found, mut longer) = (BTreeMap::new(), BTreeMap::new());
-        for (run, _) in runs.iter().zip(continues).filter(|(run, continues)| run.waits && !continues) {
-            run.paths().for_each(|path| first_choice(&mut found, path));
+        for (number, run) in runs.iter().enumerate().filter(|(_, run)| run.waits) {
+            if next.binary_search_by_key(&number, |next| next.run).is_err() {
+                run.paths().for_each(|path| first_choice(&mut found, path));
+            }
         }
         for RunTransition { run, place } in next.iter().filter(|next| next.place.stage == MatchStage::Complete) {
             for mut path in runs[*run].paths() {
@@ -174,25 +187,31 @@ impl IndividualPartialMatches {
                 first_choice(&mut longer, path);
             }
         }
-        longer.into_iter().for_each(|(start, path)| {
-            found.entry(start).or_insert(path);
-        });
+        longer.append(&mut found);
+        let found = longer;
         self.waits = next.iter().any(|next| next.place.stage == MatchStage::Waiting);
-        let mut at = 0;
-        for (number, mut run) in runs.into_iter().enumerate() {
+        // A partial match takes its last transition in place, and is copied for the others.
+        let (mut rest, mut number, mut copies) = (next.as_slice(), 0, Vec::new());
+        runs.retain_mut(|run| {
+            let own;
+            (own, rest) = rest.split_at(rest.iter().take_while(|next| next.run == number).count());
+            number += 1;
             let continues = found.is_empty() || run.without(&found);
-            while let Some(RunTransition { place, .. }) = next.get(at).filter(|next| next.run == number) {
-                let is_last = next.get(at + 1).is_none_or(|next| next.run != number);
+            for (at, RunTransition { place, .. }) in own.iter().enumerate() {
+                let sums = sums.next().unwrap_or_default();
                 if continues {
-                    let mut to = if is_last { std::mem::take(&mut run) } else { run.clone() };
+                    let mut copy = (at + 1 < own.len()).then(|| run.clone());
+                    let to = copy.as_mut().unwrap_or(run);
                     to.push(place.variable);
-                    (to.sums, to.waits) = (std::mem::take(&mut sums[at]), place.stage == MatchStage::Waiting);
-                    self.runs.push_back(to);
+                    (to.sums, to.waits) = (sums, place.stage == MatchStage::Waiting);
+                    copies.extend(copy);
                 }
-                at += 1;
             }
-        }
-        done.append(&mut found);
+            continues && !own.is_empty()
+        });
+        runs.extend(copies);
+        done.extend(found);
+        *judge.transitions() = next;
         if self.runs.len() >= self.join_at.max(FEW) {
             self.join(rules, rows, judge)?;
         }
@@ -265,19 +284,47 @@ impl IndividualPartialMatches {
     }
 }
 
-/// Computes the transitions of all partial matches on the newest row, like [`PatternAutomaton::next`] but one variable
-/// at a time for all of them.
-fn ways(
+/// The variable of a partial match's last row, and its number of rows.
+fn last_part(path: &MatchPath) -> (usize, u32) {
+    path.parts.last().map_or((0, 0), |(variable, count)| (usize::from(*variable), *count))
+}
+
+/// Appends the transitions of one partial match on the newest row, like [`PatternAutomaton::next`].
+fn transitions_of(
+    rules: &PatternAutomaton,
+    rows: &PatternRowBuffer,
+    (run, path): (usize, &MatchPath),
+    judge: &dyn ConditionEvaluator,
+    next: &mut Vec<RunTransition>,
+) {
+    let (first, mut count) = last_part(path);
+    for variable in first..rules.variables() {
+        let can_repeat = rules.can_repeat(variable, count);
+        let fits = (can_repeat || rules.is_greedy(variable)) && judge.fits_one(variable, rows, path);
+        if fits && can_repeat {
+            let stage = rules.stage(variable, count + 1);
+            next.push(RunTransition {
+                run,
+                place: PatternPosition { variable: variable as u8, count: count + 1, stage },
+            });
+        }
+        if !rules.continues(variable, count, fits) {
+            break;
+        }
+        count = 0;
+    }
+}
+
+/// Appends the transitions of all partial matches, ordered by match. Evaluates one variable at a time for all of them.
+fn transitions_of_all(
     rules: &PatternAutomaton,
     rows: &mut PatternRowBuffer,
     runs: &VecDeque<PartialMatch>,
     judge: &mut dyn ConditionEvaluator,
-) -> Result<Vec<RunTransition>> {
-    let begin =
-        |run: &PartialMatch| run.path.parts.last().map_or((0, 0), |(variable, count)| (usize::from(*variable), *count));
+    next: &mut Vec<RunTransition>,
+) -> Result<()> {
     // For each partial match, the variable to try next and its row count for that variable.
-    let mut tries: Vec<(usize, u32)> = runs.iter().map(begin).collect();
-    let mut next: Vec<RunTransition> = Vec::new();
+    let mut tries: Vec<(usize, u32)> = runs.iter().map(|run| last_part(&run.path)).collect();
     for variable in 0..rules.variables() {
         let matters = |(at, count): (usize, u32)| {
             at == variable && (rules.can_repeat(variable, count) || rules.is_greedy(variable))
@@ -299,10 +346,12 @@ fn ways(
             *to = if rules.continues(variable, count, fits) { (variable + 1, 0) } else { (usize::MAX, 0) };
         }
     }
-    Ok(next)
+    next.sort_by_key(|next| next.run);
+    Ok(())
 }
 
-/// Computes the aggregate states of each partial match after the current row has extended it.
+/// Computes the aggregate states of each partial match after the current row has extended it. Empty if no condition
+/// reads an aggregate.
 fn sums(
     rules: &PatternAutomaton,
     rows: &PatternRowBuffer,
@@ -310,10 +359,10 @@ fn sums(
     next: &[RunTransition],
     judge: &mut dyn ConditionEvaluator,
 ) -> Result<Vec<RunAggregateStates>> {
-    let mut sums = vec![RunAggregateStates::new(); next.len()];
     if !judge.adds_up() {
-        return Ok(sums);
+        return Ok(Vec::new());
     }
+    let mut sums = vec![RunAggregateStates::new(); next.len()];
     for variable in 0..rules.variables() {
         let with: Vec<usize> = (0..next.len()).filter(|at| usize::from(next[*at].place.variable) == variable).collect();
         let of: Vec<&PartialMatch> = with.iter().map(|at| &runs[next[*at].run]).collect();

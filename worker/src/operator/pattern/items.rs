@@ -1,8 +1,8 @@
-//! Evaluates a pattern's conditions and measures from their inputs (items): values of a partial match's rows, and
-//! aggregates over them.
+//! Evaluates a pattern's conditions from their inputs (items): values of a partial match's rows, and aggregates over them.
 
-use super::individual_runs::{ConditionEvaluator, PartialMatch, RunAggregateStates};
+use super::individual_runs::{ConditionEvaluator, PartialMatch, RunAggregateStates, RunTransition};
 use super::rows::{BufferedPatternRow, DecodedPatternColumns, MatchPath, PatternRowBuffer};
+use super::scalar::ScalarExpr;
 use crate::error::{ErrorContext, Result};
 use crate::expr::{CompiledExpr, EvalContext, known_as};
 use crate::keys::RowSelection;
@@ -21,9 +21,8 @@ use ef_proto::expr::Expr;
 use ef_proto::plan::{Match, NavigationColumn, PatternItem, PatternItemKind};
 use ef_proto::schema::{Field, Schema};
 use std::collections::BTreeSet;
-use std::ops::Range;
 
-/// Evaluates the DEFINE conditions and MEASURES of a `MATCH_RECOGNIZE`.
+/// Evaluates the DEFINE conditions of a `MATCH_RECOGNIZE`.
 pub struct PatternExpressions {
     items: Vec<PatternItem>,
     /// A one-element NULL array for each item (a column value or aggregate that a condition or measure reads).
@@ -34,9 +33,10 @@ pub struct PatternExpressions {
     conditions: Vec<Condition>,
     /// The input columns that conditions read from earlier rows.
     looked_at: BTreeSet<usize>,
-    measures: Vec<CompiledExpr>,
-    /// Which of the pattern's inputs (column values and aggregates) the MEASURES clause reads, by index.
-    measured: BTreeSet<usize>,
+    /// For each variable whose condition reads earlier rows, that condition. None unless all of them can be interpreted.
+    scalar: Option<Vec<Option<ScalarExpr>>>,
+    /// A reused buffer.
+    transitions: Vec<RunTransition>,
 }
 
 struct PatternAggregate {
@@ -58,7 +58,7 @@ enum Condition {
 
 /// With at least this many partial matches, their rows are decoded into columns once instead of being read one by one.
 /// Lower in tests.
-const MANY: usize = if cfg!(test) { 4 } else { 64 };
+pub const MANY: usize = if cfg!(test) { 4 } else { 64 };
 
 /// Newly decoded rows are collected separately, and appended to the older decoded columns once there are this many.
 const RECENT: u64 = if cfg!(test) { 8 } else { 1024 };
@@ -67,17 +67,21 @@ const RECENT: u64 = if cfg!(test) { 8 } else { 1024 };
 /// None if there is no current row.
 type NextRowVariable = Option<usize>;
 
+/// The schema of the expressions of a pattern, with a column for each item.
+pub fn item_schema(pattern: &Match, input: &Schema) -> Schema {
+    Schema::new(pattern.items.iter().filter_map(|item| item.ty(input)).map(|ty| Field::new("item", ty, true)).collect())
+}
+
+/// The indexes of the items that an expression reads.
+pub fn read_items(expr: &Expr) -> BTreeSet<usize> {
+    let mut read = BTreeSet::new();
+    expr.visit_columns(&mut |item| _ = read.insert(item));
+    read
+}
+
 impl PatternExpressions {
     pub fn new(pattern: &Match, input: &Schema) -> Result<PatternExpressions> {
-        let types = pattern.items.iter().filter_map(|item| item.ty(input));
-        let schema = Schema::new(types.map(|ty| Field::new("item", ty, true)).collect());
-        let read = |expr: &Expr| {
-            let mut read = BTreeSet::new();
-            expr.visit_columns(&mut |item| {
-                read.insert(item);
-            });
-            read
-        };
+        let schema = item_schema(pattern, input);
         let mut conditions = Vec::new();
         for (number, variable) in pattern.variables.iter().enumerate() {
             let is_current = |item: &usize| {
@@ -87,10 +91,10 @@ impl PatternExpressions {
             };
             conditions.push(match &variable.condition {
                 None => Condition::Always,
-                Some(expr) if read(expr).iter().all(is_current) => {
+                Some(expr) if read_items(expr).iter().all(is_current) => {
                     Condition::Row(CompiledExpr::compile(expr, &schema)?)
                 }
-                Some(expr) => Condition::Run(CompiledExpr::compile(expr, &schema)?, read(expr)),
+                Some(expr) => Condition::Run(CompiledExpr::compile(expr, &schema)?, read_items(expr)),
             });
         }
         let mut aggregates = Vec::new();
@@ -111,17 +115,20 @@ impl PatternExpressions {
             PatternItemKind::Aggregate(_) => None,
         };
         let looked_at = reads.flatten().filter_map(column).collect();
-        let measures = pattern.measures.iter().map(|expr| CompiledExpr::compile(expr, &schema));
+        let scalar = conditions.iter().zip(&pattern.variables).map(|(condition, variable)| match condition {
+            Condition::Run(..) => ScalarExpr::compile(variable.condition.as_ref()?, &pattern.items, input).map(Some),
+            Condition::Always | Condition::Row(_) => Some(None),
+        });
         Ok(PatternExpressions {
             items: pattern.items.clone(),
             nulls: schema.fields.iter().map(|field| new_null_array(&field.ty.to_arrow(), 1)).collect(),
             converter: RowFormat::of(&input.fields)
                 .invalid(|| "rows with these columns cannot be stored in the state of MATCH_RECOGNIZE".into())?,
             aggregates,
+            scalar: scalar.collect(),
             conditions,
             looked_at,
-            measures: measures.collect::<Result<_>>()?,
-            measured: pattern.measures.iter().flat_map(read).collect(),
+            transitions: Vec::new(),
         })
     }
 
@@ -182,23 +189,12 @@ impl PatternExpressions {
         paths: &[&MatchPath],
         next: NextRowVariable,
     ) -> Result<Vec<ArrayRef>> {
-        let row_of = |rows: Range<u64>, kind: &PatternItemKind| match kind {
-            PatternItemKind::First(NavigationColumn { offset, .. }) => {
-                rows.start.checked_add(*offset).filter(|row| *row < rows.end)
-            }
-            PatternItemKind::Last(NavigationColumn { offset, .. }) => {
-                (*offset < rows.end - rows.start).then(|| rows.end - 1 - offset)
-            }
-            PatternItemKind::Aggregate(_) => None,
-        };
         let mut picked = Vec::new();
         for item in wanted {
-            let PatternItem { variable, kind } = &self.items[*item];
             if let PatternItemKind::First(NavigationColumn { column, .. })
-            | PatternItemKind::Last(NavigationColumn { column, .. }) = kind
+            | PatternItemKind::Last(NavigationColumn { column, .. }) = &self.items[*item].kind
             {
-                let from: Vec<Option<u64>> =
-                    paths.iter().map(|path| row_of(path.rows(*variable, next), kind)).collect();
+                let from: Vec<Option<u64>> = paths.iter().map(|path| path.row_of(&self.items[*item], next)).collect();
                 picked.push((*item, *column, from));
             }
         }
@@ -316,71 +312,6 @@ impl PatternExpressions {
         }
         Ok(readable)
     }
-
-    /// Evaluates the measures: one column per measure, one row per match.
-    pub fn measures(
-        &mut self,
-        rows: &mut PatternRowBuffer,
-        matches: &[MatchPath],
-        now_ms: i64,
-    ) -> Result<Vec<ArrayRef>> {
-        let mut values = self.picked(&self.measured, rows, &matches.iter().collect::<Vec<_>>(), None)?;
-        let mut aggregates = std::mem::take(&mut self.aggregates);
-        let made = self.add_up(&mut aggregates, rows, matches);
-        self.aggregates = aggregates;
-        made?.into_iter().for_each(|(item, sums)| values[item] = sums);
-        let make =
-            |program: &mut CompiledExpr| program.evaluate_columns(&values, matches.len(), &EvalContext::at(now_ms));
-        self.measures.iter_mut().map(make).collect()
-    }
-
-    /// Computes the aggregates that measures read, over each match's rows. If many matches end at the same row, a
-    /// longer match reuses the state of the next shorter one, so that each row is added once.
-    fn add_up(
-        &self,
-        aggregates: &mut [PatternAggregate],
-        rows: &PatternRowBuffer,
-        matches: &[MatchPath],
-    ) -> Result<Vec<(usize, ArrayRef)>> {
-        let asked: Vec<&mut PatternAggregate> =
-            aggregates.iter_mut().filter(|of| self.measured.contains(&of.item)).collect();
-        if asked.is_empty() {
-            return Ok(vec![]);
-        }
-        let first = matches.iter().map(|path| path.start).min().unwrap_or_default();
-        let end = matches.iter().map(MatchPath::end).max().unwrap_or_default();
-        let columns = self.decode((first..end).map(|row| rows.get(row)))?;
-        let groups: Vec<u32> = (0..matches.len() as u32).collect();
-        let (mut made, mut state) = (Vec::new(), Vec::new());
-        for PatternAggregate { item, accumulators, .. } in asked {
-            // A user-defined aggregate may depend on the order of its rows.
-            let is_own =
-                matches!(&self.items[*item].kind, PatternItemKind::Aggregate(aggregate) if aggregate.own.is_some());
-            let shares = matches.len() >= MANY && !is_own;
-            accumulators.clear();
-            accumulators.resize(matches.len());
-            let mut known: Option<(Range<u64>, u32)> = None;
-            for (path, group) in matches.iter().zip(&groups).rev() {
-                let rows = path.rows(self.items[*item].variable, None);
-                let rest = known.filter(|(known, _)| shares && known.end == rows.end && known.start >= rows.start);
-                let end = rest.as_ref().map_or(rows.end, |(known, _)| known.start);
-                if rows.start < end {
-                    let (at, count) = ((rows.start - first) as usize, (end - rows.start) as usize);
-                    let columns: Vec<ArrayRef> = columns.iter().map(|column| column.slice(at, count)).collect();
-                    accumulators.update(&vec![*group; count], &columns, None, rows.start, RowSelection::All(count))?;
-                }
-                if let Some((_, from)) = rest {
-                    state.clear();
-                    accumulators.put(from, &mut state);
-                    accumulators.merge_bytes(*group, &mut state.as_slice())?;
-                }
-                known = Some((rows, *group));
-            }
-            made.push((*item, accumulators.finish(&groups)?.swap_remove(0)));
-            accumulators.clear();
-        }
-        Ok(made)
-    }
 }
 
 enum ConditionResult {
@@ -440,6 +371,21 @@ impl ConditionEvaluator for CurrentPatternRow<'_> {
         });
         self.items.conditions[variable] = condition;
         fits
+    }
+
+    fn is_scalar(&self) -> bool {
+        self.items.scalar.is_some()
+    }
+
+    fn fits_one(&self, variable: usize, rows: &PatternRowBuffer, path: &MatchPath) -> bool {
+        match self.items.scalar.as_ref().and_then(|conditions| conditions[variable].as_ref()) {
+            Some(condition) => condition.holds(rows, path, variable),
+            None => self.simple.get(variable, self.row) == Some(true),
+        }
+    }
+
+    fn transitions(&mut self) -> &mut Vec<RunTransition> {
+        &mut self.items.transitions
     }
 
     fn adds_up(&self) -> bool {

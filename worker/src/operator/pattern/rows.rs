@@ -3,6 +3,7 @@
 
 use crate::error::{Error, Result};
 use arrow_array::{Array, ArrayRef};
+use ef_proto::plan::{PatternItem, PatternItemKind};
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -147,8 +148,7 @@ impl MatchPath {
     /// The numbers of the rows assigned to pattern variable `of`, or of all the match's rows if None. If `next` is set,
     /// one more row counts as assigned to that variable.
     pub fn rows(&self, of: Option<usize>, next: Option<usize>) -> Range<u64> {
-        let end = self.end();
-        let Some(of) = of else { return self.start..end + u64::from(next.is_some()) };
+        let Some(of) = of else { return self.start..self.end() + u64::from(next.is_some()) };
         let more = u64::from(next == Some(of));
         let mut from = self.start;
         for (variable, count) in &self.parts {
@@ -157,7 +157,18 @@ impl MatchPath {
             }
             from += u64::from(*count);
         }
-        end..end + more
+        from..from + more
+    }
+
+    /// The number of the row that a FIRST or LAST item reads; see [`MatchPath::rows`] for `next`.
+    #[inline]
+    pub fn row_of(&self, item: &PatternItem, next: Option<usize>) -> Option<u64> {
+        let rows = self.rows(item.variable, next);
+        match &item.kind {
+            PatternItemKind::First(first) => rows.start.checked_add(first.offset).filter(|row| *row < rows.end),
+            PatternItemKind::Last(last) => (last.offset < rows.end - rows.start).then(|| rows.end - 1 - last.offset),
+            PatternItemKind::Aggregate(_) => None,
+        }
     }
 
     /// The first row at which the next match may start, by AFTER MATCH SKIP.
