@@ -85,11 +85,6 @@ impl<T: Clone> CountedTree<T> {
         }
     }
 
-    /// The first value for which `is_before` is false. It must be true for all smaller values.
-    pub fn first_from(&self, is_before: &dyn Fn(&T) -> bool) -> Option<&T> {
-        self.0.first_from(is_before)
-    }
-
     /// The values in order, each with its count.
     pub fn iter(&self) -> CountedValues<'_, T> {
         let mut values = CountedValues { entries: [].iter(), path: Vec::new() };
@@ -161,18 +156,6 @@ impl<T: Clone> Node<T> {
         };
         Some(Child { least, rows: node.rows(), node })
     }
-
-    fn first_from(&self, is_before: &dyn Fn(&T) -> bool) -> Option<&T> {
-        match self {
-            Node::Leaf(entries) => {
-                entries.get(entries.partition_point(|entry| is_before(&entry.0))).map(|entry| &entry.0)
-            }
-            Node::Inner(children) => {
-                let at = children[1..].partition_point(|child| is_before(&child.least));
-                children[at..].iter().find_map(|child| child.node.first_from(is_before))
-            }
-        }
-    }
 }
 
 /// An iterator over the values of a [`CountedTree`] and their counts.
@@ -243,8 +226,6 @@ mod tests {
                         rows.get(rank).map(|value| (*value, rows.partition_point(|row| row <= value) as i64));
                     assert_eq!(tree.at_rank(rank as i64), expected);
                 }
-                let from = rng.random_range(0..range);
-                assert_eq!(tree.first_from(&|value| *value < from), map.range(from..).next().map(|entry| entry.0));
             }
             assert!(matches!(&tree.0, Node::Leaf(entries) if entries.is_empty()));
         }

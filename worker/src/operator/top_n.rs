@@ -18,13 +18,15 @@ use crate::error::{Error, ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch};
+use arrow_row::Rows;
 use arrow_schema::SchemaRef;
 use bytes::Buf;
 use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::{RowKind, Schema};
 use foldhash::fast::RandomState;
 use rows::{BY_ARRIVAL, BY_SORT_KEY, RankedRow, RankedRows, RowOrder};
-use std::collections::HashSet;
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// The estimated memory per row in addition to its data.
@@ -49,11 +51,11 @@ impl KeyedValues for TopNValues {
 
     fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
         out.extend_from_slice(&changed_ms.to_le_bytes());
-        for entry in self.rows[slot as usize].iter() {
+        self.rows[slot as usize].for_each(self.order, &mut |entry| {
             out.extend_from_slice(&entry.order.to_le_bytes());
             out.extend_from_slice(&(entry.row().len() as u32).to_le_bytes());
             out.extend_from_slice(&entry.bytes);
-        }
+        });
     }
 
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
@@ -75,7 +77,7 @@ impl KeyedValues for TopNValues {
 
     fn reset(&mut self, slot: u32) {
         let gone = std::mem::take(&mut self.rows[slot as usize]);
-        self.bytes -= gone.iter().map(|entry| entry.bytes.len() + OVERHEAD).sum::<usize>();
+        gone.for_each(self.order, &mut |entry| self.bytes -= entry.bytes.len() + OVERHEAD);
     }
 
     fn clear(&mut self, _keys: &KeySlots) -> Result<()> {
@@ -125,8 +127,29 @@ impl TopNOperator {
     }
 
     /// The key's current top N rows.
-    fn first(&self, slot: u32) -> Vec<RankedRow> {
-        self.state.values.rows[slot as usize].iter().take(self.limit).cloned().collect()
+    fn top(&mut self, slot: u32) -> Vec<RankedRow> {
+        let TopNValues { rows, order, .. } = &mut self.state.values;
+        rows[slot as usize].top(self.limit, *order)
+    }
+
+    /// For a Top-1 of append-only rows, returns each key's best row in the batch, if it beats the stored one. Keys are
+    /// in the order of their first such row.
+    fn winners(&self, slots: &[u32], orders: &Rows) -> Vec<usize> {
+        let (mut winners, mut places) = (Vec::new(), HashMap::<u32, usize, RandomState>::default());
+        for (at, slot) in slots.iter().enumerate() {
+            let order = orders.row(at).data();
+            let held = || self.state.values.rows[*slot as usize].last();
+            match places.entry(*slot) {
+                Entry::Occupied(place) if self.ranks_after(orders.row(winners[*place.get()]).data(), order) => {}
+                Entry::Occupied(place) => winners[*place.get()] = at,
+                Entry::Vacant(_) if held().is_some_and(|held| self.ranks_after(held.order(), order)) => {}
+                Entry::Vacant(place) => {
+                    place.insert(winners.len());
+                    winners.push(at);
+                }
+            }
+        }
+        winners
     }
 
     /// Appends the changes between a key's previous and current top N rows.
@@ -167,13 +190,13 @@ impl TopNOperator {
         gone.for_each(|old| change(RowKind::Delete, old, 0));
     }
 
-    /// Whether a new row with this sort key ranks after all of the key's rows.
-    fn ranks_last(&self, held: &RankedRows, order: &[u8]) -> bool {
-        held.last().is_none_or(|last| match self.plan.time {
-            None => last.order() <= order,
-            Some(TimeDomain::Event { .. }) => last.order() < order,
+    /// Whether a new row with the sort key `new` ranks after an older one.
+    fn ranks_after(&self, old: &[u8], new: &[u8]) -> bool {
+        match self.plan.time {
+            None => old <= new,
+            Some(TimeDomain::Event { .. }) => old < new,
             Some(TimeDomain::Processing) => false,
-        })
+        }
     }
 
     fn too_many(&self) -> Error {
@@ -213,40 +236,43 @@ impl StreamOperator for TopNOperator {
         // The keys whose rows changed, each with its previous top N.
         let mut touched: Vec<(u32, Vec<RankedRow>)> = Vec::new();
         let mut known: HashSet<u32, RandomState> = HashSet::default();
-        for (at, slot) in slots.into_iter().enumerate() {
-            let (order, row) = (orders.row(at), rows.row(at));
-            let (order, row) = (order.as_ref(), row.as_ref());
+        let is_top_1 = self.limit == 1 && !self.plan.retracting && !self.plan.strict;
+        let mut bytes = Vec::new();
+        for at in if is_top_1 { self.winners(&slots, &orders) } else { (0..slots.len()).collect() } {
+            let (slot, order, row) = (slots[at], orders.row(at).data(), rows.row(at).data());
             let held = &self.state.values.rows[slot as usize];
-            let is_full = !self.plan.retracting && held.len() >= self.limit;
-            let retracted = match retracts[at] {
-                false if is_full && self.plan.strict => return Err(self.too_many()),
-                false if is_full && self.ranks_last(held, order) => continue,
-                false => None,
-                true if self.plan.replaces => held.iter().next().cloned(),
-                true => self.state.values.rows[slot as usize].find(row),
-            };
-            // The row to retract may be missing because the state TTL has removed it.
-            if retracts[at] && retracted.is_none() {
-                continue;
+            if !self.plan.retracting && held.len() >= self.limit {
+                if self.plan.strict {
+                    return Err(self.too_many());
+                }
+                if held.last().is_none_or(|last| self.ranks_after(last.order(), order)) {
+                    continue;
+                }
             }
-            if known.insert(slot) {
-                touched.push((slot, self.first(slot)));
-                self.state.changed(slot);
-            }
+            let before = (!known.contains(&slot)).then(|| self.top(slot));
             let TopNValues { rows: held, bytes: held_bytes, order: by } = &mut self.state.values;
             let held = &mut held[slot as usize];
-            let gone = retracted.or_else(|| {
-                let bytes: Arc<[u8]> = [order, row].concat().into();
-                *held_bytes += bytes.len() + OVERHEAD;
-                self.arrived += 1;
-                let tie = if self.plan.time.is_some() { -self.arrived } else { self.arrived };
-                held.insert(RankedRow::new(bytes, order.len() as u32, tie), *by);
-                let forgets = !self.plan.retracting || self.plan.replaces;
-                if forgets && held.len() > self.limit { held.last().cloned() } else { None }
-            });
-            if let Some(gone) = gone {
-                *held_bytes -= gone.bytes.len() + OVERHEAD;
-                held.remove(gone, *by);
+            let gone = match retracts[at] {
+                true if self.plan.replaces => held.first().cloned().map(|first| held.remove(first, *by)),
+                true => held.retract(row, *by),
+                false => {
+                    bytes.clear();
+                    bytes.extend_from_slice(order);
+                    bytes.extend_from_slice(row);
+                    *held_bytes += bytes.len() + OVERHEAD;
+                    self.arrived += 1;
+                    let tie = if self.plan.time.is_some() { -self.arrived } else { self.arrived };
+                    held.insert(RankedRow::new(bytes.as_slice().into(), order.len() as u32, tie), *by);
+                    let forgets = (!self.plan.retracting || self.plan.replaces) && held.len() > self.limit;
+                    forgets.then(|| held.last().cloned()).flatten().map(|last| held.remove(last, *by))
+                }
+            };
+            *held_bytes -= gone.map_or(0, |bytes| bytes + OVERHEAD);
+            // The row to retract may be missing because the state TTL has removed it.
+            if let Some(before) = before.filter(|_| gone.is_some() || !retracts[at]) {
+                known.insert(slot);
+                touched.push((slot, before));
+                self.state.changed(slot);
             }
         }
         let held = &self.state.values.rows;
@@ -255,7 +281,8 @@ impl StreamOperator for TopNOperator {
         }
         let mut changes = Vec::new();
         for (slot, before) in &touched {
-            self.compare(before, &self.first(*slot), &mut changes);
+            let after = self.top(*slot);
+            self.compare(before, &after, &mut changes);
         }
         self.emit(&changes, scope)?;
         touched.iter().for_each(|(slot, _)| self.state.touch(*slot));
