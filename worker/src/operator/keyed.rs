@@ -46,7 +46,7 @@ struct EntrySlot<E> {
 pub struct KeyedEntries<E> {
     slots: Vec<EntrySlot<E>>,
     /// The indexes of the keys in memory that have a timer, by the event time at which it is due.
-    due: BTreeMap<i64, BTreeSet<u32>>,
+    due: BTreeSet<(i64, u32)>,
     /// The keys of state entries that were spilled to disk, by the event time at which their timers are due. An entry
     /// may have been reloaded since.
     cold_due: BTreeMap<i64, Vec<Box<[u8]>>>,
@@ -103,13 +103,10 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     }
 
     fn clear(&mut self, keys: &KeySlots) -> Result<()> {
-        for (due_ms, slots) in std::mem::take(&mut self.due) {
-            let key = |slot: u32| {
-                let mut key = Vec::new();
-                keys.encode(slot, &mut key);
-                key.into()
-            };
-            self.cold_due.entry(due_ms).or_default().extend(slots.into_iter().map(key));
+        for (due_ms, slot) in std::mem::take(&mut self.due) {
+            let mut key = Vec::new();
+            keys.encode(slot, &mut key);
+            self.cold_due.entry(due_ms).or_default().push(key.into());
         }
         (self.slots, self.heap) = Default::default();
         Ok(())
@@ -134,16 +131,11 @@ impl<E: KeyedStateEntry> KeyedEntries<E> {
         if before == due_ms {
             return;
         }
-        if let Some(before) = before
-            && let Some(slots) = self.due.get_mut(&before)
-        {
-            slots.remove(&slot);
-            if slots.is_empty() {
-                self.due.remove(&before);
-            }
+        if let Some(before) = before {
+            self.due.remove(&(before, slot));
         }
         if let Some(due_ms) = due_ms {
-            self.due.entry(due_ms).or_default().insert(slot);
+            self.due.insert((due_ms, slot));
         }
     }
 
@@ -180,7 +172,14 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
 
     /// The event time of the earliest timer of any key.
     pub fn first_due_ms(&self) -> Option<i64> {
-        self.values.due.keys().next().into_iter().chain(self.values.cold_due.keys().next()).copied().min()
+        self.values
+            .due
+            .first()
+            .map(|(due_ms, _)| due_ms)
+            .into_iter()
+            .chain(self.values.cold_due.keys().next())
+            .copied()
+            .min()
     }
 
     /// Returns the next chunk of keys whose timers are due by `until_ms`, so that state larger than memory is processed
@@ -188,8 +187,8 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
     /// removes empty keys. When no more are due, this calls `settle` itself and returns None.
     pub fn due(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<Option<Vec<u32>>> {
         loop {
-            let slots = self.values.due.range(..=until_ms).flat_map(|(_, slots)| slots);
-            let slots: Vec<u32> = slots.copied().take(BATCH_ROWS).collect();
+            let slots = self.values.due.range(..=(until_ms, u32::MAX)).map(|(_, slot)| *slot);
+            let slots: Vec<u32> = slots.take(BATCH_ROWS).collect();
             if !slots.is_empty() {
                 return Ok(Some(slots));
             }
@@ -217,9 +216,8 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
     /// operator that handles these keys only up to that time handles all timers in order.
     pub fn due_in_order(&mut self, until_ms: i64, store: &mut dyn KeyedStateStore) -> Result<Option<(Vec<u32>, i64)>> {
         loop {
-            let due = self.values.due.range(..=until_ms);
-            let due = due.flat_map(|(due_ms, slots)| slots.iter().map(move |slot| (*slot, *due_ms)));
-            let (slots, times): (Vec<u32>, Vec<i64>) = due.take(BATCH_ROWS).unzip();
+            let due = self.values.due.range(..=(until_ms, u32::MAX));
+            let (times, slots): (Vec<i64>, Vec<u32>) = due.copied().take(BATCH_ROWS).unzip();
             let until_ms = times.get(BATCH_ROWS - 1).copied().unwrap_or(until_ms);
             let is_cold_first = self.values.cold_due.keys().next().is_some_and(|cold_ms| *cold_ms < until_ms);
             if !slots.is_empty() && !is_cold_first {

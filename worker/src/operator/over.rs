@@ -143,6 +143,7 @@ impl StreamOperator for OverWindowOperator {
             self.state.values.insert(slot, BufferedOverRow { time_ms, bytes: rows.row(*row as usize).as_ref().into() });
             self.state.changed(slot);
         }
+        self.state.values.sort();
         self.state.settle();
         if self.plan.time == TimeDomain::Processing {
             return self.fire(i64::MAX, scope);
@@ -213,7 +214,7 @@ impl StreamOperator for OverWindowOperator {
 
     /// Spills all keys except those with buffered rows, which must be emitted on time.
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
-        let waiting: BTreeSet<u32> = self.state.values.due.values().flatten().copied().collect();
+        let waiting: BTreeSet<u32> = self.state.values.due.iter().map(|(_, slot)| *slot).collect();
         self.state.spill_but(waiting, store)
     }
 

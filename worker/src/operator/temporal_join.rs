@@ -6,6 +6,7 @@
 use super::batches::{pick, spread};
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
 use super::row_format::RowFormat;
+use super::search_from_end::first_not;
 use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
@@ -18,6 +19,7 @@ use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
+use std::collections::VecDeque;
 
 /// The placeholder time of a deletion that has no timestamp, such as a tombstone record. Such a deletion takes the time
 /// of its key's newest row version.
@@ -29,10 +31,12 @@ const OVERHEAD: usize = 32;
 #[derive(Default)]
 struct TemporalJoinKeyState {
     /// The buffered left rows in time order; rows with equal times are in arrival order.
-    waiting: Vec<(i64, Box<[u8]>)>,
+    waiting: VecDeque<(i64, Box<[u8]>)>,
     /// The versions of the key's right row, each with the time from which it is valid. None means that the key is
     /// deleted from then on.
-    versions: Vec<(i64, Option<Box<[u8]>>)>,
+    versions: VecDeque<(i64, Option<Box<[u8]>>)>,
+    /// The length of all rows.
+    bytes: usize,
 }
 
 impl KeyedStateEntry for TemporalJoinKeyState {
@@ -55,12 +59,12 @@ impl KeyedStateEntry for TemporalJoinKeyState {
     fn get(bytes: &mut &[u8]) -> Result<TemporalJoinKeyState> {
         let mut rows = TemporalJoinKeyState::default();
         for _ in 0..take_u32(bytes)? {
-            rows.waiting.push((take_i64(bytes)?, take_bytes(bytes)?));
+            rows.add_left(take_i64(bytes)?, take_bytes(bytes)?);
         }
         for _ in 0..take_u32(bytes)? {
             let time_ms = take_i64(bytes)?;
             let row = if take_u32(bytes)? == 1 { Some(take_bytes(bytes)?) } else { None };
-            rows.versions.push((time_ms, row));
+            rows.set_version(time_ms, row);
         }
         Ok(rows)
     }
@@ -70,9 +74,7 @@ impl KeyedStateEntry for TemporalJoinKeyState {
     }
 
     fn heap_bytes(&self) -> usize {
-        let waiting: usize = self.waiting.iter().map(|(_, row)| row.len() + OVERHEAD).sum();
-        let versions = self.versions.iter().map(|(_, row)| row.as_ref().map_or(0, |row| row.len()) + OVERHEAD);
-        waiting + versions.sum::<usize>()
+        self.bytes + self.rows() * OVERHEAD
     }
 
     fn rows(&self) -> usize {
@@ -81,21 +83,38 @@ impl KeyedStateEntry for TemporalJoinKeyState {
 
     /// The earliest time at which a left row can be emitted or a version of the right row can be dropped.
     fn due_ms(&self) -> Option<i64> {
-        let row = self.waiting.first().map(|(time_ms, _)| *time_ms);
+        let row = self.waiting.front().map(|(time_ms, _)| *time_ms);
         let version = self.versions.get(1).map(|(time_ms, _)| *time_ms);
         row.into_iter().chain(version).min()
     }
 }
 
 impl TemporalJoinKeyState {
-    /// Drops the versions of the right row that no left row at or after `from_ms` needs.
-    fn prune(&mut self, from_ms: i64) {
-        let reached = self.versions.partition_point(|(time_ms, _)| *time_ms <= from_ms);
-        self.versions.drain(..reached.saturating_sub(1));
-        if matches!(self.versions.first(), Some((time_ms, None)) if *time_ms <= from_ms) {
-            self.versions.remove(0);
+    fn add_left(&mut self, time_ms: i64, row: Box<[u8]>) {
+        self.bytes += row.len();
+        self.waiting.insert(first_not(self.waiting.len(), |at| self.waiting[at].0 <= time_ms), (time_ms, row));
+    }
+
+    fn set_version(&mut self, time_ms: i64, version: Option<Box<[u8]>>) {
+        self.bytes += version_bytes(&version);
+        let at = first_not(self.versions.len(), |at| self.versions[at].0 < time_ms);
+        match self.versions.get_mut(at) {
+            Some(same) if same.0 == time_ms => self.bytes -= version_bytes(&std::mem::replace(&mut same.1, version)),
+            _ => self.versions.insert(at, (time_ms, version)),
         }
     }
+
+    /// Drops the versions of the right row that no left row at or after `from_ms` needs.
+    fn prune(&mut self, from_ms: i64) {
+        while self.versions.get(1).is_some_and(|(time_ms, _)| *time_ms <= from_ms) {
+            self.bytes -= self.versions.pop_front().map_or(0, |(_, version)| version_bytes(&version));
+        }
+        self.versions.pop_front_if(|(time_ms, version)| version.is_none() && *time_ms <= from_ms);
+    }
+}
+
+fn version_bytes(version: &Option<Box<[u8]>>) -> usize {
+    version.as_ref().map_or(0, |row| row.len())
 }
 
 /// An output row of a temporal join: the left row's time, the left row, and the version of the right row at that time, if any.
@@ -147,8 +166,8 @@ impl TemporalJoinOperator {
             let mut leaving = Vec::new();
             for id in due {
                 self.rows.change(id, |rows| {
-                    let reached = rows.waiting.partition_point(|(time_ms, _)| *time_ms <= until_ms);
-                    for (time_ms, row) in rows.waiting.drain(..reached) {
+                    while let Some((time_ms, row)) = rows.waiting.pop_front_if(|(time_ms, _)| *time_ms <= until_ms) {
+                        rows.bytes -= row.len();
                         let version = rows.versions.partition_point(|(from_ms, _)| *from_ms <= time_ms).checked_sub(1);
                         leaving.push((time_ms, row, version.and_then(|at| rows.versions[at].1.clone())));
                     }
@@ -227,10 +246,7 @@ impl StreamOperator for TemporalJoinOperator {
             let Some(time_ms) = times[row] else { continue };
             let bytes: Box<[u8]> = encoded.row(row).as_ref().into();
             let Some(kinds) = kinds else {
-                self.rows.change(id, |rows| {
-                    let at = rows.waiting.partition_point(|(other, _)| *other <= time_ms);
-                    rows.waiting.insert(at, (time_ms, bytes));
-                });
+                self.rows.change(id, |rows| rows.add_left(time_ms, bytes));
                 continue;
             };
             let version = match RowKind::from_i8(kinds[row]) {
@@ -241,14 +257,10 @@ impl StreamOperator for TemporalJoinOperator {
             };
             let watermark = self.watermark;
             self.rows.change(id, |rows| {
-                let newest = rows.versions.last().map(|(time_ms, _)| *time_ms);
+                let newest = rows.versions.back().map(|(time_ms, _)| *time_ms);
                 let Some(time_ms) = Some(time_ms).filter(|time_ms| *time_ms != NEWEST).or(newest) else { return };
-                let at = rows.versions.partition_point(|(other, _)| *other < time_ms);
-                match rows.versions.get_mut(at) {
-                    Some(same) if same.0 == time_ms => same.1 = version,
-                    _ => rows.versions.insert(at, (time_ms, version)),
-                }
-                if rows.waiting.first().is_none_or(|(time_ms, _)| *time_ms > watermark) {
+                rows.set_version(time_ms, version);
+                if rows.waiting.front().is_none_or(|(time_ms, _)| *time_ms > watermark) {
                     rows.prune(watermark);
                 }
             });

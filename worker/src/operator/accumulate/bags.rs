@@ -30,6 +30,9 @@ pub struct MultisetState<L> {
     counts: CountedTree<L>,
     /// The heap bytes of all entries, maintained incrementally.
     heap: usize,
+    /// The number of distinct values that have rows, and their sum if they are integers or decimals. It wraps.
+    distinct: i64,
+    sum: i128,
 }
 
 impl<L: AccumulatorValue> AccumulatorState for MultisetState<L> {
@@ -71,7 +74,11 @@ impl<L: AccumulatorValue> MultisetState<L> {
     #[inline(never)]
     fn add(&mut self, value: L, n: i64) {
         let bytes = value.heap_bytes() + std::mem::size_of::<L>() + 16;
-        match self.counts.add(value, n, L::cmp) {
+        let number = value.to_i128();
+        let before = self.counts.add(value, n, L::cmp);
+        let change = i64::from(before + n > 0) - i64::from(before > 0);
+        (self.distinct, self.sum) = (self.distinct + change, self.sum.wrapping_add(number.wrapping_mul(change.into())));
+        match before {
             0 => self.heap += bytes,
             before if before + n == 0 => self.heap -= bytes,
             _ => {}
@@ -154,7 +161,7 @@ impl<L: AccumulatorValue> AccumulatorKind for MultisetAccumulator<L> {
             F::Sum | F::Avg => {
                 let sum = |bag: &MultisetState<L>| SumState {
                     sum: bag.values().map(|v| v.to_f64(arg_ty)).sum(),
-                    n: bag.values().count() as i64,
+                    n: bag.distinct,
                 };
                 let sums: Vec<SumState<f64>> = cells.map(sum).collect();
                 SumAvgAccumulator::<f64> { of: self.of.clone(), sum: std::marker::PhantomData }.finish(&mut sums.iter())
@@ -225,6 +232,11 @@ impl<L: AccumulatorValue> MultisetAccumulator<L> {
 }
 
 fn exact_sum<L: AccumulatorValue>(bag: &MultisetState<L>) -> Result<SumState<i128>> {
+    // The running sum is exact unless the values are so large that it may have overflowed.
+    let ends = bag.counts.at_rank(0).map(|(least, _)| least).into_iter().chain(bag.counts.last());
+    if ends.map(|value| value.to_i128().checked_mul(bag.distinct.into())).all(|bound| bound.is_some()) {
+        return Ok(SumState { sum: bag.sum, n: bag.distinct });
+    }
     let mut sum = SumState::default();
     bag.values().try_for_each(|value| sum.add(value.to_i128()))?;
     Ok(sum)

@@ -2,6 +2,7 @@
 //! `bags.rs`).
 
 use super::AccumulatorRows;
+use super::inline_bytes::InlineBytes;
 use super::kinds::{AccumulatorKind, get_option, needed, put_option};
 use super::numbers::AccumulatorState;
 use super::value_types::AccumulatorValue;
@@ -50,11 +51,11 @@ impl<const HOW: u8> AccumulatorState for BitmapState<HOW> {
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        put_option::<Box<[u8]>>(&self.0.clone().map(|bits| bitmap::write(bits).into()), out);
+        put_option::<InlineBytes>(&self.0.clone().map(|bits| bitmap::write(bits).as_slice().into()), out);
     }
 
     fn get(input: &mut &[u8]) -> Result<Self> {
-        let bytes: Option<Box<[u8]>> = get_option(input)?;
+        let bytes: Option<InlineBytes> = get_option(input)?;
         let bits = bytes.map(|bytes| bitmap::read(&bytes)).transpose();
         Ok(BitmapState(bits.map_err(Error::corrupt)?))
     }
@@ -72,7 +73,7 @@ fn column<const HOW: u8>(cells: &mut dyn Iterator<Item = &BitmapState<HOW>>) -> 
 fn cells<const HOW: u8>(states: &[ArrayRef]) -> Result<Vec<BitmapState<HOW>>> {
     let mut cells = vec![BitmapState::default(); states[0].len()];
     let mut found = Ok(());
-    <Box<[u8]>>::read(&states[0], |row, bytes| {
+    InlineBytes::read(&states[0], |row, bytes| {
         if states[0].is_valid(row) && found.is_ok() {
             match bitmap::read(bytes) {
                 Ok(bits) => cells[row] = BitmapState(Some(bits)),
@@ -93,7 +94,7 @@ impl<const HOW: u8> AccumulatorKind for BitmapCombineAccumulator<HOW> {
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
         let (mut added, mut found) = (0, Ok(()));
-        <Box<[u8]>>::read(needed(arg)?, |row, bytes| {
+        InlineBytes::read(needed(arg)?, |row, bytes| {
             if !rows.counts(row) || found.is_err() {
                 return;
             }

@@ -1,6 +1,7 @@
 //! ML_COUNTS: counts the occurrences of each number. Its result is also its partial result.
 
 use super::AccumulatorRows;
+use super::inline_bytes::InlineBytes;
 use super::kinds::{AccumulatorKind, needed};
 use super::numbers::AccumulatorState;
 use super::value_types::AccumulatorValue;
@@ -37,11 +38,11 @@ impl AccumulatorState for NumberCountsState {
     }
 
     fn put(&self, out: &mut Vec<u8>) {
-        write(&self.0).into_boxed_slice().put(out);
+        InlineBytes::from(write(&self.0).as_slice()).put(out);
     }
 
     fn get(input: &mut &[u8]) -> Result<NumberCountsState> {
-        read(&<Box<[u8]>>::get(input)?).map(NumberCountsState).map_err(Error::corrupt)
+        read(&InlineBytes::get(input)?).map(NumberCountsState).map_err(Error::corrupt)
     }
 
     fn heap_bytes(&self) -> usize {

@@ -30,8 +30,13 @@ fn hash<L: AccumulatorValue>(entry: &(L, i64)) -> u64 {
 }
 
 impl<L: AccumulatorValue> DistinctCountState<L> {
+    /// The number of rows with this value.
+    pub fn count(&self, value: L::View<'_>) -> i64 {
+        self.counts.find(FixedState::default().hash_one(value), |(known, _)| known.equals(value)).map_or(0, |(_, n)| *n)
+    }
+
     #[inline(never)]
-    fn add(&mut self, value: L::View<'_>, n: i64) {
+    pub fn add(&mut self, value: L::View<'_>, n: i64) {
         // A hash table is between half and seven eighths full.
         let bytes = |value: &L| value.heap_bytes() + size_of::<(L, i64)>() * 3 / 2;
         let hashed = FixedState::default().hash_one(value);

@@ -3,11 +3,12 @@
 
 use super::AccumulatorRows;
 use super::columns::ints;
+use super::inline_bytes::InlineBytes;
 use super::numbers::{AccumulatorState, CountState, FixedWidthCell, MinMaxState};
 use super::value_types::{AccumulatorValue, take};
 use crate::error::{Error, ErrorCode, Result};
 use arrow_array::{Array, ArrayRef, Int64Array};
-use ef_proto::plan::{AggregateCall, AggregateFunction as F};
+use ef_proto::plan::AggregateCall;
 use std::sync::Arc;
 
 /// The implementation of one aggregate function, which keeps one state value (cell) per group.
@@ -121,7 +122,7 @@ pub struct BytesMinMaxAccumulator<const MAX: bool> {
 
 /// One group's state for MIN or MAX of strings and bytes.
 #[derive(Clone, Default)]
-pub struct BytesMinMaxState<const MAX: bool>(Option<Box<[u8]>>);
+pub struct BytesMinMaxState<const MAX: bool>(Option<InlineBytes>);
 
 impl<const MAX: bool> BytesMinMaxState<MAX> {
     /// Updates the minimum or maximum and returns the change in heap bytes.
@@ -179,7 +180,7 @@ impl<const MAX: bool> AccumulatorKind for BytesMinMaxAccumulator<MAX> {
         rows: &AccumulatorRows<'_>,
     ) -> Result<isize> {
         let mut added = 0;
-        <Box<[u8]>>::read(needed(arg)?, |i, value| {
+        InlineBytes::read(needed(arg)?, |i, value| {
             if rows.counts(i) {
                 added += cells[rows.groups[i] as usize].add(value);
             }
@@ -197,126 +198,12 @@ impl<const MAX: bool> AccumulatorKind for BytesMinMaxAccumulator<MAX> {
 
     fn cells(&self, states: &[ArrayRef]) -> Result<Vec<BytesMinMaxState<MAX>>> {
         let mut cells = vec![BytesMinMaxState::default(); states[0].len()];
-        <Box<[u8]>>::read(&states[0], |i, value| {
+        InlineBytes::read(&states[0], |i, value| {
             if states[0].is_valid(i) {
                 cells[i] = BytesMinMaxState(Some(value.into()));
             }
         })?;
         Ok(cells)
-    }
-}
-
-/// The accumulator for FIRST_VALUE and LAST_VALUE. Values carry a sequence number, so that merging window slices and
-/// retractions preserve arrival order. Without retractions only one value is stored.
-pub struct FirstLastAccumulator<L> {
-    pub of: AggregateCall,
-    pub retracting: bool,
-    pub value: std::marker::PhantomData<L>,
-}
-
-/// One group's state for FIRST_VALUE or LAST_VALUE.
-#[derive(Clone, Default)]
-pub struct FirstLastState<L> {
-    /// The values with their sequence numbers, in arrival order.
-    values: Vec<(u64, L)>,
-    last: bool,
-    all: bool,
-}
-
-/// The estimated memory of one stored value.
-fn arrival_bytes<L: AccumulatorValue>(value: &L) -> isize {
-    (value.heap_bytes() + 40) as isize
-}
-
-impl<L: AccumulatorValue> AccumulatorState for FirstLastState<L> {
-    fn merge(&mut self, other: &Self) -> Result<()> {
-        if other.values.is_empty() {
-            return Ok(());
-        }
-        (self.last, self.all) = (other.last, other.all);
-        self.values.extend(other.values.iter().cloned());
-        self.values.sort_by_key(|(sequence, _)| *sequence);
-        if !self.all {
-            if self.last {
-                self.values.drain(..self.values.len() - 1);
-            } else {
-                self.values.truncate(1);
-            }
-        }
-        Ok(())
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        out.push(u8::from(self.last) | u8::from(self.all) << 1);
-        out.extend_from_slice(&(self.values.len() as u32).to_le_bytes());
-        for (sequence, value) in &self.values {
-            out.extend_from_slice(&sequence.to_le_bytes());
-            value.put(out);
-        }
-    }
-
-    fn get(input: &mut &[u8]) -> Result<Self> {
-        let [flags] = take(input)?;
-        let len = u32::from_le_bytes(take(input)?);
-        let mut values = Vec::new();
-        for _ in 0..len {
-            values.push((u64::from_le_bytes(take(input)?), L::get(input)?));
-        }
-        Ok(FirstLastState { values, last: flags & 1 != 0, all: flags & 2 != 0 })
-    }
-
-    fn heap_bytes(&self) -> usize {
-        self.values.iter().map(|(_, value)| arrival_bytes(value) as usize).sum()
-    }
-
-    fn sequence(&self) -> u64 {
-        self.values.last().map_or(0, |(sequence, _)| *sequence)
-    }
-}
-
-impl<L: AccumulatorValue> AccumulatorKind for FirstLastAccumulator<L> {
-    type Cell = FirstLastState<L>;
-
-    fn update(
-        &self,
-        cells: &mut [FirstLastState<L>],
-        arg: Option<&ArrayRef>,
-        rows: &AccumulatorRows<'_>,
-    ) -> Result<isize> {
-        let last = self.of.function == F::LastValue;
-        let mut added = 0;
-        L::read(needed(arg)?, |i, value| {
-            if !rows.counts(i) {
-                return;
-            }
-            let cell = &mut cells[rows.groups[i] as usize];
-            (cell.last, cell.all) = (last, self.retracting);
-            if rows.signs.is_some_and(|signs| signs[i] < 0) {
-                let gone = L::own(value);
-                if let Some(at) = cell.values.iter().position(|(_, kept)| *kept == gone) {
-                    added -= arrival_bytes(&cell.values.remove(at).1);
-                }
-                return;
-            }
-            if cell.values.is_empty() || self.retracting {
-                let value = L::own(value);
-                added += arrival_bytes(&value);
-                cell.values.push((rows.sequence(i), value));
-            } else if last {
-                let value = L::own(value);
-                added += arrival_bytes(&value);
-                added -= arrival_bytes(&std::mem::replace(&mut cell.values[0], (rows.sequence(i), value)).1);
-            }
-        })?;
-        Ok(added)
-    }
-
-    fn finish(&self, cells: &mut dyn Iterator<Item = &FirstLastState<L>>) -> Result<ArrayRef> {
-        let last = self.of.function == F::LastValue;
-        let pick = |cell: &FirstLastState<L>| {
-            if last { cell.values.last() } else { cell.values.first() }.map(|(_, v)| v.clone())
-        };
-        L::build(&self.of.ty, cells.map(pick).collect())
     }
 }
 

@@ -24,6 +24,8 @@ mod correlation;
 mod counts;
 mod distinct_count;
 mod extreme_by;
+mod first_last;
+mod inline_bytes;
 mod kinds;
 mod lists;
 mod nested;
@@ -37,7 +39,9 @@ use bags::MultisetAccumulator;
 use bitmaps::{AND, BitmapBuildAccumulator, BitmapCombineAccumulator, OR, XOR};
 use counts::NumberCounts;
 use distinct_count::DistinctCountAccumulator;
-use kinds::{AccumulatorKind, BytesMinMaxAccumulator, CountAccumulator, FirstLastAccumulator, MinMaxAccumulator};
+use first_last::FirstLastAccumulator;
+use inline_bytes::InlineBytes;
+use kinds::{AccumulatorKind, BytesMinMaxAccumulator, CountAccumulator, MinMaxAccumulator};
 use lists::ArrayAggAccumulator;
 use nested::NestedValueAccumulator;
 use numbers::{AccumulatorState, FixedWidthCell};
@@ -255,14 +259,14 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
     let is_bag = keeps_values(&of);
     if is_bag && of.function == F::Count {
         return Ok(match (bytes, decimal) {
-            (true, _) => column(DistinctCountAccumulator::<Box<[u8]>>(PhantomData)),
+            (true, _) => column(DistinctCountAccumulator::<InlineBytes>(PhantomData)),
             (_, true) => column(DistinctCountAccumulator::<i128>(PhantomData)),
             _ => column(DistinctCountAccumulator::<i64>(PhantomData)),
         });
     }
     if of.function == F::ArrayAgg {
         return Ok(match (bytes, decimal) {
-            (true, _) => column(ArrayAggAccumulator::<Box<[u8]>> { of, value: PhantomData }),
+            (true, _) => column(ArrayAggAccumulator::<InlineBytes> { of, value: PhantomData }),
             (_, true) => column(ArrayAggAccumulator::<i128> { of, value: PhantomData }),
             _ => column(ArrayAggAccumulator::<i64> { of, value: PhantomData }),
         });
@@ -270,7 +274,7 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
     let is_bitmap = matches!(of.function, F::BitmapBuild | F::BitmapOr | F::BitmapAnd | F::BitmapXor);
     if is_bag || ((extreme || is_bitmap) && retracting) {
         return Ok(match (bytes, decimal) {
-            (true, _) => column(MultisetAccumulator::<Box<[u8]>> { of, value: PhantomData }),
+            (true, _) => column(MultisetAccumulator::<InlineBytes> { of, value: PhantomData }),
             (_, true) => column(MultisetAccumulator::<i128> { of, value: PhantomData }),
             _ => column(MultisetAccumulator::<i64> { of, value: PhantomData }),
         });
@@ -291,7 +295,7 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
         F::Min => column(MinMaxAccumulator::<i64, false> { of, value: PhantomData }),
         F::Max => column(MinMaxAccumulator::<i64, true> { of, value: PhantomData }),
         F::FirstValue | F::LastValue if bytes => {
-            column(FirstLastAccumulator::<Box<[u8]>> { of, retracting, value: PhantomData })
+            column(FirstLastAccumulator::<InlineBytes> { of, retracting, value: PhantomData })
         }
         F::FirstValue | F::LastValue if decimal => {
             column(FirstLastAccumulator::<i128> { of, retracting, value: PhantomData })

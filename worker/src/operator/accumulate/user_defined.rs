@@ -1,6 +1,7 @@
 //! User-defined aggregate functions: a WebAssembly module adds rows to states, merges states and computes results. The
 //! states are opaque bytes, stored here.
 
+use super::inline_bytes::InlineBytes;
 use super::value_types::AccumulatorValue;
 use super::{Accumulator, AccumulatorRows, MergedCells};
 use crate::error::{Error, ErrorCode, Result};
@@ -13,7 +14,7 @@ use ef_proto::schema::DataType;
 use std::any::Any;
 use std::sync::Arc;
 
-type State = Option<Box<[u8]>>;
+type State = Option<InlineBytes>;
 
 /// The accumulator for a user-defined aggregate function in a WebAssembly module.
 pub struct UserDefinedAccumulator {

@@ -1,6 +1,7 @@
 //! The three representations in which accumulators store values, and their state encoding: an `i64` that sorts in SQL
 //! order (integers, dates, timestamps, booleans, floats), an `i128` (decimals), and bytes (strings).
 
+use super::inline_bytes::InlineBytes;
 use crate::error::{Error, ErrorCode, Result};
 use crate::keys::{as_i64, from_i64};
 use arrow_array::cast::AsArray;
@@ -162,10 +163,10 @@ impl AccumulatorValue for i128 {
     }
 }
 
-impl AccumulatorValue for Box<[u8]> {
+impl AccumulatorValue for InlineBytes {
     type View<'a> = &'a [u8];
 
-    fn own(view: &[u8]) -> Box<[u8]> {
+    fn own(view: &[u8]) -> InlineBytes {
         view.into()
     }
 
@@ -197,7 +198,7 @@ impl AccumulatorValue for Box<[u8]> {
         Ok(())
     }
 
-    fn build(ty: &DataType, values: Vec<Option<Box<[u8]>>>) -> Result<ArrayRef> {
+    fn build(ty: &DataType, values: Vec<Option<InlineBytes>>) -> Result<ArrayRef> {
         if *ty == DataType::Bytes {
             return Ok(Arc::new(values.iter().map(|v| v.as_deref()).collect::<BinaryArray>()));
         }
@@ -213,13 +214,13 @@ impl AccumulatorValue for Box<[u8]> {
         out.extend_from_slice(self);
     }
 
-    fn get(input: &mut &[u8]) -> Result<Box<[u8]>> {
+    fn get(input: &mut &[u8]) -> Result<InlineBytes> {
         let len = u32::from_le_bytes(take(input)?) as usize;
-        input.split_off(..len).map(Box::from).ok_or_else(|| Error::corrupt("a value in the state is cut short"))
+        input.split_off(..len).map(InlineBytes::from).ok_or_else(|| Error::corrupt("a value in the state is cut short"))
     }
 
     fn heap_bytes(&self) -> usize {
-        self.len() + 16
+        self.allocated_bytes()
     }
 
     fn as_bytes(&self) -> Option<&[u8]> {

@@ -11,14 +11,16 @@ use arrow_array::{Array, ArrayRef, UInt32Array};
 use arrow_select::concat::concat;
 use ef_columns::select::take;
 use ef_proto::plan;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 impl OverWindowOperator {
     /// Emits the rows up to this time with their results.
     pub(super) fn fire(&mut self, until_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         let due = &mut self.state.values.due;
-        let later = if until_ms == i64::MAX { BTreeMap::new() } else { due.split_off(&(until_ms + 1)) };
-        let fired: BTreeSet<u32> = std::mem::replace(due, later).into_values().flatten().collect();
+        let later = if until_ms == i64::MAX { BTreeSet::new() } else { due.split_off(&(until_ms + 1, 0)) };
+        let mut fired: Vec<u32> = std::mem::replace(due, later).into_iter().map(|(_, slot)| slot).collect();
+        fired.sort_unstable();
+        fired.dedup();
         // Process several keys together, but limit their rows to bound memory.
         let mut some = Vec::new();
         let mut rows = 0;
@@ -178,7 +180,7 @@ impl OverWindowValues {
         group.left = left - gone;
         self.frames.iter_mut().for_each(|frame| frame.forget(id, gone));
         if let Some(next) = group.rows.get(group.left) {
-            self.due.entry(next.time_ms).or_default().insert(id);
+            self.due.insert((next.time_ms, id));
             return;
         }
         self.rest(id);

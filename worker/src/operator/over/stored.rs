@@ -16,7 +16,7 @@ use arrow_array::{ArrayRef, RecordBatch};
 use arrow_row::Rows;
 use bytes::Buf;
 use ef_proto::plan::{self, OverCall, TimeDomain};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Flag in a stored value: it also holds the accumulators of bounded OVER frames. Without the flag, only those of
 /// unbounded frames are stored, and the others are rebuilt from the rows, which can round differently.
@@ -24,6 +24,9 @@ const SUMS: u32 = 1 << 31;
 
 /// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 40;
+
+/// A row that would move more newer rows than this is appended instead, and sorted with the rest of its batch. Lower in tests.
+const MOVED_MAX: usize = if cfg!(test) { 2 } else { 32 };
 
 /// A row in an OVER window's state: its time and its encoded columns.
 pub struct BufferedOverRow {
@@ -41,17 +44,19 @@ impl BufferedOverRow {
 #[derive(Default)]
 pub struct OverKeyState {
     /// The rows in time order; rows with equal times are in arrival order.
-    pub rows: Vec<BufferedOverRow>,
+    pub rows: VecDeque<BufferedOverRow>,
     /// The number of leading rows that have been emitted.
     pub left: usize,
     /// The event time at which the operator checks whether the key can be removed.
     pub goes_ms: Option<i64>,
+    /// While a batch is inserted: the number of rows at the end that are not sorted yet.
+    unsorted: u32,
 }
 
 impl OverKeyState {
     /// The index after the last row whose time is at most `until_ms`.
     pub fn end(&self, until_ms: i64) -> usize {
-        self.left + self.rows[self.left..].partition_point(|row| row.time_ms <= until_ms)
+        self.left + first_not(self.rows.len() - self.left, |at| self.rows[self.left + at].time_ms <= until_ms)
     }
 
     /// Whether all of the key's rows have been emitted.
@@ -60,7 +65,7 @@ impl OverKeyState {
     }
 
     pub fn last_ms(&self) -> Option<i64> {
-        self.rows.last().map(|row| row.time_ms)
+        self.rows.back().map(|row| row.time_ms)
     }
 }
 
@@ -78,13 +83,15 @@ pub struct OverWindowValues {
     row_by_row: bool,
     converter: RowFormat,
     /// The keys with buffered rows, by the time of their first buffered row.
-    pub due: BTreeMap<i64, BTreeSet<u32>>,
+    pub due: BTreeSet<(i64, u32)>,
     pub forget: OverKeyRetention,
     /// The keys scheduled for removal, by the event time of that removal.
     pub going: BTreeMap<i64, Vec<u32>>,
     /// The time that the operator has reached: any row that still arrives is either after it or late.
     pub reached_ms: i64,
     pub bytes: usize,
+    /// The keys that have unsorted rows.
+    unsorted: Vec<u32>,
 }
 
 impl OverWindowValues {
@@ -97,11 +104,12 @@ impl OverWindowValues {
             calls: plan.calls.clone(),
             row_by_row,
             converter,
-            due: BTreeMap::new(),
+            due: BTreeSet::new(),
             forget: OverKeyRetention::of(&plan.calls),
             going: BTreeMap::new(),
             reached_ms: i64::MIN,
             bytes: 0,
+            unsorted: Vec::new(),
         })
     }
 
@@ -114,21 +122,39 @@ impl OverWindowValues {
         self.converter.encode(batch.columns(), "encoding rows")
     }
 
-    /// Buffers a row until it is due.
+    /// Buffers a row until it is due. [`OverWindowValues::sort`] must be called after the batch.
     pub fn insert(&mut self, slot: u32, row: BufferedOverRow) {
         self.bytes += row.memory_bytes();
         let group = &mut self.list[slot as usize];
-        let waiting = &group.rows[group.left..];
-        let at = group.left + first_not(waiting.len(), |at| waiting[at].time_ms <= row.time_ms);
+        let at = (group.unsorted == 0).then(|| group.end(row.time_ms)).filter(|at| group.rows.len() - at <= MOVED_MAX);
+        let Some(at) = at else {
+            self.unsorted.extend((group.unsorted == 0).then_some(slot));
+            group.unsorted += 1;
+            return group.rows.push_back(row);
+        };
         if at == group.left {
-            if let Some(next) = group.rows.get(at)
-                && let Some(due) = self.due.get_mut(&next.time_ms)
-            {
-                due.remove(&slot);
+            if let Some(next) = group.rows.get(at) {
+                self.due.remove(&(next.time_ms, slot));
             }
-            self.due.entry(row.time_ms).or_default().insert(slot);
+            self.due.insert((row.time_ms, slot));
         }
         group.rows.insert(at, row);
+    }
+
+    /// Merges the unsorted rows into the others.
+    pub fn sort(&mut self) {
+        for slot in self.unsorted.drain(..) {
+            let group = &mut self.list[slot as usize];
+            let sorted = group.rows.len() - std::mem::take(&mut group.unsorted) as usize;
+            let oldest_ms = group.rows.range(sorted..).map(|row| row.time_ms).min().unwrap_or(i64::MAX);
+            self.due.remove(&(group.rows[group.left].time_ms, slot));
+            let from =
+                group.left + first_not(sorted - group.left, |at| group.rows[group.left + at].time_ms <= oldest_ms);
+            let mut newer: Vec<BufferedOverRow> = group.rows.drain(from..).collect();
+            newer.sort_by_key(|row| row.time_ms);
+            group.rows.extend(newer);
+            self.due.insert((group.rows[group.left].time_ms, slot));
+        }
     }
 
     /// Returns the row count of a stored value and the time of its last row.
@@ -178,10 +204,10 @@ impl KeyedValues for OverWindowValues {
         }
         self.bytes += rows.iter().map(BufferedOverRow::memory_bytes).sum::<usize>();
         if let Some(first) = rows.get(left) {
-            self.due.entry(first.time_ms).or_default().insert(slot);
+            self.due.insert((first.time_ms, slot));
         }
         let times: Vec<i64> = rows[..left].iter().map(|row| row.time_ms).collect();
-        self.list[slot as usize] = OverKeyState { rows, left, goes_ms: None };
+        self.list[slot as usize] = OverKeyState { rows: rows.into(), left, goes_ms: None, unsorted: 0 };
         let begins: Vec<usize> = self.frames.iter_mut().map(|frame| frame.begin(slot, &times)).collect();
         let to_rebuild = || begins.iter().zip(&with_sums).enumerate().filter(|(_, (_, with_sums))| !**with_sums);
         let least = to_rebuild().map(|(_, (begin, _))| *begin).min().unwrap_or(left);
