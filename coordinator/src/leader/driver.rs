@@ -7,7 +7,7 @@ mod replication;
 pub use replication::ReplicaView;
 
 use super::background::{self, TierSplitContext};
-use super::core::{JobProgress, LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, ProposalId, RequestId};
+use super::core::{JobProgress, LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, ProposalId, RequestId, TICK_MS};
 use super::decisions::{DecisionEntry, DecisionLogOutput, JsonDecisionLog, TypedDecisionLog, unknown_entry};
 use super::mailbox::{LeaderHandle, LeaderMessage, LeaderResponse, SessionId};
 use super::planning::PlannerBackend;
@@ -30,9 +30,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
-
-/// The tick interval, which bounds how late a trigger, a timeout or a restart can be.
-const TICK: Duration = Duration::from_millis(20);
+use tokio::time::Instant;
 
 /// Capacity of the mailbox. A worker sends a few messages per second; a full mailbox backpressures streams and callers.
 const MAILBOX: usize = 8192;
@@ -160,8 +158,7 @@ impl LeaderLoop {
     /// Runs the event loop until `stop` resolves or the decision log fails.
     pub async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), Error> {
         let mut stop = std::pin::pin!(stop);
-        let mut tick = tokio::time::interval(TICK);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut tick = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             let event = tokio::select! {
                 () = &mut stop => break,
@@ -171,8 +168,9 @@ impl LeaderLoop {
                 },
                 Some(event) = self.results.1.recv() => Some(event),
                 Some(message) = self.mailbox.recv(), if !self.confirmations.is_full() => Some(self.message(message)),
-                _ = tick.tick() => Some(LeaderEvent::Tick),
+                () = &mut tick => Some(LeaderEvent::Tick),
             };
+            let has_ticked = matches!(event, Some(LeaderEvent::Tick));
             match event {
                 Some(request @ LeaderEvent::Request { .. }) if CLUSTER => self.admit(request, (self.options.clock)()),
                 Some(LeaderEvent::Tick) if CLUSTER => {
@@ -182,6 +180,10 @@ impl LeaderLoop {
                 }
                 Some(event) => self.step(event),
                 None => {}
+            }
+            let due = Instant::now() + self.tick_interval();
+            if has_ticked || due < tick.deadline() {
+                tick.as_mut().reset(due);
             }
         }
         if self.core.supports(1) {
@@ -194,6 +196,12 @@ impl LeaderLoop {
             tracing::warn!("old checkpoints are not cleaned up yet: the state store takes too long");
         }
         Ok(())
+    }
+
+    /// Only `efctl run` and standalone binaries, which may run on a battery, tick less often while their jobs just run.
+    fn tick_interval(&self) -> Duration {
+        let may_sleep = self.watched.is_some() || !CLUSTER;
+        Duration::from_millis(if may_sleep { self.core.tick_interval_ms((self.options.clock)()) } else { TICK_MS })
     }
 
     async fn sweep_last(&self, job: &JobId) {

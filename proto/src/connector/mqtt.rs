@@ -96,6 +96,12 @@ const LOG_ON_GAP: OptionSpec = OptionSpec::new(
     "What the job does when it restores a checkpoint that needs messages missing from the ingest log.",
 )
 .or("fail");
+const LINGER: OptionSpec = OptionSpec::new(
+    "ingest.linger",
+    "a duration from '0 ms' to '100 ms'",
+    "At high message rates, the longest time for which messages are collected into one batch.",
+)
+.or("5 ms");
 const DEDUP_KEY: OptionSpec = OptionSpec::new(
     "mqtt.dedup.key",
     "a column of the payload of type STRING, BYTES or an integer type, or 'property:NAME'",
@@ -159,6 +165,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &ACK,
     &LOG_SIZE,
     &LOG_ON_GAP,
+    &LINGER,
     &DEDUP_KEY,
     &DEDUP_WINDOW,
     &DEDUP_SIZE,
@@ -265,6 +272,9 @@ pub struct MqttSourceOptions {
     /// full, the source acknowledges no messages.
     pub log_bytes: u64,
     pub on_gap: MqttGapPolicy,
+    /// `'ingest.linger'`. `None`: [`MqttSourceOptions::LINGER_MS`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub linger_ms: Option<u64>,
 }
 
 /// When an MQTT source acknowledges a message to the broker.
@@ -424,7 +434,17 @@ impl MqttCommonOptions {
             return Err(LOG_SIZE.error(options, what));
         }
         writing(options)?;
-        Ok(MqttSourceOptions { connection, filters, qos, group, dedup, ack, log_bytes, on_gap })
+        Ok(MqttSourceOptions {
+            connection,
+            filters,
+            qos,
+            group,
+            dedup,
+            ack,
+            log_bytes,
+            on_gap,
+            linger_ms: linger(options)?,
+        })
     }
 
     pub fn sink(options: &mut TableOptions, schema: &Schema) -> Result<MqttSinkOptions, OptionError> {
@@ -470,6 +490,7 @@ impl MqttCommonOptions {
             }
         }
         ingest(options, None)?;
+        linger(options)?;
         on_error(options)?;
         Ok(MqttSinkOptions {
             connection,
@@ -485,6 +506,9 @@ impl MqttCommonOptions {
 }
 
 impl MqttSourceOptions {
+    /// The default of `'ingest.linger'`.
+    pub const LINGER_MS: u64 = 5;
+
     /// Whether a broker may send one message several times, because several filters match it.
     pub fn has_overlap(&self) -> bool {
         let pairs = self.filters.iter().enumerate();
@@ -541,6 +565,10 @@ fn ingest(options: &mut TableOptions, physical: Option<&Schema>) -> Result<Inges
         _ => None,
     };
     Ok((group, dedup, ack, log_bytes, on_gap))
+}
+
+fn linger(options: &mut TableOptions) -> Result<Option<u64>, OptionError> {
+    LINGER.given(options, |text| units::parse_duration_ms(text).filter(|ms| *ms <= 100))
 }
 
 fn dedup_key(options: &TableOptions, key: &str, physical: &Schema) -> Result<MqttDedupKey, OptionError> {

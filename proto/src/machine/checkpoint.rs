@@ -397,8 +397,16 @@ impl CheckpointMachine {
         if self.requested {
             return Some(CheckpointCause::Requested);
         }
-        let interval = self.config.interval_ms?;
-        (paused && since(self.interval_from_ms) >= interval).then_some(CheckpointCause::Periodic)
+        (now >= self.next_periodic_ms()?).then_some(CheckpointCause::Periodic)
+    }
+
+    /// The earliest time of the next periodic checkpoint. None if the job has none.
+    pub fn next_periodic_ms(&self) -> Option<u64> {
+        let after = |then: Option<u64>, ms: u64| then.filter(|_| ms > 0).map_or(0, |then| then.saturating_add(ms));
+        Some(
+            after(self.interval_from_ms, self.config.interval_ms?)
+                .max(after(self.ended_at_ms, self.config.min_pause_ms)),
+        )
     }
 
     fn trigger(&mut self, cause: CheckpointCause, now: u64, actions: &mut Vec<Action>) {

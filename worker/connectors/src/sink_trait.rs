@@ -104,7 +104,8 @@ pub trait Sink: Send {
         Ok(PublishProgress::All)
     }
 
-    /// Called about every 10 ms: flushes output that users are watching, and rolls files by time.
+    /// Called about every 10 ms, and less often the longer no row has arrived: flushes output that users are watching,
+    /// and rolls files by time.
     fn on_clock(&mut self, _now_ms: i64) -> Result<()> {
         Ok(())
     }

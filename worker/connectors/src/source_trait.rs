@@ -101,8 +101,11 @@ pub trait Source: Send {
     /// Passes the metrics of the job's other sources in this process. Called once, before the first `poll`.
     fn beside(&mut self, _others: Vec<Arc<OperatorMetrics>>) {}
 
-    /// Passes a waker that ends the wait after [`PollResult::Wait`] early. Called once, before the first `poll`.
-    fn set_waker(&mut self, _waker: std::task::Waker) {}
+    /// Passes a waker that ends the wait after [`PollResult::Wait`] early. Called once, before the first `poll`. Returns
+    /// true if the source uses it for all new rows, so that the task may wait longer than it is asked to.
+    fn set_waker(&mut self, _waker: std::task::Waker) -> bool {
+        false
+    }
 
     /// The next event. Blocks for at most 10 ms, and returns `Wait` if there is no data. `watermarks` has the watermark
     /// of each open partition, by number (`i64::MIN` before its first): a source with several partitions reads the one
@@ -146,7 +149,7 @@ pub trait Source: Send {
     }
 
     /// Copies the counters that the source maintains itself into the metrics: events other than rows, and the unread
-    /// backlog. Called about every 10 ms.
+    /// backlog. Called at each tick of the task.
     fn count(&self, _to: &OperatorMetrics) {}
 
     /// The child sites that this source reads and that have sent nothing for a long time.

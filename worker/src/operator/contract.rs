@@ -181,6 +181,14 @@ pub trait StreamOperator: Send {
         self.keyed().is_some_and(|state| state.clocked())
     }
 
+    /// Passes the size above which the operator is asked to spill. Called once, before the first row.
+    fn set_memory_share(&mut self, _bytes: usize) {}
+
+    /// Whether results are due at exact processing times. Other operators get fewer ticks while their input is silent.
+    fn has_processing_timers(&self) -> bool {
+        false
+    }
+
     /// All upstream tasks of this input have reached the end of time, so it gets no more rows in this run.
     fn on_input_end(&mut self, _input: usize, _now_ms: i64) {}
 

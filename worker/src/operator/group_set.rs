@@ -25,6 +25,10 @@ impl KeyGroupSet {
         self.0[at] |= 1 << (group % 64);
     }
 
+    pub fn contains(&self, group: u16) -> bool {
+        self.0.get(usize::from(group / 64)).is_some_and(|word| word >> (group % 64) & 1 != 0)
+    }
+
     pub fn extend(&mut self, other: &KeyGroupSet) {
         other.iter().for_each(|group| self.insert(group));
     }

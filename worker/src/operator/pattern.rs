@@ -1,16 +1,18 @@
 //! `MATCH_RECOGNIZE`: matches each key's rows, in arrival order, against a pattern. A partial match is called a run.
 //!
 //! `rules` holds the pattern's transitions, and `runs` a key's state. If all conditions read only the current row,
-//! runs are advanced in groups (`grouped_runs`), otherwise individually (`individual_runs`). `items` evaluates
-//! conditions and measures.
+//! runs are advanced in groups (`grouped_runs`), otherwise individually (`individual_runs`). `items` and `scalar`
+//! evaluate conditions, and `measures` the output.
 
 mod grouped_runs;
 mod individual_runs;
 mod items;
+mod measures;
 mod path_finder;
 mod rows;
 mod rules;
 mod runs;
+mod scalar;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -21,15 +23,15 @@ use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
 use super::{OperatorContext, StreamOperator, key_types};
 use crate::error::{Error, ErrorContext, Result};
-use crate::frame::{BATCH_ROWS, END_OF_TIME};
+use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
 use crate::state::KeyedStateStore;
-use arrow_array::{Array, ArrayRef, RecordBatch};
+use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
-use arrow_select::concat::concat;
 use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::Schema;
 use items::{CurrentPatternRow, PatternExpressions};
+use measures::PendingMatches;
 use rows::{BufferedPatternRow, MatchPath};
 use rules::PatternAutomaton;
 use runs::PatternKeyState;
@@ -46,16 +48,7 @@ pub struct MatchRecognizeOperator {
     items: PatternExpressions,
     /// Encodes the sort key that orders rows with equal times.
     ties: Option<RowFormat>,
-    matches: Vec<CompletedMatches>,
-    /// The number of completed matches, over all keys, that wait to be emitted.
-    waiting: usize,
-}
-
-/// A key's completed matches that wait to be emitted: their count and one column per measure.
-struct CompletedMatches {
-    id: u32,
-    count: usize,
-    measures: Vec<ArrayRef>,
+    matches: PendingMatches,
 }
 
 impl MatchRecognizeOperator {
@@ -74,12 +67,11 @@ impl MatchRecognizeOperator {
             items: PatternExpressions::new(plan, input)?,
             ties: converter.invalid(|| "rows cannot be sorted by these columns in MATCH_RECOGNIZE".into())?,
             plan: plan.clone(),
-            matches: Vec::new(),
-            waiting: 0,
+            matches: PendingMatches::new(plan, input)?,
         })
     }
 
-    /// Updates a key's partial matches and evaluates the measures of the resulting matches.
+    /// Updates a key's partial matches and collects the resulting matches.
     fn change(
         &mut self,
         id: u32,
@@ -87,34 +79,23 @@ impl MatchRecognizeOperator {
         change: impl FnOnce(&mut PatternKeyState, &PatternAutomaton, &mut PatternExpressions) -> Result<Vec<MatchPath>>,
     ) -> Result<()> {
         let (rules, items) = (&self.rules, &mut self.items);
-        let found = self.rows.change(id, |runs| {
+        self.rows.change(id, |runs| {
             runs.wake(rules, items, now_ms)?;
             let matches = change(runs, rules, items)?;
-            let measures = match matches.is_empty() {
-                true => None,
-                false => Some(items.measures(&mut runs.rows, &matches, now_ms)?),
-            };
+            self.matches.add(id, &runs.rows, &matches);
             runs.trim();
-            Ok::<_, Error>(measures.map(|measures| CompletedMatches { id, count: matches.len(), measures }))
+            Ok::<_, Error>(())
         })?;
-        self.waiting += found.as_ref().map_or(0, |found| found.count);
-        self.matches.extend(found);
         self.rows.touch(id);
         Ok(())
     }
 
     fn emit(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
-        let matches = std::mem::take(&mut self.matches);
-        self.waiting = 0;
-        if matches.is_empty() {
+        if self.matches.is_empty() {
             return Ok(());
         }
-        let ids: Vec<u32> = matches.iter().flat_map(|found| std::iter::repeat_n(found.id, found.count)).collect();
-        let mut columns = self.rows.keys().export(&ids)?;
-        for measure in 0..self.plan.measures.len() {
-            let values: Vec<&dyn Array> = matches.iter().map(|found| found.measures[measure].as_ref()).collect();
-            columns.push(concat(&values).internal(|| "measures of matches".into())?);
-        }
+        let (ids, measures) = self.matches.take(scope.now_ms)?;
+        let columns = [self.rows.keys().export(&ids)?, measures].concat();
         scope.emit(&self.output, columns, "output of MATCH_RECOGNIZE")
     }
 
@@ -134,6 +115,9 @@ impl MatchRecognizeOperator {
         while let Some(due) = self.rows.due(next_ms, scope.store)? {
             for id in due {
                 self.change(id, scope.now_ms, |runs, rules, _| runs.expire(rules, next_ms))?;
+                if self.matches.is_full() {
+                    self.emit(scope)?;
+                }
             }
             self.emit(scope)?;
             self.rows.settle();
@@ -166,7 +150,7 @@ impl StreamOperator for MatchRecognizeOperator {
             self.change(ids[row], now_ms, |runs, rules, items| {
                 runs.step(rules, next, &mut CurrentPatternRow { items, batch: &batch, row, simple: &simple, now_ms })
             })?;
-            if self.waiting >= BATCH_ROWS {
+            if self.matches.is_full() {
                 self.emit(scope)?;
             }
         }
@@ -186,6 +170,10 @@ impl StreamOperator for MatchRecognizeOperator {
     fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.rows.on_clock(scope.now_ms, scope.store)?;
         if self.plan.time == TimeDomain::Processing { self.expire(scope.now_ms, scope) } else { Ok(()) }
+    }
+
+    fn has_processing_timers(&self) -> bool {
+        self.clocked()
     }
 
     fn clocked(&self) -> bool {

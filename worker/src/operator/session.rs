@@ -254,6 +254,10 @@ impl StreamOperator for SessionWindowOperator {
         self.fire_until(self.now.saturating_sub(1), scope)
     }
 
+    fn has_processing_timers(&self) -> bool {
+        self.processing()
+    }
+
     fn clocked(&self) -> bool {
         self.processing() || self.pause.is_on()
     }

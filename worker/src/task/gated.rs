@@ -5,6 +5,7 @@ use super::linger::{
     FinishedTaskEvent, TaskCheckpointProgress, control, linger, report_ended, report_published, send, tick_after_end,
 };
 use super::node::{TaskNode, failed};
+use super::tick_pace::TickPace;
 use super::{ProcessingTimeClock, TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
 use crate::barrier::{AlignmentStep, BarrierAlignment};
 use crate::exchange::{GateInput, InputGate};
@@ -12,10 +13,6 @@ use crate::frame::{CheckpointBarrier, END_OF_TIME, StreamElement};
 use crate::metrics::checkpoint_passed;
 use crate::time::{WatermarkChange, WatermarkMerger};
 use ef_proto::counters::Counter;
-use std::time::Duration;
-
-/// The interval of processing-time ticks when no input arrives.
-const CLOCK: Duration = Duration::from_millis(10);
 
 /// A task that reads from other tasks through an input gate, as opposed to a source task.
 pub struct InputGateTask {
@@ -61,11 +58,18 @@ impl InputGateTask {
         let mut silent = FirstFrameTracker::new(if self.waits { channels } else { 0 });
         let mut unread: Vec<Option<usize>> = self.inputs.iter().copied().map(Some).collect();
         let mut answered = TaskCheckpointProgress::default();
-        let mut clocked_at = (self.clock)();
+        let mut now_ms = (self.clock)();
+        let mut pace = TickPace::new(now_ms);
         loop {
             let held = |channel| if first.is_over() { silent.holds(channel) } else { first.holds(channel) };
-            let received = self.gate.receive(&|channel| alignment.is_blocked(channel) || held(channel), CLOCK);
-            let now_ms = (self.clock)();
+            let received =
+                self.gate.receive(&|channel| alignment.is_blocked(channel) || held(channel), pace.timeout(now_ms));
+            now_ms = (self.clock)();
+            match &received {
+                GateInput::Control(_) | GateInput::Frame(_, StreamElement::Barrier(_)) => pace.is_urgent = true,
+                GateInput::Frame(..) => pace.on_input(now_ms),
+                GateInput::Failed(_) | GateInput::Timeout => {}
+            }
             first.on_clock(now_ms);
             match received {
                 GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
@@ -97,7 +101,7 @@ impl InputGateTask {
                     }
                 }
             }
-            self.tick(now_ms, &mut clocked_at)?;
+            self.tick(now_ms, &mut pace)?;
             if alignment.all_ended() {
                 break;
             }
@@ -199,14 +203,14 @@ impl InputGateTask {
         send(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes })
     }
 
-    fn tick(&mut self, now_ms: i64, clocked_at: &mut i64) -> TaskResult {
-        if now_ms - *clocked_at < CLOCK.as_millis() as i64 {
+    fn tick(&mut self, now_ms: i64, pace: &mut TickPace) -> TaskResult {
+        if !pace.ticks(now_ms) {
             return Ok(());
         }
-        *clocked_at = now_ms;
         let events = &self.events;
         self.root.visit(&mut |node| {
             node.on_clock(now_ms)?;
+            pace.is_urgent |= node.needs_exact_ticks();
             report_published(node, events)
         })
     }

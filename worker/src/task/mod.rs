@@ -13,6 +13,7 @@ mod linger;
 mod node;
 mod outputs;
 mod source;
+mod tick_pace;
 
 pub use event_time::{ParkedLateRows, SourceEventTime};
 pub use gated::InputGateTask;

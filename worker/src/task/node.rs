@@ -106,6 +106,7 @@ impl TaskNode {
     }
 
     /// Makes long calls of the operator, such as firing a window with a million rows, end when the task is cancelled.
+    /// Also passes it its memory limit.
     pub(super) fn watch(&mut self, gate: &InputGate<TaskControlMessage>) {
         self.cancelled = gate.cancelled();
         if let Some(interrupt) = self.store.interrupt() {
@@ -113,7 +114,10 @@ impl TaskNode {
         }
         match &mut self.body {
             OperatorOrSink::Sink(sink) => sink.interrupt().into_iter().for_each(|interrupt| gate.on_cancel(interrupt)),
-            OperatorOrSink::Operator(operator) => operator.set_cancelled(self.cancelled.clone()),
+            OperatorOrSink::Operator(operator) => {
+                operator.set_cancelled(self.cancelled.clone());
+                operator.set_memory_share(self.memory_share);
+            }
         }
     }
 
@@ -257,6 +261,12 @@ impl TaskNode {
             }
             OperatorOrSink::Operator(_) => Ok(()),
         }
+    }
+
+    /// Whether the task must tick at its full rate even without input.
+    pub fn needs_exact_ticks(&self) -> bool {
+        let has_timers = matches!(&self.body, OperatorOrSink::Operator(operator) if operator.has_processing_timers());
+        has_timers || self.to_publish.is_some() || matches!(self.phase, NodePhase::Draining(_))
     }
 
     pub fn on_barrier(

@@ -5,6 +5,7 @@ use super::linger::{
 };
 use super::node::{failed, named};
 use super::outputs::OperatorOutputs;
+use super::tick_pace::TickPace;
 use super::{
     ProcessingTimeClock, SourceEventTime, SubtaskSnapshot, TaskControlMessage, TaskEventSender, TaskExit, TaskResult,
     TaskToAgentEvent,
@@ -88,8 +89,8 @@ impl SourceTask {
             self.source.stop();
             return Ok(drain);
         }
-        self.source.set_waker(self.gate.waker());
-        let mut clocked_at = (self.clock)();
+        let wakes_task = self.source.set_waker(self.gate.waker());
+        let mut pace = TickPace::new((self.clock)());
         let mut wait = Duration::ZERO;
         let (mut is_full, mut has_ended) = (false, false);
         self.outputs.follow(self.event_time.start())?;
@@ -115,6 +116,7 @@ impl SourceTask {
             if let Some(then) = dry_since.take() {
                 self.event_time.dry(since(then, now_ms));
             }
+            pace.is_urgent |= message.is_some();
             match message {
                 Some(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
                 Some(TaskControlMessage::Stop { drain }) => {
@@ -143,8 +145,8 @@ impl SourceTask {
                 }
                 false => self.step(now_ms)?,
             };
-            if now_ms - clocked_at >= 10 {
-                clocked_at = now_ms;
+            if pace.ticks(now_ms) {
+                pace.is_urgent = stopping.is_some();
                 self.count();
                 self.outputs.follow(self.event_time.on_clock(now_ms))?;
                 if self.source.wants_checkpoint() {
@@ -155,16 +157,20 @@ impl SourceTask {
                 self.outputs.visit(&mut |node| {
                     node.on_clock(now_ms)?;
                     is_full |= node.lacks_space()?;
+                    pace.is_urgent |= node.needs_exact_ticks();
                     report_published(node, events)
                 })?;
             }
             match next {
-                SourceLoopStep::Go => wait = Duration::ZERO,
+                SourceLoopStep::Go => {
+                    pace.on_input(now_ms);
+                    wait = Duration::ZERO;
+                }
                 SourceLoopStep::Hold => wait = HOLD,
                 SourceLoopStep::Wait(ms) => {
                     self.outputs.follow(self.event_time.wait(now_ms))?;
                     dry_since = Some((self.clock)());
-                    wait = Duration::from_millis(ms.clamp(1, 10));
+                    wait = if wakes_task { pace.timeout(now_ms) } else { Duration::from_millis(ms.clamp(1, 10)) };
                 }
                 SourceLoopStep::Ended if self.outlasts_input => {
                     has_ended = true;

@@ -42,6 +42,7 @@ mod sweep;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod tick_interval;
 mod view;
 mod worker_commands;
 mod worker_requests;
@@ -50,6 +51,7 @@ mod workers;
 pub use group::not_leader;
 pub use run::CheckpointView;
 pub use sites::SITE_HEARTBEAT_MS;
+pub use tick_interval::TICK_MS;
 pub use view::JobProgress;
 
 use super::mailbox::{LeaderRequest, LeaderResponse, SessionId, SiteChannel, SiteJobListUpdate};

@@ -71,6 +71,7 @@ fn every_option_is_taken() {
         ("mqtt.dedup.max-size", "2 mb"),
         ("ingest.log.max-size", "256 mb"),
         ("ingest.log.on-gap", "continue"),
+        ("ingest.linger", "20 ms"),
         ("ack", "log"),
         ("sink.retain", "true"),
         ("sink.flush-timeout", "5 s"),
@@ -82,6 +83,7 @@ fn every_option_is_taken() {
     let dedup = MqttDedup { key: MqttDedupKey::Column("id".into()), window_ms: 60_000, bytes: 2 << 20 };
     assert_eq!((source.dedup, source.group.as_deref()), (Some(dedup), Some("g")));
     assert_eq!((source.log_bytes, source.on_gap, source.qos), (256 << 20, MqttGapPolicy::Continue, 2));
+    assert_eq!(source.linger_ms, Some(20));
 }
 
 /// Returns how the table's format handles an undecodable message.
@@ -183,6 +185,7 @@ fn bad_options_say_what_was_found_and_what_would_be_accepted() {
         ("max.inflight", "0", "'0'", "1 to 65535"),
         ("shared.group", "a/b", "'a/b'", "without '/'"),
         ("ack", "never", "'never'", "'log' or 'checkpoint'"),
+        ("ingest.linger", "1 s", "'1 s'", "to '100 ms'"),
         ("ingest.log.max-size", "1 mb", "'1 mb'", "at least 4 mb"),
         ("ingest.log.on-gap", "skip", "'skip'", "'fail' or 'continue'"),
         ("mqtt.dedup.key", "value", "DOUBLE", "STRING, BYTES or an integer type"),

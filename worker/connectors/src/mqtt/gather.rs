@@ -10,11 +10,11 @@
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// With this many unacknowledged messages, an MQTT broker's in-flight window counts as wide. Until then the pauses
-/// between socket reads are halved, so that a burst does not overflow the broker's queue.
+/// between socket reads stay short, so that a burst does not overflow the broker's queue.
 const WIDE: usize = 128;
+const NARROW_PAUSE_MAX: Duration = Duration::from_millis(10);
 
 /// If no message arrives for this long, the connection counts as silent, and the next message is read without a pause.
 const SILENCE: Duration = Duration::from_millis(5);
@@ -47,6 +47,7 @@ pub struct ReadRound {
 pub struct AdaptiveReadPause {
     is_far: bool,
     pause: Duration,
+    pause_max: Duration,
     most_owed: usize,
     most_bytes: usize,
     /// The time until which the connection reads without pauses, because pausing has throttled the broker.
@@ -54,8 +55,8 @@ pub struct AdaptiveReadPause {
 }
 
 impl AdaptiveReadPause {
-    pub fn new(round_trip: Duration) -> AdaptiveReadPause {
-        AdaptiveReadPause { is_far: round_trip > NEAR, ..AdaptiveReadPause::default() }
+    pub fn new(round_trip: Duration, pause_max: Duration) -> AdaptiveReadPause {
+        AdaptiveReadPause { is_far: round_trip > NEAR, pause_max, ..AdaptiveReadPause::default() }
     }
 
     /// How long to let messages accumulate in the socket before reading again.
@@ -82,7 +83,7 @@ impl AdaptiveReadPause {
         } else if bytes >= ENOUGH_BYTES {
             self.pause.saturating_sub(STEP)
         } else {
-            (self.pause + STEP).min(if may_be_narrow { PAUSE_MAX / 2 } else { PAUSE_MAX })
+            (self.pause + STEP).min(self.pause_max).min(if may_be_narrow { NARROW_PAUSE_MAX } else { Duration::MAX })
         };
     }
 }
@@ -91,6 +92,7 @@ impl AdaptiveReadPause {
 mod tests {
     use super::*;
 
+    const PAUSE_MAX: Duration = Duration::from_millis(20);
     const SYNC_US: u64 = 400;
     const RUN_US: u64 = 10_000_000;
 
@@ -105,7 +107,8 @@ mod tests {
     }
 
     /// Simulates a broker that gets `rate` messages a second, and has at most `window` in flight. Wake-ups are slightly late.
-    fn run(mut gather: AdaptiveReadPause, rate: u64, window: u64) -> Outcome {
+    fn run(pause_max: Duration, rate: u64, window: u64) -> Outcome {
+        let mut gather = AdaptiveReadPause::new(Duration::ZERO, pause_max);
         let (mut outcome, mut ready_us) = (Outcome::default(), 0);
         while ready_us < RUN_US {
             let now_us = ready_us.max(((outcome.received + 1) * 1_000_000).div_ceil(rate));
@@ -126,20 +129,27 @@ mod tests {
     #[test]
     fn fast_messages_share_a_round() {
         for (rate, rounds_max, pause) in [(2_000, 1_500, PAUSE_MAX / 2), (15_000, 700, PAUSE_MAX)] {
-            let outcome = run(AdaptiveReadPause::default(), rate, 4_096);
+            let outcome = run(PAUSE_MAX, rate, 4_096);
             assert!(outcome.rounds < rounds_max && outcome.longest_pause == pause, "{rate}: {outcome:?}");
         }
     }
 
     #[test]
+    fn no_pause_exceeds_the_limit() {
+        for pause_max in [0, 1, 5].map(Duration::from_millis) {
+            assert_eq!(run(pause_max, 15_000, 4_096).longest_pause, pause_max);
+        }
+    }
+
+    #[test]
     fn messages_after_a_silence_wait_for_nothing() {
-        assert_eq!(run(AdaptiveReadPause::default(), 100, 4_096).longest_pause, Duration::ZERO);
+        assert_eq!(run(PAUSE_MAX, 100, 4_096).longest_pause, Duration::ZERO);
     }
 
     #[test]
     fn pauses_leave_no_queue_at_a_broker_with_a_small_window() {
         for (rate, window) in [(500, 1), (2_000, 20), (10_000, 20), (30_000, 20), (20_000, 32), (50_000, 100)] {
-            let outcome = run(AdaptiveReadPause::default(), rate, window);
+            let outcome = run(PAUSE_MAX, rate, window);
             assert!(outcome.queued < 200, "{rate} a second, {window} under way: {outcome:?}");
         }
     }
@@ -147,7 +157,7 @@ mod tests {
     #[test]
     fn backlog_is_read_without_pauses() {
         for window in [20, 4_096] {
-            let outcome = run(AdaptiveReadPause::default(), 100_000_000, window);
+            let outcome = run(PAUSE_MAX, 100_000_000, window);
             let unpaused = RUN_US / (SYNC_US + 70) * window;
             assert!(outcome.received > unpaused * 98 / 100, "{window}: {outcome:?}");
         }
@@ -155,7 +165,7 @@ mod tests {
 
     #[test]
     fn far_broker_gets_no_pauses_until_it_has_shown_a_wide_window() {
-        let mut gather = AdaptiveReadPause::new(Duration::from_millis(20));
+        let mut gather = AdaptiveReadPause::new(Duration::from_millis(20), PAUSE_MAX);
         let mut pause_after = |owed| {
             gather.step(ReadRound { at: Duration::ZERO, waited: Duration::ZERO, owed, bytes: owed * 100 });
             gather.pause()

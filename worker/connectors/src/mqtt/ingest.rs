@@ -69,6 +69,8 @@ pub struct MqttSubscription {
     /// The topic filters that were added by the last change of the job's SQL.
     pub new_filters: Vec<String>,
     pub qos: u8,
+    /// The longest pause between two reads of the connection.
+    pub pause_max: Duration,
     /// The table's options, if several of its filters can match the same topic.
     pub overlapping: Option<Arc<MqttSourceOptions>>,
 }
@@ -286,8 +288,8 @@ impl Connection {
         let mut leave_by = None;
         // Pausing between reads is disabled if messages stay unacknowledged until a checkpoint or a PUBREL: they fill
         // the broker's in-flight window, so a pause could throttle it unnoticed.
-        let mut rest =
-            ReadPauseTimer::new(link.round_trip, self.acks != IngestAckMode::Checkpoint && self.subscription.qos < 2);
+        let pauses = self.acks != IngestAckMode::Checkpoint && self.subscription.qos < 2;
+        let mut rest = ReadPauseTimer::new(link.round_trip, pauses.then_some(self.subscription.pause_max));
         loop {
             let before = self.inbox.next();
             self.parse(&mut link.input)?;

@@ -141,6 +141,7 @@ impl MqttSourceReader {
         let is_new = |filter: &&String| !restored.filters.is_empty() && !restored.filters.contains(filter);
         let new_filters: Vec<String> = current.iter().filter(is_new).cloned().collect();
         let overlapping = options.has_overlap().then(|| Arc::new(options.clone()));
+        let pause_max = std::time::Duration::from_millis(options.linger_ms.unwrap_or(Options::LINGER_MS));
         let mut slots = Vec::new();
         for number in position::deal(&restored, options.group.is_some(), place.index, place.parallelism) {
             // Without a shared subscription every session would get all messages, so only the first subscribes. The
@@ -152,8 +153,14 @@ impl MqttSourceReader {
             };
             let overlapping = overlapping.clone().filter(|_| !filters.is_empty());
             let new_filters = if filters.is_empty() { Vec::new() } else { new_filters.clone() };
-            let subscription =
-                MqttSubscription { filters, old_filters: others, new_filters, qos: options.qos, overlapping };
+            let subscription = MqttSubscription {
+                filters,
+                old_filters: others,
+                new_filters,
+                qos: options.qos,
+                overlapping,
+                pause_max,
+            };
             slots.push(MqttSessionSlot::open(number, slots.len(), options, place, &restored, subscription, &clock)?);
         }
         let mut events: VecDeque<_> = slots.iter().map(|slot| PollResult::Opened(slot.lane)).collect();
@@ -373,8 +380,9 @@ fn with_key<T>(column: &dyn Array, row: usize, take: impl FnOnce(&[u8]) -> T) ->
 }
 
 impl Source for MqttSourceReader {
-    fn set_waker(&mut self, waker: std::task::Waker) {
+    fn set_waker(&mut self, waker: std::task::Waker) -> bool {
         self.slots.iter().for_each(|slot| _ = slot.ingest.shared.task.set(waker.clone()));
+        true
     }
 
     fn limit_rows(&mut self, rows: usize) {

@@ -63,6 +63,11 @@ impl WindowAggregateOperator {
 
     /// Emits a window from its slices without dropping them.
     pub(super) fn emit_slices(&mut self, window: SliceSpan, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let (end, start) = window;
+        let pivoted = PivotedWindow { start, pivot: self.slicer.map_or(start, |slicer| slicer.pivot(start)), end };
+        if self.slicer.is_some() && self.is_on_disk(window) {
+            return self.emit_from_disk(pivoted, scope);
+        }
         if let Some(span) = self.only_slice(window) {
             let pane = self.panes.get_mut(&span).expect("the slice of the window");
             if pane.spilled {
@@ -70,8 +75,6 @@ impl WindowAggregateOperator {
             }
             return self.emit_pane(&self.panes[&span], window, scope);
         }
-        let (end, start) = window;
-        let pivoted = PivotedWindow { start, pivot: self.slicer.map_or(start, |slicer| slicer.pivot(start)), end };
         let entering = self.panes.range_mut(slices_between(self.merged.begin(pivoted), end));
         for (span, pane) in entering.filter(|(_, pane)| pane.spilled) {
             self.arrived = self.arrived.max(1 + pane.unspill(*span, scope.store)?);
@@ -97,10 +100,7 @@ impl WindowAggregateOperator {
                     pane.delete(span, self.max_parallelism, scope.store)?;
                     pane.clear();
                 }
-                pane.stored.clear();
-                pane.stored.insert(group);
-                pane.spilled = true;
-                self.arrived = self.arrived.max(1 + pane.unspill(span, scope.store)?);
+                self.arrived = self.arrived.max(1 + pane.load_key_group(group, span, scope.store)?);
             }
         }
         each(self, &pane, scope)?;
@@ -134,7 +134,7 @@ impl WindowAggregateOperator {
         self.emit_window(&pane.keys, &pane.accumulators, &all, window, scope)
     }
 
-    fn emit_window(
+    pub(super) fn emit_window(
         &self,
         keys: &KeyTable,
         accumulators: &GroupAccumulators,

@@ -31,6 +31,7 @@ mod merged;
 mod pane;
 mod rows;
 pub(super) mod slicer;
+mod spilled;
 use blob::WindowAggregateBlob;
 use early_firing::EarlyFiredWindows;
 use merged::SliceMergeTable;
@@ -85,6 +86,9 @@ pub struct WindowAggregateOperator {
     arrived: u64,
     untimely: UntimelyRowCounts,
     disk: bool,
+    memory_share: usize,
+    /// Whether a window that was read from disk was small, and nothing has been spilled since.
+    fits_in_memory: bool,
     scratch: SliceAssignBuffers,
 }
 
@@ -144,6 +148,8 @@ impl WindowAggregateOperator {
             arrived: 0,
             untimely: UntimelyRowCounts::default(),
             disk: false,
+            memory_share: usize::MAX,
+            fits_in_memory: false,
             scratch: SliceAssignBuffers::default(),
         })
     }
@@ -212,6 +218,10 @@ impl StreamOperator for WindowAggregateOperator {
         self.fractions = PercentileFractions::new(&mut columns.into_iter(), of_column);
     }
 
+    fn set_memory_share(&mut self, bytes: usize) {
+        self.memory_share = bytes;
+    }
+
     fn set_position(&mut self, pause: IdleEventTime) {
         self.pause = pause;
     }
@@ -223,6 +233,10 @@ impl StreamOperator for WindowAggregateOperator {
         }
         self.tick(scope.now_ms);
         self.fire_until(self.wall.passed(scope.now_ms.saturating_sub(1)), scope)
+    }
+
+    fn has_processing_timers(&self) -> bool {
+        self.processing()
     }
 
     fn clocked(&self) -> bool {
@@ -297,6 +311,7 @@ impl StreamOperator for WindowAggregateOperator {
             pane.put(*span, self.max_parallelism, store)?;
             pane.spilled(WindowPane::new(&self.key_types, &self.plan.aggregates)?);
         }
+        self.fits_in_memory = false;
         self.spare.clear();
         self.merged = SliceMergeTable::new(&self.key_types, &self.plan.aggregates)?;
         Ok(())

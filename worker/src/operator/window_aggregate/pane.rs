@@ -198,6 +198,14 @@ impl WindowPane {
         Ok(latest)
     }
 
+    /// Adds one key group of a stored slice to these keys, which must be of other key groups. Returns what `unspill` does.
+    pub fn load_key_group(&mut self, key_group: u16, span: SliceSpan, store: &mut dyn KeyedStateStore) -> Result<u64> {
+        self.stored.clear();
+        self.stored.insert(key_group);
+        self.spilled = true;
+        self.unspill(span, store)
+    }
+
     /// Deletes the window slice from the state store. All its keys must be in memory.
     pub fn delete(&self, span: SliceSpan, max_parallelism: u16, store: &mut dyn KeyedStateStore) -> Result<()> {
         assert!(!self.spilled, "a spilled window slice must be loaded into memory before it is deleted");

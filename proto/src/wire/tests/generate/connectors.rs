@@ -265,6 +265,7 @@ impl RandomPlanGenerator {
             ack: self.any(),
             log_bytes: self.number(),
             on_gap: self.any(),
+            linger_ms: None,
         }
     }
 

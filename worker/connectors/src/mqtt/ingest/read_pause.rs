@@ -17,10 +17,10 @@ pub struct ReadPauseTimer {
 }
 
 impl ReadPauseTimer {
-    pub fn new(round_trip: Duration, pauses: bool) -> ReadPauseTimer {
+    pub fn new(round_trip: Duration, pause_max: Option<Duration>) -> ReadPauseTimer {
         let now = Instant::now();
         ReadPauseTimer {
-            gather: pauses.then(|| AdaptiveReadPause::new(round_trip)),
+            gather: pause_max.map(|pause_max| AdaptiveReadPause::new(round_trip, pause_max)),
             connected: now,
             ready: now,
             until: None,

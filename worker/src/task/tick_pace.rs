@@ -1,0 +1,73 @@
+//! Decides how long a task may sleep between clock ticks. No clock and no I/O.
+//!
+//! Most work on a tick is due some time after the last row: flushing a sink, an idle timeout, state TTL. So the longer
+//! the input is silent, the rarer the ticks. Such work is then late by at most an eighth of the silence.
+
+use std::time::Duration;
+
+/// The interval between ticks while rows arrive, or while an operator needs exact time.
+pub const TICK_MS: i64 = 10;
+const IDLE_TICK_MS: i64 = 500;
+
+/// The interval between a task's clock ticks, which grows while its input is silent.
+pub struct TickPace {
+    active_ms: i64,
+    ticked_ms: i64,
+    /// Whether something waits for the next tick, such as a processing-time timer or a commit.
+    pub is_urgent: bool,
+}
+
+impl TickPace {
+    pub fn new(now_ms: i64) -> TickPace {
+        TickPace { active_ms: now_ms, ticked_ms: now_ms, is_urgent: false }
+    }
+
+    /// Records that the task has input.
+    pub fn on_input(&mut self, now_ms: i64) {
+        self.active_ms = now_ms;
+    }
+
+    /// Whether to tick now. If so, the caller must set `is_urgent` again if that still holds.
+    pub fn ticks(&mut self, now_ms: i64) -> bool {
+        let is_due = now_ms - self.ticked_ms >= TICK_MS;
+        if is_due {
+            (self.ticked_ms, self.is_urgent) = (now_ms, false);
+        }
+        is_due
+    }
+
+    /// How long to wait for input.
+    pub fn timeout(&self, now_ms: i64) -> Duration {
+        let silent_ms = if self.is_urgent { 0 } else { now_ms - self.active_ms };
+        Duration::from_millis((silent_ms / 8).clamp(TICK_MS, IDLE_TICK_MS) as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silent_task_wakes_twice_a_second_and_is_never_much_late() {
+        let (mut pace, mut now_ms, mut wakes) = (TickPace::new(0), 0, 0);
+        while now_ms < 60_000 {
+            let slept_ms = pace.timeout(now_ms).as_millis() as i64;
+            assert!(slept_ms <= TICK_MS.max(now_ms / 8));
+            (now_ms, wakes) = (now_ms + slept_ms, wakes + 1);
+            assert!(pace.ticks(now_ms));
+        }
+        assert!(wakes < 160, "{wakes}");
+    }
+
+    #[test]
+    fn input_and_urgent_work_restore_the_short_interval() {
+        let mut pace = TickPace::new(0);
+        pace.is_urgent = true;
+        assert!(!pace.ticks(TICK_MS - 1));
+        assert_eq!(pace.timeout(9_000).as_millis(), 10);
+        assert!(pace.ticks(9_000));
+        assert_eq!(pace.timeout(9_000).as_millis(), 500);
+        pace.on_input(9_000);
+        assert_eq!([9_000, 0].map(|now_ms| pace.timeout(now_ms).as_millis()), [10, 10]);
+    }
+}
