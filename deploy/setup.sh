@@ -7,8 +7,8 @@
 #   sh deploy/setup.sh test     also for `make test`: ip and nft (broken networks), openssl, Java and Maven (for servers),
 #                               Mosquitto, PostgreSQL, PgBouncer, Redis, InfluxDB, VictoriaMetrics, Prometheus, curl, Chromium and
 #                               Node.js (the web page), Clang and Rust's target for WebAssembly (functions of one's own), DuckDB
-#                               (what queries come to), SUMO (an example), containerd and, if micromamba is there, Kubernetes
-#                               and Helm from conda-forge
+#                               (what queries come to), SUMO (an example), Valgrind (counts instructions), containerd and, if
+#                               micromamba is there, Kubernetes and Helm from conda-forge
 #   sh deploy/setup.sh vision   for cameras: ffmpeg, and ONNX Runtime and LiteRT from their makers' Python packages. `test`
 #                               includes it and, if micromamba is there, the RTSP server MediaMTX
 #   sh deploy/setup.sh aarch64  for `make runtime FOR=aarch64` (or armv7): Debian's Rust with its library for that processor,
@@ -85,6 +85,7 @@ if [ "$stage" = test ]; then
 	need shellcheck shellcheck
 	need mosquitto_pub mosquitto-clients
 	need sumo sumo
+	need valgrind valgrind
 	duckdb="$HOME/.cache/edgeflow/duckdb"
 	if lacks duckdb && [ ! -x "$duckdb/duckdb_cli/duckdb" ]; then need pip3 python3-pip; fi
 	if lacks mosquitto; then servers="$servers mosquitto"; fi

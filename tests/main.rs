@@ -50,6 +50,7 @@ mod formats;
 mod functions;
 mod fuzz_api;
 mod grouping_sets;
+mod growth;
 mod hdfs;
 mod history;
 mod http_sink;
