@@ -50,7 +50,8 @@ impl LineBlockSplitter {
     pub fn is_due(&mut self) -> bool {
         let is_due = self.pause == 0;
         self.pause -= usize::from(!is_due);
-        is_due
+        // Standalone binaries mostly read messages, and leave this code out for its size.
+        is_due && ef_proto::features::CLUSTER
     }
 
     /// Splits the first lines of `input`, as long as each has this many fields and fits into a batch that already has

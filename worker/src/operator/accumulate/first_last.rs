@@ -129,8 +129,10 @@ impl<L: AccumulatorValue> AccumulatorState for FirstLastState<L> {
         }
         (self.last, self.all) = (other.last, other.all);
         self.compact();
-        other.compacted().values.iter().for_each(|(sequence, value)| self.push(*sequence, value.clone()));
-        self.values.make_contiguous().sort_by_key(|(sequence, _)| *sequence);
+        for (sequence, value) in &other.compacted().values {
+            self.heap += arrival_bytes(value);
+            self.values.insert(self.values.partition_point(|(known, _)| known <= sequence), (*sequence, value.clone()));
+        }
         while !self.all && self.values.len() > 1 {
             self.remove(if self.last { 0 } else { self.values.len() - 1 });
         }

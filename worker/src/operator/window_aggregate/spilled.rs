@@ -16,9 +16,13 @@ const SLICES_MAX: usize = 32;
 
 impl WindowAggregateOperator {
     /// Whether the window has slices on disk, and is not known to fit into memory.
+    #[inline]
     pub(super) fn is_on_disk(&self, (end, start): SliceSpan) -> bool {
         let slices = || self.panes.range(slices_between(start, end));
-        !self.fits_in_memory && slices().nth(SLICES_MAX).is_none() && slices().any(|(_, pane)| pane.spilled)
+        cfg!(feature = "rocksdb")
+            && !self.fits_in_memory
+            && slices().nth(SLICES_MAX).is_none()
+            && slices().any(|(_, pane)| pane.spilled)
     }
 
     /// Emits a window without loading its slices, and notes whether they would fit into memory.

@@ -7,8 +7,8 @@
 //! nullable field NULL. Integers may be written `1.0` or `1e3`. The module `notation` handles times.
 //!
 //! An array at the root of a line or message gives one row per item; a line may hold several objects, and a message
-//! several lines. `bulk` reads runs of flat objects a column at a time. `document` reads files that are not line-delimited; `rows` finds nested rows, and `records` detects
-//! where they are in a file that is one object.
+//! several lines. `bulk` reads runs of flat objects a column at a time. `document` reads files that are not
+//! line-delimited; `rows` finds nested rows, and `records` detects where they are in a file that is one object.
 
 mod bulk;
 mod connect;
