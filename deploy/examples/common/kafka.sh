@@ -7,7 +7,7 @@ if [ -z "$jars" ]; then
 	jars="${CARGO_TARGET_DIR:-${here:?}/../../../target}/example-kafka"
 	if [ ! -e "$jars/complete" ]; then
 		echo "fetching Apache Kafka"
-		mvn -q -B -Dstyle.color=never -f "$here/../predictive-maintenance/pom.xml" dependency:copy-dependencies -DoutputDirectory="$jars" -DincludeScope=runtime
+		mvn -q -B -Dstyle.color=never -f "$here/../predictive-maintenance/pom.xml" dependency:copy-dependencies -DoutputDirectory="$jars" -DincludeScope=runtime >&2
 		touch "$jars/complete"
 	fi
 fi
