@@ -207,7 +207,7 @@ impl RunningEfctl {
         while !condition() && !self.ended() {
             if Instant::now() > deadline {
                 let said = std::fs::read_to_string(&self.err).unwrap_or_default();
-                bail!("nothing came of it in {patience:?}; it goes on, and has said:\n{said}");
+                bail!("the process is still running after {patience:?}; its log:\n{said}");
             }
             std::thread::yield_now();
             std::thread::park_timeout(Duration::from_millis(2));

@@ -1,6 +1,6 @@
 //! The rows that a Top-N retains for one key, in rank order.
 //!
-//! Of a large changelog, most rows are retracted before they come near the top. So only the best rows are kept sorted, and
+//! Most rows of a large changelog are retracted before they come near the top. So the Top-N keeps only the best sorted, and
 //! the others are in a hash table. Moving the boundary takes linear time, and is needed only after as many changes.
 
 use crate::operator::counted_tree::CountedTree;
