@@ -5,7 +5,6 @@ TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 RELEASE := $(TARGET)/release
 # QUICK=1 compiles as CI does: see .ci/quick.toml.
 PROFILE := --release$(if $(QUICK), --config .ci/quick.toml)
-UNIT := --config .cargo/unit-tests.toml
 # The binaries that users run.
 PRODUCT := --workspace --exclude ef-benches --exclude ef-tests
 # Tests also need the hidden switches that plant bugs. The benchmarks have no tests.
@@ -58,7 +57,7 @@ runtime:
 # Integration tests mostly wait for servers and timeouts, so the unit tests are compiled meanwhile, at low priority. That
 # compilation starts late, because it holds cargo's lock, which the integration tests need in order to start.
 INTEGRATION_TESTS = env $(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test '*'
-UNIT_TESTS = env $(ROCKSDB) $(CARGO) test $(PROFILE) $(UNIT) $(TESTED) --lib --bins
+UNIT_TESTS = env $(ROCKSDB) RUSTC_WRAPPER="$(CURDIR)/.cargo/unit-test-rustc.sh" $(CARGO) test $(PROFILE) $(TESTED) --lib --bins
 test:
 	@sh deploy/setup.sh test
 	@$(MAKE) --no-print-directory test-binaries
@@ -73,7 +72,7 @@ test-binaries: rocksdb
 
 ## the inner loop: clippy and the unit tests of one crate, such as CRATE=coordinator; TEST=word selects tests, LINT=0 skips clippy
 # The default features of proto and client are the complete ones: `lean` removes code.
-ONE = $(PROFILE) $(UNIT) --config .cargo/incremental.toml --package ef-$(CRATE) --package ef-features \
+ONE = $(PROFILE) --config .cargo/incremental.toml --package ef-$(CRATE) --package ef-features \
 	$(if $(filter proto client,$(CRATE)),,--all-features)
 check: rocksdb
 	@[ -n "$(CRATE)" ] || { echo "usage: make check CRATE=coordinator [TEST=word] [LINT=0]" >&2; exit 2; }
