@@ -348,6 +348,9 @@ fn ceil(part: TimePart, ticks: i64, per_second: i64) -> Option<i64> {
 
 /// The number of complete time units (such as days or months) from the time `a` to the time `b`, truncated towards zero.
 fn difference(part: TimePart, a: (i64, u32), b: (i64, u32)) -> Option<i128> {
+    // As in Flink, the units from SECOND up ignore fractions of a millisecond in both times.
+    let is_fine = matches!(part, TimePart::Nanosecond | TimePart::Microsecond | TimePart::Millisecond);
+    let [a, b] = [a, b].map(|(seconds, nanos)| (seconds, if is_fine { nanos } else { nanos - nanos % 1_000_000 }));
     let nanos = |(seconds, nanos): (i64, u32)| seconds as i128 * NANOS_PER_SECOND as i128 + nanos as i128;
     let between = nanos(b) - nanos(a);
     let second = NANOS_PER_SECOND as i128;

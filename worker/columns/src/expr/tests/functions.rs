@@ -313,6 +313,10 @@ fn times() {
     check(diff("YEAR", "2024-02-29 12:00:00", "2025-02-28 12:00:00"), "1");
     check(diff("MONTH", "2026-02-28", "2026-01-28"), "-1");
     check(diff("SECOND", "2026-01-01 00:00:01", "2026-01-01"), "-1");
+    let micros = |at: &str| text(at).cast(DataType::Timestamp(ef_proto::schema::TimestampUnit::Micro));
+    let almost = |unit| vec![text(unit), micros("2026-01-01 00:00:01.0001"), micros("2026-01-01 00:00:00.0009")];
+    check(call(TimestampDiff, almost("SECOND")), "-1");
+    check(call(TimestampDiff, almost("MICROSECOND")), "-999200");
     check(call(CurrentTimestamp, vec![]), "2026-03-14 06:59:00.123");
 }
 
