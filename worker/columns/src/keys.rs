@@ -193,8 +193,11 @@ impl KeyTable {
                 let big = index.big();
                 let n = rows.len();
                 rows.each(|i, row| {
-                    if big && i + AHEAD < n {
+                    // Reading a batch evicts even a small table from the cache.
+                    if i + AHEAD < n {
                         index.prefetch(hashes[rows.at(i + AHEAD)]);
+                    }
+                    if big && i + AHEAD < n {
                         let likely = |ahead: usize| index.find(hashes[rows.at(i + ahead)], |_| true);
                         likely(AHEAD / 2).into_iter().for_each(|group| arena.prefetch_span(group));
                         likely(AHEAD / 4).into_iter().for_each(|group| arena.prefetch_bytes(group));
@@ -227,7 +230,11 @@ impl KeyTable {
                 converter
                     .append(encoded, &columns)
                     .invalid(|| "these columns cannot be a key for grouping or joining".into())?;
-                rows.each(|_, row| {
+                let (big, n) = (index.big(), rows.len());
+                rows.each(|i, row| {
+                    if big && i + AHEAD < n {
+                        index.prefetch(hashes[rows.at(i + AHEAD)]);
+                    }
                     let value = encoded.row(row);
                     let value: &[u8] = value.as_ref();
                     let group = match index.find(hashes[row], |group| same_bytes(arena.get(group), value)) {
@@ -434,10 +441,11 @@ impl RowSelection<'_> {
 
     #[inline(always)]
     fn each(&self, mut visit: impl FnMut(usize, usize) -> Result<()>) -> Result<()> {
-        match self {
-            RowSelection::All(n) => (0..*n).try_for_each(|i| visit(i, i)),
-            RowSelection::Some(rows) => rows.iter().enumerate().try_for_each(|(i, row)| visit(i, *row as usize)),
+        // With a single call, `visit` is inlined.
+        for i in 0..self.len() {
+            visit(i, self.at(i))?;
         }
+        Ok(())
     }
 }
 
@@ -446,7 +454,7 @@ const AHEAD: usize = 24;
 
 /// Prefetches the cache line at `pointer`, which may be any address.
 #[inline(always)]
-pub(crate) fn prefetch<T>(pointer: *const T) {
+pub fn prefetch<T>(pointer: *const T) {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: a prefetch is a hint and never faults.
     unsafe {

@@ -10,4 +10,5 @@ pub mod keys;
 pub mod module;
 pub mod row_format;
 pub mod select;
+pub mod short_copy;
 pub mod time;

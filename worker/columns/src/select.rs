@@ -1,6 +1,7 @@
 //! Concatenates columns of the same type, and gathers their rows. Arrow's kernels for this add 400 kB of code, mostly
 //! for dictionaries, which plans never use.
 
+use crate::short_copy::{COPY_SLACK, copy_prefix};
 use arrow_array::cast::AsArray;
 use arrow_array::types::{BinaryType, ByteArrayType, Utf8Type};
 use arrow_array::{
@@ -101,17 +102,20 @@ fn take_bytes<T: ByteArrayType<Offset = i32>>(
 ) -> Result<ArrayRef, ArrowError> {
     let values = values.as_bytes::<T>();
     let (starts, bytes) = (values.value_offsets(), values.value_data());
-    let range = |i: usize| match &nulls {
-        Some(nulls) if nulls.is_null(i) => 0..0,
-        _ => starts[at[i] as usize] as usize..starts[at[i] as usize + 1] as usize,
-    };
     let (mut offsets, mut total) = (vec![0; at.len() + 1], 0);
-    for (i, end) in offsets[1..].iter_mut().enumerate() {
-        total += range(i).len();
-        *end = i32::try_from(total).map_err(|_| ArrowError::OffsetOverflowError(total))?;
+    for (i, (end, row)) in offsets[1..].iter_mut().zip(at).enumerate() {
+        if nulls.as_ref().is_none_or(|nulls| nulls.is_valid(i)) {
+            total += (starts[*row as usize + 1] - starts[*row as usize]) as usize;
+        }
+        *end = total as i32;
     }
-    let mut taken = Vec::with_capacity(total);
-    (0..at.len()).for_each(|i| taken.extend_from_slice(&bytes[range(i)]));
+    i32::try_from(total).map_err(|_| ArrowError::OffsetOverflowError(total))?;
+    let mut taken = vec![0; total + COPY_SLACK];
+    for (row, ends) in at.iter().zip(offsets.windows(2)) {
+        let from = &bytes[starts[*row as usize] as usize..];
+        copy_prefix(&mut taken[ends[0] as usize..], from, (ends[1] - ends[0]) as usize);
+    }
+    taken.truncate(total);
     // SAFETY: the offsets rise from 0 to the length of `taken`, each value is a whole value of a valid array of the same
     // type, and there are as many validity bits as positions.
     let array = unsafe {

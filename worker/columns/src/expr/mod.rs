@@ -21,6 +21,7 @@ mod tests;
 mod value;
 
 pub use calc::CompiledCalc;
+pub use cast::float_text::write_plain_double;
 pub use cast::text::write_float;
 pub use functions::feature_of;
 pub use logic::known_as;

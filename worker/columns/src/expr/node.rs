@@ -203,18 +203,19 @@ fn case(branches: &[CaseBranch], otherwise: &CaseBranch, ty: &DataType, rows: &E
         if count == 0 {
             continue;
         }
-        let then = if branch.then_total {
-            branch.then.evaluate(rows)?.to_array(rows.len)
-        } else {
-            subset(&branch.then, &branch.then_columns, &taken, rows)?
+        let then = match branch.then.constant() {
+            Some(constant) => ColumnOrConstant::Constant(constant.clone()),
+            None if branch.then_total => branch.then.evaluate(rows)?,
+            None => ColumnOrConstant::Array(subset(&branch.then, &branch.then_columns, &taken, rows)?),
         };
         if count == rows.len {
-            return Ok(ColumnOrConstant::Array(then));
+            return Ok(ColumnOrConstant::Array(then.to_array(count)));
         }
         for (next, row) in taken.set_indices().enumerate() {
-            places[row] = (parts.len(), if branch.then_total { row } else { next });
+            let at = if branch.then_total { row } else { next };
+            places[row] = (parts.len(), if then.is_constant() { 0 } else { at });
         }
-        parts.push(then);
+        parts.push(then.array().clone());
         open = &open & &!&taken;
     }
     if rows.len == 0 {

@@ -174,20 +174,20 @@ pub(crate) fn try_map<A: ArrowPrimitiveType, B: ArrowPrimitiveType>(
     (PrimitiveArray::new(values.into(), array.nulls().cloned()), refused)
 }
 
-/// Builds a string column. The closure writes a row into the buffer, and returns false for NULL.
+/// Builds a string column. The closure appends a row to the earlier ones in the buffer, and returns false for NULL.
 pub(crate) fn build_texts(
     rows: usize,
     mut write: impl FnMut(usize, &mut Vec<u8>) -> Result<bool, String>,
 ) -> Result<ArrayRef, String> {
     let (mut bytes, mut offsets) = (Vec::with_capacity(rows * 16), Vec::with_capacity(rows + 1));
-    let (mut text, mut nulls) = (Vec::new(), NullBufferBuilder::new(rows));
+    let mut nulls = NullBufferBuilder::new(rows);
     offsets.push(0);
     for row in 0..rows {
-        text.clear();
-        let is_valid = write(row, &mut text)?;
+        let start = bytes.len();
+        let is_valid = write(row, &mut bytes)?;
         nulls.append(is_valid);
-        if is_valid {
-            bytes.extend_from_slice(&text);
+        if !is_valid {
+            bytes.truncate(start);
         }
         offsets.push(i32::try_from(bytes.len()).map_err(|_| "the strings of one batch are longer than 2 GiB")?);
     }

@@ -57,8 +57,10 @@ impl KeyHashIndex {
     /// Adds a key that is not yet in the hash table, by its hash and its dense index `group`.
     #[inline]
     pub fn insert(&mut self, hash: u64, group: u32) {
-        // Keep the hash table at most 5/8 full: linear probing stays short, and ten million keys fit into 2^24 slots.
-        if (self.len + 1) * 8 > self.slots.len() * 5 {
+        // A large table is at most 5/8 full, so that ten million keys fit into 2^24 slots. A small one is emptier: in the
+        // cache, the mispredicted branch of a collision costs more than all the rest of a lookup.
+        let eighths = if self.big() { 5 } else { 2 };
+        if (self.len + 1) * 8 > self.slots.len() * eighths {
             self.grow();
         }
         self.place(u64::from(hash as u32) << 32 | u64::from(group + 1));

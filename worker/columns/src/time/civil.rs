@@ -305,8 +305,8 @@ fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: Timestam
     if wanted == 0 {
         return out.extend_from_slice(&text[..8]);
     }
-    let mut rest = nanos;
-    for at in (9..18).rev() {
+    let mut rest = if wanted <= 3 { nanos / 1_000_000 } else { nanos };
+    for at in (9..if wanted <= 3 { 12 } else { 18 }).rev() {
         text[at] = b'0' + (rest % 10) as u8;
         rest /= 10;
     }
@@ -320,12 +320,20 @@ fn write_clock(out: &mut Vec<u8>, second_of_day: u32, nanos: u32, unit: Timestam
 /// Splits a timestamp that is counted in `unit` into seconds since the epoch (rounded down) and the remaining nanoseconds.
 #[inline]
 pub const fn split(ticks: i64, unit: TimestampUnit) -> (i64, u32) {
-    let per_second = ticks_per_second(unit);
-    let nanos = ticks.rem_euclid(per_second) * (1_000_000 / unit.per_milli());
-    (ticks.div_euclid(per_second), nanos as u32)
+    // A division by a constant is several times faster.
+    #[inline(always)]
+    const fn by(ticks: i64, per_second: i64) -> (i64, u32) {
+        (ticks.div_euclid(per_second), (ticks.rem_euclid(per_second) * (1_000_000_000 / per_second)) as u32)
+    }
+    match unit {
+        TimestampUnit::Milli => by(ticks, 1_000),
+        TimestampUnit::Micro => by(ticks, 1_000_000),
+        TimestampUnit::Nano => by(ticks, 1_000_000_000),
+    }
 }
 
 /// Converts a date, time or timestamp to seconds since the epoch and nanoseconds. A TIME is on 1970-01-01.
+#[inline]
 pub fn moment(value: i64, ty: &DataType) -> (i64, u32) {
     match ty {
         DataType::Date => (value * SECONDS_PER_DAY, 0),

@@ -2,6 +2,7 @@
 //! the value and type, and becomes NULL under TRY_CAST. Strings are trimmed before parsing; nested types are cast item
 //! by item.
 
+pub(crate) mod float_text;
 mod number;
 pub(crate) mod text;
 mod time;

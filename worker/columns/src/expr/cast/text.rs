@@ -19,6 +19,9 @@ pub(crate) type WriteValueFn = fn(&ArrayRef, usize, &DataType, &mut Vec<u8>);
 
 /// Formats a double as Java does: plain from 0.001 to 10 million, otherwise like `1.0E10`, always with a fraction.
 pub fn write_float(out: &mut Vec<u8>, value: f64, single: bool) {
+    if !single && super::float_text::write_plain_double(out, value) {
+        return;
+    }
     if value.is_nan() {
         return out.extend_from_slice(b"NaN");
     }
@@ -31,6 +34,9 @@ pub fn write_float(out: &mut Vec<u8>, value: f64, single: bool) {
     let magnitude = value.abs();
     let mut buffer = ryu::Buffer::new();
     let text = if single { buffer.format_finite(magnitude as f32) } else { buffer.format_finite(magnitude) };
+    if magnitude == 0.0 || (1e-3..1e7).contains(&magnitude) {
+        return out.extend_from_slice(text.as_bytes());
+    }
     // Split ryu's `digits[.digits][e-exponent]` into significant digits and the position of the decimal point.
     let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
@@ -39,31 +45,10 @@ pub fn write_float(out: &mut Vec<u8>, value: f64, single: bool) {
     let leading = digits.len() - digits.trim_start_matches('0').len();
     let point = whole.len() as i32 + exponent - leading as i32;
     let digits = digits.trim_start_matches('0').trim_end_matches('0').as_bytes();
-    if digits.is_empty() {
-        return out.extend_from_slice(b"0.0");
-    }
-    let or_zero = |digits: &[u8], out: &mut Vec<u8>| {
-        if digits.is_empty() { out.push(b'0') } else { out.extend_from_slice(digits) }
-    };
-    if (1e-3..1e7).contains(&magnitude) {
-        if point <= 0 {
-            out.extend_from_slice(b"0.");
-            out.extend(std::iter::repeat_n(b'0', -point as usize));
-            out.extend_from_slice(digits);
-        } else {
-            let cut = digits.len().min(point as usize);
-            out.extend_from_slice(&digits[..cut]);
-            out.extend(std::iter::repeat_n(b'0', point as usize - cut));
-            out.push(b'.');
-            or_zero(&digits[cut..], out);
-        }
-    } else {
-        out.push(digits[0]);
-        out.push(b'.');
-        or_zero(&digits[1..], out);
-        out.push(b'E');
-        out.extend_from_slice(itoa::Buffer::new().format(point - 1).as_bytes());
-    }
+    out.extend_from_slice(&[digits[0], b'.']);
+    out.extend_from_slice(if digits.len() > 1 { &digits[1..] } else { b"0" });
+    out.push(b'E');
+    out.extend_from_slice(itoa::Buffer::new().format(point - 1).as_bytes());
 }
 
 fn put(out: &mut Vec<u8>, value: impl itoa::Integer) {

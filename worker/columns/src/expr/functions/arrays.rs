@@ -8,11 +8,11 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int32Type;
 use arrow_array::{Array, ArrayRef, BooleanArray, ListArray, new_null_array};
 use arrow_buffer::{NullBuffer, OffsetBuffer};
-use arrow_row::{Row, RowConverter, Rows, SortField};
+use arrow_row::{RowConverter, Rows, SortField};
 use arrow_schema::FieldRef;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
-use std::collections::HashSet;
+use foldhash::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -42,19 +42,19 @@ pub(super) fn kernel(function: Builtin, types: &[DataType], ty: &DataType) -> Re
             Some(())
         },
         Builtin::ArrayDistinct | Builtin::ArrayUnion => |items, row, out| {
-            let mut seen = HashSet::new();
+            let mut seen = HashSet::with_capacity_and_hasher(items.of(0, row)?.places.len(), Default::default());
             for argument in 0..items.sides.len() {
                 out.extend(items.of(argument, row)?.filter(|pick| seen.insert(items.key(*pick))));
             }
             Some(())
         },
         Builtin::ArrayExcept => |items, row, out| {
-            let mut seen: HashSet<Row> = items.of(1, row)?.map(|pick| items.key(pick)).collect();
+            let mut seen: HashSet<ItemKey> = items.of(1, row)?.map(|pick| items.key(pick)).collect();
             out.extend(items.of(0, row)?.filter(|pick| seen.insert(items.key(*pick))));
             Some(())
         },
         Builtin::ArrayIntersect => |items, row, out| {
-            let mut wanted: HashSet<Row> = items.of(1, row)?.map(|pick| items.key(pick)).collect();
+            let mut wanted: HashSet<ItemKey> = items.of(1, row)?.map(|pick| items.key(pick)).collect();
             out.extend(items.of(0, row)?.filter(|pick| wanted.remove(&items.key(*pick))));
             Some(())
         },
@@ -149,8 +149,25 @@ struct ArgumentItems {
     column: ArrayRef,
     /// The list array whose offsets assign the items to rows. `None`: the argument is not an array, but one item per row.
     list: Option<ListArray>,
-    /// The array items in Arrow's row format, in which they can be compared. `None` if the function does not compare them.
+    /// The array items in Arrow's row format, if the function compares them and any is longer than its head.
     keys: Option<Rows>,
+    /// The [`ItemKey::head`] of each item.
+    heads: Vec<u128>,
+    nulls: Option<NullBuffer>,
+}
+
+/// An item in Arrow's row format, divided so that most comparisons are those of integers. No item is a prefix of another.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct ItemKey<'a> {
+    /// The first 16 bytes, padded with zeros.
+    head: u128,
+    tail: Option<&'a [u8]>,
+}
+
+fn head_of(key: &[u8]) -> u128 {
+    let (mut head, length) = ([0; 16], key.len().min(16));
+    head[..length].copy_from_slice(&key[..length]);
+    u128::from_be_bytes(head)
 }
 
 /// The evaluated arguments of a SQL array function for one batch of rows.
@@ -198,7 +215,10 @@ impl ArrayArguments {
                 }
             };
             let keys = converter.as_ref().map(|converter| converter.convert_columns(std::slice::from_ref(&column)));
-            sides.push(ArgumentItems { column, list, keys: keys.transpose().map_err(|e| e.to_string())? });
+            let keys = keys.transpose().map_err(|e| e.to_string())?;
+            let heads = keys.iter().flatten().map(|key| head_of(key.data())).collect();
+            let keys = keys.filter(|keys| keys.iter().any(|key| key.data().len() > 16));
+            sides.push(ArgumentItems { nulls: column.nulls().cloned(), column, list, keys, heads });
         }
         Ok(ArrayArguments { sides, options })
     }
@@ -216,12 +236,16 @@ impl ArrayArguments {
         Some(ItemRange { argument, places })
     }
 
-    fn key(&self, (argument, at): Pick) -> Row<'_> {
-        self.sides[argument].keys.as_ref().expect("keys are built for each function that compares").row(at)
+    #[inline]
+    fn key(&self, (argument, at): Pick) -> ItemKey<'_> {
+        let ArgumentItems { keys, heads, .. } = &self.sides[argument];
+        let tail = keys.as_ref().and_then(|keys| keys.row(at).data().get(16..)).filter(|tail| !tail.is_empty());
+        ItemKey { head: heads[at], tail }
     }
 
+    #[inline]
     fn is_null(&self, (argument, at): Pick) -> bool {
-        self.sides[argument].column.is_null(at)
+        self.sides[argument].nulls.as_ref().is_some_and(|nulls| nulls.is_null(at))
     }
 
     /// Builds a result with one array per row.

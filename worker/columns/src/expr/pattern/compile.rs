@@ -1,5 +1,6 @@
 //! Compiles the letters of a date and time pattern into items, and rejects the letters that are not supported.
 
+use super::fixed::FixedLayout;
 use super::items::{DateTimePattern, Field, Item, NameLength, OffsetStyle, PatternDialect};
 use std::mem::take;
 
@@ -95,7 +96,9 @@ fn compile(pattern: &str, dialect: PatternDialect, parses: bool) -> Result<DateT
     while let Some(around) = outer.pop() {
         items = with_section(around, items);
     }
-    Ok(DateTimePattern { items, dialect, has_zone })
+    // Standalone binaries leave the fast path out for its size.
+    let layout = ef_proto::features::CLUSTER.then(|| FixedLayout::of(&items)).flatten();
+    Ok(DateTimePattern { items, dialect, has_zone, layout })
 }
 
 fn with_section(mut items: Vec<Item>, section: Vec<Item>) -> Vec<Item> {

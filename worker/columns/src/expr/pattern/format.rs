@@ -16,12 +16,18 @@ struct ZonedTime<'a> {
 impl DateTimePattern {
     /// Appends a time in UTC, given in seconds since the epoch and the nanoseconds after them.
     pub fn format(&self, seconds: i64, nanos: u32, out: &mut Vec<u8>) {
+        if self.layout().is_some_and(|layout| layout.format(seconds, nanos, out)) {
+            return;
+        }
         let time = ZonedTime { local: CalendarTime::new(seconds, nanos), instant: seconds, offset: 0, zone: None };
         self.write(&self.items, &time, out);
     }
 
     /// Appends a local time of `zone`, which is `offset` seconds east of UTC at that time.
     pub fn format_local(&self, (seconds, nanos): (i64, u32), offset: i64, zone: &PatternZone, out: &mut Vec<u8>) {
+        if self.layout().is_some_and(|layout| layout.format(seconds, nanos, out)) {
+            return;
+        }
         let (local, instant) = (CalendarTime::new(seconds, nanos), seconds.saturating_sub(offset));
         self.write(&self.items, &ZonedTime { local, instant, offset, zone: Some(zone) }, out);
     }

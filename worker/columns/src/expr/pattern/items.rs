@@ -1,5 +1,6 @@
 //! The compiled form of a date and time pattern, and the calendar fields that it refers to.
 
+use super::fixed::FixedLayout;
 use crate::time::civil;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
@@ -11,9 +12,15 @@ pub struct DateTimePattern {
     pub(super) items: Vec<Item>,
     pub(super) dialect: PatternDialect,
     pub(super) has_zone: bool,
+    pub(super) layout: Option<FixedLayout>,
 }
 
 impl DateTimePattern {
+    #[inline]
+    pub(super) fn layout(&self) -> Option<&FixedLayout> {
+        self.layout.as_ref().filter(|_| ef_proto::features::CLUSTER)
+    }
+
     /// Whether the pattern has an offset or the name of a time zone.
     pub fn has_zone(&self) -> bool {
         self.has_zone

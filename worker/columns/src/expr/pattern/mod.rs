@@ -4,6 +4,7 @@
 //! locale en-US. A letter that is not supported is an error when the pattern is compiled.
 
 mod compile;
+mod fixed;
 mod format;
 mod items;
 mod parse;

@@ -110,6 +110,9 @@ impl DateTimePattern {
     /// Parses a string. Parts that the pattern lacks default to 1970-01-01 00:00:00. Returns `None` if the string does
     /// not match or is not a valid time. SimpleDateFormat ignores what follows the match.
     pub fn parse<'a>(&self, text: &'a str) -> Option<ParsedTime<'a>> {
+        if let Some((seconds, nanos)) = self.layout().and_then(|layout| layout.parse(text.as_bytes())) {
+            return Some(ParsedTime { seconds, nanos, offset: None, zone: None, dialect: self.dialect });
+        }
         let is_lenient = self.dialect == PatternDialect::SimpleDateFormat;
         let mut reader = Reader { rest: text, values: [None; FIELDS], offset: None, zone: None, is_lenient };
         reader.items(&self.items)?;

@@ -115,6 +115,9 @@ pub(crate) fn write_integer(out: &mut Vec<u8>, value: impl itoa::Integer) {
 /// The shortest text that is read back as the same value; `NaN`, `Infinity`, `-Infinity` without quotes.
 #[inline]
 pub(crate) fn write_double(out: &mut Vec<u8>, value: f64) {
+    if crate::expr::write_plain_double(out, value) {
+        return;
+    }
     if value.is_finite() {
         out.extend_from_slice(ryu::Buffer::new().format(value).as_bytes());
     } else {

@@ -136,7 +136,7 @@ fn put(
             return !absent;
         }
         JsonArgument::Json => out.extend_from_slice(column.as_string::<i32>().value(row).as_bytes()),
-        JsonArgument::Value(form) => form.write(column, row, scratch, out),
+        JsonArgument::Value(form) => form.write_valid(column, row, scratch, out),
     }
     true
 }
@@ -286,6 +286,10 @@ impl JsonValueWriter {
         if is_null(column, row) {
             return out.extend_from_slice(b"null");
         }
+        self.write_valid(column, row, scratch, out);
+    }
+
+    fn write_valid(&self, column: &ArrayRef, row: usize, scratch: &mut Vec<u8>, out: &mut Vec<u8>) {
         scratch.clear();
         match self {
             JsonValueWriter::Null => out.extend_from_slice(b"null"),
@@ -355,6 +359,9 @@ impl JsonValueWriter {
 
 /// Writes a float. NaN and the infinities are written as strings.
 fn float(value: f64, scratch: &mut Vec<u8>, out: &mut Vec<u8>) {
+    if crate::expr::write_plain_double(out, value) {
+        return;
+    }
     write_float(scratch, value, false);
     let text = String::from_utf8_lossy(scratch);
     if value.is_finite() { write_number(&text, out) } else { write_text(&text, out) }

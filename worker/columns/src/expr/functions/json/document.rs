@@ -58,7 +58,12 @@ pub enum JsonValueKind {
 }
 
 pub fn kind(value: &RawValue) -> JsonValueKind {
-    match value.get().as_bytes().first() {
+    kind_of(value.get())
+}
+
+/// The type of the valid JSON value with this text.
+pub fn kind_of(value: &str) -> JsonValueKind {
+    match value.as_bytes().first() {
         Some(b'{') => JsonValueKind::Object,
         Some(b'[') => JsonValueKind::List,
         Some(b'"') => JsonValueKind::Text,
@@ -166,14 +171,16 @@ impl Visitor<'_> for KeyEquals<'_> {
 }
 
 /// Writes a scalar as text: a string without quotes, a number as Java's BigDecimal writes it.
-pub fn write_single(value: &RawValue, out: &mut Vec<u8>) {
-    match kind(value) {
-        JsonValueKind::Text if !value.get().contains('\\') => {
-            out.extend_from_slice(&value.get().as_bytes()[1..value.get().len() - 1])
+pub fn write_single(value: &str, out: &mut Vec<u8>) {
+    match kind_of(value) {
+        JsonValueKind::Text if value.bytes().all(|byte| byte != b'\\') => {
+            out.extend_from_slice(&value.as_bytes()[1..value.len() - 1])
         }
-        JsonValueKind::Text => out.extend_from_slice(text(value).unwrap_or_default().as_bytes()),
-        JsonValueKind::Number => write_number(value.get(), out),
-        _ => out.extend_from_slice(value.get().as_bytes()),
+        JsonValueKind::Text => {
+            out.extend_from_slice(serde_json::from_str::<String>(value).unwrap_or_default().as_bytes())
+        }
+        JsonValueKind::Number => write_number(value, out),
+        _ => out.extend_from_slice(value.as_bytes()),
     }
 }
 
@@ -221,7 +228,9 @@ fn put(value: &RawValue, sorted: bool, out: &mut Vec<u8>) {
 /// Writes a JSON string with minimal escaping, using upper-case hexadecimal digits as Java does.
 pub fn write_text(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
-    for byte in text.bytes() {
+    let plain = text.bytes().take_while(|byte| *byte >= b' ' && !matches!(byte, b'"' | b'\\')).count();
+    out.extend_from_slice(&text.as_bytes()[..plain]);
+    for byte in text[plain..].bytes() {
         match byte {
             b'"' => out.extend_from_slice(b"\\\""),
             b'\\' => out.extend_from_slice(b"\\\\"),

@@ -6,8 +6,8 @@
 
 mod construct;
 mod document;
+mod index;
 mod path;
-mod scan;
 pub(super) mod variant;
 
 use super::{LiteralArguments, ParsedArgumentCache};
@@ -17,6 +17,7 @@ use arrow_array::{ArrayRef, BooleanArray};
 use document::JsonValueKind;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
+use index::DocumentIndex;
 use path::{JsonPath, PathMatch};
 use serde_json::value::RawValue;
 use std::sync::Arc;
@@ -42,13 +43,19 @@ enum Miss {
     Wrong,
 }
 
-/// Looks up the single value at `path`, which must be of a kind that `fits` accepts.
-fn looked_up<'a>(text: &'a str, path: &JsonPath, fits: fn(JsonValueKind) -> bool) -> Result<&'a RawValue, Miss> {
-    let miss = || if path.is_lax { Miss::Empty } else { Miss::Wrong };
-    match path.find_in(text) {
-        PathMatch::One(value) if fits(document::kind(value)) => Ok(value),
-        _ => Err(miss()),
+/// Finds a path in the document of one row.
+fn find<'a>(index: &DocumentIndex, row: usize, text: &'a str, path: &JsonPath) -> PathMatch<'a> {
+    match index.find(row, text, &path.steps) {
+        Some(found) => found.and_then(document::read).map_or(PathMatch::Nothing, PathMatch::One),
+        None => path.find_in(text),
     }
+}
+
+/// Finds the text of the scalar value at a path.
+fn find_scalar<'a>(index: &DocumentIndex, row: usize, text: &'a str, path: &JsonPath) -> Result<&'a str, Miss> {
+    let general = || if let PathMatch::One(value) = path.find_in(text) { Some(value.get()) } else { None };
+    let found = index.find(row, text, &path.steps).unwrap_or_else(general);
+    found.filter(|value| is_single(document::kind_of(value))).ok_or(if path.is_lax { Miss::Empty } else { Miss::Wrong })
 }
 
 fn is_single(kind: JsonValueKind) -> bool {
@@ -63,11 +70,11 @@ fn word<'a>(args: &'a [ColumnOrConstant], at: usize, row: usize, default: &'stat
 fn value(literals: &LiteralArguments) -> Result<Kernel, String> {
     let fixed = literals.text(1).map(JsonPath::parse).transpose()?;
     Ok(Box::new(move |args, rows| {
-        let (texts, paths) = (args[0].texts(), args[1].texts());
+        let (texts, paths, index) = (args[0].texts(), args[1].texts(), DocumentIndex::of(args[0].array()));
         let mut prepared = ParsedArgumentCache::new(fixed.as_ref(), JsonPath::parse);
         build_texts(rows, |row, out| {
             let Some((text, path)) = texts.get(row).zip(paths.get(row)) else { return Ok(false) };
-            let (clause, what) = match looked_up(text, prepared.of(path)?, is_single) {
+            let (clause, what) = match find_scalar(&index, row, text, prepared.of(path)?) {
                 Ok(value) => {
                     document::write_single(value, out);
                     return Ok(true);
@@ -87,12 +94,12 @@ fn value(literals: &LiteralArguments) -> Result<Kernel, String> {
 fn query(literals: &LiteralArguments) -> Result<Kernel, String> {
     let fixed = literals.text(1).map(JsonPath::parse).transpose()?;
     Ok(Box::new(move |args, rows| {
-        let (texts, paths) = (args[0].texts(), args[1].texts());
+        let (texts, paths, index) = (args[0].texts(), args[1].texts(), DocumentIndex::of(args[0].array()));
         let mut prepared = ParsedArgumentCache::new(fixed.as_ref(), JsonPath::parse);
         build_texts(rows, |row, out| {
             let Some((text, path)) = texts.get(row).zip(paths.get(row)) else { return Ok(false) };
             let path_of_row = prepared.of(path)?;
-            let found = path_of_row.find_in(text);
+            let found = find(&index, row, text, path_of_row);
             let (is_list, is_nested) = match &found {
                 PathMatch::One(value) => {
                     let kind = document::kind(value);
@@ -147,7 +154,7 @@ fn items(args: &[ColumnOrConstant], rows: usize) -> Result<ArrayRef, String> {
         for value in list.map(document::items).unwrap_or_default() {
             item.clear();
             match document::kind(value) {
-                JsonValueKind::Text => document::write_single(value, &mut item),
+                JsonValueKind::Text => document::write_single(value.get(), &mut item),
                 _ => document::write(value, &mut item),
             }
             let is_null = document::kind(value) == JsonValueKind::Null;
@@ -167,7 +174,7 @@ fn write_list(values: &[&RawValue], out: &mut Vec<u8>) {
 fn exists(literals: &LiteralArguments) -> Result<Kernel, String> {
     let fixed = literals.text(1).map(JsonPath::parse).transpose()?;
     Ok(Box::new(move |args, rows| {
-        let (texts, paths) = (args[0].texts(), args[1].texts());
+        let (texts, paths, index) = (args[0].texts(), args[1].texts(), DocumentIndex::of(args[0].array()));
         let mut prepared = ParsedArgumentCache::new(fixed.as_ref(), JsonPath::parse);
         let mut out = BooleanArray::builder(rows);
         for row in 0..rows {
@@ -176,7 +183,7 @@ fn exists(literals: &LiteralArguments) -> Result<Kernel, String> {
                 continue;
             };
             let path_of_row = prepared.of(path)?;
-            let found = path_of_row.find_in(text);
+            let found = find(&index, row, text, path_of_row);
             match found {
                 // Flink treats a JSON null as not existing.
                 PathMatch::One(value) => out.append_value(document::kind(value) != JsonValueKind::Null),

@@ -2,7 +2,6 @@
 //! preceded by `lax` or `strict`.
 
 use super::document::{self, JsonValueKind};
-use super::scan;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use std::cmp::Ordering;
@@ -15,7 +14,7 @@ const LEVELS_MAX: usize = 20;
 pub struct JsonPath {
     /// In lax mode a missing value is empty rather than an error.
     pub is_lax: bool,
-    steps: Vec<Step>,
+    pub steps: Vec<Step>,
 }
 
 /// One step of a JSON path, such as a key, an array index or a filter.
@@ -79,13 +78,10 @@ impl JsonPath {
 
     /// Finds the path in a document that is not parsed yet. Invalid JSON has no match.
     pub fn find_in<'a>(&self, text: &'a str) -> PathMatch<'a> {
-        let is_simple = self.steps.iter().all(|step| matches!(step, Step::Key(_) | Step::Index(0..)));
-        let (document, steps) =
-            match (is_simple.then(|| scan::find(text, &self.steps)).flatten(), self.steps.as_slice()) {
-                (Some(found), _) => (found.and_then(|found| document::read(&text[found])), &[][..]),
-                (None, [Step::Key(key), rest @ ..]) => (document::read_field(text, key), rest),
-                (None, steps) => (document::read(text), steps),
-            };
+        let (document, steps) = match self.steps.as_slice() {
+            [Step::Key(key), rest @ ..] => (document::read_field(text, key), rest),
+            steps => (document::read(text), steps),
+        };
         document.map_or(PathMatch::Nothing, |document| find(steps, document))
     }
 }
@@ -347,7 +343,7 @@ mod tests {
     #[test]
     fn single_pass_agrees_with_the_general_parser_on_every_damaged_document() {
         let text =
-            r#" {"a":{"b":[1, -0.5 ,{"c":"x y"},[]],"d":null}, "e":true,"a" : {"b":[10,false,{"c":{}}]},"b":"ä"}"#;
+            r#" {"a":{"b":[1, -0.5 ,{"c":"x\ny"},[]],"d":null}, "e":true,"a" : {"b":[10,false,{"c":{}}]},"b":"ä"}"#;
         let paths =
             ["$", "$.a.b[2].c", "$.a.d", "$.a.b[1]", "$.b", "$[0]", "$.e.b"].map(|path| JsonPath::parse(path).unwrap());
         let mut answered = 0;
@@ -355,11 +351,13 @@ mod tests {
             for new in ["", "0", "-", ".", "e", ",", ":", "\"", "\\", "\t", "\u{1}", "{", "}", "[", "]"] {
                 for rest in [&text[at..], &text[at + old.len_utf8()..]] {
                     let text = [&text[..at], new, rest].concat();
+                    let mut index = super::super::index::DocumentIndex::default();
+                    ["[1, {}]", &text].into_iter().for_each(|text| index.add(text));
                     for path in &paths {
                         let general = document::read(&text).map_or(PathMatch::Nothing, |all| find(&path.steps, all));
-                        let Some(found) = scan::find(&text, &path.steps) else { continue };
+                        let Some(found) = index.find(1, &text, &path.steps) else { continue };
                         let expected = if let PathMatch::One(value) = general { Some(value.get()) } else { None };
-                        assert_eq!(found.map(|found| &text[found]), expected, "{path:?} in {text}");
+                        assert_eq!(found, expected, "{path:?} in {text}");
                         answered += 1;
                     }
                 }

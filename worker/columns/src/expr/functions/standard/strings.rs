@@ -52,11 +52,17 @@ fn push(c: char, out: &mut Vec<u8>) {
 }
 
 pub(super) fn upper(args: &[&str], out: &mut Vec<u8>) {
-    out.extend_from_slice(args[0].to_uppercase().as_bytes());
+    match args[0].is_ascii() {
+        true => out.extend(args[0].bytes().map(|byte| byte.to_ascii_uppercase())),
+        false => out.extend_from_slice(args[0].to_uppercase().as_bytes()),
+    }
 }
 
 pub(super) fn lower(args: &[&str], out: &mut Vec<u8>) {
-    out.extend_from_slice(args[0].to_lowercase().as_bytes());
+    match args[0].is_ascii() {
+        true => out.extend(args[0].bytes().map(|byte| byte.to_ascii_lowercase())),
+        false => out.extend_from_slice(args[0].to_lowercase().as_bytes()),
+    }
 }
 
 /// Trims a string. The second argument is the set of characters to remove; without it, only spaces are removed.
