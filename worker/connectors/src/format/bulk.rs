@@ -5,17 +5,22 @@
 //! a format checks every byte of a line before it accepts it. The first line that is not regular ends the run and goes to
 //! the format's general parser, which alone reports errors. So both ways give the same rows and the same batches.
 
+mod numbers;
 mod separators;
+mod strings;
 #[cfg(test)]
 mod tests;
 mod values;
 
-pub(super) use values::{Quoting, append_values, is_plain_scalar};
+pub(super) use strings::Quoting;
+pub(super) use values::{append_values, count_valid};
 
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 
 /// The fields of a block. Their positions and bytes should stay in the CPU cache while the columns are converted.
-const BLOCK_FIELDS: usize = 2048;
+const BLOCK_FIELDS: usize = 1024;
+/// A block of wide lines has more fields, so that the loop for each column is worth starting.
+const BLOCK_LINES_MIN: usize = 32;
 const BLOCK_BYTES: usize = 64 << 10;
 
 /// A shorter run does not pay for splitting its block.
@@ -57,7 +62,8 @@ impl LineBlockSplitter {
     /// Splits the first lines of `input`, as long as each has this many fields and fits into a batch that already has
     /// `rows` rows from `bytes` bytes. Returns their number.
     pub fn split(&mut self, input: &[u8], delimiter: u8, fields: usize, (rows, bytes): (usize, usize)) -> usize {
-        let wanted = (2 * self.last_run.max(RUN_LINES_MIN)).min(BLOCK_FIELDS.div_ceil(fields)).min(BATCH_ROWS - rows);
+        let most = (BLOCK_FIELDS / fields).max(1).next_multiple_of(BLOCK_LINES_MIN);
+        let wanted = (2 * self.last_run.max(RUN_LINES_MIN)).min(most).min(BATCH_ROWS - rows);
         let block = &input[..input.len().min(BLOCK_BYTES).min(BATCH_BYTES - bytes)];
         let found = separators::find(block, delimiter, wanted * fields, &mut self.starts);
         let ends_line = |start: &u32| block[*start as usize - 1] == b'\n';

@@ -17,6 +17,12 @@ pub fn find(input: &[u8], delimiter: u8, wanted: usize, starts: &mut Vec<u32>) -
     scan(input, delimiter, wanted, starts, baseline)
 }
 
+/// Returns a bit for each byte of the block that equals the given one.
+#[inline(always)]
+pub fn positions_of(block: &Block, byte: u8) -> u64 {
+    baseline(block, byte)
+}
+
 /// `equal` returns a bit for each byte of a block that equals the given one.
 #[inline(always)]
 fn scan(input: &[u8], delimiter: u8, wanted: usize, starts: &mut [u32], equal: impl Fn(&Block, u8) -> u64) -> usize {

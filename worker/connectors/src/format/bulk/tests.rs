@@ -81,6 +81,14 @@ fn value(ty: &DataType, quote: &str, rng: &mut SmallRng) -> String {
     }
 }
 
+/// A JSON string with escapes, of up to a few hundred bytes.
+fn escaped(rng: &mut SmallRng) -> String {
+    let pieces =
+        [r#"\"\""#, r#"\"x\""#, r"\\", r"\n", r"\/", "ä", "abc", "x", "a text that is longer than a short copy"];
+    let count = rng.random_range(0..40);
+    format!("\"{}\"", (0..count).map(|_| *pieces.choose(rng).unwrap()).collect::<String>())
+}
+
 fn damaged(text: String, rng: &mut SmallRng) -> Vec<u8> {
     let mut bytes = text.into_bytes();
     for _ in 0..6 {
@@ -129,7 +137,14 @@ fn json_runs_equal_the_general_parser() {
         let mut fields = schema(rng);
         let (space, end) = (*["", " "].choose(rng).unwrap(), *["\n", "\r\n"].choose(rng).unwrap());
         let mut line = |_| {
-            let mut member = |field: &Field| format!("\"{}\":{space}{}", field.name, value(&field.ty, "\"", rng));
+            let mut member = |field: &Field| {
+                let is_escaped = field.ty == DataType::String && rng.random_bool(0.02);
+                format!(
+                    "\"{}\":{space}{}",
+                    field.name,
+                    if is_escaped { escaped(rng) } else { value(&field.ty, "\"", rng) }
+                )
+            };
             format!("{{{}}}{end}", fields.iter().map(&mut member).collect::<Vec<_>>().join(&format!(",{space}")))
         };
         let input = damaged((0..lines(seed)).map(&mut line).collect(), rng);

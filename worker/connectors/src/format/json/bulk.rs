@@ -3,7 +3,7 @@
 use super::cursor::JsonCursor;
 use super::rows::JsonRowBuilder;
 use super::value;
-use crate::format::bulk::{LineBlockSplitter, Quoting, ValueSpan, append_values, is_plain_scalar};
+use crate::format::bulk::{LineBlockSplitter, Quoting, ValueSpan, append_values, count_valid};
 
 /// The decoder for runs of flat objects that have the same keys in the same order, and the same white space.
 #[derive(Default)]
@@ -37,18 +37,49 @@ impl FixedText {
         FixedText { length: text.len() as u32, pieces: text.chunks(16).map(piece).collect() }
     }
 
-    /// Whether the text is at this position. It is never found in the last bytes of the input.
-    #[inline(always)]
     fn is_at(&self, input: &[u8], at: u32) -> bool {
-        let is_piece = |at: usize, (bytes, mask): &(u128, u128)| {
-            let found = input.get(at..).and_then(<[u8]>::first_chunk);
-            found.is_some_and(|found| u128::from_le_bytes(*found) & mask == *bytes)
-        };
-        match self.pieces.as_slice() {
-            [] => true,
-            [only] => is_piece(at as usize, only),
-            pieces => pieces.iter().enumerate().all(|(number, piece)| is_piece(at as usize + 16 * number, piece)),
+        self.pieces.iter().zip((at..).step_by(16)).all(|(piece, at)| is_piece_at(piece, input, at))
+    }
+}
+
+/// Whether a piece of a [`FixedText`] is at this position. It is never found in the last bytes of the input.
+#[inline(always)]
+fn is_piece_at((bytes, mask): &(u128, u128), input: &[u8], at: u32) -> bool {
+    let found = input.get(at as usize..at as usize + 16).and_then(<[u8]>::first_chunk);
+    found.is_some_and(|found| u128::from_le_bytes(*found) & mask == *bytes)
+}
+
+impl MemberTemplate {
+    /// Writes the position of each field's value to `spans`, until a field has another form. Returns their number.
+    #[inline(never)]
+    fn find_values(&self, input: &[u8], fields: impl Iterator<Item = ValueSpan>, spans: &mut [ValueSpan]) -> usize {
+        let MemberTemplate { before, after, .. } = self;
+        // The usual forms have loops of their own, which keep the pieces in registers.
+        match (before.pieces.as_slice(), after.pieces.as_slice()) {
+            (&[key], []) => self.trim(fields, spans, |start, _| is_piece_at(&key, input, start)),
+            (&[key], &[close]) => self
+                .trim(fields, spans, |start, end| is_piece_at(&key, input, start) && is_piece_at(&close, input, end)),
+            _ => self.trim(fields, spans, |start, end| before.is_at(input, start) && after.is_at(input, end)),
         }
+    }
+
+    /// `is_framed` takes the positions of the text before and after a value.
+    #[inline(always)]
+    fn trim(
+        &self,
+        fields: impl Iterator<Item = ValueSpan>,
+        spans: &mut [ValueSpan],
+        is_framed: impl Fn(u32, u32) -> bool,
+    ) -> usize {
+        let (before, after, mut count) = (self.before.length, self.after.length, 0);
+        for (span, (start, end)) in spans.iter_mut().zip(fields) {
+            if end - start <= before + after || !is_framed(start, end - after) {
+                break;
+            }
+            *span = (start + before, end - after);
+            count += 1;
+        }
+        count
     }
 }
 
@@ -64,22 +95,14 @@ impl JsonRunDecoder {
             return (0, 0);
         }
         let mut lines = self.splitter.split(input, b',', self.members.len(), (table.rows, bytes));
-        for (index, MemberTemplate { before, after, column }) in self.members.iter().enumerate() {
+        for (index, member) in self.members.iter().enumerate() {
             let spans = &mut self.spans;
             spans.resize(lines, (0, 0));
-            let mut framed = 0;
-            for (span, (start, end)) in spans.iter_mut().zip(self.splitter.field(index, lines)) {
-                let is_long = end - start > before.length + after.length;
-                if !(is_long && before.is_at(input, start) && after.is_at(input, end - after.length)) {
-                    break;
-                }
-                *span = (start + before.length, end - after.length);
-                framed += 1;
-            }
+            let framed = member.find_values(input, self.splitter.field(index, lines), spans);
             let spans = &spans[..framed];
             let cursor =
                 |(start, end): ValueSpan| JsonCursor { at: start as usize, ..JsonCursor::new(&input[..end as usize]) };
-            lines = match column {
+            lines = match &member.column {
                 Some(column) => {
                     append_values(&mut table.columns[*column], input, spans, Quoting::Always, &mut |column, at| {
                         let mut cursor = cursor(spans[at]);
@@ -89,7 +112,7 @@ impl JsonRunDecoder {
                 }
                 None => {
                     let is_value = |mut cursor: JsonCursor| cursor.skip(2).is_ok() && cursor.at == cursor.input.len();
-                    spans.iter().take_while(|span| is_plain_scalar(input, **span) || is_value(cursor(**span))).count()
+                    count_valid(input, spans, |span| is_value(cursor(span)))
                 }
             };
         }

@@ -499,6 +499,7 @@ impl<'a> JsonCursor<'a> {
         (self.lenient || self.non_finite.is_some()) && !digit && self.take_word_for_number().is_some()
     }
 
+    #[inline(always)]
     fn skip_string(&mut self) -> FieldParseResult<()> {
         if self.plain_string()?.is_none() {
             self.escaped_string(&mut Vec::new())?;
