@@ -12,8 +12,8 @@ const ROWS: u64 = 4_000;
 
 /// Each query's state grows with its input, and its results grow no faster. They run as one job, because starting a job
 /// under Valgrind takes longer than they do. A quadratic one costs more than all others together.
-const QUERIES: [&str; 14] = [
-    "SELECT * FROM counts ORDER BY n DESC LIMIT 10",
+const QUERIES: [&str; 15] = [
+    "SELECT * FROM counts ORDER BY total DESC LIMIT 10",
     "SELECT MAX(total) AS a, MIN(total) AS b, LAST_VALUE(total) AS c FROM counts",
     "SELECT COUNT(DISTINCT device) AS a, PERCENTILE(v, 0.5) AS b FROM t",
     "SELECT COUNT(DISTINCT device) AS a, MAX(v) AS b FROM HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '1' SECOND, INTERVAL '7' MINUTE)
@@ -24,6 +24,7 @@ const QUERIES: [&str; 14] = [
      GROUP BY sensor, window_start, window_end",
     "SELECT PERCENTILE(v, 0.5) OVER (PARTITION BY sensor ORDER BY ts RANGE INTERVAL '1' HOUR PRECEDING) AS a FROM t",
     "SELECT SUM(DISTINCT ms) OVER (PARTITION BY sensor ORDER BY ts) AS a FROM t",
+    "SELECT SUM(DISTINCT v) OVER (PARTITION BY sensor ORDER BY ts) AS a FROM t",
     "SELECT FIRST_VALUE(v) OVER (PARTITION BY sensor ORDER BY ts RANGE INTERVAL '3' MINUTE PRECEDING) AS a FROM t",
     "SELECT v FROM (SELECT v, ROW_NUMBER() OVER (PARTITION BY device ORDER BY ts) AS n FROM t) WHERE n = 1",
     "SELECT v FROM (SELECT v, ROW_NUMBER() OVER (PARTITION BY device ORDER BY ts DESC) AS n FROM t) WHERE n = 1",

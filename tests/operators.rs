@@ -15,7 +15,7 @@ use std::path::Path;
 
 /// For each query: output table, whether it updates rows, its columns, and the SQL. Rows with equal times and keys come
 /// from one file, so that each query has exactly one correct result.
-const QUERIES: [(&str, bool, &str, &str); 28] = [
+const QUERIES: [(&str, bool, &str, &str); 31] = [
     (
         "over_time",
         false,
@@ -123,6 +123,25 @@ const QUERIES: [(&str, bool, &str, &str); 28] = [
         "k STRING, total BIGINT",
         "SELECT k, total FROM (SELECT k, `partition`, SUM(amount) AS total FROM input GROUP BY k, `partition`)
          ORDER BY total DESC, k LIMIT 5",
+    ),
+    (
+        "top_of_counts",
+        true,
+        "k STRING, rest INT, n BIGINT",
+        "SELECT k, MOD(seq, 7) AS rest, COUNT(*) AS n FROM input GROUP BY k, MOD(seq, 7) ORDER BY n DESC, k, rest LIMIT 5",
+    ),
+    (
+        "distinct_doubles",
+        true,
+        "p INT, total DOUBLE",
+        "SELECT `partition`, SUM(DISTINCT CAST(amount AS DOUBLE)) FROM input GROUP BY `partition`",
+    ),
+    (
+        "frame_ends",
+        false,
+        "p INT, seq INT, oldest BIGINT, newest BIGINT",
+        "SELECT `partition`, seq, FIRST_VALUE(amount) OVER w, LAST_VALUE(amount) OVER w FROM input
+         WINDOW w AS (PARTITION BY `partition`, k ORDER BY ts ROWS 3 PRECEDING)",
     ),
     (
         "long_hops",

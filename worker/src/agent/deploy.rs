@@ -15,6 +15,7 @@ use crate::exchange::{GateRegistration, KeyGroupPartitioner, NetworkExchange, Ou
 use crate::expr::CompiledCalc;
 use crate::metrics::{LabelledMetrics, OperatorMetrics, OperatorRole, StallReasons, runs_task};
 use crate::module::LoadedModules;
+use crate::operator::top_n::{TopNOperator, ranks_only_rise};
 use crate::operator::{self, BatchBudget, StateMigration, lookup_join::LookupJoinOperator};
 use crate::state::{
     DownloadedState, JobStateCopies, KeyedStateStore, StateStoreFactory, StoreRoot, download, rewrite, tempdir,
@@ -509,6 +510,10 @@ impl<'a> Builder<'a> {
                     );
                     self.stall_reasons.insert(subtask, stall_reasons);
                     operator
+                }
+                OperatorKind::TopN(spec) if Feature::Ranks.is_built() && ranks_only_rise(self.plan, op.id, spec) => {
+                    let top = TopNOperator::new(spec, &inputs[0], &op.schema, self.plan.max_parallelism);
+                    top.map(|top| -> Box<dyn operator::StreamOperator> { Box::new(top.with_rising_ranks()) })
                 }
                 kind => operator::build(kind, &inputs, &op.schema, self.plan.max_parallelism, key_groups.clone()),
             };

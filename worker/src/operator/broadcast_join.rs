@@ -10,6 +10,7 @@
 mod spatial;
 
 use super::batches::pick;
+use super::inline_bytes::InlineBytes;
 use super::keyed::{put_bytes, take_bytes, take_u32};
 use super::row_format::RowFormat;
 use super::{OperatorContext, StreamOperator};
@@ -24,7 +25,11 @@ use ef_proto::checkpoint::StateSummary;
 use ef_proto::connector::COPY_BYTES_MAX;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
-use std::collections::{BTreeMap, HashMap};
+use foldhash::fast::FixedState;
+use hashbrown::HashTable;
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+use std::hash::BuildHasher;
 
 /// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
@@ -44,7 +49,13 @@ struct BroadcastTable {
     /// The size of each row in bytes.
     sizes: Vec<usize>,
     /// The row indexes for each value of the equi-join key.
-    places: HashMap<Box<[u8]>, Vec<u32>>,
+    places: HashTable<KeyRows>,
+}
+
+type KeyRows = (InlineBytes, SmallVec<[u32; 2]>);
+
+fn hash_of(key: &[u8]) -> u64 {
+    FixedState::default().hash_one(key)
 }
 
 /// Joins each left row with the current contents of a small table that every subtask holds completely.
@@ -176,12 +187,14 @@ impl BroadcastJoinOperator {
     fn make_table(&mut self, _now_ms: i64) -> Result<()> {
         let columns =
             self.values.decode(self.rows.values().map(|row| &**row), "cannot read the rows of a broadcast table")?;
-        let mut places: HashMap<Box<[u8]>, Vec<u32>> = HashMap::new();
+        let mut places: HashTable<KeyRows> = HashTable::new();
         if !self.plan.keys.is_empty() {
             let equal: Vec<ArrayRef> = self.plan.keys.iter().map(|(_, right)| columns[*right].clone()).collect();
             let keys = self.equal.encode(&equal, "encoding keys")?;
             for row in (0..keys.num_rows()).filter(|row| equal.iter().all(|column| column.is_valid(*row))) {
-                places.entry(keys.row(row).as_ref().into()).or_default().push(row as u32);
+                let key = keys.row(row).data();
+                let entry = places.entry(hash_of(key), |(known, _)| **known == *key, |(known, _)| hash_of(known));
+                entry.or_insert_with(|| (key.into(), SmallVec::new())).get_mut().1.push(row as u32);
             }
         }
         #[cfg(feature = "geo")]
@@ -198,16 +211,17 @@ impl BroadcastJoinOperator {
             self.make_table(scope.now_ms)?;
         }
         let Some(BroadcastTable { columns: table, sizes, places }) = &self.table else { return Ok(()) };
-        let all: Vec<u32> = (0..self.rows.len() as u32).collect();
+        let all: Vec<u32> = if self.plan.keys.is_empty() { (0..self.rows.len() as u32).collect() } else { Vec::new() };
         let equal: Vec<ArrayRef> = self.plan.keys.iter().map(|(left, _)| batch.column(*left).clone()).collect();
         let keys = match equal.is_empty() {
             true => None,
             false => Some(self.equal.encode(&equal, "encoding keys")?),
         };
-        let candidates = |row: usize| match &keys {
+        let nulls = super::batches::null_keys(&equal);
+        let candidates = |row: usize| match keys.as_ref().map(|keys| keys.row(row).data()) {
             None => all.as_slice(),
-            Some(_) if equal.iter().any(|column| column.is_null(row)) => &[],
-            Some(keys) => places.get(keys.row(row).as_ref()).map_or(&[][..], Vec::as_slice),
+            Some(_) if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) => &[],
+            Some(key) => places.find(hash_of(key), |(known, _)| **known == *key).map_or(&[][..], |(_, rows)| rows),
         };
         let mut has_partner = vec![false; batch.num_rows()];
         let mut pairs: (Vec<u32>, Vec<u32>) = (Vec::new(), Vec::new());

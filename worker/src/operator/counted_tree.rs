@@ -3,6 +3,7 @@
 //! Every operation takes logarithmic time. Empty nodes are removed, but sparse ones are not merged: they only give back
 //! their spare capacity. A small multiset is a single vector.
 
+use crate::keys::prefetch;
 use std::cmp::Ordering;
 use std::slice::Iter;
 
@@ -109,6 +110,10 @@ impl<T: Clone> Node<T> {
     }
 
     fn add(&mut self, value: T, times: i64, compare: impl Fn(&T, &T) -> Ordering + Copy) -> i64 {
+        if let Node::Leaf(entries) = self {
+            // A binary search would wait for these cache lines one after the other.
+            entries.iter().step_by((64 / size_of::<(T, i64)>()).max(1)).for_each(|entry| prefetch(entry));
+        }
         match self {
             Node::Leaf(entries) => match entries.binary_search_by(|entry| compare(&entry.0, &value)) {
                 Err(at) => {

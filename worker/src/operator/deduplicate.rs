@@ -9,18 +9,16 @@ use super::batches::pick;
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64};
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, ChunkedStoreScan};
+use super::timed_batch::TimedBatch;
 use super::window_assign::times_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorContext, Result};
-use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
 use crate::state::{KeyedStateStore, StateStoreKind};
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::{RowKind, Schema};
-use foldhash::fast::RandomState;
-use std::collections::HashMap;
 use std::sync::Arc;
 
 /// The format version of the operator's checkpoint blob (its non-keyed state).
@@ -94,6 +92,8 @@ pub struct DeduplicateOperator {
     output: SchemaRef,
     first: KeyedEntryState<FirstRowState>,
     rows: RowFormat,
+    /// The last batch, until the next watermark, batch or checkpoint.
+    pending: Option<TimedBatch>,
     watermark: i64,
     untimely: UntimelyRowCounts,
 }
@@ -114,6 +114,7 @@ impl DeduplicateOperator {
             first: KeyedEntryState::new(key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
             rows: RowFormat::of(&input.fields)
                 .invalid(|| "rows with these columns cannot be buffered for deduplication".into())?,
+            pending: None,
             watermark: i64::MIN,
             untimely: UntimelyRowCounts::default(),
         })
@@ -143,76 +144,115 @@ impl DeduplicateOperator {
         self.emit(columns, leaving.len(), scope)
     }
 
-    /// Deduplicates by event time: buffers the earliest row of each key; on a tie, the one that arrived first.
-    fn hold(&mut self, batch: &RecordBatch, times: &[Option<i64>], there: &[u32], ids: Vec<u32>) -> Result<()> {
-        let mut best: HashMap<u32, (i64, u32), RandomState> = HashMap::default();
-        for (row, id) in there.iter().zip(ids) {
-            let Some(time_ms) = times[*row as usize] else { continue };
-            let known = match self.first.entry(id) {
+    /// Deduplicates the pending batch by event time. Buffers the earliest row of each key; on a tie, the one that arrived
+    /// first. Those up to `due_ms` are returned instead, in time order.
+    fn hold(&mut self, due_ms: Option<i64>, store: &mut dyn KeyedStateStore) -> Result<Option<TimedBatch>> {
+        let Some(TimedBatch { batch, rows }) = self.pending.take() else { return Ok(None) };
+        let keys: Vec<ArrayRef> = self.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        let there: Vec<u32> = rows.iter().map(|(_, row)| *row).collect();
+        let mut candidates = Vec::with_capacity(rows.len());
+        let ids = self.first.find(&keys, RowSelection::Some(&there), store)?;
+        for (at, (&(time_ms, row), &id)) in rows.iter().zip(&ids).enumerate() {
+            self.first.prefetch_after(&ids, at);
+            match self.first.entry(id) {
+                FirstRowState::Left => {}
+                // The row is late: rows with later times may already have been emitted.
+                _ if time_ms <= self.watermark => self.untimely.count_late(1, time_ms, self.watermark),
+                _ => candidates.push((time_ms, row, id)),
+            }
+        }
+        candidates.sort_unstable_by_key(|(time_ms, row, _)| (*time_ms, *row));
+        let (mut released, mut waiting) = (Vec::new(), Vec::new());
+        for (time_ms, row, id) in candidates {
+            let state = match self.first.entry(id) {
                 FirstRowState::Left => continue,
-                FirstRowState::Waits(known, _) => Some(*known),
-                FirstRowState::None => None,
+                FirstRowState::Waits(known_ms, _) if *known_ms <= time_ms => continue,
+                _ if Some(time_ms) <= due_ms => {
+                    released.push((time_ms, row));
+                    FirstRowState::Left
+                }
+                _ => {
+                    waiting.push((time_ms, row, id));
+                    FirstRowState::Waits(time_ms, Box::default())
+                }
             };
-            // The row is late: rows with later times may already have been emitted.
-            if time_ms <= self.watermark {
-                self.untimely.count_late(1, time_ms, self.watermark);
-                continue;
-            }
-            let known = best.get(&id).map(|(best, _)| *best).or(known);
-            if known.is_none_or(|known| time_ms < known) {
-                best.insert(id, (time_ms, *row));
+            self.first.change(id, |first| *first = state);
+        }
+        let rows = UInt32Array::from_iter_values(waiting.iter().map(|(_, row, _)| *row));
+        let encoded = self.rows.encode(&pick(batch.columns(), &rows, SELECTING)?, "encoding rows")?;
+        for (row, (time_ms, _, id)) in encoded.iter().zip(waiting) {
+            self.first.change(id, |first| *first = FirstRowState::Waits(time_ms, row.data().into()));
+        }
+        self.first.settle();
+        Ok(Some(TimedBatch { batch, rows: released }))
+    }
+
+    /// Emits stored rows, and those that `hold` has released, in time order.
+    fn emit_due(
+        &self,
+        stored: &[(i64, Box<[u8]>)],
+        released: Option<TimedBatch>,
+        scope: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        let decoded = self.rows.decode(stored.iter().map(|(_, row)| &**row), "a deduplication")?;
+        match released.filter(|released| !released.rows.is_empty()) {
+            None => self.emit(decoded, stored.len(), scope),
+            Some(released) => {
+                let columns = released.merged_with(&decoded, stored.iter().map(|(time_ms, _)| *time_ms))?;
+                self.emit(columns, stored.len() + released.rows.len(), scope)
             }
         }
-        let mut best: Vec<(u32, (i64, u32))> = best.into_iter().collect();
-        best.sort_unstable_by_key(|(_, (_, row))| *row);
-        let columns = picked(batch, best.iter().map(|(_, (_, row))| *row).collect())?;
-        let rows = self.rows.encode(&columns, "encoding rows")?;
-        for (row, (id, (time_ms, _))) in rows.iter().zip(best) {
-            let kept = FirstRowState::Waits(time_ms, row.as_ref().into());
-            self.first.change(id, |first| *first = kept);
-        }
-        Ok(())
     }
 }
+
+const SELECTING: &str = "cannot select the rows of a deduplication";
 
 fn picked(batch: &RecordBatch, rows: Vec<u32>) -> Result<Vec<ArrayRef>> {
     if rows.len() == batch.num_rows() {
         return Ok(batch.columns().to_vec());
     }
-    pick(batch.columns(), &UInt32Array::from(rows), "cannot select the rows of a deduplication")
+    pick(batch.columns(), &UInt32Array::from(rows), SELECTING)
 }
 
 impl StreamOperator for DeduplicateOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.first.on_clock(scope.now_ms, scope.store)?;
-        let keys: Vec<ArrayRef> = self.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        self.on_clock(scope)?;
         match self.time {
             TimeDomain::Processing => {
+                let keys: Vec<ArrayRef> = self.keys.iter().map(|key| batch.column(*key).clone()).collect();
                 let ids = self.first.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
                 self.pass(&batch, ids, scope)?;
+                self.first.settle();
             }
             TimeDomain::Event { column } => {
                 let mut times = Vec::new();
                 times_ms(batch.column(column), &mut times)?;
-                self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
-                let there: Vec<u32> = (0..times.len() as u32).filter(|row| times[*row as usize].is_some()).collect();
-                let ids = self.first.find(&keys, RowSelection::Some(&there), scope.store)?;
-                self.hold(&batch, &times, &there, ids)?;
+                let rows: Vec<(i64, u32)> =
+                    times.iter().zip(0..).filter_map(|(time, row)| Some(((*time)?, row))).collect();
+                self.untimely.null_time_rows += (times.len() - rows.len()) as u64;
+                let has_late = rows.iter().any(|(time_ms, _)| *time_ms <= self.watermark);
+                self.pending = Some(TimedBatch { batch, rows });
+                // Late rows are counted at once.
+                if has_late {
+                    self.hold(None, scope.store)?;
+                }
             }
         }
-        self.first.settle();
         Ok(())
     }
 
     fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+        self.on_settled(self.watermark.max(watermark), scope)?;
         self.watermark = self.watermark.max(watermark);
-        self.on_settled(self.watermark, scope)
+        Ok(())
     }
 
     fn on_settled(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let mut released = self.hold(Some(time), scope.store)?;
         while let Some(due) = self.first.due(time, scope.store)? {
             let mut leaving = Vec::with_capacity(due.len());
-            for id in due {
+            for (at, &id) in due.iter().enumerate() {
+                self.first.prefetch_after(&due, at);
                 if let FirstRowState::Waits(time_ms, row) =
                     self.first.change(id, |first| std::mem::replace(first, FirstRowState::Left))
                 {
@@ -220,13 +260,20 @@ impl StreamOperator for DeduplicateOperator {
                 }
             }
             self.first.settle();
-            leaving.sort_by_key(|(time_ms, _)| *time_ms);
-            for leaving in leaving.chunks(BATCH_ROWS) {
-                let columns = self.rows.decode(leaving.iter().map(|(_, row)| &**row), "a deduplication")?;
-                self.emit(columns, leaving.len(), scope)?;
-            }
+            let is_last = self.first.first_due_ms().is_none_or(|due_ms| due_ms > time);
+            self.emit_due(&leaving, released.take_if(|_| is_last), scope)?;
         }
-        Ok(())
+        if released.is_some() { self.emit_due(&[], released, scope) } else { Ok(()) }
+    }
+
+    fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
+        self.hold(None, scope.store)?;
+        self.first.on_clock(scope.now_ms, scope.store)
+    }
+
+    fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        self.hold(None, store)?;
+        self.first.spill(store)
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
@@ -238,6 +285,7 @@ impl StreamOperator for DeduplicateOperator {
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
+        self.hold(None, store)?;
         self.first.write(store)?;
         Ok([&[VERSION][..], &self.watermark.to_le_bytes()].concat())
     }

@@ -9,16 +9,18 @@
 //! matches in the state until their interval (the horizon) has passed, and emits all rows in order of time.
 
 use super::batches::pick;
-use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
+use super::inline_bytes::InlineBytes;
+use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_i64, take_slice, take_u32};
 use super::row_format::RowFormat;
-use super::search_from_end::first_not;
+use super::search_from_end::{first_not, first_not_from_start};
 use super::state::AnyKeyedState;
+use super::time_order;
 use super::window_assign::times_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::expr::{CompiledExpr, EvalContext};
 use crate::frame::BATCH_ROWS;
-use crate::keys::RowSelection;
+use crate::keys::{RowSelection, prefetch};
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, RecordBatch, UInt32Array, new_null_array};
 use arrow_schema::SchemaRef;
@@ -27,9 +29,6 @@ use ef_proto::plan::{self, JoinInterval, JoinKind};
 use ef_proto::schema::Schema;
 use std::collections::VecDeque;
 
-/// The estimated memory per row in addition to its data.
-const OVERHEAD: usize = 32;
-
 /// The index of the matches that wait for their horizon, after those of the left and the right rows.
 const HELD: usize = 2;
 
@@ -37,7 +36,13 @@ struct BufferedJoinRow {
     /// The latest event time of a row on the other side that can match this row.
     until_ms: i64,
     matched: bool,
-    row: Box<[u8]>,
+    row: InlineBytes<46>,
+}
+
+impl BufferedJoinRow {
+    fn until_ms(&self) -> i64 {
+        self.until_ms
+    }
 }
 
 /// The buffered left and right rows of one key in an interval join, in time order; rows with equal times are in arrival order.
@@ -45,22 +50,40 @@ struct BufferedJoinRow {
 struct IntervalJoinRows {
     /// The left rows, the right rows, and the output rows at [`HELD`], which are stored only if there are any.
     sides: [VecDeque<BufferedJoinRow>; 3],
+    /// The time of each side's first row, which would otherwise cost a cache miss for each change.
+    first_ms: [Option<i64>; 3],
+    /// The bytes of the rows that are too long to be stored in place.
     heap: usize,
 }
 
 impl IntervalJoinRows {
-    fn insert(&mut self, side: usize, held: BufferedJoinRow) {
-        self.heap += held.row.len() + OVERHEAD;
-        let rows = &mut self.sides[side];
-        let at = first_not(rows.len(), |at| rows[at].until_ms <= held.until_ms);
-        rows.insert(at, held);
+    /// Gives the row back if it is far out of order. It must then be passed to [`IntervalJoinRows::merge`].
+    #[inline]
+    fn insert(&mut self, side: usize, held: BufferedJoinRow) -> Option<BufferedJoinRow> {
+        self.heap += held.row.allocated_bytes();
+        self.first_ms[side] = Some(self.first_ms[side].map_or(held.until_ms, |first| first.min(held.until_ms)));
+        time_order::insert_near_end(&mut self.sides[side], held, BufferedJoinRow::until_ms)
     }
 
-    /// Removes the oldest buffered row of this join input if it can no longer match at this watermark.
-    fn pop(&mut self, side: usize, watermark: i64) -> Option<BufferedJoinRow> {
-        let held = self.sides[side].pop_front_if(|held| held.until_ms <= watermark)?;
-        self.heap -= held.row.len() + OVERHEAD;
-        Some(held)
+    fn merge(&mut self, side: usize, rows: Vec<BufferedJoinRow>) {
+        time_order::merge(&mut self.sides[side], rows, BufferedJoinRow::until_ms);
+    }
+
+    /// Removes the rows of this side that can no longer match at this watermark, and passes each to `evicted`.
+    fn evict(&mut self, side: usize, watermark: i64, mut evicted: impl FnMut(BufferedJoinRow)) {
+        if self.first_ms[side].is_none_or(|first_ms| first_ms > watermark) {
+            return;
+        }
+        let rows = &mut self.sides[side];
+        for held in rows.drain(..first_not_from_start(rows.len(), |at| rows[at].until_ms <= watermark)) {
+            self.heap -= held.row.allocated_bytes();
+            evicted(held);
+        }
+        self.first_ms[side] = rows.front().map(BufferedJoinRow::until_ms);
+        // A burst must not leave its memory behind.
+        if rows.capacity() > 8 * rows.len() + 64 {
+            rows.shrink_to(4 * rows.len());
+        }
     }
 }
 
@@ -86,7 +109,8 @@ impl KeyedStateEntry for IntervalJoinRows {
             }
             for _ in 0..take_u32(bytes)? {
                 let (until_ms, matched) = (take_i64(bytes)?, take_u32(bytes)? == 1);
-                rows.insert(side, BufferedJoinRow { until_ms, matched, row: take_bytes(bytes)? });
+                let far = rows.insert(side, BufferedJoinRow { until_ms, matched, row: take_slice(bytes)?.into() });
+                rows.merge(side, far.into_iter().collect());
             }
         }
         Ok(rows)
@@ -97,7 +121,7 @@ impl KeyedStateEntry for IntervalJoinRows {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.heap
+        self.heap + self.sides.iter().map(VecDeque::capacity).sum::<usize>() * size_of::<BufferedJoinRow>()
     }
 
     fn rows(&self) -> usize {
@@ -105,7 +129,7 @@ impl KeyedStateEntry for IntervalJoinRows {
     }
 
     fn due_ms(&self) -> Option<i64> {
-        self.sides.iter().filter_map(|rows| Some(rows.front()?.until_ms)).min()
+        self.first_ms.iter().flatten().min().copied()
     }
 }
 
@@ -131,6 +155,8 @@ pub struct IntervalJoinOperator {
     converters: [RowFormat; 3],
     schemas: [SchemaRef; 2],
     filter: Option<CompiledExpr>,
+    /// The latest event time of each input in this run.
+    newest_ms: [i64; 2],
     watermark: i64,
     /// Counts of late rows and rows with a NULL time. A row is late if its matches may have been evicted before it arrived.
     untimely: UntimelyRowCounts,
@@ -169,6 +195,7 @@ impl IntervalJoinOperator {
             converters: [converter(left)?, converter(right)?, converter(output)?],
             schemas: [left.to_arrow(), right.to_arrow()],
             filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?,
+            newest_ms: [i64::MIN; 2],
             watermark: i64::MIN,
             untimely: UntimelyRowCounts::default(),
         })
@@ -264,15 +291,41 @@ impl IntervalJoinOperator {
         let mut times = Vec::new();
         times_ms(batch.column(self.times[side]), &mut times)?;
         let encoded = self.converters[HELD].encode(output, "encoding rows")?;
+        let mut far = Vec::new();
         for (CandidateMatch { row, key, at }, encoded) in matches.zip(&encoded) {
             let until_ms = match times[row as usize].filter(|_| self.horizon_side == Some(side)) {
                 Some(time_ms) => time_ms.saturating_add(self.keep_ms[side]),
                 None => self.rows.entry(key).sides[1 - side][at as usize].until_ms,
             };
             let held = BufferedJoinRow { until_ms, matched: false, row: encoded.as_ref().into() };
-            self.rows.change(key, |rows| rows.insert(HELD, held));
+            far.extend(self.rows.change(key, |rows| rows.insert(HELD, held)).map(|held| (key, held)));
         }
+        self.merge(HELD, far);
         Ok(())
+    }
+
+    /// Prefetches one end of the rows that a loop over `keys` will need soon after those of the key at `at`.
+    #[inline]
+    fn prefetch(
+        &self,
+        keys: &[u32],
+        at: usize,
+        side: usize,
+        end: fn(&VecDeque<BufferedJoinRow>) -> Option<&BufferedJoinRow>,
+    ) {
+        self.rows.prefetch_after(keys, at);
+        if let Some(row) = keys.get(at + 8).and_then(|key| end(&self.rows.entry(*key).sides[side])) {
+            let time = std::ptr::from_ref(&row.until_ms);
+            prefetch(time);
+            prefetch(time.wrapping_byte_add(size_of::<BufferedJoinRow>()));
+        }
+    }
+
+    /// Stores the rows that were far out of order.
+    fn merge(&mut self, side: usize, far: Vec<(u32, BufferedJoinRow)>) {
+        for (key, far) in time_order::by_key_and_time(far, BufferedJoinRow::until_ms) {
+            self.rows.change(key, |rows| rows.merge(side, far));
+        }
     }
 
     /// The output columns for stored rows: held matches, or unmatched rows of one side padded with NULLs for the other.
@@ -333,12 +386,23 @@ impl StreamOperator for IntervalJoinOperator {
         let width_ms = self.keep_ms[0].saturating_add(self.keep_ms[1]);
         let mut met = vec![false; batch.num_rows()];
         let mut pairs = Vec::new();
-        for (row, key) in there.iter().zip(&ids) {
+        self.newest_ms[side] =
+            times.iter().flatten().fold(self.newest_ms[side], |newest, time_ms| newest.max(*time_ms));
+        let is_behind = self.newest_ms[side] < self.newest_ms[1 - side];
+        for (at, (row, key)) in there.iter().zip(&ids).enumerate() {
+            self.prefetch(&ids, at, 1 - side, if is_behind { VecDeque::front } else { VecDeque::back });
             let Some(time_ms) = times[*row as usize] else { continue };
-            let others = &self.rows.entry(*key).sides[1 - side];
-            let until_ms = time_ms.saturating_add(width_ms);
-            let last = first_not(others.len(), |at| others[at].until_ms <= until_ms);
-            let first = first_not(last, |at| others[at].until_ms < time_ms);
+            let (entry, until_ms) = (self.rows.entry(*key), time_ms.saturating_add(width_ms));
+            if entry.first_ms[1 - side].is_none_or(|first_ms| first_ms > until_ms) {
+                continue;
+            }
+            let others = &entry.sides[1 - side];
+            // The matches of the side that is behind are among the oldest rows of the other.
+            let first = match is_behind {
+                true => first_not_from_start(others.len(), |at| others[at].until_ms < time_ms),
+                false => first_not(others.len(), |at| others[at].until_ms < time_ms),
+            };
+            let last = first + first_not_from_start(others.len() - first, |at| others[first + at].until_ms <= until_ms);
             let mut next = first;
             while next < last {
                 let end = last.min(next + BATCH_ROWS - pairs.len());
@@ -352,11 +416,12 @@ impl StreamOperator for IntervalJoinOperator {
         self.meet(side, &batch, &mut pairs, &mut met, scope)?;
         let encoded = self.converters[side].encode(batch.columns(), "encoding rows")?;
         let is_outer = self.is_outer(side);
-        let mut alone: Vec<u32> = Vec::new();
+        let (mut alone, mut far) = (Vec::<u32>::new(), Vec::new());
         if is_outer {
             alone.extend((0..batch.num_rows() as u32).filter(|row| !is_kept(*row as usize)));
         }
-        for (row, key) in there.iter().zip(&ids) {
+        for (at, (row, key)) in there.iter().zip(&ids).enumerate() {
+            self.prefetch(&ids, at, side, VecDeque::back);
             let Some(time_ms) = times[*row as usize] else { continue };
             let (until_ms, matched) = (time_ms.saturating_add(self.keep_ms[side]), met[*row as usize]);
             if self.is_half() && side == 0 && matched {
@@ -369,8 +434,10 @@ impl StreamOperator for IntervalJoinOperator {
                 continue;
             }
             let row = encoded.row(*row as usize).as_ref().into();
-            self.rows.change(*key, |rows| rows.insert(side, BufferedJoinRow { until_ms, matched, row }));
+            let held = BufferedJoinRow { until_ms, matched, row };
+            far.extend(self.rows.change(*key, |rows| rows.insert(side, held)).map(|held| (*key, held)));
         }
+        self.merge(side, far);
         self.rows.settle();
         if alone.is_empty() {
             return Ok(());
@@ -387,8 +454,11 @@ impl StreamOperator for IntervalJoinOperator {
             for id in due {
                 self.rows.change(id, |rows| {
                     for (side, is_emitted) in is_emitted.into_iter().enumerate() {
-                        let passed = std::iter::from_fn(|| rows.pop(side, until_ms));
-                        released.extend(passed.filter(|held| is_emitted && !held.matched).map(|held| (side, held)));
+                        rows.evict(side, until_ms, |held| {
+                            if is_emitted && !held.matched {
+                                released.push((side, held));
+                            }
+                        });
                     }
                 });
                 self.rows.touch(id);

@@ -7,6 +7,7 @@
 use super::state::{KeySlots, KeyedState, KeyedValues, StateTtl};
 use crate::error::{Error, Result};
 use crate::frame::BATCH_ROWS;
+use crate::keys::prefetch;
 use crate::state::KeyedStateStore;
 use bytes::Buf;
 use std::collections::{BTreeMap, BTreeSet};
@@ -131,8 +132,11 @@ impl<E: KeyedStateEntry> KeyedEntries<E> {
         if before == due_ms {
             return;
         }
-        if let Some(before) = before {
-            self.due.remove(&(before, slot));
+        match before {
+            // Most timers are removed because they are due, which needs no search.
+            Some(before) if self.due.first() == Some(&(before, slot)) => _ = self.due.pop_first(),
+            Some(before) => _ = self.due.remove(&(before, slot)),
+            None => {}
         }
         if let Some(due_ms) = due_ms {
             self.due.insert((due_ms, slot));
@@ -163,6 +167,15 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
         &self.values.slots[slot as usize].entry
     }
 
+    /// Prefetches the entry that a loop over `slots` will need soon after the one at `at`.
+    #[inline]
+    pub fn prefetch_after(&self, slots: &[u32], at: usize) {
+        if let Some(slot) = slots.get(at + AHEAD) {
+            prefetch(&self.values.slots[*slot as usize]);
+        }
+    }
+
+    #[inline]
     pub fn change<R>(&mut self, slot: u32, change: impl FnOnce(&mut E) -> R) -> R {
         let made = change(&mut self.values.slots[slot as usize].entry);
         self.changed(slot);
@@ -237,6 +250,9 @@ impl<E: KeyedStateEntry> KeyedState<KeyedEntries<E>> {
 /// The size of a stored value's header, which holds the time of the last change and the time of the key's timer.
 const HEAD: usize = 16;
 
+/// How many keys ahead an entry is prefetched.
+const AHEAD: usize = 16;
+
 const NEVER: i64 = i64::MAX;
 
 /// Reads the time of the key's timer from its stored value.
@@ -251,8 +267,12 @@ pub fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
 }
 
 pub fn take_bytes(from: &mut &[u8]) -> Result<Box<[u8]>> {
+    take_slice(from).map(Box::from)
+}
+
+pub fn take_slice<'a>(from: &mut &'a [u8]) -> Result<&'a [u8]> {
     let length = take_u32(from)? as usize;
-    from.split_off(..length).map(Box::from).ok_or_else(damaged)
+    from.split_off(..length).ok_or_else(damaged)
 }
 
 pub fn take_u32(from: &mut &[u8]) -> Result<u32> {

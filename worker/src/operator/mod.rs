@@ -25,6 +25,7 @@ pub mod group_aggregate;
 mod group_set;
 pub mod guard;
 mod guard_counts;
+mod inline_bytes;
 pub mod interval_join;
 pub mod join;
 mod keyed;
@@ -49,7 +50,9 @@ mod store_keys;
 pub mod temporal_join;
 #[cfg(test)]
 pub mod testing;
+mod time_order;
 mod time_series;
+mod timed_batch;
 pub mod top_n;
 #[cfg(feature = "vision")]
 mod track;
@@ -81,7 +84,7 @@ use session::SessionWindowOperator;
 use set_event_time::SetEventTimeOperator;
 use temporal_join::TemporalJoinOperator;
 use time_series::TimeSeriesOperator;
-use top_n::TopNOperator;
+use top_n::{BestRowOperator, TopNOperator};
 use unnest::UnnestOperator;
 use window_aggregate::WindowAggregateOperator;
 use window_assign::WindowAssignOperator;
@@ -152,6 +155,9 @@ pub fn build(
                 && let Some(time) = spec.time =>
         {
             Box::new(DeduplicateOperator::new(spec, time, input(0)?, output, max_parallelism)?)
+        }
+        OperatorKind::TopN(spec) if BestRowOperator::runs(spec) => {
+            Box::new(BestRowOperator::new(spec, input(0)?, output, max_parallelism)?)
         }
         OperatorKind::TopN(spec) => Box::new(TopNOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::Join(spec) if let Some(interval) = spec.interval => {

@@ -14,16 +14,18 @@ mod tests;
 
 pub use by_value::NonTimeOverOperator;
 
+use super::batches::pick;
 use super::percentiles::{ColumnFractions, PercentileFractions};
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, KeyedState};
+use super::timed_batch::TimedBatch;
 use super::window_assign::times_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
 use crate::state::KeyedStateStore;
-use arrow_array::{ArrayRef, RecordBatch};
+use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, TimeDomain};
@@ -46,6 +48,8 @@ pub struct OverWindowOperator {
     state: KeyedState<OverWindowValues>,
     /// Encodes the sort key that orders rows with equal times. None: arrival order.
     ties: Option<RowFormat>,
+    /// The last batch of an operator that only sorts by time, until the next watermark, batch or checkpoint.
+    pending: Option<TimedBatch>,
     /// The current watermark: rows at or before it are late.
     watermark: i64,
     /// The time of the newest emitted row, used if the operator only sorts rows by time ([`plan::Over::sorts`]).
@@ -80,6 +84,7 @@ impl OverWindowOperator {
                     .iter()
                     .all(|call| matches!(call, plan::OverCall::Framed(framed) if framed.frame.preceding.is_some())),
             plan: plan.clone(),
+            pending: None,
             watermark: i64::MIN,
             sorted_ms: i64::MIN,
             untimely: UntimelyRowCounts::default(),
@@ -93,6 +98,33 @@ impl OverWindowOperator {
             TimeDomain::Event { .. } if self.plan.sorts => time_ms < self.sorted_ms,
             TimeDomain::Event { .. } => !self.looks_back && time_ms <= self.watermark,
         }
+    }
+
+    /// Stores the pending rows by key.
+    fn buffer_pending(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let Some(TimedBatch { batch, rows }) = self.pending.take() else { return Ok(()) };
+        let there = UInt32Array::from_iter_values(rows.iter().map(|(_, row)| *row));
+        let columns = match there.len() == batch.num_rows() {
+            true => batch.columns().to_vec(),
+            false => pick(batch.columns(), &there, "cannot select the rows of an OVER window")?,
+        };
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| columns[*key].clone()).collect();
+        let slots = self.state.find(&keys, RowSelection::All(there.len()), store)?;
+        let encoded = self.state.values.encode(&columns)?;
+        for (((time_ms, _), slot), row) in rows.into_iter().zip(slots).zip(&encoded) {
+            if self.looks_back && self.plan.time != TimeDomain::Processing {
+                let group = &self.state.values.list[slot as usize];
+                if group.left.checked_sub(1).is_some_and(|last| time_ms < group.rows[last].time_ms) {
+                    self.untimely.count_late(1, time_ms, self.watermark);
+                    continue;
+                }
+            }
+            self.state.values.insert(slot, BufferedOverRow { time_ms, bytes: row.data().into() });
+            self.state.changed(slot);
+        }
+        self.state.values.sort();
+        self.state.settle();
+        Ok(())
     }
 
     fn tick(&mut self, now_ms: i64) {
@@ -126,25 +158,15 @@ impl StreamOperator for OverWindowOperator {
             match time {
                 None => self.untimely.null_time_rows += 1,
                 Some(time) if self.has_passed(*time) => self.untimely.count_late(1, *time, self.watermark),
-                Some(_) => there.push(row as u32),
+                Some(time) => there.push((*time, row as u32)),
             }
         }
-        let columns: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        let slots = self.state.find(&columns, RowSelection::Some(&there), scope.store)?;
-        let rows = self.state.values.encode(&batch)?;
-        for (row, slot) in there.iter().zip(slots) {
-            let Some(time_ms) = times[*row as usize] else { continue };
-            let group = &self.state.values.list[slot as usize];
-            let last = group.left.checked_sub(1).map(|last| group.rows[last].time_ms);
-            if self.looks_back && self.plan.time != TimeDomain::Processing && last.is_some_and(|last| time_ms < last) {
-                self.untimely.count_late(1, time_ms, self.watermark);
-                continue;
-            }
-            self.state.values.insert(slot, BufferedOverRow { time_ms, bytes: rows.row(*row as usize).as_ref().into() });
-            self.state.changed(slot);
+        self.buffer_pending(scope.store)?;
+        self.pending = Some(TimedBatch { batch, rows: there });
+        let only_sorts = self.plan.calls.is_empty() && self.ties.is_none();
+        if !only_sorts || self.plan.time == TimeDomain::Processing {
+            self.buffer_pending(scope.store)?;
         }
-        self.state.values.sort();
-        self.state.settle();
         if self.plan.time == TimeDomain::Processing {
             return self.fire(i64::MAX, scope);
         }
@@ -191,6 +213,7 @@ impl StreamOperator for OverWindowOperator {
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
+        self.buffer_pending(store)?;
         self.state.write(store)?;
         // The checkpoint stores the earliest event time that is not late.
         let least = if self.plan.sorts { self.sorted_ms } else { self.watermark.saturating_add(1) };
@@ -214,6 +237,7 @@ impl StreamOperator for OverWindowOperator {
 
     /// Spills all keys except those with buffered rows, which must be emitted on time.
     fn spill(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        self.buffer_pending(store)?;
         let waiting: BTreeSet<u32> = self.state.values.due.iter().map(|(_, slot)| *slot).collect();
         self.state.spill_but(waiting, store)
     }

@@ -23,15 +23,22 @@ pub fn first_not(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
     low
 }
 
+/// Like [`first_not`], for an index that is probably near the start.
+#[inline]
+pub fn first_not_from_start(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
+    len - first_not(len, |at| !is_before(len - 1 - at))
+}
+
 #[cfg(test)]
 mod tests {
-    use super::first_not;
+    use super::*;
 
     #[test]
     fn finds_every_index_for_every_length() {
         for len in 0..70 {
             for place in 0..=len {
                 assert_eq!(first_not(len, |at| at < place), place, "of {len}");
+                assert_eq!(first_not_from_start(len, |at| at < place), place, "of {len}");
             }
         }
     }

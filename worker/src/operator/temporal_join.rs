@@ -8,6 +8,7 @@ use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes, take
 use super::row_format::RowFormat;
 use super::search_from_end::first_not;
 use super::state::AnyKeyedState;
+use super::time_order;
 use super::window_assign::times_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
@@ -28,10 +29,13 @@ const NEWEST: i64 = i64::MAX;
 /// The estimated memory per row in addition to its data.
 const OVERHEAD: usize = 32;
 
+/// A row of the left input, with its time.
+type LeftRow = (i64, Box<[u8]>);
+
 #[derive(Default)]
 struct TemporalJoinKeyState {
     /// The buffered left rows in time order; rows with equal times are in arrival order.
-    waiting: VecDeque<(i64, Box<[u8]>)>,
+    waiting: VecDeque<LeftRow>,
     /// The versions of the key's right row, each with the time from which it is valid. None means that the key is
     /// deleted from then on.
     versions: VecDeque<(i64, Option<Box<[u8]>>)>,
@@ -59,7 +63,8 @@ impl KeyedStateEntry for TemporalJoinKeyState {
     fn get(bytes: &mut &[u8]) -> Result<TemporalJoinKeyState> {
         let mut rows = TemporalJoinKeyState::default();
         for _ in 0..take_u32(bytes)? {
-            rows.add_left(take_i64(bytes)?, take_bytes(bytes)?);
+            let far = rows.add_left(take_i64(bytes)?, take_bytes(bytes)?);
+            rows.merge_left(far.into_iter().collect());
         }
         for _ in 0..take_u32(bytes)? {
             let time_ms = take_i64(bytes)?;
@@ -90,9 +95,14 @@ impl KeyedStateEntry for TemporalJoinKeyState {
 }
 
 impl TemporalJoinKeyState {
-    fn add_left(&mut self, time_ms: i64, row: Box<[u8]>) {
+    /// Gives the row back if it is far out of order. It must then be passed to [`TemporalJoinKeyState::merge_left`].
+    fn add_left(&mut self, time_ms: i64, row: Box<[u8]>) -> Option<LeftRow> {
         self.bytes += row.len();
-        self.waiting.insert(first_not(self.waiting.len(), |at| self.waiting[at].0 <= time_ms), (time_ms, row));
+        time_order::insert_near_end(&mut self.waiting, (time_ms, row), |row| row.0)
+    }
+
+    fn merge_left(&mut self, rows: Vec<LeftRow>) {
+        time_order::merge(&mut self.waiting, rows, |row| row.0);
     }
 
     fn set_version(&mut self, time_ms: i64, version: Option<Box<[u8]>>) {
@@ -241,12 +251,13 @@ impl StreamOperator for TemporalJoinOperator {
         let width = batch.num_columns() - input;
         let encoded = self.converters[input].encode(&batch.columns()[..width], "encoding rows")?;
         let kinds = (input == 1).then(|| batch.column(width).as_primitive::<Int8Type>().values());
+        let mut far = Vec::new();
         for (row, id) in there.iter().zip(ids) {
             let row = *row as usize;
             let Some(time_ms) = times[row] else { continue };
             let bytes: Box<[u8]> = encoded.row(row).as_ref().into();
             let Some(kinds) = kinds else {
-                self.rows.change(id, |rows| rows.add_left(time_ms, bytes));
+                far.extend(self.rows.change(id, |rows| rows.add_left(time_ms, bytes)).map(|row| (id, row)));
                 continue;
             };
             let version = match RowKind::from_i8(kinds[row]) {
@@ -265,6 +276,9 @@ impl StreamOperator for TemporalJoinOperator {
                 }
             });
             self.rows.touch(id);
+        }
+        for (id, far) in time_order::by_key_and_time(far, |row| row.0) {
+            self.rows.change(id, |rows| rows.merge_left(far));
         }
         // In an outer join, a left row with a NULL key can never match, so emit it at once.
         let lost: Vec<u32> = match input == 0 && self.plan.outer {

@@ -4,20 +4,27 @@
 //! Ties go to the row that arrived first, except when selecting each key's newest row by time, where the last arrival wins.
 //!
 //! With append-only input, rows that drop out of the top N are discarded. With a changelog all rows are retained,
-//! because any may re-enter the top N; but if its events may be duplicated, a key keeps only its last row. Store key:
-//! key group (u16 BE), the key's bytes. Value: last update (i64), then for each row the lengths of its sort key and its
+//! because any may re-enter the top N. There are two exceptions: if its events may be duplicated, a key keeps only its
+//! last row; and if each update improves its row's rank (`rising`), only the top N are kept.
+//!
+//! Store key: key group (u16 BE), the key's bytes. Value: last update (i64), then for each row the lengths of its sort key and its
 //! data (u32 each), and both in Arrow's row format.
 
+mod best_row;
+mod rising;
 mod rows;
 
-use super::batches::take_retractions;
+pub use best_row::BestRowOperator;
+pub use rising::ranks_only_rise;
+
+use super::batches::{pick, take_retractions};
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, KeySlots, KeyedState, KeyedValues};
 use super::{OperatorContext, StreamOperator, key_types};
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
-use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch};
+use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, UInt32Array};
 use arrow_row::Rows;
 use arrow_schema::SchemaRef;
 use bytes::Buf;
@@ -25,8 +32,7 @@ use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::{RowKind, Schema};
 use foldhash::fast::RandomState;
 use rows::{BY_ARRIVAL, BY_SORT_KEY, RankedRow, RankedRows, RowOrder};
-use std::collections::hash_map::Entry;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// The estimated memory per row in addition to its data.
@@ -39,6 +45,8 @@ const FIRST_ARRIVAL: i64 = 1 << 40;
 struct TopNValues {
     rows: Vec<RankedRows>,
     order: RowOrder,
+    /// The most rows of a key that are loaded from the store.
+    loaded_max: usize,
     bytes: usize,
 }
 
@@ -51,22 +59,16 @@ impl KeyedValues for TopNValues {
 
     fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
         out.extend_from_slice(&changed_ms.to_le_bytes());
-        self.rows[slot as usize].for_each(self.order, &mut |entry| {
-            out.extend_from_slice(&entry.order.to_le_bytes());
-            out.extend_from_slice(&(entry.row().len() as u32).to_le_bytes());
-            out.extend_from_slice(&entry.bytes);
-        });
+        self.rows[slot as usize].for_each(self.order, &mut |entry| put_row(&entry.bytes, entry.order, out));
     }
 
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
         let mut value = value.get(8..).ok_or_else(damaged)?;
-        while !value.is_empty() {
-            let mut number = || value.try_get_u32_le().map_err(|_| damaged());
-            let (order, row) = (number()?, number()?);
-            let bytes: Arc<[u8]> = value.split_off(..(order + row) as usize).ok_or_else(damaged)?.into();
+        while !value.is_empty() && self.rows[slot as usize].len() < self.loaded_max {
+            let (bytes, order) = take_row(&mut value)?;
             self.bytes += bytes.len() + OVERHEAD;
             let rows = &mut self.rows[slot as usize];
-            rows.insert(RankedRow::new(bytes, order, rows.len() as i64), self.order);
+            rows.insert(RankedRow::new(bytes.into(), order, rows.len() as i64), self.order);
         }
         Ok(())
     }
@@ -106,6 +108,8 @@ pub struct TopNOperator {
     rows: RowFormat,
     /// The number of the last row that arrived.
     arrived: i64,
+    /// Whether a row that has left the top N can never return to it.
+    is_final: bool,
 }
 
 impl TopNOperator {
@@ -114,9 +118,10 @@ impl TopNOperator {
         let columns = input.len() - usize::from(plan.retracting);
         // In processing time the newest arrival goes first, without comparing times, because the clock may have jumped back.
         let order = if plan.time == Some(TimeDomain::Processing) { BY_ARRIVAL } else { BY_SORT_KEY };
-        let values = TopNValues { rows: Vec::new(), order, bytes: 0 };
+        let values = TopNValues { rows: Vec::new(), order, loaded_max: usize::MAX, bytes: 0 };
         Ok(TopNOperator {
             arrived: FIRST_ARRIVAL,
+            is_final: !plan.retracting,
             limit: usize::try_from(plan.limit).unwrap_or(usize::MAX),
             output: output.to_arrow(),
             state: KeyedState::of(values, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
@@ -126,30 +131,26 @@ impl TopNOperator {
         })
     }
 
+    /// Keeps only the top N of a changelog for which [`ranks_only_rise`] holds.
+    pub fn with_rising_ranks(mut self) -> TopNOperator {
+        (self.is_final, self.state.values.loaded_max) = (true, self.limit);
+        self
+    }
+
     /// The key's current top N rows.
     fn top(&mut self, slot: u32) -> Vec<RankedRow> {
         let TopNValues { rows, order, .. } = &mut self.state.values;
         rows[slot as usize].top(self.limit, *order)
     }
 
-    /// For a Top-1 of append-only rows, returns each key's best row in the batch, if it beats the stored one. Keys are
-    /// in the order of their first such row.
-    fn winners(&self, slots: &[u32], orders: &Rows) -> Vec<usize> {
-        let (mut winners, mut places) = (Vec::new(), HashMap::<u32, usize, RandomState>::default());
-        for (at, slot) in slots.iter().enumerate() {
-            let order = orders.row(at).data();
-            let held = || self.state.values.rows[*slot as usize].last();
-            match places.entry(*slot) {
-                Entry::Occupied(place) if self.ranks_after(orders.row(winners[*place.get()]).data(), order) => {}
-                Entry::Occupied(place) => winners[*place.get()] = at,
-                Entry::Vacant(_) if held().is_some_and(|held| self.ranks_after(held.order(), order)) => {}
-                Entry::Vacant(place) => {
-                    place.insert(winners.len());
-                    winners.push(at);
-                }
-            }
-        }
-        winners
+    /// The batch's rows, without those that sort after a full top N and so cannot change it.
+    fn candidates(&self, slots: &[u32], orders: &Rows) -> Vec<u32> {
+        let may_skip = self.is_final && !self.plan.strict && self.plan.time != Some(TimeDomain::Processing);
+        let is_outside = |at: &u32| {
+            let held = &self.state.values.rows[slots[*at as usize] as usize];
+            held.len() >= self.limit && held.last().is_some_and(|last| last.order() < orders.row(*at as usize).data())
+        };
+        (0..slots.len() as u32).filter(|at| !(may_skip && is_outside(at))).collect()
     }
 
     /// Appends the changes between a key's previous and current top N rows.
@@ -190,15 +191,6 @@ impl TopNOperator {
         gone.for_each(|old| change(RowKind::Delete, old, 0));
     }
 
-    /// Whether a new row with the sort key `new` ranks after an older one.
-    fn ranks_after(&self, old: &[u8], new: &[u8]) -> bool {
-        match self.plan.time {
-            None => old <= new,
-            Some(TimeDomain::Event { .. }) => old < new,
-            Some(TimeDomain::Processing) => false,
-        }
-    }
-
     fn too_many(&self) -> Error {
         let message = match self.limit {
             1 => "a scalar subquery gives more than one row".to_string(),
@@ -232,25 +224,28 @@ impl StreamOperator for TopNOperator {
         let slots = self.state.find(&columns, RowSelection::All(batch.num_rows()), scope.store)?;
         let by: Vec<ArrayRef> = self.plan.order.iter().map(|order| batch.column(order.column).clone()).collect();
         let orders = self.orders.encode(&by, "encoding an order")?;
-        let rows = self.rows.encode(batch.columns(), "encoding rows")?;
+        let candidates = UInt32Array::from(self.candidates(&slots, &orders));
+        let rows = match candidates.len() == slots.len() {
+            true => self.rows.encode(batch.columns(), "encoding rows")?,
+            false => self.rows.encode(&pick(batch.columns(), &candidates, "selecting rows")?, "encoding rows")?,
+        };
         // The keys whose rows changed, each with its previous top N.
         let mut touched: Vec<(u32, Vec<RankedRow>)> = Vec::new();
         let mut known: HashSet<u32, RandomState> = HashSet::default();
-        let is_top_1 = self.limit == 1 && !self.plan.retracting && !self.plan.strict;
         let mut bytes = Vec::new();
-        for at in if is_top_1 { self.winners(&slots, &orders) } else { (0..slots.len()).collect() } {
-            let (slot, order, row) = (slots[at], orders.row(at).data(), rows.row(at).data());
+        for (at, row) in candidates.values().iter().map(|at| *at as usize).zip(&rows) {
+            let (slot, order, row) = (slots[at], orders.row(at).data(), row.data());
             let held = &self.state.values.rows[slot as usize];
-            if !self.plan.retracting && held.len() >= self.limit {
+            if self.is_final && !retracts[at] && held.len() >= self.limit {
                 if self.plan.strict {
                     return Err(self.too_many());
                 }
-                if held.last().is_none_or(|last| self.ranks_after(last.order(), order)) {
+                if held.last().is_none_or(|last| ranks_after(self.plan.time, last.order(), order)) {
                     continue;
                 }
             }
             let before = (!known.contains(&slot)).then(|| self.top(slot));
-            let TopNValues { rows: held, bytes: held_bytes, order: by } = &mut self.state.values;
+            let TopNValues { rows: held, bytes: held_bytes, order: by, .. } = &mut self.state.values;
             let held = &mut held[slot as usize];
             let gone = match retracts[at] {
                 true if self.plan.replaces => held.first().cloned().map(|first| held.remove(first, *by)),
@@ -263,7 +258,7 @@ impl StreamOperator for TopNOperator {
                     self.arrived += 1;
                     let tie = if self.plan.time.is_some() { -self.arrived } else { self.arrived };
                     held.insert(RankedRow::new(bytes.as_slice().into(), order.len() as u32, tie), *by);
-                    let forgets = (!self.plan.retracting || self.plan.replaces) && held.len() > self.limit;
+                    let forgets = (self.is_final || self.plan.replaces) && held.len() > self.limit;
                     forgets.then(|| held.last().cloned()).flatten().map(|last| held.remove(last, *by))
                 }
             };
@@ -296,6 +291,28 @@ impl StreamOperator for TopNOperator {
 
     fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
         Some(&mut self.state)
+    }
+}
+
+/// Appends a row to a stored value. `bytes` begin with its sort key of `order` bytes.
+fn put_row(bytes: &[u8], order: u32, out: &mut Vec<u8>) {
+    out.extend_from_slice(&order.to_le_bytes());
+    out.extend_from_slice(&(bytes.len() as u32 - order).to_le_bytes());
+    out.extend_from_slice(bytes);
+}
+
+fn take_row<'a>(value: &mut &'a [u8]) -> Result<(&'a [u8], u32)> {
+    let mut number = || value.try_get_u32_le().map_err(|_| damaged());
+    let (order, row) = (number()?, number()?);
+    Ok((value.split_off(..order as usize + row as usize).ok_or_else(damaged)?, order))
+}
+
+/// Whether a new row with the sort key `new` ranks after an older one.
+fn ranks_after(time: Option<TimeDomain>, old: &[u8], new: &[u8]) -> bool {
+    match time {
+        None => old <= new,
+        Some(TimeDomain::Event { .. }) => old < new,
+        Some(TimeDomain::Processing) => false,
     }
 }
 

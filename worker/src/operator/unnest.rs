@@ -3,6 +3,7 @@
 use super::batches::{OUTPUT_BYTES, pick, row_bytes};
 use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, ErrorContext, Result};
+use arrow_array::builder::UInt32Builder;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, ArrayRef, Int32Array, RecordBatch, UInt32Array};
@@ -41,8 +42,8 @@ impl UnnestOperator {
         rows: &mut UnnestOutputRows,
         scope: &mut OperatorContext<'_>,
     ) -> Result<()> {
-        let UnnestOutputRows { of, at, numbers, .. } = std::mem::take(rows);
-        let (of, at) = (UInt32Array::from(of), UInt32Array::from(at));
+        let UnnestOutputRows { of, mut at, numbers, .. } = std::mem::take(rows);
+        let (of, at) = (UInt32Array::from(of), at.finish());
         let what = "cannot read the rows of an UNNEST";
         let mut columns = pick(&batch.columns()[..self.spec.column], &of, what)?;
         columns.extend(pick(&items.columns, &at, what)?);
@@ -95,8 +96,8 @@ impl UnnestElements {
 #[derive(Default)]
 struct UnnestOutputRows {
     of: Vec<u32>,
-    /// The element index of each output row; None if the input row has no elements.
-    at: Vec<Option<u32>>,
+    /// The element index of each output row; NULL if the input row has no elements.
+    at: UInt32Builder,
     numbers: Vec<Option<i32>>,
     bytes: usize,
 }
@@ -131,12 +132,12 @@ impl StreamOperator for UnnestOperator {
             let places = if array.is_null(row) { 0..0 } else { items.offsets[row]..items.offsets[row + 1] };
             if places.is_empty() && self.spec.outer {
                 rows.of.push(row as u32);
-                rows.at.push(None);
-                rows.numbers.push(None);
+                rows.at.append_null();
+                rows.numbers.extend(self.spec.numbered.then_some(None));
             }
             for (number, at) in (1..).zip(places) {
-                rows.at.push(Some(at as u32));
-                rows.numbers.push(Some(number));
+                rows.at.append_value(at as u32);
+                rows.numbers.extend(self.spec.numbered.then_some(Some(number)));
                 if rows.add(row, size) {
                     self.emit(&batch, &items, &mut rows, scope)?;
                 }

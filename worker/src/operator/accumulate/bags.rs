@@ -3,7 +3,7 @@
 use super::AccumulatorRows;
 use super::bitmaps::of_values;
 use super::kinds::{AccumulatorKind, needed};
-use super::numbers::{AccumulatorState, FixedWidthCell, SumState, VarianceState};
+use super::numbers::{AccumulatorState, FixedWidthCell, RetractableVarianceState, SumState, VarianceState};
 use super::sums::{SumAvgAccumulator, VarianceAccumulator};
 use super::value_types::{AccumulatorValue, take};
 use crate::error::{Error, ErrorContext, Result};
@@ -14,6 +14,7 @@ use arrow_buffer::OffsetBuffer;
 use arrow_schema::DataType as Arrow;
 use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use ef_proto::schema::DataType;
+use std::cmp::Ordering::Less;
 use std::sync::Arc;
 
 /// An accumulator that stores each distinct value with its count: for DISTINCT aggregates, and MIN and MAX with retractions.
@@ -33,6 +34,31 @@ pub struct MultisetState<L> {
     /// The number of distinct values that have rows, and their sum if they are integers or decimals. It wraps.
     distinct: i64,
     sum: i128,
+    /// Kept for a large multiset whose results are computed in floating point.
+    running: Option<Box<RunningMoments>>,
+}
+
+/// Up to this many distinct values, a floating-point result is computed from all of them.
+const RECOMPUTED_MAX: i64 = 256;
+
+/// The sums of a multiset's distinct values and of their squares, with about 32 digits.
+#[derive(Clone)]
+struct RunningMoments {
+    ty: DataType,
+    sums: RetractableVarianceState,
+    /// The largest magnitude that the sums have seen.
+    largest: f64,
+    /// Whether a value was removed that may have left a rounding error, a NaN or an infinity in the sums.
+    is_stale: bool,
+}
+
+impl RunningMoments {
+    fn change(&mut self, value: f64, is_added: bool) {
+        // These sums cannot fail.
+        _ = if is_added { self.sums.add(value) } else { self.sums.retract(value) };
+        self.largest = self.largest.max(value.abs());
+        self.is_stale |= !is_added && !value.is_finite();
+    }
 }
 
 impl<L: AccumulatorValue> AccumulatorState for MultisetState<L> {
@@ -74,10 +100,13 @@ impl<L: AccumulatorValue> MultisetState<L> {
     #[inline(never)]
     fn add(&mut self, value: L, n: i64) {
         let bytes = value.heap_bytes() + std::mem::size_of::<L>() + 16;
-        let number = value.to_i128();
+        let (number, double) = (value.to_i128(), self.running.as_ref().map(|running| value.to_f64(&running.ty)));
         let before = self.counts.add(value, n, L::cmp);
         let change = i64::from(before + n > 0) - i64::from(before > 0);
         (self.distinct, self.sum) = (self.distinct + change, self.sum.wrapping_add(number.wrapping_mul(change.into())));
+        if let Some((running, value)) = self.running.as_mut().zip(double).filter(|_| change != 0) {
+            running.change(value, change > 0);
+        }
         match before {
             0 => self.heap += bytes,
             before if before + n == 0 => self.heap -= bytes,
@@ -111,7 +140,35 @@ impl<L: AccumulatorValue> MultisetState<L> {
         up_to(rows - 1);
     }
 
+    /// Starts the running sums when the multiset has become large, and again if far larger values have left it.
+    fn keep_running_sums(&mut self, ty: &DataType) {
+        if self.distinct <= RECOMPUTED_MAX || self.running_sums().is_some() {
+            return;
+        }
+        let mut running = RunningMoments { ty: ty.clone(), sums: Default::default(), largest: 0.0, is_stale: false };
+        self.values().for_each(|value| running.change(value.to_f64(ty), true));
+        self.running = Some(Box::new(running));
+    }
+
+    /// The running sums, if they are as accurate as a sum of the present values.
+    fn running_sums(&self) -> Option<&RetractableVarianceState> {
+        let running = self.running.as_ref().filter(|running| !running.is_stale && self.distinct > RECOMPUTED_MAX)?;
+        let mut ends = self.counts.at_rank(0).map(|(least, _)| least).into_iter().chain(self.counts.last());
+        let is_near = |value: &L| (value.to_f64(&running.ty).abs() * 1e3).partial_cmp(&running.largest) != Some(Less);
+        ends.any(is_near).then_some(&running.sums)
+    }
+
+    fn float_sum(&self, ty: &DataType) -> SumState<f64> {
+        // A double-double sum turns an infinity into NaN.
+        let running = self.running_sums().map(RetractableVarianceState::sum).filter(|sum| sum.is_finite());
+        SumState { sum: running.unwrap_or_else(|| self.values().map(|value| value.to_f64(ty)).sum()), n: self.distinct }
+    }
+
     fn moments(&self, ty: &DataType) -> Result<VarianceState> {
+        if let Some(moments) = self.running_sums().map(RetractableVarianceState::moments).filter(|it| it.m2.is_finite())
+        {
+            return Ok(moments);
+        }
         let mut moments = VarianceState::default();
         self.values().try_for_each(|value| moments.add(value.to_f64(ty)))?;
         Ok(moments)
@@ -138,6 +195,13 @@ impl<L: AccumulatorValue> AccumulatorKind for MultisetAccumulator<L> {
             bag.add(L::own(value), rows.signs.map_or(1, |signs| i64::from(signs[i])));
             added += bag.heap as isize - before;
         })?;
+        let is_float = matches!(self.of.arg_ty, DataType::Float32 | DataType::Float64);
+        let is_variance = matches!(self.of.function, F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp);
+        if is_variance || is_float && matches!(self.of.function, F::Sum | F::Avg) {
+            for group in rows.groups.chunk_by(|a, b| a == b) {
+                cells[group[0] as usize].keep_running_sums(&self.of.arg_ty);
+            }
+        }
         Ok(added)
     }
 
@@ -159,11 +223,7 @@ impl<L: AccumulatorValue> AccumulatorKind for MultisetAccumulator<L> {
                 SumAvgAccumulator::<i64> { of: self.of.clone(), sum: std::marker::PhantomData }.finish(&mut sums.iter())
             }
             F::Sum | F::Avg => {
-                let sum = |bag: &MultisetState<L>| SumState {
-                    sum: bag.values().map(|v| v.to_f64(arg_ty)).sum(),
-                    n: bag.distinct,
-                };
-                let sums: Vec<SumState<f64>> = cells.map(sum).collect();
+                let sums: Vec<SumState<f64>> = cells.map(|bag| bag.float_sum(arg_ty)).collect();
                 SumAvgAccumulator::<f64> { of: self.of.clone(), sum: std::marker::PhantomData }.finish(&mut sums.iter())
             }
             F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp => {
@@ -240,4 +300,39 @@ fn exact_sum<L: AccumulatorValue>(bag: &MultisetState<L>) -> Result<SumState<i12
     let mut sum = SumState::default();
     bag.values().try_for_each(|value| sum.add(value.to_i128()))?;
     Ok(sum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operator::accumulate::value_types::ordinal;
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    #[test]
+    fn running_sums_equal_those_of_the_present_values() {
+        let (mut rng, ty) = (SmallRng::seed_from_u64(1), DataType::Float64);
+        let (mut bag, mut present, mut running) = (MultisetState::<i64>::default(), Vec::<f64>::new(), 0);
+        for step in 0..3_000 {
+            // An outlier stays for one step.
+            let outlier = [1e40, f64::NAN, f64::INFINITY, -1e200].get(rng.random_range(0..100)).copied();
+            present.push(f64::from(rng.random_range(0..900)) / 10.0);
+            bag.add(ordinal(present[present.len() - 1]), 1);
+            if step % 3 == 0 {
+                bag.add(ordinal(present.swap_remove(rng.random_range(0..present.len()))), -1);
+            }
+            outlier.into_iter().for_each(|value| bag.add(ordinal(value), 1));
+            bag.keep_running_sums(&ty);
+            running += usize::from(bag.running_sums().is_some());
+            let results = |bag: &MultisetState<i64>| [bag.float_sum(&ty).sum, bag.moments(&ty).expect("doubles").m2];
+            for (found, expected) in
+                results(&bag).into_iter().zip(results(&MultisetState { running: None, ..bag.clone() }))
+            {
+                let is_same = found.to_bits() == expected.to_bits() || (found / expected - 1.0).abs() < 1e-12;
+                assert!(is_same, "step {step}: {found}, expected {expected}");
+            }
+            outlier.into_iter().for_each(|value| bag.add(ordinal(value), -1));
+        }
+        assert!(running > 2_000, "{running}");
+    }
 }

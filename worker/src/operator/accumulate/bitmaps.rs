@@ -2,12 +2,12 @@
 //! `bags.rs`).
 
 use super::AccumulatorRows;
-use super::inline_bytes::InlineBytes;
 use super::kinds::{AccumulatorKind, get_option, needed, put_option};
 use super::numbers::AccumulatorState;
 use super::value_types::AccumulatorValue;
 use crate::error::{Error, Result};
 use crate::expr::functions::bitmaps as bitmap;
+use crate::operator::inline_bytes::InlineBytes;
 use arrow_array::{Array, ArrayRef, BinaryArray};
 use ef_proto::plan::AggregateFunction as F;
 use roaring::RoaringBitmap;

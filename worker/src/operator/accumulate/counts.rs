@@ -1,12 +1,12 @@
 //! ML_COUNTS: counts the occurrences of each number. Its result is also its partial result.
 
 use super::AccumulatorRows;
-use super::inline_bytes::InlineBytes;
 use super::kinds::{AccumulatorKind, needed};
 use super::numbers::AccumulatorState;
 use super::value_types::AccumulatorValue;
 use crate::error::{Error, Result};
 use crate::expr::functions::metrics::{MlCounts, read, write};
+use crate::operator::inline_bytes::InlineBytes;
 use arrow_array::cast::AsArray;
 use arrow_array::{ArrayRef, BinaryArray};
 use std::sync::Arc;

@@ -5,12 +5,16 @@ use super::kinds::{AccumulatorKind, needed};
 use super::numbers::AccumulatorState;
 use super::value_types::{AccumulatorValue, take};
 use crate::error::Result;
+use crate::keys::prefetch;
 use arrow_array::{ArrayRef, Int64Array};
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 use std::hash::BuildHasher;
 use std::marker::PhantomData;
 use std::sync::Arc;
+
+/// A table with more values does not fit into the CPU cache.
+const CACHED_MAX: usize = 1 << 15;
 
 /// The accumulator for COUNT(DISTINCT x).
 pub struct DistinctCountAccumulator<L>(pub PhantomData<L>);
@@ -104,6 +108,13 @@ impl<L: AccumulatorValue> AccumulatorKind for DistinctCountAccumulator<L> {
     type Cell = DistinctCountState<L>;
 
     fn update(&self, cells: &mut [Self::Cell], arg: Option<&ArrayRef>, rows: &AccumulatorRows<'_>) -> Result<isize> {
+        // Adding a value to a large table waits for memory, so all of the batch's entries are requested first.
+        if rows.groups.first().is_some_and(|group| cells[*group as usize].counts.len() > CACHED_MAX) {
+            L::read(needed(arg)?, |i, value| {
+                let hash = FixedState::default().hash_one(value);
+                cells[rows.groups[i] as usize].counts.iter_hash(hash).take(1).for_each(|entry| prefetch(entry));
+            })?;
+        }
         let mut added = 0;
         L::read(needed(arg)?, |i, value| {
             if rows.counts(i) {

@@ -3,10 +3,10 @@
 
 use super::AccumulatorRows;
 use super::columns::ints;
-use super::inline_bytes::InlineBytes;
 use super::numbers::{AccumulatorState, CountState, FixedWidthCell, MinMaxState};
 use super::value_types::{AccumulatorValue, take};
 use crate::error::{Error, ErrorCode, Result};
+use crate::operator::inline_bytes::InlineBytes;
 use arrow_array::{Array, ArrayRef, Int64Array};
 use ef_proto::plan::AggregateCall;
 use std::sync::Arc;

@@ -222,6 +222,10 @@ pub struct RetractableVarianceState {
 }
 
 impl RetractableVarianceState {
+    pub fn sum(&self) -> f64 {
+        self.sum.0
+    }
+
     pub fn moments(&self) -> VarianceState {
         if self.n <= 0 {
             return VarianceState { n: self.n, ..VarianceState::default() };

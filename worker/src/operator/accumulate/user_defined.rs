@@ -1,11 +1,11 @@
 //! User-defined aggregate functions: a WebAssembly module adds rows to states, merges states and computes results. The
 //! states are opaque bytes, stored here.
 
-use super::inline_bytes::InlineBytes;
 use super::value_types::AccumulatorValue;
 use super::{Accumulator, AccumulatorRows, MergedCells};
 use crate::error::{Error, ErrorCode, Result};
 use crate::module::ModuleFunction;
+use crate::operator::inline_bytes::InlineBytes;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef, BinaryArray, BooleanArray, UInt32Array};
 use ef_proto::function::module::{ADD, MERGE, REMOVE, RESULT};

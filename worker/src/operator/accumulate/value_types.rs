@@ -1,9 +1,9 @@
 //! The three representations in which accumulators store values, and their state encoding: an `i64` that sorts in SQL
 //! order (integers, dates, timestamps, booleans, floats), an `i128` (decimals), and bytes (strings).
 
-use super::inline_bytes::InlineBytes;
 use crate::error::{Error, ErrorCode, Result};
 use crate::keys::{as_i64, from_i64};
+use crate::operator::inline_bytes::InlineBytes;
 use arrow_array::cast::AsArray;
 use arrow_array::types::*;
 use arrow_array::{

@@ -109,9 +109,21 @@ fn first_row_of_each_key_is_emitted_once() {
                     (rng.random_range(0..12), Some(at).filter(|_| rng.random_bool(0.95)), count)
                 })
                 .collect();
-            first.on_batch(0, batch(&rows), &mut world.scope()).expect("taken");
+            for part in rows.chunks(rng.random_range(1..12)) {
+                first.on_batch(0, batch(part), &mut world.scope()).expect("taken");
+            }
+            if store == StateStoreKind::Disk && rng.random_bool(0.1) {
+                first.spill(&mut world.store).expect("spilled");
+            } else if rng.random_bool(0.1) {
+                let mut fresh = make(time, None);
+                restart(&mut first, &mut fresh, &mut world);
+                first = fresh;
+            }
             watermark += rng.random_range(0..8);
             first.on_watermark(watermark, &mut world.scope()).expect("left");
+            if store == StateStoreKind::Memory && time != TimeDomain::Processing {
+                assert!(rows_of(&world.sink.main).is_sorted_by(|a, b| a[1] <= b[1]), "seed {seed}: in time order");
+            }
             steps.push((rows, watermark));
             match rng.random_range(0..8) {
                 0 => {

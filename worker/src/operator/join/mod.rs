@@ -46,6 +46,10 @@ pub struct RegularJoinOperator {
     /// The processing time at which each join input ended. After [`SETTLED_MS`] more, the other input's rows need no
     /// longer be stored.
     ended_ms: [Option<i64>; 2],
+    /// Batches that arrived after the other input had ended, each with its rows' numbers of matches. Only a checkpoint
+    /// needs these rows, so they are stored by key only if one comes.
+    deferred: Vec<(JoinInputBatch, Vec<u32>)>,
+    deferred_bytes: usize,
     /// The state TTL of each input.
     ttls_ms: [Option<u64>; 2],
     now_ms: i64,
@@ -56,6 +60,9 @@ pub struct RegularJoinOperator {
 /// arrive. The delay protects jobs stopped with drain: their inputs all end within seconds, but deliver more rows after
 /// resuming from the savepoint.
 const SETTLED_MS: i64 = 60_000;
+
+/// The fewest rows of a batch that is deferred. Lower in tests.
+const DEFERRED_ROWS_MIN: usize = if cfg!(test) { 2 } else { 256 };
 
 /// An input batch of a join. Each row has the index of its join key among the keys in memory, and a flag for retractions.
 struct JoinInputBatch {
@@ -100,6 +107,8 @@ impl RegularJoinOperator {
             output: output.to_arrow(),
             updates: plan.updates(),
             ended_ms: [None; 2],
+            deferred: Vec::new(),
+            deferred_bytes: 0,
             ttls_ms: plan.ttls_ms(),
             now_ms: 0,
             next_expiry_ms: 0,
@@ -166,12 +175,32 @@ impl RegularJoinOperator {
         Ok(())
     }
 
-    /// Adds the batch's rows to their side's state, or removes them if they are retractions.
-    fn keep(&mut self, arrived: &JoinInputBatch, partners: &[u32]) -> Result<()> {
-        let encoded = self.sides[arrived.input].encode(&arrived.rows)?;
-        let since_s = seconds(self.now_ms);
-        let is_settled = self.ended_ms[1 - arrived.input].is_some_and(|ended_ms| self.now_ms - ended_ms >= SETTLED_MS);
+    /// Whether the rows of this input can no longer be matched, even after a restart.
+    fn is_settled(&self, input: usize) -> bool {
+        self.ended_ms[1 - input].is_some_and(|ended_ms| self.now_ms - ended_ms >= SETTLED_MS)
+    }
+
+    /// Whether a batch of this input can wait in `deferred`: nothing will read, retract or expire its rows.
+    fn defers(&self, input: usize) -> bool {
+        self.ended_ms[1 - input].is_some() && !self.is_settled(input) && !self.retracting[input] && !self.clocked()
+    }
+
+    /// Stores the rows of all deferred batches.
+    fn keep_deferred(&mut self) -> Result<()> {
         let mut emptied = Vec::new();
+        self.deferred_bytes = 0;
+        for (arrived, partners) in std::mem::take(&mut self.deferred) {
+            self.keep(&arrived, &partners, &mut emptied)?;
+        }
+        self.remove(emptied);
+        Ok(())
+    }
+
+    /// Adds the batch's rows to their side's state, or removes them if they are retractions. Appends the keys that may
+    /// be left without rows to `emptied`.
+    fn keep(&mut self, arrived: &JoinInputBatch, partners: &[u32], emptied: &mut Vec<u32>) -> Result<()> {
+        let encoded = self.sides[arrived.input].encode(&arrived.rows)?;
+        let (since_s, is_settled) = (seconds(self.now_ms), self.is_settled(arrived.input));
         for (row, group) in arrived.groups.iter().enumerate().filter(|(_, group)| **group != NO_GROUP) {
             let (bytes, side) = (encoded.row(row), &mut self.sides[arrived.input]);
             if !arrived.retracts[row] && !is_settled {
@@ -185,7 +214,6 @@ impl RegularJoinOperator {
                 emptied.push(*group);
             }
         }
-        self.remove(emptied);
         Ok(())
     }
 
@@ -213,6 +241,7 @@ impl RegularJoinOperator {
     }
 
     fn write(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        self.keep_deferred()?;
         self.keys.delete(store)?;
         for side in &mut self.sides {
             side.write(&self.keys, |name, value| match value {
@@ -243,6 +272,9 @@ impl StreamOperator for RegularJoinOperator {
             return Ok(());
         }
         self.now_ms = self.now_ms.max(scope.now_ms);
+        if self.deferred.last().is_some_and(|(last, _)| last.input != input) {
+            self.keep_deferred()?;
+        }
         let arrived = self.arrive(input, &batch)?;
         self.look_up(scope.store)?;
         let expiry_s = self.expiries_s()[1 - input];
@@ -264,14 +296,17 @@ impl StreamOperator for RegularJoinOperator {
             let next = rows.peek().copied().unwrap_or(arrived.rows.num_rows() as u32);
             let mut rest = &pairs[..];
             for row in first..next {
-                let (own, others) = rest.split_at(rest.partition_point(|(of, _)| *of <= row));
+                let (own, others) = rest.split_at(rest.iter().take_while(|(of, _)| *of <= row).count());
                 partners[row as usize] = own.len() as u32;
                 self.change(&arrived, row, own, &mut changes);
                 rest = others;
             }
             self.emit(&arrived, &mut changes, scope)?;
         }
-        self.keep(&arrived, &partners)
+        self.deferred_bytes += arrived.rows.get_array_memory_size() + 9 * partners.len();
+        self.deferred.push((arrived, partners));
+        // A small batch takes more memory than its rows would.
+        if self.defers(input) && batch.num_rows() >= DEFERRED_ROWS_MIN { Ok(()) } else { self.keep_deferred() }
     }
 
     fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
@@ -331,7 +366,9 @@ impl StreamOperator for RegularJoinOperator {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.keys.memory_bytes() + self.sides.iter().map(JoinSideState::memory_bytes).sum::<usize>()
+        self.deferred_bytes
+            + self.keys.memory_bytes()
+            + self.sides.iter().map(JoinSideState::memory_bytes).sum::<usize>()
     }
 }
 

@@ -131,7 +131,8 @@ fn run(seed: u64, store: StateStoreKind) {
                 rows.push((row, false));
             }
         }
-        world.now_ms = if over.is_some() { SETTLED_MS } else { 0 };
+        // Until the other input has settled, batches are deferred.
+        world.now_ms = if over.is_some() && step > 22 { SETTLED_MS } else { 0 };
         join.on_batch(input, batch(&rows, retracting[input]), &mut world.scope()).expect("joined");
         match rng.random_range(0..8) {
             0 => {
@@ -177,6 +178,29 @@ fn rows_are_not_stored_after_the_other_input_has_ended() {
         join.on_batch(0, batch(&rows, false), &mut world.at(1_000 + SETTLED_MS)).expect("joined");
         join.snapshot(&mut world.store).expect("written");
         assert_eq!(world.store.map.len(), 2, "{kind:?}: a row of each input");
+    }
+}
+
+#[test]
+fn deferred_rows_are_matched_after_a_restart() {
+    for store in [StateStoreKind::Memory, StateStoreKind::Disk] {
+        let plan = plan(JoinKind::Left, [false; 2], false, false);
+        let (mut join, mut world) = (make(&plan), OperatorTestEnv::new(store));
+        join.restore(&mut world.store, &[]).expect("a fresh start");
+        join.on_input_end(1, 0);
+        for value in [1, 2] {
+            let rows = [((Some(1), value), false), ((Some(2), value), false)];
+            join.on_batch(0, batch(&rows, false), &mut world.scope()).expect("joined");
+        }
+        assert_eq!(join.deferred.len(), 2);
+        let mut resumed = make(&plan);
+        restart(&mut join, &mut resumed, &mut world);
+        resumed
+            .on_batch(1, batch(&[((Some(1), 7), false), ((Some(2), 8), false)], false), &mut world.scope())
+            .expect("joined");
+        let expected =
+            [[1, 1, 1, 7], [1, 2, 1, 7], [2, 1, 2, 8], [2, 2, 2, 8]].map(|row| row.map(TestValue::Int).to_vec());
+        assert_eq!(left_over(&world.sink.main, true), expected, "{store:?}");
     }
 }
 

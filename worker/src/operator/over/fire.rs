@@ -4,8 +4,9 @@ use super::OverWindowOperator;
 use super::frames::{FrameState, OverFrameStep};
 use super::stored::{OverRowPosition, OverWindowValues};
 use crate::error::{ErrorContext, Result};
-use crate::frame::BATCH_ROWS;
+use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use crate::operator::batches::spread;
+use crate::operator::timed_batch::TimedBatch;
 use crate::operator::{BatchBudget, OperatorContext};
 use arrow_array::{Array, ArrayRef, UInt32Array};
 use arrow_select::concat::concat;
@@ -16,6 +17,8 @@ use std::collections::BTreeSet;
 impl OverWindowOperator {
     /// Emits the rows up to this time with their results.
     pub(super) fn fire(&mut self, until_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let released = self.release_pending(until_ms);
+        self.buffer_pending(scope.store)?;
         let due = &mut self.state.values.due;
         let later = if until_ms == i64::MAX { BTreeSet::new() } else { due.split_off(&(until_ms + 1, 0)) };
         let mut fired: Vec<u32> = std::mem::replace(due, later).into_iter().map(|(_, slot)| slot).collect();
@@ -28,17 +31,33 @@ impl OverWindowOperator {
             let group = &self.state.values.list[id as usize];
             rows += group.end(until_ms) - group.left;
             some.push(id);
-            if rows >= BATCH_ROWS {
-                self.fire_some(&std::mem::take(&mut some), until_ms, scope)?;
+            if rows >= BATCH_ROWS && released.is_none() {
+                self.fire_some(&std::mem::take(&mut some), None, until_ms, scope)?;
                 rows = 0;
             }
         }
-        self.fire_some(&some, until_ms, scope)?;
+        self.fire_some(&some, released, until_ms, scope)?;
         self.state.settle();
         Ok(())
     }
 
-    fn fire_some(&mut self, ids: &[u32], until_ms: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
+    /// Takes the pending rows up to this time, in time order. They must be merged with all stored rows that are due, so
+    /// none are taken if those may not fit into one batch.
+    fn release_pending(&mut self, until_ms: i64) -> Option<TimedBatch> {
+        let pending = self.pending.as_mut().filter(|_| self.state.values.bytes <= 2 * BATCH_BYTES)?;
+        let mut rows: Vec<(i64, u32)> = pending.rows.extract_if(.., |(time_ms, _)| *time_ms <= until_ms).collect();
+        rows.sort_unstable();
+        self.sorted_ms = self.sorted_ms.max(rows.last()?.0);
+        Some(TimedBatch { batch: pending.batch.clone(), rows })
+    }
+
+    fn fire_some(
+        &mut self,
+        ids: &[u32],
+        released: Option<TimedBatch>,
+        until_ms: i64,
+        scope: &mut OperatorContext<'_>,
+    ) -> Result<()> {
         let groups = &mut self.state.values;
         // The rows to emit with their times, grouped by key.
         let mut leaving: Vec<(i64, OverRowPosition)> = Vec::new();
@@ -46,8 +65,10 @@ impl OverWindowOperator {
             let group = &groups.list[*id as usize];
             leaving.extend((group.left..group.end(until_ms)).map(|at| (group.rows[at].time_ms, (*id, at))));
         }
-        let Some(newest) = leaving.iter().map(|(time, _)| *time).max() else { return Ok(()) };
-        self.sorted_ms = self.sorted_ms.max(newest);
+        if leaving.is_empty() && released.is_none() {
+            return Ok(());
+        }
+        self.sorted_ms = leaving.iter().fold(self.sorted_ms, |newest, (time_ms, _)| newest.max(*time_ms));
         let mut order: Vec<u32> = (0..leaving.len() as u32).collect();
         order.sort_by_key(|row| leaving[*row as usize].0);
         if let Some(ties) = &self.ties {
@@ -71,6 +92,9 @@ impl OverWindowOperator {
         }
         groups.frames = frames;
         columns.extend(results.into_iter().flatten());
+        if let Some(released) = released {
+            columns = released.merged_with(&columns, order.iter().map(|row| leaving[*row as usize].0))?;
+        }
         scope.emit(&self.output, columns, "cannot build the output of an OVER window")?;
         for id in ids {
             self.state.values.trim(*id, until_ms, self.lag);

@@ -8,11 +8,12 @@ use super::damaged;
 use super::frames::FrameState;
 use super::retention::OverKeyRetention;
 use crate::error::Result;
+use crate::operator::inline_bytes::InlineRow;
 use crate::operator::percentiles::PercentileFractions;
 use crate::operator::row_format::RowFormat;
 use crate::operator::search_from_end::first_not;
 use crate::operator::state::{KeySlots, KeyedValues, StateTtl};
-use arrow_array::{ArrayRef, RecordBatch};
+use arrow_array::ArrayRef;
 use arrow_row::Rows;
 use bytes::Buf;
 use ef_proto::plan::{self, OverCall, TimeDomain};
@@ -22,21 +23,19 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// unbounded frames are stored, and the others are rebuilt from the rows, which can round differently.
 const SUMS: u32 = 1 << 31;
 
-/// The estimated memory per row in addition to its data.
-const OVERHEAD: usize = 40;
-
 /// A row that would move more newer rows than this is appended instead, and sorted with the rest of its batch. Lower in tests.
 const MOVED_MAX: usize = if cfg!(test) { 2 } else { 32 };
 
 /// A row in an OVER window's state: its time and its encoded columns.
 pub struct BufferedOverRow {
     pub time_ms: i64,
-    pub bytes: Box<[u8]>,
+    pub bytes: InlineRow,
 }
 
 impl BufferedOverRow {
     pub fn memory_bytes(&self) -> usize {
-        self.bytes.len() + OVERHEAD
+        // A queue is between half full and full.
+        self.bytes.allocated_bytes() + size_of::<BufferedOverRow>() * 3 / 2
     }
 }
 
@@ -118,8 +117,8 @@ impl OverWindowValues {
         self.converter.decode(rows, "cannot read the rows of an OVER window")
     }
 
-    pub fn encode(&self, batch: &RecordBatch) -> Result<Rows> {
-        self.converter.encode(batch.columns(), "encoding rows")
+    pub fn encode(&self, columns: &[ArrayRef]) -> Result<Rows> {
+        self.converter.encode(columns, "encoding rows")
     }
 
     /// Buffers a row until it is due. [`OverWindowValues::sort`] must be called after the batch.

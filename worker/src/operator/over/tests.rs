@@ -338,3 +338,39 @@ fn rows_with_equal_time_are_ordered_by_other_columns() {
     fresh.on_watermark(10, &mut world.scope()).expect("left");
     assert_eq!((rows_of(&world.sink.main).len(), fresh.untimely().late_rows), (7, 1));
 }
+
+#[test]
+fn sorting_emits_each_keys_rows_by_time_and_arrival() {
+    for (seed, store) in (0..40).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let plan = plan::Over { sorts: seed % 2 == 0, ..framed_by(TimeDomain::Event { column: 1 }, vec![]) };
+        let (mut over, mut world) = (make(&plan), OperatorTestEnv::new(store));
+        over.restore(&mut world.store, &[]).expect("a fresh start");
+        let (mut all, mut watermark) = (Vec::<Row>::new(), 0);
+        for _ in 0..40 {
+            let from = all.len();
+            for number in from..from + rng.random_range(1..10) {
+                all.push(Row::new(rng.random_range(0..3), watermark + rng.random_range(1..9), Some(number as i64)));
+            }
+            over.on_batch(0, batch(&all[from..]), &mut world.scope()).expect("taken");
+            match rng.random_range(0..8) {
+                0 => {
+                    let mut fresh = make(&plan);
+                    restart(&mut over, &mut fresh, &mut world);
+                    over = fresh;
+                }
+                1 if store == StateStoreKind::Disk => over.spill(&mut world.store).expect("spilled"),
+                2 => continue,
+                _ => {}
+            }
+            watermark += rng.random_range(0..7);
+            over.on_watermark(watermark, &mut world.scope()).expect("emitted");
+            let mut due: Vec<Row> = all.iter().copied().filter(|row| row.time <= watermark).collect();
+            due.sort_by_key(|row| (row.key, row.time));
+            let mut found = rows_of(&world.sink.main);
+            assert!(found.is_sorted_by(|a, b| a[1] <= b[1]), "seed {seed}, {store:?}");
+            found.sort_by(|a, b| a[0].partial_cmp(&b[0]).expect("integers"));
+            assert_eq!(found, rows_of(&[batch(&due)]), "seed {seed}, {store:?}");
+        }
+    }
+}

@@ -108,7 +108,9 @@ impl PartialMatch {
 
     /// Removes the completed ones from a group of equivalent partial matches. Returns false if none is left.
     fn without(&mut self, found: &BTreeMap<u64, MatchPath>) -> bool {
-        self.older.retain(|start, _| !found.contains_key(start));
+        if !self.older.is_empty() {
+            self.older.retain(|start, _| !found.contains_key(start));
+        }
         !found.contains_key(&self.path.start) || self.leave()
     }
 
@@ -182,12 +184,14 @@ impl IndividualPartialMatches {
             }
         }
         for RunTransition { run, place } in next.iter().filter(|next| next.place.stage == MatchStage::Complete) {
-            for mut path in runs[*run].paths() {
+            runs[*run].paths().for_each(|mut path| {
                 path.push(place.variable);
                 first_choice(&mut longer, path);
-            }
+            });
         }
-        longer.append(&mut found);
+        if !found.is_empty() {
+            longer.append(&mut found);
+        }
         let found = longer;
         self.waits = next.iter().any(|next| next.place.stage == MatchStage::Waiting);
         // A partial match takes its last transition in place, and is copied for the others.
@@ -210,7 +214,11 @@ impl IndividualPartialMatches {
             continues && !own.is_empty()
         });
         runs.extend(copies);
-        done.extend(found);
+        if done.is_empty() {
+            *done = found
+        } else {
+            done.extend(found)
+        }
         *judge.transitions() = next;
         if self.runs.len() >= self.join_at.max(FEW) {
             self.join(rules, rows, judge)?;
@@ -263,6 +271,9 @@ impl IndividualPartialMatches {
         }
         self.runs.retain_mut(|run| {
             let is_over = run.path.start < until;
+            if run.older.is_empty() && !is_late {
+                return !is_over;
+            }
             let newer = if is_over { BTreeMap::new() } else { run.older.split_off(&until) };
             if is_late && run.waits {
                 run.paths().filter(|path| path.start < until).for_each(|path| first_choice(done, path));

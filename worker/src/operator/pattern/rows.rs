@@ -2,13 +2,15 @@
 //! rows to variables) of a match.
 
 use crate::error::{Error, Result};
+use crate::operator::inline_bytes::InlineBytes;
 use arrow_array::{Array, ArrayRef};
 use ef_proto::plan::{PatternItem, PatternItemKind};
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// The estimated memory per row in addition to its data.
-const OVERHEAD: usize = 40;
+/// The estimated memory per row, without the allocation of a long one.
+const OVERHEAD: usize = 96;
 
 /// A row that `MATCH_RECOGNIZE` retains for partial or pending matches.
 pub struct BufferedPatternRow {
@@ -16,7 +18,7 @@ pub struct BufferedPatternRow {
     /// A bit for each pattern variable whose condition the row satisfies. Used if all conditions read only the current row.
     pub fits: u64,
     /// The row in Arrow's row format.
-    pub bytes: Box<[u8]>,
+    pub bytes: InlineBytes<46>,
 }
 
 /// The consecutively numbered rows of one key that its partial and pending matches still need.
@@ -50,7 +52,7 @@ impl PatternRowBuffer {
     pub fn push(&mut self, mut row: BufferedPatternRow) {
         // Keep times monotonic: the processing clock may jump back.
         row.time_ms = self.rows.back().map_or(row.time_ms, |last| last.time_ms.max(row.time_ms));
-        self.heap += row.bytes.len() + OVERHEAD;
+        self.heap += row.bytes.allocated_bytes() + OVERHEAD;
         self.rows.push_back(row);
     }
 
@@ -94,7 +96,7 @@ impl PatternRowBuffer {
         while self.first < needed
             && let Some(row) = self.rows.pop_front()
         {
-            self.heap -= row.bytes.len() + OVERHEAD;
+            self.heap -= row.bytes.allocated_bytes() + OVERHEAD;
             self.first += 1;
         }
         if self.rows.is_empty() {
@@ -118,12 +120,12 @@ pub struct MatchPath {
     /// The sequence number of the match's first row.
     pub start: u64,
     /// Each pattern variable with the number of rows assigned to it, which is at least one.
-    pub parts: Vec<(u8, u32)>,
+    pub parts: SmallVec<[(u8, u32); 3]>,
 }
 
 impl MatchPath {
     pub fn begin(start: u64) -> MatchPath {
-        MatchPath { start, parts: Vec::new() }
+        MatchPath { start, parts: SmallVec::new() }
     }
 
     pub fn end(&self) -> u64 {

@@ -99,7 +99,7 @@ impl PatternKeyState {
                 return Err(asleep());
             }
         }
-        complete.extend(self.release(rules)?);
+        self.release(rules, &mut complete)?;
         Ok(complete)
     }
 
@@ -122,13 +122,15 @@ impl PatternKeyState {
                 return Err(asleep());
             }
         }
-        self.release(rules)
+        let mut complete = Vec::new();
+        self.release(rules, &mut complete)?;
+        Ok(complete)
     }
 
-    /// Returns the completed matches that can be emitted, because no older partial match can take priority over them any more.
-    fn release(&mut self, rules: &PatternAutomaton) -> Result<Vec<MatchPath>> {
-        let mut complete = Vec::new();
+    /// Appends the completed matches that can be emitted, because no older partial match can take priority over them any more.
+    fn release(&mut self, rules: &PatternAutomaton, complete: &mut Vec<MatchPath>) -> Result<()> {
         match &mut self.kind {
+            PartialMatchStorage::Together(_, done) if done.is_empty() => {}
             PartialMatchStorage::Together(runs, done) => {
                 let mut ways: BTreeMap<MatchEnd, MatchPathFinder<'_>> = BTreeMap::new();
                 while let Some(start) = next(done, || runs.oldest())
@@ -158,7 +160,7 @@ impl PatternKeyState {
                 return Err(asleep());
             }
         }
-        Ok(complete)
+        Ok(())
     }
 
     /// The numbers of the first rows of the oldest partial match and of the oldest completed match that is not emitted yet.

@@ -9,7 +9,7 @@ use super::individual_runs::{IndividualPartialMatches, PartialMatch};
 use super::rows::{BufferedPatternRow, MatchPath, PatternRowBuffer};
 use super::runs::{PartialMatchStorage, PatternKeyState};
 use crate::error::{Error, Result};
-use crate::operator::keyed::{KeyedStateEntry, put_bytes, take_bytes, take_i64, take_u32};
+use crate::operator::keyed::{KeyedStateEntry, put_bytes, take_bytes, take_i64, take_slice, take_u32};
 use std::collections::{BTreeMap, VecDeque};
 
 const HEAD: i64 = -1;
@@ -73,7 +73,7 @@ impl KeyedStateEntry for PatternKeyState {
         let (is_awaited, within_ms) = (take_byte(bytes)? != 0, u64::try_from(take_i64(bytes)?).ok());
         let mut rows = PatternRowBuffer::begin(take_i64(bytes)? as u64);
         for _ in 0..take_u32(bytes)? {
-            let (time_ms, row) = (take_i64(bytes)?, take_bytes(bytes)?);
+            let (time_ms, row) = (take_i64(bytes)?, take_slice(bytes)?.into());
             rows.push(BufferedPatternRow {
                 time_ms,
                 fits: if kind == ROWS { take_i64(bytes)? as u64 } else { 0 },
@@ -135,7 +135,7 @@ fn earlier(first: u64, bytes: &mut &[u8]) -> Result<PatternKeyState> {
     let within = take_i64(bytes)?;
     let mut rows = PatternRowBuffer::begin(first);
     for _ in 0..take_u32(bytes)? {
-        rows.push(BufferedPatternRow { time_ms: take_i64(bytes)?, fits: 0, bytes: take_bytes(bytes)? });
+        rows.push(BufferedPatternRow { time_ms: take_i64(bytes)?, fits: 0, bytes: take_slice(bytes)?.into() });
     }
     let run = |bytes: &mut &[u8]| {
         let mut path = MatchPath::begin(take_i64(bytes)? as u64);

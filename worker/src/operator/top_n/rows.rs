@@ -162,7 +162,7 @@ impl RankedRows {
         self.ranked.iter().take(limit).map(|(row, _)| row.clone()).collect()
     }
 
-    /// The first and the last row. Only for rows that are never retracted by their data.
+    /// The first and the last row. Only for a key that keeps no more than its top N, all of which are sorted.
     pub fn first(&self) -> Option<&RankedRow> {
         self.ranked.at_rank(0).map(|(row, _)| row)
     }
@@ -184,6 +184,12 @@ impl RankedRows {
 
     /// Removes a row that [`RankedRows::first`] or [`RankedRows::last`] has returned, and returns its size.
     pub fn remove(&mut self, row: RankedRow, order: RowOrder) -> usize {
+        // The index gives up the first of several equal rows. They differ only in their arrival.
+        let row = self.index.as_mut().and_then(|index| index.remove(row.row())).unwrap_or(row);
+        self.remove_sorted(row, order)
+    }
+
+    fn remove_sorted(&mut self, row: RankedRow, order: RowOrder) -> usize {
         let bytes = row.bytes.len();
         self.len -= 1;
         self.ranked.add(row, -1, order);
@@ -194,7 +200,7 @@ impl RankedRows {
     pub fn retract(&mut self, data: &[u8], order: RowOrder) -> Option<usize> {
         if self.index.is_none() && self.len <= SCANNED_MAX {
             let row = self.ranked.iter().find(|(row, _)| row.row() == data)?.0.clone();
-            return Some(self.remove(row, order));
+            return Some(self.remove_sorted(row, order));
         }
         let index = self.index.get_or_insert_with(|| {
             let mut index: Box<RowIndex> = Box::default();
@@ -203,7 +209,7 @@ impl RankedRows {
         });
         let row = index.remove(data)?;
         if index.is_sorted(&row, order) {
-            return Some(self.remove(row, order));
+            return Some(self.remove_sorted(row, order));
         }
         self.len -= 1;
         Some(row.bytes.len())

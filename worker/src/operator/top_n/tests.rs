@@ -242,3 +242,78 @@ fn a_second_row_of_a_scalar_subquery_is_an_error() {
         assert_eq!(error.to_string(), "a scalar subquery gives more than one row");
     }
 }
+
+/// Either operator may take over the other's state at any time.
+#[test]
+fn best_row_operator_emits_the_changelog_of_the_general_one() {
+    for (seed, store) in (0..40).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut plan = newest(TimeDomain::Processing, false).plan;
+        plan.time = [None, Some(TimeDomain::Processing), Some(TimeDomain::Event { column: 1 })][seed as usize % 3];
+        (plan.numbered, plan.ttl_ms) = (rng.random_bool(0.5), rng.random_bool(0.3).then_some(1 << 40));
+        let (input, mut output) = (timed_input(false), timed_input(false));
+        output.fields.extend(plan.numbered.then(|| Field::new("n", DataType::Int64, false)));
+        let make = |is_general: bool| -> Box<dyn StreamOperator> {
+            match is_general {
+                true => Box::new(TopNOperator::new(&plan, &input, &output.clone().with_op(), 128).expect("a Top-N")),
+                false => {
+                    Box::new(BestRowOperator::new(&plan, &input, &output.clone().with_op(), 128).expect("a Top-1"))
+                }
+            }
+        };
+        let mut runs = [true, false].map(|is_general| (make(is_general), OperatorTestEnv::new(store)));
+        runs.iter_mut().for_each(|(top, world)| top.restore(&mut world.store, &[]).expect("a fresh start"));
+        for step in 0..30 {
+            let row = |_| (rng.random_range(0..6), step / 3 + rng.random_range(0..3), rng.random_range(0..2));
+            let rows: Vec<(i64, i64, i64)> = (0..step % 9 + 1).map(row).collect();
+            runs.iter_mut()
+                .for_each(|(top, world)| top.on_batch(0, timed(&rows, None), &mut world.scope()).expect("ranked"));
+            let (top, world) = &mut runs[1];
+            if rng.random_bool(0.2) {
+                let mut fresh = make(rng.random_bool(0.3));
+                restart(&mut **top, &mut *fresh, world);
+                *top = fresh;
+            } else if store == StateStoreKind::Disk && rng.random_bool(0.2) {
+                top.spill(&mut world.store).expect("spilled");
+            }
+        }
+        assert_eq!(rows_of(&runs[1].1.sink.main), rows_of(&runs[0].1.sink.main), "seed {seed}, {store:?}");
+    }
+}
+
+#[test]
+fn top_of_rising_counts_keeps_only_its_rows() {
+    for (seed, store) in (0..30).flat_map(|seed| [(seed, StateStoreKind::Memory), (seed, StateStoreKind::Disk)]) {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut plan = newest(TimeDomain::Processing, true).plan;
+        (plan.time, plan.limit, plan.numbered) = (None, [1, 3, 40][seed as usize % 3], rng.random_bool(0.5));
+        // The job begins with a release that keeps all rows. Rows are a partition and a count, so many are equal.
+        let (mut top, mut world) = (make(&plan), OperatorTestEnv::new(store));
+        top.restore(&mut world.store, &[]).expect("a fresh start");
+        let mut counts: BTreeMap<i64, i64> = BTreeMap::new();
+        for step in 0..25 {
+            let mut changes = Vec::new();
+            for _ in 0..rng.random_range(1..60) {
+                let key = rng.random_range(0..200);
+                let count = counts.entry(key).or_default();
+                changes.extend((*count > 0).then_some(((key % 2, Some(*count)), true)));
+                *count += rng.random_range(1..3);
+                changes.push(((key % 2, Some(*count)), false));
+            }
+            // A batch may end between the two rows of an update.
+            for part in changes.chunks(rng.random_range(1..50)) {
+                top.on_batch(0, batch(part, true), &mut world.scope()).expect("ranked");
+            }
+            if step == 5 || step > 5 && rng.random_bool(0.2) {
+                let mut fresh = make(&plan).with_rising_ranks();
+                restart(&mut top, &mut fresh, &mut world);
+                top = fresh;
+            } else if store == StateStoreKind::Disk && rng.random_bool(0.2) {
+                top.spill(&mut world.store).expect("spilled");
+            }
+            let table: Vec<Pair> = counts.iter().map(|(key, count)| (key % 2, Some(*count))).collect();
+            assert_eq!(left_over(&world.sink.main), naive(&plan, &table), "seed {seed}, {store:?}, step {step}");
+            assert!(step < 5 || top.state.values.rows.iter().all(|rows| rows.len() <= top.limit), "seed {seed}");
+        }
+    }
+}

@@ -23,6 +23,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+mod batch_slices;
 mod blob;
 mod count;
 mod early_firing;
@@ -96,8 +97,7 @@ pub struct WindowAggregateOperator {
 struct SliceAssignBuffers {
     hashes: Vec<u64>,
     groups: Vec<u32>,
-    spans: Vec<SliceSpan>,
-    order: Vec<u32>,
+    slices: batch_slices::BatchSlices,
     wide: Vec<i64>,
 }
 

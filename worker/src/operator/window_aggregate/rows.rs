@@ -8,6 +8,7 @@ use crate::operator::accumulate::GroupAccumulators;
 use arrow_array::{Array, ArrayRef, Int64Array, RecordBatch, UInt32Array};
 use ef_proto::plan::{AggregationPhase, TimeDomain, WindowKind};
 use ef_proto::rpc::LateRow;
+use std::borrow::Cow;
 
 impl WindowAggregateOperator {
     /// End of the last window that the slice belongs to.
@@ -35,160 +36,111 @@ impl WindowAggregateOperator {
         }
     }
 
-    /// Assigns the batch's rows to window slices, storing the result in `scratch.spans` and `scratch.order`. Returns
-    /// the late rows.
-    pub(super) fn assign(&mut self, batch: &RecordBatch) -> Result<Vec<u32>> {
-        let rows = batch.num_rows();
-        let mut scratch = std::mem::take(&mut self.scratch);
-        let (spans, order) = (&mut scratch.spans, &mut scratch.order);
-        spans.clear();
-        order.clear();
-        let mut late = Vec::new();
-        // Cache the previous row's window slice and its status, because rows arrive mostly in time order.
-        let mut last: Option<(SliceSpan, bool, bool)> = None;
-        let mut place = |this: &mut Self, row: usize, span: SliceSpan, weight: u64| {
-            let (is_late, in_window) = match last {
-                Some((known, is_late, in_window)) if known == span => (is_late, in_window),
-                _ => {
-                    let verdict = (this.is_late(span), this.last_end(span).is_some());
-                    last = Some((span, verdict.0, verdict.1));
-                    verdict
-                }
-            };
-            if is_late {
-                this.untimely.late_rows += weight;
-                if this.untimely.first_late.is_none() {
-                    this.untimely.first_late = Some(this.late_row(span));
-                }
-                late.push(row as u32);
-            } else if in_window {
-                order.push(row as u32);
-                spans.push(span);
-            }
+    /// Groups the batch's rows by window slice, in `scratch.slices`.
+    fn find_slices(&mut self, batch: &RecordBatch) -> Result<()> {
+        let SliceAssignBuffers { slices, wide, .. } = &mut self.scratch;
+        let sliced = || {
+            let message = "windows attached by an upstream operator do not support two-phase aggregation";
+            self.slicer.ok_or_else(|| Error::new(ErrorCode::Internal, message))
         };
-        match (&self.plan.window, self.plan.phase, self.plan.time) {
+        let spans: Vec<Option<SliceSpan>> = match (&self.plan.window, self.plan.phase, self.plan.time) {
             (_, AggregationPhase::Global | AggregationPhase::Merge, _) => {
-                let slicer = self.slicer.ok_or_else(|| {
-                    Error::new(
-                        ErrorCode::Internal,
-                        "windows attached by an upstream operator do not support two-phase aggregation",
-                    )
-                })?;
-                let width = batch.num_columns();
-                let ends = long(batch.column(width - 2))?;
-                let counts = long(batch.column(width - 1))?;
-                for row in 0..rows {
-                    let end = ends.value(row);
-                    place(self, row, (end, slicer.slice_start(end)), counts.value(row) as u64);
-                }
+                let (slicer, ends) = (sliced()?, long(batch.column(batch.num_columns() - 2))?);
+                ends.values().iter().map(|end| Some((*end, slicer.slice_start(*end)))).collect()
             }
             (WindowKind::Attached { start, end }, ..) => {
-                let (starts, ends) = (batch.column(*start), batch.column(*end));
-                let mut other = Vec::new();
-                let (start_ms, end_ms) = (as_i64(starts, &mut scratch.wide), as_i64(ends, &mut other));
+                let (starts, ends, mut other) = (batch.column(*start), batch.column(*end), Vec::new());
+                let (start_ms, end_ms) = (as_i64(starts, wide), as_i64(ends, &mut other));
                 let units = (per_milli(starts)?, per_milli(ends)?);
-                let mut nulls = 0;
-                for row in 0..rows {
-                    if starts.is_null(row) || ends.is_null(row) {
-                        nulls += 1;
-                    } else {
-                        place(self, row, (end_ms[row].div_euclid(units.1), start_ms[row].div_euclid(units.0)), 1);
-                    }
-                }
-                self.untimely.null_time_rows += nulls;
+                let span = |row: usize| (end_ms[row].div_euclid(units.1), start_ms[row].div_euclid(units.0));
+                (0..batch.num_rows())
+                    .map(|row| (starts.is_valid(row) && ends.is_valid(row)).then(|| span(row)))
+                    .collect()
             }
             (_, _, TimeDomain::Processing) => {
-                let slicer = self.slicer.expect("sliced windows");
-                let end = slicer.slice_end(self.now);
-                for row in 0..rows {
-                    place(self, row, (end, slicer.slice_start(end)), 1);
-                }
+                let end = sliced()?.slice_end(self.now);
+                vec![Some((end, sliced()?.slice_start(end))); batch.num_rows()]
             }
             (_, _, TimeDomain::Event { column }) => {
-                let slicer = self.slicer.expect("sliced windows");
-                let times = batch.column(column);
-                let unit = per_milli(times)?;
-                let values = as_i64(times, &mut scratch.wide);
-                let nulls = times.nulls().filter(|nulls| nulls.null_count() > 0);
-                let (mut start, mut end) = (i64::MAX, i64::MIN);
-                let mut skipped = 0;
-                for (row, value) in values.iter().enumerate() {
-                    if nulls.is_some_and(|nulls| nulls.is_null(row)) {
-                        skipped += 1;
-                        continue;
-                    }
-                    let time = self.wall.of_row(if unit == 1 { *value } else { value.div_euclid(unit) });
-                    if !(start <= time && time < end) {
+                let (slicer, times) = (sliced()?, batch.column(column));
+                let (unit, nulls) = (per_milli(times)?, times.nulls().filter(|nulls| nulls.null_count() > 0));
+                let is_null = |row: usize| nulls.is_some_and(|nulls| nulls.is_null(row));
+                let mut times = Cow::Borrowed(as_i64(times, wide));
+                if unit > 1 || self.wall.is_local() {
+                    let valid = times.to_mut().iter_mut().enumerate().filter(|(row, _)| !is_null(*row));
+                    valid.for_each(|(_, time)| *time = self.wall.of_row(time.div_euclid(unit)));
+                }
+                if nulls.is_none() && slices.of_close_times(&times, &slicer) {
+                    return Ok(());
+                }
+                let (mut end, mut start) = (i64::MIN, i64::MAX);
+                let mut span = |time: i64| {
+                    if !(start..end).contains(&time) {
                         end = slicer.slice_end(time);
                         start = slicer.slice_start(end);
                     }
-                    place(self, row, (end, start), 1);
-                }
-                self.untimely.null_time_rows += skipped;
+                    (end, start)
+                };
+                times.iter().enumerate().map(|(row, time)| (!is_null(row)).then(|| span(*time))).collect()
             }
-        }
-        self.scratch = scratch;
+        };
+        slices.of_spans(&spans);
+        self.untimely.null_time_rows += (spans.len() - slices.rows.len()) as u64;
+        Ok(())
+    }
+
+    /// Assigns the batch's rows to window slices for [`WindowAggregateOperator::add`]. Returns the late rows.
+    pub(super) fn assign(&mut self, batch: &RecordBatch) -> Result<Vec<u32>> {
+        self.find_slices(batch)?;
+        let (slices, mut is_late) = (&self.scratch.slices, Vec::new());
+        let late_slices = || slices.iter().filter(|(span, _)| self.is_late(*span));
+        let Some((first, _)) = late_slices().min_by_key(|(_, rows)| slices.rows[rows.start]) else {
+            return Ok(Vec::new());
+        };
+        is_late.resize(batch.num_rows(), false);
+        late_slices().flat_map(|(_, rows)| &slices.rows[rows]).for_each(|row| is_late[*row as usize] = true);
+        let late: Vec<u32> = (0..batch.num_rows() as u32).filter(|row| is_late[*row as usize]).collect();
+        self.untimely.first_late = self.untimely.first_late.or(Some(self.late_row(first)));
+        self.untimely.late_rows += match self.plan.phase {
+            // A partial result stands for several rows.
+            AggregationPhase::Global | AggregationPhase::Merge => {
+                let counts = long(batch.column(batch.num_columns() - 1))?;
+                late.iter().map(|row| counts.value(*row as usize) as u64).sum()
+            }
+            _ => late.len() as u64,
+        };
         Ok(late)
     }
 
+    /// Adds the rows that are not late to their slices.
     pub(super) fn add(&mut self, batch: &RecordBatch) -> Result<()> {
-        let scratch = &mut self.scratch;
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
-        hash_rows(&keys, &mut scratch.hashes)?;
+        hash_rows(&keys, &mut self.scratch.hashes)?;
         let first = self.arrived;
         self.arrived += batch.num_rows() as u64;
-        let whole = scratch.order.len() == batch.num_rows();
-        if scratch.spans.is_empty() {
-            return Ok(());
-        }
-        if whole && scratch.spans.iter().all(|span| *span == scratch.spans[0]) {
-            let span = scratch.spans[0];
-            return self.add_slice(span, batch.columns(), &keys, RowSelection::All(batch.num_rows()), first);
-        }
-        // The rows span several slices: stable-sort them by slice, reorder the argument columns once, and give each
-        // slice its range.
-        let mut distinct: Vec<SliceSpan> = Vec::new();
-        for span in &scratch.spans {
-            if distinct.last() != Some(span)
-                && let Err(at) = distinct.binary_search(span)
-            {
-                distinct.insert(at, *span);
+        let slices = std::mem::take(&mut self.scratch.slices);
+        let open: Vec<_> =
+            slices.iter().filter(|(span, _)| !self.is_late(*span) && self.last_end(*span).is_some()).collect();
+        match open.as_slice() {
+            [] => {}
+            [(span, rows)] if rows.len() == batch.num_rows() => {
+                self.add_slice(*span, batch.columns(), &keys, RowSelection::All(rows.len()), first)?
+            }
+            // Reorder the argument columns once, and give each slice its range.
+            _ => {
+                let (rows, mut columns) = (UInt32Array::from(slices.rows.clone()), batch.columns().to_vec());
+                for index in self.read_columns(batch) {
+                    columns[index] =
+                        ef_columns::select::take(&columns[index], &rows).internal(|| "rows by slice".into())?;
+                }
+                for (span, rows) in open {
+                    let part: Vec<ArrayRef> =
+                        columns.iter().map(|column| column.slice(rows.start, rows.len())).collect();
+                    self.add_slice(span, &part, &keys, RowSelection::Some(&slices.rows[rows]), first)?;
+                }
             }
         }
-        let mut ends = vec![0usize; distinct.len() + 1];
-        let mut last = 0;
-        let ordinal = |span: &SliceSpan| {
-            if distinct[last] != *span {
-                last = distinct.binary_search(span).expect("collected above");
-            }
-            ends[last + 1] += 1;
-            last as u32
-        };
-        let ordinals: Vec<u32> = scratch.spans.iter().map(ordinal).collect();
-        for i in 1..ends.len() {
-            ends[i] += ends[i - 1];
-        }
-        let starts = ends.clone();
-        let mut next = ends;
-        let mut sorted = vec![0u32; scratch.order.len()];
-        for (row, ordinal) in scratch.order.iter().zip(&ordinals) {
-            sorted[next[*ordinal as usize]] = *row;
-            next[*ordinal as usize] += 1;
-        }
-        let rows = UInt32Array::from(sorted.clone());
-        let mut columns = batch.columns().to_vec();
-        for index in self.read_columns(batch) {
-            columns[index] = ef_columns::select::take(&columns[index], &rows).internal(|| "rows by slice".into())?;
-        }
-        for (i, span) in distinct.iter().enumerate() {
-            let (from, len) = (starts[i], starts[i + 1] - starts[i]);
-            let part: Vec<ArrayRef> = columns
-                .iter()
-                .map(|column| column.slice(from.min(column.len()), len.min(column.len().saturating_sub(from))))
-                .collect();
-            let selection = RowSelection::Some(&sorted[from..from + len]);
-            self.add_slice(*span, &part, &keys, selection, first)?;
-        }
+        self.scratch.slices = slices;
         Ok(())
     }
 

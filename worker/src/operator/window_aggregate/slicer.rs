@@ -34,6 +34,11 @@ impl WindowSlicer {
         since.saturating_sub(since.rem_euclid(unit)).saturating_add(self.offset)
     }
 
+    /// The length of every slice. None for calendar windows.
+    pub fn slice_length(&self) -> Option<i64> {
+        self.calendar.is_none().then_some(self.slice)
+    }
+
     /// The end of the window slice that contains `time`.
     pub fn slice_end(&self, time: i64) -> i64 {
         if let Some(calendar) = &self.calendar {
