@@ -11,12 +11,21 @@ const MOVED_MAX: usize = if cfg!(test) { 2 } else { 32 };
 #[inline]
 pub fn insert_near_end<T>(rows: &mut VecDeque<T>, row: T, time_of: impl Fn(&T) -> i64) -> Option<T> {
     let time = time_of(&row);
+    reserve_first(rows);
     match first_not(rows.len(), |at| time_of(&rows[at]) <= time) {
         at if at == rows.len() => rows.push_back(row),
         at if at + MOVED_MAX >= rows.len() => rows.insert(at, row),
         _ => return Some(row),
     }
     None
+}
+
+/// Many keys never have a second row, but a queue would begin with capacity for four.
+#[inline]
+pub fn reserve_first<T>(rows: &mut VecDeque<T>) {
+    if rows.capacity() == 0 {
+        rows.reserve_exact(1);
+    }
 }
 
 /// Groups rows by key, each group in time order. Rows with equal times keep their order.

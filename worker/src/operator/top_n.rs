@@ -7,8 +7,8 @@
 //! because any may re-enter the top N. There are two exceptions: if its events may be duplicated, a key keeps only its
 //! last row; and if each update improves its row's rank (`rising`), only the top N are kept.
 //!
-//! Store key: key group (u16 BE), the key's bytes. Value: last update (i64), then for each row the lengths of its sort key and its
-//! data (u32 each), and both in Arrow's row format.
+//! Store key: key group (u16 BE), the key's bytes. Value: last update (i64), then for each row the lengths of its sort
+//! key and its data (u32 each), and both in Arrow's row format.
 
 mod best_row;
 mod rising;

@@ -13,6 +13,7 @@ use crate::operator::percentiles::PercentileFractions;
 use crate::operator::row_format::RowFormat;
 use crate::operator::search_from_end::first_not;
 use crate::operator::state::{KeySlots, KeyedValues, StateTtl};
+use crate::operator::time_order::reserve_first;
 use arrow_array::ArrayRef;
 use arrow_row::Rows;
 use bytes::Buf;
@@ -125,6 +126,7 @@ impl OverWindowValues {
     pub fn insert(&mut self, slot: u32, row: BufferedOverRow) {
         self.bytes += row.memory_bytes();
         let group = &mut self.list[slot as usize];
+        reserve_first(&mut group.rows);
         let at = (group.unsorted == 0).then(|| group.end(row.time_ms)).filter(|at| group.rows.len() - at <= MOVED_MAX);
         let Some(at) = at else {
             self.unsorted.extend((group.unsorted == 0).then_some(slot));

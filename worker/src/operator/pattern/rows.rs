@@ -3,6 +3,7 @@
 
 use crate::error::{Error, Result};
 use crate::operator::inline_bytes::InlineBytes;
+use crate::operator::time_order::reserve_first;
 use arrow_array::{Array, ArrayRef};
 use ef_proto::plan::{PatternItem, PatternItemKind};
 use smallvec::SmallVec;
@@ -53,6 +54,7 @@ impl PatternRowBuffer {
         // Keep times monotonic: the processing clock may jump back.
         row.time_ms = self.rows.back().map_or(row.time_ms, |last| last.time_ms.max(row.time_ms));
         self.heap += row.bytes.allocated_bytes() + OVERHEAD;
+        reserve_first(&mut self.rows);
         self.rows.push_back(row);
     }
 

@@ -1,0 +1,116 @@
+//! The rows that an interval join buffers for one key.
+//!
+//! Stored entry: for the left rows, the right rows and any held matches, their number (u32), then for each row its
+//! retention time (i64), whether it has matched (u32), and its length-prefixed bytes in Arrow's row format.
+
+use crate::error::Result;
+use crate::operator::inline_bytes::InlineBytes;
+use crate::operator::keyed::{KeyedStateEntry, put_bytes, take_i64, take_slice, take_u32};
+use crate::operator::search_from_end::first_not_from_start;
+use crate::operator::time_order;
+use std::collections::VecDeque;
+
+/// The index of the matches that wait for their horizon, after those of the left and the right rows.
+pub const HELD: usize = 2;
+
+/// A row that an interval join retains.
+pub struct BufferedJoinRow {
+    /// The latest event time of a row on the other side that can match this row.
+    pub until_ms: i64,
+    pub matched: bool,
+    pub row: InlineBytes<46>,
+}
+
+impl BufferedJoinRow {
+    pub fn until_ms(&self) -> i64 {
+        self.until_ms
+    }
+}
+
+/// The buffered left and right rows of one key in an interval join, in time order; rows with equal times are in arrival order.
+#[derive(Default)]
+pub struct IntervalJoinRows {
+    /// The left rows, the right rows, and the output rows at [`HELD`], which are stored only if there are any.
+    pub sides: [VecDeque<BufferedJoinRow>; 3],
+    /// The time of each side's first row, which would otherwise cost a cache miss for each change.
+    pub first_ms: [Option<i64>; 3],
+    /// The bytes of the rows that are too long to be stored in place.
+    heap: usize,
+}
+
+impl IntervalJoinRows {
+    /// Gives the row back if it is far out of order. It must then be passed to [`IntervalJoinRows::merge`].
+    #[inline]
+    pub fn insert(&mut self, side: usize, held: BufferedJoinRow) -> Option<BufferedJoinRow> {
+        self.heap += held.row.allocated_bytes();
+        self.first_ms[side] = Some(self.first_ms[side].map_or(held.until_ms, |first| first.min(held.until_ms)));
+        time_order::insert_near_end(&mut self.sides[side], held, BufferedJoinRow::until_ms)
+    }
+
+    pub fn merge(&mut self, side: usize, rows: Vec<BufferedJoinRow>) {
+        time_order::merge(&mut self.sides[side], rows, BufferedJoinRow::until_ms);
+    }
+
+    /// Removes the rows of this side that can no longer match at this watermark, and passes each to `evicted`.
+    pub fn evict(&mut self, side: usize, watermark: i64, mut evicted: impl FnMut(BufferedJoinRow)) {
+        if self.first_ms[side].is_none_or(|first_ms| first_ms > watermark) {
+            return;
+        }
+        let rows = &mut self.sides[side];
+        for held in rows.drain(..first_not_from_start(rows.len(), |at| rows[at].until_ms <= watermark)) {
+            self.heap -= held.row.allocated_bytes();
+            evicted(held);
+        }
+        self.first_ms[side] = rows.front().map(BufferedJoinRow::until_ms);
+        // A burst must not leave its memory behind.
+        if rows.capacity() > 8 * rows.len() + 64 {
+            rows.shrink_to(4 * rows.len());
+        }
+    }
+}
+
+impl KeyedStateEntry for IntervalJoinRows {
+    const OWNER: &'static str = "an interval join";
+
+    fn put(&self, out: &mut Vec<u8>) {
+        for rows in &self.sides[..HELD + usize::from(!self.sides[HELD].is_empty())] {
+            out.extend_from_slice(&(rows.len() as u32).to_le_bytes());
+            for BufferedJoinRow { until_ms, matched, row } in rows {
+                out.extend_from_slice(&until_ms.to_le_bytes());
+                out.extend_from_slice(&u32::from(*matched).to_le_bytes());
+                put_bytes(row, out);
+            }
+        }
+    }
+
+    fn get(bytes: &mut &[u8]) -> Result<IntervalJoinRows> {
+        let mut rows = IntervalJoinRows::default();
+        for side in 0..=HELD {
+            if side == HELD && bytes.is_empty() {
+                break;
+            }
+            for _ in 0..take_u32(bytes)? {
+                let (until_ms, matched) = (take_i64(bytes)?, take_u32(bytes)? == 1);
+                let far = rows.insert(side, BufferedJoinRow { until_ms, matched, row: take_slice(bytes)?.into() });
+                rows.merge(side, far.into_iter().collect());
+            }
+        }
+        Ok(rows)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.sides.iter().all(VecDeque::is_empty)
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.heap + self.sides.iter().map(VecDeque::capacity).sum::<usize>() * size_of::<BufferedJoinRow>()
+    }
+
+    fn rows(&self) -> usize {
+        self.sides.iter().map(VecDeque::len).sum()
+    }
+
+    fn due_ms(&self) -> Option<i64> {
+        self.first_ms.iter().flatten().min().copied()
+    }
+}
