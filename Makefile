@@ -19,11 +19,15 @@ UPGRADE := upgrade_from_the_last_release
 KAFKA_BUGS := are_caught_over_kafka
 LONG_KUBERNETES := kubernetes::long
 ARM64 := arm64::
+# These take minutes, and shorter tests cover their features.
+LONG := cameras::sites::totals example::recommender example::traffic_lights example::quality_inspection
+# These do less without EDGEFLOW_LONG.
+SHORTENED := each_model_gives each_row_is_there_once_after_kills elasticsearch:: influxdb::
 SHARED := $(if $(wildcard ../shared/compat),--include-ignored $(addprefix --skip ,$(SOAK) $(UPGRADE) $(KAFKA_BUGS) $(LONG_KUBERNETES) $(ARM64)))
 # On Linux, RocksDB is compiled by deploy/rocksdb.sh in a third of the time that its crate needs.
 ROCKSDB := $(if $(filter Linux,$(shell uname)),ROCKSDB_LIB_DIR="$(TARGET)/rocksdb" ROCKSDB_STATIC=1)
 
-.PHONY: demo small build programs rocksdb runtime test test-binaries check package image page lint deny bench chaos failover-test kubernetes-test fleet-test arm64-test soak sim upgrade-test
+.PHONY: demo small build programs rocksdb runtime test test-binaries check package image page lint deny bench chaos long-test failover-test kubernetes-test fleet-test arm64-test soak sim upgrade-test
 
 ## the demo job: simulated pumps, windows, a model, alerts; builds the small efctl unless a full one exists
 demo:
@@ -61,10 +65,10 @@ UNIT_TESTS = env $(ROCKSDB) RUSTC_WRAPPER="$(CURDIR)/.cargo/unit-test-rustc.sh" 
 test:
 	@sh deploy/setup.sh test
 	@$(MAKE) --no-print-directory test-binaries
-	@echo "skipped: $(SOAK) (make soak), $(UPGRADE) (make upgrade-test), *_$(KAFKA_BUGS) (make chaos), $(LONG_KUBERNETES) (make kubernetes-test), $(ARM64) (make arm64-test)$(if $(SHARED),,; tests that need ../shared)"
+	@echo "skipped: $(SOAK) (make soak), $(UPGRADE) (make upgrade-test), *_$(KAFKA_BUGS) (make chaos), $(LONG_KUBERNETES) (make kubernetes-test), $(ARM64) (make arm64-test), $(LONG) (make long-test)$(if $(SHARED),,; tests that need ../shared)"
 	$(INTEGRATION_TESTS) --no-run
 	{ sleep 10; exec nice -n 19 $(UNIT_TESTS) --no-run --quiet; } & trap "kill $$! 2>/dev/null" EXIT INT TERM; \
-		$(INTEGRATION_TESTS) -- $(SHARED) && wait
+		$(INTEGRATION_TESTS) -- $(SHARED) $(addprefix --skip ,$(LONG)) && wait
 	$(UNIT_TESTS) -- $(SHARED)
 
 test-binaries: rocksdb
@@ -128,6 +132,11 @@ bench: rocksdb
 PROMISES = $(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test promises -- --nocapture --include-ignored
 chaos: test-binaries
 	EDGEFLOW_CHAOS_FAULTS=200 $(PROMISES) whatever_fails_every_row_counts_once $(KAFKA_BUGS)
+
+## the slowest examples and camera tests, and the long versions of tests that `make test` shortens
+long-test: test-binaries
+	@sh deploy/setup.sh test
+	EDGEFLOW_LONG=1 $(PROMISES) --test-threads 1 $(LONG) $(SHORTENED)
 
 ## three coordinators, all real processes: the leader killed 50 times and cut off 10 times, and 2,000 histories under partitions
 failover-test: test-binaries

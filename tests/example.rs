@@ -41,11 +41,12 @@ fn rows(name: &str) -> Vec<JsonRow> {
     objects(&printed(&format!("{name}/run.sh"), &[]))
 }
 
-/// Runs the example script that writes to a database while its job is killed fifty times. Returns the name of the table
-/// that it filled.
-pub fn fifty_kills(database: &str, args: &[&str]) -> String {
-    let printed = printed(&format!("databases/{database}.sh"), args);
-    let table = printed.strip_suffix(": each of 60000 rows is there once after 50 kills\n");
+/// Runs the example script that writes to a database while its job is killed: ten times, or fifty in the long version.
+/// Returns the name of the table that it filled.
+pub fn database_kills(database: &str, args: &[&str]) -> String {
+    let kills = if ef_tests::seed::is_long() { "50" } else { "10" };
+    let printed = printed_with(&format!("databases/{database}.sh"), args, &[("KILLS", kills)]);
+    let table = printed.strip_suffix(&format!(": each of 60000 rows is there once after {kills} kills\n"));
     table.unwrap_or_else(|| panic!("{printed}")).to_owned()
 }
 

@@ -41,7 +41,7 @@ fn points_are_there_once_and_as_they_were_written() {
     table(&db, "texts (a SYMBOL, b SYMBOL, s VARCHAR, n LONG, ts TIMESTAMP)", "ts, a, b");
     let texts = SpecialCharacterRows::write("questdb", &db.address(), "");
     texts.assert_stored(&rows(&db, "SELECT n, a, b, s FROM texts"));
-    let name = example::fifty_kills("influxdb", &["questdb", &format!("http://{}", db.address())]);
+    let name = example::database_kills("influxdb", &["questdb", &format!("http://{}", db.address())]);
     assert_eq!(rows(&db, &format!("SELECT count_distinct(n) FROM {name}")), [[json!(60_000)]]);
     manual::printed("docs/influxdb.md", "localhost:9000", &db.address());
     assert_eq!(rows(&db, "SELECT count() FROM points"), [[json!(1_000)]]);
@@ -55,7 +55,7 @@ fn influxdb_has_each_point_once_and_as_it_was_written() {
     texts.assert_stored(&found.iter().map(|row| row[1..].to_vec()).collect::<Vec<_>>());
     assert_eq!(db.query("SHOW MEASUREMENTS").expect("it answers"), [[json!("texts")]], "a text has become a line");
     type_conflicts_in_several_shards_are_counted(&db);
-    example::fifty_kills("influxdb", &["influxdb", &format!("http://{}", db.address())]);
+    example::database_kills("influxdb", &["influxdb", &format!("http://{}", db.address())]);
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn victoriametrics_has_each_point_once_and_as_it_was_written() {
     // The server responds to a request before it has stored the rows.
     wait::until(PATIENCE, || stored().len() >= texts.rows.len() - texts.refused);
     texts.assert_stored(&stored());
-    example::fifty_kills("influxdb", &["victoriametrics", &format!("http://{}", db.address())]);
+    example::database_kills("influxdb", &["victoriametrics", &format!("http://{}", db.address())]);
 }
 
 /// The field `v` is a string in the shards of the even weeks, and then each of 20 weeks gets 10 numbers.

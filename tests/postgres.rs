@@ -64,9 +64,9 @@ fn assert_fails(done: &FinishedRun, parts: &[&str]) {
 }
 
 #[test]
-fn each_row_is_there_once_after_fifty_kills() {
-    let Some(postgres) = &PostgresDatabase::create("fifty_kills") else { return };
-    let table = example::fifty_kills("postgres", &[&postgres.url(), "postgres"]);
+fn each_row_is_there_once_after_kills() {
+    let Some(postgres) = &PostgresDatabase::create("example_kills") else { return };
+    let table = example::database_kills("postgres", &[&postgres.url(), "postgres"]);
     assert_eq!(postgres.ask(&format!("SELECT count(*), count(DISTINCT n) FROM {table}")), "60000|60000");
 }
 

@@ -134,6 +134,10 @@ fn each_model_gives_the_reference_person_in_each_runtime() {
         ("yolox_nano_fp16.tflite", "litert", 0.005),
         ("ssd_mobilenet_v1_uint8.tflite", "auto", 0.05),
     ] {
+        // Unoptimized, as in CI, tract needs most of a minute for this model.
+        if (file, runtime) == ("yolox_nano_int8.onnx", "tract") && !ef_tests::seed::is_long() {
+            continue;
+        }
         let model = if runtime == "auto" { ssd.clone() } else { yolox(file, &format!(", 'runtime' = '{runtime}'")) };
         let found =
             select(work.path(), &format!("{} {model} SELECT o.* {PERSONS};", pictures(&data("images/plain.png"), "")));

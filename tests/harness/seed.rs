@@ -11,3 +11,8 @@ pub fn seed() -> u64 {
     println!("EDGEFLOW_SEED={seed}");
     seed
 }
+
+/// Whether tests run their long versions, as `make long-test` requests with `EDGEFLOW_LONG`.
+pub fn is_long() -> bool {
+    std::env::var_os("EDGEFLOW_LONG").is_some()
+}

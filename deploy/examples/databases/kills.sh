@@ -1,13 +1,14 @@
 # shellcheck shell=sh
-# What the scripts beside this file share: a job writes numbered readings to a database and is killed fifty times. A script
-# defines the function `totals`, which prints the number of rows in the database and the sum of their numbers, and calls `write`.
+# What the scripts beside this file share: a job writes numbered readings to a database and is killed fifty times, or KILLS
+# times. A script defines the function `totals`, which prints the number of rows in the database and the sum of their numbers,
+# and calls `write`.
 
 efctl="${EFCTL:-${CARGO_TARGET_DIR:-$here/../../../target}/release/efctl}"
 [ -x "$efctl" ] || {
 	echo "$efctl is missing; make build makes it" >&2
 	exit 1
 }
-kills=50
+kills=${KILLS:-50}
 rows=60000
 # The table, measurement or index. It stays in the database.
 name="readings_$(date +%s)_$$"
