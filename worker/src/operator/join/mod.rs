@@ -303,9 +303,9 @@ impl StreamOperator for RegularJoinOperator {
             }
             self.emit(&arrived, &mut changes, scope)?;
         }
-        // Batches may be slices of one buffer. Each row also has a key index, a flag and a number of matches.
+        // Deferred rows count with the size that they will have when stored, so that a spill stays within the budget.
         let columns = batch.columns().iter().filter_map(|column| column.to_data().get_slice_memory_size().ok());
-        self.deferred_bytes += columns.sum::<usize>() + 9 * batch.num_rows();
+        self.deferred_bytes += columns.sum::<usize>() * 5 / 4 + side::OVERHEAD * batch.num_rows();
         self.deferred.push((arrived, partners));
         // A small batch takes more memory than its rows would.
         if self.defers(input) && batch.num_rows() >= DEFERRED_ROWS_MIN { Ok(()) } else { self.keep_deferred() }

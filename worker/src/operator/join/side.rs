@@ -23,7 +23,7 @@ use std::ops::Range;
 pub const SEGMENT: usize = 64;
 
 /// The estimated memory per row in addition to its data.
-const OVERHEAD: usize = 48;
+pub const OVERHEAD: usize = 48;
 
 /// An input row in a regular join's state.
 #[derive(Debug)]
