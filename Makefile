@@ -57,7 +57,7 @@ rocksdb:
 runtime:
 	for runtime in $(or $(WITH),core edge); do sh deploy/runtime.sh $$runtime $(FOR) || exit; done
 
-## all tests: integration tests against the optimized binaries, then unit tests with overflow checks and debug assertions
+## all but the longest tests: integration tests against the optimized binaries, then unit tests with overflow checks and debug assertions
 # Integration tests mostly wait for servers and timeouts, so the unit tests are compiled meanwhile, at low priority. That
 # compilation starts late, because it holds cargo's lock, which the integration tests need in order to start.
 INTEGRATION_TESTS = env $(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test '*'
