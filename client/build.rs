@@ -1,10 +1,11 @@
-//! Records the commit for `efctl version`, and sets linker options.
+//! Records the commit and the optimization level for `efctl version`, and sets linker options.
 
 use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rustc-env=EDGEFLOW_COMMIT={}", commit().as_deref().unwrap_or("unknown"));
+    println!("cargo::rustc-env=EDGEFLOW_OPT_LEVEL={}", std::env::var("OPT_LEVEL").unwrap_or_default());
     fold_identical_code();
 }
 

@@ -70,7 +70,7 @@ WHERE vibration BETWEEN 0E0 AND 50E0 AND temperature BETWEEN -40E0 AND 200E0
   AND pressure BETWEEN 0E0 AND 40E0 AND flow BETWEEN 0E0 AND 500E0;
 
 CREATE VIEW features AS
-SELECT pump, window_start, window_end, MAX(episode) AS episode,
+SELECT pump, window_start, window_end, MAX(episode) AS episode, COUNT(*) AS readings,
   AVG(vibration) AS vib_avg, STDDEV_POP(vibration) AS vib_sd, MAX(vibration) AS vib_max,
   AVG(temperature) AS temp_avg, MAX(temperature) AS temp_max,
   AVG(pressure) AS pres_avg, STDDEV_POP(pressure) AS pres_sd,
@@ -104,11 +104,16 @@ CREATE TABLE verdicts (
   pump BIGINT,
   window_start TIMESTAMP(3),
   episode BIGINT,
-  label BIGINT
+  label BIGINT,
+  readings BIGINT,
+  vibration DOUBLE,
+  temperature DOUBLE,
+  pressure DOUBLE,
+  flow DOUBLE
 ) WITH ('connector' = 'filesystem', 'path' = '${verdicts}', 'format' = 'json');
 
 INSERT INTO alerts
 SELECT pump, window_start, p_faulty, vib_avg, temp_avg, pres_avg, flow_avg FROM scored WHERE label = 1;
 
 INSERT INTO verdicts
-SELECT pump, window_start, episode, label FROM scored;
+SELECT pump, window_start, episode, label, readings, vib_avg, temp_avg, pres_avg, flow_avg FROM scored;

@@ -2,6 +2,11 @@
 
 use super::exit::{self, Exit};
 
+/// Whether this binary was compiled for a short build, as by `make demo`, and not for speed.
+pub fn is_slow_build() -> bool {
+    env!("EDGEFLOW_OPT_LEVEL") == "0"
+}
+
 pub fn run() -> Result<(), Exit> {
     let build = if cfg!(feature = "embedded") {
         if cfg!(feature = "remote-stores") {
@@ -16,8 +21,10 @@ pub fn run() -> Result<(), Exit> {
         "client only"
     };
     let failpoints = if cfg!(feature = "failpoints") { "; with failpoints, for tests only" } else { "" };
+    let speed = if is_slow_build() { "; not the fast build, so do not benchmark or deploy it" } else { "" };
+
     exit::print(&format!(
-        "efctl {} ({build}{failpoints}), commit {}\n",
+        "efctl {} ({build}{failpoints}{speed}), commit {}\n",
         env!("CARGO_PKG_VERSION"),
         env!("EDGEFLOW_COMMIT")
     ))
