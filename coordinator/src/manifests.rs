@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use ef_proto::checkpoint::{Manifest, path};
+use ef_proto::compact::CompactSort;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{Epoch, Incarnation, JobId};
 use ef_store::{CreateOutcome, FileLock, StoreRoot};
@@ -99,7 +100,7 @@ impl ManifestStore {
     pub async fn list(&self) -> Result<Vec<Epoch>> {
         let mut epochs: Vec<Epoch> =
             self.root.names("chk").await?.iter().filter_map(|name| path::manifest_epoch(name)).collect();
-        epochs.sort();
+        epochs.compact_sort();
         Ok(epochs)
     }
 

@@ -3,6 +3,7 @@
 //!
 //! Counters are sent and stored by name, so a name never changes. Unknown names, from a newer version, are ignored.
 
+use crate::compact::CompactCollect;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -201,7 +202,7 @@ impl FromIterator<(Counter, u64)> for CounterValues {
 /// Converts to the map in which counters are sent and stored.
 impl From<CounterValues> for BTreeMap<String, u64> {
     fn from(counts: CounterValues) -> BTreeMap<String, u64> {
-        counts.iter().map(|(counter, value)| (counter.name().to_string(), value)).collect()
+        counts.iter().map(|(counter, value)| (counter.name().to_string(), value)).compact_collect()
     }
 }
 
@@ -216,6 +217,10 @@ impl From<BTreeMap<String, u64>> for CounterValues {
         CounterValues::from(&named)
     }
 }
+
+// Released names that applications reach through `ef_client`.
+#[deprecated(note = "renamed to `CounterValues`")]
+pub type Counts = CounterValues;
 
 #[cfg(test)]
 mod tests {

@@ -9,6 +9,9 @@ use crate::error::Error;
 /// Whether this build can be a worker or a coordinator of a cluster.
 pub const CLUSTER: bool = !cfg!(feature = "lean");
 
+/// Whether this build may have a client for Kafka, Redis or HTTP. Without one, it does not parse their table options.
+pub const CLIENTS: bool = CLUSTER || cfg!(feature = "clients");
+
 macro_rules! features {
     ($($variant:ident $feature:literal $what:literal;)+) => {
         /// An optional feature of EdgeFlow, which a small standalone binary may be built without.

@@ -6,6 +6,7 @@
 
 pub mod backlog;
 pub mod checkpoint;
+pub mod compact;
 pub mod connector;
 pub mod counters;
 pub mod error;
@@ -32,3 +33,10 @@ pub mod state_loss;
 mod testing;
 pub mod wire;
 pub mod zone;
+
+/// The released name of [`placement`], which applications reach through `ef_client`.
+#[deprecated(note = "renamed to `placement`")]
+pub mod place {
+    // A type alias would lack the constructor of the tuple struct.
+    pub use crate::placement::{SiteSelector as Selector, *};
+}

@@ -67,6 +67,10 @@ impl ForwardOnlyState {
     }
 }
 
+// Released names that applications reach through `ef_client`.
+#[deprecated(note = "renamed to `ForwardOnlyClock`")]
+pub type Clock = ForwardOnlyClock;
+
 #[cfg(test)]
 mod tests {
     use super::*;

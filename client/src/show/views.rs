@@ -69,8 +69,32 @@ pub fn worker_state(worker: &Worker) -> String {
     if worker.cordoned { format!("{},CORDONED", worker.state) } else { worker.state.clone() }
 }
 
-pub fn labels(labels: &BTreeMap<String, String>) -> String {
-    let labels: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+/// Labels, or the worker that has them. Releases of [`labels`] have accepted both.
+pub trait Labelled {
+    fn labels(&self) -> &BTreeMap<String, String>;
+}
+
+impl Labelled for BTreeMap<String, String> {
+    fn labels(&self) -> &BTreeMap<String, String> {
+        self
+    }
+}
+
+impl Labelled for Worker {
+    fn labels(&self) -> &BTreeMap<String, String> {
+        &self.labels
+    }
+}
+
+impl<T: Labelled> Labelled for &T {
+    fn labels(&self) -> &BTreeMap<String, String> {
+        T::labels(self)
+    }
+}
+
+/// Formats labels as `key=value,key=value`.
+pub fn labels(labelled: &impl Labelled) -> String {
+    let labels: Vec<String> = labelled.labels().iter().map(|(key, value)| format!("{key}={value}")).collect();
     or_nothing(&labels.join(","))
 }
 

@@ -31,3 +31,9 @@ pub mod texts {
     pub use super::background::{TierSplitContext, replace, submit};
     pub use super::stores::{CheckpointLocation, CheckpointStores};
 }
+
+// Released names that applications reach through `ef_client`.
+#[deprecated(note = "renamed to `LeaderHandle`")]
+pub type Handle = LeaderHandle;
+#[deprecated(note = "renamed to `LeaderConfig`")]
+pub type Config = LeaderConfig;

@@ -2,6 +2,7 @@
 
 use super::{Result, describe};
 use ef_proto::checkpoint::{Manifest, OperatorState};
+use ef_proto::compact::CompactCollect;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{OperatorKind, Plan, PlanOperator, StateInheritance};
@@ -82,25 +83,25 @@ pub fn has_guards(manifest: &Manifest, plan: &Plan) -> bool {
 /// Maps each operator of the manifest to the operator of the plan that restores its state.
 pub fn places(manifest: &Manifest, plan: &Plan) -> BTreeMap<OperatorId, OperatorId> {
     let mut places = found(manifest, plan);
-    let severed = plan.severed(&places.values().copied().collect());
+    let severed = plan.severed(&places.values().copied().compact_collect());
     places.retain(|_, new| !severed.contains(new));
     places
 }
 
 /// Maps each operator of the manifest to the operator of the plan that restores its state, matching by operator id only.
 fn found(manifest: &Manifest, plan: &Plan) -> BTreeMap<OperatorId, OperatorId> {
-    let held: BTreeSet<OperatorId> = manifest.operators.iter().map(|old| old.id).collect();
+    let held: BTreeSet<OperatorId> = manifest.operators.iter().map(|old| old.id).compact_collect();
     let of = |id: OperatorId| {
         let heirs = plan.heirs.iter().filter(|heir| heir.new == id).map(|heir| heir.old);
         std::iter::once(id).chain(heirs).find(|old| held.contains(old))
     };
-    plan.operators.iter().filter_map(|op| Some((of(op.id)?, op.id))).collect()
+    plan.operators.iter().filter_map(|op| Some((of(op.id)?, op.id))).compact_collect()
 }
 
 /// Finds aggregations that start without state although their updating input is restored, each paired with that input.
 /// The input's first updates would retract rows that the aggregation never received.
 fn unprepared<'a>(manifest: &Manifest, plan: &'a Plan) -> impl Iterator<Item = (&'a PlanOperator, &'a PlanOperator)> {
-    let found: BTreeSet<OperatorId> = found(manifest, plan).into_values().collect();
+    let found: BTreeSet<OperatorId> = found(manifest, plan).into_values().compact_collect();
     let pairs = plan.updates().into_iter().filter(move |(from, to)| found.contains(from) && !found.contains(to));
     pairs.filter_map(move |(from, to)| Some((plan.operator(to)?, plan.operator(from)?)))
 }

@@ -6,6 +6,7 @@ use super::{
     ClusterMetadata, ENDED_MAX, ENDED_PREVIEWS_MAX, JobState, MetaCommand, PlanChange, SavepointRecord, SavepointState,
     SitePartsMode, SubmittedJob,
 };
+use ef_proto::compact::CompactSort;
 use ef_proto::failure::{FailureDetail, JobFailure};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{Epoch, Incarnation, JobId};
@@ -304,7 +305,7 @@ impl ClusterMetadata {
         for (is_preview, kept) in [(false, ENDED_MAX), (true, ENDED_PREVIEWS_MAX)] {
             let ended = self.jobs.values().filter(is_over).filter(|job| job.id.is_preview() == is_preview);
             let mut ended: Vec<(u64, JobId)> = ended.map(|job| (job.since_ms, job.id.clone())).collect();
-            ended.sort();
+            ended.compact_sort();
             for (_, job) in ended.iter().take(ended.len().saturating_sub(kept)) {
                 self.forget(job);
             }

@@ -4,6 +4,7 @@
 
 use super::job::{JobRecord, PendingJobChange};
 use super::{TierSplit, hex};
+use ef_proto::compact::CompactSort;
 use ef_proto::ids::{Epoch, OperatorId};
 use ef_proto::plan::Plan;
 use serde::{Deserialize, Serialize};
@@ -97,7 +98,7 @@ impl JobRecord {
         self.event(at_ms, more.kind(), format!("{}; takes effect after the next checkpoint", more.message));
         if let Some(pending) = &mut self.pending {
             pending.regions.extend(more.regions);
-            pending.regions.sort_unstable();
+            pending.regions.compact_sort();
             pending.regions.dedup();
             pending.message = format!("{}, and {}", pending.message, more.message);
             pending.rescale = more.rescale.or(pending.rescale.take());

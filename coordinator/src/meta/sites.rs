@@ -2,6 +2,7 @@
 
 use super::access::member_id;
 use super::{ClusterMetadata, JobRecord, JobRevision};
+use ef_proto::compact::CompactCollect;
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::placement::{PlacementConstraint, Tier, is_within};
 use ef_proto::wire::generated::control::{SiteJob, SiteRevision, SiteWanted};
@@ -233,7 +234,7 @@ impl ClusterMetadata {
 
     /// All deleted sites, including those deleted by descendant coordinators.
     pub fn all_deleted_sites(&self) -> BTreeSet<&String> {
-        self.sites.values().flat_map(|site| &site.deleted).chain(&self.deleted_sites).collect()
+        self.sites.values().flat_map(|site| &site.deleted).chain(&self.deleted_sites).compact_collect()
     }
 
     /// The jobs that a site should run.

@@ -6,6 +6,7 @@
 //! Only new slots are displaced at first; running ones move only if there is no other placement. The slots of a group
 //! are interchangeable, so a chain visits each group once, and a failed search proves that no placement exists.
 
+use ef_proto::compact::CompactSort;
 use std::collections::{BTreeSet, VecDeque};
 
 /// The bipartite matching that assigns a failover region's task slots to workers.
@@ -72,7 +73,7 @@ impl SlotMatching {
         };
         // Place the slot sharing groups with the fewest matching workers first.
         let mut order: Vec<(usize, usize)> = self.groups.iter().map(count).zip(0..).collect();
-        order.sort();
+        order.compact_sort();
         let mut left = Vec::new();
         for (_, group) in order {
             for slot in 0..self.groups[group].at.len() {

@@ -11,6 +11,7 @@ mod assign;
 mod tests;
 
 use assign::SlotMatching;
+use ef_proto::compact::CompactSort;
 use ef_proto::ids::{SubtaskId, WorkerId};
 use ef_proto::placement::{PlacementConstraint, Tier};
 use ef_proto::plan::PlanTask;
@@ -99,7 +100,7 @@ pub fn place(
     previous: &BTreeMap<SubtaskId, WorkerId>,
 ) -> Result<SchedulerPlacement, PlacementError> {
     let mut workers: Vec<&WorkerView> = workers.iter().collect();
-    workers.sort_by(|a, b| a.id.cmp(&b.id));
+    workers.compact_sort_by(|a, b| a.id.cmp(&b.id));
     let groups = groups(tasks);
     let fits = |group: &Group| workers.iter().map(|worker| worker.matches(group.constraint)).collect();
     let mut assignment = SlotMatching::new(

@@ -12,6 +12,8 @@ use super::{
     KafkaSourceOptions, MqttDedupKey, NexmarkOptions, RedisSinkOptions, SinkChangelogMode,
 };
 use super::{OptionSpec, SinkConnector, SourceConnector, TableFormat, format};
+use crate::error::Error;
+use crate::features::{CLIENTS, Feature};
 use crate::schema::Schema;
 
 const PREFIX: OptionSpec = OptionSpec::new("print-identifier", OptionSpec::TEXT, "Prefix printed before each row.");
@@ -64,6 +66,8 @@ impl SourceConnector {
                 }
                 Ok((SourceConnector::Mqtt(source), Some(format)))
             }
+            "bridge" if !Feature::Site.is_built() => Err(report_not_built(options, &connector)),
+            "kafka" | "upsert-kafka" if !CLIENTS => Err(report_not_built(options, &connector)),
             "bridge" => Ok((SourceConnector::Bridge(BridgeSourceOptions::parse(options)?), None)),
             "datagen" => Ok((SourceConnector::Datagen(DatagenOptions::parse(options, physical)?), None)),
             "nexmark" => Ok((SourceConnector::Nexmark(NexmarkOptions::parse(options, physical)?), None)),
@@ -173,6 +177,8 @@ impl SinkConnector {
                 let sink = MqttCommonOptions::sink(options, schema)?;
                 Ok((SinkConnector::Mqtt(sink), Some(mqtt::sink_format(options, schema, changelog)?)))
             }
+            "bridge" if !Feature::Site.is_built() => Err(report_not_built(options, &connector)),
+            "kafka" | "upsert-kafka" | "redis" | "http" if !CLIENTS => Err(report_not_built(options, &connector)),
             "bridge" => Ok((SinkConnector::Bridge(BridgeSinkOptions::parse(options)?), None)),
             "print" => Ok((SinkConnector::Print { prefix: PREFIX.take(options) }, None)),
             "blackhole" => Ok((SinkConnector::Blackhole, None)),
@@ -196,6 +202,10 @@ impl SinkConnector {
             other => Err(options.unaccepted("connector", other, EXPECTED)),
         }
     }
+}
+
+fn report_not_built(options: &TableOptions, connector: &str) -> OptionError {
+    options.error("connector", Error::not_built(&format!("the connector '{connector}'")).message)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use super::option::word;
 use super::options::{OptionError, TableOptions};
 use super::time_parsing::{DATE_ORDER, EPOCH_UNIT};
 use super::{JsonOptions, OnError, OptionSpec, protobuf};
+use crate::features::{CLIENTS, Feature};
 use crate::schema::{DataType, Schema, TimestampUnit};
 use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};
@@ -226,6 +227,11 @@ pub(super) fn protobuf(
     prefix: &str,
     schema: &Schema,
 ) -> Result<ProtobufOptions, OptionError> {
+    // A Kafka table may declare a key format that its job never decodes.
+    if !Feature::Protobuf.is_built() && !CLIENTS {
+        return Err(options.error("format", Feature::Protobuf.missing().message));
+    }
+
     let on_error = on_error(options, prefix)?;
     let class = MESSAGE.of_format(prefix);
     let message = class.text(options)?;

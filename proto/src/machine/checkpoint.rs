@@ -13,6 +13,7 @@
 //! epoch is newer.
 
 use crate::checkpoint::SubtaskState;
+use crate::compact::CompactCollect;
 use crate::ids::{Epoch, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -192,7 +193,7 @@ impl CheckpointMachine {
             config,
             subtasks,
             ended: BTreeSet::new(),
-            committed: sinks.into_iter().map(|sink| (sink, Epoch(0))).collect(),
+            committed: sinks.into_iter().map(|sink| (sink, Epoch(0))).compact_collect(),
             phase: Phase::Idle,
             last: last.unwrap_or_default(),
             completed: VecDeque::new(),
@@ -238,7 +239,7 @@ impl CheckpointMachine {
         self.ended.retain(|subtask| subtasks.contains(subtask));
         // Reset each sink's last committed checkpoint: on start, a sink commits the pending output that it has
         // restored, and reports that.
-        self.committed = sinks.into_iter().map(|sink| (sink, Epoch(0))).collect();
+        self.committed = sinks.into_iter().map(|sink| (sink, Epoch(0))).compact_collect();
         self.subtasks = subtasks;
         self.paused = true;
     }
@@ -328,7 +329,7 @@ impl CheckpointMachine {
                         epoch: of,
                         terminal: *cause == CheckpointCause::Terminal,
                         triggered_at_ms: *triggered_at_ms,
-                        states: std::mem::take(acks).into_iter().collect(),
+                        states: std::mem::take(acks).into_iter().compact_collect(),
                     };
                     self.phase = Phase::Publishing { epoch: of, cause: *cause };
                     actions.push(Action::PutManifest(parts));

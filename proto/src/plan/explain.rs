@@ -4,6 +4,7 @@
 //! An operator that feeds several others is printed once, with a number, and referred to by that number afterwards.
 
 use super::*;
+use crate::compact::CompactSort;
 use std::fmt::Write;
 
 /// Renders the plan as a tree: one operator per line, with its inputs and their exchanges below it.
@@ -56,7 +57,7 @@ impl Tree<'_> {
         }
         let _ = writeln!(self.out, "{} p={}{}", describe(self.plan, op), op.parallelism, place(op, " on "));
         let mut inputs: Vec<&PlanEdge> = self.plan.inputs_of(op.id).collect();
-        inputs.sort_by_key(|edge| edge.input);
+        inputs.compact_sort_by_key(|edge| edge.input);
         for (i, edge) in inputs.iter().enumerate() {
             let last = i + 1 == inputs.len();
             let Some(from) = self.plan.operator(edge.from) else { continue };

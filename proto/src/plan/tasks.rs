@@ -5,6 +5,7 @@
 //! operator. A region is a set of tasks that exchange rows, directly or indirectly, and restart together.
 
 use super::{ExchangeStrategy, Plan, PlanEdge};
+use crate::compact::CompactCollect;
 use crate::ids::{OperatorId, SubtaskId};
 use crate::placement::PlacementConstraint;
 use std::collections::BTreeMap;
@@ -91,7 +92,7 @@ impl Plan {
     /// Gives connected tasks the same failover region number, in the order of their first task.
     fn number_regions(&self, roots: &BTreeMap<OperatorId, OperatorId>, tasks: &mut [PlanTask]) -> u32 {
         let position: BTreeMap<OperatorId, usize> =
-            tasks.iter().enumerate().map(|(position, task)| (task.root, position)).collect();
+            tasks.iter().enumerate().map(|(position, task)| (task.root, position)).compact_collect();
         // Union-find: each task points to an earlier task of its failover region, and the first task to itself.
         let mut first: Vec<usize> = (0..tasks.len()).collect();
         let find = |first: &[usize], mut at: usize| {

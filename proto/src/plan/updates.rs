@@ -2,6 +2,7 @@
 //! the updating operator and its consumer are either both restored from a checkpoint or both start from scratch.
 
 use super::{OperatorKind, Plan, PlanEdge, TimeDomain};
+use crate::compact::CompactCollect;
 use crate::ids::OperatorId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,7 @@ impl Plan {
             let has_retractions = self.inputs_of(op.id).any(|edge| is_updated(&edge));
             let edges = self.inputs_of(op.id).filter(|edge| !has_retractions || is_updated(edge));
             let from: BTreeSet<OperatorId> =
-                edges.filter_map(|edge| behind.get(&edge.from)).flatten().copied().collect();
+                edges.filter_map(|edge| behind.get(&edge.from)).flatten().copied().compact_collect();
             let counts = match &op.kind {
                 // A temporal join uses only the latest row of a key, so it need not have seen the row that an update replaces.
                 OperatorKind::TemporalJoin(_) => false,

@@ -3,6 +3,7 @@
 //! `#[serde(default)]`, and the line that parses it.
 
 use super::fault::WireError;
+use crate::compact::CompactCollect;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -49,7 +50,7 @@ fn difference(old: &Value, new: &Value) -> Option<Value> {
                 let newer = old.get(name).map_or_else(|| Some(new.clone()), |old| difference(old, new));
                 Some((name.clone(), newer?))
             };
-            let newer: Map<String, Value> = new.iter().filter_map(of).collect();
+            let newer: Map<String, Value> = new.iter().filter_map(of).compact_collect();
             (!newer.is_empty()).then_some(Value::Object(newer))
         }
         _ => (old != new).then(|| new.clone()),

@@ -9,6 +9,7 @@ use super::{PollResult, Source, SourceBatch, SubtaskContext};
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use arrow_array::RecordBatch;
+use ef_proto::compact::CompactSort;
 use ef_proto::keys::hash_u64;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -83,7 +84,7 @@ impl AssignedRows {
         };
         let mut old: Vec<AssignedRows> =
             blobs.iter().filter(|blob| !blob.is_empty()).map(decode).collect::<Result<_>>()?;
-        old.sort_by_key(|share| share.index);
+        old.compact_sort_by_key(|share| share.index);
         let Some(first) = old.first() else { return Ok(AssignedRows::fresh(place)) };
         let complete = old.len() == first.parallelism as usize
             && old.iter().enumerate().all(|(i, share)| share.index as usize == i && share.origin == first.origin);
@@ -113,7 +114,7 @@ impl AssignedRows {
                 next = end + (share.parallelism as u64 - 1) * BLOCK;
             }
         }
-        left.sort_by_key(|range| range.start);
+        left.compact_sort_by_key(|range| range.start);
         let mine = left.into_iter().skip(place.index as usize).step_by(place.parallelism.max(1) as usize).collect();
         Ok(AssignedRows::dealt(place.index, place.parallelism.max(1), origin, mine, started_ms))
     }

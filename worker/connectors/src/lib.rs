@@ -98,3 +98,7 @@ pub static CONNECTORS: &[&dyn Connector] = match ef_proto::features::CLUSTER || 
     false if cfg!(feature = "vision") => &[&camera::CameraConnector],
     false => &[],
 };
+
+// Released names that applications reach through `ef_client`.
+#[deprecated(note = "renamed to `BridgeRegistry`")]
+pub type Bridges = BridgeRegistry;

@@ -30,3 +30,11 @@ pub use host::{SharedTaskMetrics, WorkerHost};
 pub use link::{CoordinatorEndpoint, InProcessSession};
 pub use logs::LogBufferLayer;
 pub use start::{ResolvedWorkerSetup, WorkerStartFlags};
+
+// Released names that applications reach through `ef_client`.
+#[deprecated(note = "renamed to `CoordinatorEndpoint`")]
+pub type Coordinator = CoordinatorEndpoint;
+#[deprecated(note = "renamed to `InProcessSession`")]
+pub type Connection = InProcessSession;
+#[deprecated(note = "renamed to `LogBufferLayer`")]
+pub type Logs = LogBufferLayer;

@@ -7,6 +7,7 @@
 //! query. Operators that store rows (joins, Top-N, OVER) need the same columns and conditions as before. State that
 //! fits two operators equally well is not used.
 
+use ef_proto::compact::CompactSort;
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{AggregateCall, Plan, StateInheritance};
 use serde::{Deserialize, Serialize};
@@ -140,7 +141,7 @@ fn pairs(old: &StateMeanings, new: &StateMeanings) -> Vec<StateInheritance> {
     let after = || new.iter().filter(|(id, _)| !old.contains_key(id));
     let mut fits: Vec<(MatchRank, StateInheritance)> =
         before.flat_map(|was| after().filter_map(move |is| fit((*was.0, was.1), (*is.0, is.1)))).collect();
-    fits.sort_by_key(|(rank, _)| Reverse(*rank));
+    fits.compact_sort_by_key(|(rank, _)| Reverse(*rank));
     let mut heirs: Vec<StateInheritance> = Vec::new();
     while let Some((rank, first)) = fits.first().cloned() {
         let meets = |other: &StateInheritance| other.old == first.old || other.new == first.new;

@@ -4,6 +4,7 @@ use super::LeaderCore;
 use super::run::{JobExecution, JobRowRates};
 use crate::insight::sites::slow_clock_message;
 use crate::meta::MetaCommand;
+use ef_proto::compact::CompactCollect;
 use ef_proto::features::CLUSTER;
 use ef_proto::ids::JobId;
 use ef_proto::losses;
@@ -82,7 +83,7 @@ impl LeaderCore {
                 ),
             }
         };
-        let mut messages: BTreeSet<String> = absent.into_iter().map(message).collect();
+        let mut messages: BTreeSet<String> = absent.into_iter().map(message).compact_collect();
         messages.extend(run.slow_clocks().into_iter().map(|(site, time_ms)| slow_clock_message(site, time_ms)));
         let is_known = |message: &&String| job.events.iter().any(|event| event.message == **message);
         let new: Vec<String> =

@@ -9,6 +9,7 @@ use super::run::{CheckpointPhase, JobExecution};
 use super::{LeaderCore, RequestId};
 use crate::leader::mailbox::{DesiredModelVersions, LeaderResponse, ModelJob, RejectedModelVersions};
 use crate::meta::{JobRecord, MetaCommand, ModelAssignmentChange};
+use ef_proto::compact::CompactCollect;
 use ef_proto::error::ErrorSubject;
 use ef_proto::error::{Error, ErrorCode, ErrorKind};
 use ef_proto::failure::JobFailure;
@@ -91,7 +92,7 @@ impl JobExecution {
 
     fn regions_with_models(&self) -> Vec<u32> {
         let operators = self.plan.operators.iter().filter(|op| op.kind.about().reference().is_some());
-        let regions: BTreeSet<u32> = operators.filter_map(|op| Some(self.tasks.of(op.id)?.region)).collect();
+        let regions: BTreeSet<u32> = operators.filter_map(|op| Some(self.tasks.of(op.id)?.region)).compact_collect();
         regions.into_iter().collect()
     }
 

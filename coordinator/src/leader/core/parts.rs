@@ -6,6 +6,7 @@ use crate::access::CallerRole;
 use crate::leader::mailbox::{LeaderResponse, StreamSourceLocation};
 use crate::meta::{self, JobRecord, JobState, MetaCommand};
 use crate::planner::JobPartSpec;
+use ef_proto::compact::CompactCollect;
 use ef_proto::connector::SourceConnector;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{JobId, OperatorId, SubtaskId};
@@ -242,7 +243,7 @@ impl LeaderCore {
 
     /// For each job at this edge site, the backlog of rows not yet sent to the parent coordinator.
     pub(super) fn backlogs(&self) -> BTreeMap<JobId, SinkBacklog> {
-        self.runs.iter().filter_map(|(id, run)| Some((id.clone(), backlog(run)?))).collect()
+        self.runs.iter().filter_map(|(id, run)| Some((id.clone(), backlog(run)?))).compact_collect()
     }
 }
 

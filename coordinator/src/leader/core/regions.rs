@@ -8,6 +8,7 @@ use super::run::{
 };
 use super::{LeaderCore, stall_detection};
 use crate::meta::{JobState, MetaCommand};
+use ef_proto::compact::CompactCollect;
 use ef_proto::error::ErrorKind;
 use ef_proto::failure::JobFailure;
 use ef_proto::features::{CLUSTER, Feature};
@@ -64,7 +65,7 @@ impl LeaderCore {
         let tasks = plan.tasks();
         let old = self.runs.remove(id);
         let ran = old.iter().flat_map(|old| &old.regions).flat_map(|region| region.previous.clone());
-        let previous: BTreeMap<SubtaskId, WorkerId> = ran.collect();
+        let previous: BTreeMap<SubtaskId, WorkerId> = ran.compact_collect();
         // Workers connect to a new leader within seconds. Those that do not are given the heartbeat timeout.
         let by_ms = now + self.reconnect_timeout_ms();
         let regions = (0..tasks.regions).map(|number| match job.regions.get(&number) {

@@ -8,6 +8,7 @@ use crate::meta::{
     JobRecord, JobState, MetaCommand, PendingJobChange, PlanBasis, PlanChange, SavepointRecord, SitePartsMode,
     StopParameters, SubmittedJob,
 };
+use ef_proto::compact::CompactSort;
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::features::{CLUSTER, Feature};
 use ef_proto::ids::{JobId, WorkerId};
@@ -468,7 +469,7 @@ impl LeaderCore {
         let before = old.tasks();
         let gone = old.operators.iter().filter(|op| new.operator(op.id).is_none());
         regions.extend(gone.filter_map(|op| Some(before.of(op.id)?.region)));
-        regions.sort_unstable();
+        regions.compact_sort();
         regions.dedup();
         let rescaled = new.operators.iter().map(|op| Rescaled {
             id: op.id.to_string(),

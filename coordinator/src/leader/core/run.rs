@@ -7,6 +7,7 @@ use super::prefetch::PrefetchRound;
 use crate::autoscale::Autoscaler;
 use crate::meta::{DeployedRegion, RunTotals};
 use ef_proto::checkpoint::Manifest;
+use ef_proto::compact::CompactCollect;
 use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::error::ErrorKind;
 use ef_proto::ids::{DeploymentId, Epoch, JobId, OperatorId, SubtaskId, WorkerId};
@@ -307,7 +308,7 @@ impl RegionExecution {
         RegionExecution {
             phase: RegionPhase::Deploying { by_ms },
             deployment: Some(deployment),
-            workers: deployed.slots.keys().map(|worker| (worker.clone(), assignment)).collect(),
+            workers: deployed.slots.keys().map(|worker| (worker.clone(), assignment)).compact_collect(),
             previous: deployed.tasks.clone(),
         }
     }
@@ -353,7 +354,7 @@ impl JobExecution {
     pub fn rows(&self) -> (u64, u64) {
         let sum = |wanted: fn(&OperatorKind) -> bool| {
             let of = self.plan.operators.iter().filter(|op| wanted(&op.kind)).map(|op| op.id);
-            let of: BTreeSet<OperatorId> = of.collect();
+            let of: BTreeSet<OperatorId> = of.compact_collect();
             self.loads
                 .values()
                 .filter(|load| of.contains(&load.subtask.operator))
@@ -374,7 +375,7 @@ impl JobExecution {
 
 pub fn subtasks(plan: &Plan, of: impl Fn(OperatorId) -> bool) -> BTreeSet<SubtaskId> {
     let operators = plan.operators.iter().filter(|op| of(op.id));
-    operators.flat_map(|op| (0..op.parallelism).map(|index| SubtaskId { operator: op.id, index })).collect()
+    operators.flat_map(|op| (0..op.parallelism).map(|index| SubtaskId { operator: op.id, index })).compact_collect()
 }
 
 /// The subtasks that commit output when a checkpoint completes.

@@ -6,6 +6,7 @@ use crate::manifests::savepoint;
 use crate::meta::{DeployedRegion, JobState, MetaCommand};
 use crate::scheduler::{PlacementError, SchedulerPlacement, WorkerView, place};
 use ef_proto::checkpoint::Manifest;
+use ef_proto::compact::{CompactCollect, CompactSort};
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::failure::JobFailure;
 use ef_proto::features::CLUSTER;
@@ -30,7 +31,7 @@ impl LeaderCore {
             .filter(|(_, job)| !job.is_held())
             .map(|(priority, job)| (priority, job.submitted_at_ms, job.id.clone()))
             .collect();
-        jobs.sort();
+        jobs.compact_sort();
         let mut views: Option<Vec<WorkerView>> = None;
         for (_, _, job) in jobs {
             if !self.may_deploy(&job, now) || !self.has_models(&job, now) || (CLUSTER && self.yields_slots(&job, now)) {
@@ -94,7 +95,7 @@ impl LeaderCore {
             if !matches!(region.phase, RegionPhase::Waiting { .. }) {
                 continue;
             }
-            let preferred = region.previous.clone().into_iter().chain(run.planned.clone()).collect();
+            let preferred = region.previous.clone().into_iter().chain(run.planned.clone()).compact_collect();
             let placed = place_region(&run.tasks, number, &mut taken, &preferred)
                 .map_err(|error| error.beside(slots.values().sum()))?;
             incarnation = Incarnation(incarnation.0 + 1);
@@ -168,7 +169,7 @@ impl LeaderCore {
         };
         let placement = RegionPlacement {
             here: worker.clone(),
-            peers: deployed.slots.keys().map(address).collect(),
+            peers: deployed.slots.keys().map(address).compact_collect(),
             tasks: deployed.tasks.clone(),
         };
         let slots = deployed.slots.get(worker).copied().unwrap_or(1);

@@ -6,6 +6,7 @@ use super::LeaderCore;
 use super::run::{CheckpointPhase, JobEndPhase, JobExecution, PendingCheckpoint};
 use super::sites::reads_here;
 use crate::meta::{JobRecord, JobState, MetaCommand};
+use ef_proto::compact::CompactCollect;
 use ef_proto::error::ErrorKind;
 use ef_proto::ids::{JobId, OperatorId};
 use ef_proto::rpc::SubtaskLoad;
@@ -173,7 +174,7 @@ fn takes_long(run: &JobExecution, job: &JobRecord, now: u64) -> Option<StallReas
     if now.saturating_sub(run.last_blocked_ms.max(*triggered_at_ms)) < SLOW_MS.max(3 * usual_ms) {
         return None;
     }
-    let missing: BTreeSet<OperatorId> = run.machine.missing().iter().map(|subtask| subtask.operator).collect();
+    let missing: BTreeSet<OperatorId> = run.machine.missing().iter().map(|subtask| subtask.operator).compact_collect();
     let names = missing.iter().filter_map(|id| run.plan.operator(*id)).map(|op| format!("`{}`", op.name));
     let shown: Vec<String> = names.take(NAMES_MAX).collect();
     let waits_for = match phase {

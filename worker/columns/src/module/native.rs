@@ -1,7 +1,8 @@
 //! Native Rust functions, for applications that embed the library: `CREATE FUNCTION f AS 'native'`. The plan holds
 //! their declarations as a module; every process that runs the job must register them.
 
-use arrow_array::{Array, ArrayRef};
+use arrow_array::Array;
+pub use arrow_array::ArrayRef;
 use ef_proto::function::module;
 use ef_proto::schema::DataType;
 use std::collections::BTreeMap;

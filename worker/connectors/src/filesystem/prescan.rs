@@ -13,6 +13,7 @@ use crate::EventTimeExtractor;
 use crate::error::Result;
 use crate::format::DetectedFileFormat;
 use arrow_array::RecordBatch;
+use ef_proto::compact::CompactSort;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -289,7 +290,7 @@ impl FullPrescan {
     fn found(&mut self, plain: bool) -> PrescanResult {
         let mut parts = std::mem::take(&mut self.parts);
         if plain && self.cuttable {
-            parts.sort_by_key(|part| part.least);
+            parts.compact_sort_by_key(|part| part.least);
             return PrescanResult::Parts(parts);
         }
         let mut least = i64::MAX;

@@ -16,6 +16,7 @@ use crate::error::{Error, Result};
 use crate::format::encode::{RowEncoder, encoder};
 use crate::{CommitPermit, Sink, SubtaskContext};
 use arrow_array::RecordBatch;
+use ef_proto::compact::CompactCollect;
 use ef_proto::connector::{FileCompression, FilesystemSinkOptions, TableFormat};
 use ef_proto::ids::Epoch;
 use ef_proto::keys::hash_bytes;
@@ -242,7 +243,7 @@ impl FileSink {
             let moved_from = self.moved_from.as_deref().filter(|_| writer.0 == self.directory);
             file.publish(writer.0, &PublishHistory { published, moved_from })?;
         }
-        let directories: BTreeSet<&Path> = writers.keys().map(|(directory, _)| *directory).collect();
+        let directories: BTreeSet<&Path> = writers.keys().map(|(directory, _)| *directory).compact_collect();
         directories.into_iter().try_for_each(sync_directory)?;
         for ((directory, writer), published) in writers {
             if published < Some(epoch.0) {

@@ -21,6 +21,7 @@ use crate::format::{ErrorRows, FileHead, RowDecoder, decoder};
 use crate::metrics::{OperatorMetrics, SourceNotice};
 use arrow_array::ArrayRef;
 use arrow_schema::SchemaRef;
+use ef_proto::compact::CompactSort;
 use ef_proto::connector::{FilesystemSourceOptions as Options, TableFormat};
 use ef_proto::counters::Counter;
 use ef_proto::plan;
@@ -240,7 +241,7 @@ impl FilesystemSource {
         }
         // The checkpoint stores the minimum event time of each byte range but not their reading order, which must be restored.
         let known = self.inputs.iter_mut().filter(|input| input.least_ahead().is_some());
-        known.for_each(|input| input.chunks.make_contiguous().sort_by_key(|chunk| chunk.least));
+        known.for_each(|input| input.chunks.make_contiguous().compact_sort_by_key(|chunk| chunk.least));
         Ok(())
     }
 }

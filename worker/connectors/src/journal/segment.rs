@@ -2,6 +2,7 @@
 
 use super::disk::{self, JournalStorage};
 use crate::error::{Error, ErrorContext, Result};
+use ef_proto::compact::CompactSort;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -98,7 +99,7 @@ pub fn id_of(directory: &Path) -> Result<Option<u64>> {
 /// The first record of each file, in order.
 pub fn numbers<D: JournalStorage>(disk: &D) -> io::Result<Vec<u64>> {
     let mut firsts: Vec<u64> = disk.list()?.iter().filter_map(|name| first_of(name)).collect();
-    firsts.sort_unstable();
+    firsts.compact_sort();
     Ok(firsts)
 }
 

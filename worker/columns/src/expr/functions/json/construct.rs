@@ -13,6 +13,7 @@ use arrow_array::types::{Float32Type, Float64Type};
 use arrow_array::{Array, ArrayRef, ListArray, StringArray};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use ef_proto::compact::CompactSort;
 use ef_proto::function::Builtin;
 use ef_proto::schema::DataType;
 
@@ -173,7 +174,7 @@ fn object(types: &[DataType], literals: &LiteralArguments) -> Result<Kernel, Str
     let keys: Option<Vec<&str>> = (0..parts.len()).map(|field| literals.text(2 * field + 1)).collect();
     let sorted = keys.and_then(|keys| {
         let mut order: Vec<usize> = (0..keys.len()).collect();
-        order.sort_by(|a, b| document::compare(keys[*a], keys[*b]));
+        order.compact_sort_by(|a, b| document::compare(keys[*a], keys[*b]));
         let is_once = order.windows(2).all(|pair| keys[pair[0]] != keys[pair[1]]);
         is_once.then(|| order.into_iter().map(|field| (field, quoted(keys[field]))).collect::<Vec<_>>())
     });
@@ -269,7 +270,7 @@ impl JsonValueWriter {
             DataType::Interval => return Err(no_text()),
             DataType::Row(fields) => {
                 let mut order: Vec<usize> = (0..fields.len()).collect();
-                order.sort_by(|a, b| document::compare(&fields[*a].name, &fields[*b].name));
+                order.compact_sort_by(|a, b| document::compare(&fields[*a].name, &fields[*b].name));
                 let field = |at: usize| Ok((quoted(&fields[at].name), at, JsonValueWriter::of(&fields[at].ty)?));
                 JsonValueWriter::Row(order.into_iter().map(field).collect::<Result<_, String>>()?)
             }
