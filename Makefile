@@ -1,45 +1,30 @@
-# Recipes for developers and for CI. All but `small`, `runtime` and `package` share the release profile, so that each
-# dependency is compiled once. docs/install.md describes them.
+# Recipes for users, developers and CI. docs/install.md describes the builds, and docs/testing.md the tests.
 CARGO ?= cargo
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 RELEASE := $(TARGET)/release
-# QUICK=1 compiles as CI does: see .ci/quick.toml.
-PROFILE := --release$(if $(QUICK), --config .ci/quick.toml)
+DEMO := $(TARGET)/demo
 # The binaries that users run.
-PRODUCT := --workspace --exclude ef-benches --exclude ef-tests
-# Tests also need the hidden switches that plant bugs. The benchmarks have no tests.
-TESTED := --workspace --exclude ef-benches --features ef-client/failpoints,ef-client/runtime-binary
+PRODUCT := --workspace --exclude ef-benches --exclude ef-tests --exclude ef-tiers
 # What a first job needs: no RocksDB, Kafka, Redis, object stores or tract.
 SMALL := --package ef-client --bin efctl --no-default-features --features small
 # A runtime with the fewest libraries.
 LEAN := --package ef-client --bin ef-runtime --no-default-features --features lean,mqtt
-# Tests marked `#[ignore]` need ../shared, except for these, which have recipes of their own.
-SOAK := factories_with_a_fault_every_minute
-UPGRADE := upgrade_from_the_last_release
-KAFKA_BUGS := are_caught_over_kafka
-LONG_KUBERNETES := kubernetes::long
-ARM64 := arm64::
-# These take minutes, and shorter tests cover their features.
-LONG := cameras::sites::totals example::recommender example::traffic_lights example::quality_inspection
-# These do less without EDGEFLOW_LONG.
-SHORTENED := each_model_gives each_row_is_there_once_after_kills elasticsearch:: influxdb::
-SHARED := $(if $(wildcard ../shared/compat),--include-ignored $(addprefix --skip ,$(SOAK) $(UPGRADE) $(KAFKA_BUGS) $(LONG_KUBERNETES) $(ARM64)))
 # On Linux, RocksDB is compiled by deploy/rocksdb.sh in a third of the time that its crate needs.
-ROCKSDB := $(if $(filter Linux,$(shell uname)),ROCKSDB_LIB_DIR="$(TARGET)/rocksdb" ROCKSDB_STATIC=1)
+rocksdb_in = $(if $(filter Linux,$(shell uname)),ROCKSDB_LIB_DIR="$(1)/rocksdb" ROCKSDB_STATIC=1)
+ROCKSDB := $(call rocksdb_in,$(TARGET))
+# The compiler's allocator uses huge pages, which saves page faults.
+export MALLOC_CONF ?= $(if $(wildcard /sys/kernel/mm/transparent_hugepage),thp:always)
 
-.PHONY: demo small build programs rocksdb runtime test test-binaries check package image page lint deny bench chaos long-test failover-test kubernetes-test fleet-test arm64-test soak sim upgrade-test
+.PHONY: demo small build programs rocksdb runtime package image page bench lint lint-builds deny check test test-full test-long \
+	test-core test-binaries test-rocksdb long-test chaos failover-test kubernetes-test fleet-test arm64-test soak sim upgrade-test
 
-## the demo job: simulated pumps, windows, a model, alerts; builds the small efctl unless a full one exists
+## builds the small efctl into target/demo, and runs the demo: simulated pumps, a model, an alarm, a kill and a resume
 demo:
-	@case "$$("$(RELEASE)/efctl" version 2>/dev/null)" in \
-		*failpoints*) $(MAKE) --no-print-directory test-binaries ;; \
-		*"full build"*) $(MAKE) --no-print-directory build ;; \
-		"") echo "Building efctl for a first job: about 300 crates, about 15 minutes on two cores the first time."; \
-			echo "Kafka, Redis, RocksDB, object stores and neural networks come with 'make build'."; \
-			$(CARGO) build $(PROFILE) $(SMALL) ;; \
-		*) $(CARGO) build $(PROFILE) $(SMALL) ;; \
-	esac
-	"$(RELEASE)/efctl" demo
+	@[ -e "$(DEMO)/efctl" ] || echo "Building efctl for a first job: about 300 crates, about 10 minutes on two cores."
+	$(CARGO) build --profile demo $(SMALL)
+	@# Scripts that were written for earlier releases expect the binary there. `make build` replaces the link.
+	@[ -e "$(RELEASE)/efctl" ] || { mkdir -p "$(RELEASE)" && ln -sf ../demo/efctl "$(RELEASE)/efctl"; }
+	@echo && "$(DEMO:$(CURDIR)/%=%)/efctl" demo --tour
 
 ## efctl with files, MQTT, HTTP, tree models and state in memory, built for size; and the runtimes
 small: runtime
@@ -47,41 +32,15 @@ small: runtime
 
 ## efctl, ef-coordinator and ef-worker with all features
 build programs: rocksdb
-	$(ROCKSDB) $(CARGO) build $(PROFILE) $(PRODUCT) --bins
+	$(ROCKSDB) $(CARGO) build --release $(PRODUCT) --bins
 
 rocksdb:
 	@sh deploy/setup.sh build
-	@$(if $(ROCKSDB),sh deploy/rocksdb.sh "$(TARGET)/rocksdb" $(if $(QUICK),1))
+	@$(if $(ROCKSDB),sh deploy/rocksdb.sh "$(TARGET)/rocksdb")
 
 ## the small runtimes of `efctl build`; WITH=mqtt,tls builds one with these features, FOR=aarch64 or armv7 for that processor
 runtime:
 	for runtime in $(or $(WITH),core edge); do sh deploy/runtime.sh $$runtime $(FOR) || exit; done
-
-## all but the longest tests: integration tests against the optimized binaries, then unit tests with overflow checks and debug assertions
-# Integration tests mostly wait for servers and timeouts, so the unit tests are compiled meanwhile, at low priority. That
-# compilation starts late, because it holds cargo's lock, which the integration tests need in order to start.
-INTEGRATION_TESTS = env $(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test '*'
-UNIT_TESTS = env $(ROCKSDB) RUSTC_WRAPPER="$(CURDIR)/.cargo/unit-test-rustc.sh" $(CARGO) test $(PROFILE) $(TESTED) --lib --bins
-test:
-	@sh deploy/setup.sh test
-	@$(MAKE) --no-print-directory test-binaries
-	@echo "skipped: $(SOAK) (make soak), $(UPGRADE) (make upgrade-test), *_$(KAFKA_BUGS) (make chaos), $(LONG_KUBERNETES) (make kubernetes-test), $(ARM64) (make arm64-test), $(LONG) (make long-test)$(if $(SHARED),,; tests that need ../shared)"
-	$(INTEGRATION_TESTS) --no-run
-	{ sleep 10; exec nice -n 19 $(UNIT_TESTS) --no-run --quiet; } & trap "kill $$! 2>/dev/null" EXIT INT TERM; \
-		$(INTEGRATION_TESTS) -- $(SHARED) $(addprefix --skip ,$(LONG)) && wait
-	$(UNIT_TESTS) -- $(SHARED)
-
-test-binaries: rocksdb
-	$(ROCKSDB) $(CARGO) build $(PROFILE) $(TESTED) --bins --examples
-
-## the inner loop: clippy and the unit tests of one crate, such as CRATE=coordinator; TEST=word selects tests, LINT=0 skips clippy
-# The default features of proto and client are the complete ones: `lean` removes code.
-ONE = $(PROFILE) --config .cargo/incremental.toml --package ef-$(CRATE) --package ef-features \
-	$(if $(filter proto client,$(CRATE)),,--all-features)
-check: rocksdb
-	@[ -n "$(CRATE)" ] || { echo "usage: make check CRATE=coordinator [TEST=word] [LINT=0]" >&2; exit 2; }
-	$(if $(filter 0,$(LINT)),,$(ROCKSDB) $(CARGO) clippy $(ONE) --tests --no-deps -- -D warnings)
-	$(ROCKSDB) $(CARGO) test $(ONE) --lib $(if $(filter client,$(CRATE)),--bins) -- $(SHARED) $(TEST)
 
 ## efctl under its three names, built for size, and the runtimes, as a tarball and a Debian package in target/package;
 ## FOR=aarch64 cross-compiles them
@@ -101,20 +60,90 @@ image: $(if $(BINARY),,rocksdb)
 
 ## the web UI, the OpenAPI file and the Grafana dashboards from their sources; the results are committed
 page:
-	@sh deploy/setup.sh test
+	@sh deploy/setup.sh lint
 	cd coordinator/ui && npm run --silent build && npm run --silent check
+
+## the benchmark binaries (ef-bench and others), and the criterion benchmarks
+bench: rocksdb
+	$(ROCKSDB) $(CARGO) build --release --workspace --bins
+	$(ROCKSDB) $(CARGO) bench --workspace --bench '*'
+
+# Tests and lints use the demo's profile and, through the package ef-tiers, its features, so no dependency is compiled twice.
+SMALL_TESTS := --profile demo --no-default-features --package ef-tiers
+FULL_TESTS := $(SMALL_TESTS) --features ef-tiers/full
+TEST_CARGO := $(call rocksdb_in,$(DEMO)) RUSTC_WRAPPER="$(CURDIR)/.cargo/unit-test-rustc.sh" $(CARGO)
+# The crates whose tests are the same in the small and the full build, and the others.
+COMMON_CRATES := $(addprefix --package ef-,logs planner proto registry scan tls vision)
+FEATURE_CRATES := $(addprefix --package ef-,client columns connectors coordinator store tests worker)
+# Tests that read public data sets are marked `#[ignore]`. TEST=word selects tests by name.
+SELECTED = $(if $(wildcard ../shared/data),--include-ignored) $(TEST)
+# End-to-end tests spend half of their time waiting, so two of them share a core.
+THREADS ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
+PROMISES = $(TEST_CARGO) test $(FULL_TESTS) --test promises --
+NEW_SEED = EDGEFLOW_SEED=$${EDGEFLOW_SEED:-$$(date +%s)}
+export PROPTEST_RNG_SEED ?= 1
+
+## the quick tier: unit tests, doctests, and tests/quick against the demo's efctl
+test:
+	$(TEST_CARGO) test $(SMALL_TESTS) $(COMMON_CRATES) --lib -- $(SELECTED)
+	$(TEST_CARGO) test $(SMALL_TESTS) $(FEATURE_CRATES) --lib --bins -- $(SELECTED)
+	$(TEST_CARGO) test $(SMALL_TESTS) $(COMMON_CRATES) $(FEATURE_CRATES) --doc -- $(TEST)
+	$(TEST_CARGO) build $(SMALL_TESTS) --package ef-client --bin efctl --example small-cloud --test '*'
+	$(TEST_CARGO) test $(SMALL_TESTS) --package ef-client --test '*' -- --test-threads $(THREADS) $(SELECTED)
+
+## the full tier: the unit tests that depend on features, tests/full, and tests/quick again on RocksDB
+# `make test` has run the other unit tests. Those of models and functions run again, as features add engines to them.
+SKIP_REPEATED = $$($(TEST_CARGO) test --quiet $(SMALL_TESTS) $(addprefix --package ef-,columns connectors coordinator worker) --lib -- --list | \
+	sed -n -E '/^(model|learn|expr::tests::functions)::/d; s/(.*): test$$/--skip \1/p')
+test-full: test-binaries
+	$(TEST_CARGO) test $(FULL_TESTS) $(FEATURE_CRATES) --lib --bins -- $(SELECTED) $(if $(TEST),,--exact $(SKIP_REPEATED))
+	$(PROMISES) --test-threads $(THREADS) --skip long:: --skip quick::tidy:: $(SELECTED)
+
+## the long tier: tests/long with a new seed, and the unit tests and simulators with all their seeds
+test-long long-test: test-binaries
+	@sh deploy/setup.sh test
+	@echo "Not run: tests/long/other_builds (make upgrade-test, make arm64-test)"
+	$(NEW_SEED) $(PROMISES) --skip quick:: --skip full:: --skip long::other_builds:: $(SELECTED)
+	EDGEFLOW_LONG=1 PROPTEST_RNG_SEED=$$(date +%s) $(TEST_CARGO) test $(FULL_TESTS) $(FEATURE_CRATES) --lib -- $(SELECTED)
+	env -u EDGEFLOW_SEED EDGEFLOW_SIM_SEEDS=1500 $(TEST_CARGO) test $(FULL_TESTS) --test sim -- $(TEST)
+
+## builds the runtime `core` as it ships, checks its size, and runs the tests of standalone binaries on it
+CORE := $(RELEASE)/ef-runtime-core-$(shell uname -m)
+CORE_BYTES_MAX := 7340032
+test-core: test-binaries
+	sh deploy/runtime.sh core
+	@bytes=$$(wc -c <"$(CORE)") && echo "core has $$bytes bytes; the limit is $(CORE_BYTES_MAX)" && [ $$bytes -le $(CORE_BYTES_MAX) ]
+	EDGEFLOW_RUNTIME="$(CORE)" $(PROMISES) full::shipping::standalone_binaries::
+
+test-binaries: test-rocksdb
+	@sh deploy/setup.sh test-full
+	$(TEST_CARGO) build $(FULL_TESTS) $(FEATURE_CRATES) --bins --examples --test promises
+
+test-rocksdb:
+	@sh deploy/setup.sh build
+	@$(if $(ROCKSDB),sh deploy/rocksdb.sh "$(DEMO)/rocksdb" 1)
+
+## the inner loop: the unit tests of one crate, such as CRATE=worker; FULL=1 enables all features, LINT=1 adds clippy
+ONE = $(if $(FULL),$(FULL_TESTS),$(SMALL_TESTS)) --package ef-$(CRATE) --lib $(if $(filter client,$(CRATE)),--bins)
+check: $(if $(FULL),test-rocksdb)
+	@[ -n "$(CRATE)" ] || { echo "usage: make check CRATE=worker [TEST=word] [FULL=1] [LINT=1]" >&2; exit 2; }
+	$(if $(filter 1,$(LINT)),$(TEST_CARGO) clippy $(ONE) --tests --no-deps -- -D warnings)
+	$(TEST_CARGO) test $(ONE) -- $(SELECTED)
 
 ## formatting, lints of all languages and rustdoc; and the committed output of `make page` matches its sources
 BUILT := coordinator/ui/dist/* coordinator/ui/src/api/types.ts deploy/grafana/*
-lint: rocksdb
+lint: test-rocksdb
 	@before=$$(cksum $(BUILT)) && $(MAKE) --no-print-directory page && [ "$$before" = "$$(cksum $(BUILT))" ] || \
 		{ echo "The web UI has errors, or its built files were out of date: commit what 'make page' writes." >&2; exit 1; }
 	sh .ci/lint-scripts.sh
 	$(CARGO) fmt --all --check
-	$(ROCKSDB) $(CARGO) clippy $(PROFILE) --workspace --all-targets -- -D warnings
-	$(ROCKSDB) RUSTDOCFLAGS="-D warnings" $(CARGO) doc $(PROFILE) --workspace --lib --no-deps
-	$(CARGO) clippy $(PROFILE) $(SMALL) -- -D warnings
-	$(CARGO) clippy $(PROFILE) $(LEAN) -- -D warnings
+	$(TEST_CARGO) clippy --profile demo --workspace --features ef-tiers/full --all-targets -- -D warnings
+	RUSTDOCFLAGS="-D warnings" $(TEST_CARGO) doc --profile demo --workspace --features ef-tiers/full --lib --no-deps
+
+## clippy on the small build and on a runtime, which leave out code of the full build
+lint-builds:
+	$(TEST_CARGO) clippy --profile demo $(SMALL) -- -D warnings
+	$(TEST_CARGO) clippy --profile demo $(LEAN) -- -D warnings
 
 ## licenses, sources, banned crates and advisories of all dependencies; advisories only if their database is reachable
 deny:
@@ -122,56 +151,47 @@ deny:
 	@if timeout 60 $(CARGO) deny fetch db; then $(CARGO) deny check --disable-fetch advisories; \
 	else echo "advisories were not checked: their database is unreachable" >&2; fi
 
-## the benchmark binaries (ef-bench and others), and the criterion benchmarks
-bench: rocksdb
-	$(ROCKSDB) $(CARGO) build $(PROFILE) --workspace --bins
-	$(ROCKSDB) $(CARGO) bench --workspace --bench '*'
+# The recipes below run one subject at a larger size than its tier does, or with a second build.
+ALONE = $(NEW_SEED) $(PROMISES) --nocapture --include-ignored
 
-## 200 seeded faults (EDGEFLOW_SEED) each against a cluster and against a fleet of sites, all real processes; and bugs
-## planted in the Kafka sink, which the checker must detect
-PROMISES = $(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test promises -- --nocapture --include-ignored
+## 200 faults each against a cluster and against a fleet of sites, all real processes
 chaos: test-binaries
-	EDGEFLOW_CHAOS_FAULTS=200 $(PROMISES) whatever_fails_every_row_counts_once $(KAFKA_BUGS)
-
-## the slowest examples and camera tests, and the long versions of tests that `make test` shortens
-long-test: test-binaries
-	@sh deploy/setup.sh test
-	EDGEFLOW_LONG=1 $(PROMISES) --test-threads 1 $(LONG) $(SHORTENED)
+	EDGEFLOW_CHAOS_FAULTS=200 $(ALONE) whatever_fails
 
 ## three coordinators, all real processes: the leader killed 50 times and cut off 10 times, and 2,000 histories under partitions
 failover-test: test-binaries
-	EDGEFLOW_LEADER_KILLS=50 EDGEFLOW_HISTORIES=2000 $(PROMISES) coordinators::
+	EDGEFLOW_LEADER_KILLS=50 EDGEFLOW_HISTORIES=2000 $(ALONE) ::coordinator
 
 ## the Helm chart with real pods: upgrades, lost pods and volumes, a killed operator, and autoscaling under eightfold load
-kubernetes-test: test-binaries
-	$(PROMISES) --test-threads 1 kubernetes::
+kubernetes-test:
+	$(MAKE) test-long TEST=kubernetes::
 
 ## twenty sites upgraded from their cloud, with faults
 fleet-test: test-binaries
-	EDGEFLOW_UPGRADED_SITES=20 $(PROMISES) site_management::
+	EDGEFLOW_UPGRADED_SITES=20 $(ALONE) site_management::
 
 ## the arm64 package of `make package FOR=aarch64` under QEMU, beside this machine's build
 arm64-test: test-binaries
-	EDGEFLOW_ARM64_PACKAGE="$(or $(PACKAGE),$(wildcard $(TARGET)/package/*-arm64.tar.gz))" $(PROMISES) $(ARM64)
+	EDGEFLOW_ARM64_PACKAGE="$(or $(PACKAGE),$(wildcard $(TARGET)/package/*-arm64.tar.gz))" $(ALONE) arm64::
 
 ## three factories and a cloud for an hour, all real processes, with a fault every minute: memory, open files and disk stay flat
 SECONDS ?= 3600
 soak: test-binaries
-	EDGEFLOW_SOAK=$(SECONDS) $(PROMISES) $(SOAK)
+	EDGEFLOW_SOAK=$(SECONDS) $(ALONE) soak::factories::
 
 ## upgrades a cloud and a site from the release FROM to this build, and back; that release is built without optimization
 FROM ?= 1729d1c9
 PREVIOUS := $(TARGET)/release-$(FROM)
 upgrade-test: test-binaries
 	[ -d "$(PREVIOUS)" ] || { mkdir -p "$(PREVIOUS)" && git archive $(FROM) | tar -x -C "$(PREVIOUS)"; }
-	cd "$(PREVIOUS)" && $(ROCKSDB) CARGO_INCREMENTAL=0 $(CARGO) build --locked --release --target-dir target \
+	cd "$(PREVIOUS)" && $(call rocksdb_in,$(DEMO)) CARGO_INCREMENTAL=0 $(CARGO) build --locked --release --target-dir target \
 		--config profile.release.opt-level=0 --config profile.release.debug=false \
 		--config profile.release.package.ef-coordinator.opt-level=0 --package ef-client --bin efctl
-	EDGEFLOW_RELEASED="$(PREVIOUS)/target/release/efctl" $(PROMISES) $(UPGRADE)
+	EDGEFLOW_RELEASED="$(PREVIOUS)/target/release/efctl" $(ALONE) last_release::
 
 ## simulated clusters, raft groups and years of a fleet, with new seeds every time; EDGEFLOW_SEED or EDGEFLOW_YEAR repeats one
 SEEDS ?= 100000
 YEARS ?= 1000
 sim: rocksdb
 	EDGEFLOW_SIM_SEEDS=$(SEEDS) EDGEFLOW_SIM_HISTORIES=$(SEEDS) EDGEFLOW_SIM_YEARS=$(YEARS) EDGEFLOW_SIM_FROM=$$(date +%s)000 \
-	$(ROCKSDB) $(CARGO) test $(PROFILE) $(TESTED) --test sim -- --nocapture every_seed fleet_that_is_left_alone replicated_register
+	$(ROCKSDB) $(CARGO) test --release --package ef-tiers --features full --tests -- --nocapture every_seed

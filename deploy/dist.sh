@@ -20,7 +20,7 @@ if [ "$processor" != "$(uname -m)" ]; then
 	export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER="$tools-gcc"
 	export PKG_CONFIG_ALLOW_CROSS=1 PKG_CONFIG_LIBDIR="/usr/lib/$tools/pkgconfig"
 	export ROCKSDB_LIB_DIR="$out/$target/rocksdb" ROCKSDB_STATIC=1
-	sh deploy/rocksdb.sh "$ROCKSDB_LIB_DIR" ${QUICK:+1}
+	sh deploy/rocksdb.sh "$ROCKSDB_LIB_DIR"
 fi
 # Packed relocations take a fiftieth of the room. The C library reads them from version 2.36 on.
 link=$(getconf GNU_LIBC_VERSION 2>/dev/null | awk -F '[ .]' '$2 * 100 + $3 >= 236 { print "-Clink-arg=-Wl,-z,pack-relative-relocs" }')

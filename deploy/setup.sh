@@ -1,21 +1,22 @@
 #!/bin/sh
 # Installs what a fresh Debian 12 with rustup lacks. Does nothing where all of it is there; elsewhere it names what is missing.
 #
-#   sh deploy/setup.sh          for `make demo`: a C compiler and make
+#   sh deploy/setup.sh          for `make demo` and `make test`: a C compiler and make
 #   sh deploy/setup.sh build    also for `make build`: a C++ compiler and libclang (RocksDB), protoc (the raft crate's
 #                               messages), OpenSSL (the Kafka client)
-#   sh deploy/setup.sh test     also for `make test`: ip and nft (broken networks), openssl, Java and Maven (for servers),
-#                               Mosquitto, PostgreSQL, PgBouncer, Redis, InfluxDB, VictoriaMetrics, Prometheus, curl, Chromium and
-#                               Node.js (the web page), Clang and Rust's target for WebAssembly (functions of one's own), DuckDB
-#                               (what queries come to), SUMO (an example), Valgrind (counts instructions), containerd and, if
+#   sh deploy/setup.sh lint     also for `make lint`: Node.js and the packages of the web UI, ShellCheck, pip
+#   sh deploy/setup.sh test-full  also for `make test-full`: ip and nft (broken networks), openssl, Java and Maven (for servers),
+#                               Mosquitto, PostgreSQL, PgBouncer, Redis, InfluxDB, VictoriaMetrics, Prometheus, curl, Clang and
+#                               Rust's target for WebAssembly (user-defined functions), DuckDB, Valgrind, systemd-analyze
+#   sh deploy/setup.sh test     all of these, and for `make test-long` and the examples: Chromium, SUMO, containerd and, if
 #                               micromamba is there, Kubernetes and Helm from conda-forge
-#   sh deploy/setup.sh vision   for cameras: ffmpeg, and ONNX Runtime and LiteRT from their makers' Python packages. `test`
+#   sh deploy/setup.sh vision   for cameras: ffmpeg, and ONNX Runtime and LiteRT from their makers' Python packages. `test-full`
 #                               includes it and, if micromamba is there, the RTSP server MediaMTX
 #   sh deploy/setup.sh aarch64  for `make runtime FOR=aarch64` (or armv7): Debian's Rust with its library for that processor,
 #                               a C compiler for it, and QEMU to try the programs
 #   sh deploy/setup.sh aarch64-package  also for `make package FOR=aarch64`: a C++ compiler and OpenSSL for that processor
 #
-# `make build`, `make test` and `make runtime` call it themselves.
+# The recipes that need more than the first stage call it themselves.
 set -eu
 
 stage="${1:-demo}"
@@ -23,6 +24,7 @@ PATH="$PATH:/usr/sbin:/sbin"
 missing=""
 servers=""
 lacks() { ! command -v "$1" >/dev/null 2>&1; }
+includes() { [ "$stage" = "$1" ] || [ "$stage" = test ]; }
 need() { if lacks "$1"; then missing="$missing $2"; fi; }
 
 need cc gcc
@@ -67,7 +69,18 @@ required="$missing"
 sudo=""
 if [ "$(id -u)" != 0 ]; then sudo="sudo"; fi
 
+if includes lint; then
+	need node nodejs
+	need npm npm
+	need shellcheck shellcheck
+	need pip3 python3-pip
+fi
 if [ "$stage" = test ]; then
+	need chromium chromium
+	need sumo sumo
+	if lacks containerd; then servers="$servers containerd"; fi
+fi
+if includes test-full; then
 	for_cameras
 	need ip iproute2
 	need nft nftables
@@ -77,14 +90,10 @@ if [ "$stage" = test ]; then
 	need python3 python3
 	need javac default-jdk-headless
 	need mvn maven
-	need chromium chromium
-	need node nodejs
-	need npm npm
 	need clang clang
 	need wasm-ld lld
-	need shellcheck shellcheck
 	need mosquitto_pub mosquitto-clients
-	need sumo sumo
+	need systemd-analyze systemd
 	need valgrind valgrind
 	duckdb="$HOME/.cache/edgeflow/duckdb"
 	if lacks duckdb && [ ! -x "$duckdb/duckdb_cli/duckdb" ]; then need pip3 python3-pip; fi
@@ -94,7 +103,6 @@ if [ "$stage" = test ]; then
 	if lacks influxd; then servers="$servers influxdb"; fi
 	if lacks victoria-metrics; then servers="$servers victoria-metrics"; fi
 	if ! ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 && lacks initdb; then servers="$servers postgresql"; fi
-	if lacks containerd; then servers="$servers containerd"; fi
 	if lacks pgbouncer; then servers="$servers pgbouncer"; fi
 	missing="$missing$servers"
 fi
@@ -109,7 +117,12 @@ runtimes() {
 }
 others() {
 	if [ "$stage" = vision ] && lacks_runtimes; then runtimes; fi
-	if [ "$stage" != test ]; then return; fi
+	ui="$(dirname "$0")/../coordinator/ui"
+	if includes lint && ! lacks npm && [ -d "$ui" ] && ! cmp -s "$ui/package-lock.json" "$ui/node_modules/installed.json"; then
+		(cd "$ui" && npm ci --silent && cp package-lock.json node_modules/installed.json) ||
+			echo "Tests of the web page need the packages of coordinator/ui (npm ci) and will say so" >&2
+	fi
+	if ! includes test-full; then return; fi
 	if lacks_runtimes; then runtimes || echo "Tests of image models need ONNX Runtime and LiteRT and will say so" >&2; fi
 	mediamtx="$HOME/.cache/edgeflow/mediamtx"
 	if lacks mediamtx && [ ! -x "$mediamtx/bin/mediamtx" ] && ! lacks micromamba; then
@@ -117,13 +130,8 @@ others() {
 			echo "Tests of RTSP cameras need MediaMTX from conda-forge and will say so" >&2
 	fi
 	if ! lacks rustup; then rustup --quiet target add wasm32-unknown-unknown; fi
-	ui="$(dirname "$0")/../coordinator/ui"
-	if ! lacks npm && [ -d "$ui" ] && ! cmp -s "$ui/package-lock.json" "$ui/node_modules/installed.json"; then
-		(cd "$ui" && npm ci --silent && cp package-lock.json node_modules/installed.json) ||
-			echo "Tests of the web page need the packages of coordinator/ui (npm ci) and will say so" >&2
-	fi
 	kubernetes="$HOME/.cache/edgeflow/kubernetes"
-	if [ ! -x "$kubernetes/lib/podman/netavark" ] && ! lacks micromamba; then
+	if [ "$stage" = test ] && [ ! -x "$kubernetes/lib/podman/netavark" ] && ! lacks micromamba; then
 		micromamba create --yes --quiet --prefix "$kubernetes" --channel conda-forge kubernetes-helm kubernetes-client=1.34 \
 			kubernetes-server=1.34 etcd crun cni-plugins coredns buildah netavark ||
 			echo "Tests of the Helm chart need Kubernetes from conda-forge and will say so" >&2
@@ -143,7 +151,7 @@ if ! command -v apt-get >/dev/null 2>&1; then
 		echo "EdgeFlow needs these packages (Debian's names):$required. Please install them with your system's tool." >&2
 		exit 1
 	fi
-	echo "Tests that lack these packages (Debian's names) will say so and not run:$missing" >&2
+	echo "Tests that lack these packages (Debian's names) will fail:$missing" >&2
 	exit 0
 fi
 echo "installing$missing"

@@ -11,7 +11,7 @@ The method favors Flink wherever there is a choice:
 - Updating jobs are measured twice more with mini-batches, which are off by default in Flink. Like EdgeFlow's batches, they merge
   consecutive changes of a row.
 
-Flink's blackhole sink does not count rows, so its results are not checked here; `tests/flink` compares results.
+Flink's blackhole sink does not count rows, so its results are not checked here; `tests/data/flink` compares results.
 """
 
 import contextlib

@@ -206,7 +206,7 @@ pub fn index_of(line: &str) -> Option<u64> {
 
 /// Reads the lines after the log index `after`, until they exceed `bytes_max`. If more follow, also returns the index of
 /// the last line that was read.
-#[cfg(feature = "cluster")]
+#[cfg(any(test, feature = "cluster"))]
 pub fn lines_after(path: &Path, after: u64, bytes_max: usize) -> std::io::Result<(String, Option<u64>)> {
     let mut text = String::new();
     for line in BufReader::new(File::open(path)?).split(b'\n') {

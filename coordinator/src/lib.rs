@@ -9,7 +9,7 @@ pub mod autoscale;
 #[cfg(feature = "cluster")]
 pub mod cli;
 pub mod device;
-mod file_log;
+pub mod file_log;
 #[cfg(feature = "cluster")]
 mod first_start;
 pub mod flags;

@@ -1,6 +1,6 @@
 //! Headless Chromium that opens a page as a user would. It can reach only this machine, and starts with a new profile each time.
 
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::process::TestProcess;
 use crate::servers::executables;
 use crate::wait::{self, PATIENCE};
@@ -30,11 +30,11 @@ pub struct HeadlessChromium {
 }
 
 impl HeadlessChromium {
-    /// Finds Chromium. If it is not installed, reports the test `what` as skipped and returns None.
+    /// Finds Chromium.
     #[track_caller]
-    pub fn find(what: &str) -> Option<HeadlessChromium> {
-        let program = executables::find("chromium", "chromium").map_err(|lack| missing(what, &lack)).ok()?;
-        Some(HeadlessChromium { program })
+    pub fn find() -> HeadlessChromium {
+        let program = executables::find("chromium", "chromium").required();
+        HeadlessChromium { program }
     }
 
     /// The executable and its flags, for a script that drives the browser.

@@ -1,7 +1,7 @@
 //! A small tmpfs for one worker, so that a test can fill it. Needs root; [`TmpfsDisk::new`] returns an error if it cannot be
 //! mounted. Mounts left by a killed run are removed by the next run, which finds them by the pid in the device name.
 
-use crate::missing::is_root;
+use crate::prerequisite::is_root;
 use std::ffi::CString;
 use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write};
@@ -111,15 +111,12 @@ fn text(bytes: &[u8]) -> CString {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::missing::missing;
+    use crate::prerequisite::Prerequisite;
 
     #[test]
     fn full_disk_rejects_writes_until_freed_and_is_unmounted_on_drop() {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let disk = match TmpfsDisk::new(&work.path().join("disk"), 2) {
-            Ok(disk) => disk,
-            Err(lack) => return missing("a full disk", &lack),
-        };
+        let disk = TmpfsDisk::new(&work.path().join("disk"), 2).required();
         let (file, big) = (disk.directory().join("file"), vec![1; 100 << 10]);
         std::fs::write(&file, &big).expect("there is room");
         disk.fill();

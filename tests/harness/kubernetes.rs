@@ -1,10 +1,10 @@
 //! A real Kubernetes node in namespaces of its own (`kubernetes/node.sh`), with an image of the binary under test.
 //! `kubectl` and `helm` always get the node's own kubeconfig, and run in its network.
 
-use crate::missing::{is_root, missing};
+use crate::prerequisite::{Prerequisite, fail_as_missing, require_root};
 use crate::process::{TestProcess, binary};
 use crate::servers::executables;
-use crate::wait;
+use crate::{repository, wait};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -27,10 +27,6 @@ pub struct KubernetesNode {
     tools: PathBuf,
     // The directory is the last field, so that it is dropped after the node.
     work: TempDir,
-}
-
-fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the repository")
 }
 
 /// Runs a command, and returns its standard output, or all its output if it fails.
@@ -82,22 +78,16 @@ fn build_images(tools: &Path, work: &Path) {
 }
 
 impl KubernetesNode {
-    /// Starts the node. If that is not possible here, reports the test `what` as skipped and returns None.
+    /// Starts the node.
     #[track_caller]
-    pub fn start(what: &str) -> Option<KubernetesNode> {
+    pub fn start() -> KubernetesNode {
         let tools = Path::new(&std::env::var_os("HOME").unwrap_or_default()).join(".cache/edgeflow/kubernetes");
-        let lack = match executables::find("containerd", "containerd") {
-            Err(lack) => Some(lack),
-            Ok(_) if !is_root() => Some("a Kubernetes node needs root".into()),
-            Ok(_) if !tools.join("bin/kubelet").exists() => {
-                Some("install micromamba, and run `sh deploy/setup.sh test`".into())
-            }
-            Ok(_) => None,
-        };
-        if let Some(lack) = lack {
-            missing(what, &lack);
-            return None;
+        require_root();
+        executables::find("containerd", "containerd").required();
+        if !tools.join("bin/kubelet").exists() {
+            fail_as_missing("Kubernetes is not installed: install micromamba, and run `sh deploy/setup.sh test`");
         }
+
         let work = tempfile::tempdir().expect("a temporary directory");
         build_images(&tools, work.path());
         let mut command = Command::new("unshare");
@@ -107,7 +97,7 @@ impl KubernetesNode {
         process.ready(START).unwrap_or_else(|error| panic!("{error:#}"));
         let node = KubernetesNode { process, tools, work };
         node.add_volumes();
-        Some(node)
+        node
     }
 
     /// Creates the volumes that a cloud would provision: one that all pods share, and private ones.

@@ -3,25 +3,34 @@
 //! `netns` and `proxy` simulate the network, `faults` injects seeded faults, and `checker` verifies that every row
 //! counted exactly once.
 
-#![expect(clippy::disallowed_methods, reason = "tests wait for processes and draw their seeds")]
+#![expect(clippy::disallowed_methods, reason = "tests wait for processes and draw free ports")]
 
+#[cfg(feature = "full")]
 pub mod checker;
 pub mod chromium;
+#[cfg(feature = "full")]
 pub mod cluster;
 pub mod cluster_limit;
 pub mod ctl;
+#[cfg(feature = "full")]
 pub mod disk;
 pub mod events;
+pub mod examples;
+#[cfg(feature = "full")]
 pub mod faults;
+#[cfg(feature = "full")]
 pub mod fleet;
+#[cfg(feature = "full")]
 pub mod group;
+pub mod isolation;
 pub mod kubernetes;
 pub mod linearizable;
-pub mod missing;
 pub mod modules;
+#[cfg(feature = "full")]
 pub mod netns;
 pub mod numbered;
 pub mod onnx;
+pub mod prerequisite;
 pub mod process;
 pub mod program;
 pub mod proxy;
@@ -29,6 +38,7 @@ pub mod queries;
 pub mod rebinding;
 pub mod recorded;
 pub mod rows;
+#[cfg(feature = "full")]
 pub mod s3;
 pub mod scene;
 pub mod seed;
@@ -38,7 +48,9 @@ pub mod table;
 pub mod wait;
 pub mod web;
 pub mod wiretap;
+#[cfg(feature = "full")]
 pub mod workload;
+#[cfg(feature = "full")]
 pub mod workload_fixture;
 
 use anyhow::{Context, Result, bail};
@@ -48,7 +60,27 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use wait::PATIENCE;
 
-/// The path of the `efctl` binary that `make build` built for the tests.
+/// The state backend for the tests of the quick tier. `make test-full` runs them again, on RocksDB.
+pub const STATE_BACKEND: &str = if cfg!(feature = "full") { "rocksdb" } else { "memory" };
+
+/// Those pairs of a parallelism and a state backend that have [`STATE_BACKEND`].
+pub fn select_settings<P>(settings: impl IntoIterator<Item = (P, &'static str)>) -> Vec<(P, &'static str)> {
+    let selected: Vec<_> = settings.into_iter().filter(|(_, backend)| *backend == STATE_BACKEND).collect();
+    assert!(!selected.is_empty(), "no setting has the backend {STATE_BACKEND}");
+    selected
+}
+
+/// The root of the checkout.
+pub fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in tests/harness")
+}
+
+/// The path of a file or folder in `tests/data`.
+pub fn data(name: &str) -> PathBuf {
+    repository().join("tests/data").join(name)
+}
+
+/// The path of the `efctl` binary that was built for the tests.
 pub fn efctl() -> PathBuf {
     process::binary("efctl")
 }

@@ -4,7 +4,7 @@
 //! Namespaces left by a killed run are removed by the next run, which finds them by the pid in their names. Needs root,
 //! `ip` and `nft`; without them [`NamespaceNetwork::new`] returns an error (see `missing`).
 
-use crate::missing::is_root;
+use crate::prerequisite::is_root;
 use crate::process::{TestHost, search_path};
 use std::fs::File;
 use std::io::Write;

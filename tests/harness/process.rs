@@ -18,7 +18,7 @@ pub fn binary(name: &str) -> PathBuf {
     // Tests are in `deps`; benchmarks are beside the binaries.
     let release = tests.ancestors().skip(1).find(|directory| !directory.ends_with("deps")).expect("target/<profile>");
     let path = release.join(name);
-    assert!(path.exists(), "{} is missing: run the tests by `make test`, which builds it first", path.display());
+    assert!(path.exists(), "{} is missing: run the tests with `make`, which builds it first", path.display());
     path
 }
 

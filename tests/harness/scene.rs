@@ -2,12 +2,12 @@
 //! test to perform actions outside the browser, such as killing a process.
 
 use crate::chromium::HeadlessChromium;
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::process::dies_with_us;
 use crate::servers::executables;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
@@ -18,7 +18,7 @@ pub struct UiSceneRunner {
 }
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../coordinator/ui")
+    crate::repository().join("coordinator/ui")
 }
 
 /// Bundles all UI test scripts (scenes) into one script, and returns the path of `node`.
@@ -34,15 +34,12 @@ fn bundle() -> Result<PathBuf, String> {
 }
 
 impl UiSceneRunner {
-    /// Finds Chromium and Node.js. If either is missing, reports the test `what` as skipped and returns None.
+    /// Finds Chromium and Node.js.
     #[track_caller]
-    pub fn find(what: &str) -> Option<UiSceneRunner> {
+    pub fn find() -> UiSceneRunner {
         static BUNDLED: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-        let chromium = HeadlessChromium::find(what)?;
-        Some(UiSceneRunner {
-            node: BUNDLED.get_or_init(bundle).clone().map_err(|lack| missing(what, &lack)).ok()?,
-            chromium,
-        })
+        let chromium = HeadlessChromium::find();
+        UiSceneRunner { node: BUNDLED.get_or_init(bundle).clone().required(), chromium }
     }
 
     /// Runs a UI test script (scene) to its end and returns the notes that it recorded. `given` must contain `url`.

@@ -1,18 +1,17 @@
-//! The seed of a test's data.
+//! The seed of a test's data and faults, and the size of its run.
 
-use rand::Rng;
+/// Makes every run of a test the same. `make test-long` sets a new `EDGEFLOW_SEED` each time.
+const SEED_DEFAULT: u64 = 20_260_316;
 
-/// Returns `EDGEFLOW_SEED`, or a random seed. The seed is printed, so that a failure can be reproduced.
+/// Returns `EDGEFLOW_SEED`, or the fixed seed. The seed is printed, so that a failure can be reproduced.
 pub fn seed() -> u64 {
-    let seed = match std::env::var("EDGEFLOW_SEED") {
-        Ok(text) => text.parse().expect("EDGEFLOW_SEED is a number"),
-        Err(_) => rand::rng().random(),
-    };
+    let seed = read_number("EDGEFLOW_SEED").unwrap_or(SEED_DEFAULT);
     println!("EDGEFLOW_SEED={seed}");
     seed
 }
 
-/// Whether tests run their long versions, as `make long-test` requests with `EDGEFLOW_LONG`.
-pub fn is_long() -> bool {
-    std::env::var_os("EDGEFLOW_LONG").is_some()
+/// The number in this environment variable, if it is set.
+pub fn read_number(variable: &str) -> Option<u64> {
+    let text = std::env::var(variable).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable}: found `{text}`, expected a number")))
 }

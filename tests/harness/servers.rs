@@ -9,9 +9,11 @@ pub mod flink;
 pub mod hdfs;
 pub mod http;
 pub mod influxdb;
+#[cfg(feature = "full")]
 pub mod kafka;
 mod maven;
 pub mod mediamtx;
+#[cfg(feature = "full")]
 pub mod mosquitto;
 pub mod opensearch;
 pub mod pgbouncer;

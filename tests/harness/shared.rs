@@ -1,14 +1,14 @@
-//! The recorded cases in `../shared`, which a public clone does not have. Tests that read them are marked
-//! `#[ignore = "needs ../shared"]`, and `make test` includes them when the folder exists.
+//! The public data sets in `../shared`, which a public clone does not have. Tests that read them are marked
+//! `#[ignore = "needs ../shared"]`, and each tier includes them when the folder exists.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
-/// The path of `../shared`, the folder of recorded test cases beside the checkout.
+/// The path of `../shared`, the folder of public data sets beside the checkout.
 #[track_caller]
 pub fn folder() -> PathBuf {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared");
-    assert!(folder.is_dir(), "the recorded cases are missing: {}", folder.display());
+    let folder = crate::repository().join("../shared");
+    assert!(folder.is_dir(), "the public data sets are missing: {}", folder.display());
     folder
 }
 

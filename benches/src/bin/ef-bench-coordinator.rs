@@ -6,7 +6,7 @@
 //!
 //! With `--viewers N` it measures again while N tabs of the web UI are open. `--browser` times the web UI in Chromium.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use clap::Parser;
 use ef_benches::process::{cpu_seconds, peak_rss_mb};
 use ef_client::remote::Client;
@@ -127,7 +127,7 @@ async fn bench(args: Args) -> Result<()> {
         count => Some(core_percent(pids[(leader + 1) % count]).await?),
     };
     if args.browser {
-        let scenes = UiSceneRunner::find("the page").context("no browser")?;
+        let scenes = UiSceneRunner::find();
         scenes.play("scale", serde_json::json!({ "url": format!("http://{http}/") }), |_| {});
     }
     let jobs = client.list_jobs(ListJobsRequest {}).await?.jobs;

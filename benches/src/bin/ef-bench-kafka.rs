@@ -50,8 +50,7 @@ const CHUNK: u64 = 200_000;
 fn main() -> Result<()> {
     let args = Args::parse();
     let java = vec!["-Xms1g", "-Xmx1g", "-XX:TieredStopAtLevel=4", "-XX:-UseSerialGC", "-XX:+UseParallelGC"];
-    let kafka = KafkaServer::start("ef-bench-kafka", KafkaServerOptions { java, ..KafkaServerOptions::default() })
-        .context("no Kafka can be started")?;
+    let kafka = KafkaServer::start(KafkaServerOptions { java, ..KafkaServerOptions::default() });
     let client = kafka.client();
     if let Some(seconds) = args.latency {
         println!("{}", latency(client, Duration::from_secs(seconds), args.rate)?);

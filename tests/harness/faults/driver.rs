@@ -13,7 +13,7 @@ use super::store::UnreliableStateStore;
 use crate::checker::{CheckedCounts, WorkloadOutputs};
 use crate::cluster::{ClusterProcessId, TestCluster, TestClusterOptions, WorkerOptions};
 use crate::disk::TmpfsDisk;
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::servers::kafka::KafkaServer;
 use crate::wait::{self, PATIENCE};
 use crate::workload::{WorkloadConnector, WorkloadFeeder, WorkloadGenerator, WorkloadJob, WorkloadTopics};
@@ -77,7 +77,7 @@ struct FaultDriver<'a> {
 impl FaultDriver<'_> {
     fn start<'a>(directory: &Path, plan: &'a FaultPlan, kafka: Option<KafkaServer>) -> FaultDriver<'a> {
         let store = if plan.in_s3 { UnreliableStateStore::s3() } else { UnreliableStateStore::directory(directory) };
-        let mut kinds = plan.kinds.clone();
+        let kinds = plan.kinds.clone();
         let mut disks = Vec::new();
         let mut workers: Vec<WorkerOptions> = Vec::new();
         for n in 0..plan.workers {
@@ -85,16 +85,9 @@ impl FaultDriver<'_> {
             worker.linked = true;
             worker.flags = plan.worker_flags.clone();
             if kinds.contains(&FaultKind::DiskFull) {
-                match TmpfsDisk::new(&directory.join(format!("disk-{}", worker.id)), DISK_MEGABYTES) {
-                    Ok(disk) => {
-                        worker.data_dir = Some(disk.directory().join("data"));
-                        disks.push(disk);
-                    }
-                    Err(lack) => {
-                        missing("faults: full disks", &lack);
-                        kinds.retain(|kind| *kind != FaultKind::DiskFull);
-                    }
-                }
+                let disk = TmpfsDisk::new(&directory.join(format!("disk-{}", worker.id)), DISK_MEGABYTES).required();
+                worker.data_dir = Some(disk.directory().join("data"));
+                disks.push(disk);
             }
             workers.push(worker);
         }

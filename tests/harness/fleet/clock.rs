@@ -24,14 +24,12 @@ pub fn behind(library: &Path, seconds: u64) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::prerequisite::Prerequisite;
 
     #[test]
     fn process_with_a_clock_that_is_behind_sees_another_day() {
         let work = tempfile::tempdir().expect("a temporary directory");
-        let library = match build(work.path()) {
-            Ok(library) => library,
-            Err(lack) => return crate::missing::missing("a clock that is behind", &lack),
-        };
+        let library = build(work.path()).required();
         let year = |environment: Vec<(String, String)>| -> i64 {
             let date = Command::new("date").arg("+%Y").envs(environment).output().expect("it runs");
             String::from_utf8_lossy(&date.stdout).trim().parse().expect("a year")

@@ -6,7 +6,7 @@ use super::jobs::await_site;
 use crate::ctl::EfctlClient;
 use crate::disk::TmpfsDisk;
 use crate::events::{BASE_MS, timestamp};
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::process::TestProcess;
 use crate::program;
 use crate::proxy::LinkProxy;
@@ -143,8 +143,8 @@ pub struct ColdStoreChain {
     pub postgres: PostgresDatabase,
     /// The link from the cloud to PostgreSQL.
     pub postgres_link: LinkProxy,
-    /// The small disk of the first gateway, if the test may mount one.
-    pub disk: Option<TmpfsDisk>,
+    /// The small disk of the first gateway.
+    pub disk: TmpfsDisk,
     /// The readings before this second of event time have been published.
     pub now_s: u64,
     // The temporary directory is the last field, so that it is dropped after the processes that use it.
@@ -175,10 +175,10 @@ fn join(work: &Path, parent: &ServeProcess, (tier, name): (&str, &str), flags: &
 }
 
 impl ColdStoreChain {
-    /// Starts all processes and the job. None if a server is not installed.
-    pub fn start() -> Option<ColdStoreChain> {
+    /// Starts all processes and the job.
+    pub fn start() -> ColdStoreChain {
         let (postgres, work) =
-            (PostgresDatabase::create("cold_stores")?, tempfile::tempdir().expect("a temporary directory"));
+            (PostgresDatabase::create("cold_stores"), tempfile::tempdir().expect("a temporary directory"));
         postgres.ask(
             "CREATE TABLE totals (s int, n bigint, celsius bigint, highest bigint); CREATE TABLE openings (door text, seq bigint);
              CREATE TABLE rooms (room text, s int, started timestamp, n bigint, kwh double precision, mean double precision);
@@ -186,12 +186,12 @@ impl ColdStoreChain {
         );
         let postgres_link = LinkProxy::start(SocketAddr::from((Ipv4Addr::LOCALHOST, postgres.port)), 0);
         let disk = TmpfsDisk::new(&work.path().join("north-bergen/data"), DISK_MEGABYTES);
-        let disk = disk.map_err(|lack| missing("a cold store with a full disk", &lack)).ok();
+        let disk = disk.required();
         let cloud = serve(&work.path().join("cloud"), &[]);
         let north = join(work.path(), &cloud, ("regional", "north"), &[]);
         let mut stores = Vec::new();
         for name in ["north/bergen", "north/moss", "north/oslo"] {
-            let broker = MosquittoServer::start("cold stores", MosquittoOptions::default())?;
+            let broker = MosquittoServer::start(MosquittoOptions::default());
             let label = format!("broker=127.0.0.1:{}", broker.port());
             let site = join(work.path(), &north.place, ("gateway", name), &["--label", &label]);
             stores.push(ColdStore { site, broker, may_lack: BTreeSet::new() });
@@ -217,7 +217,7 @@ impl ColdStoreChain {
         // A broker keeps no messages for a client that has not subscribed yet.
         let have_subscribed = || chain.stores.iter().all(|store| store.broker.said().contains("Sending SUBACK"));
         assert!(wait::until(PATIENCE, have_subscribed));
-        Some(chain)
+        chain
     }
 
     /// Replaces the job with a revision whose totals have the highest temperature.

@@ -195,14 +195,11 @@ impl FactoryFleet {
         FactoryFleet { cloud, all: Vec::new(), seed, token, now_s: 0, began: Instant::now(), work }
     }
 
-    /// Adds a factory. `disk` may mount a small disk for its data directory. If no MQTT broker is installed, reports
-    /// that and returns None.
+    /// Adds a factory. `disk` may mount a small disk for its data directory.
     #[track_caller]
-    pub fn join(&mut self, name: &str, disk: impl FnOnce(&Path) -> Option<TmpfsDisk>) -> Option<()> {
-        let broker = MosquittoServer::start(
-            "factories",
-            MosquittoOptions { stores_at_end_only: true, ..MosquittoOptions::default() },
-        )?;
+    pub fn join(&mut self, name: &str, disk: impl FnOnce(&Path) -> Option<TmpfsDisk>) {
+        let broker =
+            MosquittoServer::start(MosquittoOptions { stores_at_end_only: true, ..MosquittoOptions::default() });
         let link = LinkProxy::start(self.cloud.address, self.seed.wrapping_add(self.all.len() as u64));
         let directory = self.work.path().join(name);
         let disk = disk(&directory.join("data"));
@@ -223,7 +220,6 @@ impl FactoryFleet {
             sent: Vec::new(),
         };
         self.all.push(factory);
-        Some(())
     }
 
     /// Waits until the job runs and has subscribed at all sites: an MQTT broker retains no messages for an unknown client.

@@ -5,7 +5,7 @@ use super::image::SiteDiskImage;
 use super::{TestFleet, TestSite, clock};
 use crate::disk::TmpfsDisk;
 use crate::faults::{LinkCut, apply};
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::proxy::ProxyDirection;
 use crate::wait::{self, PATIENCE};
 use crate::workload::WorkloadRow;
@@ -79,7 +79,7 @@ pub struct FleetFaultInjector<'a> {
     replace: &'a dyn Fn(&TestFleet),
     /// Returns whether the cloud has all rows that were fed to the site.
     has_all: &'a dyn Fn(&TestSite) -> bool,
-    clock: Option<PathBuf>,
+    clock: PathBuf,
     images: BTreeMap<usize, SiteDiskImage>,
     /// Broken links and disks, each with the number of further faults after which it is healed.
     lasting: Vec<(FleetFault, u32)>,
@@ -87,15 +87,9 @@ pub struct FleetFaultInjector<'a> {
     report: FleetFaultReport,
 }
 
-/// Adds a site with a small disk that can be filled, if the machine allows mounting one.
+/// Adds a site with a small disk that can be filled.
 pub fn add_with_disk(fleet: &mut TestFleet, name: &str) {
-    fleet.add_on(name, |directory| match TmpfsDisk::new(directory, DISK_MEGABYTES) {
-        Ok(disk) => Some(disk),
-        Err(lack) => {
-            missing("faults: sites with full disks", &lack);
-            None
-        }
-    });
+    fleet.add_on(name, |directory| Some(TmpfsDisk::new(directory, DISK_MEGABYTES).required()));
 }
 
 /// Injects `count` faults, equally many of each kind. Afterwards all faults are healed and all processes run.
@@ -106,7 +100,7 @@ pub fn run(
     replace: &dyn Fn(&TestFleet),
     has_all: &dyn Fn(&TestSite) -> bool,
 ) -> FleetFaultReport {
-    let clock = clock::build(fleet.work.path()).map_err(|lack| missing("faults: wrong clocks", &lack)).ok();
+    let clock = clock::build(fleet.work.path()).required();
     let mut faults = FleetFaultInjector {
         fleet,
         seed,
@@ -251,10 +245,8 @@ impl FleetFaultInjector<'_> {
                 }
             }
             FleetFault::WrongClock(site, behind) => {
-                if let Some(library) = &self.clock {
-                    let environment = clock::behind(library, behind);
-                    self.site(site).place.environment = environment;
-                }
+                let environment = clock::behind(&self.clock, behind);
+                self.site(site).place.environment = environment;
                 self.site(site).place.begin();
                 self.await_ready(site);
             }

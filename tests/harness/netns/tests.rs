@@ -1,7 +1,7 @@
 //! Tests that cutting and healing links works, and that no namespace is left behind.
 
 use super::*;
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::wait;
 use std::io::{ErrorKind, Read};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -11,9 +11,9 @@ const SOON: Duration = Duration::from_secs(10);
 /// Timeout for a connection that must fail. A lost SYN is retransmitted after one second, and again after three.
 const NEVER: Duration = Duration::from_millis(700);
 
-/// A network of two hosts; None if this machine cannot create namespaces.
-fn two(what: &str) -> Option<NamespaceNetwork> {
-    NamespaceNetwork::new(2).map_err(|lack| missing(what, &lack)).ok()
+/// A network of two hosts.
+fn two() -> NamespaceNetwork {
+    NamespaceNetwork::new(2).required()
 }
 
 fn listen(net: &NamespaceNetwork, host: usize) -> TcpListener {
@@ -26,7 +26,7 @@ fn dial(net: &NamespaceNetwork, from: usize, to: usize, limit: Duration) -> std:
 
 #[test]
 fn cut_hosts_do_not_reach_each_other_until_they_are_healed() {
-    let Some(net) = two("namespaces: cut") else { return };
+    let net = two();
     let (_a, _b) = (listen(&net, 0), listen(&net, 1));
     dial(&net, 0, 1, SOON).expect("they reach each other");
     dial(&net, 1, 0, SOON).expect("they reach each other");
@@ -41,7 +41,7 @@ fn cut_hosts_do_not_reach_each_other_until_they_are_healed() {
 
 #[test]
 fn one_way_cut_leaves_the_way_back() {
-    let Some(net) = two("namespaces: one-way cut") else { return };
+    let net = two();
     let sockets = [0, 1].map(|host| {
         let socket = net.inside(host, || UdpSocket::bind((address(host), 7073)).expect("nobody else is there"));
         socket.set_read_timeout(Some(NEVER)).expect("not zero");
@@ -61,7 +61,7 @@ fn one_way_cut_leaves_the_way_back() {
 #[test]
 fn loss_takes_its_share_of_the_packets() {
     const PACKETS: usize = 2000;
-    let Some(net) = two("namespaces: loss") else { return };
+    let net = two();
     let [a, b] = [0, 1].map(|host| net.inside(host, || UdpSocket::bind((address(host), 7073)).expect("free")));
     net.lose(0, 1, 30);
     b.set_read_timeout(Some(Duration::from_millis(50))).expect("not zero");
@@ -81,7 +81,7 @@ fn loss_takes_its_share_of_the_packets() {
 
 #[test]
 fn reset_ends_connections_and_refuses_new_ones() {
-    let Some(net) = two("namespaces: reset") else { return };
+    let net = two();
     let listener = listen(&net, 1);
     let mut client = dial(&net, 0, 1, SOON).expect("they reach each other");
     let (_server, _) = listener.accept().expect("it was dialled");
@@ -96,7 +96,7 @@ fn reset_ends_connections_and_refuses_new_ones() {
 
 #[test]
 fn process_of_a_host_has_its_address() {
-    let Some(net) = two("namespaces: processes") else { return };
+    let net = two();
     let output = net.host(1).command(Path::new("ip")).args(["-4", "-o", "address"]).output().expect("ip starts");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(text.contains(&address(1).to_string()) && !text.contains(&address(0).to_string()), "{text}");
@@ -104,7 +104,7 @@ fn process_of_a_host_has_its_address() {
 
 #[test]
 fn nothing_is_left_after_a_drop_or_a_killed_run() {
-    let Some(net) = two("namespaces: leftovers") else { return };
+    let net = two();
     let prefix = net.prefix.clone();
     let ours = || names().iter().filter(|name| name.starts_with(&prefix)).count();
     assert_eq!(ours(), 3, "two hosts and the switch");

@@ -89,7 +89,7 @@ fn delay_counts_per_piece_and_not_per_byte() {
         jitter: Duration::from_millis(50),
         ..LinkConditions::default()
     };
-    let ProxiedConnection { proxy: _link, mut client, mut server, .. } =
+    let ProxiedConnection { proxy, mut client, mut server, .. } =
         pair(|proxy| proxy.set(ProxyDirection::ToServer, line));
     let began = Instant::now();
     let sent = pattern(200 << 10);
@@ -98,12 +98,18 @@ fn delay_counts_per_piece_and_not_per_byte() {
     sending.join().expect("sent");
     let took = began.elapsed();
     assert!(took >= Duration::from_millis(1500), "{took:?}");
-    // The proxy delays all chunks concurrently, so the total time is far less than the sum of their delays.
-    assert!(took < Duration::from_secs(10), "{took:?}");
-    let began = Instant::now();
+
+    // The delays of chunks do not add up.
+    let now = tokio::time::Instant::now();
+    let rng = SmallRng::seed_from_u64(1);
+    let mut buffer = DelayBuffer { pieces: VecDeque::new(), bytes: 0, line_free_at: now, last_due: now, rng };
+    sent.chunks(1024).for_each(|chunk| buffer.push(chunk.into(), &line, now));
+    assert!(buffer.last_due <= now + line.delay + line.jitter);
+
+    // The other direction has no delay.
+    proxy.set(ProxyDirection::ToServer, LinkConditions { delay: Duration::from_secs(3600), ..line });
     server.write_all(b"back").expect("open");
     assert_eq!(receive(&mut client, 4), b"back");
-    assert!(began.elapsed() < Duration::from_millis(1500), "the other direction has no delay: {:?}", began.elapsed());
 }
 
 #[test]

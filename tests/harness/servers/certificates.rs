@@ -1,6 +1,7 @@
 //! Certificates generated for one test: a private certificate authority, a local server, and a client.
 
 use super::executables;
+use crate::prerequisite::Prerequisite;
 use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -21,6 +22,8 @@ impl TestCertificates {
     }
 
     pub fn make() -> Result<TestCertificates> {
+        executables::find("openssl", "openssl").required();
+
         let made = TestCertificates { folder: tempfile::tempdir()? };
         std::fs::write(made.file("defaults"), DEFAULTS)?;
         made.certificate("ca", &["basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign"], false)?;

@@ -1,6 +1,7 @@
 //! DuckDB, as the reference for the results of queries over small tables.
 
 use super::executables;
+use crate::prerequisite::Prerequisite;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -12,11 +13,13 @@ pub struct DuckDb {
 
 impl DuckDb {
     /// Finds the DuckDB that `deploy/setup.sh` installed, or any other installation.
-    pub fn find() -> Option<DuckDb> {
+    pub fn find() -> DuckDb {
         let cache =
             std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache/edgeflow/duckdb/duckdb_cli/duckdb"));
-        let program = cache.filter(|program| program.is_file()).or_else(|| executables::find("duckdb", "none").ok())?;
-        Some(DuckDb { program })
+        let program = cache
+            .filter(|program| program.is_file())
+            .unwrap_or_else(|| executables::find("duckdb", "duckdb-cli, from PyPI").required());
+        DuckDb { program }
     }
 
     /// Runs the queries and returns their rows, one JSON object per line.

@@ -1,7 +1,7 @@
 //! Flink's own REST clients: the dashboard and the command line. They are downloaded for the tests, and never shipped.
 
 use super::{executables, maven};
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::process::dies_with_us;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -16,17 +16,14 @@ pub struct FlinkClients {
 }
 
 impl FlinkClients {
-    /// Finds the clients. If Java is missing, reports the test `what` as skipped and returns None.
+    /// Finds the clients.
     #[track_caller]
-    pub fn find(what: &str) -> Option<FlinkClients> {
-        let found = || {
-            Ok::<_, String>(FlinkClients {
-                java: maven::java()?,
-                jar: executables::find("jar", "default-jdk-headless")?,
-                jars: maven::jars("flink", POM)?,
-            })
-        };
-        found().map_err(|lack| missing(what, &lack)).ok()
+    pub fn find() -> FlinkClients {
+        FlinkClients {
+            java: maven::java().required(),
+            jar: executables::find("jar", "default-jdk-headless").required(),
+            jars: maven::jars("flink", POM).required(),
+        }
     }
 
     /// Unpacks the dashboard's files into `directory`, and returns their folder.

@@ -2,7 +2,7 @@
 
 use super::maven;
 use super::server::{ExternalServer, ServerBinary};
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::process::TestProcess;
 use anyhow::{Result, ensure};
 use std::net::TcpStream;
@@ -18,15 +18,15 @@ pub struct HdfsCluster {
 }
 
 impl HdfsCluster {
-    /// Starts both nodes. If Hadoop is not available, reports the test `what` as skipped and returns None.
+    /// Starts both nodes.
     #[track_caller]
-    pub fn start(what: &str) -> Option<HdfsCluster> {
+    pub fn start() -> HdfsCluster {
         let found =
             maven::java().and_then(|java| Ok(HadoopNode { java, jars: maven::jars("hdfs", POM)?, name_node: None }));
-        let node = found.map_err(|lack| missing(what, &lack)).ok()?;
+        let node = found.required();
         let start = |node| ExternalServer::start(node).unwrap_or_else(|e| panic!("{e:#}"));
         let name_node = start(node.clone());
-        Some(HdfsCluster { _data_node: start(HadoopNode { name_node: Some(name_node.port(0)), ..node }), name_node })
+        HdfsCluster { _data_node: start(HadoopNode { name_node: Some(name_node.port(0)), ..node }), name_node }
     }
 
     pub fn url(&self, path: &str) -> String {

@@ -2,7 +2,7 @@
 
 use super::executables;
 use super::server::{ExternalServer, ServerBinary};
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::process::TestProcess;
 use crate::web::{ask, encoded};
 use anyhow::{Result, ensure};
@@ -16,11 +16,11 @@ pub struct InfluxDbServer {
 }
 
 impl InfluxDbServer {
-    /// Starts the server. If it is not installed, reports the test `what` as skipped and returns None.
+    /// Starts the server.
     #[track_caller]
-    pub fn start(what: &str) -> Option<InfluxDbServer> {
-        let program = executables::find("influxd", "influxdb").map_err(|lack| missing(what, &lack)).ok()?;
-        Some(InfluxDbServer { server: ExternalServer::start(Daemon { program }).unwrap_or_else(|e| panic!("{e:#}")) })
+    pub fn start() -> InfluxDbServer {
+        let program = executables::find("influxd", "influxdb").required();
+        InfluxDbServer { server: ExternalServer::start(Daemon { program }).unwrap_or_else(|e| panic!("{e:#}")) }
     }
 
     /// The server's address, such as `127.0.0.1:8086`.

@@ -20,7 +20,7 @@ pub use writer::IdempotentTopicWriter;
 
 use super::server::{ExternalServer, ServerBinary};
 use super::{TestCertificates, maven};
-use crate::missing::missing;
+use crate::prerequisite::{Prerequisite, fail_as_missing};
 use crate::process::{TestProcess, dies_with_us};
 use anyhow::{Result, bail};
 use jars::KafkaInstallation;
@@ -46,10 +46,9 @@ pub struct KafkaServer {
 }
 
 impl KafkaServer {
-    /// The broker shared by all tests of this process, started on first use. If Kafka is not available, reports the
-    /// test `what` as skipped and returns None.
+    /// The broker shared by all tests of this process, started on first use.
     #[track_caller]
-    pub fn shared(what: &str) -> Option<&'static KafkaServer> {
+    pub fn shared() -> &'static KafkaServer {
         let shared = SHARED.get_or_init(|| match std::env::var("EDGEFLOW_TEST_KAFKA") {
             Ok(bootstrap) => Ok(KafkaServer { client: TestKafkaClient::new(&bootstrap), server: None }),
             Err(_) => KafkaServer::new(KafkaServerOptions::default()).inspect(|_| {
@@ -58,21 +57,18 @@ impl KafkaServer {
                 unsafe { libc::atexit(end_shared) };
             }),
         });
-        shared.as_ref().map_err(|lack| missing(what, lack)).ok()
+        shared.as_ref().required()
     }
 
-    /// Starts a private broker, which the caller may disturb. If Kafka is not available, reports the test `what` as
-    /// skipped and returns None.
+    /// Starts a private broker, which the caller may disturb.
     #[track_caller]
-    pub fn start(what: &str, options: KafkaServerOptions) -> Option<KafkaServer> {
+    pub fn start(options: KafkaServerOptions) -> KafkaServer {
         if std::env::var_os("EDGEFLOW_TEST_KAFKA").is_some() {
-            missing(
-                what,
+            fail_as_missing(
                 "the broker of EDGEFLOW_TEST_KAFKA is not ours to break or set up; unset it to have one started",
             );
-            return None;
         }
-        KafkaServer::new(options).map_err(|lack| missing(what, &lack)).ok()
+        KafkaServer::new(options).required()
     }
 
     /// Returns an error if a prerequisite is missing, and panics if the broker fails to start for another reason.

@@ -2,7 +2,7 @@
 
 use super::executables;
 use super::server::{ExternalServer, ServerBinary};
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::process::TestProcess;
 use anyhow::Result;
 use std::path::{Path, PathBuf};
@@ -23,20 +23,19 @@ pub struct RtspCamera {
 }
 
 impl RtspCamera {
-    /// Starts the camera. If MediaMTX is not installed, reports the test `what` as skipped and returns None.
+    /// Starts the camera.
     #[track_caller]
-    pub fn start(what: &str, video: &Path) -> Option<RtspCamera> {
+    pub fn start(video: &Path) -> RtspCamera {
         let cached = std::env::home_dir()
             .map(|home| home.join(".cache/edgeflow/mediamtx/bin/mediamtx"))
             .filter(|path| path.is_file());
         let executable = cached
-            .map_or_else(|| executables::find("mediamtx", "mediamtx of conda-forge"), Ok)
-            .map_err(|lack| missing(what, &lack))
-            .ok()?;
+            .map_or_else(|| executables::find("mediamtx", "mediamtx of conda-forge; install micromamba first"), Ok)
+            .required();
         let server = ExternalServer::start(MediaMtx { executable }).unwrap_or_else(|error| panic!("{error:#}"));
         let mut camera = RtspCamera { server, video: video.into(), publisher: None };
         camera.publish();
-        Some(camera)
+        camera
     }
 
     pub fn url(&self) -> String {

@@ -10,7 +10,7 @@ pub use listener::{ReceivedMqttMessage, TestMqttSubscriber};
 
 use super::server::{ExternalServer, ServerBinary};
 use super::{TestCertificates, executables};
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::process::{TestProcess, dies_with_us};
 use anyhow::{Context, Result, ensure};
 use std::net::TcpStream;
@@ -52,13 +52,12 @@ pub struct MosquittoServer {
 }
 
 impl MosquittoServer {
-    /// Starts the broker. If it is not installed, reports the test `what` as skipped and returns None.
+    /// Starts the broker.
     #[track_caller]
-    pub fn start(what: &str, options: MosquittoOptions) -> Option<MosquittoServer> {
-        Broker::find(options).map_err(|lack| missing(what, &lack)).ok().map(|broker| {
-            let server = ExternalServer::start(broker).unwrap_or_else(|e| panic!("{e:#}"));
-            MosquittoServer { server }
-        })
+    pub fn start(options: MosquittoOptions) -> MosquittoServer {
+        let broker = Broker::find(options).required();
+        let server = ExternalServer::start(broker).unwrap_or_else(|e| panic!("{e:#}"));
+        MosquittoServer { server }
     }
 
     /// The plaintext port on 127.0.0.1.

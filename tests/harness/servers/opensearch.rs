@@ -2,7 +2,7 @@
 
 use super::server::{ExternalServer, ServerBinary};
 use super::{executables, maven};
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::process::TestProcess;
 use crate::web::{TestHttpResponse, ask};
 use anyhow::{Result, ensure};
@@ -20,15 +20,15 @@ pub struct OpenSearch {
 }
 
 impl OpenSearch {
-    /// Starts the server. If it is not available, reports the test `what` as skipped and returns None.
+    /// Starts the server.
     #[track_caller]
-    pub fn start(what: &str) -> Option<OpenSearch> {
+    pub fn start() -> OpenSearch {
         // A JDK is needed, because `java` compiles the source file that starts the node.
         let compiler = executables::find("javac", "default-jdk-headless");
         let found = compiler.and_then(|_| maven::java());
         let found = found.and_then(|java| Ok(Engine { java, jars: maven::jars("opensearch", POM)? }));
-        let engine = found.map_err(|lack| missing(what, &lack)).ok()?;
-        Some(OpenSearch { server: ExternalServer::start(engine).unwrap_or_else(|e| panic!("{e:#}")) })
+        let engine = found.required();
+        OpenSearch { server: ExternalServer::start(engine).unwrap_or_else(|e| panic!("{e:#}")) }
     }
 
     /// The server's address, such as `127.0.0.1:9200`.

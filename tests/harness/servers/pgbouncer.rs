@@ -3,7 +3,7 @@
 use super::executables;
 use super::postgres::{NOBODY, PostgresDatabase};
 use super::server::{ExternalServer, ServerBinary};
-use crate::missing::{is_root, missing};
+use crate::prerequisite::{Prerequisite, is_root};
 use crate::process::TestProcess;
 use anyhow::Result;
 use std::os::unix::fs::chown;
@@ -19,15 +19,14 @@ pub struct PgBouncer {
 }
 
 impl PgBouncer {
-    /// `tls`: the certificate and key for clients; None: it has no TLS. If PgBouncer is not installed, reports the test as
-    /// skipped and returns None.
+    /// `tls`: the certificate and key for clients; None: it has no TLS.
     #[track_caller]
-    pub fn start(database: &PostgresDatabase, tls: Option<(PathBuf, PathBuf)>) -> Option<PgBouncer> {
+    pub fn start(database: &PostgresDatabase, tls: Option<(PathBuf, PathBuf)>) -> PgBouncer {
         let found = executables::find("pgbouncer", "pgbouncer");
-        let executable = found.map_err(|lack| missing(&format!("PgBouncer: {}", database.name), &lack)).ok()?;
+        let executable = found.required();
         let binary = PgBouncerBinary { executable, database: database.clone(), tls };
         let server = ExternalServer::start(binary).unwrap_or_else(|e| panic!("{e:#}"));
-        Some(PgBouncer { database: PostgresDatabase { port: server.port(0), ..database.clone() }, _server: server })
+        PgBouncer { database: PostgresDatabase { port: server.port(0), ..database.clone() }, _server: server }
     }
 }
 

@@ -9,8 +9,6 @@ use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
 const PORTS: Range<u16> = 10_000..32_000;
-/// The stored fleet of an earlier release has these ports in its data.
-const RESERVED: Range<u16> = 18_070..18_082;
 /// Minimum number of ports that a range must have for the tests to allocate from it.
 const PORTS_MIN: u16 = 1_000;
 
@@ -28,8 +26,7 @@ pub fn free(count: usize) -> Vec<u16> {
             return found;
         }
         let port = rand::rng().random_range(ports.clone());
-        if !RESERVED.contains(&port) && !given.contains(&port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
-        {
+        if !given.contains(&port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
             given.insert(port);
             found.push(port);
         }

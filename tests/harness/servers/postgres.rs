@@ -2,7 +2,7 @@
 
 use super::server::{ExternalServer, ServerBinary};
 use super::{TestCertificates, executables};
-use crate::missing::{is_root, missing};
+use crate::prerequisite::{Prerequisite, is_root};
 use crate::process::TestProcess;
 use crate::wait;
 use anyhow::{Context, Result, ensure};
@@ -41,10 +41,9 @@ extern "C" fn end_shared() {
 }
 
 impl PostgresServer {
-    /// The server shared by all tests of this process, each with its own database. If PostgreSQL is not installed,
-    /// reports the test `what` as skipped and returns None.
+    /// The server shared by all tests of this process, each with its own database.
     #[track_caller]
-    fn shared(what: &str) -> Option<&'static PostgresServer> {
+    fn shared() -> &'static PostgresServer {
         let shared = SHARED.get_or_init(|| {
             let server = ExternalServer::start(PostgresBinary::find()?).unwrap_or_else(|e| panic!("{e:#}"));
             // Statics are never dropped, so stop the server at exit.
@@ -52,13 +51,13 @@ impl PostgresServer {
             unsafe { libc::atexit(end_shared) };
             Ok(PostgresServer { server })
         });
-        shared.as_ref().map_err(|lack| missing(what, lack)).ok()
+        shared.as_ref().required()
     }
 
-    /// Whether PostgreSQL is installed. If not, reports the test `what` as skipped.
+    /// Fails the test unless PostgreSQL is installed.
     #[track_caller]
-    pub fn is_installed(what: &str) -> bool {
-        PostgresBinary::find().map_err(|lack| missing(what, &lack)).is_ok()
+    pub fn require_installed() {
+        PostgresBinary::find().required();
     }
 
     /// The server's port on 127.0.0.1.
@@ -109,11 +108,10 @@ impl Drop for OpenTransaction {
 }
 
 impl PostgresDatabase {
-    /// Creates the database `name` on the shared server. If PostgreSQL is not installed, reports the test as skipped and
-    /// returns None.
+    /// Creates the database `name` on the shared server.
     #[track_caller]
-    pub fn create(name: &str) -> Option<PostgresDatabase> {
-        Some(PostgresServer::shared(&format!("PostgreSQL: {name}"))?.database(name))
+    pub fn create(name: &str) -> PostgresDatabase {
+        PostgresServer::shared().database(name)
     }
 
     pub fn url(&self) -> String {

@@ -2,7 +2,7 @@
 
 use super::executables;
 use super::server::{ExternalServer, ServerBinary};
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::process::TestProcess;
 use crate::web::{encoded, page};
 use anyhow::Result;
@@ -16,13 +16,12 @@ pub struct PrometheusServer {
 }
 
 impl PrometheusServer {
-    /// Starts Prometheus with `scrapes` as its `scrape_configs`. If it is not installed, reports the test `what` as
-    /// skipped and returns None.
+    /// Starts Prometheus with `scrapes` as its `scrape_configs`.
     #[track_caller]
-    pub fn start(what: &str, scrapes: Value, rules: &str) -> Option<PrometheusServer> {
-        let program = executables::find("prometheus", "prometheus").map_err(|lack| missing(what, &lack)).ok()?;
+    pub fn start(scrapes: Value, rules: &str) -> PrometheusServer {
+        let program = executables::find("prometheus", "prometheus").required();
         let daemon = Daemon { program, scrapes, rules: rules.into() };
-        Some(PrometheusServer { server: ExternalServer::start(daemon).unwrap_or_else(|e| panic!("{e:#}")) })
+        PrometheusServer { server: ExternalServer::start(daemon).unwrap_or_else(|e| panic!("{e:#}")) }
     }
 
     /// Runs an instant query and returns its series, each with `metric` and `value`.

@@ -2,7 +2,7 @@
 
 use super::maven;
 use super::server::{ExternalServer, ServerBinary};
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::process::TestProcess;
 use crate::web::{ask, encoded};
 use anyhow::{Result, ensure};
@@ -18,12 +18,12 @@ pub struct QuestDb {
 }
 
 impl QuestDb {
-    /// Starts the server. If it is not available, reports the test `what` as skipped and returns None.
+    /// Starts the server.
     #[track_caller]
-    pub fn start(what: &str) -> Option<QuestDb> {
+    pub fn start() -> QuestDb {
         let found = maven::java().and_then(|java| Ok(Database { java, jars: maven::jars("questdb", POM)? }));
-        let database = found.map_err(|lack| missing(what, &lack)).ok()?;
-        Some(QuestDb { server: ExternalServer::start(database).unwrap_or_else(|e| panic!("{e:#}")) })
+        let database = found.required();
+        QuestDb { server: ExternalServer::start(database).unwrap_or_else(|e| panic!("{e:#}")) }
     }
 
     /// The server's address, such as `127.0.0.1:9000`.

@@ -2,7 +2,7 @@
 
 use super::server::{ExternalServer, ServerBinary};
 use super::{TestCertificates, executables};
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::process::TestProcess;
 use anyhow::{Context, Result, bail};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -29,13 +29,12 @@ pub struct TestRedisServer {
 }
 
 impl TestRedisServer {
-    /// Starts the server. If it is not installed, reports the test `what` as skipped and returns None.
+    /// Starts the server.
     #[track_caller]
-    pub fn start(what: &str, options: TestRedisOptions) -> Option<TestRedisServer> {
-        RedisBinary::find(options).map_err(|lack| missing(what, &lack)).ok().map(|store| {
-            let server = ExternalServer::start(store).unwrap_or_else(|e| panic!("{e:#}"));
-            TestRedisServer { server }
-        })
+    pub fn start(options: TestRedisOptions) -> TestRedisServer {
+        let store = RedisBinary::find(options).required();
+        let server = ExternalServer::start(store).unwrap_or_else(|e| panic!("{e:#}"));
+        TestRedisServer { server }
     }
 
     /// The plaintext port on 127.0.0.1.

@@ -2,7 +2,7 @@
 
 use super::executables;
 use super::server::{ExternalServer, ServerBinary};
-use crate::missing::missing;
+use crate::prerequisite::Prerequisite;
 use crate::process::TestProcess;
 use crate::table::{JsonRow, objects};
 use crate::web::{encoded, page};
@@ -16,12 +16,12 @@ pub struct VictoriaMetrics {
 }
 
 impl VictoriaMetrics {
-    /// Starts the server. If it is not installed, reports the test `what` as skipped and returns None.
+    /// Starts the server.
     #[track_caller]
-    pub fn start(what: &str) -> Option<VictoriaMetrics> {
+    pub fn start() -> VictoriaMetrics {
         let found = executables::find("victoria-metrics", "victoria-metrics");
-        let program = found.map_err(|lack| missing(what, &lack)).ok()?;
-        Some(VictoriaMetrics { server: ExternalServer::start(Daemon { program }).unwrap_or_else(|e| panic!("{e:#}")) })
+        let program = found.required();
+        VictoriaMetrics { server: ExternalServer::start(Daemon { program }).unwrap_or_else(|e| panic!("{e:#}")) }
     }
 
     /// The server's address, such as `127.0.0.1:8428`.

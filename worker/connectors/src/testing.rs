@@ -19,3 +19,8 @@ impl ReservedPort {
         ReservedPort { address: socket.local_addr().expect("bound"), _socket: socket }
     }
 }
+
+/// The number of seeds for a test that takes most of a minute: `all` in `make test-long`, and a quarter otherwise.
+pub fn count_seeds(all: u64) -> u64 {
+    if std::env::var_os("EDGEFLOW_LONG").is_some() { all } else { all.div_ceil(4) }
+}

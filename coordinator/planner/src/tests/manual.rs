@@ -1,6 +1,6 @@
 //! Checks the manual against the planner. Each row of the Flink SQL table in `docs/flink.md` is planned here, and must
 //! match the result. `docs/sql-functions.md` must list exactly the existing functions; its examples run in
-//! `tests/manual.rs`. SET options must be in `docs/settings.md`, or in `docs/state.md` for checkpoints.
+//! `tests/full/shipping/manual.rs`. SET options must be in `docs/settings.md`, or in `docs/state.md` for checkpoints.
 
 use super::{AnyModel, try_plan};
 use crate::contract::options::PlanOptions;

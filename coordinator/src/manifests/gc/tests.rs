@@ -204,7 +204,8 @@ fn history() -> impl Strategy<Value = (Vec<Step>, usize)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    // `make test-long` sets the variable.
+    #![proptest_config(ProptestConfig::with_cases(if std::env::var_os("EDGEFLOW_LONG").is_some() { 2000 } else { 500 }))]
 
     #[test]
     fn sweep_deletes_all_garbage_and_nothing_that_is_needed((steps, keep) in history()) {

@@ -562,7 +562,8 @@ fn planted_bugs_are_found() {
         (Bug::CountsRecords, "rows are counted as lost of"),
         (Bug::ForgetsGivenUp, "and the cursor is at"),
     ] {
-        let found: Vec<String> = (0..200).filter_map(|seed| run(seed, bug).err()).collect();
-        assert!(found.iter().any(|what| what.contains(expected)), "{bug:?}: {:?}", found.first());
+        let mut failures = (0..200).filter_map(|seed| run(seed, bug).err()).peekable();
+        let first = failures.peek().cloned();
+        assert!(failures.any(|what| what.contains(expected)), "{bug:?}: {first:?}");
     }
 }

@@ -1,21 +1,21 @@
 //! Decodes runs of regular lines a column at a time: CSV records, and flat JSON objects that repeat the same keys.
 //!
-//! A block of lines is split at its separators with SIMD instructions (`separators`). Then each column is converted in a
+//! A block of lines is split at its separators with SIMD instructions (`ef_scan`). Then each column is converted in a
 //! loop for its type (`values`), in which no value has to wait for the end of the one before. The split is only a guess:
 //! a format checks every byte of a line before it accepts it. The first line that is not regular ends the run and goes to
 //! the format's general parser, which alone reports errors. So both ways give the same rows and the same batches.
 
-mod numbers;
-mod separators;
 mod strings;
 #[cfg(test)]
 mod tests;
 mod values;
 
+pub(super) use ef_scan::ValueSpan;
 pub(super) use strings::Quoting;
 pub(super) use values::{append_values, count_valid};
 
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
+use ef_scan::separators;
 
 /// The fields of a block. Their positions and bytes should stay in the CPU cache while the columns are converted.
 const BLOCK_FIELDS: usize = 1024;
@@ -28,9 +28,6 @@ const RUN_LINES_MIN: usize = 8;
 
 /// After short runs, the general parser gets twice as many lines each time, up to this number.
 const PAUSE_LINES_MAX: usize = 4096;
-
-/// The start and the end of a value in the input.
-pub(super) type ValueSpan = (u32, u32);
 
 /// Splits blocks of lines into fields. It adapts their size to the length of the runs, and pauses if the input has none.
 #[derive(Default)]

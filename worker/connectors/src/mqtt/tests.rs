@@ -1,5 +1,5 @@
 //! Tests of the packets that sources and sinks send to a mock broker, and how they handle its responses. Tests with a
-//! real broker are in `tests/mqtt.rs`.
+//! real broker are in `tests/full/connectors/mqtt.rs`.
 #![expect(clippy::disallowed_methods, reason = "a broker has its own clock; the tests wait for what it sends")]
 
 mod broker;

@@ -1,4 +1,4 @@
-//! Replays onnxruntime's outputs for exported and random models in each engine. `tests/models/record.py` records them, and
+//! Replays onnxruntime's outputs for exported and random models in each engine. `tests/data/models/record.py` records them, and
 //! `EDGEFLOW_MODEL_RECORDING` names a larger recording than the committed one.
 
 use super::{array, schema};
@@ -25,7 +25,7 @@ struct RecordedCase {
 }
 
 fn cases() -> Vec<RecordedCase> {
-    let committed = || concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/models/recorded.zst").into();
+    let committed = || concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/data/models/recorded.zst").into();
     let file = std::fs::File::open(std::env::var(RECORDING).unwrap_or_else(|_| committed())).expect("a recording");
     let bytes = zstd::decode_all(file).expect("zstd");
     let (mut rest, mut messages) = (&bytes[..], Vec::new());

@@ -159,7 +159,7 @@ fn run(seed: u64, store: StateStoreKind) {
 
 #[test]
 fn changelog_materializes_to_the_join_of_both_tables() {
-    for seed in 0..100 {
+    for seed in 0..crate::testing::count_seeds(100) {
         run(seed, StateStoreKind::Memory);
         run(seed, StateStoreKind::Disk);
     }

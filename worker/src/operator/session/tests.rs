@@ -132,7 +132,7 @@ fn agrees(seed: u64, keys: &[usize], kind: StateStoreKind, broken: bool) -> bool
 fn sessions_equal_a_naive_recomputation() {
     for keys in [vec![], vec![0], vec![1], vec![0, 1]] {
         for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
-            for seed in 0..30 {
+            for seed in 0..crate::testing::count_seeds(30) {
                 assert!(agrees(seed, &keys, kind, false), "seed {seed}, keys {keys:?}, {kind:?}");
             }
         }

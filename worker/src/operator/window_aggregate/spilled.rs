@@ -19,7 +19,7 @@ impl WindowAggregateOperator {
     #[inline]
     pub(super) fn is_on_disk(&self, (end, start): SliceSpan) -> bool {
         let slices = || self.panes.range(slices_between(start, end));
-        cfg!(feature = "rocksdb")
+        cfg!(any(test, feature = "rocksdb"))
             && !self.fits_in_memory
             && slices().nth(SLICES_MAX).is_none()
             && slices().any(|(_, pane)| pane.spilled)

@@ -276,7 +276,7 @@ fn windows_equal_a_naive_recomputation() {
         for keys in [vec![], vec![0], vec![1], vec![0, 1], vec![3]] {
             for kind in [StateStoreKind::Memory, StateStoreKind::Disk] {
                 for first in [None, Some(AggregationPhase::Local), Some(AggregationPhase::Slices)] {
-                    for seed in 0..3 {
+                    for seed in 0..crate::testing::count_seeds(3) {
                         assert!(
                             agrees(seed, &window, &keys, first, kind, false),
                             "seed {seed}, {window:?}, keys {keys:?}, first {first:?}, {kind:?}"

@@ -189,10 +189,9 @@ fn the_parts_of_a_job_make_the_whole_job_wherever_its_tables_are() {
 }
 
 #[test]
-#[ignore = "needs ../shared"]
 fn recorded_jobs_can_be_divided() {
-    let shared = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared");
-    let mut folders = vec![shared.join("cases"), shared.join("flink")];
+    let data = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data");
+    let mut folders = vec![data.join("cases"), data.join("flink/jobs")];
     let mut texts = Vec::new();
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {

@@ -2,10 +2,6 @@
 
 use super::*;
 use Builtin::*;
-use ef_proto::function::kinds;
-use rand::rngs::SmallRng;
-use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
 
 #[test]
 fn strings() {
@@ -40,7 +36,13 @@ fn strings() {
 /// Calls each built-in function with all argument types that its declaration accepts: the kernel never panics, and some
 /// calls return a value or NULL.
 #[test]
+#[cfg(all(feature = "geo", feature = "spectra", feature = "vision"))]
 fn each_function_accepts_its_declared_arguments() {
+    use ef_proto::function::kinds;
+    use rand::rngs::SmallRng;
+    use rand::seq::IteratorRandom;
+    use rand::{Rng, SeedableRng};
+
     let array = |items: Vec<Expr>| call(MakeArray, items);
     let map = |key: Expr, value: Expr| call(MapFromArrays, vec![array(vec![key]), array(vec![value])]);
     let mut pool = vec![null(DataType::Null), int(1), int(-7), float(0.5), decimal(150, 6, 2), boolean(true)];

@@ -1,4 +1,4 @@
-//! Date patterns and time zones, against the results that `tests/flink/TimePatterns.java` recorded from Flink.
+//! Date patterns and time zones, against the results that `tests/data/flink/TimePatterns.java` recorded from Flink.
 //! `EDGEFLOW_TIME_PATTERNS` names a longer recording to check instead of the committed one.
 
 use super::*;

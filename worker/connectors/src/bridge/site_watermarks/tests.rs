@@ -121,7 +121,8 @@ impl World {
 #[test]
 fn event_time_is_never_ahead_of_a_site_that_is_waited_for() {
     let mut far = 0;
-    for seed in 0..200 {
+    let seeds = crate::testing::count_seeds(200);
+    for seed in 0..seeds {
         let mut rng = SmallRng::seed_from_u64(seed);
         let (mut world, mut said) = (World::new(None, None, 0), [0.0; 2]);
         for _ in 0..300 {
@@ -147,7 +148,7 @@ fn event_time_is_never_ahead_of_a_site_that_is_waited_for() {
         }
         far += u32::from(world.reached() > Some(10.0));
     }
-    assert!(far > 100, "{far}");
+    assert!(u64::from(far) > seeds / 2, "{far}");
 }
 
 #[test]

@@ -11,10 +11,7 @@ pub struct FileNameTemplate {
     /// Literal text, each followed by the value of a column, except the last.
     pieces: Vec<(String, Option<usize>)>,
     /// As written in the template, without the dot.
-    #[cfg_attr(
-        not(any(test, feature = "vision")),
-        expect(dead_code, reason = "without the feature it is only checked")
-    )]
+    #[cfg_attr(not(feature = "vision"), expect(dead_code, reason = "without the feature it is only checked"))]
     pub extension: String,
 }
 

@@ -1,10 +1,10 @@
 //! Copies strings whose start and end are known: plain ones, and JSON strings with escapes of one letter.
 
 use super::ValueSpan;
-use super::separators::positions_of;
 use crate::format::column::VarLengthBuilder;
 use crate::format::json::special_bytes;
 use ef_columns::short_copy::{COPY_SLACK, copy_prefix};
+use ef_scan::separators::positions_of;
 
 /// So many strings are copied first, and then checked together.
 const GROUP: usize = 32;

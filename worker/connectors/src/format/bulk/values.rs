@@ -3,10 +3,10 @@
 //! Each type has a loop for the notation that CSV and JSON share: numbers such as `-12.5`, and strings.
 
 use super::ValueSpan;
-use super::numbers::{count_numbers, extend, extend_doubles, extend_integers, number};
 use super::strings::{Quoting, extend_strings, is_plain_string, unquoted};
 use crate::format::column::{DecoderColumn, ValueBuffers};
 use crate::time::civil;
+use ef_scan::numbers::{count_numbers, extend, extend_doubles, extend_i32, extend_i64, number};
 
 /// Appends values to the column, and returns how many of the first ones it accepted. A value in any other notation is
 /// passed to `other`, which appends it or returns false. After that the caller must truncate the column.
@@ -50,8 +50,8 @@ fn append_plain(values: &mut ValueBuffers, input: &[u8], spans: &[ValueSpan], qu
     match values {
         ValueBuffers::Float64(values) => extend_doubles(values, input, spans),
         ValueBuffers::Float32(values) => extend(values, spans, |_| None, |span| number(input, span)?.to_f32()),
-        ValueBuffers::Int64(values) => extend_integers(values, input, spans),
-        ValueBuffers::Int32(values) => extend_integers(values, input, spans),
+        ValueBuffers::Int64(values) => extend_i64(values, input, spans),
+        ValueBuffers::Int32(values) => extend_i32(values, input, spans),
         ValueBuffers::Decimal { values, precision, scale } => {
             extend(values, spans, |_| None, |span| number(input, span)?.to_decimal(*precision, *scale))
         }

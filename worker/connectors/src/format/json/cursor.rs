@@ -3,69 +3,11 @@
 
 use crate::format::records::{FieldParseError, FieldParseResult, problem};
 use ef_proto::connector::NonFinitePolicy;
+use ef_scan::short_number::{HIGH, ONES, ShortJsonNumber, parse_short_number, read_word};
 use std::fmt::Write;
 
 /// Largest depth of arrays and objects.
 pub(super) const DEPTH_MAX: u32 = 64;
-
-/// A parsed JSON number of at most 18 digits. Its value is `mantissa` / 10^`decimals`.
-pub(crate) struct ShortJsonNumber {
-    pub negative: bool,
-    pub mantissa: u64,
-    pub decimals: usize,
-}
-
-/// The largest integer up to which `f64` is exact. Dividing such an integer by an exact power of ten (up to 10^22;
-/// 10^10 for `f32`) gives the correctly rounded float.
-const EXACT_F64: u64 = 1 << 53;
-const EXACT_F32: u64 = 1 << 24;
-
-/// The conversions return None where they would not be exact, or not correctly rounded.
-impl ShortJsonNumber {
-    #[inline(always)]
-    pub fn to_f64(&self) -> Option<f64> {
-        let magnitude = self.mantissa as i64 as f64 / POW10[self.decimals] as i64 as f64;
-        (self.mantissa <= EXACT_F64).then_some(f64::from_bits(magnitude.to_bits() | u64::from(self.negative) << 63))
-    }
-
-    #[inline(always)]
-    pub fn to_f32(&self) -> Option<f32> {
-        let magnitude = self.mantissa as i64 as f32 / POW10[self.decimals] as i64 as f32;
-        (self.mantissa <= EXACT_F32 && self.decimals <= 10).then_some(if self.negative {
-            -magnitude
-        } else {
-            magnitude
-        })
-    }
-
-    #[inline(always)]
-    pub fn to_i64(&self) -> Option<i64> {
-        let number = self.mantissa as i64;
-        (self.decimals == 0).then_some(if self.negative { -number } else { number })
-    }
-
-    /// The unscaled value of a DECIMAL(precision, scale).
-    #[inline(always)]
-    pub fn to_decimal(&self, precision: u8, scale: i8) -> Option<i128> {
-        let factor = POW10.get(usize::try_from(scale).ok()?.checked_sub(self.decimals)?)?;
-        let magnitude = self.mantissa.checked_mul(*factor)?;
-        let fits = POW10.get(usize::from(precision)).is_none_or(|limit| magnitude < *limit);
-        fits.then_some(if self.negative { -i128::from(magnitude) } else { i128::from(magnitude) })
-    }
-}
-
-pub(super) const POW10: [u64; 20] = {
-    let mut table = [1; 20];
-    let mut i = 1;
-    while i < 20 {
-        table[i] = table[i - 1] * 10;
-        i += 1;
-    }
-    table
-};
-
-pub(crate) const ONES: u64 = 0x0101_0101_0101_0101;
-pub(crate) const HIGH: u64 = 0x8080_8080_8080_8080;
 
 /// A position in JSON text, with methods that read or skip the token there.
 pub(crate) struct JsonCursor<'a> {
@@ -84,21 +26,6 @@ pub(crate) struct JsonCursor<'a> {
     pub first_nulled: Option<Box<FieldParseError>>,
 }
 
-#[inline(always)]
-fn word(input: &[u8], at: usize) -> Option<u64> {
-    let bytes = input.get(at..at + 8)?;
-    Some(u64::from_le_bytes(bytes.try_into().expect("eight bytes")))
-}
-
-/// The value of eight digits; each byte of `digits` is 0 to 9, and the first digit is the lowest byte.
-#[inline(always)]
-pub(crate) fn eight_digits(digits: u64) -> u64 {
-    let pairs = digits.wrapping_mul(10).wrapping_add(digits >> 8);
-    let low = (pairs & 0x0000_00ff_0000_00ff).wrapping_mul(0x000f_4240_0000_0064);
-    let high = ((pairs >> 16) & 0x0000_00ff_0000_00ff).wrapping_mul(0x0000_2710_0000_0001);
-    low.wrapping_add(high) >> 32
-}
-
 /// Sets the highest bit of each byte that is a quote, a backslash or a control character. Bytes after the first such one
 /// may be marked wrongly.
 #[inline(always)]
@@ -106,32 +33,6 @@ pub(crate) fn special_bytes(word: u64) -> u64 {
     let (quote, back) = (word ^ (ONES * b'"' as u64), word ^ (ONES * b'\\' as u64));
     (quote.wrapping_sub(ONES) & !quote | back.wrapping_sub(ONES) & !back | word.wrapping_sub(ONES * 0x20) & !word)
         & HIGH
-}
-
-/// The run of digits at `at`: its value (of about the last 19 digits, if there are more) and its length.
-#[inline(always)]
-fn digits(input: &[u8], mut at: usize) -> (u64, usize) {
-    let start = at;
-    let mut value = 0u64;
-    while let Some(word) = word(input, at) {
-        let digits = word ^ (ONES * b'0' as u64);
-        let other = (digits.wrapping_add(ONES * 0x76) | digits) & HIGH;
-        if other != 0 {
-            let count = other.trailing_zeros() as usize / 8;
-            if count > 0 {
-                // Fewer than eight digits are left: shift them so that the unused bytes become leading zeros.
-                value = value.wrapping_mul(POW10[count]).wrapping_add(eight_digits(digits << (64 - 8 * count)));
-            }
-            return (value, at + count - start);
-        }
-        value = value.wrapping_mul(POW10[8]).wrapping_add(eight_digits(digits));
-        at += 8;
-    }
-    while let Some(byte @ b'0'..=b'9') = input.get(at) {
-        value = value.wrapping_mul(10).wrapping_add((byte - b'0') as u64);
-        at += 1;
-    }
-    (value, at - start)
 }
 
 impl<'a> JsonCursor<'a> {
@@ -212,30 +113,9 @@ impl<'a> JsonCursor<'a> {
     /// Reads a number of at most 18 digits without an exponent. None for anything else, and the cursor stays.
     #[inline(always)]
     pub fn short(&mut self) -> Option<ShortJsonNumber> {
-        let negative = self.peek() == b'-';
-        let start = self.at + negative as usize;
-        let (mut mantissa, count) = digits(self.input, start);
-        if count == 0 || count > 18 || (count > 1 && self.input[start] == b'0') {
-            return None;
-        }
-        let mut end = start + count;
-        let mut decimals = 0;
-        let mut next = self.input.get(end).copied();
-        if next == Some(b'.') {
-            let fraction;
-            (fraction, decimals) = digits(self.input, end + 1);
-            if decimals == 0 || decimals + count > 18 {
-                return None;
-            }
-            mantissa = mantissa * POW10[decimals] + fraction;
-            end += 1 + decimals;
-            next = self.input.get(end).copied();
-        }
-        if matches!(next, Some(b'e' | b'E')) {
-            return None;
-        }
+        let (number, end) = parse_short_number(self.input, self.at)?;
         self.at = end;
-        Some(ShortJsonNumber { negative, mantissa, decimals })
+        Some(number)
     }
 
     /// The text of a number, by JSON's grammar.
@@ -284,7 +164,7 @@ impl<'a> JsonCursor<'a> {
     #[inline(always)]
     fn plain_run(&self, mut at: usize) -> (usize, bool) {
         let mut high = 0;
-        while let Some(word) = word(self.input, at) {
+        while let Some(word) = read_word(self.input, at) {
             let stop = special_bytes(word);
             if stop != 0 {
                 let bits = stop.trailing_zeros() - 7;

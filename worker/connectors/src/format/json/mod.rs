@@ -23,7 +23,8 @@ mod senml;
 mod tests;
 mod value;
 
-pub(super) use cursor::{HIGH, JsonCursor, ONES, ShortJsonNumber, eight_digits, special_bytes};
+use cursor::JsonCursor;
+pub(super) use cursor::special_bytes;
 pub(crate) use document::JsonFileLayout;
 pub(crate) use keys::JsonKeyIndex;
 

@@ -2,6 +2,7 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// What a thread has allocated since the start of a measurement.
 #[derive(Clone, Copy, Debug)]
@@ -17,12 +18,22 @@ thread_local! {
     static USE: Cell<MemoryUse> = const { Cell::new(UNUSED) };
 }
 
+/// Number of running measurements. Unoptimized, counting would take a fifth of the time of all other tests.
+static MEASUREMENTS: AtomicUsize = AtomicUsize::new(0);
+
 pub fn measured<T>(work: impl FnOnce() -> T) -> (T, MemoryUse) {
     USE.set(UNUSED);
-    (work(), USE.get())
+    MEASUREMENTS.fetch_add(1, Ordering::Relaxed);
+    let result = work();
+    MEASUREMENTS.fetch_sub(1, Ordering::Relaxed);
+    (result, USE.get())
 }
 
 fn count(growth: isize) {
+    if MEASUREMENTS.load(Ordering::Relaxed) == 0 {
+        return;
+    }
+
     let MemoryUse { live_bytes, peak_bytes, allocations } = USE.get();
     let live_bytes = live_bytes.saturating_add(growth);
     USE.set(MemoryUse {

@@ -1,4 +1,4 @@
-//! Tests of the importers, and what they share: the files recorded by `tests/models/boosters.py`, and a protobuf writer.
+//! Tests of the importers, and what they share: the files recorded by `tests/data/models/boosters.py`, and a protobuf writer.
 
 mod folders;
 mod fuzz;

@@ -71,7 +71,7 @@ fn marker_that_the_library_never_sends_is_sent_by_the_next_producer() {
     slot.patience = CommitTimeouts::default();
     slot.fence(BATCH_BYTES, &stop).expect("the second fence");
     assert_eq!(slot.read_marker(&[]).expect("still no marker"), None);
-    // The mock broker cannot show that the transaction's offset is stored afterwards; `tests/kafka_sink.rs` checks that.
+    // The mock broker cannot show that the transaction's offset is stored afterwards; the full tier checks that.
     slot.commit(0, CommitPosition::whole(7), &[], &stop).expect("the second producer's commit");
 }
 

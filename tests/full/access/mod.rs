@@ -1,0 +1,5 @@
+//! TLS, logins and untrusted requests.
+
+pub mod fuzz_api;
+pub mod security;
+pub mod shared_secrets;

@@ -1,0 +1,15 @@
+//! Clusters of coordinators and workers.
+
+pub mod apply;
+pub mod autoscaling;
+pub mod chaos;
+pub mod coordinators;
+pub mod failover;
+pub mod jobs;
+pub mod lost_disks;
+pub mod planned_moves;
+pub mod preview;
+pub mod priorities;
+pub mod raft_simulator;
+pub mod serve;
+pub mod state_location;

@@ -1,0 +1,18 @@
+//! Sources, sinks, lookups and their formats.
+
+pub mod bridge;
+pub mod elasticsearch;
+pub mod influxdb;
+pub mod kafka_gate;
+pub mod kafka_sink;
+pub mod kafka_source;
+pub mod lookup;
+pub mod mqtt;
+pub mod parquet_files;
+pub mod postgres;
+pub mod redis;
+pub mod rejected_rows;
+pub mod schema_registry;
+pub mod server_gates;
+pub mod sparkplug;
+pub mod web_tls;

@@ -1,0 +1,76 @@
+//! `'tls.ca.pem'` of the connectors for web services: a server is trusted if a given certificate has issued its
+//! certificate or is its certificate, and otherwise gets no row.
+
+use ef_tests::EfctlRun;
+use ef_tests::servers::certificates::TestCertificates;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
+use std::sync::Arc;
+
+/// Starts a server that accepts every request, and returns its URL.
+fn server(address: Ipv4Addr, certificate: &Path, key: &Path) -> String {
+    let chain = vec![CertificateDer::from_pem_file(certificate).expect("a certificate")];
+    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = config.with_safe_default_protocol_versions().expect("ring has them").with_no_client_auth();
+    let config = config.with_single_cert(chain, PrivateKeyDer::from_pem_file(key).expect("a key"));
+    let config = Arc::new(config.expect("the key is the certificate's"));
+    let listener = TcpListener::bind((address, 0)).expect("a free port");
+    let url = format!("https://{}", listener.local_addr().expect("it is bound"));
+    std::thread::spawn(move || {
+        for socket in listener.incoming().flatten() {
+            let connection = ServerConnection::new(config.clone()).expect("the configuration is valid");
+            // A client that does not trust the certificate ends the handshake.
+            let _ = answer(BufReader::new(StreamOwned::new(connection, socket)));
+        }
+    });
+    url
+}
+
+fn answer(mut stream: BufReader<impl Read + Write>) -> io::Result<()> {
+    let head: Vec<String> = stream.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    stream.read_exact(&mut vec![0; length.unwrap_or(0)])?;
+    let body = r#"{"errors":false}"#;
+    write!(stream.get_mut(), "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())?;
+    stream.get_mut().flush()
+}
+
+#[test]
+fn servers_are_verified_by_the_given_certificates() {
+    let [ours, others] = [(); 2].map(|()| TestCertificates::make().expect("openssl makes them"));
+    let issued = server(Ipv4Addr::LOCALHOST, &ours.server(), &ours.server_key());
+    let self_signed = server(Ipv4Addr::LOCALHOST, &ours.authority(), &ours.authority_key());
+    // The certificate does not name this loopback address.
+    let misnamed = server(Ipv4Addr::new(127, 0, 0, 2), &ours.server(), &ours.server_key());
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let http = "'connector' = 'http', 'format' = 'json', 'sink.max-retries' = '0', 'url'";
+    let influxdb = "'connector' = 'influxdb', 'sink.max-retries' = '0', 'url'";
+    let elasticsearch =
+        "'connector' = 'elasticsearch', 'index' = 'i', 'sink.bulk-flush.backoff.max-retries' = '0', 'hosts'";
+    for (options, url, trusted, refusal) in [
+        (http, &issued, ours.authority(), None),
+        (influxdb, &issued, ours.authority(), None),
+        (elasticsearch, &issued, ours.authority(), None),
+        (influxdb, &self_signed, ours.authority(), None),
+        (http, &issued, others.authority(), Some("invalid peer certificate")),
+        (http, &self_signed, others.authority(), Some("invalid peer certificate")),
+        (http, &misnamed, ours.authority(), Some("not valid for name")),
+        (http, &misnamed, ours.server(), Some("not valid for name")),
+        (http, &issued, ours.server_key(), Some("option 'tls.ca.pem': found no certificate")),
+    ] {
+        let sql = format!(
+            "SET 'restart-strategy.type' = 'none';
+             CREATE TABLE t (n INT, ts TIMESTAMP(3), PRIMARY KEY (ts) NOT ENFORCED)
+             WITH ({options} = '{url}', 'tls.ca.pem' = '${{secret:ca}}');
+             INSERT INTO t VALUES (1, TIMESTAMP '2026-03-14 07:00:00');"
+        );
+        let pem = std::fs::read_to_string(&trusted).expect("readable");
+        let done = EfctlRun::sql(work.path(), &sql).env("EDGEFLOW_SECRET_CA", pem).done();
+        let is_expected = refusal.map_or(done.code == Some(0), |why| done.code != Some(0) && done.stderr.contains(why));
+        assert!(is_expected, "{options} with {}: {}", trusted.display(), done.stderr);
+    }
+}

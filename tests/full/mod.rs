@@ -1,0 +1,13 @@
+//! The full tier, `make test-full`: the full build, RocksDB, clusters, real servers and the stored data of every release.
+
+pub mod access;
+pub mod cameras;
+pub mod cluster;
+pub mod connectors;
+pub mod edge;
+pub mod models;
+pub mod monitoring;
+pub mod recovery;
+pub mod releases;
+pub mod shipping;
+pub mod sql;

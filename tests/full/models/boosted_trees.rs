@@ -1,0 +1,43 @@
+//! `ML_LEARN` with boosted trees.
+
+use crate::quick::models::learning::{COLUMNS, ai4i, last, model, rows, trees_with_gaps};
+use ef_tests::EfctlRun;
+use ef_tests::table::objects;
+
+#[test]
+fn first_trees_predict_the_rest_of_a_file_and_skipped_rows_are_in_the_summary() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let args = ["-p", "1", "--registry", "registry", "--summary-json", "summary.json"];
+    let done = EfctlRun::sql(work.path(), &trees_with_gaps("", "1")).args(&args).done().success();
+    let row = objects(&done.stdout).pop().expect("a row");
+    assert!(row["auc"].as_f64() > Some(0.99) && row["scored"].as_u64() > Some(1600), "{row:?}");
+    assert_eq!(ef_tests::table::json(&work.path().join("summary.json"))["unlearned_rows"], 300);
+}
+
+#[test]
+fn trees_learn_from_missing_inputs() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let sql = trees_with_gaps(", 'null-inputs' = 'missing', 'publish.on' = 'drift'", "NULL");
+    let [auc, scored] = last(work.path(), &sql, ["auc", "scored"]);
+    assert!(auc > 0.99 && scored > 1900.0, "{auc}, {scored}");
+}
+
+#[test]
+#[ignore = "needs ../shared"]
+fn trees_that_were_fitted_to_four_fifths_find_the_failures_of_the_rest() {
+    let (ai4i, work) = (ai4i(), tempfile::tempdir().expect("a temporary directory"));
+    let text = format!("{ai4i} {}", model("'algorithm' = 'boosted-trees', 'publish.min-rows' = '8000'"));
+    let part = |is: &str| format!("TABLE (SELECT * FROM machines WHERE MOD(id, 5) {is} 0), MODEL m");
+    rows(work.path(), &format!("{text} SELECT COUNT(*) FROM ML_LEARN({}, DESCRIPTOR(failed), {COLUMNS});", part("<>")));
+    let sql = format!(
+        "{text} SELECT ML_ROC_AUC(failed, p) AS auc, ML_ACCURACY(failed, said) AS accuracy FROM ML_PREDICT({}, {COLUMNS});",
+        part("=")
+    );
+    let [auc, accuracy] = last(work.path(), &sql, ["auc", "accuracy"]);
+    assert!(auc >= 0.955, "{auc}");
+    let sql = format!(
+        "{text} SELECT `result`['Accuracy'] AS a FROM ML_EVALUATE({}, DESCRIPTOR(failed), {COLUMNS});",
+        part("=")
+    );
+    assert_eq!(last(work.path(), &sql, ["a"]), [accuracy]);
+}

@@ -1,0 +1,5 @@
+//! Alerts, findings and traces.
+
+pub mod findings;
+pub mod stall_reasons;
+pub mod traces;

@@ -1,0 +1,7 @@
+//! Queries return the rows of Flink, or of an independent computation.
+
+pub mod functions;
+pub mod ordered_aggregates;
+pub mod plant_sql;
+pub mod random_queries;
+pub mod readings;

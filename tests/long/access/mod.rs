@@ -1,0 +1,3 @@
+//! TLS, logins and untrusted requests.
+
+mod oversized_sql;

@@ -1,0 +1,6 @@
+//! Tests of cameras and image models that take minutes.
+
+mod defects;
+mod runtimes;
+mod sites;
+mod videos;

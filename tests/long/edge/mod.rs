@@ -1,0 +1,14 @@
+//! Jobs that span a cloud and its sites.
+
+mod cold_stores;
+mod faults;
+mod late_joiners;
+mod long_outages;
+mod missing_sites;
+mod regions;
+mod restore;
+mod revisions;
+mod site_management;
+mod small_disk;
+mod time_series;
+mod trial;

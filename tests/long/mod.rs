@@ -1,0 +1,19 @@
+//! The long tier, `make test-long`: Kubernetes, the browser, HDFS, the examples and soak runs, with a new seed each time.
+
+mod access;
+mod cameras;
+mod cluster;
+mod connectors;
+mod database_examples;
+mod edge;
+mod examples;
+mod growth;
+mod hdfs;
+mod kubernetes;
+mod models;
+mod monitoring;
+mod other_builds;
+mod recovery;
+mod soak;
+mod stored_data;
+mod web;

@@ -1,0 +1,3 @@
+//! Alerts, findings and traces.
+
+mod alerts;

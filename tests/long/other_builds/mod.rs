@@ -1,0 +1,4 @@
+//! Tests that need a second build of EdgeFlow. Each has a recipe that provides it, and `make test-long` leaves them out.
+
+mod arm64;
+mod last_release;

@@ -1,0 +1,5 @@
+//! Long runs with many faults.
+
+mod chaos;
+mod factories;
+mod kafka_bugs;

@@ -1,0 +1,3 @@
+//! Models are run, trained and rolled out.
+
+pub mod learning;

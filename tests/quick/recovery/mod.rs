@@ -1,0 +1,5 @@
+//! Jobs resume from their checkpoints, and every row counts once.
+
+pub mod checkpoints;
+pub mod exactly_once;
+pub mod resume;

@@ -1,0 +1,10 @@
+//! Queries return the rows of Flink, or of an independent computation.
+
+pub mod changelog;
+pub mod expressions;
+pub mod flink;
+pub mod grouping_sets;
+pub mod nexmark;
+pub mod sensor;
+pub mod time_patterns;
+pub mod windows;

@@ -1,0 +1,5 @@
+//! Event time, watermarks and late rows.
+
+pub mod event_time;
+pub mod history;
+pub mod late;
