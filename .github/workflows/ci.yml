@@ -4,19 +4,43 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
+  # Pushes and pull requests run .ci/run. Scheduled and manual runs take the long tier.
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 150
     container:
       image: rust:1.95-bookworm
-      # Tests of network faults and full disks create namespaces and mounts.
+      # Tests create namespaces and mounts. Kubernetes cannot stack its images on the container's overlay, so /tmp is a volume.
       options: --privileged --init
+      volumes: [/tmp]
+    env:
+      IS_LONG: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
+      # The image's toolchain. rust-toolchain.toml would select the newest, with new lints and another size of `core`.
+      RUSTUP_TOOLCHAIN: 1.95.0
+      CARGO_INCREMENTAL: 0
     steps:
       - uses: actions/checkout@v4
-      - run: git config --global --add safe.directory "$PWD"
-      - run: bash .ci/run
+      - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
+      # deploy/setup.sh takes MediaMTX, Kubernetes and Helm from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+          micromamba-binary-path: /usr/local/bin/micromamba
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/edgeflow
+            /usr/local/cargo/registry
+          key: rust-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'deploy/*.sh') }}
+      - if: env.IS_LONG == 'false'
+        run: bash .ci/run
+      - if: env.IS_LONG == 'true'
+        run: CARGO_TARGET_DIR="$HOME/.cache/edgeflow/target" make lint-builds test-long
