@@ -22,8 +22,9 @@ export MALLOC_CONF ?= $(if $(wildcard /sys/kernel/mm/transparent_hugepage),thp:a
 demo:
 	@[ -e "$(DEMO)/efctl" ] || echo "Building efctl for a first job: about 300 crates, about 10 minutes on two cores."
 	$(CARGO) build --profile demo $(SMALL)
-	@# Scripts that were written for earlier releases expect the binary there. `make build` replaces the link.
-	@[ -e "$(RELEASE)/efctl" ] || { mkdir -p "$(RELEASE)" && ln -sf ../demo/efctl "$(RELEASE)/efctl"; }
+	@# Scripts for earlier releases expect the binary in target/release, beside the runtimes. A fast build there is kept.
+	@case "$$("$(RELEASE)/efctl" version 2>/dev/null)" in "" | *"not the fast build"*) \
+		mkdir -p "$(RELEASE)" && rm -f "$(RELEASE)/efctl" && cp "$(DEMO)/efctl" "$(RELEASE)/efctl" ;; esac
 	@echo && "$(DEMO:$(CURDIR)/%=%)/efctl" demo --tour
 
 ## efctl with files, MQTT, HTTP, tree models and state in memory, built for size; and the runtimes
@@ -88,8 +89,8 @@ test:
 	$(TEST_CARGO) test $(SMALL_TESTS) $(COMMON_CRATES) --lib -- $(SELECTED)
 	$(TEST_CARGO) test $(SMALL_TESTS) $(FEATURE_CRATES) --lib --bins -- $(SELECTED)
 	$(TEST_CARGO) test $(SMALL_TESTS) $(COMMON_CRATES) $(FEATURE_CRATES) --doc -- $(TEST)
-	$(TEST_CARGO) build $(SMALL_TESTS) --package ef-client --bin efctl --example small-cloud --test '*'
-	$(TEST_CARGO) test $(SMALL_TESTS) --package ef-client --test '*' -- --test-threads $(THREADS) $(SELECTED)
+	$(TEST_CARGO) build $(SMALL_TESTS) $(FEATURE_CRATES) --bin efctl --example small-cloud --test '*'
+	$(TEST_CARGO) test $(SMALL_TESTS) $(FEATURE_CRATES) --test '*' -- --test-threads $(THREADS) $(SELECTED)
 
 ## the full tier: the unit tests that depend on features, tests/full, and tests/quick again on RocksDB
 # `make test` has run the other unit tests. Those of models and functions run again, as features add engines to them.
