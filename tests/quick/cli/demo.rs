@@ -17,7 +17,7 @@ fn count_temporary_files(work: &Path) -> usize {
 #[test]
 fn tour_shows_an_alarm_and_equal_totals_after_a_kill_on_one_screen() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let screen = prepare_tour(work.path(), &[]).done().success().stdout;
+    let screen = prepare_tour(work.path(), &[]).done_slowly().success().stdout;
 
     let [killed, resumed, uninterrupted] = ["until the kill", "after resuming", "never killed"].map(|run| {
         let totals = screen.lines().find_map(|line| line.trim().strip_prefix(run)).expect(&screen);
@@ -36,7 +36,7 @@ fn tour_shows_an_alarm_and_equal_totals_after_a_kill_on_one_screen() {
 #[test]
 fn tour_claims_no_kill_of_a_job_that_has_finished() {
     let work = tempfile::tempdir().expect("a temporary directory");
-    let screen = prepare_tour(work.path(), &["--rows", "0"]).done().success().stdout;
+    let screen = prepare_tour(work.path(), &["--rows", "0"]).done_slowly().success().stdout;
     assert!(screen.contains("finished before it could be killed") && !screen.contains("kill -9"), "{screen}");
 }
 
