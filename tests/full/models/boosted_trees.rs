@@ -1,6 +1,6 @@
 //! `ML_LEARN` with boosted trees.
 
-use crate::quick::models::learning::{COLUMNS, ai4i, last, model, rows, trees_with_gaps};
+use crate::quick::models::learning::{COLUMNS, COUNTED, ai4i, last, model, rows};
 use ef_tests::EfctlRun;
 use ef_tests::table::objects;
 
@@ -40,4 +40,14 @@ fn trees_that_were_fitted_to_four_fifths_find_the_failures_of_the_rest() {
         part("=")
     );
     assert_eq!(last(work.path(), &sql, ["a"]), [accuracy]);
+}
+
+/// SQL in which trees learn that a row fails if `x` is above 79 or missing. The input `never` is always missing.
+fn trees_with_gaps(options: &str, never: &str) -> String {
+    format!(
+        "{COUNTED} CREATE MODEL m INPUT (x DOUBLE, never DOUBLE) OUTPUT (p DOUBLE)
+           WITH ('provider' = 'learn', 'algorithm' = 'boosted-trees', 'budget' = '0.5' {options});
+         CREATE VIEW v AS SELECT CASE WHEN x >= 10 THEN x END AS x, CAST({never} AS DOUBLE) AS never, x < 10 OR x > 79 AS y FROM t;
+         SELECT ML_ROC_AUC(y, p) AS auc, COUNT(p) AS scored FROM ML_LEARN(TABLE v, MODEL m, DESCRIPTOR(y), DESCRIPTOR(x, never));"
+    )
 }

@@ -56,7 +56,7 @@ fn online_learners_have_the_scores_of_river() {
 }
 
 /// A table with `n` from 0 to 2999 and `x` from 0 to 99, one row per second of event time.
-const COUNTED: &str = "CREATE TABLE t (n BIGINT, x AS CAST(MOD(n * 37, 100) AS DOUBLE), ts AS TO_TIMESTAMP_LTZ(n, 0), WATERMARK FOR ts AS ts)
+pub const COUNTED: &str = "CREATE TABLE t (n BIGINT, x AS CAST(MOD(n * 37, 100) AS DOUBLE), ts AS TO_TIMESTAMP_LTZ(n, 0), WATERMARK FOR ts AS ts)
   WITH ('connector' = 'datagen', 'rows-per-second' = '1000000', 'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '2999');";
 
 #[test]
@@ -106,16 +106,6 @@ fn classifier_that_has_seen_one_class_is_not_published() {
         rows(work.path(), &sql);
         assert_eq!(work.path().join("registry/models/m").exists(), is_published);
     }
-}
-
-/// SQL in which trees learn that a row fails if `x` is above 79 or missing. The input `never` is always missing.
-pub fn trees_with_gaps(options: &str, never: &str) -> String {
-    format!(
-        "{COUNTED} CREATE MODEL m INPUT (x DOUBLE, never DOUBLE) OUTPUT (p DOUBLE)
-           WITH ('provider' = 'learn', 'algorithm' = 'boosted-trees', 'budget' = '0.5' {options});
-         CREATE VIEW v AS SELECT CASE WHEN x >= 10 THEN x END AS x, CAST({never} AS DOUBLE) AS never, x < 10 OR x > 79 AS y FROM t;
-         SELECT ML_ROC_AUC(y, p) AS auc, COUNT(p) AS scored FROM ML_LEARN(TABLE v, MODEL m, DESCRIPTOR(y), DESCRIPTOR(x, never));"
-    )
 }
 
 #[test]
