@@ -38,7 +38,8 @@ pub fn faults() -> usize {
 
 #[test]
 fn whatever_fails_every_row_counts_once() {
-    let (seed, faults) = (seed(), faults());
+    let seed = seed();
+    let faults = faults();
     let mut plan = FaultPlan { faults, ..plan(seed) };
     if faults > FAULTS_SHORT {
         plan.freeze_ms = 3000..=30_000;

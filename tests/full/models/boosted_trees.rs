@@ -25,7 +25,8 @@ fn trees_learn_from_missing_inputs() {
 #[test]
 #[ignore = "needs ../shared"]
 fn trees_that_were_fitted_to_four_fifths_find_the_failures_of_the_rest() {
-    let (ai4i, work) = (ai4i(), tempfile::tempdir().expect("a temporary directory"));
+    let ai4i = ai4i();
+    let work = tempfile::tempdir().expect("a temporary directory");
     let text = format!("{ai4i} {}", model("'algorithm' = 'boosted-trees', 'publish.min-rows' = '8000'"));
     let part = |is: &str| format!("TABLE (SELECT * FROM machines WHERE MOD(id, 5) {is} 0), MODEL m");
     rows(work.path(), &format!("{text} SELECT COUNT(*) FROM ML_LEARN({}, DESCRIPTOR(failed), {COLUMNS});", part("<>")));

@@ -281,7 +281,7 @@ fn examples_of_the_manual_run_as_they_stand() {
             }
         }
     }
-    assert!(wrong.is_empty(), "mend the example, or list what it needs in tests/full/shipping/manual.rs:\n{wrong}");
+    assert!(wrong.is_empty(), "fix the example, or list what it needs in tests/full/shipping/manual.rs:\n{wrong}");
 }
 
 /// Simulates the machine that docs/upgrade.md assumes: a service `edgeflow`, a job `hot`, and private directories.

@@ -89,7 +89,8 @@ fn percentiles_of_groups_frames_and_windows_equal_those_of_the_sorted_rows() {
             let found = [&row["a"], &row["b"][0], &row["b"][1], &row["b"][2], &row["b"][3], &row["c"]];
             for (found, fraction) in found.into_iter().zip([0.5, 0.999, 0.0, 1.0, 0.31, 0.9]) {
                 let place: f64 = fraction * (sorted.len() - 1) as f64;
-                let (below, above) = (sorted[place.floor() as usize], sorted[place.ceil() as usize]);
+                let below = sorted[place.floor() as usize];
+                let above = sorted[place.ceil() as usize];
                 let expected = below + (above - below) * place.fract();
                 assert!(
                     found.as_f64().is_some_and(|found| (found - expected).abs() < 1e-9),

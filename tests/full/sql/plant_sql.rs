@@ -69,12 +69,11 @@ const READINGS: &str = "id INT, x DOUBLE, y DOUBLE, ts TIMESTAMP(3), WATERMARK F
 #[test]
 fn statistics_in_calendar_windows_and_over_updates_match_duckdb() {
     let duckdb = DuckDb::find();
-    let (mut random, work) = (SmallRng::seed_from_u64(seed()), tempfile::tempdir().expect("a temporary directory"));
+    let mut random = SmallRng::seed_from_u64(seed());
+    let work = tempfile::tempdir().expect("a temporary directory");
     let reading = |at: i64| {
-        let (ts, x) = (
-            format!("{}-{:02}-{:02} {:02}:00:00", 2023 + at / 672, at / 56 % 12 + 1, at / 2 % 28 + 1, at % 2 * 23),
-            random.random::<f64>() + 1e3,
-        );
+        let ts = format!("{}-{:02}-{:02} {:02}:00:00", 2023 + at / 672, at / 56 % 12 + 1, at / 2 % 28 + 1, at % 2 * 23);
+        let x = random.random::<f64>() + 1e3;
         format!(
             "{}\n",
             json!({"id": at % 97, "x": x, "y": random.random_bool(0.9).then(|| x * random.random::<f64>()), "ts": ts})
@@ -179,7 +178,8 @@ fn spreadsheet_exports_are_read_and_formulas_stay_text() {
 #[test]
 fn line_protocol_and_vibration_bursts_give_their_recorded_results() {
     for (case, input) in [("72-line-protocol-as-input", "metrics.lp"), ("74-vibration-bursts", "bursts.ndjson")] {
-        let (case, work) = (ef_tests::data("cases").join(case), tempfile::tempdir().expect("a temporary directory"));
+        let case = ef_tests::data("cases").join(case);
+        let work = tempfile::tempdir().expect("a temporary directory");
         let run = EfctlRun::sql(work.path(), &shared::text(&case.join("job.sql")))
             .arg("-D")
             .arg(format!("input={}", case.join(input).display()));

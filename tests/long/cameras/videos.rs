@@ -15,8 +15,10 @@ use std::path::{Path, PathBuf};
 #[ignore = "needs ../shared"]
 fn gated_video_gives_the_same_rows_and_snapshots_after_ten_kills() {
     let work = workspace();
-    let (uncut, killed) = (work.path().join("uncut"), work.path().join("killed"));
-    let (registry, labels) = (work.path().join("registry").display().to_string(), data("models/coco_labels.txt"));
+    let uncut = work.path().join("uncut");
+    let killed = work.path().join("killed");
+    let registry = work.path().join("registry").display().to_string();
+    let labels = data("models/coco_labels.txt");
     let model =
         |args: &[&str]| EfctlRun::new(work.path(), &["model", "--registry", &registry]).args(args).done().success();
     let register = ["register", "detector", &data("models/yolox_nano.onnx"), "--preset", "yolox", "--labels", &labels];
@@ -42,7 +44,8 @@ fn gated_video_gives_the_same_rows_and_snapshots_after_ten_kills() {
     assert!(frames <= 420 && durations(&uncut).len() == 6);
     assert_crossings(&uncut, "shop");
 
-    let (mut random, mut largest) = (SmallRng::seed_from_u64(seed()), 0);
+    let mut random = SmallRng::seed_from_u64(seed());
+    let mut largest = 0;
     for kill in 1..=10 {
         let mut job = run(&killed, "memory").args(&["-p", ["1", "2"][kill % 2]]).start().expect("it starts");
         let before = written(&killed, "times").len();
@@ -82,12 +85,11 @@ fn gated_video_gives_the_same_rows_and_snapshots_after_ten_kills() {
 #[ignore = "needs ../shared"]
 fn shop_has_six_tracks_and_six_crossings() {
     let work = workspace();
-    let (model, views) = (
-        yolox("yolox_nano.onnx", ", 'detect.keep' = 'person'"),
-        views(&data("video/shop.mp4"), ", 'still.interval' = '0 s'", "0.8,0 0.8,1"),
-    );
+    let model = yolox("yolox_nano.onnx", ", 'detect.keep' = 'person'");
+    let views = views(&data("video/shop.mp4"), ", 'still.interval' = '0 s'", "0.8,0 0.8,1");
     select(work.path(), &format!("{model} {views} {}", outputs()));
-    let (frames, durations) = (written(work.path(), "times").len(), durations(work.path()));
+    let frames = written(work.path(), "times").len();
+    let durations = durations(work.path());
     println!("{frames} frames, tracks of {durations:?} s");
     assert_eq!((frames, durations.len()), (697, 6));
     assert!(

@@ -50,9 +50,12 @@ fn coordinators_are_upgraded_and_downgraded_one_at_a_time_under_load() {
 #[test]
 fn hot_items_are_exact_and_never_restart_while_leaders_are_killed_and_cut_off() {
     let net = network();
-    let (kills, seed) = (scale("EDGEFLOW_LEADER_KILLS", 3), seed());
-    let (faults, mut random) = (kills + kills.div_ceil(5), SmallRng::seed_from_u64(seed));
-    let (nexmark, work) = (ef_tests::data("nexmark"), tempfile::tempdir().expect("a temporary directory"));
+    let kills = scale("EDGEFLOW_LEADER_KILLS", 3);
+    let seed = seed();
+    let faults = kills + kills.div_ceil(5);
+    let mut random = SmallRng::seed_from_u64(seed);
+    let nexmark = ef_tests::data("nexmark");
+    let work = tempfile::tempdir().expect("a temporary directory");
     let mut group = TestGroup::start(work.path(), TestGroupOptions::in_namespaces(&net));
     group.add_workers(3, 0);
     let events = shared::text(&nexmark.join("events_100k.ndjson.gz"));
@@ -65,11 +68,13 @@ fn hot_items_are_exact_and_never_restart_while_leaders_are_killed_and_cut_off() 
     let job = group.ctl.submit("q5", &sql, &["-p", "6"]);
     group.ctl.wait_checkpoint(&job, 0);
 
-    let (mut elections, mut acknowledged) = (Vec::new(), 0);
+    let mut elections = Vec::new();
+    let mut acknowledged = 0;
     for (fault, part) in events.chunks(events.len().div_ceil(faults)).enumerate() {
         std::fs::write(work.path().join("part"), part.join("\n") + "\n").expect("writable");
         std::fs::rename(work.path().join("part"), work.path().join(format!("events/{fault:03}"))).expect("writable");
-        let (leader, name) = (group.await_voters(3), format!("during-{fault}"));
+        let leader = group.await_voters(3);
+        let name = format!("during-{fault}");
         let submit = group.ctl.efctl_started(&["submit", &group.ctl.write_sql(&name, ONE_ROW)]);
         wait::lasting(Duration::from_millis(random.random_range(0..60)));
         let is_cut = fault % 6 == 1;
@@ -99,7 +104,8 @@ fn hot_items_are_exact_and_never_restart_while_leaders_are_killed_and_cut_off() 
     assert_same("q5", ndjson(&directory(&work.path().join("out/q5")), &columns), expected, 0.0);
     assert_eq!(group.ctl.job(&job).expect("it is listed")["restarts"], 0);
     elections.sort();
-    let (median, longest) = (elections[elections.len() / 2], elections[elections.len() - 1]);
+    let median = elections[elections.len() / 2];
+    let longest = elections[elections.len() - 1];
     shared::say(&format!(
         "{faults} leaders lost: elections {median:?}, at most {longest:?}; {acknowledged} submits succeeded"
     ));
