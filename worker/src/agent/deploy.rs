@@ -1,31 +1,28 @@
 //! Turns a plan into the running tasks that are placed on this worker: fuses operators, restores state, starts threads.
 
+mod nodes;
+mod sources;
+pub(super) mod stepped;
+
 use super::connector_options::ConnectorOptionResolver;
 use super::full_disk_notice;
 use super::models::DeploymentModels;
 use super::run::panicked;
 use super::scratch::{self, scratch};
-use super::wiring::{TaskControlHandle, TaskWiring, input_schemas, operator};
+use super::stand_ins::StandIns;
+use super::wiring::{TaskControlHandle, TaskWiring, operator};
 use crate::config::{self, WorkerConfig};
-use crate::connector::sync::lock;
-use crate::connector::{self, BridgeRegistry, CommitPermit, SinkRestore, SubtaskContext};
-use crate::debloat::BufferDebloater;
+use crate::connector::{BridgeRegistry, SubtaskContext};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::exchange::{GateRegistration, KeyGroupPartitioner, NetworkExchange, OutputChannel, RemoteSendQueue};
-use crate::expr::CompiledCalc;
 use crate::metrics::{LabelledMetrics, OperatorMetrics, OperatorRole, StallReasons, runs_task};
 use crate::module::LoadedModules;
-use crate::operator::top_n::{TopNOperator, ranks_only_rise};
-use crate::operator::{self, BatchBudget, StateMigration, lookup_join::LookupJoinOperator};
-use crate::state::{
-    DownloadedState, JobStateCopies, KeyedStateStore, StateStoreFactory, StoreRoot, download, rewrite, tempdir,
-};
+use crate::operator::BatchBudget;
+use crate::state::{DownloadedState, JobStateCopies, KeyedStateStore, StateStoreFactory, StoreRoot, download, tempdir};
 use crate::task::{
-    ExchangeOutput, InputGateTask, OperatorOrSink, OperatorOutputs, OutputEdge, OutputTarget, ParkedLateRows,
-    ProcessingTimeClock, SourceEventTime, SourceTask, TaskControlMessage, TaskEventSender, TaskExit, TaskNode,
-    TaskToAgentEvent,
+    ExchangeOutput, InputGateTask, InputLayout, OperatorOutputs, OutputEdge, OutputTarget, ProcessingTimeClock,
+    SourceTask, SteppedTask, TaskControlMessage, TaskEventSender, TaskExit, TaskToAgentEvent, run_on_thread,
 };
-use crate::time::IdleEventTime;
 use ef_proto::checkpoint::{Manifest, OperatorState, SubtaskState};
 use ef_proto::connector::SinkConnector;
 use ef_proto::features::{CLUSTER, Feature};
@@ -33,7 +30,7 @@ use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
 use ef_proto::job_config::{JobConfig, JobPriority};
 use ef_proto::keys::range_of;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{self, Calc, EdgeOutput, OperatorKind, Plan, PlanOperator, Source, StateInheritance};
+use ef_proto::plan::{self, EdgeOutput, OperatorKind, Plan, PlanOperator, StateInheritance};
 use ef_proto::rpc::DeployRequest;
 use ef_proto::schema::DataType;
 use std::collections::HashMap;
@@ -48,10 +45,8 @@ pub(super) struct DeploymentContext {
     pub id: DeploymentId,
     pub config: WorkerConfig,
     pub clock: ProcessingTimeClock,
-    /// The location of the job's checkpoints.
-    pub root: StoreRoot,
-    /// This worker's copies of the files in `root`. None if it keeps none.
-    pub copies: Option<JobStateCopies>,
+    /// Replaces connectors and state stores in a simulation.
+    pub stand_ins: Option<Arc<dyn StandIns>>,
     /// The network exchange with other workers. None: all tasks run on this worker.
     pub exchange: Option<Arc<NetworkExchange>>,
     pub bridges: BridgeRegistry,
@@ -82,10 +77,13 @@ pub(super) struct StartedTask {
 /// An error, with the id of the operator that caused it.
 pub(super) type OperatorFailure = (OperatorId, Error);
 
-/// Starts all tasks of the job that are placed on this worker. If one cannot start, none runs.
+/// Starts all tasks of the job that are placed on this worker. If one cannot start, none runs. `root` holds the job's
+/// checkpoints, and `local_copies` are this worker's copies of their files.
 pub(super) async fn deploy(
     with: DeploymentContext,
     mut command: DeployRequest,
+    root: StoreRoot,
+    local_copies: Option<JobStateCopies>,
 ) -> std::result::Result<(Vec<StartedTask>, Vec<LabelledMetrics>, Option<DeploymentModels>), OperatorFailure> {
     let nowhere = |e: Error| (OperatorId(0), e);
     let plan = Plan::decode(&command.plan).map_err(nowhere)?;
@@ -117,18 +115,18 @@ pub(super) async fn deploy(
     let held = Arc::new(held);
     let heirs = command.restore.as_mut().map(|manifest| manifest.inherit(&plan)).unwrap_or_default();
     let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
-    let copies = with.copies.clone().zip(command.restore.as_ref().map(|manifest| manifest.epoch));
+    let copies = local_copies.clone().zip(command.restore.as_ref().map(|manifest| manifest.epoch));
     for (subtask, old) in to_download(&command, &plan, &wiring) {
         let name = format!("restore-{}-{}-{}", subtask.operator, subtask.index, old.index);
-        let part = download_boxed(with.root.clone(), old, held.scratch.path().join(name), copies.clone()).await;
+        let part = download_boxed(root.clone(), old, held.scratch.path().join(name), copies.clone()).await;
         restored
             .entry(subtask)
             .or_default()
             .push(part.map_err(|e| (subtask.operator, e.or_kind(ErrorKind::StateStore)))?);
     }
-    with.copies.iter().for_each(|copies| copies.pin(&[]));
+    local_copies.iter().for_each(|copies| copies.pin(&[]));
     // Opening stores and reading model files blocks, so keep it off the async runtime's threads.
-    let build = move || Builder::new(&with, &command, &plan, wiring, held, restored, heirs)?.build();
+    let build = move || Builder::new(&with, &command, &plan, wiring, held, restored, heirs)?.start_threads();
     let built = tokio::task::spawn_blocking(build).await;
     let (started, metered) =
         built.map_err(|e| nowhere(Error::new(ErrorCode::Internal, format!("deployment: {e}"))))??;
@@ -204,6 +202,14 @@ struct Builder<'a> {
     outlets: Vec<Arc<RemoteSendQueue>>,
 }
 
+/// A task that is ready for its first step.
+struct BuiltTask {
+    root: SubtaskId,
+    control: TaskControlHandle,
+    task: Box<dyn SteppedTask>,
+    subtasks: Vec<SubtaskId>,
+}
+
 enum Task {
     Source(Box<SourceTask>),
     Gated(Box<InputGateTask>),
@@ -248,7 +254,7 @@ impl<'a> Builder<'a> {
         })
     }
 
-    fn build(mut self) -> std::result::Result<(Vec<StartedTask>, Vec<LabelledMetrics>), OperatorFailure> {
+    fn build_tasks(&mut self) -> std::result::Result<Vec<BuiltTask>, OperatorFailure> {
         let mut tasks = Vec::new();
         for root in self.wiring.roots() {
             let task = self.task(root);
@@ -256,13 +262,25 @@ impl<'a> Builder<'a> {
             let (control, task, subtasks) = task.map_err(hide)?;
             tasks.push((root, control, task, subtasks));
         }
-        for (root, _, task, _) in &mut tasks {
-            if let Task::Source(task) = task {
-                self.introduce(*root, task).map_err(|error| (root.operator, error))?;
-            }
-        }
-        let mut started: Vec<StartedTask> = Vec::new();
+
+        let mut built = Vec::new();
         for (root, control, task, subtasks) in tasks {
+            let task: Box<dyn SteppedTask> = match task {
+                Task::Source(mut task) => {
+                    self.introduce(root, &mut task).map_err(|error| (root.operator, error))?;
+                    task
+                }
+                Task::Gated(task) => task,
+            };
+            built.push(BuiltTask { root, control, task, subtasks });
+        }
+        Ok(built)
+    }
+
+    fn start_threads(mut self) -> std::result::Result<(Vec<StartedTask>, Vec<LabelledMetrics>), OperatorFailure> {
+        let mut started: Vec<StartedTask> = Vec::new();
+        for BuiltTask { root, control, task, subtasks } in self.build_tasks()? {
+            let clock = self.with.clock.clone();
             let (events, held, hidden) = (self.with.events.clone(), self.held.clone(), self.values.hidden());
             let name = self.plan.operator(root.operator).map_or("", |op| op.name.as_str());
             let thread = std::thread::Builder::new().name(format!("{name}/{}", root.index));
@@ -275,11 +293,8 @@ impl<'a> Builder<'a> {
                 crate::resources::prioritize_thread(priority);
                 let _inside = span.entered();
                 let _running = runs_task(first);
-                let exit = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| match task {
-                    Task::Source(task) => task.run(),
-                    Task::Gated(task) => task.run(),
-                }))
-                .unwrap_or_else(|payload| TaskExit::Failed(root.operator, panicked(payload.as_ref())));
+                let exit = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_on_thread(task, &clock)))
+                    .unwrap_or_else(|payload| TaskExit::Failed(root.operator, panicked(payload.as_ref())));
                 drop(held);
                 // A send error is ignored: it means that the receiver of task events has already stopped.
                 if let TaskExit::Failed(operator, mut error) = exit {
@@ -296,22 +311,6 @@ impl<'a> Builder<'a> {
         Ok((started, self.metered))
     }
 
-    /// Gives a source the metrics of the job's other sources in this process.
-    fn introduce(&self, root: SubtaskId, task: &mut SourceTask) -> Result<()> {
-        let is_copy = |id: OperatorId| self.plan.operator(id).is_some_and(|op| op.kind.copied_table().is_some());
-        let is_other = |of: &&LabelledMetrics| {
-            let id = of.subtask.operator;
-            id != root.operator && matches!(of.role, OperatorRole::Source { .. }) && !is_copy(id)
-        };
-        task.source.beside(self.metered.iter().filter(is_other).map(|of| of.metrics.clone()).collect());
-        for copy in self.plan.copies_joined_by(operator(self.plan, root.operator)?) {
-            let here = self.metered.iter().find(|of| of.subtask.operator == copy);
-            let apart = "a job that joins a copy of a table must run on one worker of its site; lower its parallelism";
-            task.awaited_copies.push(here.ok_or_else(|| Error::invalid(apart))?.metrics.clone());
-        }
-        Ok(())
-    }
-
     fn task(&mut self, root: SubtaskId) -> Result<(TaskControlHandle, Task, Vec<SubtaskId>)> {
         let op = operator(self.plan, root.operator)?;
         let mut subtasks = Vec::new();
@@ -320,11 +319,12 @@ impl<'a> Builder<'a> {
         } else {
             let node = self.node(op, root.index, &mut subtasks)?;
             let (gate, inputs) = self.wiring.take_gate(root);
-            let (clock, events) = (self.with.clock.clone(), self.with.events.clone());
+
             let waits = has_bounded_input(self.plan, op);
             // The small table of a broadcast join does not contribute to the task's watermark.
             let timeless = op.kind.shared_input();
-            Task::Gated(Box::new(InputGateTask { root: node, gate, inputs, timeless, waits, clock, events }))
+            let layout = InputLayout { inputs, timeless, waits };
+            Task::Gated(Box::new(InputGateTask::new(node, gate, layout, self.with.events.clone())))
         };
         let handle = self.wiring.handle(root, std::mem::take(&mut self.outlets));
         Ok((handle, task, subtasks))
@@ -336,27 +336,6 @@ impl<'a> Builder<'a> {
 
     fn blobs(&self, id: OperatorId) -> Vec<Vec<u8>> {
         self.restored_state(id).map(|state| state.subtasks.iter().map(|s| s.blob.clone()).collect()).unwrap_or_default()
-    }
-
-    /// The positions from which the subtasks of a source resume.
-    fn positions(&self, id: OperatorId) -> Vec<Vec<u8>> {
-        // A new broadcast table needs all rows of its source, including those that an earlier revision has read.
-        let is_new = |op: &&PlanOperator| {
-            let is_stateless = !op.kind.has_state() && op.kind.published_stream().is_none();
-            is_stateless || self.restored_state(op.id).is_none()
-        };
-        if self.plan.feeds_only_broadcasts(id) && self.plan.downstream(id).iter().all(is_new) {
-            return Vec::new();
-        }
-        let mut blobs = self.blobs(id);
-        if let Some(positions) = &self.with.config.bugs.skip_replay {
-            let positions = lock(positions);
-            for (index, blob) in (0..).zip(&mut blobs) {
-                let known = positions.get(&(self.with.id.job.clone(), SubtaskId { operator: id, index }));
-                *blob = known.unwrap_or(blob).clone();
-            }
-        }
-        blobs
     }
 
     fn place(&mut self, table: &str, op: &PlanOperator, index: u32) -> SubtaskContext {
@@ -414,148 +393,6 @@ impl<'a> Builder<'a> {
         }
         self.metered.push(LabelledMetrics { subtask, name: op.name.clone(), role, metrics: metrics.clone() });
         metrics
-    }
-
-    fn source(
-        &mut self,
-        op: &'a PlanOperator,
-        source: &Source,
-        subtask: SubtaskId,
-        subtasks: &mut Vec<SubtaskId>,
-    ) -> Result<SourceTask> {
-        subtasks.push(subtask);
-        let clock = self.with.clock.clone();
-        let clock: connector::ProcessingClock = Box::new(move || clock());
-        let mut positions = self.positions(op.id);
-        let (mut parked, mut others) = (ParkedLateRows::default(), ParkedLateRows::default());
-        for blob in &mut positions {
-            // A source's checkpoint can contain late rows that it has read but not emitted yet ("parked" rows). Subtask
-            // 0 takes over all of them.
-            let into = if subtask.index == 0 { &mut parked } else { &mut others };
-            into.take(blob, &op.schema.to_arrow())?;
-        }
-        let filled = self.values.source(op.id, source)?;
-        let source = filled.as_ref();
-        let mut reader = connector::source(source, &self.place(&source.table, op, subtask.index), &positions, clock)?;
-        let calc = Calc { filter: None, project: source.project.clone() };
-        let event_time = SourceEventTime::new((self.plan, op.id), source, reader.as_mut(), parked)?;
-        let (gate, _) = self.wiring.take_gate(subtask);
-        Ok(SourceTask {
-            subtask,
-            name: op.name.clone(),
-            source: reader,
-            bug: self.with.config.bugs.skip_replay.clone().map(|positions| (positions, self.with.id.job.clone())),
-            project: CompiledCalc::compile(&calc, &source.physical, &op.schema)?,
-            event_time,
-            outputs: self.outputs(op, subtask, subtasks)?,
-            gate,
-            clock: self.with.clock.clone(),
-            events: self.with.events.clone(),
-            stop: self.command.stop,
-            debloater: BufferDebloater::new(self.wiring.debloat_target_ms),
-            awaited_copies: Vec::new(),
-            outlasts_input: self.plan.feeds_broadcast(op.id),
-        })
-    }
-
-    fn node(&mut self, op: &'a PlanOperator, index: u32, subtasks: &mut Vec<SubtaskId>) -> Result<TaskNode> {
-        let subtask = SubtaskId { operator: op.id, index };
-        subtasks.push(subtask);
-        let named = |e: Error| e.with_message(format!("in {}: {}", op.name, e.message));
-        let blobs = self.blobs(op.id);
-        let inputs = input_schemas(self.plan, op)?;
-        let key_groups = range_of(index, op.parallelism, self.plan.max_parallelism);
-        let mut store: Box<dyn KeyedStateStore> = self.stores.none();
-        let body = if let OperatorKind::Sink(sink) = &op.kind {
-            let permit = self.command.restore.as_ref().map(|manifest| CommitPermit::for_recorded(manifest.epoch));
-            let filled = self.values.sink(op.id, sink).map_err(named)?;
-            let place = self.place(&sink.table, op, index);
-            // Use the sink table's schema, because the upstream operator may name the columns differently.
-            let mut schema = op.schema.clone();
-            if sink.changelog {
-                // Drop the last column, the changelog marker `_op`: a sink receives it separately, as the row kind.
-                schema.fields.pop();
-            }
-            let enforcer = connector::SinkRequirements::of(&self.plan.config);
-            let files = self.restored.remove(&subtask).unwrap_or_default();
-            let restore = SinkRestore { blobs: &blobs, permit, files };
-            let sink = connector::sink(&filled, &schema, &place, restore, enforcer, &self.with.config.bugs);
-            OperatorOrSink::Sink(sink.map_err(named)?)
-        } else {
-            let operator = match &op.kind {
-                OperatorKind::LookupJoin(_) if !Feature::Joins.is_built() => Err(Feature::Joins.missing()),
-                OperatorKind::LookupJoin(spec) => {
-                    let filled = self.values.lookup(op.id, spec).map_err(named)?;
-                    let spec = filled.as_ref();
-                    let clock = self.with.clock.clone();
-                    let lookup =
-                        connector::lookup(spec, &self.place(&spec.table, op, index), Box::new(move || clock()));
-                    let input =
-                        inputs.first().ok_or_else(|| Error::new(ErrorCode::Internal, "a lookup join has no input"));
-                    let join = |lookup| LookupJoinOperator::new(spec, input?, &op.schema, lookup);
-                    lookup.and_then(join).map(|join| -> Box<dyn operator::StreamOperator> { Box::new(join) })
-                }
-                kind if Feature::Learning.is_built()
-                    && kind.uses_registry()
-                    && let Some(models) = &self.held.models =>
-                {
-                    let stall_reasons = self.no_stall_reasons();
-                    let (job, bug) = ((self.plan, &self.with.id.job), self.with.config.bugs.switch_at_once);
-                    let operator = models.operator(
-                        job,
-                        (op, index),
-                        &inputs[0],
-                        (stall_reasons.reporter(), &self.with.bridges),
-                        bug,
-                    );
-                    self.stall_reasons.insert(subtask, stall_reasons);
-                    operator
-                }
-                OperatorKind::TopN(spec) if Feature::Ranks.is_built() && ranks_only_rise(self.plan, op.id, spec) => {
-                    let top = TopNOperator::new(spec, &inputs[0], &op.schema, self.plan.max_parallelism);
-                    top.map(|top| -> Box<dyn operator::StreamOperator> { Box::new(top.with_rising_ranks()) })
-                }
-                kind => operator::build(kind, &inputs, &op.schema, self.plan.max_parallelism, key_groups.clone()),
-            };
-            let mut operator = operator.map_err(named)?;
-            operator.set_position(IdleEventTime::new(self.plan.states_before(op.id), self.plan.feeds_state(op.id)));
-            operator
-                .set_percentile_fractions(&|column| operator::percentiles::fractions_read(self.plan, op.id, column));
-            if op.kind.has_state() {
-                let restored = self.restored.remove(&subtask).unwrap_or_default();
-                let restored = self.inherited(op, subtask, &key_groups, restored).map_err(named)?;
-                store = self.stores.create(subtask, key_groups, restored).map_err(named)?;
-            }
-            // Skip empty checkpoint blobs, which come from subtasks that had already finished.
-            let blobs: Vec<Vec<u8>> = blobs.into_iter().filter(|blob| !blob.is_empty()).collect();
-            operator.restore(store.as_mut(), &blobs).map_err(named)?;
-            OperatorOrSink::Operator(operator)
-        };
-        let outputs = self.outputs(op, subtask, subtasks)?;
-        let restored = self.command.restore.as_ref().map(|manifest| manifest.epoch);
-        let mut node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
-        (node.batch_budget, node.in_flight) = (self.batch_budget, self.in_flight.clone());
-        Ok(node.keyed(op.kind.has_state()).restored(restored))
-    }
-
-    /// Converts the state that an operator inherits when its job's SQL is changed to the new operator's format.
-    fn inherited(
-        &self,
-        op: &PlanOperator,
-        subtask: SubtaskId,
-        key_groups: &Range<u16>,
-        restored: Vec<DownloadedState>,
-    ) -> Result<Vec<DownloadedState>> {
-        let heir = self.heirs.iter().find(|heir| heir.new == op.id);
-        let Some(mut inherited) = heir.map(|heir| StateMigration::new(&op.kind, heir)).transpose()?.flatten() else {
-            return Ok(restored);
-        };
-        let rewritten = |old: DownloadedState| {
-            let name = format!("inherit-{}-{}-{}", subtask.operator, subtask.index, old.state.index);
-            let directory = self.held.scratch.path().join(name);
-            rewrite(old, key_groups, directory, &mut |key, value, out| inherited.value(key, value, out))
-        };
-        restored.into_iter().map(rewritten).collect()
     }
 
     fn outputs(

@@ -14,6 +14,7 @@ mod models;
 mod run;
 mod scratch;
 mod session;
+mod stand_ins;
 mod start;
 #[cfg(test)]
 mod testing;
@@ -25,10 +26,12 @@ pub mod rules {
 }
 
 pub use data_directory::{WorkerDataDir, check_id, nonce};
+pub use deploy::stepped::{SteppedDeployment, SteppedEnvironment};
 pub use ef_tls::member as identity;
 pub use host::{SharedTaskMetrics, WorkerHost};
 pub use link::{CoordinatorEndpoint, InProcessSession};
 pub use logs::LogBufferLayer;
+pub use stand_ins::StandIns;
 pub use start::{ResolvedWorkerSetup, WorkerStartFlags};
 
 // Released names that applications reach through `ef_client`.

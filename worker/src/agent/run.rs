@@ -266,18 +266,8 @@ impl DeploymentAgent {
         self.stage = AgentStage::Starting(tokio::spawn(async move {
             let root = open_job_root(command.plan.clone(), command.state.clone(), &id.job).await;
             let root = root.map_err(|error| (OperatorId(0), error.or_kind(ErrorKind::StateStore)))?;
-            let with = DeploymentContext {
-                id,
-                config,
-                clock,
-                root: root.clone(),
-                copies,
-                exchange,
-                bridges,
-                events: tasks,
-                last,
-            };
-            let (started, metered, models) = deploy(with, command).await?;
+            let with = DeploymentContext { id, config, clock, stand_ins: None, exchange, bridges, events: tasks, last };
+            let (started, metered, models) = deploy(with, command, root.clone(), copies).await?;
             Ok(DeployedTasks { root, started, metered, models: models.map(Box::new) })
         }));
     }

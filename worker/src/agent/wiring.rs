@@ -72,8 +72,10 @@ impl TaskWiring {
         let roots: Vec<SubtaskId> = wiring.tasks.tasks.iter().flat_map(plan::PlanTask::subtasks).collect();
         for root in roots.into_iter().filter(|root| wiring.placement.is_here(*root)) {
             let (inputs, channels) = wiring.channels(plan, root)?;
-            let gate = gate(inputs.len(), CHANNEL_CREDIT_BYTES);
-            gate.debloat(debloat_target_ms);
+            // The tasks of a simulation share a thread, so a send must never block.
+            let is_simulated = with.stand_ins.is_some();
+            let gate = gate(inputs.len(), if is_simulated { usize::MAX } else { CHANNEL_CREDIT_BYTES });
+            gate.debloat(if is_simulated { 0 } else { debloat_target_ms });
             if channels.iter().any(Option::is_some) {
                 inbound.insert(root, InboundGate { inlet: gate.inlet(), channels });
             }

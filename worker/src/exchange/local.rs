@@ -306,7 +306,7 @@ impl<C> InputGate<C> {
     /// the channels that are not `blocked`, round-robin.
     pub fn receive(&self, blocked: &dyn Fn(usize) -> bool, timeout: Duration) -> GateInput<C> {
         let mut state = self.shared.lock();
-        let mut waited = false;
+        let mut waited = timeout.is_zero();
         loop {
             if let Some(message) = state.control.pop_front() {
                 return GateInput::Control(message);

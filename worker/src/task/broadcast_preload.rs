@@ -36,7 +36,7 @@ impl BroadcastPreload {
         !self.is_over() && !self.reading[channel]
     }
 
-    pub fn hear(&mut self, channel: usize, frame: &StreamElement, now_ms: i64) {
+    pub fn record_frame(&mut self, channel: usize, frame: &StreamElement, now_ms: i64) {
         if self.is_over() {
             return;
         }
@@ -83,11 +83,11 @@ mod tests {
         let mut first = BroadcastPreload::new(vec![false, true, true], true);
         first.on_clock(0);
         assert!(first.holds(0) && !first.holds(1));
-        first.hear(1, &rows(), 10);
-        first.hear(1, &StreamElement::Watermark(END_OF_TIME), 20);
+        first.record_frame(1, &rows(), 10);
+        first.record_frame(1, &StreamElement::Watermark(END_OF_TIME), 20);
         first.on_clock(STUCK_MS);
         assert!(first.holds(0), "the other channel has not ended");
-        first.hear(2, &StreamElement::End, STUCK_MS);
+        first.record_frame(2, &StreamElement::End, STUCK_MS);
         assert!(!first.holds(0) && !first.holds(1));
         let mut stuck = BroadcastPreload::new(vec![false, true], true);
         stuck.on_clock(0);
@@ -101,7 +101,7 @@ mod tests {
         first.on_clock(0);
         first.on_clock(EMPTY_MS - 1);
         assert!(first.holds(0));
-        first.hear(1, &rows(), EMPTY_MS - 1);
+        first.record_frame(1, &rows(), EMPTY_MS - 1);
         first.on_clock(EMPTY_MS + 1);
         assert!(first.holds(0), "it has just begun");
         first.on_clock(EMPTY_MS + SILENT_MS);
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn a_barrier_is_not_held_up() {
         let mut first = BroadcastPreload::new(vec![false, true], true);
-        first.hear(
+        first.record_frame(
             1,
             &StreamElement::Barrier(CheckpointBarrier { epoch: Epoch(1), completed: Epoch(0), generation: 0 }),
             0,

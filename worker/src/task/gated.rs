@@ -1,12 +1,16 @@
 //! A task that reads from other tasks: it merges their watermarks, aligns barriers, and runs its operators.
 
+use std::time::Duration;
+
 use super::broadcast_preload::BroadcastPreload;
+use super::driver::{SteppedTask, TaskInput};
 use super::linger::{
-    FinishedTaskEvent, TaskCheckpointProgress, control, linger, report_ended, report_published, send, tick_after_end,
+    FinishedTaskEvent, TaskCheckpointProgress, control, report_ended, report_published, send, step_after_end,
+    tick_after_end,
 };
 use super::node::{TaskNode, failed};
 use super::tick_pace::TickPace;
-use super::{ProcessingTimeClock, TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
+use super::{TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
 use crate::barrier::{AlignmentStep, BarrierAlignment};
 use crate::exchange::{GateInput, InputGate};
 use crate::frame::{CheckpointBarrier, END_OF_TIME, StreamElement};
@@ -14,10 +18,9 @@ use crate::metrics::checkpoint_passed;
 use crate::time::{WatermarkChange, WatermarkMerger};
 use ef_proto::counters::Counter;
 
-/// A task that reads from other tasks through an input gate, as opposed to a source task.
-pub struct InputGateTask {
-    pub root: TaskNode,
-    pub gate: InputGate<TaskControlMessage>,
+/// How the channels of an input gate feed a task.
+#[derive(Default)]
+pub struct InputLayout {
     /// For each channel, the index of the root operator's input that it feeds.
     pub inputs: Vec<usize>,
     /// The index of an input that does not contribute to the watermark, such as the small table of a broadcast join.
@@ -26,103 +29,146 @@ pub struct InputGateTask {
     /// something. Otherwise an empty channel would hold back the watermark until its end arrived, and which rows are
     /// late would depend on timing.
     pub waits: bool,
-    pub clock: ProcessingTimeClock,
-    pub events: TaskEventSender,
+}
+
+/// A task that reads from other tasks through an input gate, as opposed to a source task.
+pub struct InputGateTask {
+    root: TaskNode,
+    gate: InputGate<TaskControlMessage>,
+    layout: InputLayout,
+    events: TaskEventSender,
+    alignment: BarrierAlignment,
+    watermarks: WatermarkMerger,
+    preload: BroadcastPreload,
+    idle_times: ChannelIdleTimes,
+    first_frames: FirstFrameTracker,
+    /// For each channel that has not sent its final watermark, the input that it feeds.
+    unfinished: Vec<Option<usize>>,
+    checkpoints: TaskCheckpointProgress,
+    pace: TickPace,
+    has_ended: bool,
+}
+
+impl SteppedTask for InputGateTask {
+    fn start(&mut self, now_ms: i64) -> TaskResult {
+        self.pace = TickPace::new(now_ms);
+        self.root.visit(&mut |node| {
+            node.watch(&self.gate);
+            Ok(())
+        })
+    }
+
+    fn receive(&self, timeout: Duration, delayed: &dyn Fn(usize) -> bool) -> TaskInput {
+        let is_held = |channel| match self.preload.is_over() {
+            true => self.first_frames.holds(channel),
+            false => self.preload.holds(channel),
+        };
+        self.gate
+            .receive(&|channel| self.alignment.is_blocked(channel) || is_held(channel) || delayed(channel), timeout)
+    }
+
+    fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
+        if self.has_ended {
+            return self.step_after_end(input, now_ms);
+        }
+
+        self.handle_input(input, now_ms)?;
+        self.tick(now_ms)?;
+        if !self.alignment.all_ended() {
+            return Ok(self.pace.timeout(now_ms));
+        }
+
+        self.has_ended = true;
+        self.root.on_end(now_ms)?;
+        report_ended(&self.events, vec![], |each| self.root.visit(each))?;
+        Ok(Duration::ZERO)
+    }
 }
 
 impl InputGateTask {
-    /// Runs until the task is cancelled. After its inputs have ended, it still takes part in checkpoints.
-    pub fn run(mut self) -> TaskExit {
-        match self.read() {
-            Ok(answered) => self.linger(answered),
-            Err(exit) => exit,
-        }
-    }
-
-    /// Reads until the last input has ended, then flushes the operators and reports the end of input to the worker.
-    fn read(&mut self) -> TaskResult<TaskCheckpointProgress> {
-        let gate = &self.gate;
-        self.root.visit(&mut |node| {
-            node.watch(gate);
-            Ok(())
-        })?;
-        let channels = self.inputs.len();
-        let mut alignment = BarrierAlignment::new(channels);
-        let mut merge = WatermarkMerger::new(channels);
-        let timeless: Vec<bool> = self.inputs.iter().map(|input| self.timeless == Some(*input)).collect();
+    pub fn new(
+        root: TaskNode,
+        gate: InputGate<TaskControlMessage>,
+        layout: InputLayout,
+        events: TaskEventSender,
+    ) -> InputGateTask {
+        let channels = layout.inputs.len();
+        let timeless: Vec<bool> = layout.inputs.iter().map(|input| layout.timeless == Some(*input)).collect();
+        let mut watermarks = WatermarkMerger::new(channels);
         for channel in (0..channels).filter(|channel| timeless[*channel]) {
-            merge.idle(channel);
+            watermarks.idle(channel);
         }
-        let mut first = BroadcastPreload::new(timeless, self.waits);
-        let mut silence = ChannelIdleTimes(vec![None; channels]);
-        let mut silent = FirstFrameTracker::new(if self.waits { channels } else { 0 });
-        let mut unread: Vec<Option<usize>> = self.inputs.iter().copied().map(Some).collect();
-        let mut answered = TaskCheckpointProgress::default();
-        let mut now_ms = (self.clock)();
-        let mut pace = TickPace::new(now_ms);
-        loop {
-            let held = |channel| if first.is_over() { silent.holds(channel) } else { first.holds(channel) };
-            let received =
-                self.gate.receive(&|channel| alignment.is_blocked(channel) || held(channel), pace.timeout(now_ms));
-            now_ms = (self.clock)();
-            match &received {
-                GateInput::Control(_) | GateInput::Frame(_, StreamElement::Barrier(_)) => pace.is_urgent = true,
-                GateInput::Frame(..) => pace.on_input(now_ms),
-                GateInput::Failed(_) | GateInput::Timeout => {}
-            }
-            first.on_clock(now_ms);
-            match received {
-                GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
-                GateInput::Control(TaskControlMessage::Abort(epoch)) => {
-                    alignment.on_abort(epoch);
-                    answered.aborted(epoch);
-                    self.control(&TaskControlMessage::Abort(epoch))?;
-                }
-                GateInput::Control(TaskControlMessage::Trigger(epoch, generation)) => {
-                    answered.triggered = (epoch, generation)
-                }
-                GateInput::Control(message) => self.control(&message)?,
-                GateInput::Failed(error) => return Err(failed(self.root.subtask, &self.root.name, error)),
-                GateInput::Timeout => {}
-                GateInput::Frame(channel, frame) => {
-                    first.hear(channel, &frame, now_ms);
-                    if silent.hear(channel, &frame) {
-                        self.root.outputs.announce()?;
-                    }
-                    let is_over = matches!(frame, StreamElement::Watermark(END_OF_TIME));
-                    self.frame(channel, frame, now_ms, &mut alignment, (&mut merge, &mut silence), &mut answered)?;
-                    // An input counts as ended only after the final watermark. A stopped task does not send that,
-                    // because the job will resume with more rows.
-                    if is_over
-                        && let Some(input) = unread[channel].take()
-                        && !unread.contains(&Some(input))
-                    {
-                        self.root.on_input_end(input, now_ms);
-                    }
-                }
-            }
-            self.tick(now_ms, &mut pace)?;
-            if alignment.all_ended() {
-                break;
-            }
+
+        InputGateTask {
+            root,
+            gate,
+            events,
+            alignment: BarrierAlignment::new(channels),
+            watermarks,
+            preload: BroadcastPreload::new(timeless, layout.waits),
+            idle_times: ChannelIdleTimes(vec![None; channels]),
+            first_frames: FirstFrameTracker::new(if layout.waits { channels } else { 0 }),
+            unfinished: layout.inputs.iter().copied().map(Some).collect(),
+            checkpoints: TaskCheckpointProgress::default(),
+            pace: TickPace::default(),
+            has_ended: false,
+            layout,
         }
-        self.root.on_end((self.clock)())?;
-        report_ended(&self.events, vec![], |each| self.root.visit(each))?;
-        Ok(answered)
     }
 
-    /// Takes part in checkpoints after the last input has ended, until cancelled. No more barriers arrive, so a
-    /// trigger causes a snapshot directly.
-    fn linger(self, answered: TaskCheckpointProgress) -> TaskExit {
-        let InputGateTask { mut root, gate, clock, events, .. } = self;
-        linger(&gate, answered, &mut |act| match act {
-            FinishedTaskEvent::Control(message) => root.visit(&mut |node| control(node, &message, &events)),
+    fn handle_input(&mut self, input: TaskInput, now_ms: i64) -> TaskResult {
+        match &input {
+            GateInput::Control(_) | GateInput::Frame(_, StreamElement::Barrier(_)) => self.pace.is_urgent = true,
+            GateInput::Frame(..) => self.pace.on_input(now_ms),
+            GateInput::Failed(_) | GateInput::Timeout => {}
+        }
+        self.preload.on_clock(now_ms);
+
+        match input {
+            GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
+            GateInput::Control(TaskControlMessage::Abort(epoch)) => {
+                self.alignment.on_abort(epoch);
+                self.checkpoints.aborted(epoch);
+                self.control(&TaskControlMessage::Abort(epoch))?;
+            }
+            GateInput::Control(TaskControlMessage::Trigger(epoch, generation)) => {
+                self.checkpoints.triggered = (epoch, generation)
+            }
+            GateInput::Control(message) => self.control(&message)?,
+            GateInput::Failed(error) => return Err(failed(self.root.subtask, &self.root.name, error)),
+            GateInput::Timeout => {}
+            GateInput::Frame(channel, frame) => {
+                self.preload.record_frame(channel, &frame, now_ms);
+                if self.first_frames.record_frame(channel, &frame) {
+                    self.root.outputs.announce()?;
+                }
+
+                let is_final = matches!(frame, StreamElement::Watermark(END_OF_TIME));
+                self.handle_frame(channel, frame, now_ms)?;
+
+                // An input counts as ended only after the final watermark. A stopped task does not send that,
+                // because the job will resume with more rows.
+                if is_final
+                    && let Some(input) = self.unfinished[channel].take()
+                    && !self.unfinished.contains(&Some(input))
+                {
+                    self.root.on_input_end(input, now_ms);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn step_after_end(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
+        let InputGateTask { root, events, checkpoints, .. } = self;
+        step_after_end(input, checkpoints, &mut |event| match event {
+            FinishedTaskEvent::Control(message) => root.visit(&mut |node| control(node, &message, events)),
             FinishedTaskEvent::Failed(error) => Err(failed(root.subtask, &root.name, error)),
-            FinishedTaskEvent::Clock => root.visit(&mut |node| tick_after_end(node, clock(), &events)),
+            FinishedTaskEvent::Clock => root.visit(&mut |node| tick_after_end(node, now_ms, events)),
             FinishedTaskEvent::Snapshot(barrier) => {
                 let mut nodes = Vec::new();
-                root.on_trigger(barrier, clock(), &mut nodes)?;
-                send(&events, TaskToAgentEvent::Snapshot { epoch: barrier.epoch, nodes })
+                root.on_trigger(barrier, now_ms, &mut nodes)?;
+                send(events, TaskToAgentEvent::Snapshot { epoch: barrier.epoch, nodes })
             }
         })
     }
@@ -132,45 +178,37 @@ impl InputGateTask {
         self.root.visit(&mut |node| control(node, message, events))
     }
 
-    fn frame(
-        &mut self,
-        channel: usize,
-        frame: StreamElement,
-        now_ms: i64,
-        alignment: &mut BarrierAlignment,
-        (merge, silence): (&mut WatermarkMerger, &mut ChannelIdleTimes),
-        answered: &mut TaskCheckpointProgress,
-    ) -> TaskResult {
-        let lead = merge.lead();
+    fn handle_frame(&mut self, channel: usize, frame: StreamElement, now_ms: i64) -> TaskResult {
+        let lead = self.watermarks.lead();
         let change = match frame {
             StreamElement::Data(batch) => {
-                merge.stir(channel);
-                return self.root.on_batch(self.inputs[channel], batch, now_ms);
+                self.watermarks.stir(channel);
+                return self.root.on_batch(self.layout.inputs[channel], batch, now_ms);
             }
             StreamElement::Watermark(watermark) | StreamElement::Settled(watermark)
-                if watermark != END_OF_TIME && self.timeless == Some(self.inputs[channel]) =>
+                if watermark != END_OF_TIME && self.layout.timeless == Some(self.layout.inputs[channel]) =>
             {
                 return Ok(());
             }
-            StreamElement::Watermark(watermark) => merge.advance(channel, watermark),
-            StreamElement::Settled(watermark) => merge.settle(channel, watermark),
+            StreamElement::Watermark(watermark) => self.watermarks.advance(channel, watermark),
+            StreamElement::Settled(watermark) => self.watermarks.settle(channel, watermark),
             StreamElement::Idle(silent_ms) => {
-                silence.0[channel] = silent_ms.map(|silent| now_ms.saturating_sub_unsigned(silent));
-                merge.idle(channel)
+                self.idle_times.0[channel] = silent_ms.map(|silent| now_ms.saturating_sub_unsigned(silent));
+                self.watermarks.idle(channel)
             }
             StreamElement::Barrier(barrier) => {
-                answered.completed = answered.completed.max(barrier.completed);
-                answered.arrived = answered.arrived.max((barrier.epoch, barrier.generation));
+                self.checkpoints.completed = self.checkpoints.completed.max(barrier.completed);
+                self.checkpoints.arrived = self.checkpoints.arrived.max((barrier.epoch, barrier.generation));
                 checkpoint_passed(barrier.epoch.0, Counter::StartDelay);
-                let step = alignment.on_barrier(channel, barrier.epoch);
-                return self.aligned(step, now_ms, answered);
+                let step = self.alignment.on_barrier(channel, barrier.epoch);
+                return self.aligned(step, now_ms);
             }
             StreamElement::End => {
                 // `End` does not change the watermark. A finished upstream task has already sent the final watermark.
                 // One that was only stopped must keep holding the watermark back, or its rows would be late when the
                 // job resumes.
-                let step = alignment.on_end(channel);
-                return self.aligned(step, now_ms, answered);
+                let step = self.alignment.on_end(channel);
+                return self.aligned(step, now_ms);
             }
         };
         match change {
@@ -185,32 +223,33 @@ impl InputGateTask {
             WatermarkChange::Advanced(watermark) => self.root.on_watermark(watermark, now_ms)?,
             WatermarkChange::Idle(reached) => {
                 reached.map_or(Ok(()), |watermark| self.root.on_watermark(watermark, now_ms))?;
-                return self.root.on_idle(silence.ms(now_ms), now_ms);
+                return self.root.on_idle(self.idle_times.ms(now_ms), now_ms);
             }
         }
-        merge.settled().map_or(Ok(()), |watermark| self.root.on_settled(watermark, now_ms))
+        self.watermarks.settled().map_or(Ok(()), |watermark| self.root.on_settled(watermark, now_ms))
     }
 
-    fn aligned(&mut self, step: AlignmentStep, now_ms: i64, answered: &mut TaskCheckpointProgress) -> TaskResult {
+    fn aligned(&mut self, step: AlignmentStep, now_ms: i64) -> TaskResult {
         let AlignmentStep::Snapshot(epoch) = step else { return Ok(()) };
         checkpoint_passed(epoch.0, Counter::Alignment);
         let mut nodes = Vec::new();
         // A newer barrier supersedes older ones, so the aligned barrier is the newest that has arrived.
-        let barrier = CheckpointBarrier { epoch, completed: answered.completed, generation: answered.arrived.1 };
+        let barrier =
+            CheckpointBarrier { epoch, completed: self.checkpoints.completed, generation: self.checkpoints.arrived.1 };
         self.root.on_barrier(barrier, now_ms, &mut nodes)?;
         checkpoint_passed(epoch.0, Counter::Snapshot);
-        answered.snapshotted = epoch;
+        self.checkpoints.snapshotted = epoch;
         send(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes })
     }
 
-    fn tick(&mut self, now_ms: i64, pace: &mut TickPace) -> TaskResult {
-        if !pace.ticks(now_ms) {
+    fn tick(&mut self, now_ms: i64) -> TaskResult {
+        if !self.pace.ticks(now_ms) {
             return Ok(());
         }
         let events = &self.events;
         self.root.visit(&mut |node| {
             node.on_clock(now_ms)?;
-            pace.is_urgent |= node.needs_exact_ticks();
+            self.pace.is_urgent |= node.needs_exact_ticks();
             report_published(node, events)
         })
     }
@@ -231,7 +270,7 @@ impl FirstFrameTracker {
 
     /// Records that a channel has sent a frame. Returns true if all channels have now done so and downstream tasks must
     /// be notified that rows will follow.
-    fn hear(&mut self, channel: usize, frame: &StreamElement) -> bool {
+    fn record_frame(&mut self, channel: usize, frame: &StreamElement) -> bool {
         if !self.left.get_mut(channel).is_some_and(std::mem::take) {
             return false;
         }
@@ -301,8 +340,8 @@ mod tests {
         let root = TaskNode::new(subtask, "hears".into(), body, store, outputs, 1 << 20);
         let (events, mut task_events) = tokio::sync::mpsc::channel(16);
         let task =
-            InputGateTask { root, gate, inputs: vec![0, 0], timeless: None, waits, clock: Arc::new(|| 0), events };
-        let running = std::thread::spawn(move || task.run());
+            InputGateTask::new(root, gate, InputLayout { inputs: vec![0, 0], waits, ..Default::default() }, events);
+        let running = std::thread::spawn(move || crate::task::run_on_thread(Box::new(task), &(Arc::new(|| 0) as _)));
         for (channel, frame) in frames {
             senders[*channel].send(frame.clone()).expect("the task is there");
         }

@@ -1,10 +1,11 @@
 //! Checkpoint handling shared by all tasks: passing control messages to operators, and taking part in checkpoints after
 //! the inputs have ended.
 
+use super::driver::TaskInput;
 use super::node::TaskNode;
 use super::{TaskControlMessage, TaskEventSender, TaskExit, TaskResult, TaskToAgentEvent};
 use crate::error::Error;
-use crate::exchange::{GateInput, InputGate};
+use crate::exchange::GateInput;
 use crate::frame::CheckpointBarrier;
 use ef_proto::ids::{Epoch, SubtaskId};
 use std::time::Duration;
@@ -100,40 +101,33 @@ pub(super) enum FinishedTaskEvent {
 /// How often a task whose inputs have ended checks whether its sinks have finished committing their rows.
 const LINGER: Duration = Duration::from_millis(50);
 
-/// The loop of a task whose inputs have ended.
-pub(super) fn linger(
-    gate: &InputGate<TaskControlMessage>,
-    mut answered: TaskCheckpointProgress,
-    act: &mut dyn FnMut(FinishedTaskEvent) -> TaskResult,
-) -> TaskExit {
-    loop {
-        let (epoch, generation) = answered.triggered;
-        if epoch > answered.snapshotted {
-            answered.snapshotted = epoch;
-            let barrier = CheckpointBarrier { epoch, completed: answered.completed, generation };
-            if let Err(exit) = act(FinishedTaskEvent::Snapshot(barrier)) {
-                return exit;
-            }
+/// One step of a task whose inputs have ended. No more barriers arrive, so a trigger causes a snapshot directly.
+pub(super) fn step_after_end(
+    input: TaskInput,
+    checkpoints: &mut TaskCheckpointProgress,
+    handle: &mut dyn FnMut(FinishedTaskEvent) -> TaskResult,
+) -> TaskResult<Duration> {
+    match input {
+        GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
+        GateInput::Control(TaskControlMessage::Trigger(epoch, generation)) => {
+            checkpoints.triggered = (epoch, generation)
         }
-        let step = match gate.receive(&|_| true, LINGER) {
-            GateInput::Control(TaskControlMessage::Cancel) => return TaskExit::Cancelled,
-            GateInput::Control(TaskControlMessage::Trigger(epoch, generation)) => {
-                answered.triggered = (epoch, generation);
-                Ok(())
-            }
-            GateInput::Control(TaskControlMessage::Abort(epoch)) => {
-                answered.aborted(epoch);
-                act(FinishedTaskEvent::Control(TaskControlMessage::Abort(epoch)))
-            }
-            GateInput::Control(message) => act(FinishedTaskEvent::Control(message)),
-            // A channel can still fail after all inputs have ended, because the tasks downstream may not have received
-            // this task's last frames.
-            GateInput::Failed(error) => act(FinishedTaskEvent::Failed(error)),
-            GateInput::Timeout => act(FinishedTaskEvent::Clock),
-            GateInput::Frame(..) => Ok(()),
-        };
-        if let Err(exit) = step {
-            return exit;
+        GateInput::Control(TaskControlMessage::Abort(epoch)) => {
+            checkpoints.aborted(epoch);
+            handle(FinishedTaskEvent::Control(TaskControlMessage::Abort(epoch)))?;
         }
+        GateInput::Control(message) => handle(FinishedTaskEvent::Control(message))?,
+        // A channel can still fail after all inputs have ended, because the tasks downstream may not have received
+        // this task's last frames.
+        GateInput::Failed(error) => handle(FinishedTaskEvent::Failed(error))?,
+        GateInput::Timeout => handle(FinishedTaskEvent::Clock)?,
+        GateInput::Frame(..) => {}
     }
+
+    let (epoch, generation) = checkpoints.triggered;
+    if epoch > checkpoints.snapshotted {
+        checkpoints.snapshotted = epoch;
+        handle(FinishedTaskEvent::Snapshot(CheckpointBarrier { epoch, completed: checkpoints.completed, generation }))?;
+    }
+    Ok(LINGER)
 }

@@ -1,4 +1,4 @@
-//! A task: a tree of fused operators on its own thread, from a source or an input gate to sinks and exchanges.
+//! A task: a tree of fused operators, from a source or an input gate to sinks and exchanges.
 //!
 //! It reads input, aligns barriers, runs the operators and sends their rows. At a barrier it takes a snapshot and
 //! forwards the barrier. A task is driven by frames and [`TaskControlMessage`] messages, and reports [`TaskToAgentEvent`]s.
@@ -6,6 +6,7 @@
 
 mod broadcast_preload;
 mod deferred_end;
+mod driver;
 mod event_time;
 mod gated;
 mod in_flight;
@@ -15,12 +16,13 @@ mod outputs;
 mod source;
 mod tick_pace;
 
+pub use driver::{SteppedTask, TaskInput, run_on_thread};
 pub use event_time::{ParkedLateRows, SourceEventTime};
-pub use gated::InputGateTask;
+pub use gated::{InputGateTask, InputLayout};
 pub use in_flight::InFlightBatches;
 pub use node::{OperatorOrSink, TaskNode};
 pub use outputs::{ExchangeOutput, OperatorOutputs, OutputEdge, OutputTarget};
-pub use source::SourceTask;
+pub use source::{SourceTask, SourceTaskState};
 
 use crate::error::Error;
 use crate::state::StagedSnapshot;

@@ -1,7 +1,9 @@
 //! A source task: it polls the source, computes the table's columns, and emits rows and event-time watermarks.
 
+use super::driver::{SteppedTask, TaskInput};
 use super::linger::{
-    self, FinishedTaskEvent, TaskCheckpointProgress, linger, report_ended, report_published, send, tick_after_end,
+    self, FinishedTaskEvent, TaskCheckpointProgress, report_ended, report_published, send, step_after_end,
+    tick_after_end,
 };
 use super::node::{failed, named};
 use super::outputs::OperatorOutputs;
@@ -53,6 +55,28 @@ pub struct SourceTask {
     pub awaited_copies: Vec<Arc<OperatorMetrics>>,
     /// The source feeds a broadcast table, which sites need for as long as the job runs. So the task outlasts its input.
     pub outlasts_input: bool,
+    pub state: SourceTaskState,
+}
+
+/// What a source task remembers between steps.
+#[derive(Default)]
+pub struct SourceTaskState {
+    checkpoints: TaskCheckpointProgress,
+    pace: TickPace,
+    /// Whether the source wakes the task for all new rows.
+    wakes_task: bool,
+    is_prescanning: bool,
+    /// Whether a sink of this task is out of space.
+    is_full: bool,
+    /// Whether the source has read all of its input.
+    is_exhausted: bool,
+    /// Whether the outputs have ended.
+    has_ended: bool,
+    /// When the task started waiting because the source had nothing to read.
+    dry_since_ms: Option<i64>,
+    /// Set once the job is being stopped: whether open windows must fire (drain), and the time by which the source must
+    /// stop reading.
+    stopping: Option<(bool, i64)>,
 }
 
 /// How often a paused source checks whether its sinks have buffer space again.
@@ -69,116 +93,121 @@ enum SourceLoopStep {
     Ended,
 }
 
-impl SourceTask {
-    pub fn run(mut self) -> TaskExit {
-        let mut answered = TaskCheckpointProgress::default();
-        match self.read(&mut answered).and_then(|drain| self.end(drain)) {
-            Ok(()) => self.linger(answered),
-            Err(exit) => exit,
-        }
-    }
-
-    /// Reads until the input ends or the job is stopped. Returns true if the open windows must fire.
-    fn read(&mut self, answered: &mut TaskCheckpointProgress) -> TaskResult<bool> {
-        let gate = &self.gate;
+impl SteppedTask for SourceTask {
+    fn start(&mut self, now_ms: i64) -> TaskResult {
         self.outputs.visit(&mut |node| {
-            node.watch(gate);
+            node.watch(&self.gate);
             Ok(())
         })?;
         if let Some(drain) = self.stop {
             self.source.stop();
-            return Ok(drain);
+            return self.end(drain).map(drop);
         }
-        let wakes_task = self.source.set_waker(self.gate.waker());
-        let mut pace = TickPace::new((self.clock)());
-        let mut wait = Duration::ZERO;
-        let (mut is_full, mut has_ended) = (false, false);
-        self.outputs.follow(self.event_time.start())?;
-        let mut looks_ahead = self.event_time.looks_ahead();
-        // When the task started waiting because the source had nothing to read.
-        let mut dry_since: Option<i64> = None;
-        // Set once the job is being stopped: whether open windows must fire (drain), and the time by which the source
-        // must stop reading.
-        let mut stopping: Option<(bool, i64)> = None;
-        loop {
-            let message = if wait.is_zero() {
-                self.gate.try_control()
-            } else {
-                let waits_as = if is_full { Counter::Blocked } else { Counter::Idle };
-                match metrics::waits(waits_as, || self.gate.receive(&|_| true, wait)) {
-                    GateInput::Control(message) => Some(message),
-                    // These cannot carry input: a source task's input gate has no channels and only delivers control messages.
-                    GateInput::Frame(..) | GateInput::Failed(_) | GateInput::Timeout => None,
-                }
-            };
-            let now_ms = (self.clock)();
-            self.outputs.now_ms = now_ms;
-            if let Some(then) = dry_since.take() {
-                self.event_time.dry(since(then, now_ms));
+
+        self.state.wakes_task = self.source.set_waker(self.gate.waker());
+        self.state.pace = TickPace::new(now_ms);
+        self.state.is_prescanning = self.event_time.looks_ahead();
+        self.outputs.follow(self.event_time.start())
+    }
+
+    fn receive(&self, timeout: Duration, _delayed: &dyn Fn(usize) -> bool) -> TaskInput {
+        if timeout.is_zero() {
+            return self.gate.try_control().map_or(GateInput::Timeout, GateInput::Control);
+        }
+
+        let waits_as = if self.state.is_full && !self.state.has_ended { Counter::Blocked } else { Counter::Idle };
+        metrics::waits(waits_as, || self.gate.receive(&|_| true, timeout))
+    }
+
+    fn step(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
+        if self.state.has_ended {
+            return self.step_after_end(input, now_ms);
+        }
+
+        self.outputs.now_ms = now_ms;
+        if let Some(then) = self.state.dry_since_ms.take() {
+            self.event_time.dry(since(then, now_ms));
+        }
+
+        self.state.pace.is_urgent |= matches!(input, GateInput::Control(_));
+        match input {
+            GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
+            GateInput::Control(TaskControlMessage::Stop { drain }) => {
+                self.source.stop();
+                self.state.stopping = Some((drain, now_ms + READ_OUT_MS));
             }
-            pace.is_urgent |= message.is_some();
-            match message {
-                Some(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
-                Some(TaskControlMessage::Stop { drain }) => {
-                    self.source.stop();
-                    stopping = Some((drain, now_ms + READ_OUT_MS));
-                }
-                Some(message) => {
-                    self.control(message, answered)?;
-                    // Control messages come first: a checkpoint must not wait for rows.
-                    wait = Duration::ZERO;
-                    continue;
-                }
-                None => {}
+            // Control messages come first: a checkpoint must not wait for rows.
+            GateInput::Control(message) => return self.control(message).map(|()| Duration::ZERO),
+            // The gate of a source task has no channels.
+            GateInput::Frame(..) | GateInput::Failed(_) | GateInput::Timeout => {}
+        }
+
+        match self.state.stopping {
+            Some((drain, by_ms)) if now_ms >= by_ms || self.source.is_dry() => {
+                self.end(drain && !self.state.is_exhausted)
             }
-            if let Some((drain, by_ms)) = stopping
-                && (now_ms >= by_ms || self.source.is_dry())
-            {
-                return Ok(drain && !has_ended);
+            _ => self.read(now_ms),
+        }
+    }
+}
+
+impl SourceTask {
+    /// Reads from the source once, unless reading is paused. Returns how long to wait before the next step.
+    fn read(&mut self, now_ms: i64) -> TaskResult<Duration> {
+        self.awaited_copies.retain(|source| !source.has_copy());
+        let next = if self.state.is_full || self.state.is_exhausted || !self.awaited_copies.is_empty() {
+            SourceLoopStep::Hold
+        } else if self.state.is_prescanning {
+            self.state.is_prescanning = !self.look_ahead(now_ms)?;
+            SourceLoopStep::Go
+        } else {
+            self.poll_source(now_ms)?
+        };
+
+        if self.state.pace.ticks(now_ms) {
+            self.tick(now_ms)?;
+        }
+
+        match next {
+            SourceLoopStep::Go => {
+                self.state.pace.on_input(now_ms);
+                Ok(Duration::ZERO)
             }
-            self.awaited_copies.retain(|source| !source.has_copy());
-            let next = match looks_ahead {
-                _ if is_full || has_ended || !self.awaited_copies.is_empty() => SourceLoopStep::Hold,
-                true => {
-                    looks_ahead = !self.look_ahead(now_ms)?;
-                    SourceLoopStep::Go
-                }
-                false => self.step(now_ms)?,
-            };
-            if pace.ticks(now_ms) {
-                pace.is_urgent = stopping.is_some();
-                self.count();
-                self.outputs.follow(self.event_time.on_clock(now_ms))?;
-                if self.source.wants_checkpoint() {
-                    send(&self.events, TaskToAgentEvent::CheckpointWanted)?;
-                }
-                let events = &self.events;
-                is_full = false;
-                self.outputs.visit(&mut |node| {
-                    node.on_clock(now_ms)?;
-                    is_full |= node.lacks_space()?;
-                    pace.is_urgent |= node.needs_exact_ticks();
-                    report_published(node, events)
-                })?;
+            SourceLoopStep::Hold => Ok(HOLD),
+            SourceLoopStep::Wait(ms) => {
+                self.outputs.follow(self.event_time.wait(now_ms))?;
+                self.state.dry_since_ms = Some((self.clock)());
+                Ok(if self.state.wakes_task {
+                    self.state.pace.timeout(now_ms)
+                } else {
+                    Duration::from_millis(ms.clamp(1, 10))
+                })
             }
-            match next {
-                SourceLoopStep::Go => {
-                    pace.on_input(now_ms);
-                    wait = Duration::ZERO;
+            SourceLoopStep::Ended => {
+                self.state.is_exhausted = true;
+                match self.outlasts_input {
+                    true => self.outputs.follow(self.event_time.end()).map(|()| Duration::ZERO),
+                    false => self.end(true),
                 }
-                SourceLoopStep::Hold => wait = HOLD,
-                SourceLoopStep::Wait(ms) => {
-                    self.outputs.follow(self.event_time.wait(now_ms))?;
-                    dry_since = Some((self.clock)());
-                    wait = if wakes_task { pace.timeout(now_ms) } else { Duration::from_millis(ms.clamp(1, 10)) };
-                }
-                SourceLoopStep::Ended if self.outlasts_input => {
-                    has_ended = true;
-                    self.outputs.follow(self.event_time.end())?;
-                }
-                SourceLoopStep::Ended => return Ok(true),
             }
         }
+    }
+
+    fn tick(&mut self, now_ms: i64) -> TaskResult {
+        self.state.pace.is_urgent = self.state.stopping.is_some();
+        self.count();
+        self.outputs.follow(self.event_time.on_clock(now_ms))?;
+        if self.source.wants_checkpoint() {
+            send(&self.events, TaskToAgentEvent::CheckpointWanted)?;
+        }
+
+        self.state.is_full = false;
+        self.outputs.visit(&mut |node| {
+            node.on_clock(now_ms)?;
+            self.state.is_full |= node.lacks_space()?;
+            self.state.pace.is_urgent |= node.needs_exact_ticks();
+            report_published(node, &self.events)
+        })
     }
 
     fn fail(&self, error: crate::error::Error) -> TaskExit {
@@ -190,7 +219,7 @@ impl SourceTask {
         self.event_time.look_ahead(self.source.as_mut(), now_ms).map_err(|e| self.fail(e))
     }
 
-    fn step(&mut self, now_ms: i64) -> TaskResult<SourceLoopStep> {
+    fn poll_source(&mut self, now_ms: i64) -> TaskResult<SourceLoopStep> {
         // Batch boundaries show in a changelog, and the results of a bounded input must not depend on timing.
         if !self.source.bounded() {
             self.source.limit_rows(self.debloater.batch_rows(now_ms));
@@ -249,19 +278,22 @@ impl SourceTask {
         self.project.run(&batch.batch, &EvalContext::at(now_ms)).map_err(|e| self.fail(e))
     }
 
-    fn control(&mut self, message: TaskControlMessage, answered: &mut TaskCheckpointProgress) -> TaskResult {
+    fn control(&mut self, message: TaskControlMessage) -> TaskResult {
         if let TaskControlMessage::Trigger(epoch, generation) = message {
-            answered.triggered = (epoch, generation);
-            answered.snapshotted = epoch;
+            self.state.checkpoints.triggered = (epoch, generation);
+            self.state.checkpoints.snapshotted = epoch;
             checkpoint_passed(epoch.0, Counter::StartDelay);
             let snapshot = snapshot(self.subtask, self.source.as_mut(), &self.event_time, epoch);
             let mut nodes = vec![snapshot.map_err(|e| self.fail(e))?];
-            self.outputs.barrier(CheckpointBarrier { epoch, completed: answered.completed, generation }, &mut nodes)?;
+            self.outputs.barrier(
+                CheckpointBarrier { epoch, completed: self.state.checkpoints.completed, generation },
+                &mut nodes,
+            )?;
             checkpoint_passed(epoch.0, Counter::Snapshot);
             return send(&self.events, TaskToAgentEvent::Snapshot { epoch, nodes });
         }
         if let TaskControlMessage::Complete(epoch) = message {
-            answered.completed = epoch;
+            self.state.checkpoints.completed = epoch;
             self.source.completed(epoch).map_err(|e| self.fail(e))?;
         }
         self.count();
@@ -277,33 +309,36 @@ impl SourceTask {
     }
 
     /// Ends the outputs, and reports that to the worker. With `drain` all windows fire first.
-    fn end(&mut self, drain: bool) -> TaskResult {
+    fn end(&mut self, drain: bool) -> TaskResult<Duration> {
+        self.state.has_ended = true;
         if drain {
             self.outputs.follow(self.event_time.end())?;
         }
         self.count();
         self.outputs.end()?;
-        report_ended(&self.events, vec![self.subtask], |each| self.outputs.visit(each))
+        report_ended(&self.events, vec![self.subtask], |each| self.outputs.visit(each))?;
+        Ok(Duration::ZERO)
     }
 
     /// Takes part in checkpoints after the input has ended, until the task is cancelled.
-    fn linger(self, answered: TaskCheckpointProgress) -> TaskExit {
-        let SourceTask { subtask, name, mut source, mut outputs, event_time, gate, clock, events, .. } = self;
-        linger(&gate, answered, &mut |act| match act {
+    fn step_after_end(&mut self, input: TaskInput, now_ms: i64) -> TaskResult<Duration> {
+        let subtask = self.subtask;
+        let SourceTask { name, source, outputs, event_time, events, state, .. } = self;
+        step_after_end(input, &mut state.checkpoints, &mut |event| match event {
             FinishedTaskEvent::Control(message) => {
                 if let TaskControlMessage::Complete(epoch) = message {
-                    source.completed(epoch).map_err(|e| failed(subtask, &name, e))?;
+                    source.completed(epoch).map_err(|e| failed(subtask, name, e))?;
                 }
-                below(&mut outputs, &message, &events)
+                below(outputs, &message, events)
             }
-            FinishedTaskEvent::Failed(error) => Err(failed(subtask, &name, error)),
-            FinishedTaskEvent::Clock => outputs.visit(&mut |node| tick_after_end(node, clock(), &events)),
+            FinishedTaskEvent::Failed(error) => Err(failed(subtask, name, error)),
+            FinishedTaskEvent::Clock => outputs.visit(&mut |node| tick_after_end(node, now_ms, events)),
             FinishedTaskEvent::Snapshot(barrier) => {
                 let epoch = barrier.epoch;
-                let position = snapshot(subtask, source.as_mut(), &event_time, epoch);
-                let mut nodes = vec![position.map_err(|e| failed(subtask, &name, e))?];
-                outputs.fused(&mut |node| node.on_trigger(barrier, clock(), &mut nodes))?;
-                send(&events, TaskToAgentEvent::Snapshot { epoch, nodes })
+                let position = snapshot(subtask, source.as_mut(), event_time, epoch);
+                let mut nodes = vec![position.map_err(|e| failed(subtask, name, e))?];
+                outputs.fused(&mut |node| node.on_trigger(barrier, now_ms, &mut nodes))?;
+                send(events, TaskToAgentEvent::Snapshot { epoch, nodes })
             }
         })
     }

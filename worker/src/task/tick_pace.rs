@@ -10,6 +10,7 @@ pub const TICK_MS: i64 = 10;
 const IDLE_TICK_MS: i64 = 500;
 
 /// The interval between a task's clock ticks, which grows while its input is silent.
+#[derive(Default)]
 pub struct TickPace {
     active_ms: i64,
     ticked_ms: i64,

@@ -171,7 +171,7 @@ impl Job<'_> {
         let time = RowTimeEvaluator::compile(plan.watermark.as_ref().expect("above"), &plan.physical).expect("a time");
         let event_time = SourceEventTime { parked, ..SourceEventTime::with((self.pace)(), Some(time), true) };
         let task = task(source, &plan, event_time, watches, gate, events);
-        let running = std::thread::spawn(move || task.run());
+        let running = std::thread::spawn(move || run_task(task));
         let mut position = None;
         while let Some(event) = task_events.blocking_recv() {
             match event {
@@ -226,6 +226,7 @@ fn task(
         stop: None,
         awaited_copies: Default::default(),
         outlasts_input: false,
+        state: Default::default(),
     }
 }
 
@@ -274,6 +275,11 @@ impl Sink for LimitedCapacitySink {
     }
 }
 
+fn run_task(task: SourceTask) -> TaskExit {
+    let clock = task.clock.clone();
+    crate::task::run_on_thread(Box::new(task), &clock)
+}
+
 #[test]
 fn checkpoints_continue_while_a_sink_is_full() {
     let plan = Job { path: Path::new(""), split_bytes: 0, parallelism: 1, pace: &|| WatermarkPace::AtEnd }.plan();
@@ -287,7 +293,7 @@ fn checkpoints_continue_while_a_sink_is_full() {
     let mut task = task(Box::new(ScriptedPollSource(script.collect())), &plan, event_time, sink, gate, events);
     let time = AtomicI64::new(0);
     task.clock = Arc::new(move || time.fetch_add(10, Ordering::SeqCst));
-    let running = std::thread::spawn(move || task.run());
+    let running = std::thread::spawn(move || run_task(task));
     while rows.load(Ordering::SeqCst) < 2 {
         std::thread::yield_now();
     }
@@ -317,7 +323,7 @@ fn seen(script: impl FnOnce(&plan::Source) -> Vec<PollResult>) -> ObservedInput 
     let event_time = SourceEventTime::with(WatermarkPace::ByRow(Default::default()), None, false);
     let event_time = SourceEventTime { settling: SettledTimeTracker::new(true), ..event_time };
     let task = task(script, &plan, event_time, watches, gate, events);
-    let running = std::thread::spawn(move || task.run());
+    let running = std::thread::spawn(move || run_task(task));
     assert!(matches!(task_events.blocking_recv(), Some(TaskToAgentEvent::Ended { .. })));
     control.cancel(TaskControlMessage::Cancel);
     assert!(matches!(running.join().expect("no panic"), TaskExit::Cancelled));

@@ -1,0 +1,101 @@
+//! Builds source tasks: opens their connectors at the restored positions.
+
+use super::Builder;
+use crate::agent::stand_ins::StandIns;
+use crate::agent::wiring::operator;
+use crate::connector::sync::lock;
+use crate::connector::{self};
+use crate::debloat::BufferDebloater;
+use crate::error::{Error, Result};
+use crate::expr::CompiledCalc;
+use crate::metrics::{LabelledMetrics, OperatorRole};
+use crate::state::KeyedStateStore;
+use crate::task::{ParkedLateRows, SourceEventTime, SourceTask};
+use ef_proto::ids::{OperatorId, SubtaskId};
+use ef_proto::plan::{Calc, PlanOperator, Source};
+
+impl<'a> Builder<'a> {
+    /// Gives a source the metrics of the job's other sources in this process.
+    pub(super) fn introduce(&self, root: SubtaskId, task: &mut SourceTask) -> Result<()> {
+        let is_copy = |id: OperatorId| self.plan.operator(id).is_some_and(|op| op.kind.copied_table().is_some());
+        let is_other = |of: &&LabelledMetrics| {
+            let id = of.subtask.operator;
+            id != root.operator && matches!(of.role, OperatorRole::Source { .. }) && !is_copy(id)
+        };
+        task.source.beside(self.metered.iter().filter(is_other).map(|of| of.metrics.clone()).collect());
+        for copy in self.plan.copies_joined_by(operator(self.plan, root.operator)?) {
+            let here = self.metered.iter().find(|of| of.subtask.operator == copy);
+            let apart = "a job that joins a copy of a table must run on one worker of its site; lower its parallelism";
+            task.awaited_copies.push(here.ok_or_else(|| Error::invalid(apart))?.metrics.clone());
+        }
+        Ok(())
+    }
+
+    /// The positions from which the subtasks of a source resume.
+    fn positions(&self, id: OperatorId) -> Vec<Vec<u8>> {
+        // A new broadcast table needs all rows of its source, including those that an earlier revision has read.
+        let is_new = |op: &&PlanOperator| {
+            let is_stateless = !op.kind.has_state() && op.kind.published_stream().is_none();
+            is_stateless || self.restored_state(op.id).is_none()
+        };
+        if self.plan.feeds_only_broadcasts(id) && self.plan.downstream(id).iter().all(is_new) {
+            return Vec::new();
+        }
+        let mut blobs = self.blobs(id);
+        if let Some(positions) = &self.with.config.bugs.skip_replay {
+            let positions = lock(positions);
+            for (index, blob) in (0..).zip(&mut blobs) {
+                let known = positions.get(&(self.with.id.job.clone(), SubtaskId { operator: id, index }));
+                *blob = known.unwrap_or(blob).clone();
+            }
+        }
+        blobs
+    }
+
+    pub(super) fn source(
+        &mut self,
+        op: &'a PlanOperator,
+        source: &Source,
+        subtask: SubtaskId,
+        subtasks: &mut Vec<SubtaskId>,
+    ) -> Result<SourceTask> {
+        subtasks.push(subtask);
+        let clock = self.with.clock.clone();
+        let clock: connector::ProcessingClock = Box::new(move || clock());
+        let mut positions = self.positions(op.id);
+        let (mut parked, mut others) = (ParkedLateRows::default(), ParkedLateRows::default());
+        for blob in &mut positions {
+            // A source's checkpoint can contain late rows that it has read but not emitted yet ("parked" rows). Subtask
+            // 0 takes over all of them.
+            let into = if subtask.index == 0 { &mut parked } else { &mut others };
+            into.take(blob, &op.schema.to_arrow())?;
+        }
+        let filled = self.values.source(op.id, source)?;
+        let source = filled.as_ref();
+        let place = self.place(&source.table, op, subtask.index);
+        let mut reader = match &self.with.stand_ins {
+            Some(stand_ins) => stand_ins.open_source(source, &place, &positions)?,
+            None => connector::source(source, &place, &positions, clock)?,
+        };
+        let calc = Calc { filter: None, project: source.project.clone() };
+        let event_time = SourceEventTime::new((self.plan, op.id), source, reader.as_mut(), parked)?;
+        let (gate, _) = self.wiring.take_gate(subtask);
+        Ok(SourceTask {
+            subtask,
+            name: op.name.clone(),
+            source: reader,
+            bug: self.with.config.bugs.skip_replay.clone().map(|positions| (positions, self.with.id.job.clone())),
+            project: CompiledCalc::compile(&calc, &source.physical, &op.schema)?,
+            event_time,
+            outputs: self.outputs(op, subtask, subtasks)?,
+            gate,
+            clock: self.with.clock.clone(),
+            events: self.with.events.clone(),
+            stop: self.command.stop,
+            debloater: BufferDebloater::new(self.wiring.debloat_target_ms),
+            awaited_copies: Vec::new(),
+            outlasts_input: self.plan.feeds_broadcast(op.id),
+            state: Default::default(),
+        })
+    }
+}

@@ -1,0 +1,154 @@
+//! Runs all tasks of a job on the caller's thread. The caller owns the clock, chooses which task runs next, and takes the
+//! checkpoints, so a run can be repeated exactly. Tasks, operators and state are those of production.
+
+use super::{Builder, BuiltTask, DeploymentContext, DeploymentResources, to_download};
+use crate::agent::scratch::scratch;
+use crate::agent::stand_ins::StandIns;
+use crate::agent::wiring::TaskWiring;
+use crate::config::WorkerConfig;
+use crate::error::{Error, ErrorCode, Result};
+use crate::exchange::GateInput;
+use crate::metrics::LabelledMetrics;
+use crate::module::LoadedModules;
+use crate::state::DownloadedState;
+use crate::task::{ProcessingTimeClock, TaskControlMessage, TaskExit, TaskInput, TaskToAgentEvent};
+use ef_proto::checkpoint::{Manifest, SubtaskState};
+use ef_proto::ids::{DeploymentId, SubtaskId};
+use ef_proto::plan::{Plan, PlanTask};
+use ef_proto::rpc::{DeployRequest, RegionPlacement};
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// More events than one operator reports in one step.
+const EVENTS_PER_OPERATOR: usize = 8;
+
+/// Everything around a job that runs step by step.
+pub struct SteppedEnvironment<'a> {
+    pub id: DeploymentId,
+    pub config: WorkerConfig,
+    pub clock: ProcessingTimeClock,
+    pub stand_ins: Arc<dyn StandIns>,
+    /// Whether operators spill after every batch. Their stores must be on disk.
+    pub always_spills: bool,
+    /// Writes the files of a checkpointed subtask into a new directory.
+    pub download: &'a dyn Fn(SubtaskState, PathBuf) -> Result<DownloadedState>,
+}
+
+/// The tasks of a job, which advance only in [`SteppedDeployment::step`]. Dropping it kills them.
+pub struct SteppedDeployment {
+    tasks: Vec<BuiltTask>,
+    /// For each task, when it runs even without input.
+    deadlines_ms: Vec<i64>,
+    events: mpsc::Receiver<TaskToAgentEvent>,
+    clock: ProcessingTimeClock,
+    pub metrics: Vec<LabelledMetrics>,
+    _resources: Arc<DeploymentResources>,
+}
+
+impl SteppedDeployment {
+    pub fn start(
+        plan: &Plan,
+        mut restore: Option<Manifest>,
+        environment: SteppedEnvironment<'_>,
+    ) -> Result<SteppedDeployment> {
+        let SteppedEnvironment { id, config, clock, stand_ins, always_spills, download } = environment;
+        let (sender, events) = mpsc::channel(EVENTS_PER_OPERATOR * (plan.operators.len() + 1));
+        let context = DeploymentContext {
+            id,
+            config,
+            clock: clock.clone(),
+            stand_ins: Some(stand_ins),
+            exchange: None,
+            bridges: Default::default(),
+            events: sender,
+            last: Arc::default(),
+        };
+        let resources = Arc::new(DeploymentResources {
+            scratch: scratch(&context.config.work_dir, &context.id),
+            _registration: None,
+            _modules: LoadedModules::load(&plan.modules)?,
+            models: None,
+        });
+
+        let heirs = restore.as_mut().map(|manifest| manifest.inherit(plan)).unwrap_or_default();
+        let command = request_all_tasks(plan, restore);
+        let (wiring, _) = TaskWiring::new(&context, plan, command.placement.clone())?;
+        let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
+        for (number, (subtask, state)) in to_download(&command, plan, &wiring).into_iter().enumerate() {
+            let directory = resources.scratch.path().join(format!("restore-{number}"));
+            restored.entry(subtask).or_default().push(download(state, directory)?);
+        }
+
+        let mut builder = Builder::new(&context, &command, plan, wiring, resources.clone(), restored, heirs)
+            .map_err(|(_, error)| error)?;
+        if always_spills {
+            builder.memory_share = 0;
+        }
+        let mut tasks = builder.build_tasks().map_err(|(_, error)| error)?;
+        tasks.iter_mut().try_for_each(|built| built.task.start(clock())).map_err(describe_exit)?;
+
+        let deadlines_ms = vec![i64::MIN; tasks.len()];
+        Ok(SteppedDeployment { tasks, deadlines_ms, events, clock, metrics: builder.metered, _resources: resources })
+    }
+
+    /// The first operator subtask of each task. A task's number is its position here.
+    pub fn roots(&self) -> impl ExactSizeIterator<Item = SubtaskId> {
+        self.tasks.iter().map(|built| built.root)
+    }
+
+    /// Sends a control message to all tasks.
+    pub fn send_control(&self, message: &TaskControlMessage) {
+        self.tasks.iter().for_each(|built| built.control.control(message.clone()));
+    }
+
+    /// Ends a task's wait, as when its source has new rows.
+    pub fn wake(&mut self, task: usize) {
+        self.deadlines_ms[task] = i64::MIN;
+    }
+
+    /// Takes a task's next input, from a channel that is not `delayed`. None: the task has nothing to do at this time.
+    pub fn receive(&self, task: usize, delayed: &dyn Fn(usize) -> bool) -> Option<TaskInput> {
+        match self.tasks[task].task.receive(Duration::ZERO, delayed) {
+            GateInput::Timeout if (self.clock)() < self.deadlines_ms[task] => None,
+            input => Some(input),
+        }
+    }
+
+    /// Lets a task handle its input, and returns what it has reported.
+    pub fn step(&mut self, task: usize, input: TaskInput) -> Result<Vec<TaskToAgentEvent>> {
+        let now_ms = (self.clock)();
+        let timeout = self.tasks[task].task.step(input, now_ms).map_err(describe_exit)?;
+        self.deadlines_ms[task] = now_ms + timeout.as_millis() as i64;
+
+        Ok(std::iter::from_fn(|| self.events.try_recv().ok()).collect())
+    }
+}
+
+/// The request that places all tasks of a plan on one worker.
+fn request_all_tasks(plan: &Plan, restore: Option<Manifest>) -> DeployRequest {
+    let mut placement = RegionPlacement::default();
+    for subtask in plan.tasks().tasks.iter().flat_map(PlanTask::subtasks) {
+        placement.tasks.insert(subtask, placement.here.clone());
+    }
+
+    DeployRequest {
+        plan: Vec::new(),
+        placement,
+        restore,
+        state: String::new(),
+        slots: 1,
+        stop: None,
+        registry: String::new(),
+        models: Default::default(),
+    }
+}
+
+fn describe_exit(exit: TaskExit) -> Error {
+    match exit {
+        TaskExit::Failed(_, error) => error,
+        TaskExit::Cancelled => Error::new(ErrorCode::Unavailable, "a task was cancelled"),
+    }
+}

@@ -1,0 +1,22 @@
+//! The outside systems of a job that runs in a simulation.
+
+use crate::connector::{Sink, Source, SubtaskContext};
+use crate::error::Result;
+use crate::state::KeyedStateStore;
+use ef_proto::plan;
+
+/// Replaces the connectors of a job, and optionally its state stores. None of them may block.
+pub trait StandIns: Send + Sync {
+    /// `positions` are those of all subtasks in the restored checkpoint.
+    fn open_source(
+        &self,
+        source: &plan::Source,
+        subtask: &SubtaskContext,
+        positions: &[Vec<u8>],
+    ) -> Result<Box<dyn Source>>;
+
+    fn open_sink(&self, sink: &plan::Sink, subtask: &SubtaskContext) -> Result<Box<dyn Sink>>;
+
+    /// Returns the store that an operator uses in place of its restored one.
+    fn wrap_store(&self, store: Box<dyn KeyedStateStore>) -> Result<Box<dyn KeyedStateStore>>;
+}
