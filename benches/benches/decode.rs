@@ -111,7 +111,11 @@ fn benches(c: &mut Criterion) {
         group.bench_function(name, |b| b.iter(|| assert_eq!(decode(decoder.as_mut(), input), ROWS as usize)));
     }
     let TableFormat::Json(options) = &json else { unreachable!("the sensor file is JSON") };
-    let debezium = TableFormat::DebeziumJson(DebeziumJsonOptions { json: options.clone(), schema_include: false });
+    let debezium = TableFormat::DebeziumJson(DebeziumJsonOptions {
+        is_keyed: false,
+        json: options.clone(),
+        schema_include: false,
+    });
     let avro = TableFormat::Avro(AvroOptions { on_error: OnError::Fail, legacy_timestamps: true });
     for (name, format, schema) in [
         ("messages/json/sensor", &json, all.physical.clone()),

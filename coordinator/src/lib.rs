@@ -24,6 +24,8 @@ mod log;
 pub mod manifests;
 pub mod meta;
 pub mod models;
+#[cfg(test)]
+mod no_models;
 #[cfg(feature = "cluster")]
 pub mod process;
 #[cfg(feature = "cluster")]

@@ -33,6 +33,9 @@ pub struct Manifest {
     /// The ML model versions that the job uses for the rows after this checkpoint.
     #[serde(default, skip_serializing_if = "ModelAssignment::is_empty")]
     pub models: ModelAssignment,
+    /// The [`Plan::state_description`] of the plan that took the checkpoint.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub state_description: String,
 }
 
 /// The checkpointed state of all subtasks of one operator.
@@ -59,6 +62,7 @@ pub struct SubtaskState {
     /// The subtask had ended before the checkpoint.
     pub ended: bool,
     /// Counts of what the state holds, such as keys and open windows. `None` if an older version wrote the checkpoint.
+    /// A source has a summary, which is empty, once it has read all of its input.
     #[serde(default)]
     pub contents: Option<StateSummary>,
 }
@@ -146,6 +150,7 @@ impl Manifest {
 
     /// Reassigns the state written by an older revision of the job's SQL to the operators of `plan` that inherit it.
     /// Returns the mappings that were applied.
+    #[deprecated(note = "use `state_transfer::plan_state_transfer`")]
     pub fn inherit(&mut self, plan: &Plan) -> Vec<StateInheritance> {
         let mut heirs = Vec::new();
         for heir in &plan.heirs {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 mod bridge;
 mod broadcast;
+mod canal;
 mod charset;
 mod common;
 mod crossing;
@@ -44,6 +45,7 @@ pub use bridge::{
     BRIDGE_MESSAGE_BYTES_MAX, BridgeGapPolicy, BridgeRowTime, BridgeSinkOptions, BridgeSourceOptions, UplinkOptions,
 };
 pub use broadcast::{BROADCAST, BroadcastOptions, COPY_BYTES_MAX, TableCompletion};
+pub use canal::CanalJsonOptions;
 pub use charset::TextCharset;
 pub use common::{CommonTableOptions, DataResidency, ImageResidency};
 pub use crossing::{crossing, crossing_name, sent_as};
@@ -241,6 +243,7 @@ pub enum TableFormat {
     ChangelogJson(JsonOptions),
     Raw(RawOptions),
     DebeziumJson(DebeziumJsonOptions),
+    CanalJson(CanalJsonOptions),
     Protobuf(ProtobufOptions),
     Avro(AvroOptions),
     AvroConfluent(AvroConfluentOptions),

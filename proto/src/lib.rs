@@ -29,6 +29,7 @@ pub mod schema;
 pub mod secret;
 pub mod stall;
 pub mod state_loss;
+pub mod state_transfer;
 #[cfg(test)]
 mod testing;
 pub mod wire;

@@ -62,6 +62,11 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
                 sum(Counter::LostVideo).div_ceil(1000),
                 " s of its cameras are missing, because the job restarted",
             ),
+            (
+                "unmatched retractions",
+                sum(Counter::UnmatchedRetractions),
+                " retracted rows were not in the state, so results may be wrong; check the PRIMARY KEY and the state TTL",
+            ),
             ("jump in the event time", sum(Counter::TimeJumps), jumped),
         ] {
             if count > 0 {

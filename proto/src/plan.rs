@@ -89,6 +89,9 @@ pub use window_join::WindowJoin;
 /// job's SQL is replaced, until the new SQL has completed a checkpoint.
 pub const ON_TRIAL: &str = "job.on-trial";
 
+/// The SET option that consents to a loss of state, like `--allow-non-restored-state`.
+pub const IGNORE_UNCLAIMED_STATE: &str = "execution.state-recovery.ignore-unclaimed-state";
+
 /// The operator graph and configuration of one job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
@@ -114,6 +117,10 @@ pub struct Plan {
     /// They are used to restore state that those versions wrote. Neither sent nor stored.
     #[serde(skip)]
     pub earlier: Vec<Plan>,
+    /// What the operators' state means: a `StateDescription` as JSON, or only its hash if that is too long. Each checkpoint
+    /// stores it. Empty in the plans of releases up to 0.2.
+    #[serde(skip)]
+    pub state_description: String,
 }
 
 /// A node of a job's operator graph, such as a source, a join or a sink.
@@ -236,6 +243,28 @@ impl OperatorKind {
         self.about().facts().inputs.iter().any(|input| input.rows != InputDistribution::Any)
     }
 
+    /// Whether a checkpoint may hold something for the operator: keyed state, a read position or uncommitted rows.
+    pub fn keeps_state(&self) -> bool {
+        matches!(self, OperatorKind::Source(_) | OperatorKind::Sink(_)) || self.has_state()
+    }
+
+    /// See [`TopN::materializes`].
+    pub fn is_materializer(&self) -> bool {
+        matches!(self, OperatorKind::TopN(top) if top.materializes)
+    }
+
+    /// The state TTL for the rows of an input. `None`: they never expire.
+    pub fn ttl_ms(&self, input: usize) -> Option<u64> {
+        match self {
+            OperatorKind::GroupAggregate(group) => group.ttl_ms,
+            OperatorKind::TopN(top) => top.ttl_ms,
+            OperatorKind::Join(join) => join.ttls_ms()[input],
+            OperatorKind::TemporalJoin(join) => join.ttl_ms,
+            OperatorKind::Over(over) => over.ttl_ms,
+            _ => None,
+        }
+    }
+
     /// The input that is broadcast to all subtasks, if any.
     pub fn shared_input(&self) -> Option<usize> {
         self.about().facts().inputs.iter().position(|input| input.rows == InputDistribution::All)
@@ -265,18 +294,31 @@ impl Plan {
         0
     }
 
-    /// Whether a stateful operator is downstream of this one.
+    /// Whether a stateful operator is downstream of this one. A materializer counts as a part of its sink.
     pub fn feeds_state(&self, id: OperatorId) -> bool {
         let mut fed = std::collections::BTreeSet::from([id]);
         for op in &self.operators {
             if self.inputs_of(op.id).any(|edge| fed.contains(&edge.from) && edge.output == EdgeOutput::Main) {
-                if op.kind.has_state() {
+                if op.kind.has_state() && !op.kind.is_materializer() {
                     return true;
                 }
                 fed.insert(op.id);
             }
         }
         false
+    }
+
+    /// Whether all sources upstream of an operator are bounded.
+    pub fn is_bounded(&self, id: OperatorId) -> bool {
+        let mut upstream = vec![id];
+        for operator in self.operators.iter().rev() {
+            match &operator.kind {
+                _ if !upstream.contains(&operator.id) => {}
+                OperatorKind::Source(source) if !source.connector.is_bounded() => return false,
+                _ => upstream.extend(self.inputs_of(operator.id).map(|edge| edge.from)),
+            }
+        }
+        true
     }
 
     pub fn operator(&self, id: OperatorId) -> Option<&PlanOperator> {

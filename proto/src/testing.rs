@@ -68,6 +68,7 @@ pub fn plan(operators: impl IntoIterator<Item = (u64, OperatorKind)>, edges: &[(
         given: Vec::new(),
         heirs: Vec::new(),
         earlier: Vec::new(),
+        state_description: String::new(),
     }
 }
 

@@ -86,6 +86,7 @@ const PROTO: &[(&str, &[&str])] = &[
     ),
     ("backlog", &["wire"]),
     ("state_loss", &["checkpoint", "wire"]),
+    ("state_transfer", &["checkpoint", "compact", "connector", "ids", "plan", "schema"]),
     ("testing", &["ids", "connector", "plan", "rpc"]),
 ];
 
@@ -162,6 +163,7 @@ const COORDINATOR: &[(&str, &[&str])] = &[
     ("uplink", &["access", "insight", "leader", "meta", "planner", "security"]),
     ("flags", &["security", "uplink"]),
     ("file_log", &["log"]),
+    ("no_models", &["planner"]),
     ("device", &["file_log", "leader", "models", "uplink"]),
     (
         "group",

@@ -4,12 +4,15 @@ use super::directories::{self, Directories};
 use super::{Resume, Version, settings};
 use crate::output::tell;
 use ef_coordinator::leader::single_job::SingleJob;
+use ef_coordinator::manifests::savepoint;
 use ef_coordinator::manifests::{ManifestStore, job};
 use ef_coordinator::meta::SubmittedJob;
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
 use ef_proto::ids::{Epoch, Incarnation};
 use ef_proto::plan::Plan;
+use ef_proto::state_loss::{StateLoss, left, summary};
+use ef_proto::state_transfer::plan_state_transfer;
 use ef_store::{RetryBudget, StoreOptions, StoreRoot};
 use std::sync::Arc;
 
@@ -68,9 +71,14 @@ impl Start {
             version = None;
         }
         if let Some(version) = version {
-            version.take_over(&state, plan, restore.as_mut()).await?;
+            version.take_over(&state, plan, restore.as_ref()).await?;
         }
         manifests.check_or_create_job(plan, restore.as_ref(), now_ms).await?;
+        if let Some(manifest) = &mut restore {
+            report_changes(manifest, plan);
+            plan_state_transfer(manifest, plan).drop_unused(manifest);
+        }
+
         // New checkpoint numbers (epochs) must be higher than those in the state directory and than that of the
         // restored checkpoint, which may be another job's. Otherwise a sink would commit too early, because committing
         // one epoch also commits all lower ones.
@@ -91,5 +99,14 @@ impl Start {
     pub fn job(self, submitted: SubmittedJob) -> SingleJob {
         let Start { manifests, restore: start, incarnation, completed, last_epoch } = self;
         SingleJob { submitted, manifests, incarnation, start, completed, last_epoch }
+    }
+}
+
+/// Prints what changed SQL does to the restored state.
+fn report_changes(manifest: &Manifest, plan: &Plan) {
+    let StateLoss { lost, changed } = left(&savepoint::mapping(manifest, plan));
+    savepoint::list_notices(manifest, plan).iter().chain(&changed).for_each(tell);
+    if let Some(lost) = summary(lost) {
+        tell(format_args!("this version of the job has no operator for part of the saved state: {lost}"));
     }
 }

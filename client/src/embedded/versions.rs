@@ -8,8 +8,8 @@ use ef_coordinator::planner::{self, PlannedJob};
 use ef_proto::checkpoint::Manifest;
 use ef_proto::error::Error;
 use ef_proto::keys::hash_bytes;
+use ef_proto::plan::IGNORE_UNCLAIMED_STATE;
 use ef_proto::plan::Plan;
-use ef_proto::state_loss::{left, summary};
 use ef_store::StoreRoot;
 use prost::Message;
 
@@ -30,7 +30,7 @@ impl Version {
         &self,
         state: &StoreRoot,
         plan: &mut Plan,
-        restore: Option<&mut Manifest>,
+        restore: Option<&Manifest>,
     ) -> Result<(), Error> {
         let bytes = self.planned.to_wire().encode_to_vec();
         let own = format!("{DIRECTORY}/{:016x}", hash_bytes(&bytes));
@@ -41,12 +41,9 @@ impl Version {
                 self.inherit(old, plan)?;
             }
             replacement::check_state(manifest, plan, self.lets_state_go)?;
-            savepoint::half_read(manifest, plan).iter().for_each(tell);
-            if let Some(lost) = summary(left(&savepoint::mapping(manifest, plan)).lost) {
-                tell(format_args!("this version of the job has no operator for part of the saved state: {lost}"));
+            if self.lets_state_go {
+                plan.config.insert(IGNORE_UNCLAIMED_STATE.into(), "true".into());
             }
-            let places = savepoint::places(manifest, plan);
-            manifest.operators.retain(|old| places.contains_key(&old.id));
         }
         if !state.exists(&own).await? {
             state.create(&own, bytes.into()).await?;
@@ -68,8 +65,12 @@ impl Version {
     }
 }
 
+/// Whether the plan is the one that took the checkpoint.
 fn fits(manifest: &Manifest, plan: &Plan) -> bool {
-    savepoint::check(manifest, plan, false).is_ok()
+    match manifest.state_description.as_str() {
+        "" => savepoint::check(manifest, plan, false).is_ok(),
+        description => description == plan.state_description,
+    }
 }
 
 /// Finds the job version, among those stored in the state directory, whose plan has operators for all state in the checkpoint.

@@ -41,6 +41,8 @@ pub fn plan_part(
 ) -> Result<PlannedJob, PlannerError> {
     // Strip the byte order mark that some editors write.
     let sql = sql.strip_prefix('\u{feff}').unwrap_or(sql);
+    // In a file whose lines end with CR alone, a comment would reach to the end.
+    let sql = &if sql.trim_end().contains('\n') { sql.to_owned() } else { end_lines_with_lf(sql) };
     limits::on_deep_stack(|| {
         edition::begin(options.edition);
         let bound = bind(sql, vars, models)?;
@@ -53,4 +55,17 @@ pub fn plan_part(
         notices.extend(config::without_checkpoints(&plan));
         Ok(PlannedJob { plan, notices, tiers, bridges, is_corrected: edition::is_corrected(), meanings })
     })
+}
+
+/// Replaces each CR outside string literals by LF.
+fn end_lines_with_lf(sql: &str) -> String {
+    let mut text = String::with_capacity(sql.len());
+    let mut is_string = false;
+    let mut is_comment = false;
+    for character in sql.chars() {
+        is_comment = (is_comment || !is_string && character == '-' && text.ends_with('-')) && character != '\r';
+        is_string ^= character == '\'' && !is_comment;
+        text.push(if character == '\r' && !is_string { '\n' } else { character });
+    }
+    text
 }

@@ -6,6 +6,7 @@ use super::formatting::counted;
 use ef_proto::counters::Counter;
 use ef_proto::error::ErrorKind;
 use ef_proto::job_state::JobState;
+use ef_proto::plan::Plan;
 use ef_proto::stall::StallKind;
 use ef_proto::wire::generated::control::Finding;
 
@@ -31,6 +32,8 @@ pub struct JobDiagnosisInput<'a> {
     /// The problems diagnosed at the edge sites that run parts of this job.
     pub sites: Vec<Finding>,
     pub autoscale: Option<Finding>,
+    /// The plan of a job that has not ended.
+    pub plan: Option<&'a Plan>,
 }
 
 /// Diagnoses the job and returns the results, worst first. There is always at least one.
@@ -46,6 +49,7 @@ pub fn findings(mut facts: JobDiagnosisInput<'_>) -> Vec<Finding> {
     found.extend(facts.slow_clocks.iter().map(|(site, time_ms)| slow_clock(facts.job, site, *time_ms)));
     found.extend(facts.losses.iter().map(|(counter, sum, first)| loss(facts.job, *counter, *sum, *first)));
     found.extend(facts.autoscale.take());
+    found.extend(facts.plan.into_iter().flat_map(|plan| super::outdated_plan::list_findings(facts.job, plan)));
     if facts.is_changing && found.iter().any(|found| matches!(found.kind.as_str(), "bottleneck" | "skew")) {
         let text = "A change of the job waits for a checkpoint, whose barrier is queued behind the rows at the \
              bottleneck operator."
@@ -216,6 +220,11 @@ fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>
         Counter::DroppedRows => {
             "The job's events and log show which rows are skipped. A sink's 'error.table' keeps the rows \
              that its server rejects; if the sink has an error table, look for the rows there."
+        }
+        Counter::UnmatchedRetractions => {
+            "Results may be wrong. Declare the PRIMARY KEY of changelog tables, read them from their beginning, and \
+             check that the state TTL is long enough. A job that release 0.2 started applies changes by key only \
+             after a start without state."
         }
         Counter::LateRows => {
             "The job's events show how late the rows are. If by years, set the sender's clock. If their site was \

@@ -10,6 +10,7 @@ pub mod finding;
 mod formatting;
 pub mod history;
 pub mod job;
+mod outdated_plan;
 pub mod rows;
 pub mod sites;
 pub mod subtask_rates;

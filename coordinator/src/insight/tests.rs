@@ -56,6 +56,7 @@ fn plan() -> Plan {
         given: vec![],
         heirs: vec![],
         earlier: vec![],
+        state_description: String::new(),
     }
 }
 

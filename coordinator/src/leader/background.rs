@@ -16,6 +16,7 @@ use ef_proto::ids::{Epoch, JobId, OperatorId};
 use ef_proto::job_config::JobConfig;
 use ef_proto::plan::{OperatorKind, Plan, PlanOperator};
 use ef_proto::state_loss::{left, summary};
+use ef_proto::state_transfer::plan_state_transfer;
 use ef_proto::wire::generated::control::*;
 use ef_store::StoreOptions;
 use std::collections::BTreeMap;
@@ -101,7 +102,9 @@ impl PlanInput {
     /// Selects the newest version of the planning rules that restores all of a savepoint, preferably with its guards.
     async fn date_by_savepoint(&mut self, options: &PlanOptions, manifest: &Manifest) -> Result<()> {
         let fits = |planned: &PlannedJob| savepoint::check(manifest, &planned.plan, false).is_ok();
-        if !self.date(options, |planned| fits(planned) && savepoint::has_guards(manifest, &planned.plan)).await?
+        let is_writer = |planned: &PlannedJob| planned.plan.state_description == manifest.state_description;
+        if !self.date(options, is_writer).await?
+            && !self.date(options, |planned| fits(planned) && savepoint::has_guards(manifest, &planned.plan)).await?
             && !self.date(options, fits).await?
         {
             self.edition = PlannerEdition::default();
@@ -208,7 +211,7 @@ pub async fn submit(
     if let Some((_, manifest)) = &restored {
         savepoint::check(manifest, &planned, allow_non_restored_state)
             .map_err(|error| lost.with_loss_details(error))?;
-        notices.extend(savepoint::half_read(manifest, &planned));
+        notices.extend(savepoint::list_notices(manifest, &planned));
     }
     if let (Some(_), Some(TierSplitContext { before: Some(before), .. })) = (&old, &division) {
         if before.part.is_some() && !allow_non_restored_state {
@@ -240,10 +243,8 @@ pub async fn submit(
     if let (Some((root, manifest)), false) = (&restored, dry_run) {
         let manifests = stores.job(&job, place).await?;
         manifests.import(root, manifest).await?;
-        // Drop the state that maps to no operator of the new plan.
-        let places = savepoint::places(manifest, &planned);
-        let kept = manifest.operators.iter().filter(|old| places.contains_key(&old.id)).cloned().collect();
-        let manifest = Manifest { operators: kept, terminal: false, ..manifest.clone() };
+        let mut manifest = Manifest { terminal: false, ..manifest.clone() };
+        plan_state_transfer(&manifest, &planned).drop_unused(&mut manifest);
         manifests.put(&manifest).await?;
         restore = Some((from.unwrap_or_default(), CheckpointRecord::restored(&manifest, now)));
     }
@@ -415,7 +416,7 @@ pub async fn replace(
     tier_split::check_columns(&waiting, &bridges)?;
     if let Some(manifest) = &manifest {
         replacement::check_state(manifest, &plan, lets_state_go).map_err(|error| lost.with_loss_details(error))?;
-        notices.extend(savepoint::half_read(manifest, &plan));
+        notices.extend(savepoint::list_notices(manifest, &plan));
     }
     let encoded = plan.encode();
     check_length("plan", encoded.len(), PLAN_BYTES_MAX)?;

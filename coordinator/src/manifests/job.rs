@@ -14,11 +14,16 @@ pub fn check(manifest: &Manifest, plan: &Plan) -> Result<()> {
             "the checkpoint was taken with a maximum parallelism of {was}, and the job now has {is}; it cannot change"
         )));
     }
-    state_mapping::check_updates(manifest, plan, "start without any state with --fresh")?;
+    if state_mapping::has_consent(plan) {
+        return Ok(());
+    }
+
+    state_mapping::check_consistency(manifest, plan, "start without any state with --fresh")?;
     let Some(lost) = state_mapping::lost_names(manifest, plan) else { return Ok(()) };
     Err(Error::invalid(format!(
         "checkpoint {} holds state of operators that the SQL no longer has: {}; run the SQL it was taken \
-         with, or start without the checkpoint by passing --fresh",
+         with, leave that state behind with --allow-non-restored-state, or start without the checkpoint by \
+         passing --fresh",
         manifest.epoch, lost
     )))
 }
@@ -30,10 +35,13 @@ pub fn date_back(plan: &mut Plan, manifest: &Manifest) -> bool {
     let mut earlier = std::mem::take(&mut plan.earlier);
     let editions = || std::iter::once(&*plan).chain(&earlier);
     let with_guards = editions().position(|plan| fits(plan) && state_mapping::has_guards(manifest, plan));
-    let Some(at @ 1..) = with_guards.or_else(|| editions().position(fits)) else { return false };
+    let writer = editions()
+        .position(|plan| !plan.state_description.is_empty() && plan.state_description == manifest.state_description);
+    let Some(at @ 1..) = writer.or(with_guards).or_else(|| editions().position(fits)) else { return false };
     let earlier = earlier.swap_remove(at - 1);
     // Take only the operator graph from the older plan, and keep the current job settings.
     (plan.operators, plan.edges) = (earlier.operators, earlier.edges);
+    plan.state_description = earlier.state_description;
     true
 }
 

@@ -10,10 +10,10 @@ use ef_proto::plan::{OperatorKind, Plan};
 
 /// Rejects a plan that has no operator for some of the state, unless dropping state is allowed.
 pub fn check_state(manifest: &Manifest, plan: &Plan, lets_state_go: bool) -> Result<()> {
-    if lets_state_go {
+    if lets_state_go || state_mapping::has_consent(plan) {
         return Ok(());
     }
-    state_mapping::check_updates(manifest, plan, state_mapping::FRESH_START_HINT)?;
+    state_mapping::check_consistency(manifest, plan, state_mapping::FRESH_START_HINT)?;
     let Some(lost) = state_mapping::lost_names(manifest, plan) else { return Ok(()) };
     Err(Error::invalid(format!(
         "checkpoint {} holds state of operators that the new revision does not have: {}; keep that part of \
@@ -35,7 +35,9 @@ pub fn check_plans(old: &Plan, new: &Plan) -> Result<Vec<String>> {
     }
     let mut notices = Vec::new();
     for operator in &new.operators {
-        match (old.operator(operator.id).map(|old| &old.kind), &operator.kind) {
+        // A table with a hint may have had another id.
+        let old_id = new.heirs.iter().find(|heir| heir.new == operator.id).map_or(operator.id, |heir| heir.old);
+        match (old.operator(old_id).map(|old| &old.kind), &operator.kind) {
             (Some(OperatorKind::Source(old)), OperatorKind::Source(new)) => {
                 let source_notices =
                     source(&old.connector, &new.connector).map_err(|what| other_table(&new.table, &what))?;
@@ -158,24 +160,9 @@ fn sink(old: &SinkConnector, new: &SinkConnector) -> std::result::Result<(), Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::planner::{self, ModelInspector, PlanOptions};
-    use ef_proto::plan::ModelSpec;
-    use ef_proto::schema::Schema;
+    use crate::no_models::NoModels;
+    use crate::planner::{self, PlanOptions};
     use std::collections::BTreeMap;
-
-    struct NoModels;
-
-    impl ModelInspector for NoModels {
-        fn inspect(
-            &self,
-            _: &str,
-            _: &Schema,
-            _: &Schema,
-            _: &BTreeMap<String, String>,
-        ) -> std::result::Result<ModelSpec, String> {
-            Err("there is no runtime".into())
-        }
-    }
 
     fn plan(source: &str, sink: &str) -> Plan {
         let sql = format!(

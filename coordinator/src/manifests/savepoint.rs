@@ -5,7 +5,7 @@
 //! order, so a savepoint that looks complete always is. The caller must pin the checkpoint while copying it from a
 //! job's root.
 
-pub use super::state_mapping::{check, half_read, has_guards, mapping, places};
+pub use super::state_mapping::{check, has_guards, list_notices, mapping};
 
 use super::restore::split;
 use super::{ManifestStore, Result, decode, describe};

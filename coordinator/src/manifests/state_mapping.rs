@@ -2,12 +2,12 @@
 
 use super::{Result, describe};
 use ef_proto::checkpoint::{Manifest, OperatorState};
-use ef_proto::compact::CompactCollect;
 use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{OperatorKind, Plan, PlanOperator, StateInheritance};
+use ef_proto::plan::IGNORE_UNCLAIMED_STATE;
+use ef_proto::plan::{OperatorKind, Plan, StateInheritance};
+use ef_proto::state_transfer::plan_state_transfer;
 use ef_proto::wire::generated::control::StateMapping;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The advice, appended to error messages, on how to start operators without state in a resumed job.
 pub(super) const FRESH_START_HINT: &str = "let the job start from scratch with --allow-non-restored-state";
@@ -15,15 +15,16 @@ pub(super) const FRESH_START_HINT: &str = "let the job start from scratch with -
 /// Lists how a savepoint's state maps to a plan: one entry for each of the plan's stateful operators, in order, then
 /// one for each operator whose state is not restored.
 pub fn mapping(manifest: &Manifest, plan: &Plan) -> Vec<StateMapping> {
-    let (mut mapping, places) = (Vec::new(), places(manifest, plan));
+    let transfer = plan_state_transfer(manifest, plan);
+    let mut mapping = Vec::new();
     for operator in &plan.operators {
-        let old = manifest.operators.iter().find(|old| places.get(&old.id) == Some(&operator.id));
-        if !old.map_or(keeps_state(&operator.kind), |old| keeps_state(&operator.kind) || has_state(old)) {
+        let origin = transfer.find_origin(operator.id).filter(|_| !transfer.rebuild.sources.contains(&operator.id));
+        let old = origin.and_then(|origin| manifest.operators.iter().find(|old| old.id == origin.inheritance.old));
+        if !operator.kind.keeps_state() && !old.is_some_and(has_state) {
             continue;
         }
-        let went = |heir: &&StateInheritance| heir.new == operator.id && old.is_some_and(|old| old.id == heir.old);
-        let StateInheritance { gone, fresh, refiltered, .. } =
-            plan.heirs.iter().find(went).cloned().unwrap_or_default();
+
+        let StateInheritance { gone, fresh, refiltered, .. } = origin.cloned().unwrap_or_default().inheritance;
         mapping.push(StateMapping {
             operator: operator.id.to_string(),
             name: operator.name.clone(),
@@ -60,10 +61,10 @@ pub fn check(manifest: &Manifest, plan: &Plan, allow_non_restored: bool) -> Resu
              'pipeline.max-parallelism' = '{was}'"
         )));
     }
-    if allow_non_restored {
+    if allow_non_restored || has_consent(plan) {
         return Ok(());
     }
-    check_updates(manifest, plan, FRESH_START_HINT)?;
+    check_consistency(manifest, plan, FRESH_START_HINT)?;
     let Some(lost) = lost_names(manifest, plan) else { return Ok(()) };
     Err(Error::invalid(format!(
         "the savepoint of epoch {} holds state of operators that the job does not have: {}; submit the SQL it was \
@@ -80,61 +81,90 @@ pub fn has_guards(manifest: &Manifest, plan: &Plan) -> bool {
     guards.all(|guard| manifest.operators.iter().any(|old| old.id == guard.id))
 }
 
-/// Maps each operator of the manifest to the operator of the plan that restores its state.
-pub fn places(manifest: &Manifest, plan: &Plan) -> BTreeMap<OperatorId, OperatorId> {
-    let mut places = found(manifest, plan);
-    let severed = plan.severed(&places.values().copied().compact_collect());
-    places.retain(|_, new| !severed.contains(new));
-    places
+/// Whether the SQL itself consents to a loss of state.
+pub(super) fn has_consent(plan: &Plan) -> bool {
+    plan.config.get(IGNORE_UNCLAIMED_STATE).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
-/// Maps each operator of the manifest to the operator of the plan that restores its state, matching by operator id only.
-fn found(manifest: &Manifest, plan: &Plan) -> BTreeMap<OperatorId, OperatorId> {
-    let held: BTreeSet<OperatorId> = manifest.operators.iter().map(|old| old.id).compact_collect();
-    let of = |id: OperatorId| {
-        let heirs = plan.heirs.iter().filter(|heir| heir.new == id).map(|heir| heir.old);
-        std::iter::once(id).chain(heirs).find(|old| held.contains(old))
+fn name_operator(plan: &Plan, id: OperatorId) -> &str {
+    plan.operator(id).map_or("", |operator| &operator.name)
+}
+
+/// Rejects a plan whose results would be wrong although its operators find their state. `fresh_start_hint` is the hint on how
+/// to start without state.
+pub(super) fn check_consistency(manifest: &Manifest, plan: &Plan, fresh_start_hint: &str) -> Result<()> {
+    let transfer = plan_state_transfer(manifest, plan);
+    let name = |id: &OperatorId| name_operator(plan, *id);
+    let mut inheritances = transfer.origins.iter().map(|origin| &origin.inheritance);
+
+    let message = if let Some((from, new)) = transfer.unprepared.first() {
+        format!(
+            "`{}` is new, and `{}` would retract rows from it that the new aggregation has never received; \
+             submit the new statements as a separate job, or {fresh_start_hint}",
+            name(new),
+            name(from)
+        )
+    } else if let Some((source, was, is)) = transfer.moved_sources.first() {
+        format!(
+            "`{}` has a read position in {was}, but the table now names {is}; give the changed table another name, \
+             or keep the old position and rows with --allow-non-restored-state",
+            name(source)
+        )
+    } else if let Some(table) = transfer.rebuild.incomplete.first() {
+        format!(
+            "a new or changed join needs all rows of `{}`, which the job cannot read again; let the join read the \
+             table under another name, or start without its earlier rows with --allow-non-restored-state",
+            name(table)
+        )
+    } else if let Some((heir, aggregate)) = inheritances.find_map(|heir| Some((heir, heir.list_redefined().next()?))) {
+        format!(
+            "`{aggregate}` in `{}` cannot continue, because its argument has another type or definition; keep that \
+             as it was, or reset the aggregate with --allow-non-restored-state",
+            name(&heir.new)
+        )
+    } else {
+        return Ok(());
     };
-    plan.operators.iter().filter_map(|op| Some((of(op.id)?, op.id))).compact_collect()
+    Err(Error::invalid(message).or_kind(ErrorKind::StateLoss))
 }
 
-/// Finds aggregations that start without state although their updating input is restored, each paired with that input.
-/// The input's first updates would retract rows that the aggregation never received.
-fn unprepared<'a>(manifest: &Manifest, plan: &'a Plan) -> impl Iterator<Item = (&'a PlanOperator, &'a PlanOperator)> {
-    let found: BTreeSet<OperatorId> = found(manifest, plan).into_values().compact_collect();
-    let pairs = plan.updates().into_iter().filter(move |(from, to)| found.contains(from) && !found.contains(to));
-    pairs.filter_map(move |(from, to)| Some((plan.operator(to)?, plan.operator(from)?)))
-}
+/// Notices about tables that are read again, and about results that lack earlier rows or keep outdated ones.
+pub fn list_notices(manifest: &Manifest, plan: &Plan) -> Vec<String> {
+    let transfer = plan_state_transfer(manifest, plan);
+    let name = |id: &OperatorId| name_operator(plan, *id);
+    let mut notices = Vec::new();
 
-/// Rejects a new operator that would receive retractions for rows it never saw. `fresh_start_hint` is the hint on how to
-/// start without state.
-pub(super) fn check_updates(manifest: &Manifest, plan: &Plan, fresh_start_hint: &str) -> Result<()> {
-    let Some((new, from)) = unprepared(manifest, plan).next() else { return Ok(()) };
-    Err(Error::invalid(format!(
-        "`{}` is new, and `{}` would retract rows from it that the new aggregation has never received; \
-         submit the new statements as a separate job, or {fresh_start_hint}",
-        new.name, from.name
-    ))
-    .or_kind(ErrorKind::StateLoss))
-}
-
-/// Warnings about sources that resume from their position while the operator that aggregates their rows starts empty.
-pub fn half_read(manifest: &Manifest, plan: &Plan) -> Vec<String> {
-    let of_table = |(new, from): (&PlanOperator, &PlanOperator)| match &from.kind {
-        OperatorKind::Source(source) => Some(format!(
-            "table `{}` resumes from its position: `{}` lacks the rows before that position, and updates \
-             still retract them; rename the table to read it from its beginning",
-            source.table, new.name
-        )),
-        _ => None,
-    };
-    unprepared(manifest, plan).filter_map(of_table).collect()
+    for (from, new) in &transfer.unprepared {
+        if let Some(OperatorKind::Source(source)) = plan.operator(*from).map(|from| &from.kind) {
+            notices.push(format!(
+                "table `{}` resumes from its position: `{}` lacks the rows before that position, and updates \
+                 still retract them; rename the table to read it from its beginning",
+                source.table,
+                name(new)
+            ));
+        }
+    }
+    for source in &transfer.rebuild.sources {
+        notices.push(format!("`{}` reads its table again, for a new or changed join", name(source)));
+    }
+    for table in &transfer.rebuild.incomplete {
+        notices.push(format!("a new or changed join lacks the earlier rows of `{}`", name(table)));
+    }
+    for sink in &transfer.stale_sinks {
+        notices.push(format!(
+            "`{}` gets only the rows that change from now on: earlier results are neither rewritten nor removed, and \
+             a retraction may not match them",
+            name(sink)
+        ));
+    }
+    notices
 }
 
 /// The operator states for which the plan has no operator.
 pub(super) fn lost<'a>(manifest: &'a Manifest, plan: &Plan) -> impl Iterator<Item = &'a OperatorState> {
-    let places = places(manifest, plan);
-    manifest.operators.iter().filter(move |old| has_state(old) && !places.contains_key(&old.id))
+    let transfer = plan_state_transfer(manifest, plan);
+    let is_dropped = move |id| transfer.list_heirs(id).next().is_none() && !transfer.disposable.contains(&id);
+    manifest.operators.iter().filter(move |old| has_state(old) && is_dropped(old.id))
 }
 
 /// The names of the operators whose state is not restored, for a message. None if there are none.
@@ -148,17 +178,14 @@ fn has_state(operator: &OperatorState) -> bool {
     operator.subtasks.iter().any(|subtask| !subtask.keyed.is_empty() || is_kept(&subtask.blob))
 }
 
-fn keeps_state(kind: &OperatorKind) -> bool {
-    matches!(kind, OperatorKind::Source(_) | OperatorKind::Sink(_)) || kind.has_state()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::manifests::tests::{file, manifest};
     use ef_proto::checkpoint::{StateSummary, SubtaskState};
-    use ef_proto::plan::{Calc, GroupAggregate};
+    use ef_proto::plan::{Calc, GroupAggregate, PlanOperator};
     use ef_proto::state_loss::left;
+    use std::collections::BTreeMap;
 
     fn plan(operators: &[(u64, OperatorKind, u32)]) -> Plan {
         let operator = |(id, kind, parallelism): &(u64, OperatorKind, u32)| PlanOperator {
@@ -179,6 +206,7 @@ mod tests {
             given: Vec::new(),
             heirs: Vec::new(),
             earlier: Vec::new(),
+            state_description: String::new(),
         }
     }
 

@@ -28,6 +28,7 @@ pub(crate) fn manifest(epoch: u64, incarnation: u64, files: impl IntoIterator<It
             subtasks: vec![subtask],
         }],
         models: Default::default(),
+        state_description: String::new(),
     }
 }
 
@@ -165,6 +166,7 @@ fn changed_sql_is_refused_with_the_state_it_would_lose() {
         given: Vec::new(),
         heirs: Vec::new(),
         earlier: Vec::new(),
+        state_description: String::new(),
     };
     let error = job::check(&manifest(1, 1, [file(1, 1, "x")]), &plan).expect_err("no such operator");
     assert!(error.message.contains("WindowAggregate(by key)") && error.message.contains("--fresh"), "{error}");

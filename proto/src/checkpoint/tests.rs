@@ -45,6 +45,7 @@ fn manifest() -> impl Strategy<Value = Manifest> {
             max_parallelism,
             operators,
             models: Default::default(),
+            state_description: String::new(),
         },
     )
 }
@@ -85,6 +86,7 @@ fn manifest_of_a_newer_version_is_refused_by_its_number() {
         max_parallelism: 128,
         operators: Vec::new(),
         models: Default::default(),
+        state_description: String::new(),
     };
     let mut bytes = manifest.encode();
     bytes[4] = 9;

@@ -1,6 +1,8 @@
 //! The option `'format'`, and the options of text formats such as CSV and JSON. Those of message formats such as Avro
 //! are in the module `records`.
 
+use super::canal;
+use super::charset::TextCharset;
 use super::csv::{self, csv};
 use super::json::{check_items, json};
 use super::options::{OptionError, TableOptions};
@@ -10,13 +12,13 @@ use crate::schema::{DataType, Schema};
 
 pub(super) const FORMAT: OptionSpec = OptionSpec::new(
     "format",
-    "'json', 'csv', 'raw', 'debezium-json', 'protobuf', 'avro', 'avro-confluent', 'parquet', 'influx', 'cbor', 'edgex', \
-     'sparkplug', 'access-log' or 'image' (for a table that is read)",
+    "'json', 'csv', 'raw', 'debezium-json', 'canal-json', 'protobuf', 'avro', 'avro-confluent', 'parquet', 'influx', \
+     'cbor', 'edgex', 'sparkplug', 'access-log' or 'image' (for a table that is read)",
     "Format in which rows are encoded; the options of a format begin with its name, as in csv.header.",
 )
 .required();
 const WRITTEN: OptionSpec = FORMAT.accepting(
-    "'json', 'csv', 'changelog-json', 'raw', 'debezium-json', 'protobuf', 'avro', 'avro-confluent' or 'parquet'",
+    "'json', 'csv', 'changelog-json', 'raw', 'debezium-json', 'canal-json', 'protobuf', 'avro', 'avro-confluent' or 'parquet'",
 );
 pub(super) const IGNORE_ERRORS: OptionSpec = OptionSpec::new(
     "ignore-parse-errors",
@@ -33,6 +35,7 @@ pub(super) fn source(options: &mut TableOptions, physical: &Schema) -> Result<Ta
         "csv" => csv(options, physical, csv::TableUsage::Read).map(TableFormat::Csv),
         "raw" => records::raw(options, "raw", physical).map(TableFormat::Raw),
         "debezium-json" => records::debezium(options, "debezium-json").map(TableFormat::DebeziumJson),
+        "canal-json" => canal::parse_options(options).map(TableFormat::CanalJson),
         "protobuf" => records::protobuf(options, "protobuf", physical).map(TableFormat::Protobuf),
         "avro" => records::avro(options, "avro", physical).map(TableFormat::Avro),
         "avro-confluent" => {
@@ -67,6 +70,7 @@ pub(super) fn sink(options: &mut TableOptions, schema: &Schema, changelog: bool)
         "changelog-json" => TableFormat::ChangelogJson(json(options, "changelog-json")?),
         "raw" => TableFormat::Raw(records::raw(options, "raw", schema)?),
         "debezium-json" => TableFormat::DebeziumJson(records::debezium(options, "debezium-json")?),
+        "canal-json" => TableFormat::CanalJson(canal::parse_options(options)?),
         "protobuf" => TableFormat::Protobuf(records::protobuf(options, "protobuf", schema)?),
         "avro" => TableFormat::Avro(records::avro(options, "avro", schema)?),
         "avro-confluent" => TableFormat::AvroConfluent(records::confluent(options, "avro-confluent", schema, true)?),
@@ -81,6 +85,10 @@ pub(super) fn sink(options: &mut TableOptions, schema: &Schema, changelog: bool)
     let json = match &format {
         TableFormat::Json(json) | TableFormat::ChangelogJson(json) => Some(json),
         TableFormat::DebeziumJson(debezium) => Some(&debezium.json),
+        TableFormat::CanalJson(canal) => Some(&canal.json),
+        TableFormat::Raw(raw) if raw.charset != TextCharset::Auto => {
+            return Err(options.error("raw.charset", "option 'raw.charset': a sink writes only UTF-8".into()));
+        }
         _ => None,
     };
     if let Some(key) = json.and_then(JsonOptions::only_read) {
@@ -106,6 +114,7 @@ impl TableFormat {
             TableFormat::ChangelogJson(_) => "changelog-json",
             TableFormat::Raw(_) => "raw",
             TableFormat::DebeziumJson(_) => "debezium-json",
+            TableFormat::CanalJson(_) => "canal-json",
             TableFormat::Protobuf(_) => "protobuf",
             TableFormat::Avro(_) => "avro",
             TableFormat::AvroConfluent(_) => "avro-confluent",
@@ -115,13 +124,21 @@ impl TableFormat {
 
     /// Whether a source table in this format is a changelog, whose last physical column is `_op`.
     pub const fn reads_changelog(&self) -> bool {
-        matches!(self, TableFormat::DebeziumJson(_))
+        matches!(self, TableFormat::DebeziumJson(_) | TableFormat::CanalJson(_))
+    }
+
+    /// Whether changes are applied in the order of their arrival, so that files must be read one after the other.
+    pub const fn is_ordered(&self) -> bool {
+        match self {
+            TableFormat::DebeziumJson(debezium) => debezium.is_keyed,
+            other => other.reads_changelog(),
+        }
     }
 
     /// Whether the format writes each row's change kind (insert, update, delete). If so, its input has the row kind
     /// column `_op` even if the query is insert-only.
     pub const fn writes_changelog(&self) -> bool {
-        matches!(self, TableFormat::ChangelogJson(_) | TableFormat::DebeziumJson(_))
+        matches!(self, TableFormat::ChangelogJson(_) | TableFormat::DebeziumJson(_) | TableFormat::CanalJson(_))
     }
 
     /// Whether fields are identified by position, so that none can be omitted, rather than by name.
@@ -141,6 +158,7 @@ impl TableFormat {
             TableFormat::Csv(csv) => &mut csv.on_error,
             TableFormat::Raw(raw) => &mut raw.on_error,
             TableFormat::DebeziumJson(debezium) => &mut debezium.json.on_error,
+            TableFormat::CanalJson(canal) => &mut canal.json.on_error,
             TableFormat::Protobuf(protobuf) => &mut protobuf.on_error,
             TableFormat::Avro(avro) => &mut avro.on_error,
             TableFormat::AvroConfluent(confluent) => &mut confluent.avro.on_error,
@@ -154,7 +172,8 @@ impl TableFormat {
             TableFormat::Json(_)
             | TableFormat::Csv(_)
             | TableFormat::ChangelogJson(_)
-            | TableFormat::DebeziumJson(_) => return Ok(()),
+            | TableFormat::DebeziumJson(_)
+            | TableFormat::CanalJson(_) => return Ok(()),
             TableFormat::Raw(_) if matches!(schema.fields[0].ty, DataType::String | DataType::Bytes) => return Ok(()),
             TableFormat::Raw(_) => format!(
                 "option 'format': 'raw' in files has one value per line, and column `{}` is {}; it must be \

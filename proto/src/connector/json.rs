@@ -21,6 +21,12 @@ pub(super) const FAIL_ON_MISSING: OptionSpec = OptionSpec::new(
     "A record that lacks a field for any column of the table is an error.",
 )
 .or("false");
+const PLAIN_DECIMALS: OptionSpec = OptionSpec::new(
+    "encode.decimal-as-plain-number",
+    OptionSpec::FLAG,
+    "Has no effect: decimals never have an exponent.",
+)
+.or("true");
 const RECORDS: OptionSpec = OptionSpec::new(
     "records",
     "a path like '$.readings[*]' or '$.*'",
@@ -50,6 +56,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &ITEMS,
     &SENML,
     &NAN,
+    &PLAIN_DECIMALS,
     &CHARSET,
     &DATE_ORDER,
     &EPOCH_UNIT,
@@ -121,7 +128,12 @@ pub(super) fn json(options: &mut TableOptions, format: &str) -> Result<JsonOptio
         ..JsonOptions::default()
     };
     // Only plain `json` has options for the structure of a message. The changelog formats have a fixed structure.
-    if format == "json" { form(options, json) } else { Ok(json) }
+    if format == "json" {
+        PLAIN_DECIMALS.of_format(format).flag(options)?;
+        form(options, json)
+    } else {
+        Ok(json)
+    }
 }
 
 impl JsonOptions {

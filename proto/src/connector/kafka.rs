@@ -257,16 +257,19 @@ pub const API_TIMEOUT: &str = "default.api.timeout.ms";
 /// The Kafka client properties that only sources use. They are ignored if a sink table sets them.
 const OF_SOURCES: [OptionSpec; 2] = [source::GROUP, source::RESET];
 
+/// Properties of Java's consumer that Flink jobs often set. They have no effect, because offsets are committed at checkpoints
+/// and partitions are assigned without Kafka's group protocol.
+pub const IGNORED_PROPERTIES: [&str; 6] = [
+    "auto.commit.interval.ms",
+    "enable.auto.commit",
+    "heartbeat.interval.ms",
+    "max.poll.interval.ms",
+    "max.poll.records",
+    "session.timeout.ms",
+];
+
 /// Kafka client properties that users commonly try but a table may not set, each with a hint for the error message.
 const REFUSED: &[(&str, &str)] = &[
-    (
-        "enable.auto.commit",
-        "offsets are kept in checkpoints and committed to the consumer group when a checkpoint completes",
-    ),
-    (
-        "auto.commit.interval.ms",
-        "offsets are kept in checkpoints and committed to the consumer group when a checkpoint completes",
-    ),
     (
         "enable.auto.offset.store",
         "offsets are kept in checkpoints and committed to the consumer group when a checkpoint completes",
@@ -418,7 +421,7 @@ fn brokers(text: &str) -> Option<String> {
 fn translate(options: &TableOptions, name: &str, text: &str) -> Result<Vec<(String, SecretTemplate)>, OptionError> {
     let key = format!("{PREFIX}{name}");
     let Some(property) = PROPERTIES.iter().find(|property| property.name == name) else {
-        return Err(unknown(options, name, &key));
+        return if IGNORED_PROPERTIES.contains(&name) { Ok(Vec::new()) } else { Err(unknown(options, name, &key)) };
     };
     let template =
         SecretTemplate::parse(text).map_err(|error| options.error(&key, format!("option '{key}': {error}")))?;

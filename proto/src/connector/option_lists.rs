@@ -2,6 +2,7 @@
 //! prefix: `charset` stands for `json.charset`.
 
 pub use super::bridge::{METADATA as BRIDGE_METADATA, OPTIONS as BRIDGE};
+pub use super::canal::OPTIONS as CANAL_JSON;
 pub use super::common::OPTIONS as EVERY_TABLE;
 pub use super::csv::OPTIONS as CSV;
 pub use super::datagen::OPTIONS as DATAGEN;

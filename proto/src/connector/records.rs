@@ -3,7 +3,7 @@
 //! Column types are checked here, so that a table that cannot be read or written fails at planning time. `prefix` is
 //! the format's name, which prefixes its options.
 
-use super::charset::CHARSET;
+use super::charset::{CHARSET, TextCharset};
 use super::format::{FORMAT, IGNORE_ERRORS, on_error};
 use super::json::{FAIL_ON_MISSING, TIMESTAMPS, json};
 use super::option::word;
@@ -15,8 +15,12 @@ use crate::schema::{DataType, Schema, TimestampUnit};
 use crate::secret::SecretTemplate;
 use serde::{Deserialize, Serialize};
 
-const RAW_CHARSET: OptionSpec =
-    OptionSpec::new("charset", "'UTF-8'", "Encoding of text; only UTF-8 is supported.").or("UTF-8");
+const RAW_CHARSET: OptionSpec = OptionSpec::new(
+    "charset",
+    "'UTF-8', 'UTF-16', 'UTF-16LE', 'UTF-16BE', 'windows-1252' or 'ISO-8859-1'",
+    "Encoding of text. Sinks write only UTF-8.",
+)
+.or("UTF-8");
 const ENDIANNESS: OptionSpec =
     OptionSpec::new("endianness", "'big-endian' or 'little-endian'", "Order of the bytes of binary numbers.")
         .or("big-endian");
@@ -115,6 +119,9 @@ pub struct RawOptions {
     pub big_endian: bool,
     /// `'raw.encoding'` of BOOLEAN and numbers: text (`ON`, `21.5`) or binary. `None`: not set, which means binary, as in Flink.
     pub text: Option<bool>,
+    /// `'raw.charset'`. The default, UTF-8, is `Auto`.
+    #[serde(default)]
+    pub charset: TextCharset,
 }
 
 /// Options of `debezium-json`, whose change events look like `{"before":…,"after":…,"op":"u"}`.
@@ -124,6 +131,9 @@ pub struct DebeziumJsonOptions {
     /// `'debezium-json.schema-include'`: each message is an object with the fields `schema` and `payload`, and
     /// `payload` holds the change event.
     pub schema_include: bool,
+    /// Set by the planner if the changes are applied by PRIMARY KEY, so that an update needs no old row.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_keyed: bool,
 }
 
 /// The options of a table in the `protobuf` format.
@@ -171,9 +181,10 @@ pub enum SchemaRegistryAuth {
 }
 
 pub(super) fn raw(options: &mut TableOptions, prefix: &str, schema: &Schema) -> Result<RawOptions, OptionError> {
-    RAW_CHARSET
-        .of_format(prefix)
-        .get(options, |text| matches!(text.to_ascii_uppercase().as_str(), "UTF-8" | "UTF8").then_some(()))?;
+    let charset = match RAW_CHARSET.of_format(prefix).get(options, TextCharset::parse)? {
+        TextCharset::Utf8 => TextCharset::Auto,
+        other => other,
+    };
     let (endianness, encoding) = (ENDIANNESS.of_format(prefix), ENCODING.of_format(prefix));
     let has_order = endianness.peek(options).is_some();
     let big_endian = endianness.choice(options, [("big-endian", true), ("little-endian", false)])?;
@@ -199,7 +210,7 @@ pub(super) fn raw(options: &mut TableOptions, prefix: &str, schema: &Schema) -> 
         return Err(FORMAT.error(options, what));
     }
     let text = text.or(has_order.then_some(false));
-    Ok(RawOptions { on_error: OnError::Fail, big_endian, text })
+    Ok(RawOptions { on_error: OnError::Fail, big_endian, text, charset })
 }
 
 const fn raw_holds(ty: &DataType) -> bool {
@@ -219,7 +230,7 @@ const fn raw_holds(ty: &DataType) -> bool {
 
 pub(super) fn debezium(options: &mut TableOptions, prefix: &str) -> Result<DebeziumJsonOptions, OptionError> {
     let schema_include = SCHEMA_INCLUDE.of_format(prefix).flag(options)?;
-    Ok(DebeziumJsonOptions { json: json(options, prefix)?, schema_include })
+    Ok(DebeziumJsonOptions { json: json(options, prefix)?, schema_include, is_keyed: false })
 }
 
 pub(super) fn protobuf(

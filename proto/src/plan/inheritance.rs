@@ -27,6 +27,20 @@ pub struct StateInheritance {
 }
 
 impl StateInheritance {
+    /// Makes an operator start empty, although the checkpoint has state under its id.
+    pub fn reset(new: OperatorId, aggregates: usize) -> StateInheritance {
+        StateInheritance { new, from: vec![0; aggregates], ..StateInheritance::default() }
+    }
+
+    pub fn is_reset(&self) -> bool {
+        self.old == OperatorId::default()
+    }
+
+    /// The aggregates that both revisions have, but that cannot continue because their type or definition has changed.
+    pub fn list_redefined(&self) -> impl Iterator<Item = &String> {
+        self.gone.iter().filter(|name| self.fresh.contains(name))
+    }
+
     /// Whether the inherited state must be rewritten, because its aggregates are laid out differently from the new operator's.
     pub fn rewrites(&self) -> bool {
         self.from.len() != self.written.len() || self.from.iter().enumerate().any(|(at, from)| *from != at + 1)

@@ -41,6 +41,15 @@ pub struct TopN {
     /// rows of a key. Their results follow the input's columns. Only frames with UNBOUNDED PRECEDING are supported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub calls: Vec<OverCall>,
+    /// Gives a changelog table one row per PRIMARY KEY: a retraction needs only the key, and an update needs no old row.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub normalizes: bool,
+    /// Turns changes that may arrive out of order into upserts by a sink's PRIMARY KEY.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub materializes: bool,
+    /// The columns that a materializer does not compare, because a retraction computes them again, as with CURRENT_TIMESTAMP.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volatile: Vec<usize>,
 }
 
 /// One column of an ORDER BY, with its direction and the position of NULLs.
@@ -93,6 +102,9 @@ impl DescribeOperator for TopN {
                 return Err("deduplication by time needs a limit of 1 and exactly one sort column".into());
             }
         }
+        if (self.normalizes || self.materializes) && !self.retracting {
+            return Err("normalizing and materializing need a changelog as input".into());
+        }
         if self.inserts && self.retracting && self.time.is_some() {
             return Err("deduplication of a changelog cannot have insert-only output".into());
         }
@@ -118,6 +130,7 @@ impl DescribeOperator for TopN {
 
     fn identity(&self) -> String {
         let kind = match self.window_end {
+            _ if self.normalizes => " that normalizes",
             _ if self.replaces => " that replaces",
             Some(_) => " of windows",
             None => "",
@@ -128,13 +141,21 @@ impl DescribeOperator for TopN {
     }
 
     fn label(&self, _: &Schema) -> String {
-        if self.calls.is_empty() { format!("TopN({})", self.limit) } else { "Over".into() }
+        match self {
+            TopN { normalizes: true, .. } => "ChangelogNormalize".into(),
+            TopN { materializes: true, .. } => "UpsertMaterialize".into(),
+            _ if self.calls.is_empty() => format!("TopN({})", self.limit),
+            _ => "Over".into(),
+        }
     }
 
     fn text(&self, inputs: &[Schema], output: &Schema, _: Option<String>) -> String {
         let input = &inputs[0];
         let order = self.order.iter().map(|order| order.text(input)).collect::<Vec<_>>().join(", ");
         let (keys, ttl) = (column_names(input, &self.keys), lasting(self.ttl_ms));
+        if self.normalizes || self.materializes {
+            return format!("{}(by=[{keys}]{ttl})", self.label(output));
+        }
         if !self.calls.is_empty() {
             let columns = input.len() - usize::from(self.retracting);
             let made = Schema::new(output.fields[columns..].iter().take(self.calls.len()).cloned().collect());

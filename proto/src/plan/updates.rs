@@ -21,6 +21,8 @@ impl Plan {
             let counts = match &op.kind {
                 // A temporal join uses only the latest row of a key, so it need not have seen the row that an update replaces.
                 OperatorKind::TemporalJoin(_) => false,
+                // A normalizer that starts empty would hide the earlier rows of its table from the operators after it.
+                OperatorKind::TopN(top) if top.normalizes => self.feeds_state(op.id),
                 OperatorKind::TopN(top) => top.time != Some(TimeDomain::Processing),
                 kind => kind.has_state(),
             };

@@ -58,7 +58,7 @@ impl Plan {
 
     /// The operators that never retract rows, even if their output is marked as a changelog. A downstream projection
     /// may drop their row kind column `_op`.
-    pub(super) fn inserting(&self) -> HashSet<OperatorId> {
+    pub fn inserting(&self) -> HashSet<OperatorId> {
         let mut found = HashSet::new();
         for op in &self.operators {
             let passes = || self.inputs_of(op.id).all(|edge| !edge.changelog || found.contains(&edge.from));

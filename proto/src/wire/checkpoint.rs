@@ -19,6 +19,7 @@ message!(Manifest {
     max_parallelism: narrow,
     operators: list,
     models: or_default(nested),
+    state_description,
 });
 message!(OperatorState { id: id(OperatorId), name, parallelism, subtasks: list });
 message!(SubtaskState {

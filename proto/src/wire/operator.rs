@@ -129,6 +129,9 @@ message!(TopN {
     strict,
     calls: list,
     replaces,
+    normalizes,
+    materializes,
+    volatile: columns,
 });
 message!(SortColumn as Order { column: narrow, descending, nulls_first });
 message!(Over { keys: columns, time: required, calls: list, ttl_ms, ties: list, sorts });

@@ -20,6 +20,9 @@ pub(super) const FRAME: MessageFraming = MessageFraming { what: "plan", magic: "
 /// Maximum size of a plan. Most are a few kilobytes; one with thousands of columns per operator is a few megabytes.
 pub const BYTES_MAX: usize = 16 << 20;
 
+/// The state description travels among the options, where older workers and devices ignore it. They would reject a new field.
+const STATE_DESCRIPTION: &str = "job.state-description";
+
 impl Plan {
     pub fn encode(&self) -> Vec<u8> {
         FRAME.seal(&wire::Plan::from(self))
@@ -47,12 +50,17 @@ enumeration!(EdgeOutput as Output: Main, Late, Errors);
 
 impl From<&Plan> for wire::Plan {
     fn from(plan: &Plan) -> wire::Plan {
+        let mut config = plan.config.clone();
+        if !plan.state_description.is_empty() {
+            config.insert(STATE_DESCRIPTION.into(), plan.state_description.clone());
+        }
+
         wire::Plan {
             name: plan.name.clone(),
             operators: plan.operators.iter().map(Into::into).collect(),
             edges: plan.edges.iter().map(Into::into).collect(),
             max_parallelism: widen(plan.max_parallelism),
-            config: plan.config.clone(),
+            config,
             modules: plan.modules.clone(),
             given: plan.given.iter().map(Into::into).collect(),
             heirs: plan.heirs.iter().map(Into::into).collect(),
@@ -63,12 +71,13 @@ impl From<&Plan> for wire::Plan {
 impl TryFrom<wire::Plan> for Plan {
     type Error = WireError;
 
-    fn try_from(plan: wire::Plan) -> Result<Plan, WireError> {
+    fn try_from(mut plan: wire::Plan) -> Result<Plan, WireError> {
         Ok(Plan {
             name: plan.name,
             operators: list(plan.operators, "operators")?,
             edges: list(plan.edges, "edges")?,
             max_parallelism: narrow(plan.max_parallelism, "max_parallelism")?,
+            state_description: plan.config.remove(STATE_DESCRIPTION).unwrap_or_default(),
             config: plan.config,
             modules: plan.modules,
             given: list(plan.given, "given")?,

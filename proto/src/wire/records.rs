@@ -5,11 +5,13 @@ use super::fault::{WireError, required, template};
 use super::generated::plan as wire;
 use super::message::message;
 use crate::connector::{
-    AvroConfluentOptions, AvroOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions, SchemaRegistryAuth,
+    AvroConfluentOptions, AvroOptions, CanalJsonOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions,
+    SchemaRegistryAuth,
 };
 
-message!(RawOptions as Raw { on_error: known, big_endian, text });
-message!(DebeziumJsonOptions as DebeziumJson { json: required, schema_include });
+message!(RawOptions as Raw { on_error: known, big_endian, text, charset: or_default(known) });
+message!(DebeziumJsonOptions as DebeziumJson { json: required, schema_include, is_keyed });
+message!(CanalJsonOptions as CanalJson { json: required, database_pattern, table_pattern });
 message!(ProtobufOptions as Protobuf { on_error: known, message, descriptor, read_defaults, null_string });
 message!(AvroOptions as Avro { on_error: known, legacy_timestamps });
 

@@ -311,6 +311,7 @@ impl StoreModel {
             max_parallelism: 128,
             operators: vec![operator],
             models: Default::default(),
+            state_description: String::new(),
         };
         let at = self.at(&path::manifest(Epoch(named)));
         std::fs::create_dir_all(at.parent().expect("below the root")).expect("writable");

@@ -20,6 +20,7 @@ const CASES: &[(&str, &str, &str)] = &[
     ("54-mean-of-values-sent-on-change", "input", ""),
     ("62-influx-export-of-several-tables", "input", "query.csv"),
     ("69-torque-log-litres-per-trip", "input", "trackLog.csv"),
+    ("85-debezium-without-the-old-row", "changes", "changes.ndjson"),
 ];
 
 #[test]

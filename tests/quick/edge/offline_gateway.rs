@@ -95,3 +95,23 @@ fn gateway_raises_alarms_offline_and_the_cloud_catches_up() {
     feed_minute(gateway_dir, 5);
     await_totals(cloud_dir, 5);
 }
+
+#[test]
+fn last_window_fires_when_all_sites_are_idle() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let gateway_dir = &work.path().join("gateway");
+    fs::create_dir_all(gateway_dir.join("in")).expect("writable");
+    let sql = format!("SET 'table.exec.source.idle-timeout' = '500 ms';{SQL}");
+
+    let address = format!("127.0.0.1:{}", ports::free(1)[0]);
+    let _cloud = start_process(&binary("examples/small-cloud"), work.path(), &[&address]);
+    let executable = program::build(gateway_dir, &sql, &["--tier", "gateway", "--runtime", &efctl().to_string_lossy()]);
+    let _gateway =
+        start_process(&executable, gateway_dir, &["--state-dir", "data", "--site", "plant", "--parent", &address]);
+    EfctlClient::new(work.path(), TestHost::loopback(), &address).submit("pump", &sql, &[]);
+
+    for minute in 0..2 {
+        feed_minute(gateway_dir, minute);
+        await_totals(work.path(), minute + 1);
+    }
+}

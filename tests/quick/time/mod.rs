@@ -1,5 +1,6 @@
 //! Event time, watermarks and late rows.
 
 pub mod event_time;
-pub mod history;
+pub mod files;
+mod history;
 pub mod late;

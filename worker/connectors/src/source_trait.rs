@@ -84,6 +84,11 @@ pub trait PartitionTimes {
         0
     }
 
+    /// Whether the senders of all partitions have reported that their own idle timeout has passed.
+    fn are_senders_idle(&self) -> bool {
+        false
+    }
+
     /// Called before each [`Source::snapshot`] with the watermark of each partition, so that the snapshot stores them.
     fn save_watermarks(&mut self, watermarks: &[i64]);
 

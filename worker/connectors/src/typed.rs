@@ -81,6 +81,13 @@ pub const FORMATS: &[ConnectorInfo] = &[
         option_lists::DEBEZIUM_JSON,
         &[],
     ),
+    about(
+        "canal-json",
+        &[Read, Written],
+        "Changes of a table in MySQL, as Canal writes them.",
+        option_lists::CANAL_JSON,
+        &[],
+    ),
     about("protobuf", &[Read, Written], "Messages of Protocol Buffers.", option_lists::PROTOBUF, &[]),
     about(
         "avro",

@@ -5,6 +5,7 @@ use crate::config::WorkerConfig;
 use crate::connector;
 use crate::error::{Error, Result};
 use crate::secrets::{HiddenSecrets, SecretResolver};
+use ef_proto::connector::TableFormat;
 use ef_proto::connector::{DeferredOptions, OptionError, SITE};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{LookupJoin, Sink, Source};
@@ -33,8 +34,13 @@ impl<'a> ConnectorOptionResolver<'a> {
 
     pub fn source<'s>(&self, id: OperatorId, source: &'s Source) -> Result<Cow<'s, Source>> {
         let Some(given) = self.of(id) else { return Ok(Cow::Borrowed(source)) };
-        let (connector, format) =
+        let (connector, mut format) =
             given.source(&source.connector, &|named| self.value(named), connector::parse_source).map_err(wrong)?;
+        if let (Some(TableFormat::DebeziumJson(parsed)), Some(TableFormat::DebeziumJson(planned))) =
+            (&mut format, &source.format)
+        {
+            parsed.is_keyed = planned.is_keyed;
+        }
         Ok(Cow::Owned(Source { connector, format, ..source.clone() }))
     }
 

@@ -1,5 +1,6 @@
 //! Turns a plan into the running tasks that are placed on this worker: fuses operators, restores state, starts threads.
 
+mod input_layout;
 mod nodes;
 mod sources;
 pub(super) mod stepped;
@@ -18,10 +19,10 @@ use crate::exchange::{GateRegistration, KeyGroupPartitioner, NetworkExchange, Ou
 use crate::metrics::{LabelledMetrics, OperatorMetrics, OperatorRole, StallReasons, runs_task};
 use crate::module::LoadedModules;
 use crate::operator::BatchBudget;
-use crate::state::{DownloadedState, JobStateCopies, KeyedStateStore, StateStoreFactory, StoreRoot, download, tempdir};
+use crate::state::{DownloadedState, JobStateCopies, StateStoreFactory, StoreRoot, download, tempdir};
 use crate::task::{
-    ExchangeOutput, InputGateTask, InputLayout, OperatorOutputs, OutputEdge, OutputTarget, ProcessingTimeClock,
-    SourceTask, SteppedTask, TaskControlMessage, TaskEventSender, TaskExit, TaskToAgentEvent, run_on_thread,
+    ExchangeOutput, InputGateTask, OperatorOutputs, OutputEdge, OutputTarget, ProcessingTimeClock, SourceTask,
+    SteppedTask, TaskControlMessage, TaskEventSender, TaskExit, TaskToAgentEvent, run_on_thread,
 };
 use ef_proto::checkpoint::{Manifest, OperatorState, SubtaskState};
 use ef_proto::connector::SinkConnector;
@@ -30,9 +31,10 @@ use ef_proto::ids::{DeploymentId, Epoch, OperatorId, SubtaskId};
 use ef_proto::job_config::{JobConfig, JobPriority};
 use ef_proto::keys::range_of;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{self, EdgeOutput, OperatorKind, Plan, PlanOperator, StateInheritance};
+use ef_proto::plan::{self, EdgeOutput, OperatorKind, Plan, PlanOperator};
 use ef_proto::rpc::DeployRequest;
 use ef_proto::schema::DataType;
+use ef_proto::state_transfer::{StateTransfer, plan_state_transfer};
 use std::collections::HashMap;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -113,7 +115,7 @@ pub(super) async fn deploy(
         models: models.clone(),
     };
     let held = Arc::new(held);
-    let heirs = command.restore.as_mut().map(|manifest| manifest.inherit(&plan)).unwrap_or_default();
+    let transfer = assign_states(command.restore.as_mut(), &plan);
     let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
     let copies = local_copies.clone().zip(command.restore.as_ref().map(|manifest| manifest.epoch));
     for (subtask, old) in to_download(&command, &plan, &wiring) {
@@ -126,7 +128,7 @@ pub(super) async fn deploy(
     }
     local_copies.iter().for_each(|copies| copies.pin(&[]));
     // Opening stores and reading model files blocks, so keep it off the async runtime's threads.
-    let build = move || Builder::new(&with, &command, &plan, wiring, held, restored, heirs)?.start_threads();
+    let build = move || Builder::new(&with, &command, &plan, wiring, held, restored, transfer)?.start_threads();
     let built = tokio::task::spawn_blocking(build).await;
     let (started, metered) =
         built.map_err(|e| nowhere(Error::new(ErrorCode::Internal, format!("deployment: {e}"))))??;
@@ -169,12 +171,12 @@ fn overlaps(a: &Range<u16>, b: &Range<u16>) -> bool {
     a.start < b.end && b.start < a.end
 }
 
-/// Whether all sources upstream of an operator are bounded.
-fn has_bounded_input(plan: &Plan, op: &PlanOperator) -> bool {
-    match &op.kind {
-        OperatorKind::Source(source) => source.connector.is_bounded(),
-        _ => plan.inputs_of(op.id).filter_map(|edge| plan.operator(edge.from)).all(|op| has_bounded_input(plan, op)),
-    }
+/// Files the restored state under the ids of the plan's operators.
+fn assign_states(restore: Option<&mut Manifest>, plan: &Plan) -> StateTransfer {
+    let Some(manifest) = restore else { return StateTransfer::default() };
+    let transfer = plan_state_transfer(manifest, plan);
+    transfer.assign_states(manifest);
+    transfer
 }
 
 struct Builder<'a> {
@@ -185,8 +187,8 @@ struct Builder<'a> {
     wiring: TaskWiring,
     held: Arc<DeploymentResources>,
     restored: HashMap<SubtaskId, Vec<DownloadedState>>,
-    /// Operators that inherit state from the job as it was before its SQL was changed.
-    heirs: Vec<StateInheritance>,
+
+    transfer: StateTransfer,
     stores: StateStoreFactory,
     memory_share: usize,
     batch_budget: BatchBudget,
@@ -223,7 +225,7 @@ impl<'a> Builder<'a> {
         wiring: TaskWiring,
         held: Arc<DeploymentResources>,
         restored: HashMap<SubtaskId, Vec<DownloadedState>>,
-        heirs: Vec<StateInheritance>,
+        transfer: StateTransfer,
     ) -> std::result::Result<Builder<'a>, OperatorFailure> {
         let backend = config::backend(&plan.config).map_err(|e| (OperatorId(0), e))?;
         let memory_bytes = share(with.config.memory_bytes, command.slots, with.config.slots);
@@ -241,7 +243,7 @@ impl<'a> Builder<'a> {
             wiring,
             held,
             restored,
-            heirs,
+            transfer,
             stores,
             memory_share,
             batch_budget: BatchBudget::of_job(memory_bytes),
@@ -320,10 +322,7 @@ impl<'a> Builder<'a> {
             let node = self.node(op, root.index, &mut subtasks)?;
             let (gate, inputs) = self.wiring.take_gate(root);
 
-            let waits = has_bounded_input(self.plan, op);
-            // The small table of a broadcast join does not contribute to the task's watermark.
-            let timeless = op.kind.shared_input();
-            let layout = InputLayout { inputs, timeless, waits };
+            let layout = input_layout::describe_inputs(self.plan, op, root.index, inputs)?;
             Task::Gated(Box::new(InputGateTask::new(node, gate, layout, self.with.events.clone())))
         };
         let handle = self.wiring.handle(root, std::mem::take(&mut self.outlets));
@@ -410,7 +409,7 @@ impl<'a> Builder<'a> {
             } else {
                 OutputTarget::Exchange(self.exchange(position, to, subtask)?)
             };
-            outs.push(OutputEdge { output: edge.output, target });
+            outs.push(OutputEdge { output: edge.output, target, is_muted: self.transfer.rebuild.muted.contains(edge) });
         }
         Ok(OperatorOutputs { operator: op.id, outs, metrics, now_ms: (self.with.clock)() })
     }

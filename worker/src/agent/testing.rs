@@ -58,5 +58,6 @@ pub fn plan(sink: SinkConnector) -> Plan {
         given: Vec::new(),
         heirs: Vec::new(),
         earlier: Vec::new(),
+        state_description: String::new(),
     }
 }

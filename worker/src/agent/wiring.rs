@@ -216,7 +216,7 @@ impl TaskWiring {
 }
 
 /// The subtasks of `from` that send to the receiving subtask `index`, in the order of their channels.
-fn senders_of(edge: &PlanEdge, from: &PlanOperator, index: u32) -> Range<u32> {
+pub(super) fn senders_of(edge: &PlanEdge, from: &PlanOperator, index: u32) -> Range<u32> {
     match edge.exchange {
         plan::ExchangeStrategy::Forward => index..index + 1,
         // A `Gather` edge sends all rows to subtask 0. The other subtasks get no input channels, because they would

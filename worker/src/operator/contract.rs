@@ -112,6 +112,15 @@ impl UntimelyRowCounts {
     }
 }
 
+/// What the operators downstream of one do with its rows.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DownstreamState {
+    /// Some keep state.
+    pub exists: bool,
+    /// Some keep state that expires unless it is updated, and this operator's output may contain updates.
+    pub expires: bool,
+}
+
 /// Two-phase commit for an operator that, like a sink, publishes something when a checkpoint completes.
 pub trait CheckpointPublisher {
     /// Stages what is to be published and returns the operator's checkpoint blob. Called at each snapshot, also after
@@ -166,6 +175,16 @@ pub trait StreamOperator: Send {
         Ok(())
     }
 
+    /// The earliest time at which [`StreamOperator::on_settled`] has anything to do.
+    fn oldest_buffered_ms(&self) -> Option<i64> {
+        None
+    }
+
+    /// The event time of the newest result so far, if that can be later than all input rows.
+    fn newest_result_ms(&self) -> Option<i64> {
+        None
+    }
+
     /// Output rows can be this much older than the input's watermark. The task lowers the forwarded watermark by it.
     fn delay_ms(&self) -> u64 {
         0
@@ -198,6 +217,9 @@ pub trait StreamOperator: Send {
     /// Called once at the start with the operator's position among the job's stateful operators. That position
     /// determines how its event time advances while its input is idle.
     fn set_position(&mut self, _pause: IdleEventTime) {}
+
+    /// Called once, before the first row.
+    fn set_downstream(&mut self, _downstream: DownstreamState) {}
 
     /// Notifies the operator that all its inputs have been idle since this processing time (None if unknown). They
     /// count as idle until the next watermark.

@@ -247,6 +247,10 @@ impl StreamOperator for DeduplicateOperator {
         Ok(())
     }
 
+    fn oldest_buffered_ms(&self) -> Option<i64> {
+        self.first.first_due_ms()
+    }
+
     fn on_settled(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         let mut released = self.hold(Some(time), scope.store)?;
         while let Some(due) = self.first.due(time, scope.store)? {

@@ -1,5 +1,5 @@
 //! GROUP BY without a window, and SELECT DISTINCT. The output is a changelog: per input batch and key at most one +I,
-//! one -U/+U pair or one -D, and nothing if the result is unchanged.
+//! one -U/+U pair or one -D, and nothing if the result is unchanged and no state downstream has a TTL.
 //!
 //! A key's value in the store: input row count (i64), last update (i64), the accumulators.
 
@@ -7,12 +7,15 @@ mod changed;
 #[cfg(test)]
 mod tests;
 
+use super::DownstreamState;
 use super::accumulate::GroupAccumulators;
+use super::accumulate::sums_floats;
 use super::percentiles::{ColumnFractions, PercentileFractions};
 use super::state::{AnyKeyedState, KeySlots, KeyedState, KeyedValues};
 use super::{OperatorContext, StreamOperator, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::keys::RowSelection;
+use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
@@ -20,6 +23,7 @@ use arrow_array::{ArrayRef, Int8Array, RecordBatch, UInt32Array};
 use arrow_schema::SchemaRef;
 use changed::mark_changes;
 use ef_columns::select::{concat, take};
+use ef_proto::counters::Counter;
 use ef_proto::plan::{self, AggregateCall};
 use ef_proto::schema::{RowKind, Schema};
 
@@ -104,6 +108,9 @@ pub struct GroupAggregateOperator {
     touched: Vec<u32>,
     groups: Vec<u32>,
     signs: Vec<i8>,
+    /// Whether a key with new rows emits its result even if that is unchanged, so that it does not expire downstream.
+    repeats_results: bool,
+    unmatched_retractions: u64,
 }
 
 impl GroupAggregateOperator {
@@ -130,6 +137,8 @@ impl GroupAggregateOperator {
             touched: Vec::new(),
             groups: Vec::new(),
             signs: Vec::new(),
+            repeats_results: false,
+            unmatched_retractions: 0,
         })
     }
 }
@@ -177,7 +186,9 @@ impl StreamOperator for GroupAggregateOperator {
                 if retracts { -1 } else { 1 }
             }));
             for (group, sign) in groups.iter().zip(&self.signs) {
-                values.rows[*group as usize] += i64::from(*sign);
+                let rows = &mut values.rows[*group as usize];
+                *rows += i64::from(*sign);
+                self.unmatched_retractions += u64::from(*rows < 0 && *sign < 0);
             }
             Some(self.signs.as_slice())
         } else {
@@ -189,7 +200,7 @@ impl StreamOperator for GroupAggregateOperator {
 
         // Each output row is collected as three values: an index into the concatenation of the old and new results, the
         // index of its key among the updated keys, and its row kind.
-        let mut changed = vec![false; known.len()];
+        let mut changed = vec![self.repeats_results; known.len()];
         let mut positions = Vec::with_capacity(known.len());
         positions.extend((0..touched.len()).filter(|i| self.state.is_live(touched[*i])));
         for (old, new) in old.iter().zip(&new) {
@@ -258,6 +269,14 @@ impl StreamOperator for GroupAggregateOperator {
         self.fractions = PercentileFractions::new(&mut columns.into_iter(), of_column);
     }
 
+    fn set_downstream(&mut self, downstream: DownstreamState) {
+        self.repeats_results = downstream.expires;
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::UnmatchedRetractions, self.unmatched_retractions);
+    }
+
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.state)
     }
@@ -268,13 +287,15 @@ impl StreamOperator for GroupAggregateOperator {
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
         self.state.write(store)?;
-        Ok([&[VERSION][..], &self.state.values.arrived.to_le_bytes()].concat())
+        let has_exact_sums = self.plan.retracting && self.plan.aggregates.iter().any(sums_floats);
+        let version = if has_exact_sums { VERSION_EXACT_SUMS } else { VERSION };
+        Ok([&[version][..], &self.state.values.arrived.to_le_bytes()].concat())
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         for blob in blobs {
             match blob.split_first() {
-                Some((&VERSION, rest)) if rest.len() == 8 => {
+                Some((&(VERSION | VERSION_EXACT_SUMS), rest)) if rest.len() == 8 => {
                     let arrived = u64::from_le_bytes(rest.try_into().expect("8 bytes"));
                     self.state.values.arrived = self.state.values.arrived.max(arrived);
                 }
@@ -297,3 +318,5 @@ impl StreamOperator for GroupAggregateOperator {
 
 /// The format version of the operator's checkpoint blob (its non-keyed state).
 const VERSION: u8 = 1;
+/// The accumulators may hold exact sums, which a reader of version 1 would misread.
+const VERSION_EXACT_SUMS: u8 = 2;

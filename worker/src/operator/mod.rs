@@ -33,12 +33,15 @@ pub mod learn;
 pub mod lookup_join;
 #[cfg(test)]
 mod map_store;
+mod materialize;
+mod normalize;
 pub mod over;
 pub mod pattern;
 pub mod percentiles;
 pub mod predict;
 mod recommend;
 mod resample;
+mod row_migration;
 pub mod score;
 mod search_from_end;
 pub mod session;
@@ -63,7 +66,8 @@ pub mod window_join;
 pub mod window_top_n;
 
 pub use contract::{
-    BatchBudget, CheckpointPublisher, OperatorContext, OutputCollector, StreamOperator, UntimelyRowCounts,
+    BatchBudget, CheckpointPublisher, DownstreamState, OperatorContext, OutputCollector, StreamOperator,
+    UntimelyRowCounts,
 };
 pub use state_migration::StateMigration;
 
@@ -104,6 +108,12 @@ pub fn build(
         inputs.get(i).ok_or_else(|| Error::new(ErrorCode::Internal, format!("input {i} of the operator is missing")))
     };
     Ok(match kind {
+        OperatorKind::TopN(spec) if spec.normalizes => {
+            Box::new(normalize::NormalizeOperator::new(spec, output, max_parallelism)?)
+        }
+        OperatorKind::TopN(spec) if spec.materializes => {
+            Box::new(materialize::MaterializeOperator::new(spec, output, max_parallelism)?)
+        }
         OperatorKind::Join(_) | OperatorKind::WindowJoin(_) | OperatorKind::TemporalJoin(_)
             if !Feature::Joins.is_built() =>
         {

@@ -111,13 +111,16 @@ impl OverWindowOperator {
         let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| columns[*key].clone()).collect();
         let slots = self.state.find(&keys, RowSelection::All(there.len()), store)?;
         let encoded = self.state.values.encode(&columns)?;
-        for (((time_ms, _), slot), row) in rows.into_iter().zip(slots).zip(&encoded) {
-            if self.looks_back && self.plan.time != TimeDomain::Processing {
-                let group = &self.state.values.list[slot as usize];
-                if group.left.checked_sub(1).is_some_and(|last| time_ms < group.rows[last].time_ms) {
+        for (((mut time_ms, _), slot), row) in rows.into_iter().zip(slots).zip(&encoded) {
+            let group = &self.state.values.list[slot as usize];
+            let emitted_ms = group.left.checked_sub(1).map_or(i64::MIN, |last| group.rows[last].time_ms);
+            if time_ms < emitted_ms && self.plan.time != TimeDomain::Processing {
+                if time_ms <= self.watermark {
                     self.untimely.count_late(1, time_ms, self.watermark);
                     continue;
                 }
+                // The row is punctual, but newer ones were released in a pause. It follows them.
+                time_ms = emitted_ms;
             }
             self.state.values.insert(slot, BufferedOverRow { time_ms, bytes: row.data().into() });
             self.state.changed(slot);
@@ -189,6 +192,10 @@ impl StreamOperator for OverWindowOperator {
         let of_frame =
             |frame: &FrameState| PercentileFractions::new(&mut frame.calls.iter().map(|call| first + call), of_column);
         self.state.values.fractions = self.state.values.frames.iter().map(of_frame).collect();
+    }
+
+    fn oldest_buffered_ms(&self) -> Option<i64> {
+        self.state.values.due.first().map(|(time_ms, _)| *time_ms)
     }
 
     fn on_settled(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {

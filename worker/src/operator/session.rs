@@ -43,6 +43,8 @@ pub struct SessionWindowOperator {
     pause: IdleEventTime,
     /// The latest processing time that the operator has seen.
     now: i64,
+    /// The latest end of a session that has fired.
+    last_end: Option<i64>,
     untimely: UntimelyRowCounts,
     groups: Vec<u32>,
     wide: Vec<i64>,
@@ -71,6 +73,7 @@ impl SessionWindowOperator {
             watermark: i64::MIN,
             pause: IdleEventTime::default(),
             now: i64::MIN,
+            last_end: None,
             untimely: UntimelyRowCounts::default(),
             groups: Vec::new(),
             wide: Vec::new(),
@@ -121,7 +124,8 @@ impl SessionWindowOperator {
             columns.push(self.stamps(chunk.iter().map(|(end, ..)| *end - 1)));
             scope.emit(&self.schema, columns, "session aggregate's output")?;
         }
-        for (_, _, number) in due {
+        for (end, _, number) in due {
+            self.last_end = self.last_end.max(Some(end));
             let key = self.state.values.close(number);
             match self.state.values.heads[key as usize] {
                 NO_GROUP => self.state.remove(key),
@@ -234,6 +238,10 @@ impl StreamOperator for SessionWindowOperator {
             return self.fire_until(END_OF_TIME, scope);
         }
         Ok(())
+    }
+
+    fn newest_result_ms(&self) -> Option<i64> {
+        self.last_end.map(|end| end - 1)
     }
 
     fn on_pause(&mut self, since_ms: Option<i64>) {

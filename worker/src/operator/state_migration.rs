@@ -1,13 +1,39 @@
 //! Migrates state when a job's SQL is changed: rewrites the stored values into the new operator's format.
 
 use super::accumulate::AccumulatorMigration;
+use super::row_migration::RowMigration;
 use super::session;
 use super::window_aggregate::ROWS;
 use crate::error::{Error, Result};
 use ef_proto::plan::{OperatorKind, StateInheritance, WindowKind};
+use ef_proto::state_transfer::StateOrigin;
 
-/// Rewrites an aggregate's stored state into the format that it needs after the job's SQL was changed.
-pub struct StateMigration {
+/// Rewrites an operator's stored values into the format that it needs after the job's SQL was changed.
+pub enum StateMigration {
+    Aggregates(AggregateMigration),
+    Rows(RowMigration),
+}
+
+impl StateMigration {
+    /// Returns None if the state needs no migration.
+    pub fn new(kind: &OperatorKind, origin: &StateOrigin) -> Result<Option<StateMigration>> {
+        match origin.projections.as_slice() {
+            [] => Ok(AggregateMigration::new(kind, &origin.inheritance)?.map(StateMigration::Aggregates)),
+            projections => Ok(Some(StateMigration::Rows(RowMigration::new(kind, projections)?))),
+        }
+    }
+
+    /// Appends the migrated value of a key to `out`.
+    pub fn value(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) -> Result<()> {
+        match self {
+            StateMigration::Aggregates(aggregates) => aggregates.value(key, value, out),
+            StateMigration::Rows(rows) => rows.migrate_value(key, value, out),
+        }
+    }
+}
+
+/// Adds and removes the accumulators of aggregates.
+pub struct AggregateMigration {
     layout: StoredValueLayout,
     rewrite: AccumulatorMigration,
 }
@@ -23,9 +49,9 @@ enum StoredValueLayout {
 /// The header size of a group aggregate's value: the row count and the time of the last update.
 const GROUP_HEAD: usize = 16;
 
-impl StateMigration {
+impl AggregateMigration {
     /// Returns None if the state needs no migration.
-    pub fn new(kind: &OperatorKind, heir: &StateInheritance) -> Result<Option<StateMigration>> {
+    pub fn new(kind: &OperatorKind, heir: &StateInheritance) -> Result<Option<AggregateMigration>> {
         let Some(now) = kind.aggregates().filter(|_| heir.rewrites()) else { return Ok(None) };
         let (mut written, mut now, mut from) = (heir.written.clone(), now.to_vec(), heir.from.clone());
         let (layout, retracting) = match kind {
@@ -43,7 +69,7 @@ impl StateMigration {
             }
             _ => return Ok(None),
         };
-        Ok(Some(StateMigration { layout, rewrite: AccumulatorMigration::new(&written, &now, &from, retracting)? }))
+        Ok(Some(AggregateMigration { layout, rewrite: AccumulatorMigration::new(&written, &now, &from, retracting)? }))
     }
 
     /// Appends the migrated value of a key to `out`.

@@ -139,6 +139,8 @@ pub struct TemporalJoinOperator {
     converters: [RowFormat; 2],
     filter: Option<CompiledExpr>,
     watermark: i64,
+    /// Versions that were valid before this time may have been dropped. In a pause, that is ahead of the watermark.
+    pruned_ms: i64,
     /// Counts of late rows and rows with a NULL time. A left row is late if the right row's version for its time may
     /// have been dropped before it arrived.
     untimely: UntimelyRowCounts,
@@ -166,6 +168,7 @@ impl TemporalJoinOperator {
             filter: plan.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?,
             plan: plan.clone(),
             watermark: i64::MIN,
+            pruned_ms: i64::MIN,
             untimely: UntimelyRowCounts::default(),
         })
     }
@@ -181,6 +184,13 @@ impl TemporalJoinOperator {
                         let version = rows.versions.partition_point(|(from_ms, _)| *from_ms <= time_ms).checked_sub(1);
                         leaving.push((time_ms, row, version.and_then(|at| rows.versions[at].1.clone())));
                     }
+                    let replacing = rows
+                        .versions
+                        .iter()
+                        .skip(1)
+                        .map(|(from_ms, _)| *from_ms)
+                        .take_while(|from_ms| *from_ms <= until_ms);
+                    self.pruned_ms = replacing.fold(self.pruned_ms, i64::max);
                     rows.prune(until_ms);
                 });
                 self.rows.touch(id);
@@ -239,7 +249,11 @@ impl StreamOperator for TemporalJoinOperator {
             timeless.for_each(|(time, _)| *time = Some(NEWEST));
         }
         self.untimely.null_time_rows += times.iter().filter(|time| time.is_none()).count() as u64;
-        for time_ms in times.iter().flatten().filter(|time_ms| input == 0 && **time_ms <= self.watermark) {
+        for time_ms in times
+            .iter()
+            .flatten()
+            .filter(|time_ms| input == 0 && (**time_ms <= self.watermark || **time_ms < self.pruned_ms))
+        {
             self.untimely.count_late(1, *time_ms, self.watermark);
         }
         let keys: Vec<ArrayRef> = keys.iter().map(|key| batch.column(*key).clone()).collect();
@@ -294,6 +308,10 @@ impl StreamOperator for TemporalJoinOperator {
     fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
         self.leave(self.watermark, scope)
+    }
+
+    fn oldest_buffered_ms(&self) -> Option<i64> {
+        self.rows.first_due_ms()
     }
 
     fn on_settled(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {

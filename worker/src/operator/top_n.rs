@@ -17,6 +17,7 @@ mod rows;
 pub use best_row::BestRowOperator;
 pub use rising::ranks_only_rise;
 
+use super::DownstreamState;
 use super::batches::{pick, take_retractions};
 use super::row_format::RowFormat;
 use super::state::{AnyKeyedState, KeySlots, KeyedState, KeyedValues};
@@ -24,10 +25,12 @@ use super::{OperatorContext, StreamOperator, key_types};
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
+use crate::metrics::OperatorMetrics;
 use arrow_array::{ArrayRef, Int8Array, Int64Array, RecordBatch, UInt32Array};
 use arrow_row::Rows;
 use arrow_schema::SchemaRef;
 use bytes::Buf;
+use ef_proto::counters::Counter;
 use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::{RowKind, Schema};
 use foldhash::fast::RandomState;
@@ -110,6 +113,9 @@ pub struct TopNOperator {
     arrived: i64,
     /// Whether a row that has left the top N can never return to it.
     is_final: bool,
+    /// Whether a key with new rows emits its result even if that is unchanged, so that it does not expire downstream.
+    repeats_results: bool,
+    unmatched_retractions: u64,
 }
 
 impl TopNOperator {
@@ -122,6 +128,8 @@ impl TopNOperator {
         Ok(TopNOperator {
             arrived: FIRST_ARRIVAL,
             is_final: !plan.retracting,
+            repeats_results: false,
+            unmatched_retractions: 0,
             limit: usize::try_from(plan.limit).unwrap_or(usize::MAX),
             output: output.to_arrow(),
             state: KeyedState::of(values, key_types(&plan.keys, input)?, max_parallelism, plan.ttl_ms)?,
@@ -161,7 +169,7 @@ impl TopNOperator {
         if self.plan.numbered {
             for at in 0..before.len().max(after.len()) {
                 match (before.get(at), after.get(at)) {
-                    (Some(old), Some(new)) if old.row() == new.row() => {}
+                    (Some(old), Some(new)) if old.row() == new.row() && !self.repeats_results => {}
                     (Some(old), Some(new)) => {
                         change(RowKind::UpdateBefore, old, at);
                         change(RowKind::UpdateAfter, new, at);
@@ -176,11 +184,16 @@ impl TopNOperator {
         let lacks = |rows: &[RankedRow], entry: &RankedRow| {
             rows.binary_search_by(|other| (self.state.values.order)(other, entry)).is_err()
         };
+        for kept in before.iter().filter(|old| self.repeats_results && !lacks(after, old)) {
+            change(RowKind::UpdateBefore, kept, 0);
+            change(RowKind::UpdateAfter, kept, 0);
+        }
+
         let mut gone = before.iter().filter(|old| lacks(after, old));
         for new in after.iter().filter(|new| lacks(before, new)) {
             match gone.next() {
                 // A duplicate row is suppressed, unless there is a TTL: then it must refresh downstream state.
-                Some(old) if old.row() == new.row() && self.plan.ttl_ms.is_none() => {}
+                Some(old) if old.row() == new.row() && self.plan.ttl_ms.is_none() && !self.repeats_results => {}
                 Some(old) => {
                     change(RowKind::UpdateBefore, old, 0);
                     change(RowKind::UpdateAfter, new, 0);
@@ -263,6 +276,8 @@ impl StreamOperator for TopNOperator {
                 }
             };
             *held_bytes -= gone.map_or(0, |bytes| bytes + OVERHEAD);
+            self.unmatched_retractions +=
+                u64::from(retracts[at] && gone.is_none() && !self.is_final && !self.plan.replaces);
             // The row to retract may be missing because the state TTL has removed it.
             if let Some(before) = before.filter(|_| gone.is_some() || !retracts[at]) {
                 known.insert(slot);
@@ -270,6 +285,14 @@ impl StreamOperator for TopNOperator {
                 self.state.changed(slot);
             }
         }
+        if self.repeats_results || self.plan.ttl_ms.is_some() && !self.plan.inserts {
+            // A key is not idle just because its rows stay outside the top N.
+            for slot in slots.iter().filter(|slot| known.insert(**slot)) {
+                touched.push((*slot, self.top(*slot)));
+                self.state.changed(*slot);
+            }
+        }
+
         let held = &self.state.values.rows;
         if self.plan.strict && touched.iter().any(|(slot, _)| held[*slot as usize].len() > self.limit) {
             return Err(self.too_many());
@@ -283,6 +306,14 @@ impl StreamOperator for TopNOperator {
         touched.iter().for_each(|(slot, _)| self.state.touch(*slot));
         self.state.settle();
         Ok(())
+    }
+
+    fn set_downstream(&mut self, downstream: DownstreamState) {
+        self.repeats_results = downstream.expires;
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::UnmatchedRetractions, self.unmatched_retractions);
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {

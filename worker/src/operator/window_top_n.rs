@@ -220,6 +220,9 @@ mod tests {
 
     fn plan_of(limit: u64) -> plan::TopN {
         plan::TopN {
+            normalizes: false,
+            materializes: false,
+            volatile: vec![],
             keys: vec![0, 1],
             order: vec![SortColumn { column: 2, descending: true, nulls_first: false }],
             limit,

@@ -43,6 +43,8 @@ impl BroadcastPreload {
         match frame {
             StreamElement::Data(_) => (self.since_ms, self.has_rows) = (Some(now_ms), true),
             StreamElement::Watermark(END_OF_TIME) | StreamElement::End => self.reading[channel] = false,
+            // The source of a bounded table defers its barrier, so its other subtasks may still have rows.
+            StreamElement::Barrier(_) if self.ends => self.reading[channel] = false,
             // Stop waiting for the broadcast table, because a barrier can only be aligned if the other channels are read.
             StreamElement::Barrier(_) => self.reading.fill(false),
             StreamElement::Watermark(_) | StreamElement::Settled(_) | StreamElement::Idle(_) => {}

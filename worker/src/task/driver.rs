@@ -1,5 +1,5 @@
 //! Tasks as state machines, and the driver that runs one on its own thread. The other driver is
-//! [`crate::agent::SteppedDeployment`], whose caller schedules all tasks on one thread.
+//! `agent::SteppedDeployment`, whose caller schedules all tasks on one thread.
 
 use super::{ProcessingTimeClock, TaskControlMessage, TaskExit, TaskResult};
 use crate::exchange::GateInput;

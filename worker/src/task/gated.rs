@@ -1,5 +1,6 @@
 //! A task that reads from other tasks: it merges their watermarks, aligns barriers, and runs its operators.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::broadcast_preload::BroadcastPreload;
@@ -29,6 +30,12 @@ pub struct InputLayout {
     /// something. Otherwise an empty channel would hold back the watermark until its end arrived, and which rows are
     /// late would depend on timing.
     pub waits: bool,
+    /// Whether the input that does not contribute to the watermark is bounded.
+    pub is_table_bounded: bool,
+    /// See [`WatermarkMerger::set_leaders`].
+    pub leaders: Vec<Vec<usize>>,
+    /// For each channel, the channels from all subtasks of the same operator.
+    pub siblings: Vec<Range<usize>>,
 }
 
 /// A task that reads from other tasks through an input gate, as opposed to a source task.
@@ -89,12 +96,13 @@ impl InputGateTask {
     pub fn new(
         root: TaskNode,
         gate: InputGate<TaskControlMessage>,
-        layout: InputLayout,
+        mut layout: InputLayout,
         events: TaskEventSender,
     ) -> InputGateTask {
         let channels = layout.inputs.len();
         let timeless: Vec<bool> = layout.inputs.iter().map(|input| layout.timeless == Some(*input)).collect();
         let mut watermarks = WatermarkMerger::new(channels);
+        watermarks.set_leaders(std::mem::take(&mut layout.leaders));
         for channel in (0..channels).filter(|channel| timeless[*channel]) {
             watermarks.idle(channel);
         }
@@ -105,7 +113,7 @@ impl InputGateTask {
             events,
             alignment: BarrierAlignment::new(channels),
             watermarks,
-            preload: BroadcastPreload::new(timeless, layout.waits),
+            preload: BroadcastPreload::new(timeless, layout.is_table_bounded),
             idle_times: ChannelIdleTimes(vec![None; channels]),
             first_frames: FirstFrameTracker::new(if layout.waits { channels } else { 0 }),
             unfinished: layout.inputs.iter().copied().map(Some).collect(),
@@ -144,6 +152,17 @@ impl InputGateTask {
                 }
 
                 let is_final = matches!(frame, StreamElement::Watermark(END_OF_TIME));
+                // The subtasks of an operator end together. Idle ones must not make this task idle just before its last results.
+                let mut siblings = self.layout.siblings.get(channel).cloned().unwrap_or_default();
+                let is_ending = |siblings: Range<usize>| self.unfinished[siblings].contains(&None);
+                if matches!(frame, StreamElement::Idle(_)) && is_ending(siblings.clone()) {
+                    return Ok(());
+                }
+                if is_final && !is_ending(siblings.clone()) {
+                    siblings.try_for_each(|sibling| {
+                        self.handle_frame(sibling, StreamElement::Watermark(i64::MIN), now_ms)
+                    })?;
+                }
                 self.handle_frame(channel, frame, now_ms)?;
 
                 // An input counts as ended only after the final watermark. A stopped task does not send that,
@@ -341,7 +360,8 @@ mod tests {
         let (events, mut task_events) = tokio::sync::mpsc::channel(16);
         let task =
             InputGateTask::new(root, gate, InputLayout { inputs: vec![0, 0], waits, ..Default::default() }, events);
-        let running = std::thread::spawn(move || crate::task::run_on_thread(Box::new(task), &(Arc::new(|| 0) as _)));
+        let running =
+            std::thread::spawn(move || crate::task::run_on_thread(Box::new(task), &(Arc::new(|| 0_i64) as _)));
         for (channel, frame) in frames {
             senders[*channel].send(frame.clone()).expect("the task is there");
         }

@@ -2,6 +2,7 @@
 //! and the end of input through the operator and then downstream.
 
 use super::deferred_end::DeferredEnd;
+use super::idle_release::IdleRelease;
 use super::outputs::{DownstreamCollector, OperatorOutputs};
 use super::{SubtaskSnapshot, TaskControlMessage, TaskExit, TaskResult};
 use crate::connector::{CommitPermit, PublishProgress, RejectedRows, Sink};
@@ -39,6 +40,10 @@ pub struct TaskNode {
     pub memory_share: usize,
     pub batch_budget: BatchBudget,
     pub in_flight: super::InFlightBatches,
+    /// Set if the operator releases its buffered rows as event time follows the clock in a pause.
+    pub idle_release: Option<IdleRelease>,
+    /// Whether an operator downstream fills gaps up to the newest row of all subtasks, when the input ends.
+    pub announces_newest_result: bool,
     /// Bytes that new rows may add to the state before it is measured again.
     growth_allowance: usize,
     /// Whether the operator has keyed state in `store` ([`ef_proto::plan::OperatorKind::has_state`]).
@@ -83,6 +88,8 @@ impl TaskNode {
             memory_share,
             batch_budget: BatchBudget::UNLIMITED,
             in_flight: Default::default(),
+            idle_release: None,
+            announces_newest_result: false,
             growth_allowance: 0,
             keyed: false,
             over: false,
@@ -173,6 +180,9 @@ impl TaskNode {
         let growth = batch.num_rows() * STATE_ROW_BYTES + bytes;
         self.batch_budget.admit_input(bytes);
         self.call(now_ms, |operator, scope| operator.on_batch(input, batch, scope))?;
+        if let OperatorOrSink::Operator(operator) = &self.body {
+            operator.count(&self.outputs.metrics);
+        }
         self.check_memory(growth)
     }
 
@@ -194,8 +204,17 @@ impl TaskNode {
     }
 
     fn reach(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
+        self.idle_release.iter_mut().for_each(IdleRelease::end_pause);
         self.call(now_ms, |operator, scope| operator.on_watermark(passed(watermark), scope))?;
-        self.outputs.metrics.watermark_ms.store(watermark, Ordering::Relaxed);
+        let previous = self.outputs.metrics.watermark_ms.swap(watermark, Ordering::Relaxed);
+        if let OperatorOrSink::Operator(operator) = &self.body
+            && watermark == END_OF_TIME
+            && self.announces_newest_result
+            && let Some(newest_ms) = operator.newest_result_ms().filter(|newest_ms| *newest_ms > previous)
+        {
+            self.outputs.watermark(newest_ms)?;
+        }
+
         match &mut self.body {
             OperatorOrSink::Operator(operator) => count_dropped(operator.as_ref(), &self.outputs.metrics),
             OperatorOrSink::Sink(sink) => sink.on_watermark(watermark),
@@ -240,14 +259,33 @@ impl TaskNode {
             operator.on_pause(silent_ms.map(|silent| scope.now_ms.saturating_sub_unsigned(silent)));
             operator.before_barrier(scope)
         })?;
+        if let Some((release, silent_ms)) = self.idle_release.as_mut().zip(silent_ms) {
+            release.begin_pause(now_ms.saturating_sub_unsigned(silent_ms));
+            return self.release_in_pause(now_ms);
+        }
         if let OperatorOrSink::Sink(sink) = &mut self.body {
             sink.on_idle();
         }
         self.outputs.idle(silent_ms)
     }
 
+    /// Emits the buffered rows that event time has reached by the clock, and reports being idle when that is due.
+    fn release_in_pause(&mut self, now_ms: i64) -> TaskResult {
+        let watermark = self.outputs.metrics.watermark_ms.load(Ordering::Relaxed);
+        if let Some(time) = self.idle_release.and_then(|release| release.reached(watermark, now_ms)) {
+            self.call(now_ms, |operator, scope| operator.on_settled(passed(time), scope))?;
+        }
+
+        let (Some(release), OperatorOrSink::Operator(operator)) = (&mut self.idle_release, &self.body) else {
+            return Ok(());
+        };
+        let silent_ms = release.take_report(watermark, operator.oldest_buffered_ms(), now_ms);
+        silent_ms.map_or(Ok(()), |silent_ms| self.outputs.idle(Some(silent_ms)))
+    }
+
     /// Handles a clock tick for this operator only; the task visits the rest of the tree.
     pub fn on_clock(&mut self, now_ms: i64) -> TaskResult {
+        self.release_in_pause(now_ms)?;
         match &mut self.body {
             OperatorOrSink::Sink(sink) => {
                 let clocked = sink.on_clock(now_ms);

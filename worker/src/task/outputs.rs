@@ -42,6 +42,8 @@ pub enum OutputTarget {
 pub struct OutputEdge {
     pub output: EdgeOutput,
     pub target: OutputTarget,
+    /// The target gets no rows, because it has them from before the job's SQL changed.
+    pub is_muted: bool,
 }
 
 /// All outputs of one operator.
@@ -156,7 +158,12 @@ impl OperatorOutputs {
             self.metrics.tap.offer(&batch);
         }
         let now_ms = self.now_ms;
-        let mut targets = self.outs.iter_mut().filter(|out| out.output == output).map(|out| &mut out.target).peekable();
+        let mut targets = self
+            .outs
+            .iter_mut()
+            .filter(|out| out.output == output && !out.is_muted)
+            .map(|out| &mut out.target)
+            .peekable();
         let mut batch = Some(batch);
         while let Some(target) = targets.next() {
             // The last output gets the batch itself; the others share its buffers.

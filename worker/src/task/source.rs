@@ -55,6 +55,8 @@ pub struct SourceTask {
     pub awaited_copies: Vec<Arc<OperatorMetrics>>,
     /// The source feeds a broadcast table, which sites need for as long as the job runs. So the task outlasts its input.
     pub outlasts_input: bool,
+    /// The source reads all of its bounded input before it takes a checkpoint or stops.
+    pub defers_checkpoints: bool,
     pub state: SourceTaskState,
 }
 
@@ -77,6 +79,9 @@ pub struct SourceTaskState {
     /// Set once the job is being stopped: whether open windows must fire (drain), and the time by which the source must
     /// stop reading.
     stopping: Option<(bool, i64)>,
+    /// The last trigger and stop request, while checkpoints are deferred.
+    deferred_trigger: Option<TaskControlMessage>,
+    deferred_stop: Option<TaskControlMessage>,
 }
 
 /// How often a paused source checks whether its sinks have buffer space again.
@@ -99,7 +104,9 @@ impl SteppedTask for SourceTask {
             node.watch(&self.gate);
             Ok(())
         })?;
-        if let Some(drain) = self.stop {
+        if self.defers_checkpoints {
+            self.state.deferred_stop = self.stop.map(|drain| TaskControlMessage::Stop { drain });
+        } else if let Some(drain) = self.stop {
             self.source.stop();
             return self.end(drain).map(drop);
         }
@@ -129,9 +136,16 @@ impl SteppedTask for SourceTask {
             self.event_time.dry(since(then, now_ms));
         }
 
+        let defers = self.defers_checkpoints && !self.state.is_exhausted;
         self.state.pace.is_urgent |= matches!(input, GateInput::Control(_));
         match input {
             GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
+            GateInput::Control(trigger @ TaskControlMessage::Trigger(..)) if defers => {
+                self.state.deferred_trigger = Some(trigger)
+            }
+            GateInput::Control(stop @ TaskControlMessage::Stop { .. }) if defers => {
+                self.state.deferred_stop = Some(stop)
+            }
             GateInput::Control(TaskControlMessage::Stop { drain }) => {
                 self.source.stop();
                 self.state.stopping = Some((drain, now_ms + READ_OUT_MS));
@@ -185,6 +199,13 @@ impl SourceTask {
             }
             SourceLoopStep::Ended => {
                 self.state.is_exhausted = true;
+                if let Some(stop) = self.state.deferred_stop.take() {
+                    self.gate.sender(0).control(stop);
+                }
+                if let Some(trigger) = self.state.deferred_trigger.take() {
+                    self.control(trigger)?;
+                }
+
                 match self.outlasts_input {
                     true => self.outputs.follow(self.event_time.end()).map(|()| Duration::ZERO),
                     false => self.end(true),
@@ -283,7 +304,8 @@ impl SourceTask {
             self.state.checkpoints.triggered = (epoch, generation);
             self.state.checkpoints.snapshotted = epoch;
             checkpoint_passed(epoch.0, Counter::StartDelay);
-            let snapshot = snapshot(self.subtask, self.source.as_mut(), &self.event_time, epoch);
+            let snapshot =
+                snapshot(self.subtask, self.source.as_mut(), &self.event_time, epoch, self.state.is_exhausted);
             let mut nodes = vec![snapshot.map_err(|e| self.fail(e))?];
             self.outputs.barrier(
                 CheckpointBarrier { epoch, completed: self.state.checkpoints.completed, generation },
@@ -335,7 +357,7 @@ impl SourceTask {
             FinishedTaskEvent::Clock => outputs.visit(&mut |node| tick_after_end(node, now_ms, events)),
             FinishedTaskEvent::Snapshot(barrier) => {
                 let epoch = barrier.epoch;
-                let position = snapshot(subtask, source.as_mut(), event_time, epoch);
+                let position = snapshot(subtask, source.as_mut(), event_time, epoch, state.is_exhausted);
                 let mut nodes = vec![position.map_err(|e| failed(subtask, name, e))?];
                 outputs.fused(&mut |node| node.on_trigger(barrier, now_ms, &mut nodes))?;
                 send(events, TaskToAgentEvent::Snapshot { epoch, nodes })
@@ -361,12 +383,13 @@ fn snapshot(
     source: &mut dyn Source,
     event_time: &SourceEventTime,
     epoch: Epoch,
+    is_exhausted: bool,
 ) -> Result<SubtaskSnapshot> {
     if let Some(times) = source.partition_times() {
         times.save_watermarks(event_time.watermarks());
     }
     let blob = event_time.position(source.snapshot(epoch)?)?;
-    Ok(SubtaskSnapshot { subtask, blob, staged: None, contents: None })
+    Ok(SubtaskSnapshot { subtask, blob, staged: None, contents: is_exhausted.then(Default::default) })
 }
 
 /// Milliseconds from `then` to `now`; 0 if the clock was set back.

@@ -8,6 +8,7 @@ use ef_client::cli::run::Flags;
 use ef_client::embedded::{self, Ports};
 use ef_client::service;
 use ef_logs::LogFlags;
+use ef_proto::plan::IGNORE_UNCLAIMED_STATE;
 use std::net::{Ipv4Addr, SocketAddr};
 use tracing_subscriber::prelude::*;
 
@@ -18,6 +19,9 @@ pub struct RunArgs {
     job: JobArgs,
     #[command(flatten)]
     run: Flags,
+    /// Resume even if the changed SQL loses some of the saved state
+    #[arg(long)]
+    allow_non_restored_state: bool,
     /// Serve the coordinator API for efctl and other tools here while the job runs; port 0 picks a free port
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<SocketAddr>,
@@ -32,7 +36,11 @@ pub struct RunArgs {
 }
 
 pub fn run(args: RunArgs) -> Result<(), Exit> {
-    let (sql, plan) = explain::plan(&args.job)?;
+    let (sql, mut plan) = explain::plan(&args.job)?;
+    if args.allow_non_restored_state {
+        plan.config.insert(IGNORE_UNCLAIMED_STATE.into(), "true".into());
+    }
+
     let (options, labels) = args.run.options(plan)?;
     start_log(args.log);
     service::prepare_process();

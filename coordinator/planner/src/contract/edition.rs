@@ -40,20 +40,26 @@ pub enum PlannerEdition {
     /// - An uncorrelated subquery over an aggregate without keys has a row for empty input: its COUNT is 0.
     /// - An interval join that feeds a model guard or a learner holds its rows until their horizon has passed.
     /// - A condition stays above a projection whose expressions it would repeat many times.
-    #[default]
     Third,
+    /// The corrections of this edition:
+    ///
+    /// - A Debezium table with a PRIMARY KEY is normalized by that key.
+    /// - A filter on a broadcast table that is updated by key removes the rows that no longer pass it.
+    /// - Changes that may reach an upsert sink out of order are materialized.
+    #[default]
+    Fourth,
 }
 
 impl PlannerEdition {
     /// All planner editions except the newest, from newer to older.
-    pub const EARLIER: [PlannerEdition; 2] = [PlannerEdition::Second, PlannerEdition::First];
+    pub const EARLIER: [PlannerEdition; 3] = [PlannerEdition::Third, PlannerEdition::Second, PlannerEdition::First];
 }
 
 thread_local! {
     /// The version (edition) of the translation rules that this thread is planning with. Thread-local, because
     /// callbacks of the SQL parser and
     /// DataFusion cannot take it as an argument.
-    static PLANNED: Cell<PlannerEdition> = const { Cell::new(PlannerEdition::Third) };
+    static PLANNED: Cell<PlannerEdition> = const { Cell::new(PlannerEdition::Fourth) };
     static IS_CORRECTED: Cell<bool> = const { Cell::new(false) };
 }
 

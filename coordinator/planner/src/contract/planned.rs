@@ -52,8 +52,7 @@ impl PlannedJob {
     }
 }
 
-/// The operators in this tier and site that inherit state from an operator of the old revision with a different id.
-/// Operators with the same id in both revisions are not listed: they keep all their state.
+/// The operators in this tier and site that inherit other state than that under their own id, or that must ignore it.
 pub fn heirs(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
     meaning::heirs((&old.plan, &old.meanings), (&new.plan, &new.meanings))
 }

@@ -9,6 +9,7 @@ use crate::text::error::{PlannerError, SqlSpan};
 use crate::text::types::LengthConstraint;
 use arrow_schema::{Fields, Schema as ArrowSchema, SchemaRef};
 use datafusion_expr::{Expr, LogicalPlan, TableSource};
+use ef_proto::connector::kafka::IGNORED_PROPERTIES;
 use ef_proto::connector::{OptionError, SITE};
 use ef_proto::schema::{Field, Schema};
 use std::collections::BTreeMap;
@@ -146,6 +147,19 @@ impl CatalogTable {
 
     /// A warning if a clause of the `CREATE TABLE` statement has no effect.
     pub fn notice(&self) -> Option<String> {
+        let is_ignored =
+            |key: &&String| key.strip_prefix("properties.").is_some_and(|name| IGNORED_PROPERTIES.contains(&name));
+        let ignored: Vec<&str> = self.options.keys().filter(is_ignored).map(String::as_str).collect();
+        if !ignored.is_empty() {
+            return Some(format!(
+                "line {}: table `{}`: ignoring '{}': offsets are committed at checkpoints, and partitions are \
+                 assigned without Kafka's group protocol",
+                self.span.line,
+                self.name,
+                ignored.join("', '")
+            ));
+        }
+
         let column = self.partitioned_by.first().filter(|_| !self.is_parquet())?;
         Some(format!(
             "line {}: table `{}`: PARTITIONED BY has no effect except for Parquet: `{column}` is written into the rows; to read it from paths like \

@@ -2,6 +2,7 @@
 //! coordinator and workers read them from the plan as text. The options in [`job_config`] are parsed by the same code
 //! in the planner and when the job runs.
 
+use super::graph::materialize::UpsertMaterialize;
 use crate::bind::bound::SessionSetting;
 use crate::contract::options::PlanOptions;
 use crate::text::error::{PlannerError, SqlSpan, edit_distance};
@@ -22,12 +23,14 @@ const REFERENCE: &str = "env:NAME or file:PATH; a secret itself does not belong 
 
 pub const RUNTIME_MODE: &str = "execution.runtime-mode";
 
+const UPSERT_MATERIALIZE: &str = "table.exec.sink.upsert-materialize";
 /// The option that declares that changelog sources may deliver duplicate events.
 const EVENTS_DUPLICATE: &str = "table.exec.source.cdc-events-duplicate";
 
 /// Each SET key with its validator and a description of the accepted values, except the keys that `job_config` parses.
 const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
     (RUNTIME_MODE, is_mode, MODE),
+    (ef_proto::plan::IGNORE_UNCLAIMED_STATE, is_flag, "true or false"),
     ("parallelism.default", is_count, COUNT),
     ("pipeline.max-parallelism", is_max_parallelism, "an integer from 1 to 32768"),
     ("pipeline.name", is_text, "a name"),
@@ -48,6 +51,7 @@ const KEYS: &[(&str, fn(&str) -> bool, &str)] = &[
     ),
     ("table.exec.async-lookup.timeout", is_duration, DURATION),
     ("table.exec.sink.not-null-enforcer", is_enforcer, "'ERROR' or 'DROP'"),
+    (UPSERT_MATERIALIZE, |text| UpsertMaterialize::parse(text).is_some(), "'AUTO', 'NONE' or 'FORCE'"),
     (EVENTS_DUPLICATE, is_flag, "true or false"),
     ("table.exec.source.idle-timeout", is_duration, DURATION),
     ("table.exec.state.ttl", is_duration, DURATION),
@@ -76,6 +80,7 @@ pub struct PlannerSettings {
     pub progress: Option<WatermarkProgress>,
     /// Changelog events may be duplicated, so only the last row of each PRIMARY KEY counts.
     pub events_duplicate: bool,
+    pub upsert_materialize: UpsertMaterialize,
     /// The tier for operators whose placement no table determines.
     pub tier: Option<Tier>,
     /// The tier that merges the partial aggregates of lower tiers.
@@ -130,6 +135,9 @@ impl PlannerSettings {
             idle_timeout_ms: duration("table.exec.source.idle-timeout"),
             progress: get(RUNTIME_MODE).and_then(mode).flatten(),
             events_duplicate: get(EVENTS_DUPLICATE).is_some_and(|text| text.eq_ignore_ascii_case("true")),
+            upsert_materialize: get(UPSERT_MATERIALIZE)
+                .and_then(UpsertMaterialize::parse)
+                .unwrap_or(UpsertMaterialize::Auto),
             tier: job.tier,
             merge_tier: job.merge_tier,
             lookup_capacity: get("table.exec.async-lookup.buffer-capacity")

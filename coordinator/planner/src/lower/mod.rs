@@ -61,6 +61,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         filtered: false,
         versions: None,
         versioned: false,
+        is_broadcast: false,
         needs_labels: false,
         uses_geometries: false,
     };
@@ -88,6 +89,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     if let Some(zone) = &bound.catalog.zone {
         time_zone::localize(&mut graph, zone)?;
     }
+    graph::normalize::extend_ttls(&mut graph, &sources.normalizers);
     let (ids, notices) = (id::ids(&graph), labels::notices(&graph));
     let given = std::mem::take(&mut graph.given);
     let nulls = bound.config.get("table.exec.sink.not-null-enforcer");
@@ -123,7 +125,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
     let modules = functions.map(|own| (digest_of(&own.reference), own.module.as_ref().clone())).collect();
     let given = given.into_iter().map(|(node, given)| DeferredOptions { operator: ids[node.0], ..given });
     let given = given.filter(|given| operators.iter().any(|op| op.id == given.operator)).collect();
-    let plan = Plan {
+    let mut plan = Plan {
         name,
         operators,
         edges,
@@ -133,12 +135,14 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         given,
         heirs: Vec::new(),
         earlier: Vec::new(),
+        state_description: String::new(),
     };
     if plan.operators.iter().any(|operator| is_too_deep(&operator.kind)) {
         return Err(limits::too_deep(SqlSpan::UNKNOWN));
     }
     plan.validate().map_err(internal)?;
     let cut::JobPartGraph { tiers, bridges, meanings, .. } = part;
+    plan.state_description = graph::description::describe_state(&plan, &meanings);
     Ok(LoweredPlan { plan, tiers, bridges, meanings, notices })
 }
 

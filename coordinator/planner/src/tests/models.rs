@@ -182,7 +182,7 @@ fn other_reader_of_a_label_join_is_not_delayed_and_all_state_is_kept() {
 
 #[test]
 fn earlier_editions_keep_one_label_join_that_does_not_wait() {
-    for edition in PlannerEdition::EARLIER {
+    for edition in [PlannerEdition::Second, PlannerEdition::First] {
         let prompt = joins(&in_edition(LOG, edition).plan);
         for inserts in [LEARN.to_string(), format!("{LEARN}{LOG}")] {
             assert_eq!(joins(&in_edition(&inserts, edition).plan), prompt, "{inserts}");

@@ -114,7 +114,7 @@ fn scan(
             let name: String = chars[i + 2..end].iter().collect();
             let value = value(name.trim(), &code).map_err(|given| {
                 PlannerError::new(format!("variable `{}` is not set", name.trim()), at)
-                    .hint(format!("set it with -D {}=VALUE{given}", name.trim()))
+                    .hint(format!("set it with -D {}=VALUE, or in `spec.variables` of a StreamJob{given}", name.trim()))
                     .locate(sql)
             })?;
             if text.len() + value.len() > sql.len() + SUBSTITUTED_BYTES_MAX {

@@ -63,6 +63,7 @@ fn checkpoint(job: &JobRecord) -> Arc<Manifest> {
         max_parallelism: plan.max_parallelism,
         operators: plan.operators.iter().map(state).collect(),
         models: Default::default(),
+        state_description: String::new(),
     })
 }
 

@@ -184,16 +184,19 @@ pub async fn left(
         // This EdgeFlow version may no longer accept the old SQL, which must not prevent replacing it.
         let Ok(before) = planned_at(old, place, cut).await else { return Ok(ChangedSiteOperators::new()) };
         let after = planned_at(new, place, cut).await?;
-        let heirs = planner::heirs(&before, &after);
-        let ids = before.plan.operators.iter().map(|op| op.id);
+        let mut heirs = planner::heirs(&before, &after);
+        let reassigned: BTreeSet<OperatorId> = heirs.iter().map(|heir| heir.new).collect();
+        heirs.retain(|heir| !heir.is_reset());
+        let ids = before.plan.operators.iter().map(|op| op.id).filter(|id| !reassigned.contains(id));
         let severed = after.plan.severed(&ids.chain(heirs.iter().map(|heir| heir.new)).collect());
         let heir =
             |op: &PlanOperator| heirs.iter().find(|heir| heir.old == op.id && !severed.contains(&heir.new)).cloned();
-        let stays = |id: OperatorId| after.plan.operator(id).is_some() && !severed.contains(&id);
+        let stays =
+            |id: OperatorId| after.plan.operator(id).is_some() && !severed.contains(&id) && !reassigned.contains(&id);
         // A site fetches its copy of a broadcast table again, so neither the copy nor its join has state to lose.
         let holds = |op: &PlanOperator| match op.kind {
             OperatorKind::Source(_) => op.kind.copied_table().is_none(),
-            _ => op.kind.has_state() && !op.kind.joins_copy() || sends_up(op),
+            _ => op.kind.has_state() && !op.kind.joins_copy() && !op.kind.is_materializer() || sends_up(op),
         };
         let changed = before.plan.operators.into_iter().filter(|op| holds(op) && !stays(op.id));
         left.push((place.clone(), changed.map(|op| (op.clone(), heir(&op))).collect()));
@@ -209,7 +212,9 @@ fn sends_up(op: &PlanOperator) -> bool {
 /// Rejects new SQL for a job if it would drop operator state at edge sites.
 pub fn check_state(left: &ChangedSiteOperators) -> Result<()> {
     // Skip the sinks that send rows to the parent: `check_tables` checks their buffered rows.
-    let lost = left.iter().flat_map(|(_, left)| left).filter(|(op, heir)| heir.is_none() && !sends_up(op));
+    let loses_state =
+        |heir: &Option<StateInheritance>| heir.as_ref().is_none_or(|heir| heir.list_redefined().next().is_some());
+    let lost = left.iter().flat_map(|(_, left)| left).filter(|(op, heir)| loses_state(heir) && !sends_up(op));
     let lost: BTreeSet<String> = lost.map(|(op, _)| format!("`{}` ({})", op.name, op.id)).collect();
     if lost.is_empty() {
         return Ok(());

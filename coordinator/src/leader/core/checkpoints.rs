@@ -135,6 +135,7 @@ impl LeaderCore {
             max_parallelism: run.plan.max_parallelism,
             operators: operators.into_values().collect(),
             models: run.in_flight.as_ref().map(|in_flight| in_flight.models.clone()).unwrap_or_default(),
+            state_description: run.plan.state_description.clone(),
         });
         if let Some(in_flight) = run.in_flight.as_mut().filter(|in_flight| in_flight.epoch == epoch) {
             in_flight.phase = CheckpointPhase::Stores(manifest.clone());

@@ -67,6 +67,7 @@ impl LeaderCore {
             slow_clocks,
             sites,
             autoscale: self.autoscale_finding(job),
+            plan: run.filter(|_| !job.state.has_ended()).map(|run| &*run.plan),
         })
     }
 

@@ -8,12 +8,12 @@ use super::LeaderCore;
 use super::run::{ChangePhase, JobExecution};
 use super::scheduling::place_region;
 use crate::leader::SessionId;
-use crate::manifests::savepoint;
 use ef_proto::checkpoint::{Manifest, StateFile};
 use ef_proto::ids::{Epoch, JobId, SubtaskId, WorkerId};
 use ef_proto::keys::range_of;
 use ef_proto::plan::Plan;
 use ef_proto::rpc::{CoordinatorMessageBody, PrefetchRequest};
+use ef_proto::state_transfer::plan_state_transfer;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a change waits for prefetching at most.
@@ -146,10 +146,11 @@ fn files_by_worker<'m>(
     plan: &Plan,
     placement: &BTreeMap<SubtaskId, WorkerId>,
 ) -> BTreeMap<WorkerId, BTreeSet<&'m StateFile>> {
-    let (places, tasks) = (savepoint::places(manifest, plan), plan.tasks());
+    let transfer = plan_state_transfer(manifest, plan);
+    let tasks = plan.tasks();
     let mut files: BTreeMap<WorkerId, BTreeSet<&StateFile>> = BTreeMap::new();
     for state in &manifest.operators {
-        let Some(task) = places.get(&state.id).and_then(|new| tasks.of(*new)) else { continue };
+        let Some(task) = transfer.list_heirs(state.id).find_map(|new| tasks.of(new)) else { continue };
         for subtask in task.subtasks() {
             let Some(worker) = placement.get(&subtask) else { continue };
             let own = range_of(subtask.index, task.parallelism, plan.max_parallelism);

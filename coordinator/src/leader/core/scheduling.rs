@@ -2,7 +2,6 @@
 
 use super::run::{ChangePhase, RegionExecution, RegionPhase, WorkerDeployState};
 use super::{LeaderCore, replace};
-use crate::manifests::savepoint;
 use crate::meta::{DeployedRegion, JobState, MetaCommand};
 use crate::scheduler::{PlacementError, SchedulerPlacement, WorkerView, place};
 use ef_proto::checkpoint::Manifest;
@@ -14,6 +13,7 @@ use ef_proto::ids::{Epoch, Incarnation, JobId, WorkerId};
 use ef_proto::job_config::JobPriority;
 use ef_proto::plan::{Plan, PlanTask, TaskGraph};
 use ef_proto::rpc::{self, CoordinatorMessageBody, RegionPlacement};
+use ef_proto::state_transfer::plan_state_transfer;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -256,8 +256,8 @@ pub(super) fn place_region(
 
 /// Returns a copy of a checkpoint manifest with only the state of one failover region's operators.
 fn of_region(manifest: &Manifest, plan: &Plan, tasks: &TaskGraph, region: u32) -> Manifest {
-    let places = savepoint::places(manifest, plan);
-    let here = |id| places.get(&id).and_then(|new| tasks.of(*new)).is_some_and(|task| task.region == region);
+    let transfer = plan_state_transfer(manifest, plan);
+    let here = |id| transfer.list_heirs(id).any(|new| tasks.of(new).is_some_and(|task| task.region == region));
     Manifest {
         operators: manifest.operators.iter().filter(|operator| here(operator.id)).cloned().collect(),
         ..manifest.clone()

@@ -59,7 +59,7 @@ fn unsafe_and_reserved_properties_are_refused_with_an_alternative() {
     for (name, hint) in [
         ("ssl.ca.location", "properties.ssl.ca.pem"),
         ("plugin.library.paths", "runs no user code"),
-        ("enable.auto.commit", "kept in checkpoints"),
+        ("enable.auto.offset.store", "kept in checkpoints"),
         ("transactional.id", "sink.transactional-id-prefix"),
         ("ssl.engine.location", "not among the client properties"),
         ("sasl.kerberos.kinit.cmd", "not among the client properties"),

@@ -42,7 +42,13 @@ fn raw_is_one_column() {
     let error = parse(&[("format", "raw")], &columns(&[DataType::Date]), true).unwrap_err();
     assert!(error.message.contains("column `c0` of type DATE"), "{error}");
     let error = parse(&[("format", "raw"), ("raw.charset", "GBK")], &one, false).unwrap_err();
-    assert_eq!(error.message, "table `t`: option 'raw.charset': found 'GBK', expected 'UTF-8'");
+    assert_eq!(
+        error.message,
+        "table `t`: option 'raw.charset': found 'GBK', expected 'UTF-8', 'UTF-16', 'UTF-16LE', 'UTF-16BE', \
+         'windows-1252' or 'ISO-8859-1'"
+    );
+    let error = parse(&[("format", "raw"), ("raw.charset", "ISO-8859-1")], &one, true).unwrap_err();
+    assert!(error.message.ends_with("a sink writes only UTF-8"), "{error}");
 }
 
 #[test]

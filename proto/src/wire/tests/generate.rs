@@ -66,7 +66,7 @@ variants! {
     saw_bounded: KafkaBoundedMode { Unbounded, Latest, Group, Timestamp, Offsets }
     saw_sink: SinkConnector { Filesystem, Print, Stdout, Blackhole, Kafka, Redis, Http, Mqtt, Bridge, Described }
     saw_column: DatagenField { Integer, Float, Text, Past, Any, Sequence, EventTime }
-    saw_format: TableFormat { Json, Csv, ChangelogJson, Raw, DebeziumJson, Protobuf, Avro, AvroConfluent, Telemetry }
+    saw_format: TableFormat { Json, Csv, ChangelogJson, Raw, DebeziumJson, CanalJson, Protobuf, Avro, AvroConfluent, Telemetry }
     saw_key: MqttDedupKey { Column, UserProperty }
 }
 
@@ -385,6 +385,9 @@ impl RandomPlanGenerator {
                 copied: false,
             }),
             9 => OperatorKind::TopN(TopN {
+                normalizes: self.flag(),
+                materializes: self.flag(),
+                volatile: self.list(3, RandomPlanGenerator::index),
                 keys: self.list(3, RandomPlanGenerator::index),
                 order: self.list(3, |g| SortColumn { column: g.index(), descending: g.flag(), nulls_first: g.flag() }),
                 limit: self.number(),
@@ -484,6 +487,7 @@ impl RandomPlanGenerator {
                 refiltered: g.flag(),
             }),
             earlier: Vec::new(),
+            state_description: String::new(),
         }
     }
 }

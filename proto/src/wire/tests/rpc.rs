@@ -68,6 +68,7 @@ fn manifest(g: &mut RandomPlanGenerator) -> Manifest {
         max_parallelism: g.bits() as u16,
         operators: g.list(3, operator),
         models: g.option(RandomPlanGenerator::assignment).unwrap_or_default(),
+        state_description: String::new(),
     }
 }
 

@@ -286,6 +286,9 @@ pub fn plan() -> Plan {
         operator(
             15,
             OperatorKind::TopN(TopN {
+                normalizes: false,
+                materializes: false,
+                volatile: vec![],
                 keys: vec![0],
                 order: vec![SortColumn { column: 1, descending: true, nulls_first: false }],
                 limit: 3,
@@ -389,6 +392,7 @@ pub fn plan() -> Plan {
         given: Vec::new(),
         heirs: Vec::new(),
         earlier: Vec::new(),
+        state_description: Default::default(),
     }
 }
 

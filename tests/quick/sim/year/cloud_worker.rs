@@ -100,7 +100,7 @@ impl SimCloudDeployment {
         // Map the checkpoint's operators to those of the new plan, unless the deliberate bug of matching state by
         // operator id alone is enabled.
         if let Some(manifest) = restore.as_mut().filter(|_| bug != YearInjectedBug::StateByIdAlone) {
-            manifest.inherit(&plan);
+            ef_proto::state_transfer::plan_state_transfer(manifest, &plan).assign_states(manifest);
         }
         let tasks = plan.tasks();
         let all = tasks.in_region(deployment.region).flat_map(|task| {

@@ -5,6 +5,9 @@
 //! the faster ones have completed fire. A channel that becomes active again with an older watermark does not lower the
 //! result: its rows are late.
 //!
+//! Channels that come from the same sources become idle and active together, but not at the same instant. So an idle channel
+//! still holds back those whose sources all feed it too. Otherwise the first to resume would make the others' rows late.
+//!
 //! A channel at `END_OF_TIME` has no more rows and counts as closed, so that it cannot end event time for an idle one.
 //! Event time ends when all open channels, including idle ones, have reached it.
 //!
@@ -47,6 +50,8 @@ pub struct WatermarkMerger {
     idle: bool,
     /// The last watermark that was reported downstream as settled, meaning that the sources had nothing more to read.
     settled: Option<i64>,
+    /// For each channel, the channels whose sources all feed it too. Empty if the channels are independent.
+    leaders: Vec<Vec<usize>>,
 }
 
 impl WatermarkMerger {
@@ -54,6 +59,26 @@ impl WatermarkMerger {
         let mut merge = WatermarkMerger::default();
         (0..channels).for_each(|i| merge.open(i));
         merge
+    }
+
+    /// Declares, for each channel, the channels whose sources all feed it too.
+    pub fn set_leaders(&mut self, leaders: Vec<Vec<usize>>) {
+        self.leaders = leaders;
+    }
+
+    /// The lowest watermark of the idle channels that follow one for which `is_leader` holds.
+    fn least_follower(&self, is_leader: &dyn Fn(usize) -> bool) -> i64 {
+        let followers = self
+            .channels
+            .iter()
+            .zip(&self.leaders)
+            .filter(|(channel, leaders)| channel.idle && leaders.iter().any(|leader| is_leader(*leader)));
+        followers.map(|(channel, _)| channel.watermark).min().unwrap_or(END_OF_TIME)
+    }
+
+    /// The lowest watermark of the idle channels that are about to resume.
+    fn least_resuming(&self) -> i64 {
+        self.least_follower(&|leader| !self.channels[leader].idle && self.channels[leader].watermark != END_OF_TIME)
     }
 
     /// Opens a channel, which holds back the merged watermark until it sends a watermark or becomes idle. Channels may be opened
@@ -122,7 +147,7 @@ impl WatermarkMerger {
     pub fn settled(&mut self) -> Option<i64> {
         let current = self.current.filter(|at| !self.idle && *at != END_OF_TIME && self.settled != Some(*at))?;
         let waits = |c: &Channel| !c.closed && !c.idle && !c.settled && c.watermark <= current;
-        if self.channels.iter().any(waits) {
+        if self.channels.iter().any(waits) || self.least_resuming() <= current {
             return None;
         }
         self.settled = Some(current);
@@ -168,7 +193,7 @@ impl WatermarkMerger {
     fn merged(&mut self, channel: usize) -> WatermarkChange {
         self.update_least(channel);
         if self.least[1] != END_OF_TIME {
-            return match self.reach(self.least[1]) {
+            return match self.reach(self.least[1].min(self.least_resuming())) {
                 // Report the new watermark as part of the idle status, because a plain advance would mark the task as
                 // active downstream.
                 WatermarkChange::Advanced(watermark) if self.idle => WatermarkChange::Idle(Some(watermark)),
@@ -176,7 +201,8 @@ impl WatermarkMerger {
             };
         }
         let open = || self.channels.iter().filter(|c| !c.closed);
-        match open().map(|c| c.watermark).filter(|watermark| *watermark != END_OF_TIME).max() {
+        let unfinished = self.channels.iter().enumerate().filter(|(_, c)| !c.closed && c.watermark != END_OF_TIME);
+        match unfinished.map(|(index, c)| c.watermark.min(self.least_follower(&|leader| leader == index))).max() {
             Some(most) => match (self.reach(most), self.rest()) {
                 (WatermarkChange::Advanced(watermark), _) => WatermarkChange::Idle(Some(watermark)),
                 (_, rest) => rest,

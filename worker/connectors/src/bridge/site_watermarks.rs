@@ -228,6 +228,12 @@ impl SiteWatermarks {
         self.said.pop_front()
     }
 
+    /// Whether there are sites, and all report an idle input and have no rows waiting.
+    pub fn are_all_idle(&self) -> bool {
+        let mut open = self.partitions.values().filter(|partition| partition.number.is_some()).peekable();
+        open.peek().is_some() && open.all(|partition| partition.kept.idle && partition.is_read)
+    }
+
     pub fn knows(&self, site: &str) -> bool {
         self.partitions.contains_key(site)
     }

@@ -209,6 +209,10 @@ impl BridgeSource {
 }
 
 impl PartitionTimes for BridgeSource {
+    fn are_senders_idle(&self) -> bool {
+        self.partitions.are_all_idle()
+    }
+
     fn save_watermarks(&mut self, watermarks: &[i64]) {
         self.partitions.save_watermarks(watermarks);
     }

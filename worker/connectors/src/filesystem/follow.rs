@@ -13,6 +13,7 @@ use super::source::FilesystemSource;
 use super::splits::{self, FileChunk, OPEN_END};
 use super::survey::{self, FileScanCache};
 use crate::error::{Error, Result};
+use crate::source_trait::PollResult;
 use std::collections::{HashMap, HashSet};
 use std::os::unix::fs::MetadataExt;
 
@@ -35,6 +36,8 @@ pub(super) struct PathMonitor {
     pub interval_ms: i64,
     pub next_scan: i64,
     pub survey: FileScanCache,
+    /// Whether the subtask has reported that all files belong to other subtasks.
+    pub is_idle: bool,
     /// Whether the subtask still tracks the files of all subtasks from a restored checkpoint. Its first directory scan
     /// drops those of the others.
     pub restored: bool,
@@ -116,6 +119,13 @@ impl FilesystemSource {
             self.wake(index, matches!(fate, KnownFileOutcome::ContinuesIn(_)), monitor, now);
         }
         self.forget(monitor, now);
+
+        // A subtask without a file must not hold back the watermark of those that have one.
+        let is_idle =
+            self.place.parallelism > 1 && self.inputs.is_empty() && found.iter().any(|file| file.row.is_some());
+        if !std::mem::replace(&mut monitor.is_idle, is_idle) && is_idle {
+            self.events.push_back(PollResult::Idle);
+        }
         Ok(())
     }
 

@@ -108,7 +108,10 @@ impl FileSink {
         }
         create(&directory)?;
         let ending = match format {
-            TableFormat::Json(_) | TableFormat::ChangelogJson(_) | TableFormat::DebeziumJson(_) => "json",
+            TableFormat::Json(_)
+            | TableFormat::ChangelogJson(_)
+            | TableFormat::DebeziumJson(_)
+            | TableFormat::CanalJson(_) => "json",
             TableFormat::Csv(_) => "csv",
             TableFormat::Raw(_) => "txt",
             // The planner rejects these formats for file sinks.

@@ -120,7 +120,7 @@ impl FilesystemSource {
         let monitor = options.monitor_interval_ms.map(|interval| {
             let interval_ms = interval.clamp(1, i64::MAX as u64) as i64;
             let survey = FileScanCache::new(options.compression, FilePreamble::new(format, &source.physical.fields));
-            PathMonitor { interval_ms, next_scan: clock(), survey, restored: false, lost_bytes: 0 }
+            PathMonitor { interval_ms, next_scan: clock(), survey, restored: false, is_idle: false, lost_bytes: 0 }
         });
         let table = (source.table.clone(), source.physical.to_arrow(), metadata);
         let format = (format.clone(), decoded);

@@ -12,13 +12,13 @@
 
 use super::charset::TextEncoding;
 use super::csv::{CsvDecoder, CsvLayout};
-use super::json::{self, JsonDecoder, debezium};
+use super::json::{self, JsonDecoder, canal, debezium};
 use super::transcoded::TranscodingDecoder;
 use super::{avro, protobuf, raw, telemetry};
 use crate::error::{Error, ErrorContext, Result};
 use arrow_array::builder::{Int64Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
-use ef_proto::connector::{AvroConfluentOptions, DecimalMark, OnError, TableFormat, TextCharset};
+use ef_proto::connector::{AvroConfluentOptions, DecimalMark, OnError, TableFormat};
 use ef_proto::error::ErrorCode;
 use ef_proto::features::Feature;
 use ef_proto::plan::error_schema;
@@ -245,7 +245,6 @@ pub trait RowDecoder: Send {
 
 /// The decoder for a source's format. `schema`: the columns to decode, without METADATA columns.
 pub fn decoder(format: &TableFormat, schema: &Schema) -> Result<Box<dyn RowDecoder>> {
-    let charset = TextCharset::Auto;
     Ok(match format {
         TableFormat::Json(options) => {
             TranscodingDecoder::boxed(JsonDecoder::new(schema, options)?, options.charset, Some("json.charset"))
@@ -258,7 +257,7 @@ pub fn decoder(format: &TableFormat, schema: &Schema) -> Result<Box<dyn RowDecod
         }
         TableFormat::Raw(options) => match schema.fields.first().map(|field| &field.ty) {
             Some(ty) if *ty == DataType::String || (options.text == Some(true) && *ty != DataType::Bytes) => {
-                TranscodingDecoder::boxed(raw::decoder(schema, options)?, charset, None)
+                TranscodingDecoder::boxed(raw::decoder(schema, options)?, options.charset, Some("raw.charset"))
             }
             _ => Box::new(raw::decoder(schema, options)?),
         },
@@ -266,6 +265,11 @@ pub fn decoder(format: &TableFormat, schema: &Schema) -> Result<Box<dyn RowDecod
             let option = Some("debezium-json.charset");
             TranscodingDecoder::boxed(debezium::decoder(schema, options)?, options.json.charset, option)
         }
+        TableFormat::CanalJson(options) => TranscodingDecoder::boxed(
+            canal::create_decoder(schema, options)?,
+            options.json.charset,
+            Some("canal-json.charset"),
+        ),
         TableFormat::Protobuf(_) if !Feature::Protobuf.is_built() => return Err(Feature::Protobuf.missing()),
         TableFormat::Avro(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
         TableFormat::Protobuf(options) => Box::new(protobuf::decoder(schema, options)?),

@@ -1,4 +1,5 @@
-//! `raw`: the payload is the value of the only column. Strings are UTF-8. BOOLEAN and numbers are either binary, with
+//! `raw`: the payload is the value of the only column. Strings are UTF-8; invalid bytes become U+FFFD and are counted.
+//! BOOLEAN and numbers are either binary, with
 //! their fixed width in either byte order, or text (`'raw.encoding'`). An empty payload is NULL for types that have no
 //! empty value.
 //!
@@ -40,20 +41,34 @@ impl RecordParser for RawParser {
         payload: &[u8],
         columns: &mut [DecoderColumn],
         _: usize,
-        _: &mut NulledFields,
+        damaged: &mut NulledFields,
     ) -> FieldParseResult<usize> {
         let column = &mut columns[0];
-        self.value(column, payload).map_err(|problem| problem.within(&column.name))?;
+        self.value(column, payload, damaged).map_err(|problem| problem.within(&column.name))?;
         Ok(1)
     }
 }
 
 impl RawParser {
-    fn value(&mut self, column: &mut DecoderColumn, payload: &[u8]) -> FieldParseResult<()> {
+    fn value(
+        &mut self,
+        column: &mut DecoderColumn,
+        payload: &[u8],
+        damaged: &mut NulledFields,
+    ) -> FieldParseResult<()> {
         match &mut column.values {
             ValueBuffers::String(text) => {
-                std::str::from_utf8(payload).map_err(|e| problem(format!("expected UTF-8: {e}")))?;
-                text.push(payload);
+                match std::str::from_utf8(payload) {
+                    Ok(_) => text.push(payload),
+                    Err(error) => {
+                        text.push(String::from_utf8_lossy(payload).as_bytes());
+                        damaged.fields += 1;
+                        damaged.first.get_or_insert_with(|| {
+                            problem(format!("{error}; it was replaced by U+FFFD. A BYTES column keeps the bytes"))
+                                .within(&column.name)
+                        });
+                    }
+                }
                 column.valid();
                 Ok(())
             }

@@ -1,18 +1,20 @@
 //! Builds the operators and sinks of a task, with their restored state.
 
 use super::Builder;
-use crate::agent::stand_ins::StandIns;
 use crate::agent::wiring::input_schemas;
 use crate::connector::{self, CommitPermit, SinkRestore};
 use crate::error::{Error, ErrorCode, Result};
+use crate::operator::DownstreamState;
 use crate::operator::top_n::{TopNOperator, ranks_only_rise};
 use crate::operator::{self, StateMigration, lookup_join::LookupJoinOperator};
 use crate::state::{DownloadedState, KeyedStateStore, rewrite};
+use crate::task::IdleRelease;
 use crate::task::{OperatorOrSink, TaskNode};
 use crate::time::IdleEventTime;
 use ef_proto::features::Feature;
 use ef_proto::ids::SubtaskId;
 use ef_proto::keys::range_of;
+use ef_proto::plan::Plan;
 use ef_proto::plan::{OperatorKind, PlanOperator};
 use std::ops::Range;
 
@@ -25,6 +27,7 @@ impl<'a> Builder<'a> {
         let inputs = input_schemas(self.plan, op)?;
         let key_groups = range_of(index, op.parallelism, self.plan.max_parallelism);
         let mut store: Box<dyn KeyedStateStore> = self.stores.none();
+        let mut idle_release = None;
         let body = if let OperatorKind::Sink(sink) = &op.kind {
             let permit = self.command.restore.as_ref().map(|manifest| CommitPermit::for_recorded(manifest.epoch));
             let filled = self.values.sink(op.id, sink).map_err(named)?;
@@ -80,7 +83,12 @@ impl<'a> Builder<'a> {
                 kind => operator::build(kind, &inputs, &op.schema, self.plan.max_parallelism, key_groups.clone()),
             };
             let mut operator = operator.map_err(named)?;
-            operator.set_position(IdleEventTime::new(self.plan.states_before(op.id), self.plan.feeds_state(op.id)));
+            let idle_time = IdleEventTime::new(self.plan.states_before(op.id), self.plan.feeds_state(op.id));
+            operator.set_position(idle_time);
+            if op.kind.has_state() {
+                operator.set_downstream(describe_downstream(self.plan, op));
+                idle_release = plan_idle_release(self.plan, op, idle_time);
+            }
             operator
                 .set_percentile_fractions(&|column| operator::percentiles::fractions_read(self.plan, op.id, column));
             if op.kind.has_state() {
@@ -100,6 +108,13 @@ impl<'a> Builder<'a> {
         let restored = self.command.restore.as_ref().map(|manifest| manifest.epoch);
         let mut node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
         (node.batch_budget, node.in_flight) = (self.batch_budget, self.in_flight.clone());
+        node.idle_release = idle_release;
+        node.announces_newest_result = op.kind.grouped().is_some()
+            && self
+                .plan
+                .downstream(op.id)
+                .iter()
+                .any(|next| matches!(next.kind, OperatorKind::Figures(_) | OperatorKind::Resample(_)));
         Ok(node.keyed(op.kind.has_state()).restored(restored))
     }
 
@@ -111,7 +126,7 @@ impl<'a> Builder<'a> {
         key_groups: &Range<u16>,
         restored: Vec<DownloadedState>,
     ) -> Result<Vec<DownloadedState>> {
-        let heir = self.heirs.iter().find(|heir| heir.new == op.id);
+        let heir = self.transfer.find_origin(op.id);
         let Some(mut inherited) = heir.map(|heir| StateMigration::new(&op.kind, heir)).transpose()?.flatten() else {
             return Ok(restored);
         };
@@ -122,4 +137,42 @@ impl<'a> Builder<'a> {
         };
         restored.into_iter().map(rewritten).collect()
     }
+}
+
+fn describe_downstream(plan: &Plan, op: &PlanOperator) -> DownstreamState {
+    let expires =
+        |next: &&PlanOperator| !next.kind.is_materializer() && next.kind.ttl_ms(0).or(next.kind.ttl_ms(1)).is_some();
+    DownstreamState {
+        exists: plan.feeds_state(op.id),
+        expires: plan.downstream(op.id).iter().any(expires) && !plan.inserting().contains(&op.id),
+    }
+}
+
+/// Returns None unless the operator buffers rows by event time, and event time downstream advances without it in a pause.
+fn plan_idle_release(plan: &Plan, op: &PlanOperator, time: IdleEventTime) -> Option<IdleRelease> {
+    let fires_by_clock = |next: &&PlanOperator| {
+        matches!(
+            next.kind,
+            OperatorKind::WindowAggregate(_)
+                | OperatorKind::WindowJoin(_)
+                | OperatorKind::Figures(_)
+                | OperatorKind::Resample(_)
+        )
+    };
+    let buffers = |op: &PlanOperator| match &op.kind {
+        OperatorKind::Over(_) => true,
+        OperatorKind::TopN(top) => top.inserts || top.window_end.is_some(),
+        OperatorKind::TemporalJoin(join) => join.shared.is_none(),
+        OperatorKind::Join(join) => join.interval.is_some(),
+        _ => false,
+    };
+    if !buffers(op) {
+        return None;
+    }
+
+    let downstream = plan.downstream(op.id);
+    let mut after_merge =
+        downstream.iter().skip_while(|next| plan.inputs_of(next.id).count() == 1 || next.kind.shared_input().is_some());
+    let meets_other_input = after_merge.any(|next| buffers(next) || fires_by_clock(next));
+    (meets_other_input || downstream.iter().any(fires_by_clock)).then(|| IdleRelease::new(time, meets_other_input))
 }

@@ -1,7 +1,6 @@
 //! Builds source tasks: opens their connectors at the restored positions.
 
 use super::Builder;
-use crate::agent::stand_ins::StandIns;
 use crate::agent::wiring::operator;
 use crate::connector::sync::lock;
 use crate::connector::{self};
@@ -9,9 +8,10 @@ use crate::debloat::BufferDebloater;
 use crate::error::{Error, Result};
 use crate::expr::CompiledCalc;
 use crate::metrics::{LabelledMetrics, OperatorRole};
-use crate::state::KeyedStateStore;
 use crate::task::{ParkedLateRows, SourceEventTime, SourceTask};
+use ef_proto::connector::SourceConnector;
 use ef_proto::ids::{OperatorId, SubtaskId};
+use ef_proto::plan::Plan;
 use ef_proto::plan::{Calc, PlanOperator, Source};
 
 impl<'a> Builder<'a> {
@@ -50,6 +50,17 @@ impl<'a> Builder<'a> {
             }
         }
         blobs
+    }
+
+    /// Whether a source must read its whole table before it takes a checkpoint. A barrier would end a broadcast join's wait for
+    /// the table. And a checkpoint does not record which operators have the rows of a table that is read again.
+    fn must_finish_first(&self, id: OperatorId, source: &Source) -> bool {
+        let is_instant = match &source.connector {
+            SourceConnector::Datagen(rows) => rows.rows_per_second.is_none(),
+            _ => true,
+        };
+        source.connector.is_bounded()
+            && (self.transfer.rebuild.sources.contains(&id) || is_instant && is_broadcast_table(self.plan, id))
     }
 
     pub(super) fn source(
@@ -95,7 +106,17 @@ impl<'a> Builder<'a> {
             debloater: BufferDebloater::new(self.wiring.debloat_target_ms),
             awaited_copies: Vec::new(),
             outlasts_input: self.plan.feeds_broadcast(op.id),
+            defers_checkpoints: self.must_finish_first(op.id, source),
             state: Default::default(),
         })
     }
+}
+
+/// Whether an operator's rows become the table of a broadcast join, with only stateless operators in between.
+fn is_broadcast_table(plan: &Plan, id: OperatorId) -> bool {
+    plan.outputs_of(id).any(|edge| {
+        plan.operator(edge.to).is_some_and(|to| {
+            to.kind.shared_input() == Some(edge.input) || !to.kind.has_state() && is_broadcast_table(plan, to.id)
+        })
+    })
 }

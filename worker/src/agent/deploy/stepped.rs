@@ -1,7 +1,7 @@
 //! Runs all tasks of a job on the caller's thread. The caller owns the clock, chooses which task runs next, and takes the
 //! checkpoints, so a run can be repeated exactly. Tasks, operators and state are those of production.
 
-use super::{Builder, BuiltTask, DeploymentContext, DeploymentResources, to_download};
+use super::{Builder, BuiltTask, DeploymentContext, DeploymentResources, assign_states, to_download};
 use crate::agent::scratch::scratch;
 use crate::agent::stand_ins::StandIns;
 use crate::agent::wiring::TaskWiring;
@@ -73,7 +73,7 @@ impl SteppedDeployment {
             models: None,
         });
 
-        let heirs = restore.as_mut().map(|manifest| manifest.inherit(plan)).unwrap_or_default();
+        let transfer = assign_states(restore.as_mut(), plan);
         let command = request_all_tasks(plan, restore);
         let (wiring, _) = TaskWiring::new(&context, plan, command.placement.clone())?;
         let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
@@ -82,7 +82,7 @@ impl SteppedDeployment {
             restored.entry(subtask).or_default().push(download(state, directory)?);
         }
 
-        let mut builder = Builder::new(&context, &command, plan, wiring, resources.clone(), restored, heirs)
+        let mut builder = Builder::new(&context, &command, plan, wiring, resources.clone(), restored, transfer)
             .map_err(|(_, error)| error)?;
         if always_spills {
             builder.memory_share = 0;

@@ -7,6 +7,7 @@ use ef_proto::counters::Counter;
 use ef_proto::expr::Expr;
 use ef_proto::ids::{Epoch, Incarnation, JobId, WorkerId};
 use ef_proto::placement::PlacementConstraint;
+use ef_proto::plan::Source;
 use ef_proto::plan::{EdgeOutput, PlanEdge, Sink};
 use ef_proto::rpc::{AgentCommand, DeploymentReport, RegionPlacement};
 use ef_proto::schema::{DataType, Field, Schema};
@@ -69,6 +70,7 @@ fn plan() -> Plan {
         given: Vec::new(),
         heirs: Vec::new(),
         earlier: Vec::new(),
+        state_description: String::new(),
     }
 }
 

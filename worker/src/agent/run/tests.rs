@@ -70,6 +70,7 @@ fn manifest(path: &str) -> Manifest {
         max_parallelism: 128,
         operators: vec![operator],
         models: Default::default(),
+        state_description: String::new(),
     }
 }
 

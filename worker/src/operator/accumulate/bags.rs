@@ -3,7 +3,8 @@
 use super::AccumulatorRows;
 use super::bitmaps::of_values;
 use super::kinds::{AccumulatorKind, needed};
-use super::numbers::{AccumulatorState, FixedWidthCell, RetractableVarianceState, SumState, VarianceState};
+use super::numbers::{AccumulatorState, FixedWidthCell, SumState, VarianceState};
+use super::retractable::ExactMoments;
 use super::sums::{SumAvgAccumulator, VarianceAccumulator};
 use super::value_types::{AccumulatorValue, take};
 use crate::error::{Error, ErrorContext, Result};
@@ -14,7 +15,6 @@ use arrow_buffer::OffsetBuffer;
 use arrow_schema::DataType as Arrow;
 use ef_proto::plan::{AggregateCall, AggregateFunction as F};
 use ef_proto::schema::DataType;
-use std::cmp::Ordering::Less;
 use std::sync::Arc;
 
 /// An accumulator that stores each distinct value with its count: for DISTINCT aggregates, and MIN and MAX with retractions.
@@ -41,24 +41,12 @@ pub struct MultisetState<L> {
 /// Up to this many distinct values, a floating-point result is computed from all of them.
 const RECOMPUTED_MAX: i64 = 256;
 
-/// The sums of a multiset's distinct values and of their squares, with about 32 digits.
+/// The sums of a multiset's distinct values and of their squares. They are exact, so a result is the same whether they were kept
+/// or computed again, as after a restore.
 #[derive(Clone)]
 struct RunningMoments {
     ty: DataType,
-    sums: RetractableVarianceState,
-    /// The largest magnitude that the sums have seen.
-    largest: f64,
-    /// Whether a value was removed that may have left a rounding error, a NaN or an infinity in the sums.
-    is_stale: bool,
-}
-
-impl RunningMoments {
-    fn change(&mut self, value: f64, is_added: bool) {
-        // These sums cannot fail.
-        _ = if is_added { self.sums.add(value) } else { self.sums.retract(value) };
-        self.largest = self.largest.max(value.abs());
-        self.is_stale |= !is_added && !value.is_finite();
-    }
+    sums: ExactMoments<2>,
 }
 
 impl<L: AccumulatorValue> AccumulatorState for MultisetState<L> {
@@ -105,7 +93,7 @@ impl<L: AccumulatorValue> MultisetState<L> {
         let change = i64::from(before + n > 0) - i64::from(before > 0);
         (self.distinct, self.sum) = (self.distinct + change, self.sum.wrapping_add(number.wrapping_mul(change.into())));
         if let Some((running, value)) = self.running.as_mut().zip(double).filter(|_| change != 0) {
-            running.change(value, change > 0);
+            running.sums.change(value, change as i8);
         }
         match before {
             0 => self.heap += bytes,
@@ -140,33 +128,31 @@ impl<L: AccumulatorValue> MultisetState<L> {
         up_to(rows - 1);
     }
 
-    /// Starts the running sums when the multiset has become large, and again if far larger values have left it.
+    /// Starts the running sums when the multiset has become large.
     fn keep_running_sums(&mut self, ty: &DataType) {
-        if self.distinct <= RECOMPUTED_MAX || self.running_sums().is_some() {
-            return;
+        if self.running.is_none() {
+            self.running = self.exact_sums(ty).map(|sums| Box::new(RunningMoments { ty: ty.clone(), sums }));
         }
-        let mut running = RunningMoments { ty: ty.clone(), sums: Default::default(), largest: 0.0, is_stale: false };
-        self.values().for_each(|value| running.change(value.to_f64(ty), true));
-        self.running = Some(Box::new(running));
     }
 
-    /// The running sums, if they are as accurate as a sum of the present values.
-    fn running_sums(&self) -> Option<&RetractableVarianceState> {
-        let running = self.running.as_ref().filter(|running| !running.is_stale && self.distinct > RECOMPUTED_MAX)?;
-        let mut ends = self.counts.at_rank(0).map(|(least, _)| least).into_iter().chain(self.counts.last());
-        let is_near = |value: &L| (value.to_f64(&running.ty).abs() * 1e3).partial_cmp(&running.largest) != Some(Less);
-        ends.any(is_near).then_some(&running.sums)
+    /// The sums of a large multiset.
+    fn exact_sums(&self, ty: &DataType) -> Option<ExactMoments<2>> {
+        let compute = || {
+            let mut sums = ExactMoments::default();
+            self.values().for_each(|value| sums.change(value.to_f64(ty), 1));
+            sums
+        };
+        (self.distinct > RECOMPUTED_MAX)
+            .then(|| self.running.as_ref().map_or_else(compute, |running| running.sums.clone()))
     }
 
     fn float_sum(&self, ty: &DataType) -> SumState<f64> {
-        // A double-double sum turns an infinity into NaN.
-        let running = self.running_sums().map(RetractableVarianceState::sum).filter(|sum| sum.is_finite());
+        let running = self.exact_sums(ty).map(|sums| sums.to_sum().sum);
         SumState { sum: running.unwrap_or_else(|| self.values().map(|value| value.to_f64(ty)).sum()), n: self.distinct }
     }
 
     fn moments(&self, ty: &DataType) -> Result<VarianceState> {
-        if let Some(moments) = self.running_sums().map(RetractableVarianceState::moments).filter(|it| it.m2.is_finite())
-        {
+        if let Some(moments) = self.exact_sums(ty).map(|sums| sums.to_variance()).filter(|it| it.m2.is_finite()) {
             return Ok(moments);
         }
         let mut moments = VarianceState::default();
@@ -323,7 +309,7 @@ mod tests {
             }
             outlier.into_iter().for_each(|value| bag.add(ordinal(value), 1));
             bag.keep_running_sums(&ty);
-            running += usize::from(bag.running_sums().is_some());
+            running += usize::from(bag.running.is_some());
             let results = |bag: &MultisetState<i64>| [bag.float_sum(&ty).sum, bag.moments(&ty).expect("doubles").m2];
             for (found, expected) in
                 results(&bag).into_iter().zip(results(&MultisetState { running: None, ..bag.clone() }))

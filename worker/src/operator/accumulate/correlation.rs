@@ -1,4 +1,4 @@
-//! CORR and REGR_SLOPE, from sums in double-double precision: rows can be retracted, and large values such as Unix times
+//! CORR and REGR_SLOPE, from sums in double-double precision: large values such as Unix times
 //! do not cancel out.
 
 use super::AccumulatorRows;
@@ -21,8 +21,8 @@ pub struct CorrelationAccumulator(pub AggregateFunction);
 /// One group's number of pairs, and its sums of x, y, x², y² and xy.
 #[derive(Clone, Copy, Default)]
 pub struct CorrelationState {
-    n: i64,
-    sums: [DoubleDouble; 5],
+    pub n: i64,
+    pub sums: [DoubleDouble; 5],
 }
 
 impl AccumulatorState for CorrelationState {
@@ -82,12 +82,8 @@ impl AccumulatorKind for CorrelationAccumulator {
                 return Ok(());
             }
             let (x, y) = (DoubleDouble(xs.value(row), 0.0), DoubleDouble(ys.value(row), 0.0));
-            let sign = rows.signs.map_or(1, |signs| signs[row]);
-            let signed = |sum: DoubleDouble| DoubleDouble(sum.0 * f64::from(sign), sum.1 * f64::from(sign));
-            cell.merge(&CorrelationState {
-                n: sign.into(),
-                sums: [x, y, x.times(x), y.times(y), x.times(y)].map(signed),
-            })
+
+            cell.merge(&CorrelationState { n: 1, sums: [x, y, x.times(x), y.times(y), x.times(y)] })
         })?;
         Ok(0)
     }

@@ -23,12 +23,14 @@ mod columns;
 mod correlation;
 mod counts;
 mod distinct_count;
+mod exact_sum;
 mod extreme_by;
 mod first_last;
 mod kinds;
 mod lists;
 mod nested;
 mod numbers;
+mod retractable;
 mod rewrite;
 mod sliding;
 mod sums;
@@ -44,10 +46,12 @@ use kinds::{AccumulatorKind, BytesMinMaxAccumulator, CountAccumulator, MinMaxAcc
 use lists::ArrayAggAccumulator;
 use nested::NestedValueAccumulator;
 use numbers::{AccumulatorState, FixedWidthCell};
+use retractable::RetractableAccumulator;
+pub use retractable::sums_floats;
 pub use rewrite::AccumulatorMigration;
 use sliding::MergedCells;
 pub use sliding::SlidingAccumulators;
-use sums::{RetractableVarianceAccumulator, SumAvgAccumulator, VarianceAccumulator};
+use sums::{SumAvgAccumulator, VarianceAccumulator};
 use user_defined::UserDefinedAccumulator;
 use value_types::AccumulatorValue;
 
@@ -243,6 +247,7 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
         F::Corr | F::RegrSlope if of.distinct => {
             return Err(Error::invalid(format!("{} does not take DISTINCT", of.sql())));
         }
+        F::Corr | F::RegrSlope if retracting => return Ok(column(RetractableAccumulator::<5>(of.clone()))),
         F::Corr | F::RegrSlope => return Ok(column(correlation::CorrelationAccumulator(of.function))),
         _ => {}
     }
@@ -281,11 +286,10 @@ fn accumulator(of: &AggregateCall, retracting: bool) -> Result<Box<dyn Accumulat
     Ok(match of.function {
         F::Count => column(CountAccumulator),
         F::Sum | F::Avg if decimal => column(SumAvgAccumulator::<i128> { of, sum: PhantomData }),
+        F::Sum | F::Avg if float && retracting => column(RetractableAccumulator::<1>(of)),
         F::Sum | F::Avg if float => column(SumAvgAccumulator::<f64> { of, sum: PhantomData }),
         F::Sum | F::Avg => column(SumAvgAccumulator::<i64> { of, sum: PhantomData }),
-        F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp if retracting => {
-            column(RetractableVarianceAccumulator { of })
-        }
+        F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp if retracting => column(RetractableAccumulator::<2>(of)),
         F::StddevPop | F::StddevSamp | F::VarPop | F::VarSamp => column(VarianceAccumulator { of }),
         F::Min if bytes => column(BytesMinMaxAccumulator::<false> { of }),
         F::Max if bytes => column(BytesMinMaxAccumulator::<true> { of }),

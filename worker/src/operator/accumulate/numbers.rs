@@ -168,18 +168,18 @@ impl AccumulatorState for VarianceState {
     }
 }
 
-/// A double-double number, accurate to about 32 digits, so that squares can be retracted from a sum without residual error.
+/// A double-double number, accurate to about 32 digits.
 #[derive(Clone, Copy, Default)]
 pub struct DoubleDouble(pub f64, pub f64);
 
 impl DoubleDouble {
-    fn of_sum(a: f64, b: f64) -> DoubleDouble {
+    pub fn of_sum(a: f64, b: f64) -> DoubleDouble {
         let sum = a + b;
         let part = sum - a;
         DoubleDouble(sum, (a - (sum - part)) + (b - part))
     }
 
-    fn of_product(a: f64, b: f64) -> DoubleDouble {
+    pub fn of_product(a: f64, b: f64) -> DoubleDouble {
         let product = a * b;
         DoubleDouble(product, a.mul_add(b, -product))
     }
@@ -200,7 +200,7 @@ impl DoubleDouble {
         DoubleDouble::of_sum(high.0, high.1 + (self.0 * other.1 + self.1 * other.0))
     }
 
-    fn square(self) -> DoubleDouble {
+    pub fn square(self) -> DoubleDouble {
         let high = DoubleDouble::of_product(self.0, self.0);
         DoubleDouble::of_sum(high.0, high.1 + 2.0 * self.0 * self.1)
     }
@@ -209,68 +209,6 @@ impl DoubleDouble {
         let first = self.0 / n;
         let rest = self.minus(DoubleDouble::of_product(first, n));
         DoubleDouble::of_sum(first, (rest.0 + rest.1) / n)
-    }
-}
-
-/// Variance state for retractable input: count, sum and sum of squares. Reversing Welford's update would leave rounding
-/// errors from retracted values; these sums do not.
-#[derive(Clone, Copy, Default)]
-pub struct RetractableVarianceState {
-    n: i64,
-    sum: DoubleDouble,
-    squares: DoubleDouble,
-}
-
-impl RetractableVarianceState {
-    pub fn sum(&self) -> f64 {
-        self.sum.0
-    }
-
-    pub fn moments(&self) -> VarianceState {
-        if self.n <= 0 {
-            return VarianceState { n: self.n, ..VarianceState::default() };
-        }
-        let n = self.n as f64;
-        let m2 = self.squares.minus(self.sum.square().over(n));
-        VarianceState { n: self.n, mean: self.sum.0 / n, m2: m2.0 }
-    }
-}
-
-impl FixedWidthCell<f64> for RetractableVarianceState {
-    fn add(&mut self, value: f64) -> Result<()> {
-        self.n += 1;
-        self.sum = self.sum.plus(DoubleDouble(value, 0.0));
-        self.squares = self.squares.plus(DoubleDouble::of_product(value, value));
-        Ok(())
-    }
-
-    fn retract(&mut self, value: f64) -> Result<()> {
-        self.n -= 1;
-        self.sum = self.sum.minus(DoubleDouble(value, 0.0));
-        self.squares = self.squares.minus(DoubleDouble::of_product(value, value));
-        Ok(())
-    }
-}
-
-impl AccumulatorState for RetractableVarianceState {
-    fn merge(&mut self, other: &Self) -> Result<()> {
-        self.n += other.n;
-        self.sum = self.sum.plus(other.sum);
-        self.squares = self.squares.plus(other.squares);
-        Ok(())
-    }
-
-    fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.n.to_le_bytes());
-        for part in [self.sum.0, self.sum.1, self.squares.0, self.squares.1] {
-            out.extend_from_slice(&part.to_le_bytes());
-        }
-    }
-
-    fn get(input: &mut &[u8]) -> Result<Self> {
-        let n = i64::from_le_bytes(take(input)?);
-        let mut part = || take(input).map(f64::from_le_bytes);
-        Ok(RetractableVarianceState { n, sum: DoubleDouble(part()?, part()?), squares: DoubleDouble(part()?, part()?) })
     }
 }
 

@@ -3,7 +3,7 @@
 use super::AccumulatorRows;
 use super::columns::{as_f64, decimals, doubles, ints, scale_of, wide, wrapped};
 use super::kinds::{AccumulatorKind, needed};
-use super::numbers::{AccumulatorState, FixedWidthCell, RetractableVarianceState, SumState, VarianceState, too_large};
+use super::numbers::{AccumulatorState, FixedWidthCell, SumState, VarianceState, too_large};
 use crate::error::Result;
 use crate::keys::as_i64;
 use arrow_array::cast::AsArray;
@@ -183,29 +183,5 @@ impl AccumulatorKind for VarianceAccumulator {
         let mean = states[1].as_primitive::<Float64Type>();
         let m2 = states[2].as_primitive::<Float64Type>();
         Ok((0..n.len()).map(|i| VarianceState { n: n.value(i), mean: mean.value(i), m2: m2.value(i) }).collect())
-    }
-}
-
-/// The accumulator for STDDEV and VAR over a changelog.
-pub struct RetractableVarianceAccumulator {
-    pub of: AggregateCall,
-}
-
-impl AccumulatorKind for RetractableVarianceAccumulator {
-    type Cell = RetractableVarianceState;
-
-    fn update(
-        &self,
-        cells: &mut [RetractableVarianceState],
-        arg: Option<&ArrayRef>,
-        rows: &AccumulatorRows<'_>,
-    ) -> Result<isize> {
-        let mut wide = Vec::new();
-        let values = as_f64(needed(arg)?, &mut wide)?;
-        rows.fold(cells, |i| values[i])
-    }
-
-    fn finish(&self, cells: &mut dyn Iterator<Item = &RetractableVarianceState>) -> Result<ArrayRef> {
-        doubles(&self.of.ty, cells.map(|cell| spread(self.of.function, &cell.moments())))
     }
 }

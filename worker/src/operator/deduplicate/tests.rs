@@ -25,6 +25,9 @@ fn input() -> Schema {
 
 fn plan(time: Option<TimeDomain>, ttl_ms: Option<u64>) -> plan::TopN {
     plan::TopN {
+        normalizes: false,
+        materializes: false,
+        volatile: vec![],
         keys: vec![0],
         order: vec![SortColumn { column: 1, descending: false, nulls_first: true }],
         limit: 1,

@@ -5,7 +5,7 @@
 //! rows themselves.
 
 mod pairs;
-mod side;
+pub(super) mod side;
 #[cfg(test)]
 mod tests;
 
@@ -17,10 +17,12 @@ use crate::error::{Error, Result};
 use crate::expr::CompiledExpr;
 use crate::frame::BATCH_ROWS;
 use crate::keys::{NO_GROUP, RowSelection};
+use crate::metrics::OperatorMetrics;
 use crate::state::KeyedStateStore;
 use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::checkpoint::StateSummary;
+use ef_proto::counters::Counter;
 use ef_proto::plan::{self, JoinKind};
 use ef_proto::schema::{Field, Schema};
 use side::{JoinRowPosition, JoinSideState, StoredJoinRow, is_expired};
@@ -54,6 +56,7 @@ pub struct RegularJoinOperator {
     ttls_ms: [Option<u64>; 2],
     now_ms: i64,
     next_expiry_ms: i64,
+    unmatched_retractions: u64,
 }
 
 /// Once one join input has ended this long ago, the other input's rows are no longer stored, because no new match can
@@ -112,6 +115,7 @@ impl RegularJoinOperator {
             ttls_ms: plan.ttls_ms(),
             now_ms: 0,
             next_expiry_ms: 0,
+            unmatched_retractions: 0,
         })
     }
 
@@ -208,7 +212,9 @@ impl RegularJoinOperator {
                 continue;
             }
             if arrived.retracts[row] {
-                side.remove(*group, bytes.as_ref());
+                // Rows need not be stored once the other input has ended.
+                let is_missing = !side.remove(*group, bytes.as_ref()) && self.ended_ms[1 - arrived.input].is_none();
+                self.unmatched_retractions += u64::from(is_missing);
             }
             if self.is_empty(*group) {
                 emptied.push(*group);
@@ -359,6 +365,10 @@ impl StreamOperator for RegularJoinOperator {
         self.write(store)?;
         self.sides.iter_mut().for_each(JoinSideState::clear);
         self.keys.clear()
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::UnmatchedRetractions, self.unmatched_retractions);
     }
 
     fn contents(&self) -> Option<StateSummary> {

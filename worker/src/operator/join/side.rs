@@ -127,15 +127,16 @@ impl JoinSideState {
         self.touch(group, at);
     }
 
-    /// Removes one row with these contents, if there is one.
-    pub fn remove(&mut self, group: u32, bytes: &[u8]) {
-        let Some(index) = &mut self.index else { return };
+    /// Removes one row with these contents, and returns whether there was one.
+    pub fn remove(&mut self, group: u32, bytes: &[u8]) -> bool {
+        let Some(index) = &mut self.index else { return false };
         let (groups, hash) = (&self.groups, self.hasher.hash_one((group, bytes)));
         let is_it =
             |place: &JoinRowPosition| place.0 == group && *groups[group as usize][place.1 as usize].bytes == *bytes;
-        let Ok(found) = index.find_entry(hash, is_it) else { return };
+        let Ok(found) = index.find_entry(hash, is_it) else { return false };
         let ((_, at), _) = found.remove();
         self.take(group, at);
+        true
     }
 
     /// Removes the row at `at`, moving the key's last row into its position.

@@ -8,9 +8,7 @@ use crate::operator::accumulate::GroupAccumulators;
 use crate::operator::percentiles::PercentileFractions;
 use arrow_array::ArrayRef;
 use bytes::Buf;
-use ef_proto::function::marks::BLENDED;
 use ef_proto::plan::{AggregateCall, FrameUnit, OverCall, OverFrame};
-use ef_proto::schema::DataType;
 use std::ops::Range;
 
 /// The accumulators and per-key position of one OVER frame, shared by all aggregates that use that frame.
@@ -21,8 +19,7 @@ pub struct FrameState {
     /// The input columns that the aggregates read.
     pub columns: Vec<usize>,
     accumulators: GroupAccumulators,
-    /// Whether floating-point sums are involved, where adding and retracting a value leaves a rounding error.
-    is_float: bool,
+
     /// For each key, the index of its first buffered row that is inside the OVER frame.
     first: Vec<usize>,
     /// The sequence number for the next row. Rows are numbered so that order-dependent aggregates can be restored in order.
@@ -75,8 +72,8 @@ impl FrameState {
             }
             let accumulators = GroupAccumulators::new(&aggregates, frame.preceding.is_some())?;
             let columns = GroupAccumulators::columns(&aggregates);
-            let is_float = aggregates.iter().any(rounds);
-            Ok(FrameState { frame, calls, columns, accumulators, is_float, first: Vec::new(), arrived: 0 })
+
+            Ok(FrameState { frame, calls, columns, accumulators, first: Vec::new(), arrived: 0 })
         };
         frames.into_iter().map(state).collect()
     }
@@ -172,29 +169,21 @@ impl FrameState {
         self.update(&vec![group; rows], &columns, &vec![1; rows])
     }
 
-    /// Whether the frame is bounded and uses floats, so that rebuilding it from its rows could change the last digits.
-    pub fn rounds(&self) -> bool {
-        self.frame.preceding.is_some() && self.is_float
-    }
-
     /// Encodes a key's accumulators if the OVER frame is unbounded, because they cannot be rebuilt from stored rows.
-    /// With `all`, also encodes those of a bounded frame with float sums, which would round differently if rebuilt.
-    pub fn put(&self, group: u32, all: bool, out: &mut Vec<u8>) {
-        if self.frame.preceding.is_some() && !all {
+    pub fn put(&self, group: u32, out: &mut Vec<u8>) {
+        if self.frame.preceding.is_some() {
             return;
         }
         let at = out.len();
         out.extend_from_slice(&[0; 4]);
-        if self.frame.preceding.is_none() || self.is_float {
-            self.accumulators.put(group, out);
-        }
+        self.accumulators.put(group, out);
         let length = (out.len() - at - 4) as u32;
         out[at..at + 4].copy_from_slice(&length.to_le_bytes());
     }
 
     /// Loads the accumulators that `put` wrote, and returns whether there were any.
     pub fn load(&mut self, group: u32, all: bool, value: &mut &[u8]) -> Result<bool> {
-        let sums = self.take(all, value)?.filter(|sums| !sums.is_empty());
+        let sums = self.take(all, value)?.filter(|sums| !sums.is_empty() && self.frame.preceding.is_none());
         if let Some(mut sums) = sums {
             let latest = self.accumulators.merge_bytes(group, &mut sums)?;
             self.arrived = self.arrived.max(latest + 1);
@@ -223,10 +212,4 @@ impl FrameState {
     pub fn memory_bytes(&self) -> usize {
         self.accumulators.memory_bytes() + self.first.capacity() * size_of::<usize>()
     }
-}
-
-/// Whether an aggregate keeps a sum of floating-point numbers.
-fn rounds(of: &AggregateCall) -> bool {
-    let is_float = |ty: &DataType| matches!(ty, DataType::Float32 | DataType::Float64);
-    of.function.is(BLENDED) && of.state_types().iter().any(is_float)
 }

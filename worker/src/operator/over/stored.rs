@@ -20,8 +20,8 @@ use bytes::Buf;
 use ef_proto::plan::{self, OverCall, TimeDomain};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Flag in a stored value: it also holds the accumulators of bounded OVER frames. Without the flag, only those of
-/// unbounded frames are stored, and the others are rebuilt from the rows, which can round differently.
+/// Flag in the values of earlier releases: they also hold the accumulators of bounded OVER frames. Those are skipped, because
+/// rebuilding them from the rows is exact.
 const SUMS: u32 = 1 << 31;
 
 /// A row that would move more newer rows than this is appended instead, and sorted with the rest of its batch. Lower in tests.
@@ -181,10 +181,10 @@ impl KeyedValues for OverWindowValues {
 
     fn put(&self, slot: u32, changed_ms: i64, out: &mut Vec<u8>) {
         let group = &self.list[slot as usize];
-        let sums = self.frames.iter().any(FrameState::rounds);
+
         out.extend_from_slice(&changed_ms.to_le_bytes());
-        out.extend_from_slice(&(group.left as u32 | if sums { SUMS } else { 0 }).to_le_bytes());
-        self.frames.iter().for_each(|frame| frame.put(slot, sums, out));
+        out.extend_from_slice(&(group.left as u32).to_le_bytes());
+        self.frames.iter().for_each(|frame| frame.put(slot, out));
         for BufferedOverRow { time_ms, bytes } in &group.rows {
             out.extend_from_slice(&time_ms.to_le_bytes());
             out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());

@@ -189,7 +189,7 @@ fn change(
         feed(old.as_mut(), &mut world, rng, false);
     }
     let blob = old.snapshot(&mut world.store).unwrap();
-    if let Some(mut inherited) = StateMigration::new(&after, &heir).unwrap() {
+    if let Some(mut inherited) = AggregateMigration::new(&after, &heir).unwrap() {
         for (key, value) in &mut world.store.map {
             let mut now = Vec::new();
             inherited.value(key, value, &mut now).unwrap();

@@ -5,6 +5,7 @@ use super::{damaged, put_row, ranks_after, take_row};
 use crate::error::{ErrorContext, Result};
 use crate::frame::BATCH_ROWS;
 use crate::keys::{RowSelection, prefetch};
+use crate::operator::DownstreamState;
 use crate::operator::batches::pick;
 use crate::operator::inline_bytes::InlineBytes;
 use crate::operator::row_format::RowFormat;
@@ -93,6 +94,8 @@ pub struct BestRowOperator {
     state: KeyedState<BestRows>,
     orders: RowFormat,
     rows: RowFormat,
+    /// Whether a key with new rows emits its result even if that is unchanged, so that it does not expire downstream.
+    repeats_results: bool,
 }
 
 impl BestRowOperator {
@@ -109,7 +112,22 @@ impl BestRowOperator {
             orders: RowFormat::ordered(&plan.order, input).invalid(cannot)?,
             rows: RowFormat::of(&input.fields).invalid(cannot)?,
             plan: plan.clone(),
+            repeats_results: false,
         })
+    }
+
+    /// Restarts the TTL of the keys that have rows in the batch but no winner, and returns them. Empty if no state expires.
+    fn refresh_unchanged(&mut self, slots: &[u32]) -> Vec<u32> {
+        if !self.repeats_results && (self.plan.ttl_ms.is_none() || self.plan.inserts) {
+            return Vec::new();
+        }
+
+        let mut unchanged: Vec<u32> =
+            slots.iter().copied().filter(|slot| self.state.values.rows[*slot as usize].winner.is_none()).collect();
+        unchanged.sort_unstable();
+        unchanged.dedup();
+        unchanged.iter().for_each(|slot| self.state.changed(*slot));
+        unchanged
     }
 
     /// Each key's best row in the batch, if it beats the stored one. Keys are in the order of their first such row.
@@ -144,6 +162,7 @@ impl StreamOperator for BestRowOperator {
         let orders = self.orders.encode(&by, "encoding an order")?;
         let winners = UInt32Array::from(self.winners(&slots, &orders));
         let rows = self.rows.encode(&pick(batch.columns(), &winners, "selecting rows")?, "encoding rows")?;
+        let unchanged = self.refresh_unchanged(&slots);
         let (mut replaced, mut bytes) = (Vec::with_capacity(winners.len()), Vec::new());
         for (at, row) in winners.values().iter().zip(&rows) {
             let (slot, order) = (slots[*at as usize], orders.row(*at as usize).data());
@@ -158,10 +177,19 @@ impl StreamOperator for BestRowOperator {
         for (old, new) in replaced.iter().zip(&rows) {
             match old.bytes.as_ref().map(|bytes| &bytes[old.order as usize..]) {
                 // A duplicate row is suppressed, unless it must refresh the TTL of downstream state.
-                Some(old) if old == new.data() && (self.plan.numbered || self.plan.ttl_ms.is_none()) => {}
+                Some(old)
+                    if old == new.data()
+                        && (self.plan.numbered || self.plan.ttl_ms.is_none())
+                        && !self.repeats_results => {}
                 Some(old) => changes.extend([(RowKind::UpdateBefore, old), (RowKind::UpdateAfter, new.data())]),
                 None => changes.push((RowKind::Insert, new.data())),
             }
+        }
+        for best in
+            unchanged.iter().map(|slot| &self.state.values.rows[*slot as usize]).filter(|_| self.repeats_results)
+        {
+            let row = best.bytes.iter().map(|bytes| &bytes[best.order as usize..]);
+            changes.extend(row.flat_map(|row| [(RowKind::UpdateBefore, row), (RowKind::UpdateAfter, row)]));
         }
         for piece in changes.chunks(BATCH_ROWS) {
             let mut columns = self.rows.decode(piece.iter().map(|(_, row)| *row), "cannot read the rows of a Top-N")?;
@@ -172,6 +200,10 @@ impl StreamOperator for BestRowOperator {
             scope.emit(&self.output, columns, "cannot build the output of a Top-N")?;
         }
         Ok(())
+    }
+
+    fn set_downstream(&mut self, downstream: DownstreamState) {
+        self.repeats_results = downstream.expires;
     }
 
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {

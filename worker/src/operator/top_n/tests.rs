@@ -72,6 +72,9 @@ fn changelog_materializes_to_the_top_n_of_each_key() {
         let mut rng = SmallRng::seed_from_u64(seed);
         let descending = rng.random_bool(0.5);
         let plan = plan::TopN {
+            normalizes: false,
+            materializes: false,
+            volatile: vec![],
             keys: vec![0],
             order: vec![plan::SortColumn { column: 1, descending, nulls_first: !descending }],
             limit: rng.random_range(1..5),
@@ -145,6 +148,9 @@ fn timed_input(retracting: bool) -> Schema {
 
 fn newest(time: TimeDomain, retracting: bool) -> TopNOperator {
     let plan = plan::TopN {
+        normalizes: false,
+        materializes: false,
+        volatile: vec![],
         keys: vec![0],
         order: vec![plan::SortColumn { column: 1, descending: true, nulls_first: false }],
         limit: 1,

@@ -17,7 +17,7 @@ type PaneConsumer<'a> = dyn Fn(&WindowAggregateOperator, &WindowPane, &mut Opera
 impl WindowAggregateOperator {
     /// Fires, in order, every window that ends by `time` (its last millisecond, end - 1, is reached).
     pub(super) fn fire_until(&mut self, time: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
-        self.fire_ended(time, scope)?;
+        self.last_end = self.last_end.max(self.fire_ended(time, scope)?);
         self.progress = self.progress.max(time);
         Ok(())
     }

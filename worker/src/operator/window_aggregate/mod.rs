@@ -80,6 +80,10 @@ pub struct WindowAggregateOperator {
     pause: IdleEventTime,
     /// Whether the input has just become idle.
     rests: bool,
+    /// Whether the input is idle. Rows can still arrive then, from operators that release them by the clock.
+    is_idle: bool,
+    /// The end of the last window that the watermark has fired.
+    last_end: Option<i64>,
     shown: EarlyFiredWindows,
     /// The current processing time, for processing-time windows.
     now: i64,
@@ -143,6 +147,8 @@ impl WindowAggregateOperator {
             watermark: i64::MIN,
             pause: IdleEventTime::default(),
             rests: false,
+            is_idle: false,
+            last_end: None,
             shown: EarlyFiredWindows::default(),
             now: i64::MIN,
             arrived: 0,
@@ -178,7 +184,10 @@ impl StreamOperator for WindowAggregateOperator {
             scope.out.emit_to(EdgeOutput::Late, late)?;
         }
         self.add(&batch)?;
-        if self.plan.phase == AggregationPhase::Local {
+        if self.is_idle && self.plan.phase.is_partial() {
+            // No watermark will follow, and the next phase does not wait for one.
+            self.flush(END_OF_TIME, scope)?;
+        } else if self.plan.phase == AggregationPhase::Local {
             let groups: usize = self.panes.values().map(|pane| pane.keys.len()).sum();
             if groups > LOCAL_GROUPS || self.memory_bytes() > LOCAL_BYTES {
                 self.flush(END_OF_TIME, scope)?;
@@ -189,6 +198,7 @@ impl StreamOperator for WindowAggregateOperator {
 
     fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.pause.end();
+        self.is_idle = false;
         self.watermark = self.watermark.max(watermark);
         match (self.plan.phase, self.processing()) {
             (AggregationPhase::Local, _) => self.flush(self.wall.passed(watermark), scope),
@@ -207,10 +217,15 @@ impl StreamOperator for WindowAggregateOperator {
         }
     }
 
+    fn newest_result_ms(&self) -> Option<i64> {
+        self.last_end.map(|end| self.wall.instant(end - 1))
+    }
+
     fn on_pause(&mut self, since_ms: Option<i64>) {
         self.pause.begin(since_ms.filter(|_| !self.processing() && !self.plan.phase.is_partial()));
         self.shown.due = i64::MIN;
         self.rests = true;
+        self.is_idle = true;
     }
 
     fn set_percentile_fractions(&mut self, of_column: &ColumnFractions<'_>) {

@@ -71,6 +71,8 @@ pub struct SourceEventTime {
     /// Whether the input is bounded.
     is_bounded: bool,
     idle_timeout_ms: Option<u64>,
+    /// See [`PartitionTimes::are_senders_idle`].
+    are_senders_idle: bool,
     /// Whether downstream tasks were notified that rows will follow. The next fields hold the watermark and the idle
     /// status last sent to them.
     is_announced: bool,
@@ -98,7 +100,7 @@ impl SourceEventTime {
         let watermark = source.watermark.as_ref();
         let is_bounded = reader.bounded();
         let pace = match watermark.map_or(WatermarkProgress::ByRow, |watermark| watermark.progress) {
-            WatermarkProgress::LookAhead if is_bounded && ends.has_windows() => {
+            WatermarkProgress::LookAhead if is_bounded && (ends.has_windows() || ends.is_in_order()) => {
                 let sees_ahead = reader.partition_times().is_some_and(|times| times.sees_ahead());
                 WatermarkPace::LookAhead(RecentRowsWatermark::new(if sees_ahead { SEEN_ROWS } else { ROWS }))
             }
@@ -126,6 +128,7 @@ impl SourceEventTime {
             settling: SettledTimeTracker::default(),
             is_bounded,
             idle_timeout_ms: None,
+            are_senders_idle: false,
             is_announced: !is_bounded,
             watermark: i64::MIN,
             is_idle: false,
@@ -203,6 +206,8 @@ impl SourceEventTime {
             PollResult::Apart => self.partitions.stand_apart(),
             PollResult::Wait(_) | PollResult::End => return Ok(self.steps.drain(..)),
         };
+        self.are_senders_idle =
+            matches!(change, WatermarkChange::Idle(_)) && source.is_some_and(PartitionTimes::are_senders_idle);
         self.merged(change);
         Ok(self.steps.drain(..))
     }
@@ -369,7 +374,8 @@ impl SourceEventTime {
                     self.advance(watermark);
                 }
                 self.is_idle = true;
-                let silent_ms = self.idle_timeout_ms.map(|_| self.partitions.silent_ms());
+                let silent_ms =
+                    self.idle_timeout_ms.map(|_| self.partitions.silent_ms()).or(self.are_senders_idle.then_some(0));
                 self.steps.push(SourceEmission::Idle(silent_ms));
             }
         }

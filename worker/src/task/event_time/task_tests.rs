@@ -209,7 +209,7 @@ fn task(
     let outputs = |operator, outs| OperatorOutputs { operator, outs, metrics: OperatorMetrics::new(), now_ms: 0 };
     let store = Box::new(MemoryStore::new(String::new(), 0..0));
     let below = TaskNode::new(lower, "below".into(), below, store, outputs(lower.operator, vec![]), 1 << 20);
-    let out = OutputEdge { output: EdgeOutput::Main, target: OutputTarget::Node(Box::new(below)) };
+    let out = OutputEdge { is_muted: false, output: EdgeOutput::Main, target: OutputTarget::Node(Box::new(below)) };
     let calc = Calc { filter: None, project: plan.project.clone() };
     SourceTask {
         debloater: Default::default(),
@@ -226,6 +226,7 @@ fn task(
         stop: None,
         awaited_copies: Default::default(),
         outlasts_input: false,
+        defers_checkpoints: false,
         state: Default::default(),
     }
 }

@@ -92,9 +92,15 @@ fn text_of(path: &Path) -> Result<String, String> {
     Ok(text.trim_start_matches('\u{feff}').into())
 }
 
-fn describe(error: &serde_saphyr::Error) -> String {
+fn describe(error: &serde_saphyr::Error, text: &str) -> String {
     let message = error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter);
-    message.replace("invalid u32", "expected an integer without quotes")
+    let message = message.replace("invalid u32", "expected an integer without quotes");
+    match text.lines().position(|line| line.contains('\u{a0}')) {
+        Some(index) => {
+            format!("{message}; line {} has a no-break space (U+00A0), which YAML does not read as a space", index + 1)
+        }
+        None => message,
+    }
 }
 
 fn extension(path: &Path) -> String {
@@ -128,8 +134,9 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<JobSpec>, String> {
     let (mut specs, mut referenced) = (Vec::new(), Vec::new());
     for path in &manifests {
         let wrong = |error: String| format!("{}: {error}", path.display());
+        let text = text_of(path)?;
         let documents: Vec<StreamJobDocument> =
-            serde_saphyr::from_multiple(&text_of(path)?).map_err(|error| wrong(describe(&error)))?;
+            serde_saphyr::from_multiple(&text).map_err(|error| wrong(describe(&error, &text)))?;
         if documents.is_empty() {
             return Err(wrong("the file has no StreamJob".into()));
         }

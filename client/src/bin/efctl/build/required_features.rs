@@ -117,6 +117,7 @@ fn of_kind(kind: &OperatorKind, models: &BTreeMap<String, Vec<u8>>) -> Vec<&'sta
         OperatorKind::Join(_) | OperatorKind::WindowJoin(_) | OperatorKind::TemporalJoin(_) => {
             vec![Feature::Joins.name()]
         }
+        OperatorKind::TopN(top) if top.normalizes || top.materializes => vec![],
         OperatorKind::Over(_) | OperatorKind::TopN(_) => vec![Feature::Ranks.name()],
         OperatorKind::Figures(_) | OperatorKind::Resample(_) => vec![Feature::Readings.name()],
         OperatorKind::Match(_) => vec![Feature::Patterns.name()],

@@ -4,9 +4,8 @@
 //! position, and conditions are recorded separately. So a change that does not affect what an operator counts does not
 //! change its meaning.
 
-use super::columns::column_of;
-use super::{GraphNode, OperatorGraph, OutputPort, id, sink_targets};
-use crate::replace::meaning::{AggregateMeaning, InputLineage, StateMeaning, StateMeanings};
+use super::wording::{self, brief, expression};
+use super::{GraphNode, OperatorGraph, OutputPort, sink_targets};
 use ef_proto::expr::Expr;
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
@@ -15,13 +14,13 @@ use ef_proto::plan::{
     error_schema, zone_identity,
 };
 use ef_proto::schema::{Field, Schema};
+use ef_proto::state_transfer::{
+    AggregateMeaning, InputLineage, MEANING_VERSION, StateMeaning, StateMeanings, StoredColumn,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of distinct row lineages (paths from a table) that are tracked for one operator.
 const FLOWS_MAX: usize = 256;
-
-/// Maximum length of the name that describes a column's or row's lineage. Longer names are hashed.
-const NAME_BYTES_MAX: usize = 80;
 
 /// The lineage of the rows that come from one table or operator: how their columns were computed, and which filters
 /// they have passed.
@@ -40,8 +39,13 @@ struct RowLineage {
 pub fn meanings(graph: &OperatorGraph, ids: &[OperatorId]) -> StateMeanings {
     let mut all = MeaningBuilder { graph, ids, flows: Vec::new(), meanings: Vec::new() };
     let ends = sink_targets::tables(graph);
-    for (node, tables) in graph.nodes.iter().zip(ends) {
-        let mut meaning = node.kind.has_state().then(|| all.meaning(node));
+    let settings = wording::hash_settings(graph);
+    for (index, (node, tables)) in graph.nodes.iter().zip(ends).enumerate() {
+        let mut meaning = match &node.kind {
+            OperatorKind::Source(source) => Some(wording::describe_source(source, ids[index])),
+            OperatorKind::Sink(_) => node.changelog.then(|| StateMeaning { is_sink: true, ..all.meaning(node) }),
+            kind => kind.has_state().then(|| all.meaning(node)),
+        };
         let mut flows = all.leaving(node, meaning.as_ref());
         flows.sort();
         flows.dedup();
@@ -51,6 +55,14 @@ pub fn meanings(graph: &OperatorGraph, ids: &[OperatorId]) -> StateMeanings {
         }
         if let Some(meaning) = &mut meaning {
             meaning.ends = tables.into_iter().map(str::to_owned).collect();
+            meaning.version = MEANING_VERSION;
+            meaning.settings = settings[index];
+            if !meaning.stored.is_empty()
+                || node.kind.shared_input().is_some()
+                || wording::adds_learned_columns(&node.kind)
+            {
+                meaning.outputs = merge_columns(&flows).iter().map(|name| hash_bytes(name.as_bytes())).collect();
+            }
         }
         all.flows.push(flows);
         all.meanings.push(meaning);
@@ -100,15 +112,19 @@ impl MeaningBuilder<'_> {
         };
         match &node.kind {
             OperatorKind::Source(source) => {
-                let columns = node.schema.fields.iter().map(|field| field.name.clone()).collect();
+                let columns = wording::name_source_columns(source, &node.schema);
                 let (filters, since) = Default::default();
-                vec![RowLineage { from: source.table.clone(), columns, filters, since, behind: None }]
+                vec![RowLineage { from: wording::name_table(source), columns, filters, since, behind: None }]
             }
             OperatorKind::Calc(calc) => each(&|flow| {
-                let passed = calc.filter.as_ref().map(|filter| expression(filter, &flow.columns));
+                // A new module applies to later rows, but its retractions would not match the rows of the old one.
+                let with_modules = node.changelog;
+                let describe = |expr| expression(expr, &flow.columns, with_modules);
+                let passed: Vec<String> =
+                    calc.filter.iter().flat_map(wording::split_conjunction).map(describe).collect();
                 flow.filters.extend(passed.clone());
                 flow.since.extend(passed);
-                flow.columns = calc.project.iter().map(|expr| expression(expr, &flow.columns)).collect();
+                flow.columns = calc.project.iter().map(describe).collect();
             }),
             OperatorKind::Unnest(unnest) => each(&|flow| {
                 let items = flow.columns.get(unnest.column).cloned().unwrap_or_default();
@@ -125,6 +141,32 @@ impl MeaningBuilder<'_> {
                 flow.columns.truncate(window.keys.len() + window.aggregates.len());
                 add_results(flow, node, &meaning.expect("it has state").what);
             }),
+            // A broadcast join stores none of the stream's rows. It adds columns to them, as a lookup does.
+            OperatorKind::TemporalJoin(join) if join.shared.is_some() => {
+                let table = self.arriving(&node.inputs[1]);
+                let origins: BTreeSet<&String> = table.iter().map(|flow| &flow.from).collect();
+                let filters: BTreeSet<_> = table.iter().map(|flow| &flow.filters).collect();
+                let columns = merge_columns(&table);
+
+                each(&|flow| {
+                    let keys: BTreeSet<_> =
+                        join.keys.iter().map(|(left, right)| (&flow.columns[*left], &columns[*right])).collect();
+                    let lookup = brief(format!("{origins:?} on {keys:?}"));
+                    flow.columns.extend(columns.iter().map(|column| brief(format!("{column} of {lookup}"))));
+                    flow.columns.truncate(node.schema.len());
+
+                    let condition = join.filter.as_ref().map(|filter| expression(filter, &flow.columns, false));
+                    let passed = brief(format!("outer {} {lookup} {filters:?} {condition:?}", join.outer));
+                    flow.filters.insert(passed.clone());
+                    flow.since.insert(passed);
+                })
+            }
+            // A learner stores no rows either. Its results depend on what it has learned, and not on the other columns.
+            kind if wording::adds_learned_columns(kind) => each(&|flow| {
+                let what = &meaning.expect("it has state").what;
+                let added = node.schema.fields.iter().skip(flow.columns.len());
+                flow.columns.extend(added.map(|field| brief(format!("{} of {what}", field.name))));
+            }),
             kind if kind.has_state() => self.results(node, meaning.expect("it has state")),
             kind => each(&|flow| {
                 let added = kind.about().added(&named(&flow.columns, node));
@@ -136,7 +178,9 @@ impl MeaningBuilder<'_> {
                     flow.since.insert(passed);
                 }
                 let new = node.schema.fields.iter().skip(flow.columns.len());
-                flow.columns.extend(new.map(|field| brief(format!("{added} {}", field.name))));
+                flow.columns.extend(
+                    new.map(|field| brief(format!("{added} {}{}", field.name, wording::select_output(kind, field)))),
+                );
             }),
         }
     }
@@ -145,16 +189,28 @@ impl MeaningBuilder<'_> {
     /// that its input comes from.
     fn results(&self, node: &GraphNode, meaning: &StateMeaning) -> Vec<RowLineage> {
         let id = self.ids[self.flows.len()];
+        let fixed_columns = |input: &InputLineage| {
+            if meaning.stored.is_empty() { format!("{:?}", input.columns) } else { String::new() }
+        };
         if node.inputs.len() > 1 {
             // Describe a join's output separately for each pair of left and right source, so that adding a table to one
             // side does not change the descriptions of the other pairs.
             let side = |number| meaning.inputs.iter().filter(move |(_, input)| input.number == number);
-            let pair = |(left, l): (&String, &InputLineage), (right, r): (&String, &InputLineage)| RowLineage {
-                filters: BTreeSet::from([brief(format!("{:?} and {:?}", l.filters, r.filters))]),
-                ..self.opaque(
-                    brief(format!("{} of {left}: {:?} and {right}: {:?}", meaning.what, l.columns, r.columns)),
-                    node,
-                )
+            let pair = |(left, l): (&String, &InputLineage), (right, r): (&String, &InputLineage)| {
+                let from =
+                    format!("{} of {left}: {} and {right}: {}", meaning.what, fixed_columns(l), fixed_columns(r));
+                let mut flow = self.opaque(brief(from), node);
+                flow.filters.insert(brief(format!("{:?} and {:?}", l.filters, r.filters)));
+
+                let sides = meaning.stored.iter().zip([left, right]).enumerate();
+                let stored = sides.flat_map(|(side, (columns, from))| {
+                    columns.iter().map(move |column| brief(format!("{side} {:?}", column.of[from])))
+                });
+                flow.columns.iter_mut().zip(stored).for_each(|(column, name)| *column = name);
+                if let Some(row_kind) = flow.columns.last_mut().filter(|_| node.changelog) {
+                    row_kind.clear();
+                }
+                flow
             };
             return side(0).flat_map(|left| side(1).map(move |right| pair(left, right))).collect();
         }
@@ -172,7 +228,7 @@ impl MeaningBuilder<'_> {
             flow.columns.extend(keys.iter().map(name));
             flow.columns.extend(calls.iter().map(|call| brief(called(call, &name))));
             add_results(&mut flow, node, &meaning.what);
-            flow.from = brief(format!("{} by {:?} of {}", meaning.what, input.columns, flow.from));
+            flow.from = brief(format!("{} by {} of {}", meaning.what, fixed_columns(&input), flow.from));
             RowLineage { behind: Some(id), since: BTreeSet::new(), ..flow }
         };
         self.arriving(&node.inputs[0]).into_iter().map(result).collect()
@@ -201,6 +257,8 @@ impl MeaningBuilder<'_> {
         let types = |columns: &[usize]| -> Vec<String> {
             columns.iter().filter_map(|at| Some(first.fields.get(*at)?.ty.to_string())).collect()
         };
+        let names: Vec<Vec<String>> = node.inputs.iter().map(|ports| merge_columns(&self.arriving(ports))).collect();
+        let row_store = wording::describe_row_store(&node.kind, &names);
         let what = match &node.kind {
             OperatorKind::WindowAggregate(window) => {
                 let slices = if window.phase == AggregationPhase::Slices { "slices " } else { "" };
@@ -210,7 +268,11 @@ impl MeaningBuilder<'_> {
                 format!("{slices}{windows}{zone}{clock} ltz {} by {types:?}", window.ltz)
             }
             OperatorKind::GroupAggregate(group) => format!("groups by {:?}", types(&group.keys)),
-            kind => kind.about().identity(),
+            OperatorKind::TemporalJoin(join) if let Some(key) = &join.shared => {
+                format!("table by {key:?} copied {}", join.copied)
+            }
+            kind if wording::adds_learned_columns(kind) => wording::describe_learner(kind, &names[0], &first),
+            kind => row_store.clone().unwrap_or_else(|| kind.about().identity()),
         };
         let part = |call: &AggregateCall| AggregateMeaning {
             call: call.clone(),
@@ -226,9 +288,17 @@ impl MeaningBuilder<'_> {
             counts: grouped.is_some(),
             ..StateMeaning::default()
         };
-        for (number, ports) in node.inputs.iter().enumerate() {
-            meaning.is_updated |= ports.iter().any(|port| self.graph.nodes[port.node.0].changelog);
+        for (number, ports) in node.inputs.iter().enumerate().skip(node.kind.shared_input().unwrap_or(0)) {
+            let is_changelog = ports.iter().any(|port| self.graph.nodes[port.node.0].changelog);
+            meaning.is_updated |= is_changelog;
             let schema = input(ports);
+            if row_store.is_some() {
+                let fields = &schema.fields[..schema.len() - usize::from(is_changelog)];
+                meaning.stored.push(
+                    fields.iter().map(|field| StoredColumn { ty: field.ty.clone(), of: BTreeMap::new() }).collect(),
+                );
+            }
+
             for flow in self.arriving(ports) {
                 let name = |at: &usize| flow.columns.get(*at).cloned().unwrap_or_default();
                 let columns = if grouped.is_some() {
@@ -237,6 +307,8 @@ impl MeaningBuilder<'_> {
                         TimeDomain::Processing => String::new(),
                     });
                     format!("{:?}", keys.iter().chain(&carried).map(name).chain(time).collect::<Vec<_>>())
+                } else if wording::adds_learned_columns(&node.kind) {
+                    String::new()
                 } else {
                     let typed = flow.columns.iter().zip(&schema.fields);
                     brief(format!(
@@ -247,6 +319,9 @@ impl MeaningBuilder<'_> {
                 let from = if number == 0 { flow.from.clone() } else { format!("{} as input {number}", flow.from) };
                 for (part, call) in meaning.parts.iter_mut().zip(calls) {
                     part.of.entry(from.clone()).or_default().insert(called(call, &name));
+                }
+                for (column, name) in meaning.stored.last_mut().into_iter().flatten().zip(&flow.columns) {
+                    column.of.entry(from.clone()).or_default().insert(name.clone());
                 }
                 let input: &mut InputLineage = meaning.inputs.entry(from).or_default();
                 input.number = number;
@@ -309,20 +384,17 @@ fn shown(call: &AggregateCall, input: &Schema) -> String {
     called(call, &|at| input.fields.get(*at).map(|field| field.name.clone()).unwrap_or_default())
 }
 
-fn expression(expr: &Expr, columns: &[String]) -> String {
-    let name = |at: usize| columns.get(at).map(|name| format!("`{name}`"));
-    match column_of(expr) {
-        Some(at) => columns.get(at).cloned().unwrap_or_default(),
-        None => brief(id::named(&id::expression(expr), name)),
-    }
-}
-
 /// The schema of an operator's input, with the given column names.
 fn named(columns: &[String], node: &GraphNode) -> Schema {
     let of = |(name, field): (&String, &Field)| Field { name: name.clone(), ..field.clone() };
     Schema::new(columns.iter().zip(&node.schema.fields).map(of).collect())
 }
 
-fn brief(text: String) -> String {
-    if text.len() <= NAME_BYTES_MAX { text } else { format!("{:016x}", hash_bytes(text.as_bytes())) }
+/// One name for each column of rows from several origins.
+fn merge_columns(flows: &[RowLineage]) -> Vec<String> {
+    let merge = |column: usize| {
+        let names: BTreeSet<&str> = flows.iter().filter_map(|flow| Some(flow.columns.get(column)?.as_str())).collect();
+        brief(Vec::from_iter(names).join(" or "))
+    };
+    (0..flows.first().map_or(0, |flow| flow.columns.len())).map(merge).collect()
 }

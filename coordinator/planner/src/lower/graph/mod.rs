@@ -4,14 +4,18 @@
 //! Column positions count, column names do not. A node is always added after its inputs.
 
 pub mod columns;
+pub mod description;
 pub mod id;
 pub mod labels;
+pub mod materialize;
 pub mod meaning;
 pub mod narrow;
+pub mod normalize;
 pub mod phases;
 pub mod sink_targets;
 pub mod time_zone;
 pub mod upsert;
+mod wording;
 
 use crate::text::error::{PlannerError, internal};
 use columns::{identity, insertion};
@@ -20,6 +24,9 @@ use ef_proto::expr::Expr;
 use ef_proto::plan::{Calc, EdgeOutput, OperatorKind, OutputColumn, error_schema};
 use ef_proto::schema::{DataType, Schema};
 use std::collections::{BTreeMap, HashMap, HashSet};
+
+/// The table name of the source that generates the rows of a VALUES clause. No declared table can have this name.
+pub const VALUES_TABLE: &str = "(VALUES)";
 
 /// The index of an operator in a job's operator graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -127,6 +127,7 @@ fn takes_part_of_rows(source: &Source) -> bool {
             format,
             TableFormat::Json(_)
                 | TableFormat::DebeziumJson(_)
+                | TableFormat::CanalJson(_)
                 | TableFormat::Protobuf(_)
                 | TableFormat::AvroConfluent(_)
         )

@@ -30,6 +30,7 @@ use crate::logical::nodes::{OperatorNode, WindowTvf};
 use crate::logical::pattern::MatchNode;
 use crate::logical::subquery;
 use crate::logical::temporal::TemporalNode;
+use crate::logical::temporal::TemporalVersion;
 use crate::logical::ttl::TtlNode;
 use crate::logical::unnest::UnnestNode;
 use crate::text::diagnose::datafusion;
@@ -63,6 +64,8 @@ pub struct RelationLowering<'a> {
     /// Whether the plan node being translated is the right side of a temporal join, or feeds one only through nodes
     /// that pass row updates on unchanged.
     pub versioned: bool,
+    /// Whether that temporal join is a broadcast join.
+    pub is_broadcast: bool,
     /// Whether the current node feeds a model guard or a learner. They may see a row only once its label is final, so
     /// an interval join holds the row until its horizon has passed.
     pub needs_labels: bool,
@@ -108,7 +111,14 @@ impl RelationLowering<'_> {
 
     pub fn node(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
         match plan {
-            LogicalPlan::TableScan(scan) => self.sources.scan(scan, self.versioned, &mut self.graph),
+            LogicalPlan::TableScan(scan) => {
+                let usage = match self.versioned {
+                    true if self.is_broadcast && self.filtered => source::ScanUsage::FilteredCopy,
+                    true => source::ScanUsage::Versions,
+                    false => source::ScanUsage::Rows,
+                };
+                self.sources.scan(scan, usage, &mut self.graph)
+            }
             LogicalPlan::Projection(projection) => {
                 let mut rel = self.plan(&projection.input)?;
                 let exprs = self.exprs(&projection.expr, projection.input.schema())?;
@@ -158,7 +168,10 @@ impl RelationLowering<'_> {
                     self.recognize(pattern)
                 } else if let Some(join) = node.downcast_ref::<TemporalNode>() {
                     let above = self.versions.replace(join.right.clone());
+                    let was_broadcast =
+                        std::mem::replace(&mut self.is_broadcast, matches!(join.versions, TemporalVersion::Newest(_)));
                     let joined = self.temporal_join(join);
+                    self.is_broadcast = was_broadcast;
                     self.versions = above;
                     joined
                 } else if let Some(changelog) = node.downcast_ref::<ChangelogNode>() {

@@ -11,6 +11,7 @@ use crate::logical::lookup::LookupSource;
 use crate::logical::temporal::TemporalNode;
 use crate::lower::config::{PlannerSettings, RUNTIME_MODE};
 use crate::lower::graph::columns::{identity, is_there, text};
+use crate::lower::graph::normalize::add_normalizer;
 use crate::lower::graph::upsert::last_of_each;
 use crate::lower::graph::{NodeId, OperatorGraph, OutputPort};
 use crate::text::diagnose::datafusion;
@@ -42,6 +43,19 @@ pub struct SourceLowering {
     ttl_ms: Option<u64>,
     /// Whether changelog events may be delivered twice; see [`PlannerSettings::events_duplicate`].
     events_duplicate: bool,
+    /// The operators that keep the last row of each key of a table.
+    pub normalizers: BTreeSet<NodeId>,
+}
+
+/// What a query needs from a table that is updated by key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ScanUsage {
+    /// A changelog that retracts whole rows.
+    Rows,
+    /// Changes by key, which a temporal join applies itself. It reads a changelog even if other queries do not.
+    Versions,
+    /// The same for a broadcast join with a filter, which would hide the change that replaces a row.
+    FilteredCopy,
 }
 
 struct SourceTableUsage {
@@ -76,7 +90,8 @@ impl SourceLowering {
         let site = cut.map(|cut| cut.site.clone()).unwrap_or_default();
         let ttl_ms = settings.state_ttl_ms.filter(|ms| *ms > 0);
         let events_duplicate = settings.events_duplicate && since(PlannerEdition::Second);
-        let mut sources = SourceLowering { tables: BTreeMap::new(), site, ttl_ms, events_duplicate };
+        let mut sources =
+            SourceLowering { tables: BTreeMap::new(), site, ttl_ms, events_duplicate, normalizers: BTreeSet::new() };
         let (mut failed, mut versioned) = (None, BTreeSet::new());
         for insert in inserts {
             let walked = insert.plan.apply_with_subqueries(|plan| {
@@ -97,7 +112,7 @@ impl SourceLowering {
         }
         for used in sources.tables.values_mut() {
             used.versioned = versioned.contains(&used.table.name);
-            if used.is_upsert() || events_duplicate {
+            if used.is_upsert() || events_duplicate || used.is_keyed_cdc() {
                 let of_key = |column: &CatalogColumn| used.table.primary_key.contains(&column.field.name);
                 let key = used.table.columns.iter().enumerate().filter(|(_, column)| of_key(column));
                 used.columns.extend(key.map(|(at, _)| at));
@@ -173,13 +188,11 @@ impl SourceLowering {
         Ok(())
     }
 
-    /// Translates a table scan to a selection of columns from the table's one source operator. `versions` is set for
-    /// the right side of a temporal join, which reads the table as a changelog even if other queries read it as
-    /// insert-only.
+    /// Translates a table scan to a selection of columns from the table's one source operator.
     pub fn scan(
         &mut self,
         scan: &TableScan,
-        versions: bool,
+        usage: ScanUsage,
         graph: &mut OperatorGraph,
     ) -> Result<PendingRelation, PlannerError> {
         let name = &table_of(scan)?.name;
@@ -195,14 +208,33 @@ impl SourceLowering {
                 port
             }
         };
+        let source = port;
+        let versions = match usage {
+            ScanUsage::Rows => false,
+            ScanUsage::Versions => true,
+            ScanUsage::FilteredCopy => !(used.is_keyed_cdc() || used.is_upsert() && since(PlannerEdition::Fourth)),
+        };
+        let all: Vec<usize> = (0..used.table.columns.len()).collect();
+        let wanted = scan.projection.as_ref().unwrap_or(&all);
+        let mut available: Vec<usize> = used.columns.iter().copied().collect();
+
         let is_changelog = graph.nodes[port.node.0].changelog;
         let port = if used.is_upsert() && !versions {
             used.newest(port, self.ttl_ms, graph)
+        } else if !versions && used.is_keyed_cdc() {
+            // The state has only this scan's columns, so that it does not depend on other queries.
+            available.retain(|column| {
+                wanted.contains(column) || used.table.primary_key.contains(&used.table.columns[*column].field.name)
+            });
+            let positions: Vec<usize> = available.iter().map(|column| used.columns.range(..column).count()).collect();
+            add_normalizer(graph, port, &positions, &used.table.primary_key, self.ttl_ms, self.events_duplicate)
         } else if self.events_duplicate && is_changelog && !used.table.primary_key.is_empty() {
             used.once(port, self.ttl_ms, graph)
         } else {
             port
         };
+        self.normalizers.extend((port != source).then_some(port.node));
+
         let node = &graph.nodes[port.node.0];
         let (mut schema, mut changelog) = (node.schema.clone(), node.changelog);
         if changelog {
@@ -217,7 +249,7 @@ impl SourceLowering {
         }
         let mut rel = PendingRelation::of(vec![port], schema.clone(), changelog);
         rel.filter = filter;
-        let in_source: BTreeMap<usize, usize> = used.columns.iter().enumerate().map(|(at, i)| (*i, at)).collect();
+        let in_source: BTreeMap<usize, usize> = available.iter().enumerate().map(|(at, i)| (*i, at)).collect();
         if let Some(watermark) = &used.table.watermark
             && let Some(at) = schema.index_of(&watermark.column)
         {
@@ -227,8 +259,6 @@ impl SourceLowering {
         if used.common.late_table.is_some() && !changelog {
             rel.carry = Some(LateRowColumns { table: name.clone(), columns: (0..used.columns.len()).collect() });
         }
-        let all: Vec<usize> = (0..used.table.columns.len()).collect();
-        let wanted = scan.projection.as_ref().unwrap_or(&all);
         let at: Vec<usize> = wanted.iter().map(|column| in_source[column]).collect();
         rel.columns = at.iter().map(|at| schema.column(*at)).collect();
         rel.names = wanted.iter().map(|column| used.table.columns[*column].field.clone()).collect();
@@ -287,6 +317,16 @@ impl SourceTableUsage {
         self.table.connector() == "upsert-kafka"
     }
 
+    /// Whether the table's changes are CDC events that are applied by its PRIMARY KEY.
+    fn is_keyed_cdc(&self) -> bool {
+        let is_cdc = |key: &&str| {
+            self.table.options.get(*key).is_some_and(|format| matches!(format.as_str(), "debezium-json" | "canal-json"))
+        };
+        ["format", "value.format"].iter().any(is_cdc)
+            && !self.table.primary_key.is_empty()
+            && since(PlannerEdition::Fourth)
+    }
+
     /// Adds an operator that turns an upsert source into a changelog of the newest row per key. The source's last
     /// column may mark a row as a deletion.
     fn newest(&self, source: OutputPort, ttl_ms: Option<u64>, graph: &mut OperatorGraph) -> OutputPort {
@@ -312,7 +352,10 @@ impl SourceTableUsage {
         let table = &*self.table;
         let fail = |error: OptionError| table.option_error(error);
         let mut given = DeferredOptions::new(&table.name, &table.options, &table.physical(), &table.primary_key);
-        let ((mut connector, format), mut options) = given.sample(ef_connectors::parse_source).map_err(fail)?;
+        let ((mut connector, mut format), mut options) = given.sample(ef_connectors::parse_source).map_err(fail)?;
+        if let Some(TableFormat::DebeziumJson(debezium)) = &mut format {
+            debezium.is_keyed = self.is_keyed_cdc();
+        }
         CommonTableOptions::parse(&mut options).map_err(fail)?;
         options.finish().map_err(fail)?;
         if self.progress == WatermarkProgress::AtEnd && !connector.is_bounded() {

@@ -3,6 +3,7 @@
 
 use super::rel::PendingRelation;
 use super::{RelationLowering, expr, fields};
+use crate::lower::graph::VALUES_TABLE;
 use crate::text::error::PlannerError;
 use datafusion_common::DFSchema;
 use datafusion_expr::Values;
@@ -12,9 +13,6 @@ use ef_proto::function::Builtin;
 use ef_proto::plan::{OperatorKind, Source};
 use ef_proto::schema::{DataType, Field, Schema};
 
-/// The table name of the source that generates the rows of a VALUES clause. No declared table can have this name.
-pub const TABLE: &str = "(VALUES)";
-
 const INT: DataType = DataType::Int64;
 
 impl RelationLowering<'_> {
@@ -22,7 +20,7 @@ impl RelationLowering<'_> {
     pub fn numbered_rows(&mut self, rows: u64) -> PendingRelation {
         let number = Schema::new(vec![Field::new("number", INT, false)]);
         let source = Source {
-            table: TABLE.into(),
+            table: VALUES_TABLE.into(),
             connector: SourceConnector::Datagen(DatagenOptions {
                 rows_per_second: None,
                 number_of_rows: Some(rows),

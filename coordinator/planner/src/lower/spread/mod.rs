@@ -7,7 +7,9 @@
 
 use super::config::PlannerSettings;
 use super::graph::{GraphNode, NodeId, OperatorGraph, OutputPort, id, phases, upsert};
-use super::relation::values::TABLE;
+use crate::contract::edition::{PlannerEdition, since};
+use crate::lower::graph::VALUES_TABLE;
+use crate::lower::graph::materialize::ChangeAnalysis;
 use crate::text::error::{PlannerError, SqlSpan};
 use ef_proto::connector::{SinkConnector, SourceConnector};
 use ef_proto::ids::OperatorId;
@@ -16,6 +18,7 @@ use ef_proto::plan::{
     AggregationPhase, EdgeOutput, ExchangeStrategy, InputDistribution, OperatorKind, PlanEdge, PlanOperator,
     WindowAggregate,
 };
+use ef_proto::plan::{Source, TopN};
 use std::collections::BTreeMap;
 
 /// Returns the operators in topological order, and the edges between them. `ids` and `constraints` have one entry per
@@ -28,8 +31,18 @@ pub fn spread(
     overrides: &BTreeMap<OperatorId, u32>,
 ) -> Result<(Vec<PlanOperator>, Vec<PlanEdge>), PlannerError> {
     let (operators, edges, subtasks, shared) = (vec![], vec![], vec![], shared(graph));
-    let mut spread =
-        ParallelPlanBuilder { graph, ids, constraints, settings, overrides, operators, edges, subtasks, shared };
+    let mut spread = ParallelPlanBuilder {
+        graph,
+        ids,
+        constraints,
+        settings,
+        overrides,
+        operators,
+        edges,
+        subtasks,
+        shared,
+        changes: ChangeAnalysis::new(graph),
+    };
     spread.check_known()?;
     for node in 0..graph.nodes.len() {
         spread.node(NodeId(node))?;
@@ -49,6 +62,7 @@ struct ParallelPlanBuilder<'a> {
     subtasks: Vec<u32>,
     /// For each node, whether it only feeds the broadcast side of a join, and so runs as a single subtask.
     shared: Vec<bool>,
+    changes: ChangeAnalysis,
 }
 
 /// Finds the nodes that only feed the broadcast side of a join. They run as one subtask each, which keeps the rows in
@@ -82,6 +96,7 @@ impl ParallelPlanBuilder<'_> {
             self.two_phases(index, aggregate, fed, parallelism);
             return Ok(());
         }
+        let materialized = self.add_materializer(index, parallelism);
         let constraint = self.constraints[index].clone();
         self.operators.push(PlanOperator {
             id,
@@ -98,9 +113,56 @@ impl ParallelPlanBuilder<'_> {
                 }
                 _ => needs.rows,
             };
-            node.inputs[input].iter().for_each(|port| self.connect(*port, id, input, parallelism, &rows));
+            for port in node.inputs[input].iter().filter(|port| !materialized.contains(port)) {
+                self.connect(*port, id, input, parallelism, &rows);
+            }
         }
         Ok(())
+    }
+
+    /// Puts a materializer before an upsert sink that needs one, and returns the inputs that pass through it. It is added only
+    /// now, so that it changes neither operator ids nor the division among tiers.
+    fn add_materializer(&mut self, index: usize, parallelism: u32) -> Vec<OutputPort> {
+        let node = &self.graph.nodes[index];
+        let OperatorKind::Sink(sink) = &node.kind else { return Vec::new() };
+        let selected =
+            self.changes.select_inputs(self.graph, &node.inputs[0], &sink.keys, self.settings.upsert_materialize);
+        let Some((ports, volatile)) = selected.filter(|_| !node.kind.is_bridge() && since(PlannerEdition::Fourth))
+        else {
+            return Vec::new();
+        };
+
+        let id = id::derived(self.ids[index], &format!("materializer by {:?}", sink.keys));
+        let kind = OperatorKind::TopN(TopN {
+            materializes: true,
+            volatile,
+            ..upsert::last_of_each(&sink.keys, self.settings.state_ttl_ms)
+        });
+        // The sink enforces NOT NULL itself.
+        let mut schema = node.schema.clone();
+        schema.fields.iter_mut().rev().skip(1).for_each(|field| field.nullable = true);
+        let constraint = self.constraints[index].clone();
+        self.operators.push(PlanOperator {
+            id,
+            name: kind.about().label(&schema),
+            kind,
+            parallelism,
+            schema,
+            constraint,
+        });
+
+        ports
+            .iter()
+            .for_each(|port| self.connect(*port, id, 0, parallelism, &InputDistribution::ByKey(sink.keys.clone())));
+        self.edges.push(PlanEdge {
+            from: id,
+            output: EdgeOutput::Main,
+            to: self.ids[index],
+            input: 0,
+            exchange: ExchangeStrategy::Forward,
+            changelog: true,
+        });
+        ports
     }
 
     /// Whether the sink's only input is already partitioned by the sink's keys, so that no exchange is needed.
@@ -118,6 +180,9 @@ impl ParallelPlanBuilder<'_> {
         let lone = lone(&node.kind);
         let usual = match &node.kind {
             _ if lone.is_some() || self.shared[index] => 1,
+            OperatorKind::Source(Source {
+                connector: SourceConnector::Filesystem(_), format: Some(format), ..
+            }) if format.is_ordered() => 1,
             kind if follows(kind) => fed,
             _ => self.settings.parallelism,
         };
@@ -228,7 +293,7 @@ fn lone(kind: &OperatorKind) -> Option<&'static str> {
             Some("one subtask listens for all sites, so this source cannot run in parallel")
         }
         kind if kind.is_bridge() => Some("one subtask keeps the whole broadcast table"),
-        OperatorKind::Source(source) if source.table == TABLE => {
+        OperatorKind::Source(source) if source.table == VALUES_TABLE => {
             Some("the operator's rows are literals in the SQL, which one subtask emits")
         }
         kind if kind.about().facts().inputs.iter().any(|input| input.rows == InputDistribution::ByKey(vec![])) => {

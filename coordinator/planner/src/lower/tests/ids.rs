@@ -7,6 +7,7 @@ use crate::contract::options::PlanOptions;
 use crate::plan;
 use crate::tests::{AnyModel, planned};
 use ef_proto::plan::text as explained;
+use ef_proto::state_transfer::{StateDescription, StateOrigin, match_states};
 use std::collections::BTreeMap;
 
 struct Sample<'a> {
@@ -58,7 +59,7 @@ impl Sample<'_> {
 #[test]
 fn ids_of_the_first_edition_never_change() {
     let text = text();
-    let samples = samples(&text).into_iter().filter(|sample| sample.mark != "newer");
+    let samples = samples(&text).into_iter().filter(|sample| !sample.mark.starts_with("newer"));
     let wrong: Vec<String> = samples.filter_map(|sample| sample.lost(PlannerEdition::First)).collect();
     assert!(wrong.is_empty(), "{} lose their state:\n{}", wrong.len(), wrong.join("\n"));
 }
@@ -68,7 +69,10 @@ fn newest_edition_keeps_the_ids_of_all_that_it_does_not_correct() {
     let text = text();
     for sample in samples(&text) {
         let lost = sample.lost(PlannerEdition::default());
-        assert_eq!(lost.is_some(), sample.mark == "corrected", "{}: {lost:?}", sample.query);
+        assert_eq!(lost.is_some(), sample.mark.contains("corrected"), "{}: {lost:?}", sample.query);
+        if sample.mark.ends_with("in Fourth") {
+            assert_eq!(sample.lost(PlannerEdition::Third), None);
+        }
     }
 }
 
@@ -87,4 +91,23 @@ fn plans_of_all_operator_kinds_match_golden_file() {
     let plan =
         |Sample { tables, query, .. }| format!("{query};\n{}", explained(&planned(&format!("{tables}\n{query};"), 4)));
     is_golden("plans", &kept.map(plan).collect::<Vec<_>>().join("\n"));
+}
+
+/// Checkpoints store these meanings. If one changes, raise `MEANING_VERSION`, or jobs with unchanged SQL lose their state.
+#[test]
+fn meanings_of_state_match_golden_file() {
+    let ids = text();
+    let describe = |Sample { tables, query, .. }| {
+        let plan = planned(&format!("{tables}\n{query};"), 1);
+        let mut description: StateDescription = serde_json::from_str(&plan.state_description).expect("JSON");
+        let stateful = description.meanings.values().filter(|meaning| !meaning.is_sink).count();
+        let origins = match_states(&description.meanings, &description.meanings);
+        assert!(origins.len() == stateful && origins.iter().all(StateOrigin::is_unchanged), "{query}");
+
+        // Settings only break ties.
+        description.meanings.values_mut().for_each(|meaning| meaning.settings = 0);
+        let hash = ef_proto::keys::hash_bytes(&serde_json::to_vec(&description.meanings).expect("plain data"));
+        format!("{hash:016x} {:.100}\n", query.replace('\n', " "))
+    };
+    is_golden("meanings", &samples(&ids).into_iter().map(describe).collect::<String>());
 }

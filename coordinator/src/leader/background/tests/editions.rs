@@ -35,9 +35,9 @@ async fn job_whose_join_feeds_a_guard_and_a_sink_keeps_its_edition() {
         INSERT INTO o SELECT k FROM judged;";
     let input = |edition| PlanInput { sql: sql.into(), edition, ..PlanInput::default() };
     let plan = async |edition| input(edition).plan(PlanOptions::default()).await.expect("it plans").plan;
-    let (second, third) = (plan(PlannerEdition::Second).await, plan(PlannerEdition::Third).await);
-    assert!(second.operators.len() < third.operators.len());
-    for (edition, ran) in [(PlannerEdition::Second, &second), (PlannerEdition::Third, &third)] {
+    let (second, newest) = (plan(PlannerEdition::Second).await, plan(PlannerEdition::default()).await);
+    assert!(second.operators.len() < newest.operators.len());
+    for (edition, ran) in [(PlannerEdition::Second, &second), (PlannerEdition::default(), &newest)] {
         let job = JobRecord { sql: sql.into(), plan: ran.encode(), ..job().await };
         assert_eq!(PlanInput::dated(&job, None, PlannerBackend::Here).await.expect("it plans").edition, edition);
         let mut manifest = checkpoint(&job).as_ref().clone();
@@ -46,7 +46,7 @@ async fn job_whose_join_feeds_a_guard_and_a_sink_keeps_its_edition() {
         let mut submitted = input(PlannerEdition::default());
         submitted.date_by_savepoint(&PlanOptions::default(), &manifest).await.expect("it plans");
         assert_eq!(submitted.edition, edition);
-        let mut resumed = Plan { earlier: vec![second.clone()], ..third.clone() };
+        let mut resumed = Plan { earlier: vec![second.clone()], ..newest.clone() };
         crate::manifests::job::date_back(&mut resumed, &manifest);
         assert_eq!(resumed.operators, ran.operators);
     }

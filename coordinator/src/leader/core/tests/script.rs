@@ -6,17 +6,17 @@ use super::super::{LeaderConfig, LeaderCore, LeaderEffect, LeaderEvent, Proposal
 use crate::leader::SessionId;
 use crate::leader::mailbox::{LeaderRequest, LeaderResponse};
 use crate::meta::{JobRecord, JobRevision, JobState, MetaCommand, PlanBasis, PlanChange, SubmittedJob, TierSplit};
-use crate::planner::{self, JobPartSpec, ModelInspector, PlanOptions, VERSION};
+use crate::no_models::NoModels;
+use crate::planner::{self, JobPartSpec, PlanOptions, VERSION};
 use ef_proto::checkpoint::{Manifest, StateFile, StateSummary, SubtaskState};
 use ef_proto::error::{Error, ErrorCode};
 use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, OperatorId, SubtaskId, WorkerId};
 use ef_proto::placement::{PlacementConstraint, Tier};
-use ef_proto::plan::{ModelSpec, OperatorKind, Plan};
+use ef_proto::plan::{OperatorKind, Plan};
 use ef_proto::rpc::{
     self, CoordinatorMessage, CoordinatorMessageBody, DeployRequest, DeploymentPhase, HeldDeployment, WorkerHello,
     WorkerMessage,
 };
-use ef_proto::schema::Schema;
 use ef_proto::wire::generated::control::SubmitResponse;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -35,14 +35,6 @@ INSERT INTO copies SELECT k, v FROM b;
 
 pub const COUNTS: u32 = 0;
 pub const COPIES: u32 = 1;
-
-struct NoModels;
-
-impl ModelInspector for NoModels {
-    fn inspect(&self, _: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<ModelSpec, String> {
-        Err("there is no runtime".into())
-    }
-}
 
 /// Plans [`SQL`]. `overrides` sets the parallelism of operators, matched by a part of their name.
 pub fn plan(settings: &str, parallelism: u32, overrides: &[(&str, u32)]) -> Plan {

@@ -90,6 +90,7 @@ pub(super) fn nothing() -> Plan {
         given: Vec::new(),
         heirs: Vec::new(),
         earlier: Vec::new(),
+        state_description: String::new(),
     }
 }
 

@@ -317,7 +317,12 @@ impl RandomPlanGenerator {
     }
 
     pub fn format(&mut self) -> TableFormat {
-        let format = match self.below(9) {
+        let format = match self.below(10) {
+            9 => TableFormat::CanalJson(crate::connector::CanalJsonOptions {
+                json: self.json(),
+                database_pattern: self.option(RandomPlanGenerator::text),
+                table_pattern: self.option(RandomPlanGenerator::text),
+            }),
             8 => TableFormat::Telemetry(TelemetryOptions {
                 format: self.any(),
                 on_error: self.any(),
@@ -326,11 +331,16 @@ impl RandomPlanGenerator {
             }),
             0 => TableFormat::Json(self.json()),
             3 => TableFormat::Raw(RawOptions {
+                charset: self.any(),
                 on_error: self.any(),
                 big_endian: self.flag(),
                 text: self.option(RandomPlanGenerator::flag),
             }),
-            4 => TableFormat::DebeziumJson(DebeziumJsonOptions { json: self.json(), schema_include: self.flag() }),
+            4 => TableFormat::DebeziumJson(DebeziumJsonOptions {
+                json: self.json(),
+                schema_include: self.flag(),
+                is_keyed: self.flag(),
+            }),
             5 => TableFormat::Protobuf(ProtobufOptions {
                 on_error: self.any(),
                 message: self.text(),

@@ -3,6 +3,7 @@
 use super::LiteralArguments;
 use super::codec::from_base64;
 use crate::expr::value::{ColumnOrConstant, Kernel, build, build_texts, longs, write_some};
+use arrow_array::StringArray;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int32Type, Int64Type};
 use arrow_array::{Array, ArrowPrimitiveType, BinaryArray, ListArray};
@@ -156,16 +157,17 @@ fn read<T: ArrowPrimitiveType>(
     number: fn(u64, usize) -> Option<T::Native>,
 ) -> Result<Kernel, String> {
     let order = match literals.text(3) {
-        Some(name) => BitOrder::of(name)?,
-        None if types.len() == 3 => BitOrder::Big,
-        None => return Err("the bit order is not a constant, expected a string literal in single quotes".into()),
+        Some(name) => Some(BitOrder::of(name)?),
+        None => (types.len() == 3).then_some(BitOrder::Big),
     };
-    literals.int(2).map(|bits| width(bits, order, &ty)).transpose()?;
+    literals.int(2).zip(order).map(|(bits, order)| width(bits, order, &ty)).transpose()?;
     Ok(Box::new(move |args, rows| {
         let (offsets, widths) = (longs(&args[1], &types[1])?, longs(&args[2], &types[2])?);
         let mut buffer = Vec::new();
         build::<T>(rows, &ty, |row| {
             let Some((offset, bits)) = offsets.get(row).zip(widths.get(row)) else { return Ok(None) };
+            let of_row = || args[3].cells::<StringArray>().get(row).map(BitOrder::of);
+            let Some(order) = order.map(Ok).or_else(of_row).transpose()? else { return Ok(None) };
             let bits = width(bits, order, &ty)?;
             let bytes = match types[0] {
                 DataType::Bytes => args[0].cells::<BinaryArray>().get(row),

@@ -51,9 +51,14 @@ impl FilesystemSource {
 
     /// The index of the input file whose partition has the lowest watermark; ties go to the lowest partition number.
     pub(super) fn furthest_behind(&mut self, watermarks: &[i64]) -> Option<usize> {
+        // Changes that are applied by key must keep their order, whatever their event time.
+        let is_sequential = self.format.0.is_ordered();
         let queued = |index: usize| {
             let partition =
                 self.inputs[index].partition.as_ref().filter(|open| open.quiet_since.is_none() && !open.rests)?;
+            if is_sequential {
+                return Some(Reverse((i64::MIN, 0, index)));
+            }
             Some(Reverse((watermarks.get(partition.number).copied().unwrap_or(i64::MIN), partition.number, index)))
         };
         if self.read_order.is_empty() {

@@ -9,7 +9,7 @@ use arrow_array::RecordBatch;
 use ef_proto::connector::JsonOptions;
 use ef_proto::schema::{RowKind, Schema};
 
-/// Encodes changelog rows as `changelog-json` or `debezium-json`.
+/// Encodes changelog rows as `changelog-json`, `debezium-json` or `canal-json`.
 pub(super) struct ChangelogJsonEncoder {
     object: JsonObjectWriter,
     changelog: bool,
@@ -34,6 +34,10 @@ pub(super) fn debezium_json(kind: RowKind) -> (&'static str, &'static str) {
         true => (r#"{"before":"#, r#","after":null,"op":"d"}"#),
         false => (r#"{"before":null,"after":"#, r#","op":"c"}"#),
     }
+}
+
+pub(super) fn canal_json(kind: RowKind) -> (&'static str, &'static str) {
+    (r#"{"data":["#, if kind.retracts() { r#"],"type":"DELETE"}"# } else { r#"],"type":"INSERT"}"# })
 }
 
 impl ChangelogJsonEncoder {

@@ -55,6 +55,9 @@ pub fn encoder(format: &TableFormat, schema: &Schema, changelog: bool) -> Result
         TableFormat::DebeziumJson(options) => {
             Box::new(changelog::ChangelogJsonEncoder::new(&options.json, schema, changelog, changelog::debezium_json))
         }
+        TableFormat::CanalJson(options) => {
+            Box::new(changelog::ChangelogJsonEncoder::new(&options.json, schema, changelog, changelog::canal_json))
+        }
         TableFormat::Protobuf(_) if !Feature::Protobuf.is_built() => return Err(Feature::Protobuf.missing()),
         TableFormat::Avro(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
         TableFormat::Protobuf(options) => Box::new(protobuf::ProtobufEncoder::new(options, schema)?),

@@ -20,6 +20,8 @@ use std::ops::Range;
 pub(crate) struct DebeziumParser {
     keys: JsonKeyIndex,
     schema_include: bool,
+    /// See [`DebeziumJsonOptions::is_keyed`].
+    is_keyed: bool,
     spelling: ValueNotation,
     /// The JSON of the last message's schema, which has been applied to the columns.
     schema: Vec<u8>,
@@ -40,6 +42,7 @@ pub(crate) fn decoder(schema: &Schema, options: &DebeziumJsonOptions) -> Result<
     let debezium = DebeziumParser {
         keys: JsonKeyIndex::new(columns.iter().map(|field| field.name.as_str())),
         schema_include: options.schema_include,
+        is_keyed: options.is_keyed,
         spelling: ValueNotation::debezium(options.json.spelling),
         schema: Vec::new(),
         lenient: options.json.on_error == OnError::Null,
@@ -167,6 +170,10 @@ impl DebeziumParser {
                 self.row(input, ("after", after), RowKind::Insert, columns, rows, nulled)?;
                 Ok(1)
             }
+            b"u" if before.is_empty() && self.is_keyed => {
+                self.row(input, ("after", after), RowKind::UpdateAfter, columns, rows, nulled)?;
+                Ok(1)
+            }
             b"u" => {
                 self.row(input, ("before", before), RowKind::UpdateBefore, columns, rows, nulled)?;
                 self.row(input, ("after", after), RowKind::UpdateAfter, columns, rows + 1, nulled)?;
@@ -207,7 +214,11 @@ impl DebeziumParser {
     ) -> FieldParseResult<()> {
         if at.is_empty() {
             let why = match kind {
-                RowKind::UpdateBefore | RowKind::Delete => {
+                RowKind::UpdateBefore => {
+                    "the Debezium change retracts a row, but the old row (`before`) is null or missing; a \
+                     PostgreSQL table needs REPLICA IDENTITY FULL, or declare this table's PRIMARY KEY"
+                }
+                RowKind::Delete => {
                     "the Debezium change retracts a row, but the old row (`before`) is null or missing; a \
                      PostgreSQL table needs REPLICA IDENTITY FULL"
                 }

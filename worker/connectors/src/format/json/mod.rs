@@ -11,6 +11,7 @@
 //! line-delimited; `rows` finds nested rows, and `records` detects where they are in a file that is one object.
 
 mod bulk;
+pub(crate) mod canal;
 mod connect;
 mod cursor;
 pub(crate) mod debezium;

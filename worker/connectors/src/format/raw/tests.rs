@@ -10,11 +10,21 @@ use ef_proto::schema::{DataType, Field, Schema};
 use std::sync::Arc;
 
 fn raw(big_endian: bool) -> TableFormat {
-    TableFormat::Raw(connector::RawOptions { on_error: OnError::Skip, big_endian, text: Some(false) })
+    TableFormat::Raw(connector::RawOptions {
+        on_error: OnError::Skip,
+        big_endian,
+        text: Some(false),
+        charset: Default::default(),
+    })
 }
 
 fn written_out() -> TableFormat {
-    TableFormat::Raw(connector::RawOptions { on_error: OnError::Skip, big_endian: true, text: Some(true) })
+    TableFormat::Raw(connector::RawOptions {
+        on_error: OnError::Skip,
+        big_endian: true,
+        text: Some(true),
+        charset: Default::default(),
+    })
 }
 
 fn table(ty: DataType, nullable: bool) -> Schema {
@@ -59,7 +69,6 @@ fn payloads_of_another_width_are_refused_by_the_column() {
         (DataType::Int8, &[1, 2], "column \"x\": expected 1 byte, found 2"),
         (DataType::Boolean, &[1, 2], "column \"x\": expected 1 byte, found 2"),
         (DataType::Float64, &[], "column \"x\": expected 8 bytes, found 0"),
-        (DataType::String, &[0xff], "column \"x\": expected UTF-8: invalid utf-8 sequence of 1 bytes from index 0"),
     ] {
         let mut decoder = decoder(&raw(true), &table(ty, false)).unwrap();
         let error = decoder.decode_record(payload, &mut NulledFieldErrors::default()).unwrap_err();
@@ -163,4 +172,14 @@ fn numbers_are_written_out_and_read_back() {
     let mut encoder = encoder(&written_out(), &table(DataType::Boolean, true), false).unwrap();
     encoder.encode_rows(&on.unwrap(), &mut out, &mut ends).unwrap();
     assert_eq!((out, ends), (b"truefalse".to_vec(), vec![4, 9]));
+}
+
+#[test]
+fn invalid_utf8_is_replaced_and_counted() {
+    let mut decoder = decoder(&raw(true), &table(DataType::String, false)).unwrap();
+    let mut damaged = NulledFieldErrors::default();
+    assert_eq!(decoder.decode_record(b"21 \xb0C", &mut damaged).unwrap(), 1);
+
+    assert_eq!(arrow_array::cast::as_string_array(decoder.take().unwrap().column(0)).value(0), "21 \u{fffd}C");
+    assert_eq!(damaged.fields, 1);
 }

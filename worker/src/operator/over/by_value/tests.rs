@@ -71,6 +71,9 @@ fn each_row_aggregates_the_rows_up_to_its_sort_position() {
         let mut rng = SmallRng::seed_from_u64(seed);
         let retracting = rng.random_bool(0.6);
         let plan = plan::TopN {
+            normalizes: false,
+            materializes: false,
+            volatile: vec![],
             keys: vec![0],
             order: vec![SortColumn { column: 1, descending: false, nulls_first: true }],
             limit: u64::MAX,

@@ -77,6 +77,9 @@ fn idle_input_flushes_its_slices_before_downstream_advances() {
     assert!(!below.clocked());
     below.before_barrier(&mut out.scope()).unwrap();
     assert_eq!(left(&mut out), [(1, 10, 1), (1, 20, 1)]);
+    below.on_batch(0, rows(1, &[11]), &mut out.scope()).unwrap();
+    assert_eq!(left(&mut out), [(1, 20, 1)], "no watermark follows a row that is released in a pause");
+    below.on_watermark(5, &mut out.scope()).unwrap();
     below.on_batch(0, rows(1, &[12]), &mut out.scope()).unwrap();
     below.before_barrier(&mut out.scope()).unwrap();
     assert_eq!(left(&mut out), [], "it is idle no longer");

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 fn format(on_error: OnError, schema_include: bool) -> TableFormat {
     TableFormat::DebeziumJson(DebeziumJsonOptions {
+        is_keyed: false,
         json: JsonOptions { on_error, ..JsonOptions::default() },
         schema_include,
     })
@@ -200,7 +201,8 @@ fn times(options: connector::TimeParseOptions, schema: Option<&str>, after: &str
     ];
     let columns = Schema::new(types.map(|(name, ty)| Field::new(name, ty, true)).to_vec());
     let json = JsonOptions { spelling: options, ..JsonOptions::default() };
-    let format = TableFormat::DebeziumJson(DebeziumJsonOptions { json, schema_include: schema.is_some() });
+    let format =
+        TableFormat::DebeziumJson(DebeziumJsonOptions { is_keyed: false, json, schema_include: schema.is_some() });
     let mut decoder = decoder(&format, &columns.with_op()).unwrap();
     let payload = format!(r#"{{"before":null,"after":{after},"op":"c"}}"#);
     let message = match schema {

@@ -1,0 +1,164 @@
+//! Decides which inputs of an upsert sink need a materializer.
+//!
+//! An *upsert key* of a stream is a set of columns that identify one row at any time, and whose changes stay in order. If the
+//! sink's PRIMARY KEY contains one, the sink can apply changes as they arrive. Otherwise the retraction of an old row may
+//! follow the new row of the same key, and would delete it.
+
+use super::columns::column_of;
+use super::{GraphNode, OperatorGraph, OutputPort, upsert};
+use ef_proto::expr::{Expr, ExprKind};
+use ef_proto::function::Builtin;
+use ef_proto::function::marks::VOLATILE;
+use ef_proto::plan::{Calc, ColumnOrigin, EdgeOutput, JoinKind, OperatorKind, OutputChangelogMode};
+use ef_proto::schema::DataType;
+use std::collections::BTreeSet;
+
+/// The values of `table.exec.sink.upsert-materialize`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UpsertMaterialize {
+    None,
+    Auto,
+    Force,
+}
+
+impl UpsertMaterialize {
+    pub fn parse(text: &str) -> Option<UpsertMaterialize> {
+        match text.to_ascii_uppercase().as_str() {
+            "NONE" => Some(UpsertMaterialize::None),
+            "AUTO" => Some(UpsertMaterialize::Auto),
+            "FORCE" => Some(UpsertMaterialize::Force),
+            _ => None,
+        }
+    }
+}
+
+/// How the rows of one stream change.
+#[derive(Clone, Default)]
+struct StreamChanges {
+    /// Whether an operator with state retracts rows. A table's own retractions may lack columns, so they do not count.
+    is_updated: bool,
+    has_retractions: bool,
+    upsert_key: Option<BTreeSet<usize>>,
+    /// The columns in which a retraction may differ from the row that it retracts.
+    volatile: BTreeSet<usize>,
+}
+
+/// How the main output of each node changes.
+pub struct ChangeAnalysis(Vec<StreamChanges>);
+
+impl ChangeAnalysis {
+    pub fn new(graph: &OperatorGraph) -> ChangeAnalysis {
+        let mut analysis = ChangeAnalysis(Vec::new());
+        for node in &graph.nodes {
+            let changes = if node.changelog { analysis.derive_changes(graph, node) } else { StreamChanges::default() };
+            analysis.0.push(changes);
+        }
+        analysis
+    }
+
+    /// The inputs of a sink that must be materialized, and the columns that are not compared. None if there are none.
+    pub fn select_inputs(
+        &self,
+        graph: &OperatorGraph,
+        ports: &[OutputPort],
+        primary_key: &[usize],
+        mode: UpsertMaterialize,
+    ) -> Option<(Vec<OutputPort>, Vec<usize>)> {
+        let updated: Vec<OutputPort> = ports.iter().copied().filter(|port| self.merge(&[*port]).is_updated).collect();
+        let changes = self.merge(&updated);
+        // The check of the PRIMARY KEY also accepts expressions of a GROUP BY's keys, and trusts that they tell groups apart.
+        let is_trusted = matches!(updated[..], [port] if upsert::origins(graph, port).is_some_and(|origins| matches!(&origins[..], [origin] if origin.lost(primary_key).is_empty())));
+        let is_needed = match mode {
+            UpsertMaterialize::None => false,
+            UpsertMaterialize::Auto => !contains_key(primary_key, &changes) && !is_trusted,
+            UpsertMaterialize::Force => true,
+        };
+        (is_needed && changes.is_updated && !primary_key.is_empty())
+            .then(|| (updated, Vec::from_iter(changes.volatile)))
+    }
+
+    /// The changes of a union.
+    fn merge(&self, ports: &[OutputPort]) -> StreamChanges {
+        let mut merged = StreamChanges::default();
+        for changes in ports.iter().filter(|port| port.output == EdgeOutput::Main).map(|port| &self.0[port.node.0]) {
+            merged.is_updated |= changes.is_updated;
+            merged.has_retractions |= changes.has_retractions;
+            merged.upsert_key = changes.upsert_key.clone().filter(|_| ports.len() == 1);
+            merged.volatile.extend(&changes.volatile);
+        }
+        merged
+    }
+
+    fn derive_changes(&self, graph: &OperatorGraph, node: &GraphNode) -> StreamChanges {
+        let inputs: Vec<StreamChanges> = node.inputs.iter().map(|ports| self.merge(ports)).collect();
+        let has_retractions = match (node.kind.about().facts().changes, &node.kind) {
+            // FROM_CHANGELOG computes the row kind.
+            (_, OperatorKind::Calc(calc))
+                if calc.project.last().is_some_and(|kind| matches!(kind.kind, ExprKind::Case { .. })) =>
+            {
+                true
+            }
+            (OutputChangelogMode::AsInputs, _) => inputs.iter().any(|input| input.has_retractions),
+            (changes, _) => changes == OutputChangelogMode::Updates,
+        };
+        let is_updated = has_retractions && (node.kind.has_state() || inputs.iter().any(|input| input.is_updated));
+
+        let is_volatile = |(column, origin): &(usize, ColumnOrigin)| match (origin, &node.kind) {
+            (_, OperatorKind::Calc(calc)) => varies(&calc.project[*column], &inputs[0].volatile),
+            (ColumnOrigin::Input(input, from) | ColumnOrigin::Outer(input, from), _) => {
+                inputs[*input].volatile.contains(from)
+            }
+            (ColumnOrigin::Made(..), _) => false,
+        };
+        let origins = graph.columns(node).unwrap_or_default().into_iter().map(|column| column.origin).enumerate();
+        let volatile = origins.filter(is_volatile).map(|(column, _)| column).collect();
+
+        StreamChanges { is_updated, has_retractions, upsert_key: derive_upsert_key(node, &inputs), volatile }
+    }
+}
+
+fn derive_upsert_key(node: &GraphNode, inputs: &[StreamChanges]) -> Option<BTreeSet<usize>> {
+    match &node.kind {
+        OperatorKind::GroupAggregate(group) => Some((0..group.keys.len()).collect()),
+        OperatorKind::TopN(top) if top.limit == 1 => Some(top.keys.iter().copied().collect()),
+        OperatorKind::TopN(top) if top.numbered => {
+            Some(top.keys.iter().copied().chain([node.schema.len() - 2]).collect())
+        }
+        OperatorKind::Calc(calc) => {
+            inputs[0].upsert_key.as_ref()?.iter().map(|key| find_key_column(calc, *key)).collect()
+        }
+        // Rows with the same join key pass through one subtask. The key identifies a row if it does so in the inputs.
+        OperatorKind::Join(join) if !matches!(join.kind, JoinKind::Right | JoinKind::Full) => {
+            let (left, right): (Vec<usize>, Vec<usize>) = join.keys.iter().copied().unzip();
+            let has_one_partner =
+                matches!(join.kind, JoinKind::Semi | JoinKind::Anti) || contains_key(&right, &inputs[1]);
+            Some(inputs[0].upsert_key.clone().filter(|_| has_one_partner)?.into_iter().chain(left).collect())
+        }
+        _ => None,
+    }
+}
+
+/// The output column that has a key column, perhaps in a wider type.
+fn find_key_column(calc: &Calc, key: usize) -> Option<usize> {
+    calc.project.iter().position(|expr| match &expr.kind {
+        ExprKind::Cast { input, .. } => {
+            column_of(input) == Some(key)
+                && matches!((&input.ty, &expr.ty), (DataType::Int32, DataType::Int64) | (_, DataType::String))
+        }
+        _ => column_of(expr) == Some(key),
+    })
+}
+
+fn contains_key(columns: &[usize], changes: &StreamChanges) -> bool {
+    changes.upsert_key.as_ref().is_some_and(|key| key.iter().all(|column| columns.contains(column)))
+}
+
+fn varies(expr: &Expr, volatile_inputs: &BTreeSet<usize>) -> bool {
+    match &expr.kind {
+        ExprKind::Column(column) => volatile_inputs.contains(column),
+        ExprKind::Call { function, .. } if Builtin::by_name(function).is_some_and(|builtin| builtin.is(VOLATILE)) => {
+            true
+        }
+        _ => expr.children().into_iter().any(|child| varies(child, volatile_inputs)),
+    }
+}

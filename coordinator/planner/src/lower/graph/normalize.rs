@@ -1,0 +1,52 @@
+//! Normalizers: the operators that turn a table's changes by PRIMARY KEY into a changelog that retracts whole rows.
+
+use super::upsert::last_of_each;
+use super::{NodeId, OperatorGraph, OutputPort};
+use ef_proto::plan::{Calc, OperatorKind, TopN};
+use ef_proto::schema::Schema;
+use std::collections::BTreeSet;
+
+/// Normalizes these columns of a changelog source. `has_duplicates`: events may be delivered twice.
+pub fn add_normalizer(
+    graph: &mut OperatorGraph,
+    source: OutputPort,
+    columns: &[usize],
+    primary_key: &[String],
+    ttl_ms: Option<u64>,
+    has_duplicates: bool,
+) -> OutputPort {
+    let all = graph.schema(source);
+    let row_kind = all.len() - 1;
+    let schema = Schema::new(columns.iter().map(|column| all.fields[*column].clone()).collect());
+
+    let mut input = source;
+    if columns.len() < row_kind {
+        let project = columns.iter().chain([&row_kind]).map(|column| all.column(*column)).collect();
+        input = graph.add(OperatorKind::Calc(Calc { filter: None, project }), vec![vec![source]], schema.clone(), true);
+    }
+
+    let keys: Vec<usize> = primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
+    let normalizer = TopN { normalizes: true, replaces: has_duplicates, ..last_of_each(&keys, ttl_ms) };
+    graph.add(OperatorKind::TopN(normalizer), vec![vec![input]], schema, true)
+}
+
+/// Makes each normalizer keep its rows for as long as any operator downstream does, because only it can retract them.
+pub fn extend_ttls(graph: &mut OperatorGraph, normalizers: &BTreeSet<NodeId>) {
+    const FOREVER: u64 = u64::MAX;
+
+    let mut needed_ms = vec![0; graph.nodes.len()];
+    for (index, node) in graph.nodes.iter_mut().enumerate().rev() {
+        if let OperatorKind::TopN(top) = &mut node.kind
+            && normalizers.contains(&NodeId(index))
+        {
+            top.ttl_ms = top.ttl_ms.map(|ttl_ms| ttl_ms.max(needed_ms[index])).filter(|ttl_ms| *ttl_ms != FOREVER);
+        }
+
+        for (input, ports) in node.inputs.iter().enumerate() {
+            let own_ms = if node.kind.has_state() { node.kind.ttl_ms(input).unwrap_or(FOREVER) } else { 0 };
+            for port in ports {
+                needed_ms[port.node.0] = needed_ms[port.node.0].max(needed_ms[index]).max(own_ms);
+            }
+        }
+    }
+}

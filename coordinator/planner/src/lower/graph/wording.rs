@@ -1,0 +1,214 @@
+//! The words in which [`super::meaning`] describes tables, expressions and operators. Checkpoints store them, so other words
+//! for the same SQL need a new [`ef_proto::state_transfer::MEANING_VERSION`].
+
+use super::columns::column_of;
+use super::{OperatorGraph, id};
+use crate::text::name::written_name;
+use ef_proto::connector::{KafkaTopics, SourceConnector};
+use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
+use ef_proto::function::module;
+use ef_proto::ids::OperatorId;
+use ef_proto::keys::hash_bytes;
+use ef_proto::plan::{Join, Learn, OperatorKind, Source, TopN};
+use ef_proto::schema::{Field, Schema};
+use ef_proto::state_transfer::StateMeaning;
+use std::collections::BTreeSet;
+
+/// Maximum length of the name that describes a column's or row's lineage. Longer names are hashed.
+const NAME_BYTES_MAX: usize = 80;
+
+pub fn brief(text: String) -> String {
+    if text.len() <= NAME_BYTES_MAX { text } else { format!("{:016x}", hash_bytes(text.as_bytes())) }
+}
+
+/// Describes an expression over named columns. `with_modules` distinguishes the versions of a user-defined function.
+pub fn expression(expr: &Expr, columns: &[String], with_modules: bool) -> String {
+    if let Some(column) = column_of(expr) {
+        return columns.get(column).cloned().unwrap_or_default();
+    }
+
+    let mut expr = expr.clone();
+    escape(&mut expr, with_modules);
+    brief(id::named(&id::expression(&expr), |column| columns.get(column).map(|name| format!("`{name}`"))))
+}
+
+/// Keeps `$1` in a string from being read as a column, and makes the digests of modules visible.
+fn escape(expr: &mut Expr, with_modules: bool) {
+    match &mut expr.kind {
+        ExprKind::Literal(LiteralValue::String(text)) => *text = text.replace('$', "$ "),
+        ExprKind::Call { function, .. } if with_modules => {
+            if let Some((name, digest)) = module::of_reference(function) {
+                *function = format!("{name} in {digest}");
+            }
+        }
+        _ => {}
+    }
+    expr.children_mut().into_iter().for_each(|child| escape(child, with_modules));
+}
+
+pub fn split_conjunction(condition: &Expr) -> Vec<&Expr> {
+    match &condition.kind {
+        ExprKind::Binary { op: BinaryOp::And, left, right } => {
+            [split_conjunction(left), split_conjunction(right)].concat()
+        }
+        _ => vec![condition],
+    }
+}
+
+/// Names a source's table. Lists of VALUES, and tables with a hint, are named by their data and not by their position.
+pub fn name_table(source: &Source) -> String {
+    let table = &source.table;
+    let unnumbered = written_name(table).map(|_| table.trim_end_matches(|c: char| c.is_ascii_digit() || c == ' '));
+
+    match (&source.connector, unnumbered) {
+        (SourceConnector::Datagen(rows), None) if table == super::VALUES_TABLE => {
+            format!("{table} {}", rows.number_of_rows.unwrap_or(0))
+        }
+        (SourceConnector::Filesystem(files), Some(name)) if name.contains("'path'") => format!("{name} {}", files.path),
+        (SourceConnector::Kafka(kafka), Some(name)) if name.contains("'topic") => match &kafka.topics {
+            KafkaTopics::Names(topics) => format!("{name} {}", topics.join(";")),
+            KafkaTopics::Pattern(pattern) => format!("{name} {pattern}"),
+        },
+        (SourceConnector::Mqtt(mqtt), Some(name)) if name.contains("'topic'") => {
+            format!("{name} {}", mqtt.filters.join(";"))
+        }
+        (_, name) => name.unwrap_or(table).to_owned(),
+    }
+}
+
+pub fn describe_source(source: &Source, id: OperatorId) -> StateMeaning {
+    let what = match &source.connector {
+        // These keep a log on the worker's disk under the operator's id, so their position fits no other id.
+        SourceConnector::Mqtt(_) | SourceConnector::Described(_) | SourceConnector::Bridge(_) => {
+            format!("source {} {id}", name_table(source))
+        }
+        _ => format!("source {}", name_table(source)),
+    };
+    let location = match &source.connector {
+        SourceConnector::Filesystem(files) if files.monitor_interval_ms.is_none() => {
+            format!("the files of `{}`", files.path.trim_start_matches("./").trim_end_matches('/'))
+        }
+        SourceConnector::Described(table) if table.bounded => {
+            format!("the data {:016x}", hash_bytes(table.connector.identity.as_bytes()))
+        }
+        _ => String::new(),
+    };
+    StateMeaning { what, location, ..StateMeaning::default() }
+}
+
+/// Names a source's columns, the computed ones by their expressions.
+pub fn name_source_columns(source: &Source, output: &Schema) -> Vec<String> {
+    let physical: Vec<String> = source.physical.fields.iter().map(|field| field.name.clone()).collect();
+    let name = |(expr, field): (&Expr, &Field)| match expr.kind {
+        // The name of the site.
+        ExprKind::Literal(LiteralValue::String(_)) => field.name.clone(),
+        _ => expression(expr, &physical, source.is_changelog()),
+    };
+    source.project.iter().zip(&output.fields).map(name).collect()
+}
+
+/// The element that a column takes from a model's output, such as `[1]`. The output's name may change with the model's file.
+pub fn select_output<'a>(kind: &'a OperatorKind, column: &Field) -> &'a str {
+    let model = match kind {
+        OperatorKind::Predict(predict) => &predict.model,
+        OperatorKind::Score(score) => &score.model,
+        _ => return "",
+    };
+    let binding = model.outputs.index_of(&column.name).and_then(|output| model.bindings.get(output));
+    binding.and_then(|binding| Some(&binding[binding.rfind('[')?..])).unwrap_or_default()
+}
+
+/// Describes an operator whose stored rows can be migrated, by the `names` of its inputs' columns instead of their positions.
+/// The patterns list all fields, so that a new one needs a decision.
+pub fn describe_row_store(kind: &OperatorKind, names: &[Vec<String>]) -> Option<String> {
+    match kind {
+        OperatorKind::Join(Join {
+            kind,
+            keys,
+            matches_nulls,
+            filter,
+            left_retracting,
+            right_retracting: _,
+            ttl_ms: _,
+            right_ttl_ms: _,
+            interval: None,
+        }) => {
+            let keys: Vec<_> = keys.iter().map(|(left, right)| (&names[0][*left], &names[1][*right])).collect();
+            let mut both = names[0][..names[0].len() - usize::from(*left_retracting)].to_vec();
+            both.extend(names[1].iter().map(|name| format!("right {name}")));
+
+            let terms: BTreeSet<String> =
+                filter.iter().flat_map(split_conjunction).map(|term| expression(term, &both, true)).collect();
+            Some(format!("join {kind:?} on {keys:?} nulls {matches_nulls} where {terms:?}"))
+        }
+        OperatorKind::TopN(TopN {
+            keys,
+            order,
+            limit,
+            replaces,
+            normalizes,
+            calls,
+            window_end: None,
+            inserts: false,
+            numbered: _,
+            retracting: _,
+            ttl_ms: _,
+            zone: _,
+            time: _,
+            strict: _,
+            materializes: _,
+            volatile: _,
+        }) if calls.is_empty() => {
+            let keys: Vec<_> = keys.iter().map(|key| &names[0][*key]).collect();
+            let order: Vec<_> = order.iter().map(|by| (&names[0][by.column], by.descending, by.nulls_first)).collect();
+            Some(match normalizes {
+                true => format!("table rows by {keys:?}"),
+                false => format!("top {limit} replaces {replaces} by {keys:?} order {order:?}"),
+            })
+        }
+        _ => None,
+    }
+}
+
+/// Whether the operator passes each row on at once, with results of a model that it learns.
+pub fn adds_learned_columns(kind: &OperatorKind) -> bool {
+    matches!(kind, OperatorKind::Change(_) | OperatorKind::Learn(Learn { federation: None, .. }))
+}
+
+/// Describes such an operator by the `names` and types of the columns that it reads, instead of their positions.
+pub fn describe_learner(kind: &OperatorKind, names: &[String], input: &Schema) -> String {
+    let mut kind = kind.clone();
+    let columns: Vec<&mut usize> = match &mut kind {
+        OperatorKind::Learn(learn) => learn.args.iter_mut().chain(&mut learn.label).chain(&mut learn.keys).collect(),
+        OperatorKind::Change(change) => change.keys.iter_mut().chain([&mut change.value]).collect(),
+        _ => Vec::new(),
+    };
+
+    let read: Vec<String> = columns
+        .into_iter()
+        .map(std::mem::take)
+        .map(|column| format!("{}: {}", names[column], input.fields[column].ty))
+        .collect();
+    format!("{} of {read:?}", kind.about().identity())
+}
+
+/// For each node, a hash of the settings that its meaning leaves out, and of those upstream.
+pub fn hash_settings(graph: &OperatorGraph) -> Vec<u64> {
+    let mut hashes: Vec<u64> = Vec::with_capacity(graph.nodes.len());
+    for node in &graph.nodes {
+        let own = match &node.kind {
+            OperatorKind::Figures(series) => format!("{:?}", series.figures),
+            OperatorKind::Resample(resample) => format!("{resample:?}"),
+            OperatorKind::Learn(learn) => format!("{:?}", learn.learner),
+            OperatorKind::Change(change) => format!("{change:?}"),
+            OperatorKind::TopN(top) => format!("{} {:?}", top.numbered, top.ttl_ms),
+            kind if kind.has_state() => format!("{:?}", [0, 1].map(|input| kind.ttl_ms(input))),
+            _ => String::new(),
+        };
+
+        // Stateless operators come and go with other queries, so they leave the hash as it is.
+        let upstream = node.inputs.iter().flatten().fold(0, |sum: u64, port| sum.wrapping_add(hashes[port.node.0]));
+        hashes.push(if own.is_empty() { upstream } else { hash_bytes(format!("{own} {upstream}").as_bytes()) });
+    }
+    hashes
+}

@@ -1,0 +1,96 @@
+//! `efctl run --state-dir` with changed SQL keeps, migrates or refuses state as a replacement in a cluster does.
+
+use ef_tests::{EfctlRun, FinishedRun, rows};
+use std::fs;
+use tempfile::TempDir;
+
+const TABLES: &str = "
+SET 'execution.checkpointing.interval' = '50 ms';
+CREATE TABLE t (k STRING, v INT, w INT, room AS k || '$1')
+  WITH ('connector' = 'filesystem', 'path' = 'in', 'format' = 'csv', 'source.monitor-interval' = '20 ms');
+CREATE TABLE dim (k STRING, unit STRING, name STRING) WITH ('connector' = 'filesystem', 'path' = 'dim.csv', 'format' = 'csv');
+CREATE TABLE results (line STRING) WITH ('connector' = 'filesystem', 'path' = 'out', 'format' = 'changelog-json');
+CREATE TABLE others LIKE results;
+";
+
+struct ResumedJob(TempDir);
+
+impl ResumedJob {
+    fn new() -> ResumedJob {
+        let work = tempfile::tempdir().expect("a temporary directory");
+        for folder in ["in", "out"] {
+            fs::create_dir(work.path().join(folder)).expect("writable");
+        }
+        fs::write(work.path().join("dim.csv"), "a,bar,pump\n").expect("writable");
+        ResumedJob(work)
+    }
+
+    fn read_output(&self) -> String {
+        rows::directory(&self.0.path().join("out"))
+    }
+
+    /// Adds a row to `t`, and runs the job until it has committed the `expected` line.
+    #[track_caller]
+    fn run_until(&self, sql: &str, flags: &[&str], row: &str, expected: &str) -> FinishedRun {
+        fs::write(self.0.path().join(format!("in/{row}.csv")), format!("{row}\n")).expect("writable");
+        let run = EfctlRun::sql(self.0.path(), sql).args(&["--state-dir", "state", "-p", "2"]).args(flags);
+        let mut running = run.start().expect("efctl starts");
+        let has_line = || self.read_output().contains(&format!("\"{expected}\""));
+        let _ = running.until(has_line);
+
+        running.signal(libc::SIGINT);
+        let done = running.wait().expect("it stops");
+        assert!(has_line(), "{}{}", self.read_output(), done.stderr);
+        done
+    }
+
+    #[track_caller]
+    fn assert_refused(&self, sql: &str, reason: &str) {
+        let done = EfctlRun::sql(self.0.path(), sql).args(&["--state-dir", "state"]).done();
+        assert_ne!(done.code, Some(0));
+        assert!(done.stderr.contains(reason) && done.stderr.contains("--allow-non-restored-state"), "{}", done.stderr);
+    }
+}
+
+#[test]
+fn sums_survive_a_filter_and_a_wider_type_but_not_another_key() {
+    let job = ResumedJob::new();
+    let sql = format!("{TABLES} INSERT INTO results SELECT CAST(SUM(v) + COUNT(*) AS STRING) FROM t GROUP BY room;");
+    job.run_until(&sql, &[], "a,10,1", "11");
+
+    let sql = sql.replace("v INT", "v BIGINT").replace("FROM t", "FROM t WHERE w > 0");
+    let done = job.run_until(&sql, &[], "a,20,1", "32");
+    assert!(done.stderr.contains("previous WHERE"), "{}", done.stderr);
+
+    job.assert_refused(&sql.replace("v BIGINT", "v DOUBLE"), "`SUM(v)`");
+    let sql = sql.replace("k || '$1'", "LOWER(k) || '$1'");
+    job.assert_refused(&sql, "GroupAggregate");
+    job.run_until(&sql, &["--allow-non-restored-state"], "a,40,1", "41");
+}
+
+#[test]
+fn new_join_reads_a_finished_table_again_and_the_old_join_does_not() {
+    let job = ResumedJob::new();
+    let sql = format!("{TABLES} INSERT INTO results SELECT name || CAST(v AS STRING) FROM t JOIN dim ON t.k = dim.k;");
+    job.run_until(&sql, &[], "a,1,1", "pump1");
+    job.run_until(&sql, &[], "a,2,1", "pump2");
+    job.assert_refused(&sql.replace("dim.csv", "new.csv"), "the files of `new.csv`");
+
+    let sql = format!("{sql} INSERT INTO others SELECT unit || CAST(w AS STRING) FROM t JOIN dim ON t.k = dim.k;");
+    job.run_until(&sql, &[], "a,3,7", "bar7");
+    assert_eq!(job.read_output().lines().count(), 4, "{}", job.read_output());
+}
+
+#[test]
+fn join_and_top_n_keep_their_rows_when_a_column_is_removed() {
+    let job = ResumedJob::new();
+    let sql = format!(
+        "{TABLES} INSERT INTO results SELECT unit || name || CAST(10 * v + n AS STRING) FROM (
+           SELECT unit, name, v, ROW_NUMBER() OVER (PARTITION BY name ORDER BY v DESC) AS n FROM t JOIN dim ON t.k = dim.k
+         ) WHERE n <= 2;"
+    );
+    job.run_until(&sql, &[], "a,1,1", "barpump11");
+
+    let done = job.run_until(&sql.replace("unit || ", ""), &[], "a,5,1", "pump12");
+    assert!(done.stderr.contains("earlier results are neither rewritten nor removed"), "{}", done.stderr);
+}

@@ -1,0 +1,158 @@
+//! Normalizes a changelog table: keeps the last row of each PRIMARY KEY, and retracts exactly that row when the key is updated
+//! or deleted. So an event needs no old row, and columns such as Kafka's timestamp may differ in it.
+//!
+//! State: see `KeyedEntryState`; an entry is the row's length (u32), and the row in Arrow's row format.
+
+use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes};
+use super::row_format::RowFormat;
+use super::state::AnyKeyedState;
+use super::{DownstreamState, OperatorContext, StreamOperator, key_types};
+use crate::error::{ErrorContext, Result};
+use crate::keys::RowSelection;
+use crate::metrics::OperatorMetrics;
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int8Type;
+use arrow_array::{Array, ArrayRef, Int8Array, RecordBatch};
+use arrow_schema::SchemaRef;
+use ef_proto::counters::Counter;
+use ef_proto::plan;
+use ef_proto::schema::{RowKind, Schema};
+use std::sync::Arc;
+
+/// What Debezium sends for a large PostgreSQL value that an update has not changed.
+const UNAVAILABLE: &str = "__debezium_unavailable_value";
+const FAILED: &str = "cannot normalize a changelog";
+
+#[derive(Default)]
+struct LastRow(Option<Box<[u8]>>);
+
+impl KeyedStateEntry for LastRow {
+    const OWNER: &'static str = "a changelog table";
+
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.iter().for_each(|row| put_bytes(row, out));
+    }
+
+    fn get(bytes: &mut &[u8]) -> Result<LastRow> {
+        Ok(LastRow(Some(take_bytes(bytes)?)))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |row| row.len() + 16)
+    }
+
+    fn due_ms(&self) -> Option<i64> {
+        None
+    }
+}
+
+/// Applies a table's changes by key.
+pub struct NormalizeOperator {
+    plan: plan::TopN,
+    schema: SchemaRef,
+    format: RowFormat,
+    state: KeyedEntryState<LastRow>,
+    downstream: DownstreamState,
+    unmatched_retractions: u64,
+}
+
+impl NormalizeOperator {
+    pub fn new(plan: &plan::TopN, schema: &Schema, max_parallelism: u16) -> Result<NormalizeOperator> {
+        Ok(NormalizeOperator {
+            plan: plan.clone(),
+            schema: schema.to_arrow(),
+            format: RowFormat::of(&schema.fields[..schema.len() - 1]).invalid(|| FAILED.into())?,
+            state: KeyedEntryState::new(key_types(&plan.keys, schema)?, max_parallelism, plan.ttl_ms)?,
+            downstream: DownstreamState::default(),
+            unmatched_retractions: 0,
+        })
+    }
+
+    /// Whether a row that this operator lacks may exist downstream: in a sink's table, or in state that expires later.
+    fn forwards_unknown_rows(&self) -> bool {
+        !self.plan.replaces && (!self.downstream.exists || self.plan.ttl_ms.is_some())
+    }
+
+    /// Encodes row `index`, with the `previous` row's values in place of unavailable ones.
+    fn fill_unavailable(&self, columns: &[ArrayRef], index: usize, previous: &[u8]) -> Result<Box<[u8]>> {
+        let mut filled = self.format.decode([previous].into_iter(), FAILED)?;
+        for (value, column) in filled.iter_mut().zip(columns).filter(|(_, column)| !is_unavailable(column, index)) {
+            *value = column.slice(index, 1);
+        }
+        Ok(self.format.encode(&filled, FAILED)?.row(0).data().into())
+    }
+}
+
+fn is_unavailable(column: &ArrayRef, index: usize) -> bool {
+    let text = column.as_string_opt::<i32>().map(|texts| texts.value(index).as_bytes());
+    text.or_else(|| Some(column.as_binary_opt::<i32>()?.value(index))) == Some(UNAVAILABLE.as_bytes())
+}
+
+impl StreamOperator for NormalizeOperator {
+    fn on_batch(&mut self, _input: usize, mut batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+        self.state.tick(scope.now_ms);
+        let kinds = batch.remove_column(batch.num_columns() - 1);
+        let kinds = kinds.as_primitive::<Int8Type>().values();
+        let keys: Vec<ArrayRef> = self.plan.keys.iter().map(|key| batch.column(*key).clone()).collect();
+        let slots = self.state.find(&keys, RowSelection::All(batch.num_rows()), scope.store)?;
+        let rows = self.format.encode(batch.columns(), FAILED)?;
+
+        let mut changes: Vec<(RowKind, Box<[u8]>)> = Vec::with_capacity(slots.len());
+        for (index, slot) in slots.iter().copied().enumerate() {
+            let kind = RowKind::from_i8(kinds[index]).unwrap_or(RowKind::Insert);
+            let mut row: Box<[u8]> = rows.row(index).data().into();
+            let mut previous = self.state.change(slot, |last| last.0.take());
+
+            if kind.retracts() {
+                previous = previous.or(self.forwards_unknown_rows().then_some(row));
+                self.unmatched_retractions += u64::from(previous.is_none() && !self.plan.replaces);
+
+                // The old row of an update is emitted with the new one.
+                if kind == RowKind::UpdateBefore && slots.get(index + 1) == Some(&slot) {
+                    self.state.change(slot, |last| last.0 = previous);
+                } else {
+                    changes.extend(previous.map(|row| (kind, row)));
+                    self.state.touch(slot);
+                }
+                continue;
+            }
+
+            if let Some(previous) = &previous
+                && batch.columns().iter().any(|column| is_unavailable(column, index))
+            {
+                row = self.fill_unavailable(batch.columns(), index, previous)?;
+            }
+            self.state.change(slot, |last| last.0 = Some(row.clone()));
+            match previous {
+                Some(previous) if previous == row && self.plan.replaces && !self.downstream.expires => {}
+                Some(previous) => changes.extend([(RowKind::UpdateBefore, previous), (RowKind::UpdateAfter, row)]),
+                None => changes.push((RowKind::Insert, row)),
+            }
+        }
+        self.state.settle();
+
+        let mut columns = self.format.decode(changes.iter().map(|(_, row)| &**row), FAILED)?;
+        columns.push(Arc::new(Int8Array::from_iter_values(changes.iter().map(|(kind, _)| *kind as i8))));
+        scope.emit(&self.schema, columns, FAILED)
+    }
+
+    fn set_downstream(&mut self, downstream: DownstreamState) {
+        self.downstream = downstream;
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        metrics.set(Counter::UnmatchedRetractions, self.unmatched_retractions);
+    }
+
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+        Some(&self.state)
+    }
+
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+        Some(&mut self.state)
+    }
+}

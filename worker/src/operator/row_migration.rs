@@ -1,0 +1,83 @@
+//! Removes and reorders the columns of the rows that a regular join, a Top-N or a normalizer has stored.
+
+use super::join::side;
+use super::keyed::take_u32;
+use super::row_format::RowFormat;
+use crate::error::{Error, ErrorContext, Result};
+use ef_proto::plan::OperatorKind;
+use ef_proto::schema::Field;
+use ef_proto::state_transfer::RowProjection;
+
+/// Whose stored values are migrated. The operators' modules describe the bytes.
+#[derive(Clone, Copy, PartialEq)]
+enum RowLayout {
+    Join,
+    TopN,
+    Normalizer,
+}
+
+/// Projects stored rows.
+pub struct RowMigration {
+    layout: RowLayout,
+    /// For each input: the old format, the columns to keep, and the new format.
+    inputs: Vec<(RowFormat, Vec<usize>, RowFormat)>,
+}
+
+const FAILED: &str = "cannot migrate the rows from before the job's SQL was changed";
+
+impl RowMigration {
+    pub fn new(kind: &OperatorKind, projections: &[RowProjection]) -> Result<RowMigration> {
+        let layout = match kind {
+            OperatorKind::TopN(top) if top.normalizes => RowLayout::Normalizer,
+            OperatorKind::TopN(_) => RowLayout::TopN,
+            _ => RowLayout::Join,
+        };
+
+        let mut inputs = Vec::new();
+        for RowProjection { written, kept } in projections {
+            let fields: Vec<Field> = written.iter().map(|ty| Field::new("", ty.clone(), true)).collect();
+            let old = RowFormat::of(&fields).internal(|| FAILED.into())?;
+            let new = RowFormat::of(kept.iter().map(|column| &fields[*column])).internal(|| FAILED.into())?;
+            inputs.push((old, kept.clone(), new));
+        }
+        Ok(RowMigration { layout, inputs })
+    }
+
+    pub fn migrate_value(&self, key: &[u8], mut value: &[u8], out: &mut Vec<u8>) -> Result<()> {
+        let (old, kept, new) = &self.inputs[if self.layout == RowLayout::Join { side::of_key(key)? } else { 0 }];
+        let header_bytes = match self.layout {
+            RowLayout::Join => 4,
+            RowLayout::TopN => 8,
+            RowLayout::Normalizer => 16,
+        };
+        out.extend_from_slice(take(&mut value, header_bytes)?);
+
+        // Between each row's length and its bytes are a join's two counters, or the sort key of a Top-N.
+        let mut rows = Vec::new();
+        while !value.is_empty() {
+            let attached_bytes = match self.layout {
+                RowLayout::Join => 8,
+                RowLayout::TopN => take_u32(&mut value)?,
+                RowLayout::Normalizer => 0,
+            };
+            let row_bytes = take_u32(&mut value)?;
+            rows.push((take(&mut value, attached_bytes)?, take(&mut value, row_bytes)?));
+        }
+
+        let columns = old.decode(rows.iter().map(|(_, row)| *row), FAILED)?;
+        let projected = new.encode(&kept.iter().map(|column| columns[*column].clone()).collect::<Vec<_>>(), FAILED)?;
+        for ((attached, _), row) in rows.iter().zip(&projected) {
+            if self.layout == RowLayout::TopN {
+                out.extend_from_slice(&(attached.len() as u32).to_le_bytes());
+            }
+            out.extend_from_slice(&(row.data().len() as u32).to_le_bytes());
+            out.extend_from_slice(attached);
+            out.extend_from_slice(row.data());
+        }
+        Ok(())
+    }
+}
+
+fn take<'a>(value: &mut &'a [u8], bytes: u32) -> Result<&'a [u8]> {
+    value.split_off(..bytes as usize).ok_or_else(|| Error::corrupt(format!("{FAILED}: a value is cut short")))
+}
