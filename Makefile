@@ -99,6 +99,7 @@ SKIP_REPEATED = $$($(TEST_CARGO) test --quiet $(SMALL_TESTS) $(addprefix --packa
 test-full: test-binaries
 	$(TEST_CARGO) test $(FULL_TESTS) $(FEATURE_CRATES) --lib --bins -- $(SELECTED) $(if $(TEST),,--exact $(SKIP_REPEATED))
 	$(PROMISES) --test-threads $(THREADS) --skip long:: --skip quick::tidy:: $(SELECTED)
+	$(TEST_CARGO) test $(FULL_TESTS) --test job_sim -- $(TEST)
 
 ## the long tier: tests/long with a new seed, and the unit tests and simulators with all their seeds
 test-long long-test: test-binaries
@@ -106,7 +107,7 @@ test-long long-test: test-binaries
 	@echo "Not run: tests/long/other_builds (make upgrade-test, make arm64-test)"
 	$(NEW_SEED) $(PROMISES) --skip quick:: --skip full:: --skip long::other_builds:: $(SELECTED)
 	EDGEFLOW_LONG=1 PROPTEST_RNG_SEED=$$(date +%s) $(TEST_CARGO) test $(FULL_TESTS) $(FEATURE_CRATES) --lib -- $(SELECTED)
-	env -u EDGEFLOW_SEED EDGEFLOW_SIM_SEEDS=1500 $(TEST_CARGO) test $(FULL_TESTS) --test sim -- $(TEST)
+	env -u EDGEFLOW_SEED EDGEFLOW_SIM_SEEDS=1500 $(TEST_CARGO) test $(FULL_TESTS) --test sim --test job_sim -- $(TEST)
 
 ## builds the runtime `core` as it ships, checks its size, and runs the tests of standalone binaries on it
 CORE := $(RELEASE)/ef-runtime-core-$(shell uname -m)
@@ -118,7 +119,7 @@ test-core: test-binaries
 
 test-binaries: test-rocksdb
 	@sh deploy/setup.sh test-full
-	$(TEST_CARGO) build $(FULL_TESTS) $(FEATURE_CRATES) --bins --examples --test promises
+	$(TEST_CARGO) build $(FULL_TESTS) $(FEATURE_CRATES) --bins --examples --test promises --test job_sim
 
 test-rocksdb:
 	@sh deploy/setup.sh build
@@ -190,7 +191,7 @@ upgrade-test: test-binaries
 		--config profile.release.package.ef-coordinator.opt-level=0 --package ef-client --bin efctl
 	EDGEFLOW_RELEASED="$(PREVIOUS)/target/release/efctl" $(ALONE) last_release::
 
-## simulated clusters, raft groups and years of a fleet, with new seeds every time; EDGEFLOW_SEED or EDGEFLOW_YEAR repeats one
+## simulated jobs, clusters, raft groups and years of a fleet, with new seeds every time; EDGEFLOW_SEED or EDGEFLOW_YEAR repeats one
 SEEDS ?= 100000
 YEARS ?= 1000
 sim: rocksdb

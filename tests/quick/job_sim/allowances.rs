@@ -1,0 +1,65 @@
+//! Where correct behaviour leaves some freedom. Each allowance names the page of the manual that grants it.
+
+use crate::query::{JoinType, Query, Step, Table, Window};
+use crate::scenario::{Feature, Scenario};
+
+/// Floating-point sums depend on the order of their rows in the last digits.
+pub fn are_close(found: f64, expected: f64) -> bool {
+    found.is_nan() && expected.is_nan() || (found - expected).abs() <= 1e-9 * expected.abs().max(1.0)
+}
+
+/// settings.md: with a TTL, operators "clear the state of keys that are idle this long. Regular joins expire rows after
+/// this time". Pauses repeat the rows of live tables, and joins get a hint. These steps still leave keys idle.
+pub fn may_expire(query: &Query) -> bool {
+    let silences_keys = |step: Step| {
+        step.needs_event_time() && step != Step::LastRow
+            || matches!(step, Step::Scan(Table::File) | Step::Values(_) | Step::Distinct)
+    };
+    let expires_itself =
+        matches!(query.0, Step::Join(JoinType::Semi | JoinType::Anti) | Step::FirstRow | Step::TemporalJoin(_));
+
+    expires_itself || query.1.iter().any(|input| input.any(silences_keys) || may_expire(input))
+}
+
+/// sql.md: "With `0 s`, state never expires". So a table may be idle if only joins with that hint read it.
+pub fn keeps_idle_keys(query: &Query) -> bool {
+    matches!(query.0, Step::Join(_) | Step::Enrich(_)) && query.1.iter().all(|input| input.1.is_empty())
+}
+
+/// event-time.md: "A row is late if the last window it belongs to has already been emitted", which depends on scheduling.
+/// "A session that closed during the pause stays closed". time-series.md: gaps are filled while the input is idle.
+pub fn depends_on_timing(scenario: &Scenario, query: &Query) -> bool {
+    let fills_gaps = |step| matches!(step, Step::CounterIncrease { .. } | Step::Resample);
+    let overtakes = may_be_overtaken(scenario, query)
+        && query.any(|step| {
+            matches!(step, Step::Window(Window::Session | Window::Hop | Window::Cumulate, _) | Step::TemporalJoin(_))
+        });
+
+    scenario.has(Feature::LateRows) && query.any(Step::needs_event_time) && !has_exact_lateness(scenario, query)
+        || scenario.has(Feature::IdleTimeout) && query.any(fills_gaps)
+        || overtakes
+}
+
+/// event-time.md: "the watermark ignores a partition that is idle". Results that a window holds for an idle table can
+/// then be late where they meet another table. They are counted.
+pub fn may_be_overtaken(scenario: &Scenario, query: &Query) -> bool {
+    let meets_held_rows = |query: &&Query| {
+        let mut scans: Vec<Step> = query.list_subqueries().iter().filter(|it| it.1.is_empty()).map(|it| it.0).collect();
+        scans.dedup();
+        query.1.len() == 2
+            && scans.len() > 1
+            && query.1.iter().any(|input| input.any(|step| step.needs_event_time() && !step.sorts_by_time()))
+    };
+    scenario.has(Feature::IdleTimeout) && query.list_subqueries().iter().any(meets_held_rows)
+}
+
+/// event-time.md: "A window that was emitted during the pause is emitted again, complete, if it received new rows".
+pub fn may_repeat_windows(scenario: &Scenario, query: &Query) -> bool {
+    scenario.has(Feature::IdleTimeout)
+        && query.any(|step| matches!(step, Step::Window(..) | Step::CounterIncrease { .. }))
+}
+
+/// event-time.md: "a row is late if the watermark of the preceding rows in its partition has closed its window".
+pub fn has_exact_lateness(scenario: &Scenario, query: &Query) -> bool {
+    scenario.partitions == 1 && !scenario.has(Feature::IdleTimeout) && query.starts_with_tumble()
+}

@@ -1,0 +1,295 @@
+//! Runs a plan's real tasks in a seeded order on a simulated clock, and keeps their checkpoints.
+
+use crate::checks::{Checked, Violation, require};
+use crate::connectors::{OutsideSystems, SinkChange};
+use crate::inputs::Inputs;
+use crate::scenario::{Feature, Scenario};
+use ef_proto::checkpoint::{Manifest, OperatorState, StateFile, SubtaskState};
+use ef_proto::counters::CounterValues;
+use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, SubtaskId};
+use ef_proto::plan::{OperatorKind, Plan};
+use ef_worker::agent::{SteppedDeployment, SteppedEnvironment};
+use ef_worker::config::WorkerConfig;
+use ef_worker::connector::sync::lock;
+use ef_worker::exchange::GateInput;
+use ef_worker::frame::StreamElement;
+use ef_worker::state::{DownloadedState, StagedContent, tempdir::OwnedTempDir};
+use ef_worker::task::{SubtaskSnapshot, TaskControlMessage, TaskToAgentEvent};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex};
+
+const START_MS: i64 = 1_780_000_000_000;
+/// How far the clock jumps when no task has anything to do.
+const TICK_MS: i64 = 500;
+const STEPS_MAX: u32 = 1_000_000;
+const CHECKPOINT_TIMEOUT_MS: i64 = 20_000;
+
+pub struct Cluster {
+    pub plan: Plan,
+    pub outside: OutsideSystems,
+    pub committed: Vec<SinkChange>,
+    /// The last completed checkpoint.
+    pub manifest: Option<Manifest>,
+    /// The counters of all attempts that have ended.
+    pub counters: CounterValues,
+    deployment: Option<SteppedDeployment>,
+    incarnation: u64,
+    clock_ms: Arc<AtomicI64>,
+    random: SmallRng,
+    starves_channels: bool,
+    epoch: Epoch,
+    /// The acknowledgements of the checkpoint in progress.
+    acknowledged: Option<BTreeMap<SubtaskId, SubtaskState>>,
+    objects: BTreeMap<String, Vec<u8>>,
+    /// The last watermark of each task's channels, in this attempt.
+    watermarks: BTreeMap<(usize, usize), i64>,
+    directory: tempfile::TempDir,
+}
+
+impl Cluster {
+    pub fn new(scenario: &Scenario, plan: Plan) -> Cluster {
+        let outside = OutsideSystems {
+            inputs: Arc::new(Mutex::new(Inputs::new(scenario))),
+            pending: Arc::default(),
+            seed: scenario.schedule,
+            spills: scenario.has(Feature::Spilling),
+        };
+
+        Cluster {
+            plan,
+            outside,
+            committed: Vec::new(),
+            manifest: None,
+            counters: CounterValues::default(),
+            deployment: None,
+            incarnation: 0,
+            clock_ms: Arc::new(AtomicI64::new(START_MS)),
+            random: SmallRng::seed_from_u64(scenario.schedule),
+            starves_channels: scenario.has(Feature::StarvedChannels),
+            epoch: Epoch(0),
+            acknowledged: None,
+            objects: BTreeMap::new(),
+            watermarks: BTreeMap::new(),
+            directory: tempfile::tempdir().expect("a temporary directory"),
+        }
+    }
+
+    /// Ends all tasks at once. Sinks lose what they have not committed.
+    pub fn kill(&mut self) {
+        for subtask in self.deployment.take().iter().flat_map(|deployment| &deployment.metrics) {
+            self.counters.add(&subtask.metrics.counts());
+        }
+        self.acknowledged = None;
+        self.watermarks.clear();
+        lock(&self.outside.pending).clear();
+    }
+
+    /// Starts the plan from the last completed checkpoint.
+    pub fn restart(&mut self) -> Checked {
+        self.kill();
+        self.incarnation += 1;
+
+        let clock_ms = self.clock_ms.clone();
+        let config = WorkerConfig {
+            memory_bytes: 1 << 28,
+            slots: 1,
+            work_dir: self.directory.path().into(),
+            site: String::new(),
+            labels: BTreeMap::new(),
+            secrets: Default::default(),
+            durable_dir: None,
+            room: Default::default(),
+            resumable: true,
+            bugs: Default::default(),
+        };
+        let environment = SteppedEnvironment {
+            id: DeploymentId { job: JobId("job".into()), region: 0, incarnation: Incarnation(self.incarnation) },
+            config,
+            clock: Arc::new(move || clock_ms.load(Ordering::Relaxed)),
+            stand_ins: Arc::new(self.outside.clone()),
+            always_spills: self.outside.spills,
+            download: &|state, directory| Ok(self.download(state, directory)),
+        };
+        self.deployment = Some(SteppedDeployment::start(&self.plan, self.manifest.clone(), environment)?);
+        Ok(())
+    }
+
+    pub fn send_control(&self, message: &TaskControlMessage) {
+        self.deployment.iter().for_each(|deployment| deployment.send_control(message));
+    }
+
+    pub fn wake_sources(&mut self) {
+        let deployment = self.deployment.as_mut().expect("a running job");
+        let roots: Vec<SubtaskId> = deployment.roots().collect();
+        for (task, root) in roots.into_iter().enumerate() {
+            if self
+                .plan
+                .operator(root.operator)
+                .is_some_and(|operator| matches!(operator.kind, OperatorKind::Source(_)))
+            {
+                deployment.wake(task);
+            }
+        }
+    }
+
+    /// Lets tasks take at most this many steps, while some channels may deliver nothing.
+    pub fn run(&mut self, steps: u32) -> Checked {
+        let starved = if self.starves_channels { self.random.random::<u64>() & self.random.random::<u64>() } else { 0 };
+        self.run_steps(steps, starved).map(drop)
+    }
+
+    /// Runs until no task has anything to do at this time.
+    pub fn settle(&mut self) -> Checked {
+        self.run(STEPS_MAX)?;
+        require(self.run_steps(STEPS_MAX, 0)?, Violation::Progress, || "the tasks never come to rest".into())
+    }
+
+    /// Returns whether the tasks came to rest. Each bit of `starved` stands for some channels.
+    fn run_steps(&mut self, steps: u32, starved: u64) -> Checked<bool> {
+        for _ in 0..steps {
+            let deployment = self.deployment.as_mut().expect("a running job");
+            let tasks = deployment.roots().len();
+            let first = self.random.random_range(0..tasks);
+            let receive = |task: usize| {
+                Some((task, deployment.receive(task, &|channel| starved >> ((5 * task + channel) % 64) & 1 == 1)?))
+            };
+            let Some((task, input)) = (first..tasks).chain(0..first).find_map(receive) else { return Ok(true) };
+
+            // The lowest value only announces rows.
+            if let GateInput::Frame(channel, StreamElement::Watermark(watermark)) = input
+                && watermark != i64::MIN
+            {
+                let previous = self.watermarks.insert((task, channel), watermark);
+                require(previous <= Some(watermark), Violation::Watermark, || {
+                    format!("it fell from {previous:?} to {watermark}")
+                })?;
+            }
+
+            for event in deployment.step(task, input)? {
+                if let TaskToAgentEvent::Snapshot { epoch, nodes } = event
+                    && epoch == self.epoch
+                {
+                    nodes.into_iter().for_each(|snapshot| self.acknowledge(snapshot));
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Lets time pass, for the job and for the devices that write its tables.
+    pub fn pass_time(&mut self, duration_ms: i64) -> Checked {
+        self.settle()?;
+        for _ in 0..duration_ms / TICK_MS {
+            self.clock_ms.fetch_add(TICK_MS, Ordering::Relaxed);
+            lock(&self.outside.inputs).event_time_ms += TICK_MS;
+            self.settle()?;
+        }
+        Ok(())
+    }
+
+    pub fn trigger_checkpoint(&mut self) {
+        if self.acknowledged.is_none() {
+            self.epoch = Epoch(self.epoch.0 + 1);
+            self.acknowledged = Some(BTreeMap::new());
+            self.send_control(&TaskControlMessage::Trigger(self.epoch, 0));
+        }
+    }
+
+    pub fn abort_checkpoint(&mut self) {
+        if self.acknowledged.take().is_some() {
+            self.send_control(&TaskControlMessage::Abort(self.epoch));
+        }
+    }
+
+    /// Takes a new checkpoint, and waits for it.
+    pub fn complete_checkpoint(&mut self) -> Checked {
+        self.abort_checkpoint();
+        self.trigger_checkpoint();
+        self.settle()?;
+
+        for _ in 0..CHECKPOINT_TIMEOUT_MS / TICK_MS {
+            if self.acknowledged.is_some() {
+                self.pass_time(TICK_MS)?;
+            }
+        }
+        require(self.acknowledged.is_none(), Violation::Progress, || "a checkpoint does not complete".into())
+    }
+
+    fn acknowledge(&mut self, snapshot: SubtaskSnapshot) {
+        let subtask = snapshot.subtask;
+        let state = self.upload(snapshot);
+        let subtasks: u32 = self.plan.operators.iter().map(|operator| operator.parallelism).sum();
+        let Some(acknowledged) = &mut self.acknowledged else { return };
+        acknowledged.insert(subtask, state);
+
+        let Some(states) = self.acknowledged.take_if(|states| states.len() == subtasks as usize) else { return };
+        let operators = self.plan.operators.iter().map(|operator| OperatorState {
+            id: operator.id,
+            name: operator.name.clone(),
+            parallelism: operator.parallelism,
+            subtasks: (0..operator.parallelism)
+                .map(|index| states[&SubtaskId { operator: operator.id, index }].clone())
+                .collect(),
+        });
+        let manifest = Manifest {
+            job: JobId("job".into()),
+            incarnation: Incarnation(self.incarnation),
+            epoch: self.epoch,
+            triggered_at_ms: self.clock_ms.load(Ordering::Relaxed),
+            terminal: false,
+            max_parallelism: self.plan.max_parallelism,
+            operators: operators.collect(),
+            models: Default::default(),
+            state_description: self.plan.state_description.clone(),
+        };
+
+        self.manifest = Some(Manifest::decode(&manifest.encode()).expect("a valid manifest"));
+        self.committed.extend(lock(&self.outside.pending).extract_if(.., |change| change.epoch.is_some()));
+        self.send_control(&TaskControlMessage::Complete(self.epoch));
+    }
+
+    fn upload(&mut self, SubtaskSnapshot { subtask, blob, staged, contents }: SubtaskSnapshot) -> SubtaskState {
+        let mut state = SubtaskState { index: subtask.index, blob, contents, ..SubtaskState::default() };
+        let Some(staged) = staged else { return state };
+
+        for file in &staged.files {
+            let bytes = match &file.content {
+                StagedContent::Bytes(bytes) => bytes.to_vec(),
+                StagedContent::File(path) => std::fs::read(path).expect("a staged file"),
+                StagedContent::Reused(file) => {
+                    state.keyed.push(file.clone());
+                    continue;
+                }
+            };
+            let path = format!("shared/{}", self.objects.len());
+            state.keyed.push(StateFile {
+                path: path.clone(),
+                name: file.name.clone(),
+                bytes: bytes.len() as u64,
+                crc32: crc32fast::hash(&bytes),
+            });
+            self.objects.insert(path, bytes);
+        }
+
+        if staged.directory.is_some() {
+            self.send_control(&TaskControlMessage::Uploaded {
+                subtask,
+                sequence: staged.sequence,
+                files: state.keyed.clone(),
+            });
+        }
+        SubtaskState { key_groups: staged.key_groups, layout: staged.layout, ..state }
+    }
+
+    fn download(&self, state: SubtaskState, directory: PathBuf) -> DownloadedState {
+        for file in &state.keyed {
+            std::fs::create_dir_all(&directory).expect("a new directory");
+            std::fs::write(directory.join(&file.name), &self.objects[&file.path]).expect("a new file");
+        }
+        DownloadedState { state, directory: OwnedTempDir::new(directory) }
+    }
+}

@@ -1,0 +1,130 @@
+//! The input tables of a run: their messages, which sources decode, and their rows, which the oracle reads.
+
+use crate::oracle::STEP_MS;
+use crate::query::{Row, Table};
+use crate::scenario::{Feature, Job, Scenario, WATERMARK_DELAY_MS, Write};
+use std::collections::{BTreeMap, BTreeSet};
+
+const FIRST_EVENT_TIME_MS: i64 = 60_000;
+
+pub struct Message {
+    pub json: String,
+    pub is_tombstone: bool,
+}
+
+#[derive(Default)]
+pub struct Inputs {
+    /// The partitions of each topic or file.
+    pub messages: BTreeMap<String, Vec<Vec<Message>>>,
+    /// The current rows by table and id, each with the number of writes before it.
+    rows: BTreeMap<(Table, String), (usize, Row)>,
+    pub writes: usize,
+    pub event_time_ms: i64,
+    used_times: BTreeSet<(Table, i64)>,
+    /// The ids of the rows whose tumbling window an earlier row of their table has closed.
+    pub late_ids: BTreeSet<String>,
+    /// Set when live tables end.
+    pub is_closed: bool,
+}
+
+impl Inputs {
+    pub fn new(scenario: &Scenario) -> Inputs {
+        let mut inputs = Inputs { event_time_ms: FIRST_EVENT_TIME_MS, ..Inputs::default() };
+        for table in [Table::A, Table::B, Table::Upserts, Table::Debezium] {
+            inputs.messages.insert(format!("{table:?}"), (0..scenario.partitions).map(|_| Vec::new()).collect());
+        }
+        inputs
+    }
+
+    pub fn create_file(&mut self, file: i64) {
+        let lines =
+            list_file_rows(file).iter().map(|row| Message { json: format_row(row), is_tombstone: false }).collect();
+        self.messages.insert(format!("File{file}"), vec![lines]);
+    }
+
+    /// The rows of a table as `job` declares it, without those of the first `skipped` writes.
+    pub fn read_table(&self, table: Table, job: &Job, skipped: usize) -> Vec<Row> {
+        let rows = self.rows.iter().filter(|((of, _), (number, _))| *of == table && *number >= skipped);
+        let rows = rows.map(|(_, (_, row))| row.clone());
+        match table {
+            Table::File => list_file_rows(job.file),
+            Table::A | Table::B => rows.map(|row| Row { k: row.k.map(|k| k + job.key_offset), ..row }).collect(),
+            Table::Upserts | Table::Debezium => rows.collect(),
+        }
+    }
+
+    pub fn write(&mut self, write: &Write, scenario: &Scenario) {
+        self.event_time_ms += write.gap_ms;
+        self.append(write, write.x.parse().ok(), scenario);
+
+        for _ in 0..write.burst {
+            self.event_time_ms += 1;
+            self.append(write, Some((self.writes as f64).sqrt()), scenario);
+        }
+    }
+
+    fn append(&mut self, write: &Write, x: Option<f64>, scenario: &Scenario) {
+        let table = write.table;
+        let ts = (self.event_time_ms - write.delay_ms..).find(|time| self.used_times.insert((table, *time)));
+        self.event_time_ms = self.event_time_ms.max(ts.unwrap_or_default());
+
+        let closing_ms = (ts.unwrap_or_default() / STEP_MS + 1) * STEP_MS - 1 + WATERMARK_DELAY_MS;
+        if self.used_times.range((table, closing_ms)..(table, i64::MAX)).next().is_some() {
+            self.late_ids.insert(self.writes.to_string());
+        }
+
+        let partition =
+            &mut self.messages.get_mut(&format!("{table:?}")).expect("a topic")[write.id % scenario.partitions];
+        let is_changelog = matches!(table, Table::Upserts | Table::Debezium);
+        let id = if is_changelog { write.id } else { self.writes }.to_string();
+        let v = if table == Table::Debezium && scenario.has(Feature::Metadata) {
+            Some(partition.len() as i64)
+        } else {
+            write.v
+        };
+        // `debezium-json` has no NaN.
+        let x = x.filter(|x| table != Table::Debezium || !x.is_nan());
+        let is_key_only = scenario.has(Feature::KeyOnlyChanges);
+        let next_id = (write.id + scenario.partitions).to_string();
+        let changes_id = write.changes_id
+            && table == Table::Debezium
+            && !is_key_only
+            && !self.rows.contains_key(&(table, next_id.clone()));
+        let row = Row { id: if changes_id { next_id } else { id.clone() }, k: write.k, v, x, ts };
+        let key = format!(r#"{{"id":"{id}"}}"#);
+        let after = format_row(&row);
+
+        let before = self.rows.remove(&(table, id.clone())).map(|(_, row)| format_row(&row));
+        let deletes = is_changelog && write.deletes;
+        if !deletes {
+            self.rows.insert((table, row.id.clone()), (self.writes, row));
+        }
+        self.writes += 1;
+
+        let json = match (table, before) {
+            (Table::Debezium, None) if deletes => return,
+            (Table::Debezium, None) => format!(r#"{{"op":"c","after":{after}}}"#),
+            (Table::Debezium, Some(before)) if deletes => {
+                format!(r#"{{"op":"d","before":{}}}"#, if is_key_only { key } else { before })
+            }
+            (Table::Debezium, Some(_)) if is_key_only => format!(r#"{{"op":"u","before":null,"after":{after}}}"#),
+            (Table::Debezium, Some(before)) => format!(r#"{{"op":"u","before":{before},"after":{after}}}"#),
+            _ if deletes => key,
+            _ => after,
+        };
+        partition.push(Message { json, is_tombstone: deletes });
+    }
+}
+
+fn list_file_rows(file: i64) -> Vec<Row> {
+    (0..3).map(|k| Row { id: k.to_string(), k: Some(k), v: Some(2 * k + file + 1), x: Some(0.5), ts: None }).collect()
+}
+
+fn format_row(Row { id, k, v, x, ts }: &Row) -> String {
+    let [k, v] = [k, v].map(|number| number.map_or("null".into(), |number| number.to_string()));
+    let x = x.map_or("null".into(), |x| format!("{x:e}"));
+    let ts = ts.map_or("null".into(), |ms| {
+        format!("\"1970-01-01 00:{:02}:{:02}.{:03}\"", ms / 60_000, ms / 1_000 % 60, ms % 1_000)
+    });
+    format!(r#"{{"id":"{id}","k":{k},"stored_k":{k},"v":{v},"x":{x},"ts":{ts}}}"#)
+}

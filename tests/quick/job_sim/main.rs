@@ -1,0 +1,93 @@
+//! The job simulator: generated SQL runs through the real planner, tasks, operators and state on a simulated clock, with
+//! pauses, kills, rescales and edits. The sinks must end with the rows that a recomputation gives. See docs/testing.md.
+
+mod allowances;
+mod checks;
+mod cluster;
+mod connectors;
+mod coverage;
+mod disk_store;
+mod edits;
+mod generate;
+mod inputs;
+mod oracle;
+mod query;
+mod scenario;
+mod shrink;
+mod simulation;
+mod sql;
+
+use checks::Failure;
+use coverage::Coverage;
+use ef_tests::seed::read_number;
+use generate::generate_scenario;
+use scenario::Scenario;
+use shrink::FailingScenario;
+use simulation::simulate;
+use std::path::PathBuf;
+
+/// Opening RocksDB takes most of a scenario's time.
+const SEEDS: u64 = if cfg!(feature = "full") { 30 } else { 300 };
+
+#[test]
+fn every_seed_gives_exact_results() {
+    let first = read_number("EDGEFLOW_SIM_FROM").unwrap_or(0);
+    let seeds = first..first + read_number("EDGEFLOW_SIM_SEEDS").unwrap_or(SEEDS);
+    let shrunk_max = read_number("EDGEFLOW_SIM_SHRINKS").unwrap_or(1) as usize;
+
+    let mut coverage = Coverage::default();
+    let mut failed_seeds = Vec::new();
+    for seed in seeds {
+        let scenario = generate_scenario(seed);
+        match simulate(&scenario) {
+            Ok(cluster) => coverage.record(&scenario, &cluster.plan),
+            Err(failure) => {
+                let mut failing = FailingScenario { scenario, failure };
+                if failed_seeds.len() < shrunk_max {
+                    failing.shrink();
+                }
+                report_failure(seed, &failing);
+                failed_seeds.push(seed);
+            }
+        }
+    }
+
+    coverage.print();
+    assert!(failed_seeds.is_empty(), "failed seeds: {failed_seeds:?}");
+}
+
+/// Saves a scenario with its SQL, and prints where.
+fn report_failure(seed: u64, FailingScenario { scenario, failure: Failure(violation, message) }: &FailingScenario) {
+    let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("scenario-{seed}.json"));
+    std::fs::write(&path, scenario.format()).expect("a writable directory");
+    std::fs::write(path.with_extension("sql"), sql::write_job(scenario, &scenario.job)).expect("a writable directory");
+    println!("seed {seed}: {violation:?}: {message}\n  EDGEFLOW_SCENARIO={}", path.display());
+}
+
+#[test]
+fn saved_scenarios_give_exact_results() {
+    let paths: Vec<PathBuf> = match std::env::var_os("EDGEFLOW_SCENARIO") {
+        Some(path) => vec![path.into()],
+        None => ef_tests::data("scenarios")
+            .read_dir()
+            .expect("a directory")
+            .map(|entry| entry.expect("a file").path())
+            .collect(),
+    };
+    assert!(!paths.is_empty());
+
+    let mut failures = Vec::new();
+    for path in paths {
+        let scenario: Scenario = serde_json::from_slice(&std::fs::read(&path).expect("a file")).expect("a scenario");
+        failures.extend(simulate(&scenario).err().map(|failure| format!("{}: {failure:?}", path.display())));
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn same_seed_gives_the_same_changes_in_the_same_order() {
+    for seed in 0..SEEDS / 15 {
+        let trace = || format!("{:?}", simulate(&generate_scenario(seed)).map(|cluster| cluster.committed));
+        assert_eq!(trace(), trace(), "seed {seed}");
+    }
+}

@@ -1,0 +1,249 @@
+//! Generated queries. Every step reads and writes the columns of [`Row`], so that steps can be nested freely.
+
+use serde::{Deserialize, Serialize};
+
+/// A row of any table or step. `id` is unique among the rows of a result.
+#[derive(Clone, Debug, Default)]
+pub struct Row {
+    pub id: String,
+    pub k: Option<i64>,
+    pub v: Option<i64>,
+    pub x: Option<f64>,
+    pub ts: Option<i64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Table {
+    A,
+    B,
+    Upserts,
+    Debezium,
+    File,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Aggregate {
+    Sum,
+    Max,
+    Count,
+    /// `COUNT(DISTINCT v)` and `SUM(DISTINCT x)`.
+    Distinct,
+    /// `MIN(v)` and `VAR_POP(x)`.
+    Variance,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Window {
+    Tumble,
+    Hop,
+    Cumulate,
+    Session,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Frame {
+    Rows,
+    Range,
+    Unbounded,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum JoinType {
+    Inner,
+    Left,
+    Full,
+    Semi,
+    Anti,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Step {
+    Scan(Table),
+    /// Reads an append-only table through another one's definition and an OPTIONS hint.
+    HintedScan(Table),
+    Values(i64),
+    /// Keeps rows whose `v` is greater.
+    Filter(i64),
+    /// Takes `v` modulo this as the key.
+    Rekey(i64),
+    Unnest,
+    Union,
+    Group(Aggregate),
+    Distinct,
+    TopN {
+        limit: usize,
+        numbered: bool,
+    },
+    FirstRow,
+    LastRow,
+    Window(Window, Aggregate),
+    WindowTopN,
+    Over(Frame, Aggregate),
+    Pattern,
+    /// A join of equal keys.
+    Join(JoinType),
+    /// A join of the left key with the right id, which keeps the left id.
+    Enrich(JoinType),
+    IntervalJoin(JoinType),
+    WindowJoin(JoinType),
+    TemporalJoin(JoinType),
+    /// A processing-time join with the bounded table.
+    BroadcastJoin(JoinType),
+    SetEventTime,
+    CounterIncrease {
+        max_step: i64,
+    },
+    Resample,
+    Learn,
+    DetectChange,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Query(pub Step, pub Vec<Query>);
+
+/// What later steps may assume about a result.
+#[derive(Clone, Copy, Default)]
+pub struct Properties {
+    pub updates: bool,
+    /// `ts` is an event-time attribute.
+    pub is_timed: bool,
+    /// Rows of a key may have the same time.
+    pub has_ties: bool,
+    /// The last digits of `x` may depend on the order of rows.
+    pub is_rounded: bool,
+}
+
+impl Step {
+    pub fn count_inputs(self) -> usize {
+        match self {
+            Step::Scan(_) | Step::HintedScan(_) | Step::Values(_) => 0,
+            Step::Union
+            | Step::Join(_)
+            | Step::Enrich(_)
+            | Step::IntervalJoin(_)
+            | Step::WindowJoin(_)
+            | Step::TemporalJoin(_) => 2,
+            _ => 1,
+        }
+    }
+
+    pub fn reads_changelog(self) -> bool {
+        matches!(self, Step::Scan(Table::Upserts | Table::Debezium))
+    }
+
+    /// Whether each result row comes from one input row, whatever other rows there are.
+    pub fn is_row_wise(self) -> bool {
+        self.count_inputs() == 0 && !self.reads_changelog()
+            || matches!(self, Step::Filter(_) | Step::Rekey(_) | Step::Unnest | Step::Union | Step::BroadcastJoin(_))
+    }
+
+    pub fn sorts_by_time(self) -> bool {
+        matches!(self, Step::FirstRow | Step::Over(..) | Step::Pattern | Step::TemporalJoin(_))
+    }
+
+    pub fn needs_event_time(self) -> bool {
+        let is_timeless = matches!(
+            self,
+            Step::Scan(_) | Step::Group(_) | Step::Distinct | Step::TopN { .. } | Step::Join(_) | Step::Enrich(_)
+        );
+        !is_timeless && !self.is_row_wise()
+    }
+}
+
+impl Query {
+    /// Whether all rows pass from one table directly into a tumbling window.
+    pub fn starts_with_tumble(&self) -> bool {
+        match (self.0, self.1.as_slice()) {
+            (Step::Window(Window::Tumble, _), [Query(Step::Scan(_), _)]) => true,
+            (_, [input]) => input.starts_with_tumble(),
+            _ => false,
+        }
+    }
+
+    /// This query and all that it reads, outermost first.
+    pub fn list_subqueries(&self) -> Vec<&Query> {
+        std::iter::once(self).chain(self.1.iter().flat_map(Query::list_subqueries)).collect()
+    }
+
+    pub fn any(&self, matches: impl Fn(Step) -> bool) -> bool {
+        self.list_subqueries().iter().any(|query| matches(query.0))
+    }
+
+    /// The tables that the query scans.
+    pub fn list_tables(&self) -> Vec<Table> {
+        let scanned = |query: &Query| match query.0 {
+            Step::Scan(table) | Step::HintedScan(table) => Some(table),
+            _ => None,
+        };
+        self.list_subqueries().into_iter().filter_map(scanned).collect()
+    }
+
+    /// None if SQL does not allow the query, or if its result depends on the order of arrival.
+    pub fn derive_properties(&self) -> Option<Properties> {
+        let Query(step, inputs) = self;
+        let inputs: Vec<Properties> = inputs.iter().map(Query::derive_properties).collect::<Option<_>>()?;
+        let input = Properties {
+            updates: inputs.iter().any(|input| input.updates),
+            is_timed: inputs.iter().all(|input| input.is_timed),
+            has_ties: inputs.iter().any(|input| input.has_ties),
+            is_rounded: inputs.iter().any(|input| input.is_rounded),
+        };
+        let updating = Properties { updates: true, is_timed: false, ..input };
+        let untimed = Properties { is_timed: false, ..input };
+
+        let is_refused = match step {
+            Step::Group(aggregate) | Step::Window(_, aggregate) | Step::Over(_, aggregate)
+                if input.is_rounded && matches!(aggregate, Aggregate::Distinct | Aggregate::Variance) =>
+            {
+                true
+            }
+            // The planner takes the result of a deduplication for an updating one here.
+            Step::FirstRow | Step::TemporalJoin(_) if self.1[inputs.len() - 1].any(|step| step == Step::FirstRow) => {
+                true
+            }
+            Step::FirstRow
+            | Step::LastRow
+            | Step::Over(..)
+            | Step::Pattern
+            | Step::CounterIncrease { .. }
+            | Step::Resample => input.has_ties,
+            Step::TemporalJoin(_) => inputs[1].has_ties,
+            Step::BroadcastJoin(_) => input.updates,
+            _ => false,
+        };
+        if is_refused || step.needs_event_time() && !input.is_timed {
+            return None;
+        }
+
+        Some(match step {
+            Step::Scan(Table::File) | Step::Values(_) | Step::WindowTopN | Step::WindowJoin(_) => untimed,
+            Step::Join(JoinType::Inner | JoinType::Semi) | Step::Enrich(JoinType::Inner) => untimed,
+            Step::Scan(Table::Upserts | Table::Debezium) | Step::Distinct | Step::TopN { .. } | Step::LastRow => {
+                updating
+            }
+            Step::Join(_) | Step::Enrich(_) => updating,
+            // After a deduplication, this is planned as a regular join.
+            Step::IntervalJoin(_) if self.any(|step| step == Step::FirstRow) => updating,
+            Step::Group(_) => Properties { is_rounded: true, ..updating },
+            Step::Window(..) | Step::Over(..) | Step::CounterIncrease { .. } => {
+                Properties { is_rounded: true, has_ties: false, ..input }
+            }
+            // A union keeps `window_time` as a time attribute only for equal windows.
+            Step::Union if self.any(|step| matches!(step, Step::Window(..) | Step::CounterIncrease { .. })) => untimed,
+            Step::Rekey(_) | Step::Unnest | Step::Union | Step::IntervalJoin(_) => {
+                Properties { has_ties: true, ..input }
+            }
+            _ => input,
+        })
+    }
+
+    /// Whether the planner accepts `id` as the primary key of a sink.
+    pub fn is_keyed_by_id(&self) -> bool {
+        match self.0 {
+            Step::Filter(_) | Step::Rekey(_) | Step::Union => self.1.iter().all(Query::is_keyed_by_id),
+            Step::TopN { limit, numbered } => limit > 1 && !numbered,
+            Step::FirstRow | Step::LastRow | Step::WindowTopN => false,
+            _ => true,
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! A scenario: a job, and everything that happens to it. Any event can be left out, and the rest is still valid.
+
+use crate::query::{Query, Table};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+pub const WATERMARK_DELAY_MS: i64 = 3_000;
+pub const TTL_MS: i64 = 4_000;
+
+/// Something that a scenario may use. Each seed switches about half of them off, so that the others meet often.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Feature {
+    Changelogs,
+    /// Debezium sends no old row for an update, and only the key for a delete.
+    KeyOnlyChanges,
+    /// A column of the Debezium table is the offset of its message.
+    Metadata,
+    Nulls,
+    /// NaN, and values near 1e38.
+    BadReadings,
+    /// Hundreds of distinct values for a key.
+    Bursts,
+    Disorder,
+    LateRows,
+    Pauses,
+    IdleTimeout,
+    Ttl,
+    Parallelism,
+    StarvedChannels,
+    Spilling,
+    Checkpoints,
+    Kills,
+    Restarts,
+    Edits,
+    UpsertSinks,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Scenario {
+    pub features: BTreeSet<Feature>,
+    /// Seeds the order in which tasks run, and the sizes of batches.
+    pub schedule: u64,
+    pub parallelism: u32,
+    pub partitions: usize,
+    pub job: Job,
+    pub events: Vec<Event>,
+}
+
+/// One revision of the SQL.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Job {
+    pub inserts: Vec<Insert>,
+    /// The append-only tables declare `v` as BIGINT instead of INT.
+    pub has_wide_values: bool,
+    /// What the computed column `k` of the append-only tables adds to the stored key.
+    pub key_offset: i64,
+    /// Which file the bounded table reads.
+    pub file: i64,
+    /// The extra aggregate of a query comes before its others.
+    #[serde(default)]
+    pub has_extra_first: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Insert {
+    pub sink: usize,
+    /// The sink is a table by primary key, and not a log.
+    pub upserts: bool,
+    /// The query's last aggregation has one more aggregate, over one more column.
+    pub has_extra_aggregate: bool,
+    pub query: Query,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Event {
+    Write(Write),
+    /// Lets this many tasks take a step.
+    Run(u32),
+    /// Lets the job finish its work, and then this many seconds pass.
+    Pause(i64),
+    /// Starts a checkpoint, which completes while later events happen.
+    Checkpoint,
+    AbortCheckpoint,
+    Kill,
+    /// Takes a checkpoint, or stops with a savepoint, and resumes with this parallelism.
+    Restart {
+        stops: bool,
+        parallelism: u32,
+    },
+    Edit(Edit),
+}
+
+/// A change of an input table.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Write {
+    pub table: Table,
+    /// Selects the partition. In a changelog it is also the primary key.
+    pub id: usize,
+    pub k: Option<i64>,
+    pub v: Option<i64>,
+    /// A number as JSON text, or `NaN`.
+    pub x: String,
+    pub deletes: bool,
+    /// Whether an update also changes the primary key, where the format can express that.
+    #[serde(default)]
+    pub changes_id: bool,
+    /// How much event time advances before the row, and how far the row is behind that.
+    pub gap_ms: i64,
+    pub delay_ms: i64,
+    /// Further rows with other values of `x`.
+    pub burst: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Edit {
+    /// Adds an INSERT above the others, or replaces the one with the same sink.
+    Put(Insert),
+    RemoveFirst,
+    Reverse,
+    ToggleExtraAggregate,
+    ReorderAggregates,
+    WidenValues,
+    ChangeComputedKey,
+    ChangeFile,
+}
+
+impl Scenario {
+    pub fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    /// The INSERTs of all revisions.
+    pub fn inserts_mut(&mut self) -> impl Iterator<Item = &mut Insert> {
+        let added = self.events.iter_mut().filter_map(|event| match event {
+            Event::Edit(Edit::Put(insert)) => Some(insert),
+            _ => None,
+        });
+        self.job.inserts.iter_mut().chain(added)
+    }
+
+    /// The scenario as JSON, with one event on each line.
+    pub fn format(&self) -> String {
+        let head = serde_json::to_string(&Scenario { events: Vec::new(), ..self.clone() }).expect("plain data");
+        let head = head.trim_end_matches("\"events\":[]}").replace("{\"sink\"", "\n  {\"sink\"");
+        let events: Vec<String> =
+            self.events.iter().map(|event| serde_json::to_string(event).expect("plain data")).collect();
+        format!("{head}\n\"events\":[\n  {}\n]}}\n", events.join(",\n  "))
+    }
+}
+
+impl Job {
+    pub fn find_insert(&self, sink: usize) -> Option<&Insert> {
+        self.inserts.iter().find(|insert| insert.sink == sink)
+    }
+
+    pub fn apply_edit(&self, edit: &Edit) -> Job {
+        let mut job = self.clone();
+        match edit {
+            Edit::Put(insert) => match job.inserts.iter_mut().find(|old| old.sink == insert.sink) {
+                Some(old) => old.query = insert.query.clone(),
+                None => job.inserts.insert(0, insert.clone()),
+            },
+            Edit::RemoveFirst if job.inserts.len() > 1 => drop(job.inserts.remove(0)),
+            Edit::RemoveFirst => {}
+            Edit::Reverse => job.inserts.reverse(),
+            Edit::ToggleExtraAggregate => job.inserts[0].has_extra_aggregate ^= true,
+            Edit::ReorderAggregates => job.has_extra_first ^= true,
+            Edit::WidenValues => job.has_wide_values = true,
+            Edit::ChangeComputedKey => job.key_offset += 1,
+            Edit::ChangeFile => job.file += 1,
+        }
+        job
+    }
+}
