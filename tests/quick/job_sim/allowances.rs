@@ -1,7 +1,7 @@
 //! Where correct behaviour leaves some freedom. Each allowance names the page of the manual that grants it.
 
 use crate::query::{JoinType, Query, Step, Table, Window};
-use crate::scenario::{Feature, Scenario};
+use crate::scenario::{Event, Feature, Scenario};
 
 /// Floating-point sums depend on the order of their rows in the last digits.
 pub fn are_close(found: f64, expected: f64) -> bool {
@@ -61,5 +61,8 @@ pub fn may_repeat_windows(scenario: &Scenario, query: &Query) -> bool {
 
 /// event-time.md: "a row is late if the watermark of the preceding rows in its partition has closed its window".
 pub fn has_exact_lateness(scenario: &Scenario, query: &Query) -> bool {
-    scenario.partitions == 1 && !scenario.has(Feature::IdleTimeout) && query.starts_with_tumble()
+    let scales_out = scenario.events.iter().any(|event| matches!(event, Event::Restart { parallelism: 2.., .. }));
+    let has_one_watermark = scenario.partitions == 1 && scenario.parallelism == 1 && !scales_out;
+
+    has_one_watermark && !scenario.has(Feature::IdleTimeout) && query.starts_with_tumble()
 }
