@@ -276,9 +276,8 @@ impl TaskNode {
             self.call(now_ms, |operator, scope| operator.on_settled(passed(time), scope))?;
         }
 
-        let (Some(release), OperatorOrSink::Operator(operator)) = (&mut self.idle_release, &self.body) else {
-            return Ok(());
-        };
+        let Some(release) = &mut self.idle_release else { return Ok(()) };
+        let OperatorOrSink::Operator(operator) = &self.body else { return Ok(()) };
         let silent_ms = release.take_report(watermark, operator.oldest_buffered_ms(), now_ms);
         silent_ms.map_or(Ok(()), |silent_ms| self.outputs.idle(Some(silent_ms)))
     }

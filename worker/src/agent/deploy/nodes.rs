@@ -65,7 +65,8 @@ impl<'a> Builder<'a> {
                     && let Some(models) = &self.held.models =>
                 {
                     let stall_reasons = self.no_stall_reasons();
-                    let (job, bug) = ((self.plan, &self.with.id.job), self.with.config.bugs.switch_at_once);
+                    let job = (self.plan, &self.with.id.job);
+                    let bug = self.with.config.bugs.switch_at_once;
                     let operator = models.operator(
                         job,
                         (op, index),

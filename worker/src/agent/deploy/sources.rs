@@ -74,7 +74,8 @@ impl<'a> Builder<'a> {
         let clock = self.with.clock.clone();
         let clock: connector::ProcessingClock = Box::new(move || clock());
         let mut positions = self.positions(op.id);
-        let (mut parked, mut others) = (ParkedLateRows::default(), ParkedLateRows::default());
+        let mut parked = ParkedLateRows::default();
+        let mut others = ParkedLateRows::default();
         for blob in &mut positions {
             // A source's checkpoint can contain late rows that it has read but not emitted yet ("parked" rows). Subtask
             // 0 takes over all of them.

@@ -35,7 +35,8 @@ async fn job_whose_join_feeds_a_guard_and_a_sink_keeps_its_edition() {
         INSERT INTO o SELECT k FROM judged;";
     let input = |edition| PlanInput { sql: sql.into(), edition, ..PlanInput::default() };
     let plan = async |edition| input(edition).plan(PlanOptions::default()).await.expect("it plans").plan;
-    let (second, newest) = (plan(PlannerEdition::Second).await, plan(PlannerEdition::default()).await);
+    let second = plan(PlannerEdition::Second).await;
+    let newest = plan(PlannerEdition::default()).await;
     assert!(second.operators.len() < newest.operators.len());
     for (edition, ran) in [(PlannerEdition::Second, &second), (PlannerEdition::default(), &newest)] {
         let job = JobRecord { sql: sql.into(), plan: ran.encode(), ..job().await };
