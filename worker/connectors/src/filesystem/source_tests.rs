@@ -95,6 +95,11 @@ impl FileSourceFixture {
     }
 }
 
+/// Whether all monitored files belong to other subtasks. Only then may a subtask report that it is idle.
+fn has_no_share(source: &FilesystemSource) -> bool {
+    !source.bounded() && source.place.parallelism > 1 && source.inputs.is_empty()
+}
+
 /// Reads up to `batches` batches. Returns the first column's values with their partition, and the outcome (`Ok(true)`
 /// if the source has ended). A partition's watermark is the largest value that it has delivered.
 pub(super) fn run(source: &mut FilesystemSource, batches: usize) -> (Vec<(usize, i64)>, Result<bool>) {
@@ -103,6 +108,7 @@ pub(super) fn run(source: &mut FilesystemSource, batches: usize) -> (Vec<(usize,
         match source.poll(&watermarks) {
             Err(error) => return (rows, Err(error)),
             Ok(PollResult::End) => return (rows, Ok(true)),
+            Ok(PollResult::Idle) if has_no_share(source) => {}
             Ok(PollResult::Idle | PollResult::Apart | PollResult::Watermark(..) | PollResult::Quiet(_)) => {
                 panic!("files are not waited for")
             }
@@ -516,6 +522,7 @@ fn monitoring_reads_new_files_and_lines_and_closes_idle_partitions() {
                 PollResult::Opened(partition) => opened.push(partition),
                 PollResult::Closed(partition) => closed.push(partition),
                 PollResult::Batch(b) => rows.extend(b.batch.column(0).as_primitive::<Int64Type>().values()),
+                PollResult::Idle if has_no_share(source) => {}
                 other => panic!("a monitoring source never ends: {other:?}"),
             }
         }
