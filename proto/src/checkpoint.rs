@@ -65,6 +65,9 @@ pub struct SubtaskState {
     /// A source has a summary, which is empty, once it has read all of its input.
     #[serde(default)]
     pub contents: Option<StateSummary>,
+    /// The greatest watermark of a source's partitions, unless the source stores their watermarks with its position.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watermark: Option<i64>,
 }
 
 /// The file format of a subtask's keyed state in a checkpoint.

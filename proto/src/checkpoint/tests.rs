@@ -19,6 +19,7 @@ fn subtask() -> impl Strategy<Value = SubtaskState> {
             keyed,
             blob,
             ended,
+            watermark: ended.then_some(i64::from(from) - 1),
             contents: ended.then_some(StateSummary {
                 windows: index.into(),
                 keys: from.into(),

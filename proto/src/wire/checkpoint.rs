@@ -23,9 +23,10 @@ message!(Manifest {
 });
 message!(OperatorState { id: id(OperatorId), name, parallelism, subtasks: list });
 message!(SubtaskState {
-    index, key_groups: Range { start: key_groups_from, end: key_groups_to }, layout, keyed, blob, ended, contents,
+    index, key_groups: Range { start: key_groups_from, end: key_groups_to }, layout, keyed, blob, ended, contents, watermark,
 } => SubtaskState {
     index, key_groups_from: narrow, key_groups_to: narrow, layout: known, keyed: list, blob, ended, contents: optional(nested),
+    watermark,
 });
 message!(StateSummary as Contents { windows, keys, rows, at_least });
 

@@ -317,9 +317,9 @@ impl DeploymentAgent {
     fn acknowledge(&mut self, epoch: Epoch, node: SubtaskSnapshot) -> Option<DeploymentReport> {
         let copies = self.copies();
         let AgentStage::Deployed { job, uploads } = &mut self.stage else { return None };
-        let SubtaskSnapshot { subtask, blob, staged, contents } = node;
+        let SubtaskSnapshot { subtask, blob, staged, contents, watermark } = node;
         let Some(staged) = staged else {
-            let state = SubtaskState { index: subtask.index, blob, contents, ..SubtaskState::default() };
+            let state = SubtaskState { index: subtask.index, blob, contents, watermark, ..SubtaskState::default() };
             return Some(DeploymentReport::Acked { epoch, subtask, state });
         };
         let task = job.started.iter().find(|started| started.subtasks.contains(&subtask));

@@ -89,6 +89,8 @@ pub struct SubtaskSnapshot {
     pub staged: Option<StagedSnapshot>,
     /// A summary of the state for users. None if the operator has no state worth reporting.
     pub contents: Option<StateSummary>,
+    /// See [`ef_proto::checkpoint::SubtaskState::watermark`].
+    pub watermark: Option<i64>,
 }
 
 /// The sending end of the channel on which a job's tasks report events to the worker. The channel is bounded, so a task

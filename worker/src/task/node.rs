@@ -345,7 +345,7 @@ impl TaskNode {
         if let Some(staged) = &staged {
             self.unconfirmed.push_back((epoch, staged.sequence));
         }
-        Ok(SubtaskSnapshot { subtask: self.subtask, blob, staged, contents: self.contents() })
+        Ok(SubtaskSnapshot { subtask: self.subtask, blob, staged, contents: self.contents(), watermark: None })
     }
 
     fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {

@@ -385,11 +385,16 @@ fn snapshot(
     epoch: Epoch,
     is_exhausted: bool,
 ) -> Result<SubtaskSnapshot> {
-    if let Some(times) = source.partition_times() {
-        times.save_watermarks(event_time.watermarks());
-    }
+    let watermark = match source.partition_times() {
+        Some(times) => {
+            times.save_watermarks(event_time.watermarks());
+            None
+        }
+        None => event_time.greatest_watermark(),
+    };
+
     let blob = event_time.position(source.snapshot(epoch)?)?;
-    Ok(SubtaskSnapshot { subtask, blob, staged: None, contents: is_exhausted.then(Default::default) })
+    Ok(SubtaskSnapshot { subtask, blob, staged: None, contents: is_exhausted.then(Default::default), watermark })
 }
 
 /// Milliseconds from `then` to `now`; 0 if the clock was set back.

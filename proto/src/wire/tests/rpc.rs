@@ -86,6 +86,7 @@ fn subtask_state(g: &mut RandomPlanGenerator) -> SubtaskState {
         keyed: g.list(3, file),
         blob: g.list(6, |g| g.bits() as u8),
         ended: g.flag(),
+        watermark: g.flag().then_some(-1),
         contents: g.option(|g| StateSummary {
             windows: g.number(),
             keys: g.number(),

@@ -12,7 +12,7 @@ use crate::task::{ParkedLateRows, SourceEventTime, SourceTask};
 use ef_proto::connector::SourceConnector;
 use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::plan::Plan;
-use ef_proto::plan::{Calc, PlanOperator, Source};
+use ef_proto::plan::{Calc, PlanOperator, Source, TimeDomain};
 
 impl<'a> Builder<'a> {
     /// Gives a source the metrics of the job's other sources in this process.
@@ -50,6 +50,21 @@ impl<'a> Builder<'a> {
             }
         }
         blobs
+    }
+
+    /// The greatest watermark that a source subtask had reached. After a rescale, it may have any partition.
+    fn find_restored_watermark(&self, source: &PlanOperator, index: u32) -> Option<i64> {
+        // A new time column resets the operators that use it, and the old column's watermark would make its rows late.
+        let keeps_event_time = |operator: &&PlanOperator| {
+            operator.kind.has_state()
+                && matches!(operator.kind.about().facts().time, Some(TimeDomain::Event { .. }))
+                && self.restored_state(operator.id).is_some()
+        };
+        let state =
+            self.restored_state(source.id).filter(|_| self.plan.downstream(source.id).iter().any(keeps_event_time))?;
+
+        let is_rescaled = state.parallelism != source.parallelism;
+        state.subtasks.iter().filter(|old| is_rescaled || old.index == index).filter_map(|old| old.watermark).max()
     }
 
     /// Whether a source must read its whole table before it takes a checkpoint. A barrier would end a broadcast join's wait for
@@ -90,7 +105,8 @@ impl<'a> Builder<'a> {
             None => connector::source(source, &place, &positions, clock)?,
         };
         let calc = Calc { filter: None, project: source.project.clone() };
-        let event_time = SourceEventTime::new((self.plan, op.id), source, reader.as_mut(), parked)?;
+        let mut event_time = SourceEventTime::new((self.plan, op.id), source, reader.as_mut(), parked)?;
+        event_time.restore_watermark(self.find_restored_watermark(op, subtask.index));
         let (gate, _) = self.wiring.take_gate(subtask);
         Ok(SourceTask {
             subtask,

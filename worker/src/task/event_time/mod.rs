@@ -143,6 +143,16 @@ impl SourceEventTime {
         self.partitions.watermarks()
     }
 
+    /// The greatest watermark of any partition, also from before a restart.
+    pub fn greatest_watermark(&self) -> Option<i64> {
+        self.partitions.greatest()
+    }
+
+    /// Restores the value of [`SourceEventTime::greatest_watermark`].
+    pub fn restore_watermark(&mut self, watermark: Option<i64>) {
+        self.partitions.restore_greatest(watermark);
+    }
+
     /// Returns the checkpoint blob: the source's position plus the rows that have not been emitted yet.
     pub fn position(&self, source: Vec<u8>) -> Result<Vec<u8>> {
         self.parked.with(source)

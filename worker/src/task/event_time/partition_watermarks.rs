@@ -23,6 +23,8 @@ pub struct PartitionWatermarks {
     active_at: Vec<Option<u64>>,
     /// The source's total time with nothing to read (`dry_ms`), as of when the last active partition became idle or was closed.
     quiet_since: Option<u64>,
+    /// The greatest watermark before a restart. Event time advances to it when all partitions are idle, as it would have then.
+    restored: Option<i64>,
 }
 
 impl PartitionWatermarks {
@@ -33,6 +35,15 @@ impl PartitionWatermarks {
     /// The combined watermark of all partitions.
     pub fn reached(&self) -> i64 {
         self.merge.current().unwrap_or(i64::MIN)
+    }
+
+    pub fn greatest(&self) -> Option<i64> {
+        let known = self.watermarks.iter().copied().filter(|watermark| ![i64::MIN, END_OF_TIME].contains(watermark));
+        known.max().max(self.restored)
+    }
+
+    pub fn restore_greatest(&mut self, watermark: Option<i64>) {
+        self.restored = watermark;
     }
 
     /// Whether more than one partition can still have rows.
@@ -106,9 +117,14 @@ impl PartitionWatermarks {
     /// Marks partitions as idle after the timeout without rows, and likewise a source without partitions. Must be
     /// called until it returns `WatermarkChange::None`.
     pub fn quiet(&mut self, timeout_ms: u64) -> WatermarkChange {
-        for (partition, active_at) in self.active_at.iter_mut().enumerate() {
-            if active_at.is_some_and(|at| self.dry_ms - at >= timeout_ms) {
-                *active_at = None;
+        for partition in 0..self.active_at.len() {
+            if self.active_at[partition].take_if(|at| self.dry_ms - *at >= timeout_ms).is_some() {
+                if let Some(restored) = self.restored
+                    && self.active_at.iter().all(Option::is_none)
+                {
+                    self.merge.open_at(partition, restored.max(self.watermarks[partition]));
+                }
+
                 match self.merge.idle(partition) {
                     WatermarkChange::None => {}
                     change => return change,
