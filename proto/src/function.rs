@@ -2,6 +2,7 @@
 //! defines differently. `table` declares them. Any other name in `ExprKind::Call` is a function of DataFusion's
 //! library.
 
+pub mod bit_field;
 pub mod decimal;
 pub mod kinds;
 pub mod module;

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 mod aggregate;
+mod array_aggregate;
 mod broadcast;
 mod calc;
 mod calendar;
@@ -48,6 +49,7 @@ mod window_assign;
 mod window_join;
 pub use crate::connector::SinkGuarantee;
 pub use aggregate::{AggregateCall, AggregateFunction};
+pub use array_aggregate::ArrayAggregate;
 pub use calc::Calc;
 pub use calendar::CalendarWindows;
 pub use describe::{
@@ -212,7 +214,7 @@ macro_rules! operators {
 operators! {
     Source, Calc, WindowAssign, WindowAggregate, GroupAggregate, WindowJoin, Join, TopN, Over, Match, TemporalJoin, Unnest,
     Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink, Figures, Resample, SetEventTime, Track, Crossings,
-    Recommend,
+    Recommend, ArrayAggregate,
 }
 
 impl OperatorKind {
@@ -261,6 +263,7 @@ impl OperatorKind {
             OperatorKind::Join(join) => join.ttls_ms()[input],
             OperatorKind::TemporalJoin(join) => join.ttl_ms,
             OperatorKind::Over(over) => over.ttl_ms,
+            OperatorKind::LookupJoin(join) => join.ttl_ms,
             _ => None,
         }
     }

@@ -1,6 +1,6 @@
 //! Lookup joins, which query an external table for each row.
 
-use super::explain::{duration, field_names, filtered, name};
+use super::explain::{duration, field_names, filtered, lasting, name};
 use super::join::{both, filter_identity};
 use super::validate::{column, condition, expression, nesting};
 use super::*;
@@ -27,6 +27,13 @@ pub struct LookupJoin {
     pub right: Schema,
     /// An additional join condition over the input's columns, followed by the lookup table's.
     pub filter: Option<Expr>,
+    /// For a changelog, the columns that identify an input row. The join stores what it has found for each row, and retracts
+    /// exactly that. Empty for insert-only input.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub row_key: Vec<usize>,
+    /// How long those results are stored. `None`: until their row is retracted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
 }
 
 /// One key column of a lookup table, and the value that it is looked up with.
@@ -46,6 +53,15 @@ pub enum LookupKeyValue {
 }
 
 impl LookupJoin {
+    pub fn takes_changelog(&self) -> bool {
+        !self.row_key.is_empty()
+    }
+
+    /// The input's columns without the row kind.
+    pub fn left_schema(&self, input: &Schema) -> Schema {
+        Schema::new(input.fields[..input.len().saturating_sub(self.takes_changelog().into())].to_vec())
+    }
+
     /// The columns that a response must contain: those that are not part of the key.
     pub fn values(&self) -> Schema {
         let given = |name: &str| self.keys.iter().any(|key| key.field.name == name);
@@ -68,11 +84,21 @@ impl LookupKey {
 
 impl DescribeOperator for LookupJoin {
     fn facts(&self) -> OperatorProperties {
-        OperatorProperties::new(vec![InputRequirement::any(false)])
+        if !self.takes_changelog() {
+            return OperatorProperties::new(vec![InputRequirement::any(false)]);
+        }
+
+        let inputs = vec![InputRequirement::by_key(self.row_key.clone(), true)];
+        OperatorProperties {
+            changes: OutputChangelogMode::AsInputs,
+            sql: "a lookup join over updated rows",
+            ..OperatorProperties::new(inputs)
+        }
     }
 
     fn output(&self, inputs: &[Schema]) -> Result<Vec<OutputColumn>, String> {
-        let left = &inputs[0];
+        let left = &self.left_schema(&inputs[0]);
+        OutputColumn::picked(left, &self.row_key, "key")?;
         nesting(&self.right)?;
         if !matches!(self.kind, JoinKind::Inner | JoinKind::Left) {
             return Err(format!("a lookup cannot be a {:?} join", self.kind));
@@ -122,7 +148,11 @@ impl DescribeOperator for LookupJoin {
         let found = |field: &Field| {
             OutputColumn::made(field.ty.clone(), from.clone(), format!("{}.{} of {{}}", self.table, field.name))
         };
-        Ok(OutputColumn::passed(0, left, left.len()).chain(self.right.fields.iter().map(found)).collect())
+        let row_kind = self.takes_changelog().then(|| OutputColumn::new(DataType::Int8));
+        Ok(OutputColumn::passed(0, left, left.len())
+            .chain(self.right.fields.iter().map(found))
+            .chain(row_kind)
+            .collect())
     }
 
     fn identity(&self) -> String {
@@ -130,7 +160,9 @@ impl DescribeOperator for LookupJoin {
         let keys: Vec<String> = self.keys.iter().map(key).collect();
         let columns: Vec<&str> = self.right.fields.iter().map(|field| field.name.as_str()).collect();
         let (kind, table, filter) = (self.kind, &self.table, filter_identity(&self.filter));
-        format!("lookup join {kind:?} {table} on {keys:?} select {columns:?} where {filter}")
+        let stored_types: String =
+            self.right.fields.iter().filter(|_| self.takes_changelog()).map(|field| format!(" {}", field.ty)).collect();
+        format!("lookup join {kind:?} {table} on {keys:?} select {columns:?}{stored_types} where {filter}")
     }
 
     fn label(&self, output: &Schema) -> String {
@@ -147,7 +179,8 @@ impl DescribeOperator for LookupJoin {
             let _ = write!(text, ", {}", format.name());
         }
         let _ = write!(text, ", on=[{}], select=[{}]", on.join(", "), field_names(&self.right));
-        text.push_str(&filtered(&self.filter, &both(&inputs[0], &self.right)));
+        text.push_str(&filtered(&self.filter, &both(&self.left_schema(&inputs[0]), &self.right)));
+        text.push_str(&lasting(self.ttl_ms));
         if let Some(cache) = &self.options.cache {
             let _ = write!(text, ", cache=[{} KiB", cache.bytes_max >> 10);
             if let Some(rows) = cache.rows_max {

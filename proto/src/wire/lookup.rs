@@ -1,7 +1,7 @@
 //! Conversions of lookup joins: keys, connectors and cache options.
 
 use super::enumeration::{enumeration, known};
-use super::fault::{WireError, chosen, list, narrow, nested, required, template};
+use super::fault::{WireError, chosen, columns, list, narrow, nested, required, template};
 use super::generated::plan as wire;
 use super::generated::plan::lookup_key;
 use super::message::{frozen, message, oneof};
@@ -22,6 +22,8 @@ message!(LookupJoin {
     keys: list,
     right: required,
     filter: optional(nested),
+    row_key: columns,
+    ttl_ms,
 });
 
 impl From<&LookupKey> for wire::LookupKey {

@@ -8,10 +8,10 @@ use crate::error::Error;
 use crate::ids::OperatorId;
 use crate::placement::{PlacementConstraint, SiteSelector, Tier};
 use crate::plan::{
-    Calc, FrameUnit, FramedAggregate, Join, JoinInterval, JoinKind, LagCall, Match, MatchSkipStrategy, ModelSpec,
-    NavigationColumn, OperatorKind, Over, OverCall, OverFrame, PatternItem, PatternItemKind, PatternVariable,
-    PlanOperator, Predict, Sink, SortColumn, Source, TemporalJoin, TopN, Unnest, WatermarkProgress, WatermarkSpec,
-    WindowJoin,
+    ArrayAggregate, Calc, FrameUnit, FramedAggregate, Join, JoinInterval, JoinKind, LagCall, Match, MatchSkipStrategy,
+    ModelSpec, NavigationColumn, OperatorKind, Over, OverCall, OverFrame, PatternItem, PatternItemKind,
+    PatternVariable, PlanOperator, Predict, Sink, SortColumn, Source, TemporalJoin, TopN, Unnest, WatermarkProgress,
+    WatermarkSpec, WindowJoin,
 };
 
 enumeration!(FrameUnit: Rows, Range);
@@ -31,7 +31,7 @@ message!(PlanOperator as Operator {
 oneof!(OperatorKind in operator {
     source: Source, calc: Calc, window_assign: WindowAssign, window_aggregate: WindowAggregate,
     group_aggregate: GroupAggregate, window_join: WindowJoin, predict: Predict, sink: Sink, lookup_join: LookupJoin,
-    join: Join, top_n: TopN, over: Over, unnest: Unnest, r#match: Match,
+    join: Join, top_n: TopN, over: Over, unnest: Unnest, array_aggregate: ArrayAggregate, r#match: Match,
     temporal_join: TemporalJoin, score: Score, bins: Bins, guard: Guard, learn: Learn, change: Change,
     figures: Figures, resample: Resample, set_event_time: SetEventTime, track: Track, crossings: Crossings,
     recommend: Recommend,
@@ -196,3 +196,5 @@ impl ModelSpec {
         model.try_into().map_err(|fault: WireError| Error::invalid(format!("model.{fault}")))
     }
 }
+
+message!(ArrayAggregate { passed: narrow, numbered, items: required, aggregates: list, changelog });

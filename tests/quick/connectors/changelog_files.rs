@@ -66,3 +66,31 @@ fn raw_text_is_read_in_the_given_charset() {
     let (done, output) = run_job(sql, b"\xC3\xB0\n");
     assert_eq!(output, "Ã°\n", "{}", done.stderr);
 }
+
+const NOTES: &str = "CREATE TABLE notes (id INT, body STRING, letters AS CHAR_LENGTH(body), ts TIMESTAMP(3),
+    PRIMARY KEY (id) NOT ENFORCED, WATERMARK FOR ts AS ts)
+  WITH ('connector' = 'filesystem', 'path' = 'input', 'format' = 'debezium-json');
+CREATE TABLE visits (id INT, ts AS CAST('2026-01-01 00:00:09' AS TIMESTAMP(3)), arrived AS PROCTIME(), WATERMARK FOR ts AS ts)
+  WITH ('connector' = 'datagen', 'number-of-rows' = '1', 'fields.id.min' = '1', 'fields.id.max' = '1');";
+const NOTE_EVENTS: &str = r#"{"op":"c","after":{"id":1,"body":"abc","ts":"2026-01-01 00:00:01"}}
+{"op":"c","after":{"id":2,"body":"longest","ts":"2026-01-01 00:00:02"}}
+{"op":"u","after":{"id":1,"body":"__debezium_unavailable_value","ts":"2026-01-01 00:00:03"}}
+{"op":"d","before":{"id":2}}
+"#;
+
+#[test]
+fn window_over_a_changelog_aggregates_the_remaining_rows() {
+    let query = "SELECT COUNT(*) AS n, MAX(letters) AS most FROM notes GROUP BY TUMBLE(ts, INTERVAL '1' MINUTE);";
+    let (done, _) = run_job(&format!("{NOTES}{query}"), NOTE_EVENTS.as_bytes());
+    assert_eq!(done.stdout, "{\"n\":1,\"most\":3}\n", "{}", done.stderr);
+}
+
+#[test]
+fn temporal_joins_keep_values_that_debezium_leaves_out() {
+    for time in ["ts", "arrived"] {
+        let query =
+            format!("SELECT body FROM visits AS v JOIN notes FOR SYSTEM_TIME AS OF v.{time} AS n ON v.id = n.id;");
+        let (done, _) = run_job(&format!("{NOTES}{query}"), NOTE_EVENTS.as_bytes());
+        assert_eq!(done.stdout, "{\"body\":\"abc\"}\n", "{}", done.stderr);
+    }
+}

@@ -1,6 +1,7 @@
 //! Queries return the rows of Flink, or of an independent computation.
 
-pub mod changelog;
+pub mod array_subqueries;
+mod changelog;
 pub mod expressions;
 pub mod flink;
 pub mod grouping_sets;

@@ -2,6 +2,7 @@
 
 use crate::connector::{Sink, Source, SubtaskContext};
 use crate::error::Result;
+use crate::lookup::LookupTable;
 use crate::state::KeyedStateStore;
 use ef_proto::plan;
 
@@ -16,6 +17,8 @@ pub trait StandIns: Send + Sync {
     ) -> Result<Box<dyn Source>>;
 
     fn open_sink(&self, sink: &plan::Sink, subtask: &SubtaskContext) -> Result<Box<dyn Sink>>;
+
+    fn open_lookup(&self, join: &plan::LookupJoin) -> Result<Box<dyn LookupTable>>;
 
     /// Returns the store that an operator uses in place of its restored one.
     fn wrap_store(&self, store: Box<dyn KeyedStateStore>) -> Result<Box<dyn KeyedStateStore>>;

@@ -13,6 +13,7 @@ use super::batches::pick;
 use super::inline_bytes::InlineBytes;
 use super::keyed::{put_bytes, take_bytes, take_u32};
 use super::row_format::RowFormat;
+use super::unavailable_values::fill_unavailable;
 use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, ErrorContext, Result};
 use crate::expr::{CompiledExpr, EvalContext};
@@ -152,7 +153,13 @@ impl BroadcastJoinOperator {
                 None => self.next_number.to_be_bytes().into(),
             };
             self.next_number += 1;
-            self.pending.push((key, value));
+
+            let find_previous = || {
+                let mut pending = self.pending.iter().rev().filter(|(changed, _)| *changed == key);
+                pending.find_map(|(_, row)| row.as_deref()).or_else(|| self.rows.get(&key).map(|row| &**row))
+            };
+            let filled = fill_unavailable(&self.values, &batch.columns()[..width], row, &find_previous)?;
+            self.pending.push((key, value.map(|value| filled.unwrap_or(value))));
         }
         if self.plan.copied {
             return Ok(());

@@ -2,27 +2,32 @@
 //!
 //! Rows keep their order. Several batches may wait for responses at a time, but all are completed and emitted before a
 //! watermark, a barrier, an idle-status message or the end of input. So there is no state to snapshot, only a cache that starts
-//! empty.
+//! empty. Only a changelog needs keyed state: see [`history`].
 
 mod cache;
+mod history;
 mod pairs;
 #[cfg(test)]
 mod tests;
 
 use super::batches::{null_keys, pick};
+use super::state::AnyKeyedState;
 use super::{OperatorContext, StreamOperator};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
 use crate::expr::{CompiledExpr, EvalContext};
 use crate::frame::BATCH_ROWS;
 use crate::lookup::{LookupResponse, LookupTable, REQUESTS_MAX};
+use crate::metrics::OperatorMetrics;
 use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow_row::{RowConverter, SortField};
 use arrow_schema::SchemaRef;
 use cache::{LookupResultCache, LookupResultRows};
+use ef_proto::counters::Counter;
 use ef_proto::expr::Expr;
 use ef_proto::plan::{self, JoinKind, LookupKeyValue};
 use ef_proto::schema::Schema;
 use foldhash::fast::RandomState;
+use history::LookupHistory;
 use pairs::LookupOutputBuilder;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -52,6 +57,7 @@ pub struct LookupJoinOperator {
     key_rows: RowConverter,
     pairs: LookupOutputBuilder,
     cache: Option<LookupResultCache>,
+    history: Option<LookupHistory>,
     /// Each lookup key that awaits a response, with the other batches that need it (batch id, key index). Used only if
     /// results are cached.
     asking: HashMap<Box<[u8]>, Vec<(u64, u32)>, RandomState>,
@@ -101,6 +107,7 @@ impl LookupJoinOperator {
         input: &Schema,
         output: &Schema,
         lookup: Box<dyn LookupTable>,
+        max_parallelism: u16,
     ) -> Result<LookupJoinOperator> {
         let mut keys = Vec::with_capacity(spec.keys.len());
         for key in &spec.keys {
@@ -134,6 +141,7 @@ impl LookupJoinOperator {
             key_rows,
             pairs: LookupOutputBuilder::new(spec, input, output, outer)?,
             cache: spec.options.cache.as_ref().map(LookupResultCache::new),
+            history: spec.takes_changelog().then(|| LookupHistory::new(spec, input, max_parallelism)).transpose()?,
             asking: HashMap::default(),
             pending: VecDeque::new(),
             pending_bytes: 0,
@@ -243,11 +251,15 @@ impl LookupJoinOperator {
     /// Emits the completed batches in order, stopping at the first that still waits for a response.
     fn release(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         while self.pending.front().is_some_and(|pending| pending.missing == 0) {
-            let Some(PendingLookupBatch { batch, bytes, keys, key_of, answers, .. }) = self.pending.pop_front() else {
+            let Some(PendingLookupBatch { batch, bytes, keys, mut key_of, answers, .. }) = self.pending.pop_front()
+            else {
                 break;
             };
             self.pending_bytes -= bytes;
-            let answers: Vec<LookupResultRows> = answers.into_iter().map(|rows| rows.expect("answered")).collect();
+            let mut answers: Vec<LookupResultRows> = answers.into_iter().map(|rows| rows.expect("answered")).collect();
+            if let Some(history) = &mut self.history {
+                history.apply_changes(&batch, &mut key_of, &mut answers, scope)?;
+            }
             self.pairs.join(&batch, &keys, &key_of, &answers, scope)?;
         }
         Ok(())
@@ -287,7 +299,22 @@ impl StreamOperator for LookupJoinOperator {
 
     fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
         while self.is_waiting() && self.poll(Duration::ZERO, scope.now_ms)? {}
-        self.release(scope)
+        self.release(scope)?;
+        self.keyed_mut().map_or(Ok(()), |state| state.on_clock(scope.now_ms, scope.store))
+    }
+
+    fn keyed(&self) -> Option<&dyn AnyKeyedState> {
+        Some(&self.history.as_ref()?.state)
+    }
+
+    fn keyed_mut(&mut self) -> Option<&mut dyn AnyKeyedState> {
+        Some(&mut self.history.as_mut()?.state)
+    }
+
+    fn count(&self, metrics: &OperatorMetrics) {
+        if let Some(history) = &self.history {
+            metrics.set(Counter::UnmatchedRetractions, history.unmatched_retractions);
+        }
     }
 
     fn clocked(&self) -> bool {
@@ -303,7 +330,11 @@ impl StreamOperator for LookupJoinOperator {
     }
 
     fn memory_bytes(&self) -> usize {
-        self.pending_bytes + self.cache.as_ref().map_or(0, LookupResultCache::bytes)
+        // Spilling frees only keyed state. Pending rows and the cache have limits of their own.
+        match self.keyed() {
+            Some(state) => state.memory_bytes(),
+            None => self.pending_bytes + self.cache.as_ref().map_or(0, LookupResultCache::bytes),
+        }
     }
 
     fn set_cancelled(&mut self, flag: Arc<AtomicBool>) {

@@ -11,6 +11,7 @@ use ef_proto::schema::{DataType, Schema};
 use std::ops::Range;
 
 pub mod accumulate;
+mod array_aggregate;
 mod batches;
 pub mod bins;
 pub mod broadcast_join;
@@ -59,6 +60,7 @@ mod timed_batch;
 pub mod top_n;
 #[cfg(feature = "vision")]
 mod track;
+mod unavailable_values;
 pub mod unnest;
 pub mod window_aggregate;
 pub mod window_assign;
@@ -188,6 +190,9 @@ pub fn build(
         #[cfg(not(feature = "vision"))]
         OperatorKind::Track(_) | OperatorKind::Crossings(_) => {
             return Err(Error::not_built("TRACK (cargo feature `vision`)"));
+        }
+        OperatorKind::ArrayAggregate(spec) => {
+            Box::new(array_aggregate::ArrayAggregateOperator::new(spec, input(0)?, output)?)
         }
         OperatorKind::Unnest(spec) => Box::new(UnnestOperator::new(spec, input(0)?, output)?),
         OperatorKind::Predict(spec) => Box::new(PredictOperator::new(spec, input(0)?, output)?),

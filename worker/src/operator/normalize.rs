@@ -6,21 +6,20 @@
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes};
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
+use super::unavailable_values::fill_unavailable;
 use super::{DownstreamState, OperatorContext, StreamOperator, key_types};
 use crate::error::{ErrorContext, Result};
 use crate::keys::RowSelection;
 use crate::metrics::OperatorMetrics;
 use arrow_array::cast::AsArray;
 use arrow_array::types::Int8Type;
-use arrow_array::{Array, ArrayRef, Int8Array, RecordBatch};
+use arrow_array::{ArrayRef, Int8Array, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::counters::Counter;
 use ef_proto::plan;
 use ef_proto::schema::{RowKind, Schema};
 use std::sync::Arc;
 
-/// What Debezium sends for a large PostgreSQL value that an update has not changed.
-const UNAVAILABLE: &str = "__debezium_unavailable_value";
 const FAILED: &str = "cannot normalize a changelog";
 
 #[derive(Default)]
@@ -76,20 +75,6 @@ impl NormalizeOperator {
     fn forwards_unknown_rows(&self) -> bool {
         !self.plan.replaces && (!self.downstream.exists || self.plan.ttl_ms.is_some())
     }
-
-    /// Encodes row `index`, with the `previous` row's values in place of unavailable ones.
-    fn fill_unavailable(&self, columns: &[ArrayRef], index: usize, previous: &[u8]) -> Result<Box<[u8]>> {
-        let mut filled = self.format.decode([previous].into_iter(), FAILED)?;
-        for (value, column) in filled.iter_mut().zip(columns).filter(|(_, column)| !is_unavailable(column, index)) {
-            *value = column.slice(index, 1);
-        }
-        Ok(self.format.encode(&filled, FAILED)?.row(0).data().into())
-    }
-}
-
-fn is_unavailable(column: &ArrayRef, index: usize) -> bool {
-    let text = column.as_string_opt::<i32>().map(|texts| texts.value(index).as_bytes());
-    text.or_else(|| Some(column.as_binary_opt::<i32>()?.value(index))) == Some(UNAVAILABLE.as_bytes())
 }
 
 impl StreamOperator for NormalizeOperator {
@@ -104,7 +89,7 @@ impl StreamOperator for NormalizeOperator {
         let mut changes: Vec<(RowKind, Box<[u8]>)> = Vec::with_capacity(slots.len());
         for (index, slot) in slots.iter().copied().enumerate() {
             let kind = RowKind::from_i8(kinds[index]).unwrap_or(RowKind::Insert);
-            let mut row: Box<[u8]> = rows.row(index).data().into();
+            let row: Box<[u8]> = rows.row(index).data().into();
             let mut previous = self.state.change(slot, |last| last.0.take());
 
             if kind.retracts() {
@@ -121,11 +106,7 @@ impl StreamOperator for NormalizeOperator {
                 continue;
             }
 
-            if let Some(previous) = &previous
-                && batch.columns().iter().any(|column| is_unavailable(column, index))
-            {
-                row = self.fill_unavailable(batch.columns(), index, previous)?;
-            }
+            let row = fill_unavailable(&self.format, batch.columns(), index, &|| previous.as_deref())?.unwrap_or(row);
             self.state.change(slot, |last| last.0 = Some(row.clone()));
             match previous {
                 Some(previous) if previous == row && self.plan.replaces && !self.downstream.expires => {}

@@ -9,6 +9,7 @@ use super::row_format::RowFormat;
 use super::search_from_end::first_not;
 use super::state::AnyKeyedState;
 use super::time_order;
+use super::unavailable_values::fill_unavailable;
 use super::window_assign::times_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{ErrorContext, Result};
@@ -278,7 +279,10 @@ impl StreamOperator for TemporalJoinOperator {
                 // Ignore an `UpdateBefore`: the following `UpdateAfter` replaces the row.
                 Some(RowKind::UpdateBefore) => continue,
                 Some(RowKind::Delete) => None,
-                _ => Some(bytes),
+                _ => {
+                    let previous = self.rows.entry(id).versions.back().and_then(|(_, version)| version.as_deref());
+                    fill_unavailable(&self.converters[1], &batch.columns()[..width], row, &|| previous)?.or(Some(bytes))
+                }
             };
             let watermark = self.watermark;
             self.rows.change(id, |rows| {

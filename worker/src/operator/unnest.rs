@@ -58,14 +58,14 @@ impl UnnestOperator {
 }
 
 /// The array elements or map entries of a batch, with one column per field.
-struct UnnestElements {
-    columns: Vec<ArrayRef>,
+pub(super) struct UnnestElements {
+    pub columns: Vec<ArrayRef>,
     /// The range of elements that belongs to each input row.
-    offsets: OffsetBuffer<i32>,
+    pub offsets: OffsetBuffer<i32>,
 }
 
 impl UnnestElements {
-    fn of(array: &ArrayRef) -> Result<UnnestElements> {
+    pub fn of(array: &ArrayRef) -> Result<UnnestElements> {
         if let Some(map) = array.as_map_opt() {
             return Ok(UnnestElements {
                 columns: vec![map.keys().clone(), map.values().clone()],

@@ -1,5 +1,6 @@
 //! Binds statements in order against the catalog: declarations extend it, and queries become optimised logical plans.
 
+mod array_subquery;
 pub mod bound;
 pub mod changelog;
 pub mod columns;
@@ -226,6 +227,7 @@ impl Binder<'_> {
             .map_err(|error| places.error(error, span))?;
         size::plan(&plan, span)?;
         let plan = using::resolve(plan).map_err(|error| places.error(error, span))?;
+        let plan = array_subquery::resolve(plan).map_err(|error| places.error(error, span))?;
         let plan = unnest::resolve(lookup::resolve(plan)?)?;
         let plan = subquery::resolve(plan).map_err(|error| places.error(error, span))?;
         let plan = named_values(plan).map_err(|error| places.error(error, span))?;

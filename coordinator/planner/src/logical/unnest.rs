@@ -24,19 +24,19 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 /// The name of the UNNEST node's internal input column, which holds the array or the repeat count.
-const ARRAY: &str = "__ef_unnested";
+pub const ARRAY: &str = "__ef_unnested";
 
-const ACCEPTED: &str =
-    "accepted: FROM t CROSS JOIN UNNEST(t.items) AS u (item), or LEFT JOIN UNNEST(…) AS u (item) ON TRUE";
+const ACCEPTED: &str = "accepted: FROM t CROSS JOIN UNNEST(t.items) AS u (item), or LEFT JOIN UNNEST(…) AS u (item) ON TRUE, \
+     or an aggregate in SELECT or WHERE, such as (SELECT MAX(u.item) FROM UNNEST(t.items) AS u (item))";
 
 /// The placeholder table that represents an UNNEST until the join is resolved.
 #[derive(Debug)]
 pub struct UnnestSource {
     /// The array or map to unnest, as an expression over the tables to the left.
-    array: Expr,
-    numbered: bool,
+    pub array: Expr,
+    pub numbered: bool,
     schema: SchemaRef,
-    span: SqlSpan,
+    pub span: SqlSpan,
 }
 
 impl TableSource for UnnestSource {
@@ -62,7 +62,7 @@ pub fn scan(array: Expr, numbered: bool, span: SqlSpan) -> Result<LogicalPlan> {
 pub fn repeated(plan: LogicalPlan, mut columns: Vec<Expr>, times: Expr, span: SqlSpan) -> Result<LogicalPlan> {
     columns.push(times.alias(ARRAY));
     let input = LogicalPlanBuilder::from(plan).project(columns)?.build()?;
-    let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), vec![], false, false, span)?;
+    let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), vec![], false, false, None, span)?;
     Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
 }
 
@@ -90,13 +90,22 @@ pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan, PlannerError> {
 }
 
 /// The UNNEST that a join input scans, looking through aliases and projections.
-fn items_of(plan: &LogicalPlan) -> Option<&UnnestSource> {
+pub fn items_of(plan: &LogicalPlan) -> Option<&UnnestSource> {
     match plan {
         LogicalPlan::SubqueryAlias(alias) => items_of(&alias.input),
         LogicalPlan::Projection(projection) => items_of(&projection.input),
         LogicalPlan::TableScan(scan) => scan.source.downcast_ref(),
         _ => None,
     }
+}
+
+/// Turns references to the enclosing query into ordinary columns.
+pub fn read_outer_row(expr: Expr) -> Result<Expr> {
+    let read = expr.transform(|expr| match expr {
+        Expr::OuterReferenceColumn(_, column) => Ok(Transformed::yes(Expr::Column(column))),
+        other => Ok(Transformed::no(other)),
+    })?;
+    Ok(read.data)
 }
 
 fn node(join: Join) -> Result<LogicalPlan> {
@@ -112,17 +121,14 @@ fn node(join: Join) -> Result<LogicalPlan> {
         }
         _ => return Err(PlannerError::new("this join with UNNEST is not supported", items.span).hint(ACCEPTED).into()),
     };
-    let array = items.array.clone().transform(|expr| match expr {
-        Expr::OuterReferenceColumn(_, column) => Ok(Transformed::yes(Expr::Column(column))),
-        other => Ok(Transformed::no(other)),
-    })?;
+    let array = read_outer_row(items.array.clone())?;
     let (numbered, span) = (items.numbered, items.span);
     let width = left.schema().fields().len();
     let added = schema.iter().skip(width).map(|(table, field)| (table.cloned(), field.clone())).collect();
     let columns = left.schema().columns().into_iter().map(Expr::Column);
-    let exprs: Vec<Expr> = columns.chain([array.data.alias(ARRAY)]).collect();
+    let exprs: Vec<Expr> = columns.chain([array.alias(ARRAY)]).collect();
     let input = LogicalPlanBuilder::from(Arc::unwrap_or_clone(left)).project(exprs)?.build()?;
-    let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), added, outer, numbered, span)?;
+    let node = UnnestNode::try_new(input, Column::new_unqualified(ARRAY), added, outer, numbered, None, span)?;
     let plan = LogicalPlan::Extension(Extension { node: Arc::new(node) });
     match filter {
         Some(filter) => LogicalPlanBuilder::from(plan).filter(filter)?.build(),
@@ -142,32 +148,47 @@ pub struct UnnestNode {
     pub outer: bool,
     /// WITH ORDINALITY: the last column is the item's position, starting at 1.
     pub numbered: bool,
+    /// If set, each row is emitted once, with aggregates of its items.
+    pub aggregation: Option<Arc<ItemAggregation>>,
     pub schema: DFSchemaRef,
     pub span: SqlSpan,
 }
 
+/// The body of a scalar subquery over UNNEST.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub struct ItemAggregation {
+    /// How many input columns before the array hold values that the subquery reads from its row.
+    pub outer_columns: usize,
+    /// Those columns, and then the item's.
+    pub scope: DFSchemaRef,
+    pub filter: Option<Expr>,
+    pub calls: Vec<Expr>,
+}
+
 impl UnnestNode {
-    fn try_new(
+    pub fn try_new(
         input: LogicalPlan,
         array: Column,
         added: Vec<(Option<TableReference>, FieldRef)>,
         outer: bool,
         numbered: bool,
+        aggregation: Option<Arc<ItemAggregation>>,
         span: SqlSpan,
     ) -> Result<UnnestNode> {
         let at = input.schema().index_of_column(&array)?;
         if at + 1 != input.schema().fields().len() {
             return Err(DataFusionError::Internal("the array of an UNNEST is not the last column".into()));
         }
-        let fields = input.schema().iter().take(at).map(|(table, field)| (table.cloned(), field.clone()));
+        let passed = at - aggregation.as_ref().map_or(0, |aggregation| aggregation.outer_columns);
+        let fields = input.schema().iter().take(passed).map(|(table, field)| (table.cloned(), field.clone()));
         let fields: Vec<(Option<TableReference>, Arc<ArrowField>)> = fields.chain(added.iter().cloned()).collect();
         let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
-        Ok(UnnestNode { input: Arc::new(input), array, added, outer, numbered, schema, span })
+        Ok(UnnestNode { input: Arc::new(input), array, added, outer, numbered, aggregation, schema, span })
     }
 
     /// The number of input columns that are passed on.
     pub fn passed(&self) -> usize {
-        self.input.schema().fields().len() - 1
+        self.schema.fields().len() - self.added.len()
     }
 }
 
@@ -200,11 +221,19 @@ impl UserDefinedLogicalNodeCore for UnnestNode {
         let (Some(Expr::Column(array)), Some(input)) = (exprs.into_iter().next(), inputs.into_iter().next()) else {
             return Err(DataFusionError::Internal("the UNNEST plan node lacks its input or its array column".into()));
         };
-        UnnestNode::try_new(input, array, self.added.clone(), self.outer, self.numbered, self.span)
+        UnnestNode::try_new(
+            input,
+            array,
+            self.added.clone(),
+            self.outer,
+            self.numbered,
+            self.aggregation.clone(),
+            self.span,
+        )
     }
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
-        Some(vec![below(output_columns, vec![self.passed()], self.passed())])
+        Some(vec![below(output_columns, (self.passed()..self.input.schema().fields().len()).collect(), self.passed())])
     }
 }
 

@@ -64,6 +64,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         is_broadcast: false,
         needs_labels: false,
         uses_geometries: false,
+        updating_window: Default::default(),
     };
     let mut sinks = SinkLowering::default();
     let mut statements = Vec::new();

@@ -50,6 +50,7 @@ variants! {
     saw_scalar: LiteralValue { Null, Boolean, Int, Float, Decimal, String, Bytes, Interval, List }
     saw_operator: OperatorKind {
         Source, Calc, WindowAssign, WindowAggregate, GroupAggregate, WindowJoin, Join, TopN, Over, Match, TemporalJoin, Unnest,
+        ArrayAggregate,
         Predict, Score, Bins, Guard, Learn, Change, LookupJoin, Sink, Figures, Resample, SetEventTime, Track, Crossings,
         Recommend,
     }
@@ -334,6 +335,8 @@ impl RandomPlanGenerator {
             }),
             6 => OperatorKind::Predict(Predict { model: self.model(), args: self.list(3, RandomPlanGenerator::index) }),
             7 => OperatorKind::LookupJoin(LookupJoin {
+                row_key: self.list(3, RandomPlanGenerator::index),
+                ttl_ms: self.option(RandomPlanGenerator::number),
                 table: self.text(),
                 connector: self.lookup_connector(),
                 format: self.option(RandomPlanGenerator::format),
@@ -350,6 +353,13 @@ impl RandomPlanGenerator {
                 ttl_ms: self.option(RandomPlanGenerator::number),
                 sorts: self.flag(),
                 ties: self.list(2, |g| SortColumn { column: g.index(), descending: g.flag(), nulls_first: g.flag() }),
+            }),
+            11 if self.flag() => OperatorKind::ArrayAggregate(ArrayAggregate {
+                passed: self.index(),
+                numbered: self.flag(),
+                items: Calc { filter: self.option(|g| g.expr(2)), project: self.list(2, |g| g.expr(2)) },
+                aggregates: self.list(2, RandomPlanGenerator::aggregate),
+                changelog: self.flag(),
             }),
             11 => OperatorKind::Unnest(Unnest {
                 column: self.index(),

@@ -88,6 +88,8 @@ fn calc(input: &Schema) -> OperatorKind {
 /// The test plan's lookup join, which fetches each device's column `room` from Redis.
 fn lookup() -> OperatorKind {
     OperatorKind::LookupJoin(LookupJoin {
+        row_key: vec![],
+        ttl_ms: None,
         table: "devices".into(),
         connector: LookupConnector::Redis(RedisLookupOptions {
             server: RedisServerOptions {

@@ -53,11 +53,14 @@ impl<'a> Builder<'a> {
                     let filled = self.values.lookup(op.id, spec).map_err(named)?;
                     let spec = filled.as_ref();
                     let clock = self.with.clock.clone();
-                    let lookup =
-                        connector::lookup(spec, &self.place(&spec.table, op, index), Box::new(move || clock()));
+                    let lookup = match &self.with.stand_ins {
+                        Some(stand_ins) => stand_ins.open_lookup(spec),
+                        None => connector::lookup(spec, &self.place(&spec.table, op, index), Box::new(move || clock())),
+                    };
                     let input =
                         inputs.first().ok_or_else(|| Error::new(ErrorCode::Internal, "a lookup join has no input"));
-                    let join = |lookup| LookupJoinOperator::new(spec, input?, &op.schema, lookup);
+                    let join =
+                        |lookup| LookupJoinOperator::new(spec, input?, &op.schema, lookup, self.plan.max_parallelism);
                     lookup.and_then(join).map(|join| -> Box<dyn operator::StreamOperator> { Box::new(join) })
                 }
                 kind if Feature::Learning.is_built()

@@ -27,6 +27,8 @@ enum LookupColumnSource {
 
 /// Builds a lookup join's output rows from an input batch and its lookup results.
 pub struct LookupOutputBuilder {
+    /// Where the table's columns begin: after those of the input, and before its row kind.
+    left_width: usize,
     outer: bool,
     right: Vec<LookupColumnSource>,
     /// Encodes the non-key columns. None if the table has only key columns, so that a response only shows whether a row exists.
@@ -64,11 +66,13 @@ impl LookupOutputBuilder {
                 Some(RowConverter::new(sorts).internal(|| "cannot prepare the result columns of a lookup".into())?)
             }
         };
-        let both = Schema::new(input.fields.iter().chain(&spec.right.fields).cloned().collect());
+        let left = spec.left_schema(input);
+        let both = Schema::new(left.fields.iter().chain(&spec.right.fields).cloned().collect());
         let filter = spec.filter.as_ref().map(|filter| CompiledExpr::compile(filter, &both)).transpose()?;
         let schema = output.to_arrow();
         let fields: Vec<_> = schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
         Ok(LookupOutputBuilder {
+            left_width: left.len(),
             outer,
             right,
             values: converter,
@@ -176,15 +180,14 @@ impl LookupOutputBuilder {
         let left = UInt32Array::from_iter_values(pairs.iter().map(|pair| pair.0));
         let matched: UInt32Array = pairs.iter().map(|pair| pair.1.map(|_| pair.0)).collect();
         let found: UInt32Array = pairs.iter().map(|pair| pair.1).collect();
-        let lefts = sides.batch.columns().iter().map(|column| match all {
-            true => Ok(column.clone()),
-            false => take(column, &left),
-        });
+        let (lefts, row_kind) = sides.batch.columns().split_at(self.left_width);
+        let select = |column: &ArrayRef| if all { Ok(column.clone()) } else { take(column, &left) };
         let rights = self.right.iter().map(|origin| match origin {
             LookupColumnSource::Key(key) => take(&sides.keys[*key], &matched),
             LookupColumnSource::Value(value) => take(&sides.values[*value], &found),
         });
-        let columns: std::result::Result<Vec<ArrayRef>, ArrowError> = lefts.chain(rights).collect();
+        let columns: std::result::Result<Vec<ArrayRef>, ArrowError> =
+            lefts.iter().map(select).chain(rights).chain(row_kind.iter().map(select)).collect();
         columns.internal(|| "cannot combine input rows with their lookup results".into())
     }
 }

@@ -1,16 +1,18 @@
 //! Compares the lookup join with a naive join, using random batches and a table that responds late and out of order.
 
 use super::*;
-use crate::operator::testing::{OperatorTestEnv, TestValue, batch_of, input, random_row, rows_of, same_rows, value};
+use crate::operator::testing::{
+    OperatorTestEnv, TestValue, batch_of, input, random_row, restart, rows_of, same_rows, value,
+};
 use crate::state::StateStoreKind;
-use arrow_array::{Int64Array, RecordBatchOptions, StringArray};
+use arrow_array::{Int8Array, Int64Array, RecordBatchOptions, StringArray};
 use ef_proto::connector::RedisServerOptions;
 use ef_proto::connector::lookup::{
     LookupCacheOptions, LookupConnector, LookupOptions, RedisLookupMode, RedisLookupOptions,
 };
 use ef_proto::expr::{BinaryOp, LiteralValue};
 use ef_proto::plan::LookupKey;
-use ef_proto::schema::{DataType, Field};
+use ef_proto::schema::{DataType, Field, RowKind};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
@@ -115,6 +117,8 @@ fn spec(kind: JoinKind, two_keys: bool, filtered: bool, cache: Option<LookupCach
     let column = |at| Expr::column(at, DataType::Int64);
     let filter = filtered.then(|| Expr::binary(BinaryOp::Gt, column(4), column(left + 2), DataType::Boolean));
     plan::LookupJoin {
+        row_key: vec![],
+        ttl_ms: None,
         table: "t".into(),
         connector: LookupConnector::Redis(RedisLookupOptions {
             server: RedisServerOptions {
@@ -167,7 +171,7 @@ fn fake(spec: &plan::LookupJoin, table: &Table, seed: u64, late: Option<u32>) ->
 
 fn built(spec: &plan::LookupJoin, fake: Fake) -> LookupJoinOperator {
     let output = Schema::new(input().fields.into_iter().chain(spec.right.fields.iter().cloned()).collect());
-    LookupJoinOperator::new(spec, &input(), &output, Box::new(fake)).unwrap()
+    LookupJoinOperator::new(spec, &input(), &output, Box::new(fake), 128).unwrap()
 }
 
 /// Generates a lookup table in which one in three keys has a row, and some have several.
@@ -360,4 +364,42 @@ fn a_constant_is_a_key_like_any_other() {
     let found = rows_of(&world.sink.main);
     assert_eq!((found.len(), seen.lock().unwrap().keys), (2, 1));
     assert_eq!(found[0][8..], [TestValue::Int(1), TestValue::Text("dev-1".into()), TestValue::Int(9)]);
+}
+
+#[test]
+fn retraction_repeats_the_stored_result_after_the_table_has_changed() {
+    let mut spec = spec(JoinKind::Inner, false, false, None);
+    spec.row_key = vec![0];
+    let left = Schema::new(vec![Field::new("k", DataType::Int64, true)]);
+    let output = Schema::new([left.fields.clone(), spec.right.fields.clone()].concat()).with_op();
+    let left = left.with_op();
+
+    let open = |values: &[i64]| {
+        let rows = values.iter().map(|n| vec![TestValue::Null, TestValue::Int(*n)]).collect();
+        let (table, _) = fake(&spec, &Table::from([(format!("{:?}", [TestValue::Int(7)]), rows)]), 0, Some(1));
+        LookupJoinOperator::new(&spec, &left, &output, Box::new(table), 128).unwrap()
+    };
+    let change = |kind: RowKind| {
+        let columns: Vec<ArrayRef> =
+            vec![Arc::new(Int64Array::from(vec![7])), Arc::new(Int8Array::from(vec![kind as i8]))];
+        RecordBatch::try_new(left.to_arrow(), columns).unwrap()
+    };
+
+    let mut env = OperatorTestEnv::new(StateStoreKind::Memory);
+    let mut before = open(&[1, 2]);
+    before.on_batch(0, change(RowKind::Insert), &mut env.scope()).unwrap();
+    let mut after = open(&[3]);
+    restart(&mut before, &mut after, &mut env);
+    after.on_batch(0, change(RowKind::UpdateBefore), &mut env.scope()).unwrap();
+    after.on_batch(0, change(RowKind::UpdateAfter), &mut env.scope()).unwrap();
+
+    let found: Vec<_> = rows_of(&env.sink.main).iter().map(|row| (number(&row[3]), number(&row[4]))).collect();
+    let expected = [
+        (1, RowKind::Insert),
+        (2, RowKind::Insert),
+        (1, RowKind::UpdateBefore),
+        (2, RowKind::UpdateBefore),
+        (3, RowKind::UpdateAfter),
+    ];
+    assert_eq!(found, expected.map(|(n, kind)| (Some(n), Some(kind as i64))));
 }

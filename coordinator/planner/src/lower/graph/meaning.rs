@@ -133,6 +133,12 @@ impl MeaningBuilder<'_> {
                 let new = node.schema.fields.iter().skip(unnest.column).enumerate();
                 flow.columns.extend(new.map(|(at, field)| brief(format!("item {at} {} of {items}", field.name))));
             }),
+            OperatorKind::ArrayAggregate(aggregate) => each(&|flow| {
+                let consumed = flow.columns.split_off(aggregate.passed);
+                let what = format!("{} of {consumed:?}", node.kind.about().identity());
+                flow.columns
+                    .extend((0..node.schema.len() - aggregate.passed).map(|index| brief(format!("{index} {what}"))));
+            }),
             OperatorKind::Sink(_) => Vec::new(),
             OperatorKind::WindowAggregate(window) if window.phase == AggregationPhase::Merge => first(),
             // The global phase of a two-phase window aggregate merges the sites' partial results, and ends up with the

@@ -129,6 +129,14 @@ impl<'a> BridgeColumnNamer<'a> {
                     |field: &Field| short(&format!("item {} of {}", field.name, input.fields[unnest.column].name));
                 named(&|at, field| if at < unnest.column { input.fields[at].name.clone() } else { items(field) })
             }
+            OperatorKind::ArrayAggregate(aggregate) => {
+                let names: Vec<String> = self.input(node).fields.into_iter().map(|field| field.name).collect();
+                let (passed, consumed) = names.split_at(aggregate.passed);
+                let what = format!("{} of {consumed:?}", node.kind.about().identity());
+                named(&|at, _| {
+                    passed.get(at).cloned().unwrap_or_else(|| short(&format!("{} {what}", at - passed.len())))
+                })
+            }
             _ if passes_rows(node) => {
                 let input = self.input(node);
                 let added = node.kind.about().added(&input);

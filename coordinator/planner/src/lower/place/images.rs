@@ -128,6 +128,11 @@ impl ImageLineage<'_> {
                 let origin = |column: OutputColumn| match column.origin {
                     ColumnOrigin::Input(input, at) | ColumnOrigin::Outer(input, at) => inputs[input][at],
                     ColumnOrigin::Made(from, _) if matches!(kind, OperatorKind::Unnest(_)) => inputs[0][from[0]],
+                    ColumnOrigin::Made(from, _)
+                        if matches!(kind, OperatorKind::ArrayAggregate(_)) && may_hold_image(&column.ty) =>
+                    {
+                        from.iter().fold(None, |all, from| self.both(all, inputs[0][*from]))
+                    }
                     ColumnOrigin::Made(..) => None,
                 };
                 return Ok(self.graph.columns(node)?.into_iter().map(origin).collect());
@@ -139,7 +144,7 @@ impl ImageLineage<'_> {
     fn of_expr(&self, expr: &mut Expr, input: &ImageColumns) -> Option<ImageOrigin> {
         match &mut expr.kind {
             ExprKind::Column(column) => input[*column],
-            _ if !matches!(expr.ty, DataType::Bytes | DataType::String) && !expr.ty.is_nested() => None,
+            _ if !may_hold_image(&expr.ty) => None,
             ExprKind::Call { function, .. } if DIGESTS.contains(&function.as_str()) => None,
             ExprKind::Call { function, args } if function == Builtin::ImageBlur.name() => {
                 let origin = self.of_expr(&mut args[0], input)?;
@@ -204,4 +209,8 @@ impl ImageLineage<'_> {
         PlannerError::new(format!("images of table `{table}` would leave tier {from} for {what} at tier {to}"), at)
             .hint(hint)
     }
+}
+
+fn may_hold_image(ty: &DataType) -> bool {
+    matches!(ty, DataType::Bytes | DataType::String) || ty.is_nested()
 }

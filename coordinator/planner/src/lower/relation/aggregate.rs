@@ -4,6 +4,7 @@
 use super::expr::{self, is_non_null_literal, to_type};
 use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::{ColumnTimeRole, RelationWindowing};
+use super::updating_window::{self, UpdatingWindow};
 use super::{RelationLowering, fields, takes_no_changelog};
 use crate::functions::time_series::time_series_call;
 use crate::logical::nodes::WINDOW_COLUMNS;
@@ -39,7 +40,11 @@ pub struct LoweredAggregateCall {
 
 impl RelationLowering<'_> {
     pub fn aggregate(&mut self, aggregate: &DfAggregate) -> Result<PendingRelation, PlannerError> {
+        let has_time_series = aggregate.aggr_expr.iter().any(|call| time_series_call(call).is_some());
+        self.updating_window = if has_time_series { UpdatingWindow::Refused } else { UpdatingWindow::Accepted };
         let mut rel = self.plan(&aggregate.input)?;
+        let has_updating_window = std::mem::take(&mut self.updating_window) == UpdatingWindow::Found;
+
         let schema = aggregate.input.schema();
         let out = fields(&aggregate.schema);
         if let Some(set) = aggregate.group_expr.iter().find(|expr| matches!(expr, DfExpr::GroupingSet(_))) {
@@ -48,7 +53,6 @@ impl RelationLowering<'_> {
         }
         // With a time-series aggregate, do not precompute expensive columns in a Calc. That would also create a
         // separate operator for the window TVF, but these aggregates must assign rows to windows themselves.
-        let has_time_series = aggregate.aggr_expr.iter().any(|call| time_series_call(call).is_some());
         match has_time_series {
             true => rel.plain(&mut self.graph)?,
             false => self.settle(&mut rel, aggregate, schema)?,
@@ -63,6 +67,10 @@ impl RelationLowering<'_> {
         let mut calls = Vec::with_capacity(aggregate.aggr_expr.len());
         for (call, name) in aggregate.aggr_expr.iter().zip(&out[keys.len()..]) {
             calls.push(call_of(call, name, &rel, schema)?);
+        }
+        if has_updating_window {
+            let has_key = |role| keys.iter().any(|(key, _)| rel.role_of(key) == role);
+            updating_window::check_aggregate(has_key(ColumnTimeRole::Start) && has_key(ColumnTimeRole::End), &calls)?;
         }
         let place = aggregate.group_expr.iter().map(span_of).find(SqlSpan::is_known);
         self.grouped(rel, keys, calls).map_err(|error| error.or_at(place.unwrap_or(SqlSpan::UNKNOWN)))
@@ -312,7 +320,7 @@ fn named(name: &Field, expr: &Expr) -> Field {
     Field::new(&name.name, expr.ty.clone(), name.nullable)
 }
 
-fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[LoweredAggregateCall]) {
+pub fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[LoweredAggregateCall]) {
     for call in calls {
         if let Some(arg) = &call.arg {
             inputs.push((arg.clone(), Field::new(format!("arg of {}", call.out.name), arg.ty.clone(), true)));
@@ -326,7 +334,7 @@ fn push_calls(inputs: &mut Vec<(Expr, Field)>, calls: &[LoweredAggregateCall]) {
 
 /// Builds the plan's aggregate calls. `at` holds the column positions of their arguments and filters, in the order in
 /// which [`push_calls`] added them.
-fn aggregates(calls: &[LoweredAggregateCall], at: &[usize]) -> Vec<AggregateCall> {
+pub fn aggregates(calls: &[LoweredAggregateCall], at: &[usize]) -> Vec<AggregateCall> {
     let mut at = at.iter().copied();
     let one = |call: &LoweredAggregateCall| AggregateCall {
         function: call.function,

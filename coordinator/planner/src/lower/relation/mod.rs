@@ -20,6 +20,7 @@ pub mod source;
 pub mod time_series;
 pub mod top_n;
 pub mod unnest;
+mod updating_window;
 pub mod values;
 pub mod window;
 
@@ -48,6 +49,7 @@ use side_outputs::SideOutputs;
 use source::SourceLowering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use updating_window::UpdatingWindow;
 
 /// The translator from a job's logical plans to one operator graph, with its working state.
 pub struct RelationLowering<'a> {
@@ -71,6 +73,7 @@ pub struct RelationLowering<'a> {
     pub needs_labels: bool,
     /// Whether the current statement calls a function such as ST_CONTAINS.
     pub uses_geometries: bool,
+    pub updating_window: UpdatingWindow,
 }
 
 impl RelationLowering<'_> {
@@ -85,6 +88,10 @@ impl RelationLowering<'_> {
         self.filtered &= matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | Window(_));
         let is_side = self.versions.as_deref().is_some_and(|side| std::ptr::eq(side, plan));
         self.versioned = (self.versioned || is_side) && source::keeps_versions(plan);
+        let is_tvf = matches!(plan, LogicalPlan::Extension(extension) if extension.node.as_any().is::<WindowTvf>());
+        if !is_tvf && !matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_)) {
+            self.updating_window = UpdatingWindow::Refused;
+        }
         let planned = self.node(plan);
         (self.filtered, self.versioned) = above;
         planned

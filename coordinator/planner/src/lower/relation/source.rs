@@ -65,6 +65,8 @@ struct SourceTableUsage {
     common: CommonTableOptions,
     progress: WatermarkProgress,
     port: Option<OutputPort>,
+    /// The columns that are computed after the normalizer, each with the columns that it reads.
+    deferred: BTreeMap<usize, Vec<usize>>,
     /// Whether the table is the versioned side of a temporal join.
     versioned: bool,
     /// Whether the source's last column marks deleted rows ([`ROW_KIND`]).
@@ -154,6 +156,9 @@ impl SourceLowering {
                 // Read all columns, because late rows are written to the `late.table` in full.
                 used.columns.extend(0..used.table.columns.len());
             }
+            if used.is_keyed_cdc() && !used.versioned && used.common.late_table.is_none() {
+                used.defer_computed_columns();
+            }
             if used.columns.is_empty() {
                 // Keep at least one column, so that rows can be counted.
                 let physical = used.table.columns.iter().position(|c| matches!(c.kind, ColumnKind::Physical));
@@ -178,6 +183,7 @@ impl SourceLowering {
             progress: WatermarkProgress::default(),
             port: None,
             versioned: false,
+            deferred: BTreeMap::new(),
             deletes: false,
             table: table.clone(),
         });
@@ -224,7 +230,13 @@ impl SourceLowering {
         } else if !versions && used.is_keyed_cdc() {
             // The state has only this scan's columns, so that it does not depend on other queries.
             available.retain(|column| {
-                wanted.contains(column) || used.table.primary_key.contains(&used.table.columns[*column].field.name)
+                wanted.contains(column)
+                    || wanted
+                        .iter()
+                        .filter_map(|computed| used.deferred.get(computed))
+                        .flatten()
+                        .any(|read| read == column)
+                    || used.table.primary_key.contains(&used.table.columns[*column].field.name)
             });
             let positions: Vec<usize> = available.iter().map(|column| used.columns.range(..column).count()).collect();
             add_normalizer(graph, port, &positions, &used.table.primary_key, self.ttl_ms, self.events_duplicate)
@@ -259,8 +271,14 @@ impl SourceLowering {
         if used.common.late_table.is_some() && !changelog {
             rel.carry = Some(LateRowColumns { table: name.clone(), columns: (0..used.columns.len()).collect() });
         }
-        let at: Vec<usize> = wanted.iter().map(|column| in_source[column]).collect();
-        rel.columns = at.iter().map(|at| schema.column(*at)).collect();
+        let read_column = |column: &usize| match &used.table.columns[*column].kind {
+            ColumnKind::Computed { expr, .. } if used.deferred.contains_key(column) => {
+                let scope = DFSchema::try_from(schema.to_arrow()).map_err(datafusion)?;
+                Ok(expr::to_type(expr::lower(expr, &scope)?, &used.table.columns[*column].field.ty))
+            }
+            _ => Ok(schema.column(in_source[column])),
+        };
+        rel.columns = wanted.iter().map(read_column).collect::<Result<_, PlannerError>>()?;
         rel.names = wanted.iter().map(|column| used.table.columns[*column].field.clone()).collect();
         Ok(rel)
     }
@@ -325,6 +343,42 @@ impl SourceTableUsage {
         ["format", "value.format"].iter().any(is_cdc)
             && !self.table.primary_key.is_empty()
             && since(PlannerEdition::Fourth)
+    }
+
+    /// Debezium may leave out a STRING or BYTES value, which only the normalizer restores. So the source does not compute the
+    /// columns that read one, unless something else needs them there.
+    fn defer_computed_columns(&mut self) {
+        let table = &self.table;
+        let may_be_unavailable = |column: &CatalogColumn| {
+            matches!(column.field.ty, DataType::String | DataType::Bytes)
+                && !table.primary_key.contains(&column.field.name)
+        };
+
+        for index in self.columns.clone() {
+            let CatalogColumn { field, kind: ColumnKind::Computed { expr, .. }, .. } = &table.columns[index] else {
+                continue;
+            };
+            let mut pinned = table
+                .watermark
+                .iter()
+                .map(|watermark| &watermark.column)
+                .chain(&table.primary_key)
+                .chain(&self.common.site_key)
+                .chain(&self.common.residency.columns);
+            if expr.is_volatile() || pinned.any(|name| *name == field.name) {
+                continue;
+            }
+
+            let names = expr.column_refs();
+            let inputs: Vec<usize> = (0..table.columns.len())
+                .filter(|input| names.iter().any(|read| read.name == table.columns[*input].field.name))
+                .collect();
+            if inputs.iter().any(|input| may_be_unavailable(&table.columns[*input])) {
+                self.columns.remove(&index);
+                self.columns.extend(&inputs);
+                self.deferred.insert(index, inputs);
+            }
+        }
     }
 
     /// Adds an operator that turns an upsert source into a changelog of the newest row per key. The source's last

@@ -2,24 +2,34 @@
 
 use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::{ColumnTimeRole, RelationWindowing};
-use super::{RelationLowering, fields};
+use super::updating_window::UpdatingWindow;
+use super::{RelationLowering, fields, takes_no_changelog};
 use crate::logical::nodes::{TimeAttribute, WindowTvf};
 use crate::lower::graph::columns::column_of;
 use crate::text::diagnose::datafusion;
 use crate::text::error::PlannerError;
 use ef_proto::expr::Expr;
-use ef_proto::plan::TimeDomain;
+use ef_proto::plan::{TimeDomain, WindowKind};
 
 impl RelationLowering<'_> {
     pub fn window(&mut self, tvf: &WindowTvf) -> Result<PendingRelation, PlannerError> {
         let name = tvf.window.name();
-        let mut rel = self.final_rows(&tvf.input, name, tvf.span)?;
+        let accepts_updates = std::mem::take(&mut self.updating_window) == UpdatingWindow::Accepted;
+        let mut rel = self.rows(&tvf.input)?;
         let column = tvf.time_index().map_err(datafusion)?;
         let role = rel.role(column);
         // A window uses processing time if its time column does, or if its input rows come from processing-time windows.
         let processing = matches!(tvf.time, TimeAttribute::Processing(_))
             || role == ColumnTimeRole::WindowTime
                 && rel.windowing.as_ref().is_some_and(|windowing| windowing.processing);
+        let is_updating = rel.changelog;
+        if is_updating {
+            // Only by event time does a retraction reach the window of its row. It cannot split a session again.
+            if !accepts_updates || processing || !role.is_time() || matches!(tvf.window, WindowKind::Session { .. }) {
+                return Err(takes_no_changelog(name, tvf.span));
+            }
+            self.add_sign(&mut rel)?;
+        }
         if !processing && !role.is_time() {
             let time = tvf.time.column();
             return Err(PlannerError::new(format!("{name}: `{}` is not a time attribute here", time.name), tvf.span).hint(
@@ -55,6 +65,10 @@ impl RelationLowering<'_> {
         rel.windowing = Some(RelationWindowing { window: tvf.window.clone(), processing, zone: tvf.zone.clone() });
         let (window, zone) = (tvf.window.clone(), tvf.zone.clone());
         rel.assign = Some(PendingWindowAssign { window, time, zone, partition_by, shared: vec![] });
+        if is_updating {
+            self.updating_window = UpdatingWindow::Found;
+            return self.cancel_retractions(rel);
+        }
         Ok(rel)
     }
 }

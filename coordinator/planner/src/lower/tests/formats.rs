@@ -112,10 +112,18 @@ fn changes_without_an_aggregate_reach_only_sinks_that_take_them() {
 
 #[test]
 fn operators_that_take_only_inserted_rows_refuse_a_source_of_changes() {
-    let window = "SELECT COUNT(*) FROM TABLE(TUMBLE(TABLE cdc, DESCRIPTOR(ts), INTERVAL '10' SECOND)) GROUP BY window_start, window_end;";
-    let error = refused(&format!("{CDC} {window}"));
-    assert!(error.to_string().contains("TUMBLE over rows that are updated later is not supported"), "{error}");
-    assert!(error.to_string().contains("line 6"), "{error}");
+    let windows = "FROM TABLE(TUMBLE(TABLE cdc, DESCRIPTOR(ts), INTERVAL '10' SECOND))";
+    let sessions = windows.replace("TUMBLE", "SESSION");
+    for (query, what) in [
+        (format!("SELECT * {windows}"), "TUMBLE"),
+        (format!("SELECT COUNT(*) {sessions} GROUP BY window_start, window_end"), "SESSION"),
+        (format!("SELECT COUNT(*) {windows} GROUP BY window_start"), "window_end"),
+        (format!("SELECT LAST_VALUE(ts) {windows} GROUP BY window_start, window_end"), "order of arrival"),
+    ] {
+        let error = refused(&format!("{CDC} {query};")).to_string();
+        assert!(error.contains(&format!("{what} over rows that are updated later is not supported")), "{error}");
+        assert!(error.contains("line 6"), "{error}");
+    }
 }
 
 #[test]
@@ -170,4 +178,16 @@ fn a_descriptor_file_is_read_when_its_table_is_declared_and_its_errors_point_the
     // Planning must fail if the protobuf descriptor file can be read but is not a valid descriptor.
     let error = plan("orders.desc");
     assert!(error.contains("option 'protobuf.message-class-name'") && !error.contains("is missing"), "{error}");
+}
+
+#[test]
+fn constant_arguments_of_bit_fields_are_checked() {
+    for (call, expected) in [
+        ("READ_INT(b, 0, 8, 'large')", "the bit order is 'large'"),
+        ("READ_FLOAT(b, 0, 24)", "24 bits, expected 16, 32 or 64"),
+    ] {
+        let table = "CREATE TABLE t (b BYTES) WITH ('connector' = 'filesystem', 'path' = 'p', 'format' = 'raw');";
+        let error = refused(&format!("{table} SELECT {call} FROM t;")).to_string();
+        assert!(error.contains(expected), "{error}");
+    }
 }

@@ -8,6 +8,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int32Type, Int64Type};
 use arrow_array::{Array, ArrowPrimitiveType, BinaryArray, ListArray};
 use ef_proto::function::Builtin;
+use ef_proto::function::bit_field::{BitOrder, check_width};
 use ef_proto::schema::DataType;
 use std::sync::Arc;
 
@@ -93,61 +94,6 @@ fn converted(digits: &str, from: i64, to: i64) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// The bit and byte order of a number in a binary device frame.
-#[derive(Clone, Copy)]
-enum BitOrder {
-    /// Bit 0 is the highest bit of the first byte, and the number begins with its highest bit.
-    Big,
-    /// Bit 0 is the lowest bit of the first byte, and the number begins with its lowest bit.
-    Little,
-    /// Bits are numbered as in `Little`, and the offset is that of the number's highest bit, as in DBC files.
-    Motorola,
-    /// Words of 16 bits as in `Big`, the lowest word first.
-    Swapped,
-}
-
-impl BitOrder {
-    fn of(name: &str) -> Result<BitOrder, String> {
-        Ok(match name.to_ascii_lowercase().as_str() {
-            "big" => BitOrder::Big,
-            "little" | "intel" => BitOrder::Little,
-            "motorola" => BitOrder::Motorola,
-            "swapped" => BitOrder::Swapped,
-            _ => {
-                return Err(format!(
-                    "the bit order is '{name}', expected 'big', 'little', 'intel', 'motorola' or 'swapped'"
-                ));
-            }
-        })
-    }
-
-    /// Extracts a bit field. Returns `None` if it is out of bounds.
-    fn field(self, bytes: &[u8], offset: usize, bits: usize) -> Option<u64> {
-        let offset = if let BitOrder::Motorola = self { offset ^ 7 } else { offset };
-        let inside = bytes.get(offset / 8..offset.checked_add(bits)?.div_ceil(8))?;
-        let join = |number: u128, byte: &u8| number << 8 | u128::from(*byte);
-        let number = match self {
-            BitOrder::Little => inside.iter().rev().fold(0, join) >> (offset % 8),
-            _ => inside.iter().fold(0, join) >> (inside.len() * 8 - offset % 8 - bits),
-        };
-        let number = number as u64 & u64::MAX >> (64 - bits);
-        Some(match self {
-            BitOrder::Swapped => (0..bits / 16).fold(0, |swapped, word| swapped << 16 | number >> (16 * word) & 0xffff),
-            _ => number,
-        })
-    }
-}
-
-/// Checks that a field's width is valid for this type and bit order.
-fn width(bits: i64, order: BitOrder, ty: &DataType) -> Result<usize, String> {
-    let (fits, expected) = match (ty, order) {
-        (DataType::Float64, _) => (matches!(bits, 16 | 32 | 64), "16, 32 or 64"),
-        (_, BitOrder::Swapped) => (matches!(bits, 16 | 32 | 48 | 64), "16, 32, 48 or 64 with 'swapped'"),
-        _ => ((1..=64).contains(&bits), "1 to 64"),
-    };
-    fits.then_some(bits as usize).ok_or_else(|| format!("the number to read has {bits} bits, expected {expected}"))
-}
-
 /// The kernel of a function that reads a number from a bit field of a binary frame. `number` converts a field's raw
 /// bits and width to its value.
 fn read<T: ArrowPrimitiveType>(
@@ -157,23 +103,24 @@ fn read<T: ArrowPrimitiveType>(
     number: fn(u64, usize) -> Option<T::Native>,
 ) -> Result<Kernel, String> {
     let order = match literals.text(3) {
-        Some(name) => Some(BitOrder::of(name)?),
+        Some(name) => Some(BitOrder::parse(name)?),
         None => (types.len() == 3).then_some(BitOrder::Big),
     };
-    literals.int(2).zip(order).map(|(bits, order)| width(bits, order, &ty)).transpose()?;
+    literals.int(2).zip(order).map(|(bits, order)| check_width(bits, order, &ty)).transpose()?;
     Ok(Box::new(move |args, rows| {
         let (offsets, widths) = (longs(&args[1], &types[1])?, longs(&args[2], &types[2])?);
         let mut buffer = Vec::new();
         build::<T>(rows, &ty, |row| {
             let Some((offset, bits)) = offsets.get(row).zip(widths.get(row)) else { return Ok(None) };
-            let of_row = || args[3].cells::<StringArray>().get(row).map(BitOrder::of);
+            let of_row = || args[3].cells::<StringArray>().get(row).map(BitOrder::parse);
             let Some(order) = order.map(Ok).or_else(of_row).transpose()? else { return Ok(None) };
-            let bits = width(bits, order, &ty)?;
+            let bits = check_width(bits, order, &ty)?;
             let bytes = match types[0] {
                 DataType::Bytes => args[0].cells::<BinaryArray>().get(row),
                 _ => registers(&args[0], row, &mut buffer),
             };
-            let word = bytes.zip(usize::try_from(offset).ok()).and_then(|(bytes, at)| order.field(bytes, at, bits));
+            let word =
+                bytes.zip(usize::try_from(offset).ok()).and_then(|(bytes, at)| order.extract_field(bytes, at, bits));
             Ok(word.and_then(|word| number(word, bits)))
         })
     }))

@@ -3,6 +3,7 @@
 
 use ef_connectors::time_pattern::{DateTimePattern, PatternDialect};
 use ef_proto::expr::{Expr, ExprKind, LiteralValue};
+use ef_proto::function::bit_field::{BitOrder, check_width};
 use ef_proto::function::pattern::{END, translated};
 use ef_proto::function::{Builtin, kinds};
 use ef_proto::schema::DataType;
@@ -62,6 +63,10 @@ pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
         Builtin::FloorTime | Builtin::CeilTime => unit(&[LENGTHS, ROUNDED]),
         Builtin::Extract if args[1].ty == DataType::Interval => unit(&[OF_INTERVALS]),
         Builtin::Extract => unit(&[LENGTHS, ROUNDED, FIELDS]),
+        Builtin::ReadInt | Builtin::ReadUint | Builtin::ReadFloat => check_bit_field(builtin, &args[2], text(3))
+            .map_err(|message| {
+                (message, "the arguments are the bytes, the offset in bits, the width in bits and the bit order".into())
+            }),
         Builtin::Percentile => match args.get(1).map(|arg| &arg.kind) {
             Some(ExprKind::Literal(LiteralValue::Float(share))) if (0.0..=1.0).contains(share) => Ok(()),
             Some(ExprKind::Literal(share)) => Err((
@@ -70,6 +75,16 @@ pub fn check(builtin: Builtin, args: &[Expr]) -> Result<(), (String, String)> {
             )),
             _ => Ok(()),
         },
+        _ => Ok(()),
+    }
+}
+
+fn check_bit_field(builtin: Builtin, width: &Expr, order: Option<&str>) -> Result<(), String> {
+    let order = order.map_or(Ok(BitOrder::Big), BitOrder::parse)?;
+    let result = if builtin == Builtin::ReadFloat { DataType::Float64 } else { DataType::Int64 };
+
+    match width.kind {
+        ExprKind::Literal(LiteralValue::Int(bits)) => check_width(bits, order, &result).map(drop),
         _ => Ok(()),
     }
 }

@@ -119,7 +119,7 @@ impl RelationLowering<'_> {
                 .hint("accepted: JOIN, LEFT JOIN"));
             }
         };
-        let mut left = self.final_rows(&join.left, "a lookup join", span)?;
+        let mut left = self.rows(&join.left)?;
         if join.null_equality == NullEquality::NullEqualsNull {
             return Err(
                 PlannerError::new("a lookup on IS NOT DISTINCT FROM is not supported", span).hint("accepted: =")
@@ -201,13 +201,15 @@ impl RelationLowering<'_> {
             keys: lookup_keys,
             right: right_schema,
             filter,
+            row_key: if left.changelog { (0..width).collect() } else { Vec::new() },
+            ttl_ms: self.ttl_ms(&left).filter(|_| left.changelog),
         });
-        let port = self.graph.add(node, vec![left.ports.clone()], schema.clone(), false);
+        let port = self.graph.add(node, vec![left.ports.clone()], schema.clone(), left.changelog);
         self.graph.give(port, given);
         if !common.constraint.is_any() {
             self.places.insert(port.node, common.constraint);
         }
-        let mut out = PendingRelation::of(vec![port], schema, false);
+        let mut out = PendingRelation::of(vec![port], schema, left.changelog);
         out.roles[..left.roles.len()].copy_from_slice(&left.roles);
         out.windowing = left.windowing;
         out.carry = left.carry;

@@ -1,0 +1,143 @@
+//! Plans `(SELECT MAX(i.v) FROM UNNEST(t.items) AS i)` in a SELECT or WHERE. It reads only its own row, so it needs
+//! neither a join nor state.
+
+use crate::logical::unnest::{ARRAY, ItemAggregation, UnnestNode, UnnestSource, items_of, read_outer_row};
+use crate::optimize::typed;
+use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion_common::{Column, DFSchema, Result};
+use datafusion_expr::{Aggregate, Expr, ExprSchemable, Extension, LogicalPlan, LogicalPlanBuilder, Projection, ident};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// Replaces each such subquery by columns that an [`UnnestNode`] adds to the input.
+pub fn resolve(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let resolved = plan.transform_up_with_subqueries(|plan| {
+        let is_subquery = |expr: &Expr| Ok(ArraySubquery::parse(expr).is_some());
+        let mut has_subquery = false;
+        plan.apply_expressions(|expr| {
+            has_subquery |= expr.exists(is_subquery)?;
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        if has_subquery { rewrite_node(plan).map(Transformed::yes) } else { Ok(Transformed::no(plan)) }
+    })?;
+    Ok(resolved.data)
+}
+
+fn rewrite_node(plan: LogicalPlan) -> Result<LogicalPlan> {
+    match plan {
+        LogicalPlan::Projection(Projection { expr, mut input, schema, .. }) => {
+            let mut columns = Vec::new();
+            for (column, field) in expr.into_iter().zip(schema.fields()) {
+                let column = replace_subqueries(column, &mut input)?;
+                columns.push(if column.transformed { column.data.unalias().alias(field.name()) } else { column.data });
+            }
+            Projection::try_new(columns, input).map(LogicalPlan::Projection)
+        }
+        LogicalPlan::Filter(mut filter) => {
+            let columns = filter.input.schema().columns().into_iter().map(Expr::Column);
+            let predicate = replace_subqueries(filter.predicate, &mut filter.input)?.data;
+            LogicalPlanBuilder::from(filter.input).filter(predicate)?.project(columns)?.build()
+        }
+        other => Ok(other),
+    }
+}
+
+fn replace_subqueries(expr: Expr, input: &mut Arc<LogicalPlan>) -> Result<Transformed<Expr>> {
+    expr.transform(|expr| match ArraySubquery::parse(&expr) {
+        Some(subquery) => subquery.append_to(input).map(Transformed::yes),
+        None => Ok(Transformed::no(expr)),
+    })
+}
+
+struct ArraySubquery<'a> {
+    /// The selected value, over the results of `aggregate`.
+    value: &'a Expr,
+    aggregate: &'a Aggregate,
+    filter: Option<&'a Expr>,
+    items: &'a UnnestSource,
+}
+
+impl ArraySubquery<'_> {
+    fn parse(expr: &Expr) -> Option<ArraySubquery<'_>> {
+        let Expr::ScalarSubquery(subquery) = expr else { return None };
+        let LogicalPlan::Projection(projection) = subquery.subquery.as_ref() else { return None };
+        let LogicalPlan::Aggregate(aggregate) = projection.input.as_ref() else { return None };
+        let (filter, from) = match aggregate.input.as_ref() {
+            LogicalPlan::Filter(filter) => (Some(&filter.predicate), filter.input.as_ref()),
+            from => (None, from),
+        };
+
+        let items = items_of(from).filter(|_| aggregate.group_expr.is_empty() && only_renames(from))?;
+        Some(ArraySubquery { value: projection.expr.first()?, aggregate, filter, items })
+    }
+
+    /// Adds the aggregates to `input`, and returns the subquery's value.
+    fn append_to(&self, input: &mut Arc<LogicalPlan>) -> Result<Expr> {
+        let mut columns: Vec<Expr> = input.schema().columns().into_iter().map(Expr::Column).collect();
+        let passed = columns.len();
+        let aggregation = self.bind_aggregation(&mut columns)?;
+        columns.push(read_outer_row(self.items.array.clone())?.alias(ARRAY));
+
+        let name_result = |index: usize| format!("__ef_aggregate_{}", passed + index);
+        let mut added = Vec::new();
+        for (index, call) in aggregation.calls.iter().enumerate() {
+            added.push(call.clone().alias(name_result(index)).to_field(&aggregation.scope)?);
+        }
+
+        let rows = LogicalPlan::Projection(Projection::try_new(columns, input.clone())?);
+        let node = UnnestNode::try_new(
+            rows,
+            Column::new_unqualified(ARRAY),
+            added,
+            true,
+            self.items.numbered,
+            Some(Arc::new(aggregation)),
+            self.items.span,
+        )?;
+        *input = Arc::new(LogicalPlan::Extension(Extension { node: Arc::new(node) }));
+
+        let value = self.value.clone().unalias().transform(|expr| match expr {
+            Expr::Column(column) => {
+                Ok(Transformed::yes(ident(name_result(self.aggregate.schema.index_of_column(&column)?))))
+            }
+            other => Ok(Transformed::no(other)),
+        })?;
+        read_outer_row(value.data)
+    }
+
+    /// Checks the types of the subquery's expressions, and appends the values that they read from the row to `columns`.
+    fn bind_aggregation(&self, columns: &mut Vec<Expr>) -> Result<ItemAggregation> {
+        let mut fields = Vec::new();
+        let mut exprs = Vec::new();
+        for expr in self.aggregate.aggr_expr.iter().chain(self.filter) {
+            let bound = expr.clone().transform(|expr| {
+                let Expr::OuterReferenceColumn(field, column) = expr else { return Ok(Transformed::no(expr)) };
+                let name = format!("__ef_outer_{}", fields.len());
+                columns.push(Expr::Column(column).alias(&name));
+                fields.push((None, Arc::new(field.as_ref().clone().with_name(&name))));
+                Ok(Transformed::yes(ident(name)))
+            })?;
+            exprs.push(bound.data);
+        }
+
+        let outer_columns = fields.len();
+        let scope = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?.join(self.aggregate.input.schema())?);
+        let mut calls = exprs.into_iter().map(|expr| typed(expr, &scope)).collect::<Result<Vec<_>>>()?;
+        let filter = calls.pop_if(|_| self.filter.is_some());
+        Ok(ItemAggregation { outer_columns, scope, filter, calls })
+    }
+}
+
+/// Whether the plan has the columns of its scan, in their order.
+fn only_renames(plan: &LogicalPlan) -> bool {
+    let keeps_columns = match plan {
+        LogicalPlan::Projection(projection) => projection.expr.iter().cloned().map(Expr::unalias).eq(projection
+            .input
+            .schema()
+            .columns()
+            .into_iter()
+            .map(Expr::Column)),
+        _ => true,
+    };
+    keeps_columns && plan.inputs().into_iter().all(only_renames)
+}

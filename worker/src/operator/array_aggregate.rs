@@ -1,0 +1,97 @@
+//! Aggregates the items of each row's array or map. Stateless.
+
+use super::accumulate::GroupAccumulators;
+use super::batches::{OUTPUT_BYTES, pick, row_bytes};
+use super::unnest::UnnestElements;
+use super::{OperatorContext, StreamOperator};
+use crate::error::{Error, ErrorContext, Result};
+use crate::expr::{CompiledCalc, EvalContext};
+use crate::frame::BATCH_ROWS;
+use crate::keys::RowSelection;
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int32Type;
+use arrow_array::{ArrayRef, Int32Array, RecordBatch, UInt32Array};
+use arrow_schema::SchemaRef;
+use ef_proto::plan::ArrayAggregate;
+use ef_proto::schema::{DataType, Field, Schema};
+use std::sync::Arc;
+
+const FAILED: &str = "cannot aggregate the items of an array";
+
+/// Appends to each row the aggregates of its items.
+pub struct ArrayAggregateOperator {
+    plan: ArrayAggregate,
+    /// Computes the arguments. The last column of its input and output is the index of the item's row.
+    arguments: CompiledCalc,
+    item_schema: SchemaRef,
+    output: SchemaRef,
+}
+
+impl ArrayAggregateOperator {
+    pub fn new(plan: &ArrayAggregate, input: &Schema, output: &Schema) -> Result<ArrayAggregateOperator> {
+        let mut item_schema = plan.item_schema(input).map_err(Error::invalid)?;
+        item_schema.fields.push(Field::new("row", DataType::Int32, false));
+
+        let mut plan = plan.clone();
+        plan.items.project.push(item_schema.column(item_schema.len() - 1));
+        let arguments = CompiledCalc::compile(&plan.items, &item_schema, &plan.argument_schema())?;
+        Ok(ArrayAggregateOperator { plan, arguments, item_schema: item_schema.to_arrow(), output: output.to_arrow() })
+    }
+
+    /// Builds one row for each pair of an input row and one of its elements.
+    fn build_items(&self, outer: &[ArrayRef], elements: &UnnestElements, pairs: &[(u32, u32)]) -> Result<RecordBatch> {
+        let mut columns = pick(outer, &UInt32Array::from(Vec::from_iter(pairs.iter().map(|(row, _)| *row))), FAILED)?;
+        columns.extend(pick(
+            &elements.columns,
+            &UInt32Array::from(Vec::from_iter(pairs.iter().map(|(_, element)| *element))),
+            FAILED,
+        )?);
+        if self.plan.numbered {
+            let numbers = pairs.iter().map(|(row, element)| *element as i32 - elements.offsets[*row as usize] + 1);
+            columns.push(Arc::new(Int32Array::from(Vec::from_iter(numbers))));
+        }
+
+        columns.push(Arc::new(Int32Array::from(Vec::from_iter(pairs.iter().map(|(row, _)| *row as i32)))));
+        RecordBatch::try_new(self.item_schema.clone(), columns).internal(|| FAILED.into())
+    }
+}
+
+impl StreamOperator for ArrayAggregateOperator {
+    fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+        let array_column = self.plan.array_column(batch.num_columns());
+        let array = batch.column(array_column);
+        let outer = &batch.columns()[self.plan.passed..array_column];
+        let elements = UnnestElements::of(array)?;
+
+        let mut pairs = Vec::new();
+        for row in (0..batch.num_rows()).filter(|row| array.is_valid(*row)) {
+            pairs
+                .extend((elements.offsets[row]..elements.offsets[row + 1]).map(|element| (row as u32, element as u32)));
+        }
+
+        let mut accumulators = GroupAccumulators::new(&self.plan.aggregates, false)?;
+        accumulators.resize(batch.num_rows());
+
+        // Each item gets a copy of its row's values, so only some items are built at a time.
+        let widest_bytes = row_bytes(outer, batch.num_rows()).into_iter().fold(1, usize::max);
+        for pairs in pairs.chunks((OUTPUT_BYTES / widest_bytes).clamp(1, BATCH_ROWS)) {
+            let items = self.build_items(outer, &elements, pairs)?;
+            let Some(arguments) = self.arguments.run(&items, &EvalContext::at(scope.now_ms))? else { continue };
+
+            let rows = arguments.column(arguments.num_columns() - 1).as_primitive::<Int32Type>();
+            let groups: Vec<u32> = rows.values().iter().map(|row| *row as u32).collect();
+            accumulators.update(
+                &groups,
+                arguments.columns(),
+                None,
+                pairs[0].1.into(),
+                RowSelection::All(groups.len()),
+            )?;
+        }
+
+        let mut columns = batch.columns()[..self.plan.passed].to_vec();
+        columns.extend(accumulators.finish(&Vec::from_iter(0..batch.num_rows() as u32))?);
+        columns.extend_from_slice(&batch.columns()[array_column + 1..]);
+        scope.emit(&self.output, columns, FAILED)
+    }
+}
