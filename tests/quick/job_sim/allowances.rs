@@ -1,7 +1,7 @@
 //! Where correct behaviour leaves some freedom. Each allowance names the page of the manual that grants it.
 
 use crate::query::{JoinType, Query, Step, Table, Window};
-use crate::scenario::{Event, Feature, Scenario};
+use crate::scenario::{Feature, Scenario};
 
 /// Floating-point sums depend on the order of their rows in the last digits.
 pub fn are_close(found: f64, expected: f64) -> bool {
@@ -15,10 +15,18 @@ pub fn may_expire(query: &Query) -> bool {
         step.needs_event_time() && step != Step::LastRow
             || matches!(step, Step::Scan(Table::File) | Step::Values(_) | Step::Distinct)
     };
-    let expires_itself =
-        matches!(query.0, Step::Join(JoinType::Semi | JoinType::Anti) | Step::FirstRow | Step::TemporalJoin(_));
+    let expires_itself = matches!(
+        query.0,
+        Step::Join(JoinType::Semi | JoinType::Anti)
+            | Step::FilteredJoin(JoinType::Semi | JoinType::Anti)
+            | Step::FirstRow
+            | Step::TemporalJoin(_)
+    );
 
-    expires_itself || query.1.iter().any(|input| input.any(silences_keys) || may_expire(input))
+    // A lookup join stores rows, as a regular join does, but has no hint.
+    let stores_lookups = matches!(query.0, Step::LookupJoin(_)) && query.any(|step| !step.is_row_wise());
+
+    stores_lookups || expires_itself || query.1.iter().any(|input| input.any(silences_keys) || may_expire(input))
 }
 
 /// sql.md: "With `0 s`, state never expires". So a table may be idle if only joins with that hint read it.
@@ -61,8 +69,15 @@ pub fn may_repeat_windows(scenario: &Scenario, query: &Query) -> bool {
 
 /// event-time.md: "a row is late if the watermark of the preceding rows in its partition has closed its window".
 pub fn has_exact_lateness(scenario: &Scenario, query: &Query) -> bool {
-    let scales_out = scenario.events.iter().any(|event| matches!(event, Event::Restart { parallelism: 2.., .. }));
-    let has_one_watermark = scenario.partitions == 1 && scenario.parallelism == 1 && !scales_out;
+    let has_one_watermark = scenario.partitions == 1 && scenario.is_serial() && !scenario.has(Feature::Tiers);
 
-    has_one_watermark && !scenario.has(Feature::IdleTimeout) && query.starts_with_tumble()
+    has_one_watermark && !scenario.has(Feature::IdleTimeout) && query.find_late_row_filter().is_some()
+}
+
+/// event-time.md: "a partition without rows holds back the watermark: event time stalls until its next row". After a restart,
+/// that is true of every partition and subtask.
+pub fn may_lag(scenario: &Scenario, query: &Query) -> bool {
+    let keeps_watermark = scenario.partitions == 1
+        || scenario.has(Feature::StoredWatermarks) && scenario.is_serial() && !scenario.has(Feature::Tiers);
+    scenario.has_restarts() && !(keeps_watermark && query.list_tables().len() == 1)
 }

@@ -35,11 +35,12 @@ pub fn require(holds: bool, violation: Violation, describe: impl FnOnce() -> Str
 }
 
 /// Applies a sink's changes in the order of their arrival. In a log, each retraction must match an earlier row exactly.
-pub fn read_sink(changes: &[SinkChange], insert: &Insert) -> Checked<BTreeMap<String, Vec<Row>>> {
+pub fn read_sink(changes: &[SinkChange], insert: &Insert, omits_x: bool) -> Checked<BTreeMap<String, Vec<Row>>> {
     let table = format!("sink{}", insert.sink);
     let mut contents: BTreeMap<String, Vec<Row>> = BTreeMap::new();
 
     for SinkChange { retracts, row, .. } in changes.iter().filter(|change| change.table == table) {
+        let row = &Row { x: row.x.filter(|_| !omits_x), ..row.clone() };
         let rows = contents.entry(row.id.clone()).or_default();
         if insert.upserts {
             rows.clear();

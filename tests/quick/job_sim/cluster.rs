@@ -57,6 +57,9 @@ impl Cluster {
             pending: Arc::default(),
             seed: scenario.schedule,
             spills: scenario.has(Feature::Spilling),
+            stores_watermarks: scenario.has(Feature::StoredWatermarks),
+            uplinks: Arc::default(),
+            site: None,
         };
 
         Cluster {
@@ -86,6 +89,9 @@ impl Cluster {
         self.acknowledged = None;
         self.watermarks.clear();
         lock(&self.outside.pending).clear();
+        if let Some(site) = self.outside.site {
+            lock(&self.outside.uplinks)[site].roll_back();
+        }
     }
 
     /// Starts the plan from the last completed checkpoint.
@@ -191,6 +197,15 @@ impl Cluster {
         Ok(())
     }
 
+    pub fn step_clock(&mut self, by_ms: i64) {
+        self.clock_ms.fetch_add(by_ms, Ordering::Relaxed);
+
+        // A thread waits for a duration, whatever the clock shows.
+        let deployment = self.deployment.as_mut().expect("a running job");
+        let tasks = deployment.roots().len();
+        (0..tasks).for_each(|task| deployment.wake(task));
+    }
+
     pub fn trigger_checkpoint(&mut self) {
         if self.acknowledged.is_none() {
             self.epoch = Epoch(self.epoch.0 + 1);
@@ -249,11 +264,17 @@ impl Cluster {
 
         self.manifest = Some(Manifest::decode(&manifest.encode()).expect("a valid manifest"));
         self.committed.extend(lock(&self.outside.pending).extract_if(.., |change| change.epoch.is_some()));
+        if let Some(site) = self.outside.site {
+            lock(&self.outside.uplinks)[site].commit();
+        }
         self.send_control(&TaskControlMessage::Complete(self.epoch));
     }
 
-    fn upload(&mut self, SubtaskSnapshot { subtask, blob, staged, contents }: SubtaskSnapshot) -> SubtaskState {
-        let mut state = SubtaskState { index: subtask.index, blob, contents, ..SubtaskState::default() };
+    fn upload(
+        &mut self,
+        SubtaskSnapshot { subtask, blob, staged, contents, watermark }: SubtaskSnapshot,
+    ) -> SubtaskState {
+        let mut state = SubtaskState { index: subtask.index, blob, contents, watermark, ..SubtaskState::default() };
         let Some(staged) = staged else { return state };
 
         for file in &staged.files {

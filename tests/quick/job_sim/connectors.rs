@@ -1,26 +1,29 @@
 //! The simulated outside systems: replayable partitions, which the real formats decode, and transactional sinks.
 
 use crate::disk_store::SimulatedDiskStore;
-use crate::inputs::Inputs;
+use crate::inputs::{Inputs, list_file_rows};
+use crate::links::{LinkSink, LinkSource, Uplinks};
 use crate::query::Row;
 use arrow_array::cast::AsArray;
-use arrow_array::types::{Float64Type, Int8Type, Int64Type, TimestampMillisecondType};
+use arrow_array::types::{Float64Type, Int8Type, Int32Type, Int64Type, TimestampMillisecondType};
 use arrow_array::{ArrayRef, ArrowPrimitiveType, Int8Array, Int64Array, RecordBatch};
 use ef_proto::connector::kafka_source::ROW_KIND;
-use ef_proto::connector::{KafkaTopics, SourceConnector};
+use ef_proto::connector::{KafkaTopics, SinkConnector, SourceConnector};
 use ef_proto::ids::Epoch;
 use ef_proto::plan;
 use ef_proto::schema::RowKind;
 use ef_worker::agent::StandIns;
 use ef_worker::connector::sync::lock;
-use ef_worker::connector::{PollResult, Sink, Source, SourceBatch, SubtaskContext};
+use ef_worker::connector::{PartitionTimes, PollResult, Sink, Source, SourceBatch, SubtaskContext};
 use ef_worker::error::{Error, Result};
 use ef_worker::format::{self, RowDecoder};
+use ef_worker::lookup::{LookupResponse, LookupTable};
 use ef_worker::state::{KeyedStateStore, StateStoreKind};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use std::collections::BTreeMap;
+use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// A change that a sink has received.
 #[derive(Clone, Debug)]
@@ -40,6 +43,10 @@ pub struct OutsideSystems {
     pub pending: Arc<Mutex<Vec<SinkChange>>>,
     pub seed: u64,
     pub spills: bool,
+    pub stores_watermarks: bool,
+    pub uplinks: Uplinks,
+    /// The gateway that this is, which reads the partition of its number.
+    pub site: Option<usize>,
 }
 
 impl StandIns for OutsideSystems {
@@ -52,16 +59,36 @@ impl StandIns for OutsideSystems {
         let topic = match &source.connector {
             SourceConnector::Filesystem(files) => files.path.clone(),
             SourceConnector::Kafka(kafka) if let KafkaTopics::Names(names) = &kafka.topics => names[0].clone(),
+            SourceConnector::Bridge(bridge) => {
+                return Ok(Box::new(LinkSource::open(
+                    self.uplinks.clone(),
+                    bridge.stream.clone(),
+                    source.physical.clone(),
+                    positions,
+                )));
+            }
             _ => return ef_worker::connector::source(source, subtask, positions, Box::new(|| 0)),
         };
 
-        let decode = |position: &Vec<u8>| serde_json::from_slice::<Vec<(usize, usize)>>(position).expect("a position");
-        let restored: BTreeMap<usize, usize> = positions.iter().flat_map(decode).collect();
-        let partitions =
-            (subtask.index as usize..lock(&self.inputs).messages[&topic].len()).step_by(subtask.parallelism as usize);
+        let decode =
+            |position: &Vec<u8>| serde_json::from_slice::<Vec<PartitionPosition>>(position).expect("a position");
+        let restored: Vec<PartitionPosition> = positions.iter().flat_map(decode).collect();
+        let resume = |partition| {
+            restored.iter().copied().find(|position| position.partition == partition).unwrap_or(PartitionPosition {
+                partition,
+                offset: 0,
+                watermark: None,
+            })
+        };
+        let partitions = self.site.map_or(0..lock(&self.inputs).messages[&topic].len(), |site| site..site + 1);
 
         Ok(Box::new(ScriptedSource {
-            offsets: partitions.map(|partition| (partition, restored.get(&partition).copied().unwrap_or(0))).collect(),
+            positions: partitions
+                .skip(subtask.index as usize)
+                .step_by(subtask.parallelism as usize)
+                .map(resume)
+                .collect(),
+            stores_watermarks: self.stores_watermarks,
             decoder: format::decoder(source.format.as_ref().expect("a format"), &source.decoded_and_metadata().0)?,
             plan: source.clone(),
             inputs: self.inputs.clone(),
@@ -72,7 +99,14 @@ impl StandIns for OutsideSystems {
     }
 
     fn open_sink(&self, sink: &plan::Sink, subtask: &SubtaskContext) -> Result<Box<dyn Sink>> {
+        if let (SinkConnector::Bridge(bridge), Some(site)) = (&sink.connector, self.site) {
+            return Ok(Box::new(LinkSink { uplinks: self.uplinks.clone(), site, stream: bridge.stream.clone() }));
+        }
         Ok(Box::new(RecordingSink { plan: sink.clone(), subtask: subtask.index, pending: self.pending.clone() }))
+    }
+
+    fn open_lookup(&self, join: &plan::LookupJoin) -> Result<Box<dyn LookupTable>> {
+        Ok(Box::new(FileLookup { plan: join.clone(), responses: Vec::new() }))
     }
 
     fn wrap_store(&self, store: Box<dyn KeyedStateStore>) -> Result<Box<dyn KeyedStateStore>> {
@@ -81,25 +115,72 @@ impl StandIns for OutsideSystems {
     }
 }
 
+struct FileLookup {
+    plan: plan::LookupJoin,
+    responses: Vec<LookupResponse>,
+}
+
+impl LookupTable for FileLookup {
+    fn request(&mut self, id: u64, keys: RecordBatch) -> Result<()> {
+        let find_value = |key: Option<i32>| list_file_rows(0).iter().find(|row| row.k == key.map(i64::from))?.v;
+        let found: Vec<Option<i64>> = keys.column(0).as_primitive::<Int32Type>().iter().map(find_value).collect();
+        let counts = found.iter().map(|value| value.is_some().into()).collect();
+
+        let values: ArrayRef = Arc::new(Int64Array::from_iter_values(found.into_iter().flatten()));
+        let rows =
+            RecordBatch::try_from_iter([("v", values)]).and_then(|rows| rows.project(&[0][..self.plan.values().len()]));
+        self.responses.push(LookupResponse { id, rows: rows.expect("one column"), counts });
+        Ok(())
+    }
+
+    fn poll(&mut self, _wait: Duration) -> Result<Option<LookupResponse>> {
+        Ok(self.responses.pop())
+    }
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct PartitionPosition {
+    partition: usize,
+    offset: usize,
+    watermark: Option<i64>,
+}
+
 struct ScriptedSource {
     plan: plan::Source,
     topic: String,
     inputs: Arc<Mutex<Inputs>>,
-    /// Each partition of this subtask, with its next offset.
-    offsets: Vec<(usize, usize)>,
+    positions: Vec<PartitionPosition>,
+    stores_watermarks: bool,
     decoder: Box<dyn RowDecoder>,
     random: SmallRng,
     polls: usize,
 }
 
+impl PartitionTimes for ScriptedSource {
+    fn save_watermarks(&mut self, watermarks: &[i64]) {
+        self.positions
+            .iter_mut()
+            .zip(watermarks)
+            .for_each(|(position, watermark)| position.watermark = Some(*watermark));
+    }
+
+    fn restored_watermark(&self, lane: usize) -> Option<i64> {
+        self.positions[lane].watermark
+    }
+}
+
 impl Source for ScriptedSource {
+    fn partition_times(&mut self) -> Option<&mut dyn PartitionTimes> {
+        if self.stores_watermarks { Some(self) } else { None }
+    }
+
     fn set_waker(&mut self, _waker: std::task::Waker) -> bool {
         true
     }
 
     fn poll(&mut self, _watermarks: &[i64]) -> Result<PollResult> {
         self.polls += 1;
-        if self.polls <= self.offsets.len() {
+        if self.polls <= self.positions.len() {
             return Ok(PollResult::Opened(self.polls - 1));
         }
         if self.polls == 1 && !self.bounded() {
@@ -108,14 +189,15 @@ impl Source for ScriptedSource {
 
         let inputs = lock(&self.inputs);
         let partitions = &inputs.messages[&self.topic];
-        let has_messages = |lane: &usize| self.offsets[*lane].1 < partitions[self.offsets[*lane].0].len();
-        let ready: Vec<usize> = (0..self.offsets.len()).filter(has_messages).collect();
+        let has_messages =
+            |lane: &usize| self.positions[*lane].offset < partitions[self.positions[*lane].partition].len();
+        let ready: Vec<usize> = (0..self.positions.len()).filter(has_messages).collect();
         if ready.is_empty() {
             return Ok(if self.bounded() || inputs.is_closed { PollResult::End } else { PollResult::Wait(10) });
         }
 
         let lane = ready[self.random.random_range(0..ready.len())];
-        let (partition, offset) = &mut self.offsets[lane];
+        let PartitionPosition { partition, offset, .. } = &mut self.positions[lane];
         let unread = &partitions[*partition][*offset..];
         let mut offsets = Vec::new();
         let mut kinds = Vec::new();
@@ -140,7 +222,7 @@ impl Source for ScriptedSource {
     }
 
     fn position(&self) -> Result<Vec<u8>> {
-        Ok(serde_json::to_vec(&self.offsets).expect("plain data"))
+        Ok(serde_json::to_vec(&self.positions).expect("plain data"))
     }
 
     fn bounded(&self) -> bool {
@@ -164,6 +246,8 @@ impl Sink for RecordingSink {
                 v: read_value::<Int64Type>(&columns[2], index),
                 x: read_value::<Float64Type>(&columns[3], index),
                 ts: read_value::<TimestampMillisecondType>(&columns[4], index),
+                extra: read_value::<Int64Type>(&columns[5], index),
+                watermark: None,
             };
             let kind = columns.get(6).and_then(|kinds| RowKind::from_i8(read_value::<Int8Type>(kinds, index)?));
             let retracts = matches!(kind, Some(RowKind::UpdateBefore | RowKind::Delete));

@@ -13,10 +13,11 @@ fn explain_absence(kind: &OperatorKind) -> Option<&'static str> {
     use OperatorKind::*;
 
     match kind {
-        Source(_) | Sink(_) | Calc(_) | Unnest(_) | SetEventTime(_) | WindowAssign(_) | WindowAggregate(_) => None,
+        Source(_) | Sink(_) | Calc(_) | Unnest(_) | ArrayAggregate(_) | LookupJoin(_) | SetEventTime(_)
+        | WindowAssign(_) | WindowAggregate(_) => None,
         GroupAggregate(_) | TopN(_) | Over(_) | Match(_) | Join(_) | WindowJoin(_) | TemporalJoin(_) => None,
         Figures(_) | Resample(_) | Learn(_) | Change(_) => None,
-        LookupJoin(_) => Some("it queries its server from a thread of its own"),
+
         Predict(_) | Score(_) | Bins(_) | Guard(_) => Some("it needs a model file or the registry"),
         Track(_) | Crossings(_) => Some("it needs detections, and the full build"),
         Recommend(_) => Some("every result depends on the order of arrival"),

@@ -14,16 +14,34 @@ pub enum Expectation {
     Unknown,
 }
 
+/// What the revisions of a query mean for its sink.
+#[derive(Clone)]
+pub struct SinkHistory {
+    pub expectation: Expectation,
+    /// The inputs that the aggregation had before, each until this many writes.
+    pub earlier_inputs: Vec<(Query, usize)>,
+    /// The extra aggregate covers the rows after this many writes. None if there is none, or if that is unknown.
+    pub extra_since: Option<usize>,
+}
+
+impl SinkHistory {
+    pub fn new(insert: &Insert) -> SinkHistory {
+        SinkHistory {
+            expectation: Expectation::AllRows,
+            earlier_inputs: Vec::new(),
+            extra_since: insert.has_extra_aggregate.then_some(0),
+        }
+    }
+}
+
 /// Whether docs/state.md allows this edit without consent to a loss.
 pub fn must_accept(old: &Job, edit: &Edit) -> bool {
-    let stores_no_rows = |query: &Query| {
-        let is_aggregation = matches!(query.0, Step::Group(_) | Step::Window(..));
-        is_aggregation && !query.1[0].any(|step| !step.is_row_wise())
-    };
+    let stores_no_rows = Query::aggregates_rows;
     let is_unshared = old.inserts.iter().all(|insert| !has_updating_input(&insert.query));
 
     match edit {
         Edit::Reverse => true,
+        Edit::Put(insert) if changes_only_filters(old, insert) => true,
         Edit::Put(insert) => {
             old.find_insert(insert.sink).is_none()
                 && !has_updating_input(&insert.query)
@@ -42,8 +60,29 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
             is_unshared
                 && old.inserts.iter().all(|insert| stores_no_rows(&insert.query) && insert.query.1[0].1.is_empty())
         }
+        Edit::OmitX => {
+            let migrates = |step: Step| {
+                step.count_inputs() == 0
+                    || matches!(step, Step::Join(_) | Step::FilteredJoin(_) | Step::Enrich(_) | Step::TopN { .. })
+            };
+            matches!(&old.inserts[..], [Insert { query, .. }] if stores_no_rows(query) || query.list_subqueries().len() <= 3 && !query.any(|step| !migrates(step)))
+        }
         Edit::RemoveFirst | Edit::ChangeComputedKey | Edit::ChangeFile => false,
     }
+}
+
+/// Whether only the `WHERE` before a job's one aggregation changes, which then applies to later rows.
+fn changes_only_filters(old: &Job, new: &Insert) -> bool {
+    let other_steps = |query: &Query| -> Vec<Step> {
+        query.list_subqueries().iter().map(|query| query.0).filter(|step| !matches!(step, Step::Filter(_))).collect()
+    };
+    let is_plain = |query: &Query| {
+        query.aggregates_rows()
+            && is_enrichment(&query.1[0])
+            && !query.any(|step| matches!(step, Step::BroadcastJoin(_) | Step::LookupJoin(_)))
+    };
+
+    matches!(&old.inserts[..], [old] if old.sink == new.sink && is_plain(&old.query) && is_plain(&new.query) && other_steps(&old.query) == other_steps(&new.query))
 }
 
 fn has_updating_input(query: &Query) -> bool {
@@ -86,13 +125,39 @@ pub struct AcceptedEdit<'a> {
 }
 
 impl AcceptedEdit<'_> {
-    pub fn update_expectation(&self, insert: &Insert, previous: Option<Expectation>) -> Expectation {
+    pub fn update_history(&self, insert: &Insert, previous: Option<&SinkHistory>) -> SinkHistory {
+        let mut history = previous.cloned().unwrap_or_else(|| SinkHistory::new(insert));
+        let old = self.old.find_insert(insert.sink);
+
+        match old.filter(|old| old.query != insert.query) {
+            Some(old) if changes_only_filters(self.old, insert) => {
+                history.earlier_inputs.push((old.query.1[0].clone(), self.writes))
+            }
+            Some(_) if !history.earlier_inputs.is_empty() => history.expectation = Expectation::Unknown,
+            _ => history.expectation = self.update_expectation(insert, previous.map(|previous| previous.expectation)),
+        }
+
+        if old.is_none_or(|old| old.has_extra_aggregate != insert.has_extra_aggregate) {
+            // Beside a similar query, the aggregate may get that one's state.
+            let is_known = insert.has_extra_aggregate && self.new.inserts.len() == 1;
+            history.extra_since = match () {
+                () if is_known && insert.query.aggregates_rows() => Some(self.writes),
+                // An aggregate of updated rows cannot be added later.
+                () if is_known && insert.query.1.iter().any(updates) => Some(0),
+                () => None,
+            };
+        }
+        history
+    }
+
+    fn update_expectation(&self, insert: &Insert, previous: Option<Expectation>) -> Expectation {
         let query = &insert.query;
         let old_query = self.old.find_insert(insert.sink).map(|old| &old.query);
         let reads_key = query.list_tables().iter().any(|table| matches!(table, Table::A | Table::B));
         let reads_file = query.any(|step| matches!(step, Step::Scan(Table::File) | Step::BroadcastJoin(_)));
         let is_untouched = old_query == Some(query)
             && !(reads_key && self.old.key_offset != self.new.key_offset)
+            && !(insert.upserts && self.has_warning && self.old.omits_x != self.new.omits_x)
             && !(reads_file && self.old.file != self.new.file);
 
         // An updating result claims to be that of all rows, unless the user was warned. DISTINCT updates nothing,

@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
 
 /// Each feature, and the share of seeds that have it. Features that restrict queries or checks are rarer.
-pub const FEATURES: [(Feature, f64); 19] = [
+pub const FEATURES: [(Feature, f64); 23] = [
     (Feature::Changelogs, 0.5),
     (Feature::KeyOnlyChanges, 0.4),
     (Feature::Metadata, 0.3),
@@ -28,6 +28,20 @@ pub const FEATURES: [(Feature, f64); 19] = [
     (Feature::Restarts, 0.3),
     (Feature::Edits, 0.4),
     (Feature::UpsertSinks, 0.5),
+    (Feature::Ties, 0.1),
+    (Feature::ClockSteps, 0.2),
+    (Feature::StoredWatermarks, 0.3),
+    (Feature::Tiers, 0.1),
+];
+
+/// Where the first feature is on, the second is off.
+const EXCLUSIONS: [(Feature, Feature); 4] = [
+    // Timeouts follow the clock.
+    (Feature::Ttl, Feature::ClockSteps),
+    (Feature::IdleTimeout, Feature::ClockSteps),
+    // The simulated link neither carries a stream over to new SQL, nor reports idle sites.
+    (Feature::Tiers, Feature::Edits),
+    (Feature::Tiers, Feature::IdleTimeout),
 ];
 
 /// The most steps of a query, with its scans.
@@ -35,8 +49,13 @@ const STEPS_MAX: usize = 7;
 
 pub fn generate_scenario(seed: u64) -> Scenario {
     let mut random = SmallRng::seed_from_u64(seed);
-    let features =
+    let mut features: BTreeSet<Feature> =
         FEATURES.iter().filter(|(_, share)| random.random_bool(*share)).map(|(feature, _)| *feature).collect();
+    for (feature, excluded) in EXCLUSIONS {
+        if features.contains(&feature) {
+            features.remove(&excluded);
+        }
+    }
     let mut generator = Generator { random, features, inserts: Vec::new() };
 
     let inserts = (0..generator.pick(&[1, 1, 1, 2, 2, 3])).map(|_| generator.add_insert()).collect();
@@ -68,7 +87,11 @@ impl Generator {
     }
 
     fn pick_parallelism(&mut self) -> u32 {
-        if self.uses(Feature::Parallelism, 0.9) { self.pick(&[2, 3, 4]) } else { 1 }
+        if self.uses(Feature::Parallelism, 0.9) && !self.uses(Feature::LateRows, 0.6) {
+            self.pick(&[2, 3, 4])
+        } else {
+            1
+        }
     }
 
     fn pick_scan(&mut self) -> Step {
@@ -86,19 +109,27 @@ impl Generator {
     }
 
     fn pick_step(&mut self) -> Step {
-        let aggregate =
-            self.pick(&[Aggregate::Sum, Aggregate::Max, Aggregate::Count, Aggregate::Distinct, Aggregate::Variance]);
+        let aggregate = self.pick(&[
+            Aggregate::Sum,
+            Aggregate::Max,
+            Aggregate::Count,
+            Aggregate::Distinct,
+            Aggregate::Variance,
+            Aggregate::Average,
+        ]);
         let join = self.pick(&[JoinType::Inner, JoinType::Left]);
+        let pairing = self.pick(&[join, join, JoinType::Right, JoinType::Full]);
+        let any_join = self.pick(&[pairing, pairing, pairing, JoinType::Semi, JoinType::Anti]);
         let number = self.pick(&[2, 3, 4]);
 
-        match self.random.random_range(0..34) {
+        match self.random.random_range(0..39) {
             0 | 1 => Step::Filter(number),
             2 => Step::Rekey(number),
-            3 => Step::Unnest,
+            3 => self.pick(&[Step::Unnest, Step::SumItems]),
             4 | 5 => Step::Union,
             6..=9 => Step::Group(aggregate),
             10 => Step::Distinct,
-            11 | 12 => Step::TopN { limit: self.pick(&[1, 2]), numbered: self.random.random() },
+            11 | 12 => Step::TopN { limit: self.pick(&[1, 2, 3]), numbered: self.random.random() },
             13 => Step::FirstRow,
             14 => Step::LastRow,
             15..=18 => {
@@ -106,12 +137,14 @@ impl Generator {
             }
             19 => Step::WindowTopN,
             20 | 21 => Step::Over(self.pick(&[Frame::Rows, Frame::Range, Frame::Unbounded]), aggregate),
-            22 => Step::Pattern,
-            23 | 24 => Step::Join(self.pick(&[join, join, JoinType::Full, JoinType::Semi, JoinType::Anti])),
+            22 | 33 => self.pick(&[Step::Pattern, Step::Climb, Step::Lag]),
+            34 => Step::FilteredJoin(any_join),
+            35 => Step::LookupJoin(join),
+            23 | 24 => Step::Join(any_join),
             25 | 26 => Step::Enrich(join),
-            27 => Step::IntervalJoin(join),
-            28 => Step::WindowJoin(self.pick(&[join, JoinType::Full])),
-            29 => Step::TemporalJoin(join),
+            27 | 36 => Step::IntervalJoin(pairing),
+            28 => Step::WindowJoin(pairing),
+            29 | 37 => Step::TemporalJoin(join),
             30 | 31 => Step::BroadcastJoin(join),
             32 => self.pick(&[Step::CounterIncrease { max_step: number }, Step::Resample]),
             _ => self.pick(&[Step::SetEventTime, Step::Learn, Step::DetectChange]),
@@ -123,13 +156,17 @@ impl Generator {
         let pairings = query
             .list_subqueries()
             .iter()
-            .filter(|query| matches!(query.0, Step::Join(_) | Step::IntervalJoin(_) | Step::WindowJoin(_)))
+            .filter(|query| {
+                matches!(query.0, Step::Join(_) | Step::FilteredJoin(_) | Step::IntervalJoin(_) | Step::WindowJoin(_))
+            })
             .count();
 
         query.derive_properties().is_some()
             && query.list_subqueries().len() <= STEPS_MAX
             && pairings <= if self.features.contains(&Feature::Ttl) { 1 } else { 2 }
-            && !multiplies_rows
+            && !multiplies_rows && !(self.features.contains(&Feature::Ties) && query.any(Step::needs_distinct_times))
+// The simulated link carries no tables to sites.
+&& !(self.features.contains(&Feature::Tiers) && query.any(|step| matches!(step, Step::BroadcastJoin(_))))
             && !(self.features.contains(&Feature::Ttl) && allowances::may_expire(query))
     }
 
@@ -194,7 +231,7 @@ impl Generator {
             let is_similar = !self.inserts.is_empty() && self.random.random_bool(0.7);
             let query = if is_similar { self.vary_insert().query } else { self.generate_query(depth) };
             if query.list_tables().iter().any(|table| *table != Table::File)
-                && (!needs_exact_lateness || query.starts_with_tumble())
+                && (!needs_exact_lateness || query.find_late_row_filter().is_some())
             {
                 break query;
             }
@@ -208,12 +245,13 @@ impl Generator {
     }
 
     fn generate_edit(&mut self) -> Edit {
-        match self.random.random_range(0..11) {
+        match self.random.random_range(0..13) {
             0..=2 => Edit::Put(self.add_insert()),
             3 | 4 => Edit::Put(self.vary_insert()),
             5 => self.pick(&[Edit::Reverse, Edit::RemoveFirst]),
             6 | 7 => Edit::ToggleExtraAggregate,
             8 => Edit::ReorderAggregates,
+            9 | 10 => Edit::OmitX,
             _ => self.pick(&[Edit::WidenValues, Edit::ChangeComputedKey, Edit::ChangeFile]),
         }
     }
@@ -230,6 +268,8 @@ impl Generator {
         let delay_ms = match () {
             () if self.uses(Feature::LateRows, 0.2) => WATERMARK_DELAY_MS + self.pick(&[1, 1_000, 4_000]),
             () if self.uses(Feature::Disorder, 0.4) => self.pick(&[250, 1_000, 2_000, WATERMARK_DELAY_MS]),
+            // The last millisecond of a window.
+            () if self.uses(Feature::Disorder, 0.2) => 1,
             () => 0,
         };
 
@@ -241,7 +281,7 @@ impl Generator {
             x,
             deletes: self.random.random_bool(0.2),
             changes_id: !self.features.contains(&Feature::Ttl) && self.random.random_bool(0.2),
-            gap_ms: self.pick(&[250, 250, 500, 1_000, 2_000]),
+            gap_ms: if self.uses(Feature::Ties, 0.4) { 0 } else { self.pick(&[250, 250, 500, 1_000, 2_000]) },
             delay_ms,
             burst: if self.uses(Feature::Bursts, 0.07) { 300 } else { 0 },
         }
@@ -274,6 +314,12 @@ impl Generator {
             }
             if self.uses(Feature::Restarts, 1.5 * once) {
                 events.push(Event::Restart { stops: self.random.random(), parallelism: self.pick_parallelism() });
+            }
+            if self.uses(Feature::ClockSteps, once) {
+                events.push(Event::StepClock(self.pick(&[-3_600, -2, 3_600])));
+            }
+            if self.uses(Feature::Tiers, 3.0 * once) {
+                events.push(Event::ToggleLink(self.pick(&[0, 1])));
             }
             if self.uses(Feature::Edits, 1.5 * once) {
                 events.push(Event::Edit(self.generate_edit()));

@@ -1,9 +1,9 @@
 //! The input tables of a run: their messages, which sources decode, and their rows, which the oracle reads.
 
-use crate::oracle::STEP_MS;
 use crate::query::{Row, Table};
 use crate::scenario::{Feature, Job, Scenario, WATERMARK_DELAY_MS, Write};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 const FIRST_EVENT_TIME_MS: i64 = 60_000;
 
@@ -21,8 +21,8 @@ pub struct Inputs {
     pub writes: usize,
     pub event_time_ms: i64,
     used_times: BTreeSet<(Table, i64)>,
-    /// The ids of the rows whose tumbling window an earlier row of their table has closed.
-    pub late_ids: BTreeSet<String>,
+    /// The watermark of each partition of a table.
+    watermarks: BTreeMap<(Table, usize), i64>,
     /// Set when live tables end.
     pub is_closed: bool,
 }
@@ -42,15 +42,20 @@ impl Inputs {
         self.messages.insert(format!("File{file}"), vec![lines]);
     }
 
-    /// The rows of a table as `job` declares it, without those of the first `skipped` writes.
-    pub fn read_table(&self, table: Table, job: &Job, skipped: usize) -> Vec<Row> {
-        let rows = self.rows.iter().filter(|((of, _), (number, _))| *of == table && *number >= skipped);
+    /// The rows of a table as `job` declares it, from these writes.
+    pub fn read_table(&self, table: Table, job: &Job, writes: &Range<usize>) -> Vec<Row> {
+        let rows = self.rows.iter().filter(|((of, _), (number, _))| *of == table && writes.contains(number));
         let rows = rows.map(|(_, (_, row))| row.clone());
         match table {
             Table::File => list_file_rows(job.file),
             Table::A | Table::B => rows.map(|row| Row { k: row.k.map(|k| k + job.key_offset), ..row }).collect(),
             Table::Upserts | Table::Debezium => rows.collect(),
         }
+    }
+
+    /// The watermark that all partitions of a table have reached.
+    pub fn find_watermark(&self, table: Table, partitions: usize) -> Option<i64> {
+        (0..partitions).map(|partition| self.watermarks.get(&(table, partition)).copied()).min()?
     }
 
     pub fn write(&mut self, write: &Write, scenario: &Scenario) {
@@ -65,13 +70,13 @@ impl Inputs {
 
     fn append(&mut self, write: &Write, x: Option<f64>, scenario: &Scenario) {
         let table = write.table;
-        let ts = (self.event_time_ms - write.delay_ms..).find(|time| self.used_times.insert((table, *time)));
+        let ts = (self.event_time_ms - write.delay_ms..)
+            .find(|time| self.used_times.insert((table, *time)) || scenario.has(Feature::Ties));
         self.event_time_ms = self.event_time_ms.max(ts.unwrap_or_default());
 
-        let closing_ms = (ts.unwrap_or_default() / STEP_MS + 1) * STEP_MS - 1 + WATERMARK_DELAY_MS;
-        if self.used_times.range((table, closing_ms)..(table, i64::MAX)).next().is_some() {
-            self.late_ids.insert(self.writes.to_string());
-        }
+        let reached = self.watermarks.entry((table, write.id % scenario.partitions)).or_insert(i64::MIN);
+        let watermark = Some(*reached);
+        *reached = (ts.unwrap_or_default() - WATERMARK_DELAY_MS).max(*reached);
 
         let partition =
             &mut self.messages.get_mut(&format!("{table:?}")).expect("a topic")[write.id % scenario.partitions];
@@ -90,7 +95,8 @@ impl Inputs {
             && table == Table::Debezium
             && !is_key_only
             && !self.rows.contains_key(&(table, next_id.clone()));
-        let row = Row { id: if changes_id { next_id } else { id.clone() }, k: write.k, v, x, ts };
+        let row =
+            Row { id: if changes_id { next_id } else { id.clone() }, k: write.k, v, x, ts, watermark, extra: None };
         let key = format!(r#"{{"id":"{id}"}}"#);
         let after = format_row(&row);
 
@@ -116,11 +122,13 @@ impl Inputs {
     }
 }
 
-fn list_file_rows(file: i64) -> Vec<Row> {
-    (0..3).map(|k| Row { id: k.to_string(), k: Some(k), v: Some(2 * k + file + 1), x: Some(0.5), ts: None }).collect()
+pub fn list_file_rows(file: i64) -> Vec<Row> {
+    (0..3)
+        .map(|k| Row { id: k.to_string(), k: Some(k), v: Some(2 * k + file + 1), x: Some(0.5), ..Row::default() })
+        .collect()
 }
 
-fn format_row(Row { id, k, v, x, ts }: &Row) -> String {
+fn format_row(Row { id, k, v, x, ts, .. }: &Row) -> String {
     let [k, v] = [k, v].map(|number| number.map_or("null".into(), |number| number.to_string()));
     let x = x.map_or("null".into(), |x| format!("{x:e}"));
     let ts = ts.map_or("null".into(), |ms| {

@@ -1,11 +1,13 @@
 //! Recomputes a query from all rows of its tables, without any code of the engine.
 
+use crate::inputs::list_file_rows;
 use crate::query::{Aggregate, Frame, JoinType, Query, Row, Step, Table, Window};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 /// The size of tumbling windows, the slide of others, and the range of frames.
-pub const STEP_MS: i64 = 2_000;
+const STEP_MS: i64 = 2_000;
 const LONG_WINDOW_MS: i64 = 6_000;
 /// No two rows are exactly this far apart. As in Flink, they would share a session only if the watermark came after both.
 const SESSION_GAP_MS: i64 = 2_123;
@@ -13,15 +15,23 @@ const SESSION_GAP_MS: i64 = 2_123;
 /// None if the query has a time-series function.
 pub fn evaluate(Query(step, inputs): &Query, read: &dyn Fn(Table) -> Vec<Row>) -> Option<Vec<Row>> {
     let mut inputs = inputs.iter().map(|input| evaluate(input, read)).collect::<Option<Vec<_>>>()?.into_iter();
-    let mut rows = inputs.next().unwrap_or_default();
-    let right = inputs.next().unwrap_or_default();
+    apply_step(*step, inputs.next().unwrap_or_default(), inputs.next().unwrap_or_default(), read)
+}
+
+pub fn apply_step(
+    step: Step,
+    mut rows: Vec<Row>,
+    right: Vec<Row>,
+    read: &dyn Fn(Table) -> Vec<Row>,
+) -> Option<Vec<Row>> {
+    rows.retain(|row| !is_late(step, row));
     rows.sort_by_key(|row| row.ts);
 
     let has_same_key = |l: &Row, r: &Row| l.k.is_some() && l.k == r.k;
-    Some(match *step {
+    Some(match step {
         Step::Scan(table) | Step::HintedScan(table) => read(table),
         Step::Values(count) => (0..count)
-            .map(|k| Row { id: k.to_string(), k: Some(k), v: Some(k + count), x: Some(1.0), ts: None })
+            .map(|k| Row { id: k.to_string(), k: Some(k), v: Some(k + count), x: Some(1.0), ..Row::default() })
             .collect(),
         Step::Filter(least) => rows.into_iter().filter(|row| row.v > Some(least)).collect(),
         Step::Rekey(keys) => rows.into_iter().map(|row| Row { k: row.v.map(|v| v % keys), ..row }).collect(),
@@ -44,7 +54,13 @@ pub fn evaluate(Query(step, inputs): &Query, read: &dyn Fn(Table) -> Vec<Row>) -
             |row| (row.k, row.v),
             |rows| {
                 let Row { k, v, .. } = rows[0];
-                vec![Row { id: format!("{}:{}", format_number(k), format_number(v)), k, v, x: Some(1.0), ts: None }]
+                vec![Row {
+                    id: format!("{}:{}", format_number(k), format_number(v)),
+                    k,
+                    v,
+                    x: Some(1.0),
+                    ..Row::default()
+                }]
             },
         ),
         Step::TopN { limit, numbered } => map_groups(rows, |row| row.k, |rows| select_top(rows, limit, numbered)),
@@ -55,6 +71,33 @@ pub fn evaluate(Query(step, inputs): &Query, read: &dyn Fn(Table) -> Vec<Row>) -
             map_groups(rows, |row| row.k, |rows| aggregate_windows(window, function, rows))
         }
         Step::Over(frame, function) => map_groups(rows, |row| row.k, |rows| aggregate_frames(frame, function, rows)),
+        Step::SumItems => {
+            let sum_items = |row: &Row| {
+                [row.v, Some(1), Some(3)]
+                    .into_iter()
+                    .flatten()
+                    .filter(|n| row.k.is_some_and(|k| *n > k))
+                    .reduce(|sum, n| sum + n)
+            };
+            rows.into_iter().map(|row| Row { v: sum_items(&row), ..row }).collect()
+        }
+        Step::Lag => map_groups(
+            rows,
+            |row| row.k,
+            |rows| {
+                let lagged = [None, None].into_iter().chain(rows.iter().map(|row| row.v));
+                rows.iter().zip(lagged).map(|(row, v)| Row { v, ..row.clone() }).collect()
+            },
+        ),
+        Step::Climb => map_groups(
+            rows,
+            |row| row.k,
+            |rows| (0..rows.len()).filter_map(|first| match_climb(&rows[first..])).collect(),
+        ),
+        Step::FilteredJoin(kind) => {
+            join(kind, &rows, &right, true, |l, r| has_same_key(l, r) && l.v.is_some() && l.v <= r.v)
+        }
+        Step::LookupJoin(kind) => join(kind, &rows, &list_file_rows(0), false, has_same_key),
         Step::Pattern => map_groups(rows, |row| row.k, find_rises),
         Step::Join(kind) => join(kind, &rows, &right, true, has_same_key),
         Step::Enrich(kind) => join(kind, &rows, &right, false, |l, r| l.k.is_some_and(|k| k.to_string() == r.id)),
@@ -72,6 +115,24 @@ pub fn evaluate(Query(step, inputs): &Query, read: &dyn Fn(Table) -> Vec<Row>) -
         Step::SetEventTime | Step::Learn | Step::DetectChange => rows,
         Step::CounterIncrease { .. } | Step::Resample => return None,
     })
+}
+
+/// Whether the watermark at a row's arrival excludes it from all results of a step.
+pub fn is_late(step: Step, row: &Row) -> bool {
+    row.watermark.is_some_and(|watermark| match step {
+        Step::Window(window, _) => *list_window_ends(window, row, i64::MAX).end() - 1 <= watermark,
+        _ => time(row) < watermark,
+    })
+}
+
+fn list_window_ends(window: Window, row: &Row, session_end: i64) -> RangeInclusive<i64> {
+    let slice_end = (time(row) / STEP_MS + 1) * STEP_MS;
+    match window {
+        Window::Tumble => slice_end..=slice_end,
+        Window::Hop => slice_end..=slice_end - STEP_MS + LONG_WINDOW_MS,
+        Window::Cumulate => slice_end..=(time(row) / LONG_WINDOW_MS + 1) * LONG_WINDOW_MS,
+        Window::Session => session_end..=session_end,
+    }
 }
 
 fn time(row: &Row) -> i64 {
@@ -96,30 +157,39 @@ fn map_groups<K: Ord>(rows: Vec<Row>, key: impl Fn(&Row) -> K, map: impl Fn(&[Ro
 
 /// The last row, with the aggregates of all rows as `v` and `x`.
 fn aggregate(function: Aggregate, rows: &[Row]) -> Row {
-    let integers = rows.iter().filter_map(|row| row.v);
     let mut floats: Vec<f64> = rows.iter().filter_map(|row| row.x).map(f64::abs).collect();
     floats.sort_by(f64::total_cmp);
     if function == Aggregate::Distinct {
         floats.dedup();
     }
 
-    let v = match function {
-        Aggregate::Sum => integers.reduce(|sum, v| sum + v),
-        Aggregate::Max => integers.max(),
-        Aggregate::Count => Some(rows.len() as i64),
-        Aggregate::Distinct => Some(integers.collect::<BTreeSet<_>>().len() as i64),
-        Aggregate::Variance => integers.min(),
+    let of_integers = |integers: Vec<i64>, count: usize| {
+        let sum = integers.iter().copied().reduce(|sum, v| sum + v);
+        match function {
+            Aggregate::Sum => sum,
+            Aggregate::Max => integers.into_iter().max(),
+            Aggregate::Count => Some(count as i64),
+            Aggregate::Distinct => Some(BTreeSet::from_iter(integers).len() as i64),
+            Aggregate::Variance => integers.into_iter().min(),
+            Aggregate::Average => sum.map(|sum| sum / integers.len() as i64),
+        }
     };
+    let v = of_integers(rows.iter().filter_map(|row| row.v).collect(), rows.len());
+    let extra = of_integers(
+        rows.iter().map(|row| row.id.len() as i64).collect(),
+        rows.iter().filter(|row| row.v > Some(3)).count(),
+    );
 
     let sum: f64 = floats.iter().sum();
     let count = floats.len() as f64;
     let x = floats.last().map(|greatest| match function {
         Aggregate::Sum | Aggregate::Distinct => sum,
         Aggregate::Max => *greatest,
+        Aggregate::Average => floats[0],
         Aggregate::Count => sum / count,
         Aggregate::Variance => floats.iter().map(|x| (x - sum / count).powi(2)).sum::<f64>() / count,
     });
-    Row { v, x, ..rows[rows.len() - 1].clone() }
+    Row { v, x, extra, watermark: None, ..rows[rows.len() - 1].clone() }
 }
 
 fn select_top(rows: &[Row], limit: usize, numbered: bool) -> Vec<Row> {
@@ -137,21 +207,23 @@ fn aggregate_windows(window: Window, function: Aggregate, rows: &[Row]) -> Vec<R
     for session in rows.chunk_by(|earlier, later| time(later) - time(earlier) <= SESSION_GAP_MS) {
         let session_end = time(&session[session.len() - 1]) + SESSION_GAP_MS;
         for row in session {
-            let slice_end = (time(row) / STEP_MS + 1) * STEP_MS;
-            let ends = match window {
-                Window::Tumble => slice_end..=slice_end,
-                Window::Hop => slice_end..=time(row) + LONG_WINDOW_MS,
-                Window::Cumulate => slice_end..=(time(row) / LONG_WINDOW_MS + 1) * LONG_WINDOW_MS,
-                Window::Session => session_end..=session_end,
-            };
-            ends.step_by(STEP_MS as usize).for_each(|end| by_end.entry(end).or_default().push(row.clone()));
+            let ends = list_window_ends(window, row, session_end).step_by(STEP_MS as usize);
+            ends.filter(|end| Some(end - 1) > row.watermark)
+                .for_each(|end| by_end.entry(end).or_default().push(row.clone()));
         }
     }
 
     by_end
         .into_iter()
         .map(|(end, rows)| {
-            let id = format!("{}@{:02}{:05}", format_number(rows[0].k), end / 60_000, end % 60_000);
+            let start = match window {
+                Window::Tumble => end - STEP_MS,
+                Window::Hop => end - LONG_WINDOW_MS,
+                Window::Cumulate => (end - 1) / LONG_WINDOW_MS * LONG_WINDOW_MS,
+                Window::Session => time(&rows[0]),
+            };
+            let format_time = |ms: i64| format!("{:02}{:05}", ms / 60_000, ms % 60_000);
+            let id = format!("{}@{}-{}", format_number(rows[0].k), format_time(start), format_time(end));
             Row { id, ts: Some(end - 1), ..aggregate(function, &rows) }
         })
         .collect()
@@ -176,6 +248,15 @@ fn find_rises(mut rows: &[Row]) -> Vec<Row> {
     rises
 }
 
+fn match_climb(rows: &[Row]) -> Option<Row> {
+    let (low, later) = rows.split_first()?;
+    let steps = later.iter().position(|row| !matches!(row.v, Some(3 | 4)))?;
+    let high = &later[steps];
+
+    let matches = low.v? < 3 && high.v? > 4 && time(high) - time(low) < LONG_WINDOW_MS;
+    matches.then(|| Row { v: Some(steps as i64), x: low.x, ..high.clone() })
+}
+
 fn join(
     kind: JoinType,
     left: &[Row],
@@ -189,6 +270,7 @@ fn join(
         v: Some(l.v.unwrap_or(0) + r.v.unwrap_or(0)),
         x: l.x,
         ts: l.ts,
+        ..Row::default()
     };
 
     let mut rows = Vec::new();
@@ -203,7 +285,9 @@ fn join(
         }
     }
 
-    let unmatched = right.iter().filter(|r| kind == JoinType::Full && !left.iter().any(|l| matches(l, r)));
+    let unmatched = right
+        .iter()
+        .filter(|r| matches!(kind, JoinType::Right | JoinType::Full) && !left.iter().any(|l| matches(l, r)));
     rows.extend(unmatched.map(|r| combine(&Row::default(), r)));
     rows
 }

@@ -10,6 +10,10 @@ pub struct Row {
     pub v: Option<i64>,
     pub x: Option<f64>,
     pub ts: Option<i64>,
+    /// The result of [`crate::scenario::Insert::has_extra_aggregate`].
+    pub extra: Option<i64>,
+    /// The watermark when the row arrives, if that is known.
+    pub watermark: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,6 +34,8 @@ pub enum Aggregate {
     Distinct,
     /// `MIN(v)` and `VAR_POP(x)`.
     Variance,
+    /// `AVG(v)` and `MIN(x)`.
+    Average,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -51,6 +57,7 @@ pub enum Frame {
 pub enum JoinType {
     Inner,
     Left,
+    Right,
     Full,
     Semi,
     Anti,
@@ -67,6 +74,8 @@ pub enum Step {
     /// Takes `v` modulo this as the key.
     Rekey(i64),
     Unnest,
+    /// A scalar subquery over an array.
+    SumItems,
     Union,
     Group(Aggregate),
     Distinct,
@@ -79,7 +88,14 @@ pub enum Step {
     Window(Window, Aggregate),
     WindowTopN,
     Over(Frame, Aggregate),
+    Lag,
     Pattern,
+    /// A pattern with a quantifier and a time limit.
+    Climb,
+    /// A join of equal keys in which the left `v` is not greater.
+    FilteredJoin(JoinType),
+    /// Looks up the bounded table's first file.
+    LookupJoin(JoinType),
     /// A join of equal keys.
     Join(JoinType),
     /// A join of the left key with the right id, which keeps the left id.
@@ -119,6 +135,7 @@ impl Step {
             Step::Scan(_) | Step::HintedScan(_) | Step::Values(_) => 0,
             Step::Union
             | Step::Join(_)
+            | Step::FilteredJoin(_)
             | Step::Enrich(_)
             | Step::IntervalJoin(_)
             | Step::WindowJoin(_)
@@ -134,30 +151,59 @@ impl Step {
     /// Whether each result row comes from one input row, whatever other rows there are.
     pub fn is_row_wise(self) -> bool {
         self.count_inputs() == 0 && !self.reads_changelog()
-            || matches!(self, Step::Filter(_) | Step::Rekey(_) | Step::Unnest | Step::Union | Step::BroadcastJoin(_))
+            || matches!(
+                self,
+                Step::Filter(_)
+                    | Step::Rekey(_)
+                    | Step::Unnest
+                    | Step::Union
+                    | Step::BroadcastJoin(_)
+                    | Step::SumItems
+                    | Step::LookupJoin(_)
+            )
     }
 
     pub fn sorts_by_time(self) -> bool {
-        matches!(self, Step::FirstRow | Step::Over(..) | Step::Pattern | Step::TemporalJoin(_))
+        matches!(
+            self,
+            Step::FirstRow | Step::Over(..) | Step::Lag | Step::Climb | Step::Pattern | Step::TemporalJoin(_)
+        )
+    }
+
+    /// Whether rows with equal times would make the result depend on the order of arrival.
+    pub fn needs_distinct_times(self) -> bool {
+        self.sorts_by_time() || matches!(self, Step::LastRow | Step::CounterIncrease { .. } | Step::Resample)
     }
 
     pub fn needs_event_time(self) -> bool {
         let is_timeless = matches!(
             self,
-            Step::Scan(_) | Step::Group(_) | Step::Distinct | Step::TopN { .. } | Step::Join(_) | Step::Enrich(_)
+            Step::Scan(_)
+                | Step::Group(_)
+                | Step::Distinct
+                | Step::TopN { .. }
+                | Step::Join(_)
+                | Step::FilteredJoin(_)
+                | Step::Enrich(_)
         );
         !is_timeless && !self.is_row_wise()
     }
 }
 
 impl Query {
-    /// Whether all rows pass from one table directly into a tumbling window.
-    pub fn starts_with_tumble(&self) -> bool {
+    /// The step that drops late rows, if all rows pass from one table directly into it.
+    pub fn find_late_row_filter(&self) -> Option<Step> {
         match (self.0, self.1.as_slice()) {
-            (Step::Window(Window::Tumble, _), [Query(Step::Scan(_), _)]) => true,
-            (_, [input]) => input.starts_with_tumble(),
-            _ => false,
+            (Step::Window(Window::Session, _), [Query(Step::Scan(_), _)]) => None,
+            (Step::Window(..) | Step::Over(..), [Query(Step::Scan(Table::A | Table::B), _)]) => Some(self.0),
+            (_, [input]) => input.find_late_row_filter(),
+            _ => None,
         }
+    }
+
+    /// Whether this is one aggregation of rows that no other stateful step has seen.
+    pub fn aggregates_rows(&self) -> bool {
+        matches!(self.0, Step::Group(_) | Step::Window(..)) && !self.1[0].any(|step| !step.is_row_wise())
     }
 
     /// This query and all that it reads, outermost first.
@@ -191,6 +237,10 @@ impl Query {
         let updating = Properties { updates: true, is_timed: false, ..input };
         let untimed = Properties { is_timed: false, ..input };
 
+        if matches!(step, Step::Window(window, _) if *window != Window::Session) && self.1[0].0.reads_changelog() {
+            return Some(Properties { is_rounded: true, ..Properties::default() });
+        }
+
         let is_refused = match step {
             Step::Group(aggregate) | Step::Window(_, aggregate) | Step::Over(_, aggregate)
                 if input.is_rounded && matches!(aggregate, Aggregate::Distinct | Aggregate::Variance) =>
@@ -201,13 +251,7 @@ impl Query {
             Step::FirstRow | Step::TemporalJoin(_) if self.1[inputs.len() - 1].any(|step| step == Step::FirstRow) => {
                 true
             }
-            Step::FirstRow
-            | Step::LastRow
-            | Step::Over(..)
-            | Step::Pattern
-            | Step::CounterIncrease { .. }
-            | Step::Resample => input.has_ties,
-            Step::TemporalJoin(_) => inputs[1].has_ties,
+            _ if step.needs_distinct_times() => inputs[inputs.len() - 1].has_ties,
             Step::BroadcastJoin(_) => input.updates,
             _ => false,
         };
@@ -217,13 +261,16 @@ impl Query {
 
         Some(match step {
             Step::Scan(Table::File) | Step::Values(_) | Step::WindowTopN | Step::WindowJoin(_) => untimed,
-            Step::Join(JoinType::Inner | JoinType::Semi) | Step::Enrich(JoinType::Inner) => untimed,
+            Step::Join(JoinType::Inner | JoinType::Semi)
+            | Step::FilteredJoin(JoinType::Inner | JoinType::Semi)
+            | Step::Enrich(JoinType::Inner) => untimed,
             Step::Scan(Table::Upserts | Table::Debezium) | Step::Distinct | Step::TopN { .. } | Step::LastRow => {
                 updating
             }
-            Step::Join(_) | Step::Enrich(_) => updating,
+            Step::FilteredJoin(_) | Step::Join(_) | Step::Enrich(_) => updating,
             // After a deduplication, this is planned as a regular join.
             Step::IntervalJoin(_) if self.any(|step| step == Step::FirstRow) => updating,
+            Step::IntervalJoin(JoinType::Right | JoinType::Full) => untimed,
             Step::Group(_) => Properties { is_rounded: true, ..updating },
             Step::Window(..) | Step::Over(..) | Step::CounterIncrease { .. } => {
                 Properties { is_rounded: true, has_ties: false, ..input }
@@ -240,7 +287,9 @@ impl Query {
     /// Whether the planner accepts `id` as the primary key of a sink.
     pub fn is_keyed_by_id(&self) -> bool {
         match self.0 {
-            Step::Filter(_) | Step::Rekey(_) | Step::Union => self.1.iter().all(Query::is_keyed_by_id),
+            Step::SumItems | Step::LookupJoin(_) | Step::Filter(_) | Step::Rekey(_) | Step::Union => {
+                self.1.iter().all(Query::is_keyed_by_id)
+            }
             Step::TopN { limit, numbered } => limit > 1 && !numbered,
             Step::FirstRow | Step::LastRow | Step::WindowTopN => false,
             _ => true,

@@ -33,6 +33,13 @@ pub enum Feature {
     Restarts,
     Edits,
     UpsertSinks,
+    /// Rows of a table have equal times.
+    Ties,
+    ClockSteps,
+    /// Sources store the watermarks of their partitions, as those of files do.
+    StoredWatermarks,
+    /// Each partition of the append-only tables is at a gateway, whose link to the cloud may be cut.
+    Tiers,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -59,6 +66,9 @@ pub struct Job {
     /// The extra aggregate of a query comes before its others.
     #[serde(default)]
     pub has_extra_first: bool,
+    /// No query selects `x`.
+    #[serde(default)]
+    pub omits_x: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -88,6 +98,10 @@ pub enum Event {
         parallelism: u32,
     },
     Edit(Edit),
+    /// Sets the clock forward or back by this many seconds.
+    StepClock(i64),
+    /// Cuts or restores the link of a gateway.
+    ToggleLink(usize),
 }
 
 /// A change of an input table.
@@ -122,11 +136,22 @@ pub enum Edit {
     WidenValues,
     ChangeComputedKey,
     ChangeFile,
+    OmitX,
 }
 
 impl Scenario {
     pub fn has(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
+    }
+
+    /// Whether each operator always has one subtask.
+    pub fn is_serial(&self) -> bool {
+        self.parallelism == 1
+            && !self.events.iter().any(|event| matches!(event, Event::Restart { parallelism: 2.., .. }))
+    }
+
+    pub fn has_restarts(&self) -> bool {
+        self.events.iter().any(|event| matches!(event, Event::Kill | Event::Restart { .. } | Event::Edit(_)))
     }
 
     /// The INSERTs of all revisions.
@@ -167,6 +192,7 @@ impl Job {
             Edit::ReorderAggregates => job.has_extra_first ^= true,
             Edit::WidenValues => job.has_wide_values = true,
             Edit::ChangeComputedKey => job.key_offset += 1,
+            Edit::OmitX => job.omits_x = true,
             Edit::ChangeFile => job.file += 1,
         }
         job

@@ -1,14 +1,18 @@
 //! Plays a scenario, and checks the job's results.
 
-use crate::checks::{Checked, Failure, Violation, find_difference, read_sink, require};
+use crate::checks::{Checked, Failure, Violation, read_sink, require};
 use crate::cluster::Cluster;
-use crate::edits::{AcceptedEdit, Expectation, must_accept};
+use crate::connectors::OutsideSystems;
+use crate::edits::{AcceptedEdit, Expectation, SinkHistory, must_accept};
+use crate::links::Uplink;
 use crate::query::{Query, Row, Step, Table};
+use crate::results::SinkCheck;
 use crate::scenario::{Edit, Event, Feature, Insert, Job, Scenario, Write};
-use crate::{allowances, oracle, sql};
+use crate::{allowances, sql};
 use ef_coordinator::manifests::{replacement, savepoint};
-use ef_coordinator::planner::{self, ModelInspector, PlanOptions};
+use ef_coordinator::planner::{self, JobPartSpec, ModelInspector, PlanOptions};
 use ef_proto::counters::Counter;
+use ef_proto::placement::Tier;
 use ef_proto::plan::{ModelSpec, Plan};
 use ef_proto::schema::Schema;
 use ef_worker::connector::sync::lock;
@@ -34,10 +38,13 @@ pub fn simulate(scenario: &Scenario) -> Checked<Cluster> {
 struct Simulation<'a> {
     scenario: &'a Scenario,
     job: Job,
-
     parallelism: u32,
+    /// The only cluster, or the cloud.
     cluster: Cluster,
-    expectations: BTreeMap<usize, Expectation>,
+    gateways: Vec<Cluster>,
+    /// Counts kills and restarts, which hit the clusters in turn.
+    faults: usize,
+    histories: BTreeMap<usize, SinkHistory>,
     /// The writes that a pause repeats, so that no key exceeds the TTL.
     heartbeats: Vec<Write>,
     last_partition: Option<(Table, usize)>,
@@ -45,16 +52,19 @@ struct Simulation<'a> {
 
 impl<'a> Simulation<'a> {
     fn start(scenario: &'a Scenario) -> Checked<Simulation<'a>> {
-        let mut cluster = Cluster::new(scenario, plan_job(scenario, &scenario.job, scenario.parallelism)?);
+        let mut cluster = Cluster::new(scenario, plan_job(scenario, &scenario.job, scenario.parallelism, None)?);
         lock(&cluster.outside.inputs).create_file(scenario.job.file);
+        let gateways = start_gateways(scenario, &cluster)?;
         cluster.restart()?;
 
         Ok(Simulation {
+            gateways,
+            faults: scenario.schedule as usize,
             scenario,
             job: scenario.job.clone(),
             parallelism: scenario.parallelism,
             cluster,
-            expectations: scenario.job.inserts.iter().map(|insert| (insert.sink, Expectation::AllRows)).collect(),
+            histories: scenario.job.inserts.iter().map(|insert| (insert.sink, SinkHistory::new(insert))).collect(),
             heartbeats: Vec::new(),
             last_partition: None,
         })
@@ -69,26 +79,50 @@ impl<'a> Simulation<'a> {
                 self.heartbeats.push(Write { gap_ms: 1, delay_ms: 0, burst: 0, ..write.clone() });
                 self.write(write)?;
             }
-            Event::Run(steps) => self.cluster.run(*steps)?,
+            Event::Run(steps) => self.clusters().try_for_each(|cluster| {
+                cluster.wake_sources();
+                cluster.run(*steps)
+            })?,
             Event::Pause(seconds) => self.pause(*seconds)?,
-            Event::Checkpoint => self.cluster.trigger_checkpoint(),
-            Event::AbortCheckpoint => self.cluster.abort_checkpoint(),
-            Event::Kill => self.cluster.restart()?,
-            Event::Restart { stops, parallelism } => {
-                if *stops {
-                    self.cluster.send_control(&TaskControlMessage::Stop { drain: false });
-                    self.cluster.settle()?;
-                }
-                self.cluster.complete_checkpoint()?;
-
-                if std::mem::replace(&mut self.parallelism, *parallelism) != *parallelism {
-                    self.cluster.plan = plan_job(self.scenario, &self.job, *parallelism)?;
-                }
-                self.cluster.restart()?;
+            Event::Checkpoint => self.clusters().for_each(Cluster::trigger_checkpoint),
+            Event::AbortCheckpoint => self.clusters().for_each(Cluster::abort_checkpoint),
+            Event::StepClock(seconds) => self.pick_victim().step_clock(seconds * 1_000),
+            Event::ToggleLink(site) => {
+                lock(&self.cluster.outside.uplinks).get_mut(*site).into_iter().for_each(|uplink| uplink.is_cut ^= true)
             }
+            Event::Kill => self.pick_victim().restart()?,
+            Event::Restart { stops, parallelism } => self.restart(*stops, *parallelism)?,
             Event::Edit(edit) => self.edit(edit)?,
         }
         Ok(())
+    }
+
+    fn clusters(&mut self) -> impl Iterator<Item = &mut Cluster> {
+        self.gateways.iter_mut().chain([&mut self.cluster])
+    }
+
+    fn pick_victim(&mut self) -> &mut Cluster {
+        self.faults += 1;
+        let victim = self.faults % (self.gateways.len() + 1);
+        self.gateways.get_mut(victim).unwrap_or(&mut self.cluster)
+    }
+
+    fn restart(&mut self, stops: bool, parallelism: u32) -> Checked {
+        let scenario = self.scenario;
+        let job = self.job.clone();
+        let rescales = std::mem::replace(&mut self.parallelism, parallelism) != parallelism;
+
+        let cluster = self.pick_victim();
+        if stops {
+            cluster.send_control(&TaskControlMessage::Stop { drain: false });
+            cluster.settle()?;
+        }
+        cluster.complete_checkpoint()?;
+
+        if rescales {
+            cluster.plan = plan_job(scenario, &job, parallelism, cluster.outside.site)?;
+        }
+        cluster.restart()
     }
 
     fn write(&mut self, write: &Write) -> Checked {
@@ -100,7 +134,7 @@ impl<'a> Simulation<'a> {
         }
 
         lock(&self.cluster.outside.inputs).write(write, self.scenario);
-        self.cluster.wake_sources();
+        self.clusters().for_each(Cluster::wake_sources);
 
         // Two sources of one topic are such partitions too.
         let is_read_twice =
@@ -124,13 +158,17 @@ impl<'a> Simulation<'a> {
     }
 
     fn commit_all(&mut self) -> Checked {
-        self.cluster.settle()?;
-        self.cluster.complete_checkpoint()
+        lock(&self.cluster.outside.uplinks).iter_mut().for_each(|uplink| uplink.is_cut = false);
+        self.clusters().try_for_each(|cluster| {
+            cluster.wake_sources();
+            cluster.settle()?;
+            cluster.complete_checkpoint()
+        })
     }
 
     fn edit(&mut self, edit: &Edit) -> Checked {
         let job = self.job.apply_edit(edit);
-        let plan = plan_job(self.scenario, &job, self.parallelism)?;
+        let plan = plan_job(self.scenario, &job, self.parallelism, None)?;
         self.commit_all()?;
 
         let manifest = self.cluster.manifest.as_ref().expect("a checkpoint");
@@ -145,11 +183,11 @@ impl<'a> Simulation<'a> {
         let writes = lock(&self.cluster.outside.inputs).writes;
         let accepted = AcceptedEdit { old: &self.job, new: &job, has_warning, writes };
         for insert in &job.inserts {
-            let expectation = accepted.update_expectation(insert, self.expectations.get(&insert.sink).copied());
-            self.expectations.insert(insert.sink, expectation);
+            let history = accepted.update_history(insert, self.histories.get(&insert.sink));
+            self.histories.insert(insert.sink, history);
         }
         for removed in self.job.inserts.iter().filter(|old| job.find_insert(old.sink).is_none()) {
-            self.expectations.insert(removed.sink, Expectation::Unknown);
+            self.histories.entry(removed.sink).and_modify(|history| history.expectation = Expectation::Unknown);
         }
 
         lock(&self.cluster.outside.inputs).create_file(job.file);
@@ -172,6 +210,8 @@ impl<'a> Simulation<'a> {
         }
         self.commit_all()?;
 
+        self.job.inserts.iter().try_for_each(|insert| self.inspect_sink(insert).check_timeliness())?;
+
         let is_due = |query: &Query| {
             !query.any(Step::needs_event_time)
                 || pauses && fires_in_pause(query) && !allowances::may_be_overtaken(self.scenario, query)
@@ -187,9 +227,14 @@ impl<'a> Simulation<'a> {
     fn finish(&mut self) -> Checked {
         self.cluster.settle()?;
         lock(&self.cluster.outside.inputs).is_closed = true;
-        self.cluster.wake_sources();
         self.commit_all()?;
-        self.cluster.kill();
+        if !self.gateways.is_empty() {
+            lock(&self.cluster.outside.uplinks).iter_mut().for_each(|uplink| uplink.has_ended = true);
+            self.commit_all()?;
+        }
+
+        self.clusters().for_each(Cluster::kill);
+        self.gateways.iter().for_each(|gateway| self.cluster.counters.add(&gateway.counters));
         Ok(())
     }
 
@@ -200,12 +245,22 @@ impl<'a> Simulation<'a> {
             self.check_sink(insert, "at the end")?;
         }
 
-        let is_unedited =
-            self.job == self.scenario.job && self.expectations.values().all(|it| *it == Expectation::AllRows);
+        let is_unedited = self.job == self.scenario.job
+            && self.histories.values().all(|history| history.expectation == Expectation::AllRows);
         let unmatched = self.cluster.counters[Counter::UnmatchedRetractions];
         require(unmatched == 0 || self.scenario.has(Feature::Ttl), Violation::Retraction, || {
             format!("{unmatched} retractions matched no row")
         })?;
+
+        if let [insert] = self.job.inserts.as_slice()
+            && !self.scenario.has_restarts()
+            && insert.query.list_subqueries().len() == 2
+            && let Some(expected) = self.inspect_sink(insert).count_late_rows()
+        {
+            require(late_rows == expected, Violation::Lateness, || {
+                format!("{late_rows} late rows were counted, not {expected}")
+            })?;
+        }
 
         let is_punctual =
             is_unedited && !self.scenario.has(Feature::LateRows) && !self.job.inserts.iter().any(may_be_late);
@@ -213,55 +268,67 @@ impl<'a> Simulation<'a> {
     }
 
     fn check_sink(&self, insert: &Insert, when: &str) -> Checked {
-        let expectation = self.expectations[&insert.sink];
-        let skipped = match expectation {
-            Expectation::AllRows => 0,
-            Expectation::RowsSince(writes) => writes,
-            Expectation::Unknown => return Ok(()),
-        };
-        let is_complete = expectation == Expectation::AllRows;
+        self.inspect_sink(insert).check_contents(when, || self.run_plainly(insert))
+    }
 
-        let contents = read_sink(&self.cluster.committed, insert)?;
-        let may_repeat = !is_complete || allowances::may_repeat_windows(self.scenario, &insert.query);
-        if let Some(rows) = contents.values().find(|rows| rows.len() > 1 && !may_repeat) {
-            return Err(Failure(Violation::Result, format!("sink{} {when}: duplicates {rows:?}", insert.sink)));
-        }
-        if allowances::depends_on_timing(self.scenario, &insert.query) {
-            return Ok(());
-        }
-
-        let drops_late_rows = allowances::has_exact_lateness(self.scenario, &insert.query);
-        let read = |table| {
-            let inputs = lock(&self.cluster.outside.inputs);
-            let mut rows = inputs.read_table(table, &self.job, skipped);
-            rows.retain(|row| !drops_late_rows || table == Table::File || !inputs.late_ids.contains(&row.id));
-            rows
-        };
-        let expected = oracle::evaluate(&insert.query, &read).map_or_else(|| self.run_plainly(insert), Ok)?;
-        match find_difference(contents, &expected, is_complete) {
-            Some(difference) => Err(Failure(Violation::Result, format!("sink{} {when}: {difference}", insert.sink))),
-            None => Ok(()),
+    fn inspect_sink<'b>(&'b self, insert: &'b Insert) -> SinkCheck<'b> {
+        SinkCheck {
+            scenario: self.scenario,
+            job: &self.job,
+            insert,
+            history: &self.histories[&insert.sink],
+            inputs: &self.cluster.outside.inputs,
+            committed: &self.cluster.committed,
         }
     }
 
     /// The result of one INSERT over the same messages, with one subtask and without any event.
     fn run_plainly(&self, insert: &Insert) -> Checked<Vec<Row>> {
         let job = Job { inserts: vec![insert.clone()], ..self.job.clone() };
-        let mut cluster = Cluster::new(self.scenario, plan_job(self.scenario, &job, 1)?);
+        let mut scenario = self.scenario.clone();
+        scenario.features.retain(|feature| !matches!(feature, Feature::Tiers | Feature::Spilling));
+        let mut cluster = Cluster::new(&scenario, plan_job(&scenario, &job, 1, None)?);
         cluster.outside.inputs = self.cluster.outside.inputs.clone();
-        cluster.outside.spills = false;
 
         cluster.restart()?;
         cluster.settle()?;
         cluster.complete_checkpoint()?;
-        Ok(read_sink(&cluster.committed, insert)?.into_values().flatten().collect())
+        Ok(read_sink(&cluster.committed, insert, job.omits_x)?.into_values().flatten().collect())
     }
 }
 
-/// Plans a job, and passes the plan through its stored format.
-fn plan_job(scenario: &Scenario, job: &Job, parallelism: u32) -> Checked<Plan> {
+/// Starts one gateway for each partition, if a part of the job runs there.
+fn start_gateways(scenario: &Scenario, cloud: &Cluster) -> Checked<Vec<Cluster>> {
+    let mut gateways = Vec::new();
+    if !cloud.plan.operators.iter().any(|operator| operator.kind.is_bridge()) {
+        return Ok(gateways);
+    }
+
+    for site in 0..scenario.partitions {
+        lock(&cloud.outside.uplinks).push(Uplink::default());
+        let mut gateway = Cluster::new(scenario, plan_job(scenario, &scenario.job, scenario.parallelism, Some(site))?);
+        gateway.outside = OutsideSystems { site: Some(site), pending: Default::default(), ..cloud.outside.clone() };
+        gateway.restart()?;
+        gateways.push(gateway);
+    }
+    Ok(gateways)
+}
+
+/// Plans a job or a gateway's part of it, and passes the plan through its stored format.
+fn plan_job(scenario: &Scenario, job: &Job, parallelism: u32, site: Option<usize>) -> Checked<Plan> {
     let sql = format!("SET 'state.backend' = '{}';\n{}", ef_tests::STATE_BACKEND, sql::write_job(scenario, job));
-    let options = PlanOptions { name: "job".into(), parallelism: Some(parallelism), ..PlanOptions::default() };
+    let cut = scenario.has(Feature::Tiers).then(|| JobPartSpec {
+        job: "job".into(),
+        tiers: vec![Tier::Gateway, Tier::Cloud],
+        here: site.map_or(Tier::Cloud, |_| Tier::Gateway),
+        site: site.map(|site| format!("site{site}")).unwrap_or_default(),
+        labels: BTreeMap::new(),
+        slices: true,
+        continued: BTreeMap::new(),
+        columns: Default::default(),
+    });
+
+    let options = PlanOptions { cut, name: "job".into(), parallelism: Some(parallelism), ..PlanOptions::default() };
     let planned = planner::plan_part(&sql, &BTreeMap::new(), options, &NoFiles);
     let planned = planned.map_err(|error| Failure(Violation::Planning, error.to_string()))?;
     Ok(Plan::decode(&planned.plan.encode())?)

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 const BROKERS: &str = "'properties.bootstrap.servers' = '127.0.0.1:1'";
 const UPSERT_KAFKA: &str = "'connector' = 'upsert-kafka', 'key.format' = 'json', 'value.format' = 'json'";
 const KAFKA: &str = "'connector' = 'kafka', 'scan.startup.mode' = 'earliest-offset'";
+const REDIS: &str = "'connector' = 'redis', 'url' = 'redis://127.0.0.1:1'";
 const KEY: &str = "PRIMARY KEY (id) NOT ENFORCED";
 const KEY_TEXT: &str = "COALESCE(CAST(k AS STRING), '-')";
-const EXTRA: &str = "MAX(CHAR_LENGTH(id)) AS extra";
 const NO_TIME: &str = "CAST(NULL AS TIMESTAMP(3))";
 
 pub fn write_job(scenario: &Scenario, job: &Job) -> String {
@@ -19,17 +19,19 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
         .inserts
         .iter()
         .map(|insert| {
-            let has_extra = insert.has_extra_aggregate && matches!(insert.query.0, Step::Group(_) | Step::Window(..));
+            let call = write_extra_aggregate(insert.query.0);
+            let has_extra = insert.has_extra_aggregate && !call.is_empty();
             let mut select = writer.write_select(&insert.query);
             if has_extra && job.has_extra_first {
-                select = select.replacen("SELECT", &format!("SELECT {EXTRA},"), 1);
+                select = select.replacen("SELECT", &format!("SELECT {call} AS extra,"), 1);
             } else if has_extra {
-                select = select.replacen(" AS ts ", &format!(" AS ts, {EXTRA} "), 1);
+                select = select.replacen(" AS ts ", &format!(" AS ts, {call} AS extra "), 1);
             }
 
             let view = writer.name_view(select);
+            let x = if job.omits_x { "CAST(NULL AS DOUBLE)" } else { "x" };
             let extra = if has_extra { "extra" } else { "0" };
-            format!("INSERT INTO sink{} SELECT id, k, v, x, ts, {extra} FROM {view}", insert.sink)
+            format!("INSERT INTO sink{} SELECT id, k, v, {x}, ts, {extra} FROM {view}", insert.sink)
         })
         .collect();
 
@@ -44,8 +46,13 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
         statements.push("CREATE MODEL usual INPUT (v DOUBLE) OUTPUT (score DOUBLE) WITH ('provider' = 'learn', 'algorithm' = 'mahalanobis')".into());
     }
 
+    if job.inserts.iter().any(|insert| insert.query.any(|step| matches!(step, Step::LookupJoin(_)))) {
+        statements
+            .push(format!("CREATE TABLE looked_up (k INT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ({REDIS})"));
+    }
+
     statements.extend(writer.tables.iter().map(|table| declare_source(*table, scenario, job)));
-    statements.extend(job.inserts.iter().map(|insert| declare_sink(insert.sink, insert.upserts)));
+    statements.extend(job.inserts.iter().map(|insert| declare_sink(insert.sink, insert.upserts, scenario)));
     statements
         .extend(writer.views.iter().enumerate().map(|(number, select)| format!("CREATE VIEW q{number} AS {select}")));
     statements.extend(inserts);
@@ -64,7 +71,9 @@ fn declare_source(table: Table, scenario: &Scenario, job: &Job) -> String {
             job.key_offset,
             WATERMARK_DELAY_MS / 1000
         ),
-        _ => format!("k INT, {KEY}"),
+        Table::File => format!("k INT, {KEY}"),
+        // No retraction is late.
+        _ => format!("k INT, {KEY}, WATERMARK FOR ts AS ts - INTERVAL '1' HOUR"),
     };
     let options = match table {
         Table::A | Table::B => {
@@ -74,16 +83,22 @@ fn declare_source(table: Table, scenario: &Scenario, job: &Job) -> String {
         Table::Debezium => format!("{KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'format' = 'debezium-json'"),
         Table::File => format!("'connector' = 'filesystem', 'path' = 'File{}', 'format' = 'json'", job.file),
     };
-    format!("CREATE TABLE `{table:?}` (id STRING, v {value}, x DOUBLE, ts TIMESTAMP(3), {rest}) WITH ({options})")
+    let tier = write_tier(scenario, if matches!(table, Table::A | Table::B) { "gateway" } else { "cloud" });
+    format!("CREATE TABLE `{table:?}` (id STRING, v {value}, x DOUBLE, ts TIMESTAMP(3), {rest}) WITH ({options}{tier})")
 }
 
-fn declare_sink(sink: usize, upserts: bool) -> String {
-    let columns = "id STRING, k BIGINT, v BIGINT, x DOUBLE, ts TIMESTAMP(3), extra INT";
+fn write_tier(scenario: &Scenario, tier: &str) -> String {
+    if scenario.has(Feature::Tiers) { format!(", 'tier' = '{tier}'") } else { String::new() }
+}
+
+fn declare_sink(sink: usize, upserts: bool, scenario: &Scenario) -> String {
+    let tier = write_tier(scenario, "cloud");
+    let columns = "id STRING, k BIGINT, v BIGINT, x DOUBLE, ts TIMESTAMP(3), extra BIGINT";
     match upserts {
         true => format!(
-            "CREATE TABLE sink{sink} ({columns}, {KEY}) WITH ({UPSERT_KAFKA}, {BROKERS}, 'topic' = 'sink{sink}')"
+            "CREATE TABLE sink{sink} ({columns}, {KEY}) WITH ({UPSERT_KAFKA}, {BROKERS}, 'topic' = 'sink{sink}'{tier})"
         ),
-        false => format!("CREATE TABLE sink{sink} ({columns}) WITH ('connector' = 'print')"),
+        false => format!("CREATE TABLE sink{sink} ({columns}) WITH ('connector' = 'print'{tier})"),
     }
 }
 
@@ -138,7 +153,8 @@ impl SqlWriter {
     fn write_unary(&mut self, step: Step, input: &str) -> String {
         let by_window = |window, aggregates: &str| {
             format!(
-                "SELECT {KEY_TEXT} || '@' || DATE_FORMAT(window_end, 'mmssSSS') AS id, k, {aggregates}, window_time AS ts \
+                "SELECT {KEY_TEXT} || '@' || DATE_FORMAT(window_start, 'mmssSSS-') || DATE_FORMAT(window_end, 'mmssSSS') AS id, \
+             k, {aggregates}, window_time AS ts \
              FROM {} GROUP BY k, window_start, window_end, window_time",
                 write_window(window, input)
             )
@@ -179,6 +195,20 @@ impl SqlWriter {
                 let over = format!(" OVER (PARTITION BY k ORDER BY ts {start} PRECEDING AND CURRENT ROW)");
                 format!("SELECT id, k, {}, ts FROM {input}", write_aggregates(aggregate, &over))
             }
+            Step::SumItems => format!(
+                "SELECT id, k, (SELECT SUM(n) FROM UNNEST(ARRAY[t.v, 1, 3]) AS items (n) WHERE n > t.k) AS v, x, ts FROM {input} AS t"
+            ),
+            Step::Lag => format!("SELECT id, k, LAG(v, 2) OVER (PARTITION BY k ORDER BY ts) AS v, x, ts FROM {input}"),
+            Step::LookupJoin(join) => format!(
+                "SELECT l.id, l.k, {JOINED} FROM (SELECT *, PROCTIME() AS arrived FROM {input}) AS l \
+                 {join:?} JOIN looked_up FOR SYSTEM_TIME AS OF l.arrived AS r ON CAST(l.k AS INT) = r.k"
+            ),
+            Step::Climb => format!(
+                "SELECT id, k, v, x, ts FROM {input} MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts \
+                 MEASURES high.id AS id, COUNT(mid.v) AS v, low.x AS x, MATCH_ROWTIME() AS ts AFTER MATCH SKIP TO NEXT ROW \
+                 PATTERN (low mid* high) WITHIN INTERVAL '6' SECOND \
+                 DEFINE low AS low.v < 3, mid AS mid.v IN (3, 4), high AS high.v > 4)"
+            ),
             Step::Pattern => format!(
                 "SELECT id, k, v, x, ts FROM {input} MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts \
                  MEASURES high.id AS id, low.v AS v, high.x AS x, MATCH_ROWTIME() AS ts AFTER MATCH SKIP PAST LAST ROW \
@@ -216,6 +246,7 @@ impl SqlWriter {
 
     fn write_binary(&mut self, step: Step, left: &str, right: &str) -> String {
         let hint = if self.has_ttl { "/*+ STATE_TTL('l' = '0 s', 'r' = '0 s') */ " } else { "" };
+        let on = if matches!(step, Step::FilteredJoin(_)) { "l.k = r.k AND l.v <= r.v" } else { "l.k = r.k" };
         let pair = format!(
             "'(' || COALESCE(l.id, '') || ',' || COALESCE(r.id, '') || ')' AS id, COALESCE(l.k, r.k) AS k, {JOINED}"
         );
@@ -224,11 +255,13 @@ impl SqlWriter {
             Step::Union => format!(
                 "SELECT 'l' || id AS id, k, v, x, ts FROM {left} UNION ALL SELECT 'r' || id, k, v, x, ts FROM {right}"
             ),
-            Step::Join(join @ (JoinType::Semi | JoinType::Anti)) => {
+            Step::Join(join) | Step::FilteredJoin(join) if matches!(join, JoinType::Semi | JoinType::Anti) => {
                 let not = if join == JoinType::Anti { "NOT " } else { "" };
-                format!("SELECT * FROM {left} AS l WHERE {not}EXISTS (SELECT 1 FROM {right} AS r WHERE l.k = r.k)")
+                format!("SELECT * FROM {left} AS l WHERE {not}EXISTS (SELECT 1 FROM {right} AS r WHERE {on})")
             }
-            Step::Join(join) => format!("SELECT {hint}{pair} FROM {left} AS l {join:?} JOIN {right} AS r ON l.k = r.k"),
+            Step::Join(join) | Step::FilteredJoin(join) => {
+                format!("SELECT {hint}{pair} FROM {left} AS l {join:?} JOIN {right} AS r ON {on}")
+            }
             Step::Enrich(join) => format!(
                 "SELECT {hint}l.id, l.k, {JOINED} FROM {left} AS l {join:?} JOIN {right} AS r ON CAST(l.k AS STRING) = r.id"
             ),
@@ -267,9 +300,23 @@ fn write_aggregates(aggregate: Aggregate, over: &str) -> String {
         Aggregate::Max => ["MAX(v)", "MAX(x)"],
         Aggregate::Count => ["COUNT(*)", "AVG(x)"],
         Aggregate::Distinct => ["COUNT(DISTINCT v)", "SUM(DISTINCT x)"],
+        Aggregate::Average => ["AVG(v)", "MIN(x)"],
         Aggregate::Variance => ["MIN(v)", "VAR_POP(x)"],
     };
     format!("{of_v}{over} AS v, {of_x}{over} AS x")
+}
+
+/// The function of `v` with another argument or a filter, so that only these distinguish the two. Empty for other steps.
+fn write_extra_aggregate(step: Step) -> &'static str {
+    let (Step::Group(aggregate) | Step::Window(_, aggregate)) = step else { return "" };
+    match aggregate {
+        Aggregate::Sum => "SUM(CHAR_LENGTH(id))",
+        Aggregate::Max => "MAX(CHAR_LENGTH(id))",
+        Aggregate::Count => "COUNT(*) FILTER (WHERE v > 3)",
+        Aggregate::Distinct => "COUNT(DISTINCT CHAR_LENGTH(id))",
+        Aggregate::Variance => "MIN(CHAR_LENGTH(id))",
+        Aggregate::Average => "AVG(CHAR_LENGTH(id))",
+    }
 }
 
 fn write_window(window: Window, input: &str) -> String {

@@ -1,0 +1,148 @@
+//! Compares one sink with the recomputed result of its query.
+
+use crate::checks::{Checked, Failure, Violation, find_difference, read_sink, require};
+use crate::connectors::SinkChange;
+use crate::edits::{Expectation, SinkHistory};
+use crate::inputs::Inputs;
+use crate::query::{Query, Row, Step, Table, Window};
+use crate::scenario::{Feature, Insert, Job, Scenario};
+use crate::{allowances, oracle};
+use ef_worker::connector::sync::lock;
+use std::ops::Range;
+use std::sync::Mutex;
+
+pub struct SinkCheck<'a> {
+    pub scenario: &'a Scenario,
+    pub job: &'a Job,
+    pub insert: &'a Insert,
+    pub history: &'a SinkHistory,
+    pub inputs: &'a Mutex<Inputs>,
+    pub committed: &'a [SinkChange],
+}
+
+impl SinkCheck<'_> {
+    /// Checks that the sink has its whole result. `run_plainly` gives that where the oracle cannot.
+    pub fn check_contents(&self, when: &str, run_plainly: impl FnOnce() -> Checked<Vec<Row>>) -> Checked {
+        let Insert { sink, query, .. } = self.insert;
+        let fail = |difference: String| Err(Failure(Violation::Result, format!("sink{sink} {when}: {difference}")));
+        let skipped = match self.history.expectation {
+            Expectation::AllRows => 0,
+            Expectation::RowsSince(writes) => writes,
+            Expectation::Unknown => return Ok(()),
+        };
+        let is_complete = self.history.expectation == Expectation::AllRows;
+
+        let contents = read_sink(self.committed, self.insert, self.job.omits_x)?;
+        let may_repeat = !is_complete || allowances::may_repeat_windows(self.scenario, query);
+        if let Some(rows) = contents.values().find(|rows| rows.len() > 1 && !may_repeat) {
+            return fail(format!("duplicates {rows:?}"));
+        }
+        if self.depends_on_timing() {
+            return Ok(());
+        }
+
+        for row in self.recompute_extra().unwrap_or_default() {
+            let found = contents.get(&row.id).and_then(|rows| rows.last());
+            if found.is_some_and(|found| found.extra != row.extra) {
+                return fail(format!("expected the extra aggregate {:?}, found {found:?}", row.extra));
+            }
+        }
+
+        let expected = self.recompute(skipped).map_or_else(run_plainly, Ok)?;
+        find_difference(contents, &expected, is_complete).map_or(Ok(()), fail)
+    }
+
+    /// Checks that the sink has the results that the watermark has completed, and no window that is still open.
+    pub fn check_timeliness(&self) -> Checked {
+        let Insert { sink, query, .. } = self.insert;
+        let is_known = self.history.expectation == Expectation::AllRows
+            && !self.scenario.has(Feature::IdleTimeout)
+            && !self.depends_on_timing();
+        let Some(delay_ms) = find_delay_ms(query).filter(|_| is_known) else { return Ok(()) };
+
+        let watermark = query
+            .list_tables()
+            .into_iter()
+            .map(|table| lock(self.inputs).find_watermark(table, self.scenario.partitions))
+            .min()
+            .flatten();
+        let contents = read_sink(self.committed, self.insert, self.job.omits_x)?;
+        let early = contents
+            .values()
+            .flatten()
+            .find(|row| matches!(query.0, Step::Window(..) | Step::Over(..)) && row.ts > watermark);
+        require(early.is_none(), Violation::Watermark, || {
+            format!("sink{sink} has {early:?} at the watermark {watermark:?}")
+        })?;
+        if allowances::may_lag(self.scenario, query) {
+            return Ok(());
+        }
+
+        let mut due = self.recompute(0).unwrap_or_default();
+        due.retain(|row| row.ts.is_some_and(|ts| Some(ts + delay_ms) <= watermark));
+        let difference = find_difference(contents, &due, false);
+        require(difference.is_none(), Violation::Progress, || {
+            format!("sink{sink} at the watermark {watermark:?}: {difference:?}")
+        })
+    }
+
+    /// The number of late rows, if the manual determines it.
+    pub fn count_late_rows(&self) -> Option<u64> {
+        let query = &self.insert.query;
+        let step = query.find_late_row_filter().filter(|_| allowances::has_exact_lateness(self.scenario, query))?;
+        let rows = self.read_table(query.list_tables()[0], &(0..usize::MAX));
+        Some(rows.iter().filter(|row| oracle::is_late(step, row)).count() as u64)
+    }
+
+    fn depends_on_timing(&self) -> bool {
+        allowances::depends_on_timing(self.scenario, &self.insert.query)
+            || self.scenario.has(Feature::LateRows) && !self.history.earlier_inputs.is_empty()
+    }
+
+    fn read_table(&self, table: Table, writes: &Range<usize>) -> Vec<Row> {
+        let drops_late_rows = allowances::has_exact_lateness(self.scenario, &self.insert.query);
+        let rows = lock(self.inputs).read_table(table, self.job, writes);
+        rows.into_iter().map(|row| Row { watermark: row.watermark.filter(|_| drops_late_rows), ..row }).collect()
+    }
+
+    /// The result without the rows of the first `skipped` writes.
+    fn recompute(&self, mut skipped: usize) -> Option<Vec<Row>> {
+        let query = &self.insert.query;
+        let evaluate =
+            |query: &Query, writes: Range<usize>| oracle::evaluate(query, &|table| self.read_table(table, &writes));
+
+        let rows = if self.history.earlier_inputs.is_empty() {
+            evaluate(query, skipped..usize::MAX)?
+        } else {
+            let mut rows = Vec::new();
+            for (input, until) in self.history.earlier_inputs.iter().chain([&(query.1[0].clone(), usize::MAX)]) {
+                rows.extend(evaluate(input, skipped..*until)?);
+                skipped = skipped.max(*until);
+            }
+            oracle::apply_step(query.0, rows, Vec::new(), &|_| Vec::new())?
+        };
+        Some(rows.into_iter().map(|row| Row { x: row.x.filter(|_| !self.job.omits_x), ..row }).collect())
+    }
+
+    /// The rows whose extra aggregate is known.
+    fn recompute_extra(&self) -> Option<Vec<Row>> {
+        let query = &self.insert.query;
+        let since = self.history.extra_since.filter(|_| matches!(query.0, Step::Group(_) | Step::Window(..)))?;
+        let needs_all_rows = query
+            .any(|step| matches!(step, Step::Scan(Table::File) | Step::Values(_) | Step::Window(Window::Session, _)));
+        if since > 0 && needs_all_rows { None } else { self.recompute(since) }
+    }
+}
+
+/// How far the watermark may have to pass a result's time before it is emitted. None if event time does not decide that.
+fn find_delay_ms(Query(step, inputs): &Query) -> Option<i64> {
+    let own_ms = match step {
+        Step::Scan(Table::File) | Step::Values(_) => return None,
+        Step::WindowTopN | Step::WindowJoin(_) => 2_000,
+        Step::IntervalJoin(_) if !inputs.iter().any(|input| input.any(|step| step == Step::FirstRow)) => 4_000,
+        Step::Window(..) => 0,
+        _ if step.is_row_wise() || step.sorts_by_time() => 0,
+        _ => return None,
+    };
+    inputs.iter().try_fold(own_ms, |total_ms, input| Some(total_ms + find_delay_ms(input)?))
+}
