@@ -21,6 +21,8 @@ pub(crate) struct JsonCursor<'a> {
     pub whole: &'static str,
     /// How `NaN` and `Infinity` are read, which are not valid JSON.
     pub non_finite: Option<NonFinitePolicy>,
+    /// Whether the format has the option `'json.nan'`, so that error messages can suggest it.
+    pub has_nan_option: bool,
     /// Number of values that became NULL because they could not be read.
     pub nulled: u64,
     pub first_nulled: Option<Box<FieldParseError>>,
@@ -44,6 +46,7 @@ impl<'a> JsonCursor<'a> {
             multiline: false,
             whole: "line",
             non_finite: None,
+            has_nan_option: false,
             nulled: 0,
             first_nulled: None,
         }
@@ -103,7 +106,10 @@ impl<'a> JsonCursor<'a> {
                 let plain = !text.chars().any(char::is_control);
                 let _ = if plain { write!(reason, "{text}{cut}") } else { write!(reason, "{text:?}{cut}") };
                 if self.non_finite.is_none() && self.word_for_number().is_some() {
-                    reason.push_str(", which 'json.nan' = 'null' or 'keep' accepts");
+                    reason.push_str(match self.has_nan_option {
+                        true => ", which 'json.nan' = 'null' or 'keep' accepts",
+                        false => ", which is not valid JSON",
+                    });
                 }
             }
         }

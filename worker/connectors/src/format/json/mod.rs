@@ -54,6 +54,7 @@ pub struct JsonDecoder {
     bytes: usize,
     on_error: OnError,
     non_finite: Option<NonFinitePolicy>,
+    has_nan_option: bool,
     /// How the rows of the current file are arranged.
     form: JsonFileLayout,
     /// Whether the key path of the rows within the JSON file was detected from its start, rather than set by the table's options.
@@ -86,6 +87,7 @@ impl JsonDecoder {
             bytes: 0,
             on_error: options.on_error,
             non_finite: options.non_finite,
+            has_nan_option: format == "json",
             form: JsonFileLayout::Lines,
             is_found: false,
         })
@@ -97,7 +99,12 @@ impl JsonDecoder {
     }
 
     fn cursor<'a>(&self, input: &'a [u8]) -> JsonCursor<'a> {
-        JsonCursor { lenient: self.on_error == OnError::Null, non_finite: self.non_finite, ..JsonCursor::new(input) }
+        JsonCursor {
+            lenient: self.on_error == OnError::Null,
+            non_finite: self.non_finite,
+            has_nan_option: self.has_nan_option,
+            ..JsonCursor::new(input)
+        }
     }
 
     /// Reads a line with one object or none.

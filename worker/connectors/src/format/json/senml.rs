@@ -74,6 +74,7 @@ impl SenmlPack {
             lenient: cursor.lenient,
             multiline: cursor.multiline,
             non_finite: cursor.non_finite,
+            has_nan_option: cursor.has_nan_option,
             nulled: cursor.nulled,
             first_nulled: cursor.first_nulled.take(),
             ..JsonCursor::new(&text)

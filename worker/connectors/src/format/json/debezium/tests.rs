@@ -331,3 +331,9 @@ fn without_a_schema_a_number_of_several_units_needs_the_option() {
     let error = times(unknown, None, r#"{"price":"z8c="}"#).unwrap_err();
     assert!(error.contains("'decimal.handling.mode'"), "{error}");
 }
+
+#[test]
+fn nan_error_suggests_no_option_of_another_format() {
+    let error = read(reader(OnError::Fail, false).as_mut(), r#"{"after":{"id":NaN},"op":"c"}"#).unwrap_err();
+    assert!(error.reason.ends_with("found NaN, which is not valid JSON"), "{error}");
+}
