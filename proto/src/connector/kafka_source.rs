@@ -5,7 +5,7 @@
 use super::common::ERROR_TABLE;
 use super::kafka::{FORMAT, KEY_FIELDS, KEY_FORMAT, KEY_PREFIX, TOPIC, VALUE_FIELDS, VALUE_FORMAT};
 use super::options::{OptionError, TableOptions};
-use super::{KafkaClientOptions, OptionSpec, TableFormat, format, units};
+use super::{DebeziumMetadata, KafkaClientOptions, OptionSpec, TableFormat, format, units};
 use crate::schema::{DataType, Field, Schema};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -182,7 +182,7 @@ pub fn metadata_refused(key: &str, field: &Field) -> Option<&'static str> {
         ("key", ty) => {
             (field.nullable && matches!(ty, DataType::Bytes | DataType::String), "BYTES or STRING that may be NULL")
         }
-        _ => return None,
+        (_, ty) => return DebeziumMetadata::from_key(key)?.check_type(ty).err(),
     };
     (!fits).then_some(accepted)
 }

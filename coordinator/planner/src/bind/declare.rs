@@ -16,9 +16,9 @@ use datafusion_common::{DFSchema, DataFusionError, ScalarValue};
 use datafusion_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator};
 use datafusion_sql::planner::{PlannerContext, SqlToRel};
 use datafusion_sql::sqlparser::ast;
-use ef_proto::connector::SITE;
+use ef_proto::connector::{DebeziumMetadata, SITE};
 use ef_proto::schema::{DataType, Field, Schema, TimestampUnit};
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 /// The table that a statement declares.
@@ -52,7 +52,7 @@ pub fn create_table(catalog: &SqlCatalog, def: CreateTable, span: SqlSpan) -> Re
                 CatalogColumn { field, fit, kind: ColumnKind::Physical }
             }
             ColumnDefKind::Metadata { field, key, virtual_ } => {
-                check_metadata(&name, &key, &field, def.options.values.get("connector"))?;
+                check_metadata(&name, &key, &field, &def.options.values)?;
                 CatalogColumn { field, fit, kind: ColumnKind::Metadata { key, virtual_ } }
             }
             ColumnDefKind::Computed { expr, .. } if is_proctime(&expr) => {
@@ -88,10 +88,20 @@ fn check_metadata(
     name: &SpannedName,
     key: &str,
     field: &Field,
-    connector: Option<&String>,
+    options: &BTreeMap<String, String>,
 ) -> Result<(), PlannerError> {
-    let Some(connector) = connector else { return Ok(()) };
+    let Some(connector) = options.get("connector") else { return Ok(()) };
     let Some(known) = ef_connectors::metadata_keys(connector) else { return Ok(()) };
+
+    let mut known = known.to_vec();
+    let format = options.get("value.format").or(options.get("format"));
+    if connector == "kafka" && format.is_some_and(|format| format == "debezium-json") {
+        known.extend(DebeziumMetadata::ALL.iter().map(|metadata| metadata.key));
+    } else if DebeziumMetadata::from_key(key).is_some() {
+        return Err(PlannerError::new(format!("this table has no metadata '{key}'"), name.span)
+            .hint("accepted: in a table with 'connector' = 'kafka' and the format 'debezium-json'"));
+    }
+
     if known.contains(&key) || key == SITE {
         let Some(accepted) = ef_proto::connector::metadata_refused(connector, key, field) else { return Ok(()) };
         let found = if field.nullable { field.ty.to_string() } else { format!("{} NOT NULL", field.ty) };

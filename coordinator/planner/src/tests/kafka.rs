@@ -174,3 +174,24 @@ fn mistakes_are_shown_where_they_are_written() {
     let error = refused(&format!("CREATE TABLE t (a INT) WITH ({pattern}, 'format' = 'json'); SELECT a FROM t;"));
     assert!(error.to_string().contains("option 'topic-pattern': found 'a(', expected a regular expression"), "{error}");
 }
+
+#[test]
+fn debezium_source_timestamp_versions_a_table() {
+    let sql = format!(
+        "CREATE TABLE rates (changed TIMESTAMP(3) METADATA FROM 'value.source.timestamp' VIRTUAL, id INT, rate INT,
+           WATERMARK FOR changed AS changed, PRIMARY KEY (id) NOT ENFORCED) WITH ({WITH}, 'value.format' = 'debezium-json');
+         CREATE TABLE orders (id INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ({WITH}, 'format' = 'json');
+         SELECT r.rate FROM orders AS o JOIN rates FOR SYSTEM_TIME AS OF o.ts AS r ON o.id = r.id;"
+    );
+    let plan = planned(&sql, 1);
+    let rates = plan.operators.iter().find_map(|operator| match &operator.kind {
+        OperatorKind::Source(source) if source.table == "rates" => Some(source),
+        _ => None,
+    });
+    let rates = rates.expect("the plan reads the versioned table");
+    assert_eq!(names(rates), ["id", "rate", "changed", "_op"]);
+    assert_eq!(rates.metadata, [(2, "value.source.timestamp".to_string())]);
+
+    let error = refused(&sql.replace("debezium-json", "json"));
+    assert_eq!(error.message, "this table has no metadata 'value.source.timestamp'");
+}

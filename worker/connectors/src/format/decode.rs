@@ -18,7 +18,9 @@ use super::{avro, protobuf, raw, telemetry};
 use crate::error::{Error, ErrorContext, Result};
 use arrow_array::builder::{Int64Builder, StringBuilder};
 use arrow_array::{ArrayRef, RecordBatch};
-use ef_proto::connector::{AvroConfluentOptions, DecimalMark, OnError, TableFormat};
+use ef_proto::connector::{
+    AvroConfluentOptions, DebeziumJsonOptions, DebeziumMetadata, DecimalMark, OnError, TableFormat,
+};
 use ef_proto::error::ErrorCode;
 use ef_proto::features::Feature;
 use ef_proto::plan::error_schema;
@@ -261,10 +263,7 @@ pub fn decoder(format: &TableFormat, schema: &Schema) -> Result<Box<dyn RowDecod
             }
             _ => Box::new(raw::decoder(schema, options)?),
         },
-        TableFormat::DebeziumJson(options) => {
-            let option = Some("debezium-json.charset");
-            TranscodingDecoder::boxed(debezium::decoder(schema, options)?, options.json.charset, option)
-        }
+        TableFormat::DebeziumJson(options) => create_debezium_json_decoder(options, schema, &[])?,
         TableFormat::CanalJson(options) => TranscodingDecoder::boxed(
             canal::create_decoder(schema, options)?,
             options.json.charset,
@@ -278,6 +277,16 @@ pub fn decoder(format: &TableFormat, schema: &Schema) -> Result<Box<dyn RowDecod
         TableFormat::Telemetry(_) if !Feature::Telemetry.is_built() => return Err(Feature::Telemetry.missing()),
         TableFormat::Telemetry(options) => telemetry::decoder(schema, options)?,
     })
+}
+
+/// Creates the decoder for `debezium-json`. `schema` ends with the columns of `metadata` and the row kind `_op`.
+pub(crate) fn create_debezium_json_decoder(
+    options: &DebeziumJsonOptions,
+    schema: &Schema,
+    metadata: &[DebeziumMetadata],
+) -> Result<Box<dyn RowDecoder>> {
+    let decoder = debezium::decoder(schema, options, metadata)?;
+    Ok(TranscodingDecoder::boxed(decoder, options.json.charset, Some("debezium-json.charset")))
 }
 
 /// The decoder for `avro-confluent`, with the registry of its schemas.

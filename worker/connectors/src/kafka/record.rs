@@ -10,7 +10,8 @@ use super::metadata::KafkaMetadataColumn;
 use super::queue::KafkaConsumerRecord;
 use crate::SourceBatch;
 use crate::error::{Error, ErrorContext, Result};
-use crate::format::{DecodeError, ErrorRows, NulledFieldErrors, RowDecoder};
+use crate::format::decode::create_debezium_json_decoder;
+use crate::format::{DecodeError, ErrorRows, NulledFieldErrors, RowDecoder, with_gzip};
 use crate::frame::{BATCH_BYTES, BATCH_ROWS};
 use crate::{SubtaskContext, format_factory};
 use arrow_array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array};
@@ -19,7 +20,7 @@ use arrow_select::interleave::interleave;
 use arrow_select::nullif::nullif;
 use arrow_select::take::take;
 use ef_proto::connector::kafka_source::ROW_KIND;
-use ef_proto::connector::{KafkaKeyOptions, KafkaSourceOptions, OnError, TableFormat};
+use ef_proto::connector::{DebeziumMetadata, KafkaKeyOptions, KafkaSourceOptions, OnError, TableFormat};
 use ef_proto::plan;
 use ef_proto::schema::{Field, Schema};
 
@@ -96,10 +97,18 @@ impl KafkaRecordDecoder {
         let format = source.format.as_ref().ok_or_else(|| Error::invalid("a Kafka source needs a 'format'"))?;
         let fields = &source.physical.fields;
         let mut metadata = Vec::new();
+        let mut value_metadata = Vec::new();
         let mut value_fields = Vec::new();
         let mut columns = Vec::with_capacity(fields.len());
         for (index, field) in fields.iter().enumerate() {
-            if let Some((_, name)) = source.metadata.iter().find(|(at, _)| *at == index) {
+            let metadata_key = source.metadata.iter().find(|(at, _)| *at == index).map(|(_, name)| name.as_str());
+            if let Some(property) = metadata_key.and_then(DebeziumMetadata::from_key)
+                && matches!(format, TableFormat::DebeziumJson(_))
+            {
+                columns.push(RecordPart::Value(value_fields.len()));
+                value_fields.push(field.clone());
+                value_metadata.push(property);
+            } else if let Some(name) = metadata_key {
                 columns.push(RecordPart::Metadata(metadata.len()));
                 metadata.push(KafkaMetadataColumn::new(name, field)?);
             } else if let Some(at) = key.and_then(|key| key.columns.iter().position(|column| *column == index)) {
@@ -120,7 +129,17 @@ impl KafkaRecordDecoder {
             }
         }
         let null_is_row = matches!(format, TableFormat::Raw(_)) && value_fields.iter().all(|field| field.nullable);
-        let value = format_factory::decoder(format, &Schema::new(value_fields), place)?;
+
+        let value_schema = Schema::new(value_fields);
+        let value = match format {
+            TableFormat::DebeziumJson(debezium) => with_gzip(
+                create_debezium_json_decoder(debezium, &value_schema, &value_metadata)?,
+                format,
+                &value_schema,
+            ),
+            _ => format_factory::decoder(format, &value_schema, place)?,
+        };
+
         Ok(KafkaRecordDecoder {
             table: source.table.clone(),
             schema: schema.to_arrow(),

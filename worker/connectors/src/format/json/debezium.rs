@@ -2,8 +2,10 @@
 //!
 //! Operations `c` (insert) and `r` (snapshot) become +I, `u` becomes -U and +U, `d` becomes -D; an empty message (a
 //! tombstone) produces no row. The last column is `_op`. Other fields (`source`, `ts_ms`, …) are validated as JSON and
-//! skipped. The rows are read as in `json`, except for times and decimals, whose encoding comes from the schema beside
-//! the message's payload, or from an option.
+//! skipped, unless METADATA columns read them. The rows are read as in `json`, except for times and decimals, whose
+//! encoding comes from the schema beside the message's payload, or from an option.
+
+mod metadata;
 
 use super::super::column::{DecoderColumn, ValueBuffers};
 use super::super::notation::ValueNotation;
@@ -11,14 +13,17 @@ use super::super::records::{FieldParseResult, NulledFields, RecordDecoder, Recor
 use super::cursor::JsonCursor;
 use super::{JsonKeyIndex, connect, value};
 use crate::error::{Error, Result};
-use ef_proto::connector::{DebeziumJsonOptions, OnError};
+use ef_proto::connector::{DebeziumJsonOptions, DebeziumMetadata, OnError};
 use ef_proto::schema::{OP_COLUMN, RowKind, Schema};
+use metadata::EventMetadata;
 use serde_json::Value;
 use std::ops::Range;
 
 /// Parses `debezium-json` change events into changelog rows.
 pub(crate) struct DebeziumParser {
     keys: JsonKeyIndex,
+    /// The METADATA columns, which are the last ones before `_op`.
+    metadata: Vec<DebeziumMetadata>,
     schema_include: bool,
     /// See [`DebeziumJsonOptions::is_keyed`].
     is_keyed: bool,
@@ -31,15 +36,22 @@ pub(crate) struct DebeziumParser {
     line: Vec<u8>,
 }
 
-/// Creates the Debezium decoder. The last column of `schema` must be the row kind, `_op`.
-pub(crate) fn decoder(schema: &Schema, options: &DebeziumJsonOptions) -> Result<RecordDecoder<DebeziumParser>> {
+/// Creates the Debezium decoder. `schema` must end with the columns of `metadata` and the row kind, `_op`.
+pub(crate) fn decoder(
+    schema: &Schema,
+    options: &DebeziumJsonOptions,
+    metadata: &[DebeziumMetadata],
+) -> Result<RecordDecoder<DebeziumParser>> {
     let Some((op, columns)) = schema.fields.split_last().filter(|(op, _)| op.name == OP_COLUMN) else {
         return Err(Error::invalid(format!(
             "format 'debezium-json' produces the column `{OP_COLUMN}`, and the plan has no column for it"
         )));
     };
     debug_assert!(!op.nullable);
+
+    let columns = &columns[..columns.len() - metadata.len()];
     let debezium = DebeziumParser {
+        metadata: metadata.to_vec(),
         keys: JsonKeyIndex::new(columns.iter().map(|field| field.name.as_str())),
         schema_include: options.schema_include,
         is_keyed: options.is_keyed,
@@ -61,6 +73,8 @@ struct DebeziumEnvelope {
     op: Option<Range<usize>>,
     payload: Option<Range<usize>>,
     schema: Range<usize>,
+    source: Range<usize>,
+    ts_ms: Range<usize>,
 }
 
 fn change(input: &[u8], at: usize) -> FieldParseResult<(DebeziumEnvelope, usize)> {
@@ -90,6 +104,8 @@ fn change(input: &[u8], at: usize) -> FieldParseResult<(DebeziumEnvelope, usize)
             b"op" => change.op = Some(value).filter(|value| !value.is_empty()),
             b"payload" => change.payload = Some(value),
             b"schema" => change.schema = value,
+            b"source" => change.source = value,
+            b"ts_ms" => change.ts_ms = value,
             _ => {}
         }
     }
@@ -164,30 +180,40 @@ impl DebeziumParser {
             }
             None => return Err(problem("the Debezium message has no `op`, expected 'c', 'r', 'u' or 'd'")),
         };
-        let DebeziumEnvelope { before, after, .. } = found;
-        match op {
+
+        let DebeziumEnvelope { before, after, source, ts_ms, .. } = found;
+        let appended = match op {
             b"c" | b"r" => {
                 self.row(input, ("after", after), RowKind::Insert, columns, rows, nulled)?;
-                Ok(1)
+                1
             }
             b"u" if before.is_empty() && self.is_keyed => {
                 self.row(input, ("after", after), RowKind::UpdateAfter, columns, rows, nulled)?;
-                Ok(1)
+                1
             }
             b"u" => {
                 self.row(input, ("before", before), RowKind::UpdateBefore, columns, rows, nulled)?;
                 self.row(input, ("after", after), RowKind::UpdateAfter, columns, rows + 1, nulled)?;
-                Ok(2)
+                2
             }
             b"d" => {
                 self.row(input, ("before", before), RowKind::Delete, columns, rows, nulled)?;
-                Ok(1)
+                1
             }
             other => {
                 let shown: String = String::from_utf8_lossy(other).chars().take(20).collect();
-                Err(problem(format!("found '{shown}', expected 'c', 'r', 'u' or 'd'")).within("op"))
+                return Err(problem(format!("found '{shown}', expected 'c', 'r', 'u' or 'd'")).within("op"));
             }
+        };
+
+        let event = EventMetadata { ts_ms: &input[ts_ms], source: &input[source] };
+        let first_metadata = columns.len() - 1 - self.metadata.len();
+        for (metadata, column) in self.metadata.iter().zip(&mut columns[first_metadata..]) {
+            event
+                .append_values(metadata, column, appended, &mut self.scratch)
+                .map_err(|error| error.within(&column.name))?;
         }
+        Ok(appended)
     }
 
     /// Applies a message's Kafka Connect schema to the columns. It is usually the same as that of the previous message.
@@ -228,7 +254,8 @@ impl DebeziumParser {
         }
         let Some((op, columns)) = columns.split_last_mut() else { return Err(problem("no columns")) };
         let mut cursor = JsonCursor { at: at.start, lenient: self.lenient, ..JsonCursor::new(&input[..at.end]) };
-        value::object(columns, &mut self.keys, rows, &mut cursor, &mut self.scratch, 3)
+        let physical_count = columns.len() - self.metadata.len();
+        value::object(&mut columns[..physical_count], &mut self.keys, rows, &mut cursor, &mut self.scratch, 3)
             .map_err(|problem| problem.within(name))?;
         if cursor.nulled > 0 {
             nulled.fields += cursor.nulled;

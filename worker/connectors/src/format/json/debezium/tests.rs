@@ -4,7 +4,7 @@ use crate::format::decode::{DecodeStopReason, NulledFieldErrors, RowDecoder};
 use crate::format::encode::encoder;
 use crate::format::{DecodeError, decoder};
 use arrow_array::cast::AsArray;
-use arrow_array::types::{Int8Type, Int64Type};
+use arrow_array::types::{Int8Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{Array, RecordBatch};
 use ef_proto::connector::{self, DebeziumJsonOptions, EpochUnit, JsonOptions, OnError, TableFormat};
 use ef_proto::schema::{DataType, Field, RowKind, Schema, TimestampUnit};
@@ -336,4 +336,32 @@ fn without_a_schema_a_number_of_several_units_needs_the_option() {
 fn nan_error_suggests_no_option_of_another_format() {
     let error = read(reader(OnError::Fail, false).as_mut(), r#"{"after":{"id":NaN},"op":"c"}"#).unwrap_err();
     assert!(error.reason.ends_with("found NaN, which is not valid JSON"), "{error}");
+}
+
+#[test]
+fn metadata_is_added_to_each_row_of_an_event() {
+    let mut schema = columns();
+    schema.fields.extend([
+        Field::new("ingested", DataType::Int64, true),
+        Field::new("changed", DataType::TimestampLtz(TimestampUnit::Micro), false),
+        Field::new("db", DataType::String, true),
+        Field::new("schema", DataType::String, true),
+        Field::new("table", DataType::String, true),
+    ]);
+    let options = DebeziumJsonOptions { json: JsonOptions::default(), schema_include: false, is_keyed: false };
+    let mut decoder = super::decoder(&schema.with_op(), &options, connector::DebeziumMetadata::ALL).unwrap();
+
+    assert_eq!(read(&mut decoder, UPDATE), Ok(2));
+    let error = read(&mut decoder, r#"{"after":{"id":3},"op":"c","ts_ms":5}"#).unwrap_err();
+    assert_eq!(error.reason, "the event has no 'value.source.timestamp', and the column is NOT NULL");
+    let insert = r#"{"after":{"id":2,"db":"x"},"op":"r","source":{"db":"d","schema":"s","table":"t","ts_ms":0}}"#;
+    assert_eq!(read(&mut decoder, insert), Ok(1));
+
+    let batch = decoder.take().unwrap();
+    let ingested: Vec<_> = batch.column(3).as_primitive::<Int64Type>().iter().collect();
+    assert_eq!(ingested, [Some(1589362330904), Some(1589362330904), None]);
+    assert_eq!(batch.column(4).as_primitive::<TimestampMicrosecondType>().values().to_vec(), [17_000, 17_000, 0]);
+    for (column, name) in [(5, "d"), (6, "s"), (7, "t")] {
+        assert_eq!(batch.column(column).as_string::<i32>().iter().collect::<Vec<_>>(), [None, None, Some(name)]);
+    }
 }
