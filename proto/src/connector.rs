@@ -6,6 +6,7 @@
 use crate::schema::{DataType, Field};
 use serde::{Deserialize, Serialize};
 
+pub mod avro;
 mod bridge;
 mod broadcast;
 mod canal;

@@ -10,16 +10,15 @@ use super::records::{
     FieldParseError, FieldParseResult, NulledFields, RecordDecoder, RecordParser, last_of_each, problem,
 };
 use crate::error::{Error, Result};
+use ef_proto::connector::avro::schema::{self, ParsedAvroSchema};
 use ef_proto::connector::{AvroConfluentOptions, AvroOptions as Options};
 use ef_proto::schema::{Field, Schema as Columns};
 use resolve::{AvroFieldAction, AvroValueReader};
-use schema::ParsedAvroSchema;
 use std::collections::HashMap;
 use std::sync::Arc;
 use wire::AvroWireReader;
 
 mod resolve;
-pub(super) mod schema;
 #[cfg(test)]
 mod tests;
 pub(super) mod wire;

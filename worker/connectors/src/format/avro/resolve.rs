@@ -4,7 +4,7 @@
 //! widened as Avro allows. What cannot be resolved is an error before any row is read; in a union it is an error only
 //! when that branch occurs.
 
-use super::schema::{AvroLogicalType, AvroNamedType, AvroType, ParsedAvroSchema};
+use ef_proto::connector::avro::schema::{AvroLogicalType, AvroNamedType, AvroType, ParsedAvroSchema};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 
 /// How an Avro value is converted to the type of its table column.

@@ -1,0 +1,3 @@
+//! Avro schemas, which the planner checks and workers use to read and write rows.
+
+pub mod schema;
