@@ -74,7 +74,8 @@ pub use option::OptionSpec;
 pub use options::{OptionError, TableOptions};
 pub use parquet::{ObjectStoreAccess, PARTITION_KEYS, ParquetCodec, ParquetTableOptions};
 pub use records::{
-    AvroConfluentOptions, AvroOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions, SchemaRegistryAuth,
+    AvroConfluentOptions, AvroOptions, DebeziumAvroOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions,
+    SchemaRegistryAuth,
 };
 pub use redis::RedisServerOptions;
 pub use redis_sink::{RedisMode, RedisSinkOptions};
@@ -251,6 +252,7 @@ pub enum TableFormat {
     Avro(AvroOptions),
     AvroConfluent(AvroConfluentOptions),
     Telemetry(TelemetryOptions),
+    DebeziumAvro(DebeziumAvroOptions),
 }
 
 /// A source's policy for rows that it cannot decode.

@@ -6,19 +6,22 @@ use super::charset::TextCharset;
 use super::csv::{self, csv};
 use super::json::{check_items, json};
 use super::options::{OptionError, TableOptions};
+use super::records::{DEBEZIUM_AVRO, DebeziumAvroOptions};
 use super::{JsonOptions, OnError, OptionSpec, TableFormat, TelemetryFormat, records, telemetry};
 use crate::features::Feature;
 use crate::schema::{DataType, Schema};
 
 pub(super) const FORMAT: OptionSpec = OptionSpec::new(
     "format",
-    "'json', 'csv', 'raw', 'debezium-json', 'canal-json', 'protobuf', 'avro', 'avro-confluent', 'parquet', 'influx', \
-     'cbor', 'edgex', 'sparkplug', 'access-log' or 'image' (for a table that is read)",
+    "'json', 'csv', 'raw', 'debezium-json', 'canal-json', 'protobuf', 'avro', 'avro-confluent', \
+     'debezium-avro-confluent', 'parquet', 'influx', 'cbor', 'edgex', 'sparkplug', 'access-log' or 'image' \
+     (for a table that is read)",
     "Format in which rows are encoded; the options of a format begin with its name, as in csv.header.",
 )
 .required();
 const WRITTEN: OptionSpec = FORMAT.accepting(
-    "'json', 'csv', 'changelog-json', 'raw', 'debezium-json', 'canal-json', 'protobuf', 'avro', 'avro-confluent' or 'parquet'",
+    "'json', 'csv', 'changelog-json', 'raw', 'debezium-json', 'canal-json', 'protobuf', 'avro', 'avro-confluent', \
+     'debezium-avro-confluent' or 'parquet'",
 );
 pub(super) const IGNORE_ERRORS: OptionSpec = OptionSpec::new(
     "ignore-parse-errors",
@@ -39,7 +42,11 @@ pub(super) fn source(options: &mut TableOptions, physical: &Schema) -> Result<Ta
         "protobuf" => records::protobuf(options, "protobuf", physical).map(TableFormat::Protobuf),
         "avro" => records::avro(options, "avro", physical).map(TableFormat::Avro),
         "avro-confluent" => {
-            records::confluent(options, "avro-confluent", physical, false).map(TableFormat::AvroConfluent)
+            records::confluent(options, "avro-confluent", physical, false, None).map(TableFormat::AvroConfluent)
+        }
+        DEBEZIUM_AVRO => {
+            let confluent = records::confluent(options, DEBEZIUM_AVRO, physical, false, None)?;
+            Ok(TableFormat::DebeziumAvro(DebeziumAvroOptions { confluent, is_keyed: false }))
         }
         "parquet" => Err(only_for(options, "parquet", "filesystem")),
         "sparkplug" => Err(only_for(options, "sparkplug", "mqtt")),
@@ -63,6 +70,16 @@ fn only_for(options: &TableOptions, format: &str, connector: &str) -> OptionErro
 }
 
 pub(super) fn sink(options: &mut TableOptions, schema: &Schema, changelog: bool) -> Result<TableFormat, OptionError> {
+    parse_sink_format(options, schema, changelog, None)
+}
+
+/// Parses the format of a sink. `default_subject` applies to the formats that have a schema registry.
+pub(super) fn parse_sink_format(
+    options: &mut TableOptions,
+    schema: &Schema,
+    changelog: bool,
+    default_subject: Option<String>,
+) -> Result<TableFormat, OptionError> {
     let name = WRITTEN.text(options)?;
     let format = match name.as_str() {
         "json" => TableFormat::Json(json(options, "json")?),
@@ -73,7 +90,13 @@ pub(super) fn sink(options: &mut TableOptions, schema: &Schema, changelog: bool)
         "canal-json" => TableFormat::CanalJson(canal::parse_options(options)?),
         "protobuf" => TableFormat::Protobuf(records::protobuf(options, "protobuf", schema)?),
         "avro" => TableFormat::Avro(records::avro(options, "avro", schema)?),
-        "avro-confluent" => TableFormat::AvroConfluent(records::confluent(options, "avro-confluent", schema, true)?),
+        "avro-confluent" => {
+            TableFormat::AvroConfluent(records::confluent(options, "avro-confluent", schema, true, default_subject)?)
+        }
+        DEBEZIUM_AVRO => {
+            let confluent = records::confluent(options, DEBEZIUM_AVRO, schema, true, default_subject)?;
+            TableFormat::DebeziumAvro(DebeziumAvroOptions { confluent, is_keyed: false })
+        }
         "parquet" => return Err(only_for(options, "parquet", "filesystem")),
         "image" => {
             return Err(
@@ -118,13 +141,32 @@ impl TableFormat {
             TableFormat::Protobuf(_) => "protobuf",
             TableFormat::Avro(_) => "avro",
             TableFormat::AvroConfluent(_) => "avro-confluent",
+            TableFormat::DebeziumAvro(_) => DEBEZIUM_AVRO,
             TableFormat::Telemetry(telemetry) => telemetry.format.name(),
         }
     }
 
     /// Whether a source table in this format is a changelog, whose last physical column is `_op`.
     pub const fn reads_changelog(&self) -> bool {
-        matches!(self, TableFormat::DebeziumJson(_) | TableFormat::CanalJson(_))
+        matches!(self, TableFormat::DebeziumJson(_) | TableFormat::DebeziumAvro(_) | TableFormat::CanalJson(_))
+    }
+
+    /// Whether the format accepts an update without the old row, because changes are applied by PRIMARY KEY.
+    pub const fn is_keyed(&self) -> bool {
+        match self {
+            TableFormat::DebeziumJson(debezium) => debezium.is_keyed,
+            TableFormat::DebeziumAvro(debezium) => debezium.is_keyed,
+            _ => false,
+        }
+    }
+
+    /// Sets [`TableFormat::is_keyed`] in Debezium's formats.
+    pub fn set_keyed(&mut self, is_keyed: bool) {
+        match self {
+            TableFormat::DebeziumJson(debezium) => debezium.is_keyed = is_keyed,
+            TableFormat::DebeziumAvro(debezium) => debezium.is_keyed = is_keyed,
+            _ => {}
+        }
     }
 
     /// Whether changes are applied in the order of their arrival, so that files must be read one after the other.
@@ -138,7 +180,7 @@ impl TableFormat {
     /// Whether the format writes each row's change kind (insert, update, delete). If so, its input has the row kind
     /// column `_op` even if the query is insert-only.
     pub const fn writes_changelog(&self) -> bool {
-        matches!(self, TableFormat::ChangelogJson(_) | TableFormat::DebeziumJson(_) | TableFormat::CanalJson(_))
+        matches!(self, TableFormat::ChangelogJson(_)) || self.reads_changelog()
     }
 
     /// Whether fields are identified by position, so that none can be omitted, rather than by name.
@@ -162,6 +204,7 @@ impl TableFormat {
             TableFormat::Protobuf(protobuf) => &mut protobuf.on_error,
             TableFormat::Avro(avro) => &mut avro.on_error,
             TableFormat::AvroConfluent(confluent) => &mut confluent.avro.on_error,
+            TableFormat::DebeziumAvro(debezium) => &mut debezium.confluent.avro.on_error,
             TableFormat::Telemetry(telemetry) => &mut telemetry.on_error,
         }
     }
@@ -184,6 +227,7 @@ impl TableFormat {
             TableFormat::Protobuf(_)
             | TableFormat::Avro(_)
             | TableFormat::AvroConfluent(_)
+            | TableFormat::DebeziumAvro(_)
             | TableFormat::Telemetry(_) => format!(
                 "option 'format': '{}' is for messages, not for lines of files; use 'json', 'csv', 'raw' or \
                  'debezium-json'",

@@ -156,10 +156,14 @@ impl KafkaSinkOptions {
         let of = |names: &dyn Fn(&String) -> bool| {
             Schema::new(schema.fields.iter().filter(|field| names(&field.name)).cloned().collect())
         };
-        let key_schema = of(&|name| key_fields.contains(name));
+        let mut key_schema = of(&|name| key_fields.contains(name));
+        if options.peek("key.avro-confluent.schema").is_some() {
+            // The declared schema names the fields as they are written: without the prefix.
+            key_schema.fields.iter_mut().for_each(|field| field.name.replace_range(..key_prefix.len(), ""));
+        }
         let key_format = match KEY_FORMAT.peek(options).is_some() {
             true => {
-                let format = side(options, "key.", &key_schema, false)?;
+                let format = side(options, "key.", &key_schema, false, format!("{topic}-key"))?;
                 if format.writes_changelog() {
                     let what = "option 'key.format': a changelog cannot be a key; use an insert-only format like 'raw' \
                      or 'json'";
@@ -184,9 +188,10 @@ impl KafkaSinkOptions {
         }
         let value_schema = of(&|name| value_has_key || !key_fields.contains(name));
         let in_value = changelog && !upsert;
+        let subject = format!("{topic}-value");
         let value_format = match VALUE_FORMAT.peek(options).is_some() {
-            true => side(options, "value.", &value_schema, in_value)?,
-            false => format::sink(options, &value_schema, in_value)?,
+            true => side(options, "value.", &value_schema, in_value, subject)?,
+            false => format::parse_sink_format(options, &value_schema, in_value, Some(subject))?,
         };
         let guarantee = GUARANTEE.get(options, |text| match text.to_ascii_lowercase().replace('_', "-").as_str() {
             "exactly-once" => Some(DeliveryGuarantee::ExactlyOnce),
@@ -244,10 +249,11 @@ fn side(
     prefix: &str,
     schema: &Schema,
     changelog: bool,
+    default_subject: String,
 ) -> Result<TableFormat, OptionError> {
     let of_side = options.with_prefix(prefix).into_iter().collect();
     let mut of_side = TableOptions::new(options.table(), of_side);
-    let parsed = format::sink(&mut of_side, schema, changelog);
+    let parsed = format::parse_sink_format(&mut of_side, schema, changelog, Some(default_subject));
     options.take_over(prefix, &of_side);
     let parsed = parsed.and_then(|format| of_side.finish().map(|()| format));
     parsed.map_err(|error| OptionError {

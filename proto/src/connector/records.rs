@@ -1,8 +1,9 @@
-//! Options of the message formats `raw`, `debezium-json`, `protobuf`, `avro` and `avro-confluent`, with Flink's names.
+//! Options of the message formats `raw`, `debezium-json`, `protobuf` and the Avro formats, with Flink's names.
 //!
 //! Column types are checked here, so that a table that cannot be read or written fails at planning time. `prefix` is
 //! the format's name, which prefixes its options.
 
+use super::avro::layout;
 use super::charset::{CHARSET, TextCharset};
 use super::format::{FORMAT, IGNORE_ERRORS, on_error};
 use super::json::{FAIL_ON_MISSING, TIMESTAMPS, json};
@@ -87,7 +88,12 @@ const REGISTRY: OptionSpec =
 const SUBJECT: OptionSpec = OptionSpec::new(
     "subject",
     "the subject to register the schema under, like 'topic-value'",
-    "Name under which a sink registers its schema; every table that is written needs it.",
+    "Name under which a sink registers its schema; Kafka tables default to the topic's name with -key or -value.",
+);
+const SCHEMA: OptionSpec = OptionSpec::new(
+    "schema",
+    "an Avro schema as JSON",
+    "Schema that a sink registers and a source reads with; by default it is derived from the columns.",
 );
 const BASIC_SOURCE: OptionSpec = OptionSpec::new(
     "basic-auth.credentials-source",
@@ -109,7 +115,7 @@ const BEARER_SOURCE: OptionSpec = OptionSpec::new(
 const BEARER: OptionSpec =
     OptionSpec::new("bearer-auth.token", OptionSpec::SECRET, "Bearer token for the schema registry, as a secret.");
 pub const CONFLUENT_OPTIONS: &[&OptionSpec] =
-    &[&REGISTRY, &SUBJECT, &BASIC, &BEARER, &BASIC_SOURCE, &BEARER_SOURCE, &LEGACY_TIMESTAMPS, &AVRO_ENCODING];
+    &[&REGISTRY, &SUBJECT, &SCHEMA, &BASIC, &BEARER, &BASIC_SOURCE, &BEARER_SOURCE, &LEGACY_TIMESTAMPS, &AVRO_ENCODING];
 
 /// Options of the `raw` format, in which one column is the whole message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -169,6 +175,19 @@ pub struct AvroConfluentOptions {
     /// The subject under which a sink registers its schema.
     pub subject: Option<String>,
     pub auth: SchemaRegistryAuth,
+    /// The declared Avro schema, as JSON. `None`: it is derived from the columns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema: Option<String>,
+}
+
+pub(super) const DEBEZIUM_AVRO: &str = "debezium-avro-confluent";
+
+/// Options of `debezium-avro-confluent`: Debezium's change events, encoded as in `avro-confluent`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DebeziumAvroOptions {
+    pub confluent: AvroConfluentOptions,
+    /// See [`DebeziumJsonOptions::is_keyed`].
+    pub is_keyed: bool,
 }
 
 /// The credentials for a Confluent schema registry.
@@ -305,6 +324,7 @@ pub(super) fn confluent(
     prefix: &str,
     schema: &Schema,
     sink: bool,
+    default_subject: Option<String>,
 ) -> Result<AvroConfluentOptions, OptionError> {
     let own = |option: OptionSpec| option.of_format(prefix);
     let registry = own(REGISTRY);
@@ -319,7 +339,7 @@ pub(super) fn confluent(
         return Err(registry.error(options, what));
     }
     let url = url.trim_end_matches('/').to_owned();
-    let subject = own(SUBJECT).take(options).filter(|subject| !subject.is_empty());
+    let subject = own(SUBJECT).take(options).filter(|subject| !subject.is_empty()).or(default_subject);
     if sink && subject.is_none() {
         return Err(own(SUBJECT).missing(options));
     }
@@ -338,7 +358,33 @@ pub(super) fn confluent(
             return Err(bearer.error(options, what));
         }
     };
-    Ok(AvroConfluentOptions { avro: avro(options, prefix, schema)?, url, subject, auth })
+
+    let avro = avro(options, prefix, schema)?;
+    let option = own(SCHEMA);
+    let declared = option.take(options);
+    // A build without Avro refuses the format when it opens the table.
+    if Feature::Avro.is_built()
+        && let Some(json) = &declared
+    {
+        check_declared_schema(json, prefix, schema, sink)
+            .map_err(|error| option.error(options, format!("option '{}': {error}", option.name)))?;
+    }
+    Ok(AvroConfluentOptions { avro, url, subject, auth, schema: declared })
+}
+
+fn check_declared_schema(json: &str, format: &str, columns: &Schema, is_sink: bool) -> Result<(), String> {
+    if format != DEBEZIUM_AVRO {
+        let row = layout::match_rows(json, columns)?;
+        return if is_sink { row.check_nullability(columns) } else { Ok(()) };
+    }
+
+    let envelope = layout::match_envelope(json, columns)?;
+    if is_sink {
+        for field in envelope.list_fields() {
+            field.layout.check_nullability(columns).map_err(|error| format!("field '{}': {error}", field.name))?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

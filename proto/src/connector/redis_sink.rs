@@ -246,7 +246,7 @@ impl RedisSinkOptions {
             );
             return Err(format::FORMAT.error(options, what));
         }
-        if matches!(found.as_str(), "changelog-json" | "debezium-json" | "canal-json") {
+        if matches!(found.as_str(), "changelog-json" | "debezium-json" | "debezium-avro-confluent" | "canal-json") {
             return Err(format::FORMAT.accepting("a format of the row itself like 'json'").unaccepted(options, &found));
         }
         format::sink(options, schema, false).map(Some)

@@ -5,25 +5,33 @@ use super::fault::{WireError, required, template};
 use super::generated::plan as wire;
 use super::message::message;
 use crate::connector::{
-    AvroConfluentOptions, AvroOptions, CanalJsonOptions, DebeziumJsonOptions, ProtobufOptions, RawOptions,
-    SchemaRegistryAuth,
+    AvroConfluentOptions, AvroOptions, CanalJsonOptions, DebeziumAvroOptions, DebeziumJsonOptions, ProtobufOptions,
+    RawOptions, SchemaRegistryAuth,
 };
 
 message!(RawOptions as Raw { on_error: known, big_endian, text, charset: or_default(known) });
 message!(DebeziumJsonOptions as DebeziumJson { json: required, schema_include, is_keyed });
+message!(DebeziumAvroOptions as DebeziumAvro { confluent: required, is_keyed });
 message!(CanalJsonOptions as CanalJson { json: required, database_pattern, table_pattern });
 message!(ProtobufOptions as Protobuf { on_error: known, message, descriptor, read_defaults, null_string });
 message!(AvroOptions as Avro { on_error: known, legacy_timestamps });
 
 impl From<&AvroConfluentOptions> for wire::AvroConfluent {
     fn from(confluent: &AvroConfluentOptions) -> wire::AvroConfluent {
-        let AvroConfluentOptions { avro, url, subject, auth } = confluent;
+        let AvroConfluentOptions { avro, url, subject, auth, schema } = confluent;
         let (basic, bearer) = match auth {
             SchemaRegistryAuth::None => (None, None),
             SchemaRegistryAuth::Basic(user) => (Some(user.as_str().to_owned()), None),
             SchemaRegistryAuth::Bearer(token) => (None, Some(token.as_str().to_owned())),
         };
-        wire::AvroConfluent { avro: Some(avro.into()), url: url.clone(), subject: subject.clone(), basic, bearer }
+        wire::AvroConfluent {
+            avro: Some(avro.into()),
+            url: url.clone(),
+            subject: subject.clone(),
+            basic,
+            bearer,
+            schema: schema.clone(),
+        }
     }
 }
 
@@ -43,6 +51,12 @@ impl TryFrom<wire::AvroConfluent> for AvroConfluentOptions {
             }
         };
         let avro = required(confluent.avro, "avro")?;
-        Ok(AvroConfluentOptions { avro, url: confluent.url, subject: confluent.subject, auth })
+        Ok(AvroConfluentOptions {
+            avro,
+            url: confluent.url,
+            subject: confluent.subject,
+            auth,
+            schema: confluent.schema,
+        })
     }
 }

@@ -153,3 +153,55 @@ fn invalid_messages_fail_the_job_with_offset_or_go_to_error_table() {
     assert_eq!(done.code, Some(1), "{}", done.stderr);
     assert!(done.stderr.contains(&format!("topic {topic} partition 0 offset")), "{}", done.stderr);
 }
+
+#[test]
+fn debezium_avro_events_are_written_and_applied_by_key() {
+    const ENVELOPE: &str = r#"{"type": "record", "name": "Envelope", "fields": [
+        {"name": "before", "type": ["null", {"type": "record", "name": "Value", "fields": [
+            {"name": "id", "type": "int"}, {"name": "amount", "type": ["null", "int"]}]}]},
+        {"name": "after", "type": ["null", "Value"]}, {"name": "op", "type": "string"}]}"#;
+
+    let kafka = KafkaServer::shared();
+    let topic = unique("debezium");
+    let registry = registry();
+    let work = tempfile::tempdir().expect("a temporary directory");
+    kafka.client().create_topic(&topic, 1, &[]).expect("the topic is created");
+    let columns = "id INT, amount INT, PRIMARY KEY (id) NOT ENFORCED";
+    let with = table(kafka, &topic, &registry, "").replace("avro-confluent", "debezium-avro-confluent");
+
+    let insert = format!(
+        "CREATE TABLE stock ({columns}) WITH ({with}, 'debezium-avro-confluent.schema' = '{ENVELOPE}');
+         INSERT INTO stock VALUES (1, 5);"
+    );
+    EfctlRun::sql(work.path(), &insert).done().success();
+    kafka.client().wait_closed(&topic).expect("the transaction is committed");
+    let records = kafka.client().read_all(&topic, ConsumerIsolation::Committed).expect("the topic is readable");
+    assert_eq!(records.len(), 1);
+    assert_eq!(records[0].value.as_deref(), Some(&[0, 0, 0, 0, 1, 0, 2, 2, 2, 10, 2, b'c'][..]));
+
+    // An update without the old row, a delete with only the key, and its tombstone.
+    let events = [
+        TestProducerRecord::new([0, 0, 0, 0, 1, 0, 2, 2, 2, 14, 2, b'u']),
+        TestProducerRecord::new([0, 0, 0, 0, 1, 2, 2, 0, 0, 2, b'd']),
+        TestProducerRecord::tombstone("1"),
+        TestProducerRecord::new([0, 0, 0, 0, 1, 0, 2, 4, 2, 16, 2, b'c']),
+        TestProducerRecord::new([0, 0, 0, 0, 1, 0, 2, 4, 2, 18, 2, b'u']),
+    ];
+    kafka.client().produce(&topic, &events).expect("the events are written");
+    let copy = format!(
+        "CREATE TABLE stock ({columns})
+           WITH ({with}, 'scan.startup.mode' = 'earliest-offset', 'scan.bounded.mode' = 'latest-offset');
+         CREATE TABLE result (id INT, amount INT)
+           WITH ('connector' = 'filesystem', 'path' = 'result', 'format' = 'debezium-json');
+         INSERT INTO result SELECT id, amount FROM stock;"
+    );
+    EfctlRun::sql(work.path(), &copy).done().success();
+
+    let changes = objects(&directory(&work.path().join("result")));
+    let mut rows: Vec<Value> = changes.iter().map(|change| change["after"].clone()).filter(Value::is_object).collect();
+    for change in changes.iter().filter(|change| change["op"] == "d") {
+        let index = rows.iter().position(|row| *row == change["before"]).expect("a retraction has the whole old row");
+        rows.remove(index);
+    }
+    assert_eq!(rows, [json!({"id": 2, "amount": 9})]);
+}

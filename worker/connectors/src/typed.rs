@@ -103,6 +103,13 @@ pub const FORMATS: &[ConnectorInfo] = &[
         option_lists::AVRO_CONFLUENT,
         &[],
     ),
+    about(
+        "debezium-avro-confluent",
+        &[Read, Written],
+        "Debezium's change events in Avro, with a Confluent schema registry.",
+        option_lists::AVRO_CONFLUENT,
+        &[],
+    ),
     about("parquet", &[Read, Written], "Apache Parquet files.", option_lists::PARQUET, &[]),
     about("influx", &[Read], "InfluxDB's line protocol, as Telegraf writes it.", option_lists::INFLUX, &[]),
     about("cbor", &[Read], "CBOR messages, whose maps are rows.", option_lists::CBOR, &[]),

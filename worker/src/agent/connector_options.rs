@@ -36,10 +36,8 @@ impl<'a> ConnectorOptionResolver<'a> {
         let Some(given) = self.of(id) else { return Ok(Cow::Borrowed(source)) };
         let (connector, mut format) =
             given.source(&source.connector, &|named| self.value(named), connector::parse_source).map_err(wrong)?;
-        if let (Some(TableFormat::DebeziumJson(parsed)), Some(TableFormat::DebeziumJson(planned))) =
-            (&mut format, &source.format)
-        {
-            parsed.is_keyed = planned.is_keyed;
+        if let Some(parsed) = &mut format {
+            parsed.set_keyed(source.format.as_ref().is_some_and(TableFormat::is_keyed));
         }
         Ok(Cow::Owned(Source { connector, format, ..source.clone() }))
     }

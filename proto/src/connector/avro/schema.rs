@@ -13,6 +13,19 @@ const NAMED_MAX: usize = 4096;
 pub struct ParsedAvroSchema {
     pub root: AvroType,
     pub named: Vec<AvroNamedType>,
+    /// The fields that have a default value or aliases.
+    pub fallbacks: Vec<AvroFieldFallback>,
+}
+
+/// The substitutes that a reader schema offers for a field that the writer schema lacks.
+#[derive(Debug)]
+pub struct AvroFieldFallback {
+    /// The index of the field's record among the named types.
+    pub record: usize,
+    pub field: String,
+    pub aliases: Vec<String>,
+    /// JSON null if the field has no default.
+    pub default: Value,
 }
 
 /// A type in an Avro schema, such as `long`, an array or a union.
@@ -26,6 +39,8 @@ pub enum AvroType {
     Double,
     Bytes(AvroLogicalType),
     String,
+    /// A string that Debezium marks as a timestamp in ISO 8601.
+    TimestampString,
     Array(Box<AvroType>),
     Map(Box<AvroType>),
     Union(Vec<AvroType>),
@@ -48,6 +63,9 @@ pub enum AvroLogicalType {
     Date,
     TimeMillis,
     TimeMicros,
+    TimeNanos,
+    /// One of Debezium's time types that no SQL time type can hold, such as a year or a duration.
+    OtherTime,
     /// A timestamp in this unit, with or without a time zone.
     Timestamp(TimestampUnit),
     Decimal {
@@ -58,12 +76,40 @@ pub enum AvroLogicalType {
     Uuid,
 }
 
+impl AvroType {
+    /// Splits a union of null and one other type into that type's branch index and the type. Returns any other type as it is.
+    pub fn split_nullable(&self) -> (Option<usize>, &AvroType) {
+        let AvroType::Union(branches) = self else { return (None, self) };
+        match branches.as_slice() {
+            [AvroType::Null, value] => (Some(1), value),
+            [value, AvroType::Null] => (Some(0), value),
+            _ => (None, self),
+        }
+    }
+}
+
 impl ParsedAvroSchema {
     pub fn parse(text: &str) -> Result<ParsedAvroSchema, String> {
+        ParsedAvroSchema::parse_json(text, false)
+    }
+
+    /// Parses a schema whose time types may be marked by `connect.name` instead of `logicalType`.
+    pub fn parse_debezium(text: &str) -> Result<ParsedAvroSchema, String> {
+        ParsedAvroSchema::parse_json(text, true)
+    }
+
+    fn parse_json(text: &str, is_debezium: bool) -> Result<ParsedAvroSchema, String> {
         let json: Value = serde_json::from_str(text).map_err(|e| format!("the schema is not JSON: {e}"))?;
-        let mut parser = Parser { named: Vec::new(), names: HashMap::new() };
+        let mut parser = Parser { named: Vec::new(), names: HashMap::new(), fallbacks: Vec::new(), is_debezium };
         let root = parser.parse(&json, "", 0)?;
-        Ok(ParsedAvroSchema { root, named: parser.named })
+        Ok(ParsedAvroSchema { root, named: parser.named, fallbacks: parser.fallbacks })
+    }
+
+    /// Returns the fields of `ty` if it is a record.
+    pub fn find_fields(&self, ty: &AvroType) -> Option<&[(String, AvroType)]> {
+        let AvroType::Named(index) = ty else { return None };
+        let AvroNamedType::Record(fields) = &self.named[*index] else { return None };
+        Some(fields)
     }
 
     /// The name of an Avro type, as shown in error messages.
@@ -74,13 +120,16 @@ impl ParsedAvroSchema {
             AvroType::Int(AvroLogicalType::Date) => "date",
             AvroType::Int(AvroLogicalType::None) => "int",
             AvroType::Long(AvroLogicalType::None) => "long",
-            AvroType::Int(_) | AvroType::Long(AvroLogicalType::TimeMicros) => "time",
+            AvroType::Int(AvroLogicalType::OtherTime) | AvroType::Long(AvroLogicalType::OtherTime) => {
+                "year or duration"
+            }
+            AvroType::Int(_) | AvroType::Long(AvroLogicalType::TimeMicros | AvroLogicalType::TimeNanos) => "time",
             AvroType::Long(_) => "timestamp",
             AvroType::Float => "float",
             AvroType::Double => "double",
             AvroType::Bytes(AvroLogicalType::None) => "bytes",
             AvroType::Bytes(_) => "decimal",
-            AvroType::String => "string",
+            AvroType::String | AvroType::TimestampString => "string",
             AvroType::Array(_) => "array",
             AvroType::Map(_) => "map",
             AvroType::Union(_) => "union",
@@ -99,6 +148,8 @@ impl ParsedAvroSchema {
 struct Parser {
     named: Vec<AvroNamedType>,
     names: HashMap<String, usize>,
+    fallbacks: Vec<AvroFieldFallback>,
+    is_debezium: bool,
 }
 
 impl Parser {
@@ -145,6 +196,12 @@ impl Parser {
             let inner = object.get("type").ok_or("the schema has an object without a 'type'")?;
             return self.parse(inner, namespace, depth + 1);
         };
+        if self.is_debezium
+            && let Some(ty) = text("connect.name").and_then(|name| find_debezium_type(kind, name))
+        {
+            return Ok(ty);
+        }
+
         let logical = logical(object);
         match kind {
             "record" | "error" | "enum" | "fixed" => {}
@@ -204,12 +261,41 @@ impl Parser {
                         return Err(format!("record '{full}' has two fields named '{name}'"));
                     }
                     parsed.push((name.to_owned(), ty));
+                    self.add_fallback(at, name, field);
                 }
                 AvroNamedType::Record(parsed)
             }
         };
         Ok(AvroType::Named(at))
     }
+
+    fn add_fallback(&mut self, record: usize, name: &str, field: &Value) {
+        let aliases = field["aliases"].as_array().into_iter().flatten();
+        let aliases: Vec<String> = aliases.filter_map(Value::as_str).map(str::to_owned).collect();
+        let default = field["default"].clone();
+
+        if !aliases.is_empty() || !default.is_null() {
+            self.fallbacks.push(AvroFieldFallback { record, field: name.to_owned(), aliases, default });
+        }
+    }
+}
+
+/// Returns the time type that a `connect.name` gives to the primitive type `kind`.
+fn find_debezium_type(kind: &str, name: &str) -> Option<AvroType> {
+    let name = name.strip_prefix("io.debezium.time.").or(name.strip_prefix("org.apache.kafka.connect.data."))?;
+    Some(match (kind, name) {
+        ("int", "Date") => AvroType::Int(AvroLogicalType::Date),
+        ("int", "Time") => AvroType::Int(AvroLogicalType::TimeMillis),
+        ("int", _) => AvroType::Int(AvroLogicalType::OtherTime),
+        ("long", "MicroTime") => AvroType::Long(AvroLogicalType::TimeMicros),
+        ("long", "NanoTime") => AvroType::Long(AvroLogicalType::TimeNanos),
+        ("long", "Timestamp") => AvroType::Long(AvroLogicalType::Timestamp(TimestampUnit::Milli)),
+        ("long", "MicroTimestamp") => AvroType::Long(AvroLogicalType::Timestamp(TimestampUnit::Micro)),
+        ("long", "NanoTimestamp") => AvroType::Long(AvroLogicalType::Timestamp(TimestampUnit::Nano)),
+        ("long", _) => AvroType::Long(AvroLogicalType::OtherTime),
+        ("string", "ZonedTimestamp" | "IsoTimestamp") => AvroType::TimestampString,
+        _ => return None,
+    })
 }
 
 fn full_name(name: &str, namespace: &str) -> String {
@@ -253,6 +339,20 @@ pub fn derive(columns: &Columns, legacy: bool) -> String {
     record(&columns.fields, "org.apache.flink.avro.generated.record", legacy).to_string()
 }
 
+/// Derives the Avro schema of a table's change events. As in Flink, the event itself is nullable.
+pub fn derive_envelope(columns: &Columns, legacy: bool) -> String {
+    format!("[\"null\",{}]", derive(&build_envelope(columns), legacy))
+}
+
+/// Builds the columns of a Debezium change event: `before`, `after` and `op`, in this order.
+pub fn build_envelope(columns: &Columns) -> Columns {
+    Columns::new(vec![
+        Field::new("before", DataType::Row(columns.fields.clone()), true),
+        Field::new("after", DataType::Row(columns.fields.clone()), true),
+        Field::new("op", DataType::String, true),
+    ])
+}
+
 fn record(fields: &[Field], name: &str, legacy: bool) -> Value {
     let fields: Vec<Value> = fields
         .iter()
@@ -268,7 +368,7 @@ fn record(fields: &[Field], name: &str, legacy: bool) -> Value {
     json!({"type": "record", "name": name, "namespace": namespace, "fields": fields})
 }
 
-fn ty(ty: &DataType, name: &str, legacy: bool) -> Value {
+pub(super) fn ty(ty: &DataType, name: &str, legacy: bool) -> Value {
     let nested = |item: &DataType| json!(["null", self::ty(item, name, legacy)]);
     match ty {
         DataType::Boolean => json!("boolean"),

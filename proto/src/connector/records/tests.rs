@@ -136,3 +136,35 @@ fn protobuf_needs_a_descriptor_and_a_message() {
     let error = parse(&[("format", "protobuf"), name, ("protobuf.descriptor", "!")], &schema, false).unwrap_err();
     assert!(error.message.contains("the descriptor is not valid base64"), "{error}");
 }
+
+fn parse_declared_schema(format: &str, fields: &str) -> Result<TableFormat, OptionError> {
+    let pairs = [
+        ("format".to_owned(), format.to_owned()),
+        (format!("{format}.url"), "http://registry:8081".to_owned()),
+        (format!("{format}.subject"), "s".to_owned()),
+        (format!("{format}.schema"), format!(r#"{{"type":"record","name":"R","fields":[{fields}]}}"#)),
+    ];
+    sink(&mut TableOptions::new("t", pairs.into()), &columns(&[DataType::Int64]), false)
+}
+
+#[test]
+fn declared_avro_schema_must_fit_the_table() {
+    let matching = r#"{"name":"c0","type":["long","null"]}"#;
+    assert!(parse_declared_schema("avro-confluent", matching).is_ok());
+
+    for (fields, expected) in [
+        (r#"{"name":"c0","type":["null","int"]}"#, "field 'c0': found int, expected \"long\" for BIGINT"),
+        (r#"{"name":"x","type":"long"}"#, "found the field 'x', expected only 'c0'"),
+        ("", "found no field 'c0', expected one for BIGINT"),
+        (
+            r#"{"name":"c0","type":"long"}"#,
+            "field 'c0': found a type without null, expected a union with null, or a NOT NULL column",
+        ),
+    ] {
+        let error = parse_declared_schema("avro-confluent", fields).unwrap_err();
+        assert_eq!(error.message, format!("table `t`: option 'avro-confluent.schema': {expected}"));
+    }
+
+    let error = parse_declared_schema("debezium-avro-confluent", matching).unwrap_err();
+    assert!(error.message.ends_with("found the field 'c0', expected only 'before', 'after', 'op'"), "{error}");
+}

@@ -67,7 +67,9 @@ variants! {
     saw_bounded: KafkaBoundedMode { Unbounded, Latest, Group, Timestamp, Offsets }
     saw_sink: SinkConnector { Filesystem, Print, Stdout, Blackhole, Kafka, Redis, Http, Mqtt, Bridge, Described }
     saw_column: DatagenField { Integer, Float, Text, Past, Any, Sequence, EventTime }
-    saw_format: TableFormat { Json, Csv, ChangelogJson, Raw, DebeziumJson, CanalJson, Protobuf, Avro, AvroConfluent, Telemetry }
+    saw_format: TableFormat {
+        Json, Csv, ChangelogJson, Raw, DebeziumJson, CanalJson, Protobuf, Avro, AvroConfluent, Telemetry, DebeziumAvro
+    }
     saw_key: MqttDedupKey { Column, UserProperty }
 }
 

@@ -118,6 +118,7 @@ impl FileSink {
             TableFormat::Protobuf(_)
             | TableFormat::Avro(_)
             | TableFormat::AvroConfluent(_)
+            | TableFormat::DebeziumAvro(_)
             | TableFormat::Telemetry(_) => {
                 let what = format!(
                     "table `{}`: format '{}' is only for message-based connectors and cannot be written to files",

@@ -6,18 +6,20 @@
 //! columns that all formats share.
 
 use super::column::{DecoderColumn, ValueBuffers, pay_nulls};
-use super::records::{
-    FieldParseError, FieldParseResult, NulledFields, RecordDecoder, RecordParser, last_of_each, problem,
-};
+use super::records::{FieldParseResult, NulledFields, RecordDecoder, RecordParser, last_of_each, problem};
+use super::scalar;
 use crate::error::{Error, Result};
+use confluent::{ReaderCache, split_schema_id};
+use declared::DeclaredType;
 use ef_proto::connector::avro::schema::{self, ParsedAvroSchema};
 use ef_proto::connector::{AvroConfluentOptions, AvroOptions as Options};
 use ef_proto::schema::{Field, Schema as Columns};
 use resolve::{AvroFieldAction, AvroValueReader};
-use std::collections::HashMap;
-use std::sync::Arc;
 use wire::AvroWireReader;
 
+mod confluent;
+pub(super) mod debezium;
+mod declared;
 mod resolve;
 #[cfg(test)]
 mod tests;
@@ -25,9 +27,6 @@ pub(super) mod wire;
 
 /// First byte of a message in Confluent's wire format, which is followed by a schema id.
 pub(super) const MAGIC: u8 = 0;
-
-/// Largest number of cached schemas. A topic has a few, but corrupt messages have random ids.
-const SCHEMAS_MAX: usize = 1024;
 
 /// A registry that stores Avro schemas by id. It retries requests itself, and remembers unknown ids for a while.
 pub trait SchemaRegistry: Send {
@@ -49,30 +48,45 @@ pub enum RegistryError {
     Unavailable(String),
 }
 
-/// Decodes Avro datums that were written with one particular writer's schema.
+/// Decodes messages of one row each that were written with one particular writer's schema.
+struct AvroRowReader {
+    values: AvroDatumReader,
+    /// The record's branch, if the top-level type is nullable.
+    branch: Option<usize>,
+    record: resolve::ResolvedAvroRecord,
+}
+
+impl AvroRowReader {
+    fn new(
+        text: &str,
+        columns: &[Field],
+        declared: Option<&ParsedAvroSchema>,
+    ) -> std::result::Result<AvroRowReader, String> {
+        let schema = ParsedAvroSchema::parse(text)?;
+        let record = resolve::rows(&schema, columns, declared.map(DeclaredType::from_root))?;
+        let branch = schema.root.split_nullable().0;
+        Ok(AvroRowReader { values: AvroDatumReader { schema }, branch, record })
+    }
+
+    /// Appends the datum's row unless it is null, and returns the number of rows.
+    fn append_row(&self, datum: &[u8], columns: &mut [DecoderColumn]) -> FieldParseResult<usize> {
+        let mut wire = AvroWireReader::new(datum);
+        let has_row = wire.read_presence(self.branch)?;
+        if has_row {
+            self.values.record(&self.record, &mut wire, columns)?;
+        }
+
+        wire.check_end()?;
+        Ok(usize::from(has_row))
+    }
+}
+
+/// Decodes the values of one particular writer's schema into columns.
 struct AvroDatumReader {
     schema: ParsedAvroSchema,
-    rows: resolve::ResolvedAvroRecord,
 }
 
 impl AvroDatumReader {
-    fn new(text: &str, columns: &[Field]) -> std::result::Result<AvroDatumReader, String> {
-        let schema = ParsedAvroSchema::parse(text)?;
-        let rows = resolve::rows(&schema, columns)?;
-        Ok(AvroDatumReader { schema, rows })
-    }
-
-    fn row(&self, datum: &[u8], columns: &mut [DecoderColumn]) -> FieldParseResult<()> {
-        let mut wire = AvroWireReader::new(datum);
-        self.record(&self.rows, &mut wire, columns)?;
-        match wire.left() {
-            0 => Ok(()),
-            left => Err(problem(format!(
-                "{left} bytes are left after the record; the message was written with another schema"
-            ))),
-        }
-    }
-
     fn record(
         &self,
         record: &resolve::ResolvedAvroRecord,
@@ -82,11 +96,13 @@ impl AvroDatumReader {
         for (name, step) in &record.steps {
             match step {
                 AvroFieldAction::Column(index, node) => self.value(node, wire, &mut columns[*index]),
+                AvroFieldAction::Default(index, node, datum) => {
+                    self.value(node, &mut AvroWireReader::new(datum), &mut columns[*index])
+                }
                 AvroFieldAction::Skip(ty) => wire.skip(&self.schema, ty, 0),
             }
             .map_err(|problem| problem.within(name))?;
         }
-        record.missing.iter().for_each(|index| columns[*index].nulls(1));
         Ok(())
     }
 
@@ -109,6 +125,7 @@ impl AvroDatumReader {
                 column.nulls(1);
                 return Ok(());
             }
+            AvroValueReader::TimestampString => return append_timestamp(wire.bytes()?, column),
             _ => {}
         }
         match (node, &mut column.values) {
@@ -235,6 +252,14 @@ impl AvroDatumReader {
     }
 }
 
+fn append_timestamp(text: &[u8], column: &mut DecoderColumn) -> FieldParseResult<()> {
+    if scalar::append(column, text) {
+        return Ok(());
+    }
+    let found = String::from_utf8_lossy(&text[..text.len().min(40)]);
+    Err(problem(format!("found {found:?}, expected a timestamp in ISO 8601")))
+}
+
 fn narrow<T: TryFrom<i32>>(value: i32, ty: &str) -> FieldParseResult<T> {
     T::try_from(value).map_err(|_| problem(format!("{value} does not fit {ty}")))
 }
@@ -265,10 +290,10 @@ fn unscaled(bytes: &[u8]) -> Option<i128> {
 }
 
 /// Decodes `avro` messages, which have no schema id: their schema follows from the table's columns.
-pub(crate) struct PlainAvroParser(AvroDatumReader);
+pub(crate) struct PlainAvroParser(AvroRowReader);
 
 pub(crate) fn decoder(columns: &Columns, options: &Options) -> Result<RecordDecoder<PlainAvroParser>> {
-    let reader = AvroDatumReader::new(&schema::derive(columns, options.legacy_timestamps), &columns.fields);
+    let reader = AvroRowReader::new(&schema::derive(columns, options.legacy_timestamps), &columns.fields, None);
     let reader = reader.map_err(|what| Error::invalid(format!("format 'avro': {what}")))?;
     RecordDecoder::new(PlainAvroParser(reader), columns, options.on_error)
 }
@@ -283,18 +308,15 @@ impl RecordParser for PlainAvroParser {
         _: usize,
         _: &mut NulledFields,
     ) -> FieldParseResult<usize> {
-        self.0.row(payload, columns)?;
-        Ok(1)
+        self.0.append_row(payload, columns)
     }
 }
 
 /// Decodes `avro-confluent` messages, which begin with the registry id of their Avro schema.
 pub(crate) struct ConfluentAvroParser {
-    registry: Box<dyn SchemaRegistry>,
-    url: String,
     columns: Vec<Field>,
-    /// Datum readers by schema id, or the reason why that schema does not fit the table's columns.
-    readers: HashMap<u32, std::result::Result<Arc<AvroDatumReader>, String>>,
+    declared: Option<ParsedAvroSchema>,
+    readers: ReaderCache<AvroRowReader>,
 }
 
 pub(crate) fn registered(
@@ -303,34 +325,11 @@ pub(crate) fn registered(
     registry: Box<dyn SchemaRegistry>,
 ) -> Result<RecordDecoder<ConfluentAvroParser>> {
     let registered = ConfluentAvroParser {
-        registry,
-        url: options.url.clone(),
         columns: columns.fields.clone(),
-        readers: HashMap::new(),
+        declared: options.schema.as_deref().map(ParsedAvroSchema::parse).transpose().map_err(Error::invalid)?,
+        readers: ReaderCache::new(registry, &options.url),
     };
     RecordDecoder::new(registered, columns, options.avro.on_error)
-}
-
-impl ConfluentAvroParser {
-    fn reader(&mut self, id: u32) -> FieldParseResult<Arc<AvroDatumReader>> {
-        let blame = |what: &str| problem(format!("schema {id} of registry {}: {what}", self.url));
-        if let Some(found) = self.readers.get(&id) {
-            return found.clone().map_err(|what| blame(&what));
-        }
-        let text = match self.registry.schema(id) {
-            Ok(text) => text,
-            Err(RegistryError::Refused(what)) => return Err(blame(&what)),
-            Err(RegistryError::Unavailable(what)) => {
-                return Err(Box::new(FieldParseError { fatal: true, ..*blame(&what) }));
-            }
-        };
-        let made = AvroDatumReader::new(&text, &self.columns).map(Arc::new);
-        if self.readers.len() >= SCHEMAS_MAX {
-            self.readers.clear();
-        }
-        self.readers.insert(id, made.clone());
-        made.map_err(|what| blame(&what))
-    }
 }
 
 impl RecordParser for ConfluentAvroParser {
@@ -344,19 +343,9 @@ impl RecordParser for ConfluentAvroParser {
         _: usize,
         _: &mut NulledFields,
     ) -> FieldParseResult<usize> {
-        let (id, datum) = match payload {
-            [MAGIC, a, b, c, d, datum @ ..] => (u32::from_be_bytes([*a, *b, *c, *d]), datum),
-            [] => return Err(problem("the message is empty, expected a byte 0 and the id of a schema")),
-            [MAGIC, ..] => return Err(problem("the message is cut off in the middle of its schema id")),
-            [first, ..] => {
-                let what = format!(
-                    "the message begins with the byte {first}, expected 0 and the id of a schema; was it \
-                     written with a registry?"
-                );
-                return Err(problem(what));
-            }
-        };
-        self.reader(id)?.row(datum, columns)?;
-        Ok(1)
+        let (id, datum) = split_schema_id(payload)?;
+        let reader =
+            self.readers.find_reader(id, |text| AvroRowReader::new(text, &self.columns, self.declared.as_ref()))?;
+        reader.append_row(datum, columns)
     }
 }

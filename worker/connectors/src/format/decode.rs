@@ -273,7 +273,9 @@ pub fn decoder(format: &TableFormat, schema: &Schema) -> Result<Box<dyn RowDecod
         TableFormat::Avro(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
         TableFormat::Protobuf(options) => Box::new(protobuf::decoder(schema, options)?),
         TableFormat::Avro(options) => Box::new(avro::decoder(schema, options)?),
-        TableFormat::AvroConfluent(_) => return Err(Error::new(ErrorCode::Internal, NO_REGISTRY)),
+        TableFormat::AvroConfluent(_) | TableFormat::DebeziumAvro(_) => {
+            return Err(Error::new(ErrorCode::Internal, NO_REGISTRY));
+        }
         TableFormat::Telemetry(_) if !Feature::Telemetry.is_built() => return Err(Feature::Telemetry.missing()),
         TableFormat::Telemetry(options) => telemetry::decoder(schema, options)?,
     })

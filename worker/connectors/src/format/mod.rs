@@ -25,6 +25,7 @@ use crate::error::{Error, Result};
 use arrow_array::ArrayRef;
 use ef_proto::schema::Field;
 
+pub(crate) use avro::debezium::create_debezium_avro_decoder;
 pub use avro::{RegistryError, SchemaRegistry};
 pub(crate) use charset::document;
 pub use decode::{

@@ -72,7 +72,7 @@ impl HttpSchemaRegistry {
         if let Some((user, false)) = &auth
             && !user.expose().contains(':')
         {
-            let what = "'avro-confluent.basic-auth.user-info' is not of the form user:password";
+            let what = "the schema registry's 'basic-auth.user-info' is not of the form user:password";
             return Err(in_table(ErrorCode::Invalid, what.into()));
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -202,6 +202,7 @@ fn each_format_lists_the_options_that_its_parser_asks_for() {
     for about in FORMATS {
         let more: Pairs = match about.name {
             "protobuf" => &[("protobuf.message-class-name", "One"), ("protobuf.descriptor", &descriptor)],
+            "debezium-avro-confluent" => &[("debezium-avro-confluent.url", "http://registry:8081")],
             "avro-confluent" => {
                 &[("avro-confluent.url", "http://registry:8081"), ("avro-confluent.subject", "t-value")]
             }

@@ -145,7 +145,7 @@ fn of_connector(name: &str) -> Option<&'static str> {
 fn of_format(format: &Option<TableFormat>) -> Option<&'static str> {
     match format.as_ref()? {
         TableFormat::Avro(_) => Some(Feature::Avro.name()),
-        TableFormat::AvroConfluent(_) => Some("schema-registry"),
+        TableFormat::AvroConfluent(_) | TableFormat::DebeziumAvro(_) => Some("schema-registry"),
         TableFormat::Protobuf(_) => Some(Feature::Protobuf.name()),
         TableFormat::Telemetry(_) => Some(Feature::Telemetry.name()),
         _ => None,

@@ -130,6 +130,7 @@ fn takes_part_of_rows(source: &Source) -> bool {
                 | TableFormat::CanalJson(_)
                 | TableFormat::Protobuf(_)
                 | TableFormat::AvroConfluent(_)
+                | TableFormat::DebeziumAvro(_)
         )
     };
     by_name && source.format.as_ref().is_some_and(named)

@@ -338,7 +338,9 @@ impl SourceTableUsage {
     /// Whether the table's changes are CDC events that are applied by its PRIMARY KEY.
     fn is_keyed_cdc(&self) -> bool {
         let is_cdc = |key: &&str| {
-            self.table.options.get(*key).is_some_and(|format| matches!(format.as_str(), "debezium-json" | "canal-json"))
+            self.table.options.get(*key).is_some_and(|format| {
+                matches!(format.as_str(), "debezium-json" | "debezium-avro-confluent" | "canal-json")
+            })
         };
         ["format", "value.format"].iter().any(is_cdc)
             && !self.table.primary_key.is_empty()
@@ -407,8 +409,8 @@ impl SourceTableUsage {
         let fail = |error: OptionError| table.option_error(error);
         let mut given = DeferredOptions::new(&table.name, &table.options, &table.physical(), &table.primary_key);
         let ((mut connector, mut format), mut options) = given.sample(ef_connectors::parse_source).map_err(fail)?;
-        if let Some(TableFormat::DebeziumJson(debezium)) = &mut format {
-            debezium.is_keyed = self.is_keyed_cdc();
+        if let Some(format) = &mut format {
+            format.set_keyed(self.is_keyed_cdc());
         }
         CommonTableOptions::parse(&mut options).map_err(fail)?;
         options.finish().map_err(fail)?;

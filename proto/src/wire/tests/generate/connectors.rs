@@ -316,8 +316,18 @@ impl RandomPlanGenerator {
         }
     }
 
+    fn generate_confluent_options(&mut self) -> AvroConfluentOptions {
+        AvroConfluentOptions {
+            avro: self.avro(),
+            url: self.text(),
+            subject: self.option(RandomPlanGenerator::text),
+            auth: self.registry_auth(),
+            schema: self.option(RandomPlanGenerator::text),
+        }
+    }
+
     pub fn format(&mut self) -> TableFormat {
-        let format = match self.below(10) {
+        let format = match self.below(11) {
             9 => TableFormat::CanalJson(crate::connector::CanalJsonOptions {
                 json: self.json(),
                 database_pattern: self.option(RandomPlanGenerator::text),
@@ -349,11 +359,10 @@ impl RandomPlanGenerator {
                 null_string: self.text(),
             }),
             6 => TableFormat::Avro(self.avro()),
-            7 => TableFormat::AvroConfluent(AvroConfluentOptions {
-                avro: self.avro(),
-                url: self.text(),
-                subject: self.option(RandomPlanGenerator::text),
-                auth: self.registry_auth(),
+            7 => TableFormat::AvroConfluent(self.generate_confluent_options()),
+            10 => TableFormat::DebeziumAvro(crate::connector::DebeziumAvroOptions {
+                confluent: self.generate_confluent_options(),
+                is_keyed: self.flag(),
             }),
             1 => TableFormat::Csv(CsvOptions {
                 on_error: self.any(),

@@ -2,8 +2,9 @@
 //!
 //! Fields are found by name. Fields without a column are skipped, and columns without a field are NULL. Numbers are
 //! widened as Avro allows. What cannot be resolved is an error before any row is read; in a union it is an error only
-//! when that branch occurs.
+//! when that branch occurs. A declared schema adds aliases and default values.
 
+use super::declared::DeclaredType;
 use ef_proto::connector::avro::schema::{AvroLogicalType, AvroNamedType, AvroType, ParsedAvroSchema};
 use ef_proto::schema::{DataType, Field, TimestampUnit};
 
@@ -19,6 +20,8 @@ pub enum AvroValueReader {
     Double,
     /// A string or bytes, read into a STRING column.
     Text,
+    /// A string in ISO 8601, read into a timestamp column.
+    TimestampString,
     Bytes,
     Fixed(usize),
     /// A 16-byte fixed with the logical type `uuid`, read into a STRING column.
@@ -41,55 +44,84 @@ pub enum AvroValueReader {
 
 /// How the fields of an Avro writer's record are read into the table's columns.
 pub struct ResolvedAvroRecord {
-    /// The fields in the writer's order: name, and how their values are read.
+    /// The fields in the writer's order, then the columns without a field: name, and how their values are read.
     pub steps: Vec<(String, AvroFieldAction)>,
-    /// Indexes of the columns that have no field in the writer's schema.
-    pub missing: Vec<usize>,
 }
 
 /// Whether a field of an Avro record is read into a column, or skipped.
 pub enum AvroFieldAction {
     Column(usize, AvroValueReader),
+    /// Reads the column from this datum, because the writer has no such field.
+    Default(usize, AvroValueReader, Vec<u8>),
     Skip(AvroType),
 }
 
 /// Resolves the writer's schema of a message against the table's columns.
-pub fn rows(schema: &ParsedAvroSchema, columns: &[Field]) -> Result<ResolvedAvroRecord, String> {
-    match &schema.root {
-        AvroType::Named(at) => match &schema.named[*at] {
-            AvroNamedType::Record(fields) => record(schema, fields, columns),
-            _ => Err(format!("the schema's top-level type is {}, expected a record", schema.name_of(&schema.root))),
-        },
-        other => Err(format!("the schema's top-level type is {}, expected a record", schema.name_of(other))),
-    }
+pub fn rows(
+    schema: &ParsedAvroSchema,
+    columns: &[Field],
+    declared: Option<DeclaredType>,
+) -> Result<ResolvedAvroRecord, String> {
+    resolve_record(schema, find_root_fields(schema)?, columns, declared)
 }
 
-fn record(
+/// Returns the fields of the top-level record, which may be nullable.
+pub fn find_root_fields(schema: &ParsedAvroSchema) -> Result<&[(String, AvroType)], String> {
+    schema
+        .find_fields(schema.root.split_nullable().1)
+        .ok_or_else(|| format!("the schema's top-level type is {}, expected a record", schema.name_of(&schema.root)))
+}
+
+pub fn resolve_record(
     schema: &ParsedAvroSchema,
     fields: &[(String, AvroType)],
     columns: &[Field],
+    declared: Option<DeclaredType>,
 ) -> Result<ResolvedAvroRecord, String> {
+    let declared: Vec<Option<DeclaredType>> = columns.iter().map(|column| declared?.find_field(&column.name)).collect();
+    let mut missing: Vec<usize> =
+        (0..columns.len()).filter(|index| fields.iter().all(|(name, _)| *name != columns[*index].name)).collect();
+
     let mut steps = Vec::with_capacity(fields.len());
     for (name, ty) in fields {
-        let step = match columns.iter().position(|column| column.name == *name) {
+        let index = columns.iter().position(|column| column.name == *name).or_else(|| {
+            let renamed =
+                missing.iter().position(|index| declared[*index].is_some_and(|field| field.has_alias(name)))?;
+            Some(missing.remove(renamed))
+        });
+        let step = match index {
             Some(index) => {
                 let column = &columns[index];
-                let node = node(schema, ty, &column.ty, column.nullable);
+                let node = node(schema, ty, &column.ty, column.nullable, declared[index]);
                 AvroFieldAction::Column(index, node.map_err(|what| format!("field '{name}': {what}"))?)
             }
             None => AvroFieldAction::Skip(ty.clone()),
         };
         steps.push((name.clone(), step));
     }
-    let has_field = |column: &Field| fields.iter().any(|(name, _)| *name == column.name);
-    let missing: Vec<usize> = (0..columns.len()).filter(|index| !has_field(&columns[*index])).collect();
-    if let Some(index) = missing.iter().find(|index| !columns[**index].nullable) {
-        return Err(format!(
-            "column `{}` is NOT NULL, and the writer's schema has no such field",
-            columns[*index].name
-        ));
+
+    for index in missing {
+        steps.push((columns[index].name.clone(), resolve_missing_field(index, &columns[index], declared[index])?));
     }
-    Ok(ResolvedAvroRecord { steps, missing })
+    Ok(ResolvedAvroRecord { steps })
+}
+
+fn resolve_missing_field(
+    index: usize,
+    column: &Field,
+    declared: Option<DeclaredType>,
+) -> Result<AvroFieldAction, String> {
+    if let Some(field) = declared
+        && let Some(datum) = field.encode_default().map_err(|what| format!("field '{}': {what}", column.name))?
+    {
+        let reader = node(field.schema, field.ty, &column.ty, column.nullable, None)?;
+        return Ok(AvroFieldAction::Default(index, reader, datum));
+    }
+
+    if !column.nullable {
+        return Err(format!("column `{}` is NOT NULL, and the writer's schema has no such field", column.name));
+    }
+    Ok(AvroFieldAction::Column(index, AvroValueReader::Null))
 }
 
 fn node(
@@ -97,6 +129,7 @@ fn node(
     ty: &AvroType,
     column: &DataType,
     nullable: bool,
+    declared: Option<DeclaredType>,
 ) -> Result<AvroValueReader, String> {
     use DataType as T;
     let refused = || Err(format!("a {} cannot be read into a column of {column}", schema.name_of(ty)));
@@ -104,7 +137,8 @@ fn node(
     let float = matches!(column, T::Float32 | T::Float64);
     Ok(match (ty, column) {
         (AvroType::Union(branches), _) => {
-            let nodes: Vec<_> = branches.iter().map(|branch| node(schema, branch, column, nullable)).collect();
+            let nodes: Vec<_> =
+                branches.iter().map(|branch| node(schema, branch, column, nullable, declared)).collect();
             if nodes.iter().all(Result::is_err) {
                 return Err(nodes.into_iter().find_map(Result::err).unwrap_or_default());
             }
@@ -131,6 +165,9 @@ fn node(
         (AvroType::Int(AvroLogicalType::None | AvroLogicalType::Date), T::Date) => AvroValueReader::Date,
         (AvroType::Int(AvroLogicalType::None | AvroLogicalType::TimeMillis), T::Time) => AvroValueReader::Time(1),
         (AvroType::Long(AvroLogicalType::TimeMicros), T::Time) => AvroValueReader::Time(1_000),
+        (AvroType::Long(AvroLogicalType::TimeNanos), T::Time) => AvroValueReader::Time(1_000_000),
+        (AvroType::TimestampString, T::String) => AvroValueReader::Text,
+        (AvroType::TimestampString, T::Timestamp(_) | T::TimestampLtz(_)) => AvroValueReader::TimestampString,
         // A number without a logical type has the column's own unit, as in Flink.
         (AvroType::Long(AvroLogicalType::None), T::Timestamp(_) | T::TimestampLtz(_)) => AvroValueReader::Ticks(1, 1),
         (AvroType::Long(AvroLogicalType::Timestamp(from)), T::Timestamp(to) | T::TimestampLtz(to)) => ticks(*from, *to),
@@ -139,13 +176,13 @@ fn node(
         (AvroType::Bytes(AvroLogicalType::Decimal { scale: from, .. }), T::Decimal { scale, .. }) => {
             AvroValueReader::Decimal(None, rescale(*from, *scale)?)
         }
-        (AvroType::Array(item), T::Array(to)) => AvroValueReader::Array(node(schema, item, to, true)?.into()),
+        (AvroType::Array(item), T::Array(to)) => AvroValueReader::Array(node(schema, item, to, true, declared)?.into()),
         (AvroType::Map(value), T::Map(key, to)) if **key == T::String => {
-            AvroValueReader::Map(node(schema, value, to, true)?.into())
+            AvroValueReader::Map(node(schema, value, to, true, declared)?.into())
         }
         (AvroType::Named(at), _) => match (&schema.named[*at], column) {
             (AvroNamedType::Record(fields), T::Row(columns)) => {
-                AvroValueReader::Record(record(schema, fields, columns)?)
+                AvroValueReader::Record(resolve_record(schema, fields, columns, declared)?)
             }
             (AvroNamedType::Enum(symbols), T::String) => AvroValueReader::Enum(symbols.clone()),
             (AvroNamedType::Fixed(size, AvroLogicalType::Decimal { scale: from, .. }), T::Decimal { scale, .. }) => {

@@ -1,6 +1,9 @@
 //! Tests Avro against arrow-avro as the oracle: each reads the other's datums. Also covers schema resolution, and
 //! truncated and corrupted input.
 
+mod debezium;
+mod declared;
+
 use super::wire::{write_bytes, write_long};
 use super::{RegistryError, SchemaRegistry, schema};
 use crate::format::decode::{DecodeError, NulledFieldErrors, RowDecoder};
@@ -237,7 +240,8 @@ fn of_registry(
     let asked = std::sync::Arc::new(std::sync::atomic::AtomicU32::new(0));
     let schemas = schemas.iter().map(|(id, schema)| (*id, schema.to_string())).collect();
     let url = "http://registry:8081".to_string();
-    let options = AvroConfluentOptions { avro: OPTIONS, url, subject: None, auth: SchemaRegistryAuth::None };
+    let options =
+        AvroConfluentOptions { avro: OPTIONS, url, subject: None, auth: SchemaRegistryAuth::None, schema: None };
     (registered(&options, schema, Box::new(Memory { schemas, asked: asked.clone() })).unwrap(), asked)
 }
 

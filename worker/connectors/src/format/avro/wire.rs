@@ -122,6 +122,23 @@ impl<'a> AvroWireReader<'a> {
         found.ok_or_else(|| problem(format!("union branch {index} does not exist: the union has {branches} branches")))
     }
 
+    /// Reads the branch of a nullable type, and returns whether a value follows. See [`AvroType::split_nullable`].
+    pub fn read_presence(&mut self, value_branch: Option<usize>) -> FieldParseResult<bool> {
+        match value_branch {
+            Some(branch) => Ok(self.branch(2)? == branch),
+            None => Ok(true),
+        }
+    }
+
+    pub fn check_end(&self) -> FieldParseResult<()> {
+        match self.left() {
+            0 => Ok(()),
+            left => Err(problem(format!(
+                "{left} bytes are left after the record; the message was written with another schema"
+            ))),
+        }
+    }
+
     pub fn skip(&mut self, schema: &ParsedAvroSchema, ty: &AvroType, depth: usize) -> FieldParseResult<()> {
         if depth > DEPTH_MAX {
             return Err(problem(format!("the value is nested deeper than {DEPTH_MAX} levels")));
@@ -133,7 +150,7 @@ impl<'a> AvroWireReader<'a> {
             AvroType::Long(_) => self.long().map(drop),
             AvroType::Float => self.take(4).map(drop),
             AvroType::Double => self.take(8).map(drop),
-            AvroType::Bytes(_) | AvroType::String => self.bytes().map(drop),
+            AvroType::Bytes(_) | AvroType::String | AvroType::TimestampString => self.bytes().map(drop),
             AvroType::Array(item) => self.skip_blocks(|this| this.skip(schema, item, depth + 1)),
             AvroType::Map(value) => self.skip_blocks(|this| {
                 this.bytes()?;

@@ -66,7 +66,7 @@ fn write_nullable(ty: &DataType, view: &TypedColumnView, row: usize, out: &mut V
     write_value(ty, view, row, out)
 }
 
-fn write_value(ty: &DataType, view: &TypedColumnView, row: usize, out: &mut Vec<u8>) -> Result<()> {
+pub(super) fn write_value(ty: &DataType, view: &TypedColumnView, row: usize, out: &mut Vec<u8>) -> Result<()> {
     match (&view.values, ty) {
         (TypedValuesView::Boolean(v), _) => out.push(v.value(row) as u8),
         (TypedValuesView::Int8(v), _) => write_long(out, v[row].into()),
@@ -106,7 +106,7 @@ fn write_value(ty: &DataType, view: &TypedColumnView, row: usize, out: &mut Vec<
 }
 
 /// A big-endian number without the leading bytes that only repeat the sign.
-fn shortest(bytes: &[u8; 16]) -> &[u8] {
+pub(super) fn shortest(bytes: &[u8; 16]) -> &[u8] {
     let sign = if bytes[0] & 0x80 != 0 { 0xff } else { 0 };
     let spare = bytes.windows(2).take_while(|pair| pair[0] == sign && (pair[1] ^ sign) & 0x80 == 0).count();
     &bytes[spare..]

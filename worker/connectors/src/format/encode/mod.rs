@@ -13,6 +13,7 @@ use ef_proto::features::Feature;
 use ef_proto::schema::{RowKind, Schema};
 
 mod avro;
+pub(crate) mod avro_layout;
 mod changelog;
 mod csv;
 mod json;
@@ -62,7 +63,9 @@ pub fn encoder(format: &TableFormat, schema: &Schema, changelog: bool) -> Result
         TableFormat::Avro(_) if !Feature::Avro.is_built() => return Err(Feature::Avro.missing()),
         TableFormat::Protobuf(options) => Box::new(protobuf::ProtobufEncoder::new(options, schema)?),
         TableFormat::Avro(_) => Box::new(avro::AvroEncoder::new(schema)),
-        TableFormat::AvroConfluent(_) => return Err(Error::new(ErrorCode::Internal, NO_REGISTRY)),
+        TableFormat::AvroConfluent(_) | TableFormat::DebeziumAvro(_) => {
+            return Err(Error::new(ErrorCode::Internal, NO_REGISTRY));
+        }
         TableFormat::Telemetry(_) => {
             return Err(Error::invalid(format!("format '{}' can be read, not written", format.name())));
         }

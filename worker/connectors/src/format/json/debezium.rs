@@ -239,18 +239,7 @@ impl DebeziumParser {
         nulled: &mut NulledFields,
     ) -> FieldParseResult<()> {
         if at.is_empty() {
-            let why = match kind {
-                RowKind::UpdateBefore => {
-                    "the Debezium change retracts a row, but the old row (`before`) is null or missing; a \
-                     PostgreSQL table needs REPLICA IDENTITY FULL, or declare this table's PRIMARY KEY"
-                }
-                RowKind::Delete => {
-                    "the Debezium change retracts a row, but the old row (`before`) is null or missing; a \
-                     PostgreSQL table needs REPLICA IDENTITY FULL"
-                }
-                _ => "the Debezium change adds a row, but the new row (`after`) is null or missing",
-            };
-            return Err(problem(why).within(name));
+            return Err(problem(describe_missing_row(kind)).within(name));
         }
         let Some((op, columns)) = columns.split_last_mut() else { return Err(problem("no columns")) };
         let mut cursor = JsonCursor { at: at.start, lenient: self.lenient, ..JsonCursor::new(&input[..at.end]) };
@@ -269,6 +258,21 @@ impl DebeziumParser {
         kinds.push(kind as i8);
         op.valid();
         Ok(())
+    }
+}
+
+/// Explains that a change event lacks the row of this kind.
+pub(crate) fn describe_missing_row(kind: RowKind) -> &'static str {
+    match kind {
+        RowKind::UpdateBefore => {
+            "the Debezium change retracts a row, but the old row (`before`) is null or missing; a \
+             PostgreSQL table needs REPLICA IDENTITY FULL, or declare this table's PRIMARY KEY"
+        }
+        RowKind::Delete => {
+            "the Debezium change retracts a row, but the old row (`before`) is null or missing; a \
+             PostgreSQL table needs REPLICA IDENTITY FULL"
+        }
+        _ => "the Debezium change adds a row, but the new row (`after`) is null or missing",
     }
 }
 

@@ -68,7 +68,7 @@ fn request(stream: &TcpStream) -> Option<String> {
 fn options(url: &str, auth: SchemaRegistryAuth) -> AvroConfluentOptions {
     let avro =
         ef_proto::connector::AvroOptions { on_error: ef_proto::connector::OnError::Fail, legacy_timestamps: true };
-    AvroConfluentOptions { avro, url: url.into(), subject: Some("a/b-value".into()), auth }
+    AvroConfluentOptions { avro, url: url.into(), subject: Some("a/b-value".into()), auth, schema: None }
 }
 
 /// Opens a client that does not pause between retries for an unknown id.
