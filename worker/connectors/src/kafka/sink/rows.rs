@@ -106,11 +106,13 @@ impl KafkaRecordEncoder {
         });
         let key = key.transpose()?;
         let inside = |at: &usize| options.value_has_key || !keys.contains(at);
-        let columns: Vec<usize> = (0..schema.len()).filter(inside).collect();
+        let mut columns: Vec<usize> = (0..schema.len()).filter(inside).collect();
         let fields = columns.iter().map(|at| schema.fields[*at].clone()).collect();
         // Changelog formats need the kind of each row; other formats have no column for it.
         let with_op = changelog && !options.upsert;
         let whole = columns.len() == schema.len() && (with_op || !changelog);
+        columns.extend(with_op.then_some(schema.len()));
+
         let value = RecordPartEncoder::new(
             &options.value_format,
             Schema::new(fields),

@@ -135,3 +135,17 @@ fn oversized_rows_and_null_keys_for_a_compacted_topic_are_rejected_and_the_other
     let error = encode(&plain, 1000, true).expect_err("no row can have a key");
     assert!(error.message.ends_with("set 'key.format' and 'key.fields'"), "{error}");
 }
+
+#[test]
+fn changelog_value_without_key_columns_keeps_its_row_kind() {
+    let pairs = [
+        ("key.format", "csv"),
+        ("key.fields", "k_id"),
+        ("value.format", "debezium-json"),
+        ("value.fields-include", "EXCEPT_KEY"),
+    ];
+    let deletes = batch(Some([RowKind::Delete; 4])).slice(0, 1);
+
+    let found = records(&options("kafka", &pairs, true), &deletes, 1000);
+    expect(found, &[("1", r#"{"before":{"name":"a"},"after":null,"op":"d"}"#)]);
+}
