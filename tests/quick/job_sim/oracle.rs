@@ -119,10 +119,7 @@ pub fn apply_step(
 
 /// Whether the watermark at a row's arrival excludes it from all results of a step.
 pub fn is_late(step: Step, row: &Row) -> bool {
-    row.watermark.is_some_and(|watermark| match step {
-        Step::Window(window, _) => *list_window_ends(window, row, i64::MAX).end() - 1 <= watermark,
-        _ => time(row) < watermark,
-    })
+    matches!(step, Step::Window(window, _) if Some(list_window_ends(window, row, i64::MAX).end() - 1) <= row.watermark)
 }
 
 fn list_window_ends(window: Window, row: &Row, session_end: i64) -> RangeInclusive<i64> {

@@ -195,7 +195,7 @@ impl Query {
     pub fn find_late_row_filter(&self) -> Option<Step> {
         match (self.0, self.1.as_slice()) {
             (Step::Window(Window::Session, _), [Query(Step::Scan(_), _)]) => None,
-            (Step::Window(..) | Step::Over(..), [Query(Step::Scan(Table::A | Table::B), _)]) => Some(self.0),
+            (Step::Window(..), [Query(Step::Scan(Table::A | Table::B), _)]) => Some(self.0),
             (_, [input]) => input.find_late_row_filter(),
             _ => None,
         }

@@ -89,6 +89,12 @@ pub trait PartitionTimes {
         false
     }
 
+    /// Whether a closed partition is only idle, and may be opened again without its watermark. The task then keeps the
+    /// greatest watermark, and advances to it when all are closed.
+    fn closes_idle_partitions(&self) -> bool {
+        false
+    }
+
     /// Called before each [`Source::snapshot`] with the watermark of each partition, so that the snapshot stores them.
     fn save_watermarks(&mut self, watermarks: &[i64]);
 

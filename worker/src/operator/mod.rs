@@ -136,7 +136,7 @@ pub fn build(
         }
         OperatorKind::Figures(spec) => Box::new(TimeSeriesOperator::new(spec, input(0)?, output, max_parallelism)?),
         OperatorKind::Resample(spec) => Box::new(ResampleOperator::new(spec, input(0)?, output, max_parallelism)?),
-        OperatorKind::SetEventTime(spec) => Box::new(SetEventTimeOperator(spec.delay_ms.unsigned_abs())),
+        OperatorKind::SetEventTime(spec) => Box::new(SetEventTimeOperator::new(spec)),
         OperatorKind::Calc(spec) => Box::new(CalcOperator::new(spec, input(0)?, output)?),
         OperatorKind::WindowAssign(spec) => Box::new(WindowAssignOperator::new(spec, input(0)?, output)?),
         OperatorKind::WindowAggregate(spec) if matches!(spec.window, WindowKind::Session { .. }) => {

@@ -1,18 +1,42 @@
 //! `SET_EVENT_TIME`: passes rows through unchanged, and makes the task delay the watermark.
 
+use super::window_assign::times_ms;
 use super::{OperatorContext, StreamOperator};
 use crate::error::Result;
 use arrow_array::RecordBatch;
+use ef_proto::plan::SetEventTime;
 
-/// The `SET_EVENT_TIME` operator, with its watermark delay in milliseconds.
-pub struct SetEventTimeOperator(pub u64);
+/// A row that is further ahead of the clock comes from a device with a wrong clock.
+const AHEAD_MS_MAX: i64 = 86_400_000;
+
+/// The `SET_EVENT_TIME` operator.
+pub struct SetEventTimeOperator {
+    plan: SetEventTime,
+    /// The time of the newest row, which the delayed watermark never reaches.
+    newest_ms: Option<i64>,
+    times_ms: Vec<Option<i64>>,
+}
+
+impl SetEventTimeOperator {
+    pub fn new(plan: &SetEventTime) -> SetEventTimeOperator {
+        SetEventTimeOperator { plan: plan.clone(), newest_ms: None, times_ms: Vec::new() }
+    }
+}
 
 impl StreamOperator for SetEventTimeOperator {
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
+        times_ms(batch.column(self.plan.column), &mut self.times_ms)?;
+        let plausible = self.times_ms.iter().copied().filter(|time_ms| *time_ms < Some(scope.now_ms + AHEAD_MS_MAX));
+        self.newest_ms = plausible.fold(self.newest_ms, Option::max);
+
         scope.out.emit(batch)
     }
 
+    fn newest_result_ms(&self) -> Option<i64> {
+        self.newest_ms
+    }
+
     fn delay_ms(&self) -> u64 {
-        self.0
+        self.plan.delay_ms.unsigned_abs()
     }
 }

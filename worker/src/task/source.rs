@@ -386,11 +386,11 @@ fn snapshot(
     is_exhausted: bool,
 ) -> Result<SubtaskSnapshot> {
     let watermark = match source.partition_times() {
-        Some(times) => {
+        Some(times) if !times.closes_idle_partitions() => {
             times.save_watermarks(event_time.watermarks());
             None
         }
-        None => event_time.greatest_watermark(),
+        _ => event_time.greatest_watermark(),
     };
 
     let blob = event_time.position(source.snapshot(epoch)?)?;

@@ -104,6 +104,11 @@ impl WatermarkMerger {
         self.current
     }
 
+    /// The greatest watermark that any channel has had, excluding `END_OF_TIME`.
+    pub fn greatest(&self) -> Option<i64> {
+        self.greatest
+    }
+
     /// The fastest channel's watermark, excluding `END_OF_TIME`, if it is ahead of the merged watermark.
     pub fn lead(&self) -> Option<i64> {
         self.greatest.filter(|greatest| *greatest > self.current.unwrap_or(i64::MIN))
@@ -212,7 +217,8 @@ impl WatermarkMerger {
         }
     }
 
-    fn reach(&mut self, watermark: i64) -> WatermarkChange {
+    /// Raises the merged watermark, whatever the channels have reached.
+    pub fn reach(&mut self, watermark: i64) -> WatermarkChange {
         if watermark <= self.current.unwrap_or(i64::MIN) {
             return WatermarkChange::None;
         }

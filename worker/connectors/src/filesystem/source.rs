@@ -269,6 +269,10 @@ impl PartitionTimes for FilesystemSource {
         self.of_partition(partition).and_then(InputFile::least_ahead)
     }
 
+    fn closes_idle_partitions(&self) -> bool {
+        self.monitor.is_some()
+    }
+
     fn save_watermarks(&mut self, watermarks: &[i64]) {
         if self.monitor.is_some() {
             return;

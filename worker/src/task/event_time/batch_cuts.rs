@@ -25,6 +25,8 @@ pub struct DownstreamWindowEnds {
     anywhere: bool,
     /// Whether a downstream operator emits rows in time order, so that a row is late as soon as the watermark has passed it.
     in_order: bool,
+    /// Whether results are computed from rows in time order. A plain ORDER BY only passes rows on.
+    computes_in_order: bool,
     /// Whether a downstream expression calls CURRENT_WATERMARK, which needs the exact watermark for each row.
     each: bool,
     /// Whether a downstream operator generates rows to fill gaps in time, up to the time of the input's newest row.
@@ -74,6 +76,11 @@ impl DownstreamWindowEnds {
                             _ => TimeDomain::Processing,
                         };
                         ends.in_order |= time != TimeDomain::Processing;
+                        ends.computes_in_order |= match kind {
+                            OperatorKind::Over(over) if over.sorts => false,
+                            OperatorKind::Match(_) => ends.in_order,
+                            _ => time != TimeDomain::Processing,
+                        };
                         ends.each |= matches!(kind, OperatorKind::Calc(calc) if asks(calc));
                         next.push(edge.to);
                     }
@@ -94,6 +101,11 @@ impl DownstreamWindowEnds {
     /// Whether there are windows that can wait for all rows of a bounded input.
     pub fn has_windows(&self) -> bool {
         !self.grids.is_empty() || self.anywhere
+    }
+
+    /// Whether results would be incomplete without the out-of-order rows of a bounded input.
+    pub fn needs_all_rows(&self) -> bool {
+        self.has_windows() || self.computes_in_order
     }
 
     /// Whether an operator downstream holds rows until the watermark has reached them.

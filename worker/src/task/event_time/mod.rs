@@ -73,6 +73,8 @@ pub struct SourceEventTime {
     idle_timeout_ms: Option<u64>,
     /// See [`PartitionTimes::are_senders_idle`].
     are_senders_idle: bool,
+    /// See [`PartitionTimes::closes_idle_partitions`].
+    closes_idle_partitions: bool,
     /// Whether downstream tasks were notified that rows will follow. The next fields hold the watermark and the idle
     /// status last sent to them.
     is_announced: bool,
@@ -100,7 +102,7 @@ impl SourceEventTime {
         let watermark = source.watermark.as_ref();
         let is_bounded = reader.bounded();
         let pace = match watermark.map_or(WatermarkProgress::ByRow, |watermark| watermark.progress) {
-            WatermarkProgress::LookAhead if is_bounded && (ends.has_windows() || ends.is_in_order()) => {
+            WatermarkProgress::LookAhead if is_bounded && ends.needs_all_rows() => {
                 let sees_ahead = reader.partition_times().is_some_and(|times| times.sees_ahead());
                 WatermarkPace::LookAhead(RecentRowsWatermark::new(if sees_ahead { SEEN_ROWS } else { ROWS }))
             }
@@ -112,6 +114,7 @@ impl SourceEventTime {
         let times = times.filter(|_| newest_ms.is_some() || !matches!(pace, WatermarkPace::AtEnd));
         Ok(SourceEventTime {
             idle_timeout_ms,
+            closes_idle_partitions: reader.partition_times().is_some_and(|times| times.closes_idle_partitions()),
             parked,
             settling,
             newest_ms,
@@ -129,6 +132,7 @@ impl SourceEventTime {
             is_bounded,
             idle_timeout_ms: None,
             are_senders_idle: false,
+            closes_idle_partitions: false,
             is_announced: !is_bounded,
             watermark: i64::MIN,
             is_idle: false,
@@ -232,6 +236,10 @@ impl SourceEventTime {
         if let WatermarkPace::LookAhead(recent) = &mut self.pace {
             let change = recent.waited(now_ms);
             self.send(change);
+        }
+        if self.closes_idle_partitions && !self.is_idle {
+            let change = self.partitions.catch_up();
+            self.merged(change);
         }
         self.settle();
         if let Some(timeout_ms) = self.idle_timeout_ms {

@@ -38,8 +38,15 @@ impl PartitionWatermarks {
     }
 
     pub fn greatest(&self) -> Option<i64> {
-        let known = self.watermarks.iter().copied().filter(|watermark| ![i64::MIN, END_OF_TIME].contains(watermark));
-        known.max().max(self.restored)
+        self.merge.greatest().max(self.restored)
+    }
+
+    /// Once no partition is active, advances to the greatest watermark, in whichever order they were closed.
+    pub fn catch_up(&mut self) -> WatermarkChange {
+        match self.greatest() {
+            Some(greatest) if self.active_at.iter().all(Option::is_none) => self.merge.reach(greatest),
+            _ => WatermarkChange::None,
+        }
     }
 
     pub fn restore_greatest(&mut self, watermark: Option<i64>) {

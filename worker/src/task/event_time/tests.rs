@@ -155,3 +155,26 @@ fn a_source_that_looks_ahead_holds_the_watermark_at_its_oldest_row() {
         [sent(&[90, 95, 99]), watermark(40)]
     );
 }
+
+#[test]
+fn closed_files_advance_to_their_greatest_watermark_also_after_a_restart() {
+    let monitoring = || SourceEventTime { closes_idle_partitions: true, ..event_time(windows_of_100(), false) };
+    let mut before = monitoring();
+    for polled in [
+        PollResult::Opened(0),
+        PollResult::Opened(1),
+        PollResult::Watermark(0, 900),
+        PollResult::Watermark(1, 200),
+        PollResult::Closed(0),
+    ] {
+        before.next(&polled, None, None, 0).unwrap();
+    }
+    assert_eq!(before.wait(0).next(), None, "the second file is still open");
+
+    let mut restarted = monitoring();
+    restarted.restore_watermark(before.greatest_watermark());
+    before.next(&PollResult::Closed(1), None, None, 0).unwrap();
+    for mut time in [before, restarted] {
+        assert_eq!(Vec::from_iter(time.wait(0)), [SourceEmission::Watermark(900)]);
+    }
+}

@@ -168,12 +168,15 @@ mod tests {
             };
             let down = |from| std::iter::successors(Some(from), |at| Some(if at % 8 == 0 { at + 15 } else { at - 1 }));
             let highest = offset / 8 * 8 + 7 - offset % 8;
-            assert_eq!(BitOrder::Little.field(&bytes, offset, bits), number(&mut (offset..offset + bits).rev()));
-            assert_eq!(BitOrder::Motorola.field(&bytes, offset, bits), number(&mut down(offset).take(bits)));
-            assert_eq!(BitOrder::Big.field(&bytes, offset, bits), number(&mut down(highest).take(bits)));
+            assert_eq!(
+                BitOrder::Little.extract_field(&bytes, offset, bits),
+                number(&mut (offset..offset + bits).rev())
+            );
+            assert_eq!(BitOrder::Motorola.extract_field(&bytes, offset, bits), number(&mut down(offset).take(bits)));
+            assert_eq!(BitOrder::Big.extract_field(&bytes, offset, bits), number(&mut down(highest).take(bits)));
         }
-        assert_eq!(BitOrder::Swapped.field(&[0xc, 0xd, 0xa, 0xb], 0, 32), Some(0x0a0b_0c0d));
-        assert_eq!(BitOrder::Big.field(&[1], usize::MAX, 8), None);
+        assert_eq!(BitOrder::Swapped.extract_field(&[0xc, 0xd, 0xa, 0xb], 0, 32), Some(0x0a0b_0c0d));
+        assert_eq!(BitOrder::Big.extract_field(&[1], usize::MAX, 8), None);
     }
 
     #[test]
