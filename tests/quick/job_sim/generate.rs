@@ -5,7 +5,7 @@ use crate::query::{Aggregate, Frame, JoinType, Query, Step, Table, Window};
 use crate::scenario::{Edit, Event, Feature, Insert, Job, Scenario, WATERMARK_DELAY_MS, Write};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 /// Each feature, and the share of seeds that have it. Features that restrict queries or checks are rarer.
 pub const FEATURES: [(Feature, f64); 23] = [
@@ -47,8 +47,11 @@ const EXCLUSIONS: [(Feature, Feature); 4] = [
 /// The most steps of a query, with its scans.
 const STEPS_MAX: usize = 7;
 
+/// Planning takes most of a scenario's time, so this many consecutive seeds share their SQL, with other rows and faults.
+const SEEDS_PER_JOB: u64 = 4;
+
 pub fn generate_scenario(seed: u64) -> Scenario {
-    let mut random = SmallRng::seed_from_u64(seed);
+    let mut random = SmallRng::seed_from_u64(seed / SEEDS_PER_JOB);
     let mut features: BTreeSet<Feature> =
         FEATURES.iter().filter(|(_, share)| random.random_bool(*share)).map(|(feature, _)| *feature).collect();
     for (feature, excluded) in EXCLUSIONS {
@@ -59,13 +62,20 @@ pub fn generate_scenario(seed: u64) -> Scenario {
     let mut generator = Generator { random, features, inserts: Vec::new() };
 
     let inserts = (0..generator.pick(&[1, 1, 1, 2, 2, 3])).map(|_| generator.add_insert()).collect();
-    let events = generator.generate_events();
+    let job = Job { inserts, has_extra_first: generator.random.random(), ..Job::default() };
+    let parallelisms = [(); 3].map(|()| generator.pick_parallelism());
+    let edits = (0..if generator.uses(Feature::Edits, 1.0) { generator.pick(&[1, 2, 3]) } else { 0 })
+        .map(|_| generator.generate_edit())
+        .collect();
+
+    generator.random = SmallRng::seed_from_u64(!seed);
+    let events = generator.generate_events(&parallelisms, edits);
     Scenario {
         schedule: seed,
-        parallelism: generator.pick_parallelism(),
+        parallelism: parallelisms[0],
         partitions: generator.pick(&[1, 1, 2, 3]),
         features: generator.features,
-        job: Job { inserts, has_extra_first: generator.random.random(), ..Job::default() },
+        job,
         events,
     }
 }
@@ -287,7 +297,7 @@ impl Generator {
         }
     }
 
-    fn generate_events(&mut self) -> Vec<Event> {
+    fn generate_events(&mut self, parallelisms: &[u32], mut edits: VecDeque<Edit>) -> Vec<Event> {
         // With a TTL, pauses repeat rows.
         let writes = if self.features.contains(&Feature::Ttl) { 8 } else { self.random.random_range(10..40) };
         let once = 1.0 / f64::from(writes);
@@ -313,7 +323,7 @@ impl Generator {
                 events.push(Event::Kill);
             }
             if self.uses(Feature::Restarts, 1.5 * once) {
-                events.push(Event::Restart { stops: self.random.random(), parallelism: self.pick_parallelism() });
+                events.push(Event::Restart { stops: self.random.random(), parallelism: self.pick(parallelisms) });
             }
             if self.uses(Feature::ClockSteps, once) {
                 events.push(Event::StepClock(self.pick(&[-3_600, -2, 3_600])));
@@ -321,8 +331,8 @@ impl Generator {
             if self.uses(Feature::Tiers, 3.0 * once) {
                 events.push(Event::ToggleLink(self.pick(&[0, 1])));
             }
-            if self.uses(Feature::Edits, 1.5 * once) {
-                events.push(Event::Edit(self.generate_edit()));
+            if self.uses(Feature::Edits, 2.5 * once) {
+                events.extend(edits.pop_front().map(Event::Edit));
             }
         }
         events

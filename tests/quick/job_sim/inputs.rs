@@ -76,7 +76,8 @@ impl Inputs {
 
         let reached = self.watermarks.entry((table, write.id % scenario.partitions)).or_insert(i64::MIN);
         let watermark = Some(*reached);
-        *reached = (ts.unwrap_or_default() - WATERMARK_DELAY_MS).max(*reached);
+        // A row with exactly the time of the WATERMARK expression is still punctual.
+        *reached = (ts.unwrap_or_default() - WATERMARK_DELAY_MS - 1).max(*reached);
 
         let partition =
             &mut self.messages.get_mut(&format!("{table:?}")).expect("a topic")[write.id % scenario.partitions];

@@ -12,6 +12,7 @@ mod generate;
 mod inputs;
 mod links;
 mod oracle;
+mod planning;
 mod query;
 mod results;
 mod scenario;
@@ -29,7 +30,7 @@ use simulation::simulate;
 use std::path::PathBuf;
 
 /// Opening RocksDB takes most of a scenario's time.
-const SEEDS: u64 = if cfg!(feature = "full") { 30 } else { 300 };
+const SEEDS: u64 = if cfg!(feature = "full") { 30 } else { 600 };
 
 #[test]
 fn every_seed_gives_exact_results() {

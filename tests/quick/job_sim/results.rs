@@ -67,10 +67,13 @@ impl SinkCheck<'_> {
             .min()
             .flatten();
         let contents = read_sink(self.committed, self.insert, self.job.omits_x)?;
-        let early = contents
-            .values()
-            .flatten()
-            .find(|row| matches!(query.0, Step::Window(..) | Step::Over(..)) && row.ts > watermark);
+        let is_early = |row: &&Row| match query.0 {
+            Step::Window(..) => row.ts > watermark,
+            // event-time.md: "Rows exactly at the watermark are emitted as soon as there is nothing more to read".
+            Step::Over(..) => row.ts.map(|ts| ts - 1) > watermark,
+            _ => false,
+        };
+        let early = contents.values().flatten().find(is_early);
         require(early.is_none(), Violation::Watermark, || {
             format!("sink{sink} has {early:?} at the watermark {watermark:?}")
         })?;

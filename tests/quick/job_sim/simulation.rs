@@ -1,20 +1,17 @@
 //! Plays a scenario, and checks the job's results.
 
+use crate::allowances;
 use crate::checks::{Checked, Failure, Violation, read_sink, require};
 use crate::cluster::Cluster;
 use crate::connectors::OutsideSystems;
 use crate::edits::{AcceptedEdit, Expectation, SinkHistory, must_accept};
 use crate::links::Uplink;
+use crate::planning::plan_job;
 use crate::query::{Query, Row, Step, Table};
 use crate::results::SinkCheck;
 use crate::scenario::{Edit, Event, Feature, Insert, Job, Scenario, Write};
-use crate::{allowances, sql};
 use ef_coordinator::manifests::{replacement, savepoint};
-use ef_coordinator::planner::{self, JobPartSpec, ModelInspector, PlanOptions};
 use ef_proto::counters::Counter;
-use ef_proto::placement::Tier;
-use ef_proto::plan::{ModelSpec, Plan};
-use ef_proto::schema::Schema;
 use ef_worker::connector::sync::lock;
 use ef_worker::task::TaskControlMessage;
 use std::collections::BTreeMap;
@@ -312,32 +309,4 @@ fn start_gateways(scenario: &Scenario, cloud: &Cluster) -> Checked<Vec<Cluster>>
         gateways.push(gateway);
     }
     Ok(gateways)
-}
-
-/// Plans a job or a gateway's part of it, and passes the plan through its stored format.
-fn plan_job(scenario: &Scenario, job: &Job, parallelism: u32, site: Option<usize>) -> Checked<Plan> {
-    let sql = format!("SET 'state.backend' = '{}';\n{}", ef_tests::STATE_BACKEND, sql::write_job(scenario, job));
-    let cut = scenario.has(Feature::Tiers).then(|| JobPartSpec {
-        job: "job".into(),
-        tiers: vec![Tier::Gateway, Tier::Cloud],
-        here: site.map_or(Tier::Cloud, |_| Tier::Gateway),
-        site: site.map(|site| format!("site{site}")).unwrap_or_default(),
-        labels: BTreeMap::new(),
-        slices: true,
-        continued: BTreeMap::new(),
-        columns: Default::default(),
-    });
-
-    let options = PlanOptions { cut, name: "job".into(), parallelism: Some(parallelism), ..PlanOptions::default() };
-    let planned = planner::plan_part(&sql, &BTreeMap::new(), options, &NoFiles);
-    let planned = planned.map_err(|error| Failure(Violation::Planning, error.to_string()))?;
-    Ok(Plan::decode(&planned.plan.encode())?)
-}
-
-struct NoFiles;
-
-impl ModelInspector for NoFiles {
-    fn inspect(&self, path: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<ModelSpec, String> {
-        Err(format!("a simulation has no file `{path}`"))
-    }
 }

@@ -54,3 +54,9 @@ fn subquery_without_an_aggregate_is_refused() {
     let done = run_query("SELECT (SELECT v FROM UNNEST(t.items)) FROM t");
     assert!(done.stderr.contains("or an aggregate in SELECT or WHERE"), "{}", done.stderr);
 }
+
+#[test]
+fn items_have_the_common_type_of_a_union() {
+    let ids = "(SELECT id FROM t UNION ALL SELECT id * 3000000000 FROM t) AS u";
+    assert_values(&format!("SELECT r FROM {ids}, UNNEST(ARRAY[u.id]) AS i (r) WHERE r > 9000000000"), &["12000000000"]);
+}

@@ -1,10 +1,12 @@
 //! Plans `(SELECT MAX(i.v) FROM UNNEST(t.items) AS i)` in a SELECT or WHERE. It reads only its own row, so it needs
 //! neither a join nor state.
 
-use crate::logical::unnest::{ARRAY, ItemAggregation, UnnestNode, UnnestSource, items_of, read_outer_row};
-use crate::optimize::typed;
+use crate::logical::unnest::{
+    ARRAY, ItemAggregation, UnnestNode, UnnestSource, items_of, read_outer_row, update_item_types,
+};
+use crate::optimize::{analyze, typed};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion_common::{Column, DFSchema, Result};
+use datafusion_common::{Column, DFSchema, DFSchemaRef, Result};
 use datafusion_expr::{Aggregate, Expr, ExprSchemable, Extension, LogicalPlan, LogicalPlanBuilder, Projection, ident};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -75,8 +77,7 @@ impl ArraySubquery<'_> {
     fn append_to(&self, input: &mut Arc<LogicalPlan>) -> Result<Expr> {
         let mut columns: Vec<Expr> = input.schema().columns().into_iter().map(Expr::Column).collect();
         let passed = columns.len();
-        let aggregation = self.bind_aggregation(&mut columns)?;
-        columns.push(read_outer_row(self.items.array.clone())?.alias(ARRAY));
+        let aggregation = self.bind_aggregation(input, &mut columns)?;
 
         let name_result = |index: usize| format!("__ef_aggregate_{}", passed + index);
         let mut added = Vec::new();
@@ -105,27 +106,42 @@ impl ArraySubquery<'_> {
         read_outer_row(value.data)
     }
 
-    /// Checks the types of the subquery's expressions, and appends the values that they read from the row to `columns`.
-    fn bind_aggregation(&self, columns: &mut Vec<Expr>) -> Result<ItemAggregation> {
-        let mut fields = Vec::new();
+    /// Checks the types of the subquery's expressions. Appends the values that they read, and the array, to `columns`.
+    fn bind_aggregation(&self, input: &Arc<LogicalPlan>, columns: &mut Vec<Expr>) -> Result<ItemAggregation> {
+        let passed = columns.len();
         let mut exprs = Vec::new();
         for expr in self.aggregate.aggr_expr.iter().chain(self.filter) {
             let bound = expr.clone().transform(|expr| {
-                let Expr::OuterReferenceColumn(field, column) = expr else { return Ok(Transformed::no(expr)) };
-                let name = format!("__ef_outer_{}", fields.len());
+                let Expr::OuterReferenceColumn(_, column) = expr else { return Ok(Transformed::no(expr)) };
+                let name = format!("__ef_outer_{}", columns.len());
                 columns.push(Expr::Column(column).alias(&name));
-                fields.push((None, Arc::new(field.as_ref().clone().with_name(&name))));
                 Ok(Transformed::yes(ident(name)))
             })?;
             exprs.push(bound.data);
         }
 
-        let outer_columns = fields.len();
-        let scope = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?.join(self.aggregate.input.schema())?);
+        let outer_columns = columns.len() - passed;
+        columns.push(read_outer_row(self.items.array.clone())?.alias(ARRAY));
+
+        let consumed = derive_types(Projection::try_new(columns[passed..].to_vec(), input.clone())?)?;
+        let fields = consumed.iter().take(outer_columns).chain(self.aggregate.input.schema().iter());
+        let mut fields: Vec<_> = fields.map(|(table, field)| (table.cloned(), field.clone())).collect();
+        update_item_types(&mut fields[outer_columns..], consumed.field(outer_columns))?;
+
+        let scope = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
         let mut calls = exprs.into_iter().map(|expr| typed(expr, &scope)).collect::<Result<Vec<_>>>()?;
         let filter = calls.pop_if(|_| self.filter.is_some());
         Ok(ItemAggregation { outer_columns, scope, filter, calls })
     }
+}
+
+/// The types of a projection once the unions below it have their common types. Errors are reported with the whole query.
+fn derive_types(projection: Projection) -> Result<DFSchemaRef> {
+    let bound = projection.schema.clone();
+    if !projection.input.exists(|plan| Ok(matches!(plan, LogicalPlan::Union(_))))? {
+        return Ok(bound);
+    }
+    Ok(analyze(LogicalPlan::Projection(projection)).map_or(bound, |plan| plan.schema().clone()))
 }
 
 /// Whether the plan has the columns of its scan, in their order.

@@ -169,7 +169,7 @@ impl UnnestNode {
     pub fn try_new(
         input: LogicalPlan,
         array: Column,
-        added: Vec<(Option<TableReference>, FieldRef)>,
+        mut added: Vec<(Option<TableReference>, FieldRef)>,
         outer: bool,
         numbered: bool,
         aggregation: Option<Arc<ItemAggregation>>,
@@ -179,6 +179,10 @@ impl UnnestNode {
         if at + 1 != input.schema().fields().len() {
             return Err(DataFusionError::Internal("the array of an UNNEST is not the last column".into()));
         }
+        if aggregation.is_none() {
+            update_item_types(&mut added, input.schema().field(at))?;
+        }
+
         let passed = at - aggregation.as_ref().map_or(0, |aggregation| aggregation.outer_columns);
         let fields = input.schema().iter().take(passed).map(|(table, field)| (table.cloned(), field.clone()));
         let fields: Vec<(Option<TableReference>, Arc<ArrowField>)> = fields.chain(added.iter().cloned()).collect();
@@ -190,6 +194,14 @@ impl UnnestNode {
     pub fn passed(&self) -> usize {
         self.schema.fields().len() - self.added.len()
     }
+}
+
+/// Follows a change of the array's type. Columns of a UNION get their common type only after binding.
+pub fn update_item_types(items: &mut [(Option<TableReference>, FieldRef)], array: &ArrowField) -> Result<()> {
+    for ((_, field), item) in items.iter_mut().zip(Unnest::items(&closed(array.data_type())?).unwrap_or_default()) {
+        Arc::make_mut(field).set_data_type(item.ty.to_arrow());
+    }
+    Ok(())
 }
 
 impl UserDefinedLogicalNodeCore for UnnestNode {

@@ -87,8 +87,12 @@ const PARTS: &[(&str, &str, FlinkSupport)] = &[
         Same,
     ),
     ("GROUPING SETS, ROLLUP, CUBE", "SELECT k, n, COUNT(*) FROM t GROUP BY CUBE (k, n);", Same),
-    (
-        "windows over updating input",
+    ("window aggregates over a changelog table",
+"CREATE TABLE changes (ts TIMESTAMP(3), WATERMARK FOR ts AS ts) \
+         WITH ('connector' = 'filesystem', 'path' = 'p', 'format' = 'debezium-json'); \
+         SELECT COUNT(*) FROM changes GROUP BY TUMBLE(ts, INTERVAL '1' MINUTE);", Differs("TUMBLE, HOP and CUMULATE by event time, without aggregates that depend on the order of rows, such as \
+             `LAST_VALUE`. Open windows store their distinct rows. A change to a closed window is late")),
+("other windows over updating input",
         "SELECT COUNT(*) FROM TABLE(TUMBLE(TABLE updated, DESCRIPTOR(ts), INTERVAL '1' MINUTE)) GROUP BY window_start, window_end;",
         Missing("", "apply the window first, then `GROUP BY`"),
     ),

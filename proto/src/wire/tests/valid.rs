@@ -476,7 +476,18 @@ pub fn with_models() -> Plan {
         OperatorKind::Track(Track { time: 2, objects: 3, keys: keys(), settings }),
         OperatorKind::Crossings(Crossings { time: 2, x: 1, y: 1, keys: keys(), margin: 0.5, keep_ms: 9 }),
         OperatorKind::Recommend(Recommend { keys: keys(), item: 4, ttl_ms: None, settings: limits }),
-        OperatorKind::Calc(Calc { filter: None, project: vec![Expr::column(4, Int64); 3] }),
+        OperatorKind::Calc(Calc {
+            filter: None,
+            project: vec![Expr::literal(LiteralValue::Null, DataType::Array(Box::new(Int64)))],
+        }),
+        OperatorKind::ArrayAggregate(ArrayAggregate {
+            passed: 0,
+            numbered: false,
+            items: Calc { filter: None, project: vec![] },
+            aggregates: vec![aggregate(AggregateFunction::Count, None, DataType::Null, Int64)],
+            changelog: false,
+        }),
+        OperatorKind::Calc(Calc { filter: None, project: vec![Expr::column(0, Int64); 3] }),
         OperatorKind::Guard(Guard { reference, guards: vec!["wrong".into()], changelog: false, late_labels: false }),
         sink(SinkConnector::Blackhole, None, false),
     ];

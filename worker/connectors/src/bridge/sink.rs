@@ -265,6 +265,17 @@ impl BridgeSink {
         Ok(())
     }
 
+    /// Also writes the event time, if no rows have carried it.
+    fn flush_with_time(&mut self) -> Result<()> {
+        self.flush()?;
+        if self.sealed != self.time && self.ended == BridgeInputEnd::No {
+            self.sealed = self.time;
+            let body = self.packer.pack_time(self.time)?;
+            self.append(1, 0, &body)?;
+        }
+        Ok(())
+    }
+
     /// Decides what to do about a lack of disk space. `bytes`: size of the next write. `released`: the position up to
     /// which the parent site has acknowledged the log.
     fn remedy(&self, lack: ExhaustedSpace, bytes: u64, released: u64) -> ShortageRemedy {
@@ -454,12 +465,7 @@ impl Sink for BridgeSink {
     fn prepare(&mut self, epoch: Epoch) -> Result<Vec<u8>> {
         self.progress.check()?;
         self.at_barrier = true;
-        self.flush()?;
-        if self.sealed != self.time && self.ended == BridgeInputEnd::No {
-            self.sealed = self.time;
-            let body = self.packer.pack_time(self.time)?;
-            self.append(1, 0, &body)?;
-        }
+        self.flush_with_time()?;
         self.at_barrier = false;
         let end = self.journal.sync().unavailable(|| format!("{}: its log", self.name))?;
         self.prepared.push_back((epoch, end));
@@ -489,7 +495,7 @@ impl Sink for BridgeSink {
     }
 
     fn ended(&mut self) -> Result<()> {
-        self.flush()?;
+        self.flush_with_time()?;
         self.ended = BridgeInputEnd::ForGood;
         self.append(1, 0, &[])
     }

@@ -81,6 +81,8 @@ impl DownstreamWindowEnds {
                             OperatorKind::Match(_) => ends.in_order,
                             _ => time != TimeDomain::Processing,
                         };
+                        // An operator that fills gaps may run in the parent tier.
+                        ends.fills |= kind.is_bridge();
                         ends.each |= matches!(kind, OperatorKind::Calc(calc) if asks(calc));
                         next.push(edge.to);
                     }

@@ -264,7 +264,10 @@ impl SourceEventTime {
     /// Handles the end of input: advances to the end of time, so that all windows fire.
     pub fn end(&mut self) -> Drain<'_, SourceEmission> {
         self.release(END_OF_TIME);
-        if let Some(newest_ms) = self.newest_ms.filter(|newest_ms| *newest_ms > self.watermark) {
+
+        // The last watermark of a site is the time of its newest row.
+        let newest_ms = self.newest_ms.and(self.newest_ms.max(self.partitions.greatest()));
+        if let Some(newest_ms) = newest_ms.filter(|newest_ms| *newest_ms > self.watermark) {
             self.advance(newest_ms);
         }
         self.advance(END_OF_TIME);

@@ -10,7 +10,7 @@ use ef_proto::function::module;
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
 use ef_proto::plan::{Join, Learn, OperatorKind, Source, TopN};
-use ef_proto::schema::{Field, Schema};
+use ef_proto::schema::{DataType, Field, Schema};
 use ef_proto::state_transfer::StateMeaning;
 use std::collections::BTreeSet;
 
@@ -23,6 +23,12 @@ pub fn brief(text: String) -> String {
 
 /// Describes an expression over named columns. `with_modules` distinguishes the versions of a user-defined function.
 pub fn expression(expr: &Expr, columns: &[String], with_modules: bool) -> String {
+    // A wider integer has the same value. The planner adds such casts, as for AVG, only while a column is narrow.
+    if let ExprKind::Cast { input, .. } = &expr.kind
+        && matches!((&input.ty, &expr.ty), (DataType::Int8 | DataType::Int16 | DataType::Int32, DataType::Int64))
+    {
+        return expression(input, columns, with_modules);
+    }
     if let Some(column) = column_of(expr) {
         return columns.get(column).cloned().unwrap_or_default();
     }

@@ -3,8 +3,7 @@
 
 use super::expr::{self, is_non_null_literal, to_type};
 use super::rel::{PendingRelation, PendingWindowAssign};
-use super::roles::{ColumnTimeRole, RelationWindowing};
-use super::updating_window::{self, UpdatingWindow};
+use super::roles::{ColumnTimeRole, RelationWindowing, UpdatingWindow};
 use super::{RelationLowering, fields, takes_no_changelog};
 use crate::functions::time_series::time_series_call;
 use crate::logical::nodes::WINDOW_COLUMNS;
@@ -70,7 +69,7 @@ impl RelationLowering<'_> {
         }
         if has_updating_window {
             let has_key = |role| keys.iter().any(|(key, _)| rel.role_of(key) == role);
-            updating_window::check_aggregate(has_key(ColumnTimeRole::Start) && has_key(ColumnTimeRole::End), &calls)?;
+            check_updating_window(has_key(ColumnTimeRole::Start) && has_key(ColumnTimeRole::End), &calls)?;
         }
         let place = aggregate.group_expr.iter().map(span_of).find(SqlSpan::is_known);
         self.grouped(rel, keys, calls).map_err(|error| error.or_at(place.unwrap_or(SqlSpan::UNKNOWN)))
@@ -492,4 +491,17 @@ fn exact(arg: Expr) -> Expr {
         _ if arg.ty == DataType::Float32 => to_type(arg, &DataType::Float64),
         _ => arg,
     }
+}
+
+/// Checks that a GROUP BY gives the same result for the rows that remain in a window as for their changelog.
+fn check_updating_window(is_by_window: bool, calls: &[LoweredAggregateCall]) -> Result<(), PlannerError> {
+    use AggregateFunction::{ArrayAgg, FirstValue, LastValue};
+
+    if !is_by_window {
+        return Err(takes_no_changelog("a window without GROUP BY window_start, window_end", SqlSpan::UNKNOWN));
+    }
+    if calls.iter().any(|call| matches!(call.function, FirstValue | LastValue | ArrayAgg)) {
+        return Err(takes_no_changelog("a window aggregate that depends on the order of arrival", SqlSpan::UNKNOWN));
+    }
+    Ok(())
 }

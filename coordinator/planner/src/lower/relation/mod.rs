@@ -44,12 +44,11 @@ use ef_proto::plan::OperatorKind;
 use ef_proto::schema::{DataType, Field};
 use numbering::PendingRowNumber;
 use rel::{PendingRelation, ProjectionBuilder};
-use roles::ColumnTimeRole;
+use roles::{ColumnTimeRole, UpdatingWindow};
 use side_outputs::SideOutputs;
 use source::SourceLowering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use updating_window::UpdatingWindow;
 
 /// The translator from a job's logical plans to one operator graph, with its working state.
 pub struct RelationLowering<'a> {

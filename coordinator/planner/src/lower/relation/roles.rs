@@ -30,3 +30,14 @@ pub struct RelationWindowing {
     /// The time zone of the windows. None: UTC, or the time column has no zone.
     pub zone: Option<String>,
 }
+
+/// Whether the plan node that is being lowered may be a window TVF over a changelog.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum UpdatingWindow {
+    #[default]
+    Refused,
+    /// The node feeds a GROUP BY, through projections and filters only.
+    Accepted,
+    /// It was such a TVF.
+    Found,
+}

@@ -3,12 +3,12 @@
 //! A first window aggregate counts each distinct row: +1 when it is added, and -1 when it is retracted. When the window
 //! closes, the remaining rows are repeated by their counts, and the query's own aggregate reads them.
 
+use super::RelationLowering;
 use super::aggregate::LoweredAggregateCall;
 use super::rel::PendingRelation;
 use super::roles::ColumnTimeRole;
-use super::{RelationLowering, takes_no_changelog};
 use crate::lower::graph::columns::identity;
-use crate::text::error::{PlannerError, SqlSpan};
+use crate::text::error::PlannerError;
 use ef_proto::expr::{BinaryOp, Expr, LiteralValue};
 use ef_proto::plan::{AggregateFunction, Calc, OperatorKind, Unnest};
 use ef_proto::schema::{DataType, Field, RowKind, Schema};
@@ -69,28 +69,4 @@ impl RelationLowering<'_> {
         remaining.windowing = counted.windowing;
         Ok(remaining)
     }
-}
-
-/// Checks that a GROUP BY gives the same result for the remaining rows as for their changelog.
-pub fn check_aggregate(is_by_window: bool, calls: &[LoweredAggregateCall]) -> Result<(), PlannerError> {
-    use AggregateFunction::{ArrayAgg, FirstValue, LastValue};
-
-    if !is_by_window {
-        return Err(takes_no_changelog("a window without GROUP BY window_start, window_end", SqlSpan::UNKNOWN));
-    }
-    if calls.iter().any(|call| matches!(call.function, FirstValue | LastValue | ArrayAgg)) {
-        return Err(takes_no_changelog("a window aggregate that depends on the order of arrival", SqlSpan::UNKNOWN));
-    }
-    Ok(())
-}
-
-/// Whether the plan node that is being lowered may be a window TVF over a changelog.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum UpdatingWindow {
-    #[default]
-    Refused,
-    /// The node feeds a GROUP BY, through projections and filters only.
-    Accepted,
-    /// It was such a TVF.
-    Found,
 }

@@ -1,8 +1,7 @@
 //! Lowers window TVFs. No operator is created yet, because a following GROUP BY may assign rows to windows itself.
 
 use super::rel::{PendingRelation, PendingWindowAssign};
-use super::roles::{ColumnTimeRole, RelationWindowing};
-use super::updating_window::UpdatingWindow;
+use super::roles::{ColumnTimeRole, RelationWindowing, UpdatingWindow};
 use super::{RelationLowering, fields, takes_no_changelog};
 use crate::logical::nodes::{TimeAttribute, WindowTvf};
 use crate::lower::graph::columns::column_of;
