@@ -211,6 +211,9 @@ pub trait StreamOperator: Send {
     /// All upstream tasks of this input have reached the end of time, so it gets no more rows in this run.
     fn on_input_end(&mut self, _input: usize, _now_ms: i64) {}
 
+    /// Called after a restore for each bounded input. It may have ended in an earlier run, and reports that again only later.
+    fn set_input_bounded(&mut self, _input: usize) {}
+
     /// Declares which output columns are read only by PERCENTILE. Called once, before the first row.
     fn set_percentile_fractions(&mut self, _of_column: &ColumnFractions<'_>) {}
 

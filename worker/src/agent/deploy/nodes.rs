@@ -90,6 +90,11 @@ impl<'a> Builder<'a> {
             let idle_time = IdleEventTime::new(self.plan.states_before(op.id), self.plan.feeds_state(op.id));
             operator.set_position(idle_time);
             if op.kind.has_state() {
+                for edge in
+                    self.plan.inputs_of(op.id).filter(|edge| !blobs.is_empty() && self.plan.is_bounded(edge.from))
+                {
+                    operator.set_input_bounded(edge.input);
+                }
                 operator.set_downstream(describe_downstream(self.plan, op));
                 idle_release = plan_idle_release(self.plan, op, idle_time);
             }

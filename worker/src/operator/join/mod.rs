@@ -48,6 +48,8 @@ pub struct RegularJoinOperator {
     /// The processing time at which each join input ended. After [`SETTLED_MS`] more, the other input's rows need no
     /// longer be stored.
     ended_ms: [Option<i64>; 2],
+    /// Whether each input has ended, or may have before a restore.
+    may_have_ended: [bool; 2],
     /// Batches that arrived after the other input had ended, each with its rows' numbers of matches. Only a checkpoint
     /// needs these rows, so they are stored by key only if one comes.
     deferred: Vec<(JoinInputBatch, Vec<u32>)>,
@@ -110,6 +112,7 @@ impl RegularJoinOperator {
             output: output.to_arrow(),
             updates: plan.updates(),
             ended_ms: [None; 2],
+            may_have_ended: [false; 2],
             deferred: Vec::new(),
             deferred_bytes: 0,
             ttls_ms: plan.ttls_ms(),
@@ -213,7 +216,7 @@ impl RegularJoinOperator {
             }
             if arrived.retracts[row] {
                 // Rows need not be stored once the other input has ended.
-                let is_missing = !side.remove(*group, bytes.as_ref()) && self.ended_ms[1 - arrived.input].is_none();
+                let is_missing = !side.remove(*group, bytes.as_ref()) && !self.may_have_ended[1 - arrived.input];
                 self.unmatched_retractions += u64::from(is_missing);
             }
             if self.is_empty(*group) {
@@ -337,6 +340,11 @@ impl StreamOperator for RegularJoinOperator {
 
     fn on_input_end(&mut self, input: usize, now_ms: i64) {
         self.ended_ms[input].get_or_insert(now_ms);
+        self.may_have_ended[input] = true;
+    }
+
+    fn set_input_bounded(&mut self, input: usize) {
+        self.may_have_ended[input] = true;
     }
 
     fn snapshot(&mut self, store: &mut dyn KeyedStateStore) -> Result<Vec<u8>> {
