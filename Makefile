@@ -1,4 +1,4 @@
-# Recipes for users, developers and CI. docs/install.md describes the builds, and docs/testing.md the tests.
+# Recipes for users, developers and CI. docs/start/install.md describes the builds, and docs/internals/testing.md the tests.
 CARGO ?= cargo
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 RELEASE := $(TARGET)/release

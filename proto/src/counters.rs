@@ -242,10 +242,10 @@ mod tests {
 
     #[test]
     fn manual_has_the_table() {
-        let manual = include_str!("../../docs/metrics.md");
+        let manual = include_str!("../../docs/reference/metrics.md");
         let row = |counter: Counter| format!("| `{}` | `{}` | {} |", counter.name(), counter.metric(), counter.help());
         let rows = Counter::ALL.map(row).join("\n");
-        assert!(manual.contains(&rows), "docs/metrics.md lacks these lines:\n{rows}");
+        assert!(manual.contains(&rows), "docs/reference/metrics.md lacks these lines:\n{rows}");
     }
 
     #[test]

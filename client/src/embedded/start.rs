@@ -64,7 +64,7 @@ impl Start {
             tell(
                 "the state is from an earlier version of EdgeFlow: the job resumes as that version planned \
                  it, and gives the same results as with that version; see \"State of earlier versions\" in \
-                 docs/state.md",
+                 docs/operate/state.md",
             );
             // The job runs with a plan from an earlier version of the planner's rules, so discard `version`, which
             // describes the operators of the newest plan.

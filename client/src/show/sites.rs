@@ -283,11 +283,11 @@ mod tests {
         let far = Backlog { rows_per_hour: 1_040, bytes_per_hour: 46_800, ..Backlog::default() };
         let away = site("plant-a/line-2", "AWAY", now_ms - 3 * HOUR, far);
         let all = sites(&[site("plant-a/line-1", "CONNECTED", now_ms - 1_000, near), away.clone()], now_ms, false);
-        let page =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/edge.md")).expect("the manual");
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/edge.md"))
+            .expect("the manual");
         for shown in [all.to_string(), lost(&away, now_ms)] {
-            let lines: String = shown.lines().map(|line| format!("    {}\n", line.trim_end())).collect();
-            assert!(page.contains(&lines), "docs/edge.md has no\n{lines}");
+            let lines: String = shown.lines().map(|line| format!("{}\n", line.trim_end())).collect();
+            assert!(page.contains(&format!("\n{lines}")), "docs/guides/edge.md has no\n{lines}");
         }
     }
 

@@ -41,7 +41,7 @@ fn an_index_is_the_table_of_the_query() {
     data_stream_takes_rows_with_and_without_a_key(&server, work.path());
     only_bad_rows_go_to_the_error_table(&server, work.path());
     rows_for_unwritable_indices_go_to_the_error_table(&server, work.path());
-    let printed = manual::printed("docs/elasticsearch.md", "localhost:9200", &server.address());
+    let printed = manual::printed("docs/reference/elasticsearch.md", "localhost:9200", &server.address());
     assert!(printed.ends_with("{\"count\":3}"), "{printed}");
 }
 

@@ -41,7 +41,7 @@ fn points_are_there_once_and_as_they_were_written() {
     table(&db, "texts (a SYMBOL, b SYMBOL, s VARCHAR, n LONG, ts TIMESTAMP)", "ts, a, b");
     let texts = SpecialCharacterRows::write("questdb", &db.address(), "");
     texts.assert_stored(&rows(&db, "SELECT n, a, b, s FROM texts"));
-    manual::printed("docs/influxdb.md", "localhost:9000", &db.address());
+    manual::printed("docs/reference/influxdb.md", "localhost:9000", &db.address());
     assert_eq!(rows(&db, "SELECT count() FROM points"), [[json!(1_000)]]);
 }
 

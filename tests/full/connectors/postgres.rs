@@ -348,7 +348,7 @@ fn rows_are_looked_up_by_any_columns() {
 fn script_of_the_manual_runs_as_it_stands() {
     require_root();
     PostgresServer::require_installed();
-    let page = std::fs::read_to_string(ef_tests::repository().join("docs/postgres.md")).expect("UTF-8");
+    let page = std::fs::read_to_string(ef_tests::repository().join("docs/reference/postgres.md")).expect("UTF-8");
     let script = page.split("```\n").nth(1).expect("the page has a script");
     let programs = efctl().parent().expect("a folder").display().to_string();
     let mut command = std::process::Command::new("unshare");

@@ -1,4 +1,4 @@
-//! The steps of docs/upgrade.md with real processes: a service and a fleet are upgraded and rolled back, and a backup
+//! The steps of docs/operate/upgrade.md with real processes: a service and a fleet are upgraded and rolled back, and a backup
 //! is restored, moved to another directory, and inspected beside the original.
 
 use ef_tests::ctl::EfctlClient;

@@ -19,50 +19,51 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("README.md", "MQTT, Kafka", "a picture"),
     ("README.md", "sh deploy/setup.sh", "a build"),
     ("README.md", "make build", "a build; the example has a test of its own"),
-    ("docs/metrics.md", "global:", "Alertmanager"),
-    ("docs/metrics.md", "scrape_configs:", "Prometheus"),
-    ("docs/api.md", "curl", "a job `hot`"),
-    ("docs/apply.md", "", "a coordinator; tests/full/cluster/apply.rs runs these steps"),
-    ("docs/cameras.md", "sh deploy", "a build; the example has a test of its own"),
-    ("docs/cameras.md", "efctl camera look", "a camera; tests/full/cameras runs this command"),
-    ("docs/cluster.md", "efctl cluster start", "Ctrl-C"),
-    ("docs/cluster.md", "efctl submit hot.sql --replace", "a job `hot`"),
-    ("docs/cluster.md", "max by", "Prometheus"),
-    ("docs/edge.md", "efctl token create", "two machines"),
-    ("docs/edge.md", "efctl serve --data-dir /var", "two machines"),
-    ("docs/edge.md", "'tier'", "a part of a statement"),
-    ("docs/edge.md", "the disk has space", "a line of the log"),
-    ("docs/edge.md", "efctl stop fleet", "a job `fleet`"),
-    ("docs/elasticsearch.md", "", "OpenSearch; the example has a test of its own"),
-    ("docs/event-time.md", "late rows of table", "an error's text"),
-    ("docs/fleet.md", "", "a cloud and sites; tests/long/edge/site_management.rs runs these steps"),
-    ("docs/functions.md", "make -C", "Rust with its target for WebAssembly; the project has a test of its own"),
-    ("docs/functions.md", "CREATE FUNCTION", "the module that the line above it makes"),
-    ("docs/functions.md", "///", "Rust"),
-    ("docs/high-availability.md", "", "three machines; tests/full/cluster/coordinators runs these steps"),
-    ("docs/image-models.md", "efctl model register", "a detector; tests/full/cameras runs these commands"),
-    ("docs/image-models.md", "sh deploy", "Mosquitto and InfluxDB; the example has a test of its own"),
-    ("docs/image-models.md", "CREATE MODEL surface", "a backbone; tests/full/cameras runs this job"),
-    ("docs/influxdb.md", "", "QuestDB; the example has a test of its own"),
-    ("docs/install.md", "sh deploy/examples", "Kafka, Mosquitto and Redis; the example has a test of its own"),
-    ("docs/kubernetes.md", "", "Kubernetes; tests/long/kubernetes.rs runs these steps"),
-    ("docs/models.md", "rows, and the labels", "a picture"),
-    ("docs/postgres.md", "dir=", "PostgreSQL; the script has a test of its own"),
-    ("docs/postgres.md", "sh deploy/examples", "PostgreSQL; the script has a test of its own"),
-    ("docs/recommendations.md", "sh deploy", "Kafka and Redis; the example has a test of its own"),
-    ("docs/reinforcement-learning.md", "sh deploy", "SUMO and Mosquitto; the example has a test of its own"),
-    ("docs/standalone.md", "efctl build motors.sql", "three machines; devices have a test of their own"),
-    ("docs/time-series.md", "sh deploy/examples", "Mosquitto; the example has a test of its own"),
-    ("docs/run.md", "sudo", "systemd"),
-    ("docs/security.md", "", "a network with several machines"),
-    ("docs/troubleshooting.md", "efctl get", "a job"),
-    ("docs/troubleshooting.md", "efctl why", "a job"),
-    ("docs/tutorial.md", "", "one shell session, which manual/tutorial.rs runs"),
-    ("docs/upgrade.md", "", "a service, which a test of its own has"),
+    ("docs/reference/metrics.md", "global:", "Alertmanager"),
+    ("docs/reference/metrics.md", "scrape_configs:", "Prometheus"),
+    ("docs/reference/api.md", "curl", "a job `hot`"),
+    ("docs/operate/apply.md", "", "a coordinator; tests/full/cluster/apply.rs runs these steps"),
+    ("docs/guides/cameras.md", "sh deploy", "a build; the example has a test of its own"),
+    ("docs/guides/cameras.md", "efctl camera look", "a camera; tests/full/cameras runs this command"),
+    ("docs/operate/cluster.md", "efctl cluster start", "Ctrl-C"),
+    ("docs/operate/cluster.md", "efctl submit hot.sql --replace", "a job `hot`"),
+    ("docs/operate/cluster.md", "max by", "Prometheus"),
+    ("docs/guides/edge.md", "efctl token create", "two machines"),
+    ("docs/guides/edge.md", "efctl serve --data-dir /var", "two machines"),
+    ("docs/guides/edge.md", "'tier'", "a part of a statement"),
+    ("docs/guides/edge.md", "the disk has space", "a line of the log"),
+    ("docs/guides/edge.md", "efctl stop fleet", "a job `fleet`"),
+    ("docs/reference/elasticsearch.md", "", "OpenSearch; the example has a test of its own"),
+    ("docs/guides/event-time.md", "late rows of table", "an error's text"),
+    ("docs/operate/fleet.md", "", "a cloud and sites; tests/long/edge/site_management.rs runs these steps"),
+    ("docs/guides/functions.md", "make -C", "Rust with its target for WebAssembly; the project has a test of its own"),
+    ("docs/guides/functions.md", "CREATE FUNCTION", "the module that the line above it makes"),
+    ("docs/guides/functions.md", "///", "Rust"),
+    ("docs/operate/high-availability.md", "", "three machines; tests/full/cluster/coordinators runs these steps"),
+    ("docs/guides/image-models.md", "efctl model register", "a detector; tests/full/cameras runs these commands"),
+    ("docs/guides/image-models.md", "sh deploy", "Mosquitto and InfluxDB; the example has a test of its own"),
+    ("docs/guides/image-models.md", "CREATE MODEL surface", "a backbone; tests/full/cameras runs this job"),
+    ("docs/reference/influxdb.md", "", "QuestDB; the example has a test of its own"),
+    ("docs/start/install.md", "sh deploy/examples", "Kafka, Mosquitto and Redis; the example has a test of its own"),
+    ("docs/operate/kubernetes.md", "", "Kubernetes; tests/long/kubernetes.rs runs these steps"),
+    ("docs/guides/models.md", "rows, and the labels", "a picture"),
+    ("docs/reference/postgres.md", "dir=", "PostgreSQL; the script has a test of its own"),
+    ("docs/reference/postgres.md", "sh deploy/examples", "PostgreSQL; the script has a test of its own"),
+    ("docs/guides/recommendations.md", "sh deploy", "Kafka and Redis; the example has a test of its own"),
+    ("docs/guides/reinforcement-learning.md", "sh deploy", "SUMO and Mosquitto; the example has a test of its own"),
+    ("docs/guides/standalone.md", "efctl build motors.sql", "three machines; devices have a test of their own"),
+    ("docs/guides/time-series.md", "sh deploy/examples", "Mosquitto; the example has a test of its own"),
+    ("docs/operate/run.md", "sudo", "systemd"),
+    ("docs/operate/security.md", "", "a network with several machines"),
+    ("docs/operate/troubleshooting.md", "efctl get", "a job"),
+    ("docs/operate/troubleshooting.md", "efctl why", "a job"),
+    ("docs/start/tutorial.md", "", "one shell session, which manual/tutorial.rs runs"),
+    ("docs/operate/upgrade.md", "", "a service, which a test of its own has"),
 ];
 
 /// Pages for contributors, which are not checked.
-const LEFT_OUT: [&str; 3] = ["docs/architecture.md", "docs/contributing.md", "docs/benchmarks.md"];
+const LEFT_OUT: [&str; 3] =
+    ["docs/internals/architecture.md", "docs/internals/contributing.md", "docs/reference/benchmarks.md"];
 
 /// Commands that start servers on fixed ports. They run in their own network namespace.
 const SERVERS: [&str; 2] = ["efctl serve", "export PATH"];
@@ -70,17 +71,17 @@ const SERVERS: [&str; 2] = ["efctl serve", "export PATH"];
 /// Tables that an example of the manual reads but another page declares: (page, start of the example, DDL of the tables).
 const GIVEN: &[(&str, &str, &str)] = &[
     (
-        "docs/anomalies.md",
+        "docs/guides/anomalies.md",
         "SELECT * FROM scored",
         "CREATE VIEW scored AS SELECT machine, ts, amps > 9 AS unusual, 'amps' AS cause FROM readings;",
     ),
     (
-        "docs/sql.md",
+        "docs/reference/sql.md",
         "CREATE TABLE rules",
         "CREATE TABLE readings (device STRING, kind STRING, v DOUBLE, proc_time AS PROCTIME()) WITH ('connector' = 'datagen');",
     ),
     (
-        "docs/sql.md",
+        "docs/reference/sql.md",
         "SELECT machine",
         "CREATE TABLE readings (machine STRING, ts TIMESTAMP(3), celsius DOUBLE, WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen');",
     ),
@@ -284,7 +285,7 @@ fn examples_of_the_manual_run_as_they_stand() {
     assert!(wrong.is_empty(), "fix the example, or list what it needs in tests/full/shipping/manual.rs:\n{wrong}");
 }
 
-/// Simulates the machine that docs/upgrade.md assumes: a service `edgeflow`, a job `hot`, and private directories.
+/// Simulates the machine that docs/operate/upgrade.md assumes: a service `edgeflow`, a job `hot`, and private directories.
 const MACHINE: &str = r#"
 set -e
 ip link set lo up
@@ -316,7 +317,7 @@ fn upgrade_backup_and_restore_work_as_documented() {
     let work = clone();
     let work = work.path();
     std::fs::write(work.join("hot.sql"), numbers("")).expect("writable");
-    let page = pages().into_iter().find(|page| page.name == "docs/upgrade.md").expect("it is there");
+    let page = pages().into_iter().find(|page| page.name == "docs/operate/upgrade.md").expect("it is there");
     let steps: String = page.examples().into_iter().map(|example| example.text).collect();
     let script = format!("{MACHINE}set -x\n{steps}\nruns\nefctl stop hot --wait\n");
     let mut machine = command("unshare", work);
@@ -392,8 +393,8 @@ fn manual_names_each_option_of_the_binaries() {
     while let Some(words) = commands.pop() {
         let command = words.join(" ");
         let text = match command.as_str() {
-            "efctl run" | "efctl serve" => page("docs/run.md"),
-            "efctl cluster start" | "ef-coordinator" | "ef-worker" => page("docs/cluster.md"),
+            "efctl run" | "efctl serve" => page("docs/operate/run.md"),
+            "efctl cluster start" | "ef-coordinator" | "ef-worker" => page("docs/operate/cluster.md"),
             _ => all.as_str(),
         };
         let (options, own) = help(&words, work.path());
@@ -439,17 +440,17 @@ fn tables_of_options_have_the_options_and_defaults_of_connectors_and_formats() {
     // Each connector or format's options, with the pages that must document them: those that the manual's overview
     // table links to.
     let mut topics = vec![
-        (list(&all["every_table"]), vec!["docs/connectors.md".to_string(), "docs/edge.md".into()]),
-        (list(&all["every_lookup"]), vec!["docs/lookup.md".into()]),
+        (list(&all["every_table"]), vec!["docs/reference/connectors.md".to_string(), "docs/guides/edge.md".into()]),
+        (list(&all["every_lookup"]), vec!["docs/reference/lookup.md".into()]),
     ];
-    for (kind, page) in [("connectors", "docs/connectors.md"), ("formats", "docs/formats.md")] {
-        let text = &pages.iter().find(|found| found.name == page).expect("it is there").text;
+    for (kind, page) in [("connectors", "docs/reference/connectors.md"), ("formats", "docs/reference/formats.md")] {
+        let overview = pages.iter().find(|found| found.name == page).expect("it is there");
         for about in all[kind].as_array().expect("a list") {
             let name = about["name"].as_str().expect("a name");
-            let row = text.lines().find(|line| line.starts_with("| `") && line.contains(&format!("`{name}`")));
+            let row = overview.text.lines().find(|line| line.starts_with("| `") && line.contains(&format!("`{name}`")));
             let row = row.unwrap_or_else(|| panic!("{page} does not list `{name}`"));
             let links = row.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
-            let links = links.map(|file| if file.is_empty() { page.into() } else { format!("docs/{file}") });
+            let links = links.map(|file| overview.resolve_link(file));
             let mut options = list(&about["options"]);
             // `changelog-json` has the options of `json`, as its row in the manual's table of formats states.
             options.iter_mut().for_each(|(name, _)| *name = name.replace("changelog-json.", "json."));
@@ -490,7 +491,7 @@ fn tables_of_options_have_the_options_and_defaults_of_connectors_and_formats() {
 
 #[test]
 fn troubleshooting_quotes_only_existing_messages() {
-    let page = pages().into_iter().find(|page| page.name == "docs/troubleshooting.md").expect("it is there");
+    let page = pages().into_iter().find(|page| page.name == "docs/operate/troubleshooting.md").expect("it is there");
     let sources = sources();
     let quoted = page
         .text
@@ -516,7 +517,8 @@ fn shown(value: &Value) -> String {
 
 #[test]
 fn function_examples_return_documented_values() {
-    let page = pages().into_iter().find(|page| page.name == "docs/sql-functions.md").expect("the page of functions");
+    let page =
+        pages().into_iter().find(|page| page.name == "docs/reference/sql-functions.md").expect("the page of functions");
     let rows = "(VALUES (3, 'b'), (1, 'a'), (3, 'c')) AS t (x, s)";
     assert!(page.text.contains(rows), "over which the aggregates are");
     let (plain, aggregates) = page.text.split_once("## Aggregates").expect("a section of their own");
@@ -553,10 +555,9 @@ fn links_of_the_manual_lead_to_pages_and_headings() {
     let pages = pages();
     let mut broken = String::new();
     for page in &pages {
-        let folder = Path::new(&page.name).parent().expect("a file has one");
         for link in page.links().filter(|link| !link.contains("://")) {
             let (file, heading) = link.split_once('#').unwrap_or((link, ""));
-            let name = if file.is_empty() { page.name.clone() } else { folder.join(file).display().to_string() };
+            let name = page.resolve_link(file);
             let there = match pages.iter().find(|other| other.name == name) {
                 Some(other) => heading.is_empty() || other.anchors().iter().any(|anchor| anchor == heading),
                 None => root().join(&name).exists(),

@@ -1,5 +1,5 @@
 //! Time-series aggregates and resampled rows match a naive recomputation in Python, for a thousand random streams with
-//! late rows, resets, rollovers and gaps. The recipes of `docs/time-series.md` run in `manual.rs`.
+//! late rows, resets, rollovers and gaps. The recipes of `docs/guides/time-series.md` run in `manual.rs`.
 
 mod edges;
 

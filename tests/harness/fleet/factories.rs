@@ -337,7 +337,7 @@ impl FactoryFleet {
         assert!(found == expected, "{what}: {} pictures, {} were sent", found.len(), expected.len());
     }
 
-    /// Backs up the cloud as docs/upgrade.md describes: stops it, copies its directories, and restarts it.
+    /// Backs up the cloud as docs/operate/upgrade.md describes: stops it, copies its directories, and restarts it.
     #[track_caller]
     pub fn back_up(&mut self) -> PathBuf {
         self.cloud.kill();

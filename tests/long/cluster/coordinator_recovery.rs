@@ -1,4 +1,4 @@
-//! The steps of `docs/high-availability.md` for lost disks: one, the majority, and all.
+//! The steps of `docs/operate/high-availability.md` for lost disks: one, the majority, and all.
 
 use crate::full::cluster::coordinators::CheckedJob;
 use ef_tests::EfctlRun;

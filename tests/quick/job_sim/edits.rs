@@ -34,7 +34,7 @@ impl SinkHistory {
     }
 }
 
-/// Whether docs/state.md allows this edit without consent to a loss.
+/// Whether docs/operate/state.md allows this edit without consent to a loss.
 pub fn must_accept(old: &Job, edit: &Edit) -> bool {
     let stores_no_rows = Query::aggregates_rows;
     let is_unshared = old.inserts.iter().all(|insert| !has_updating_input(&insert.query));

@@ -1,5 +1,6 @@
 //! The job simulator: generated SQL runs through the real planner, tasks, operators and state on a simulated clock, with
-//! pauses, kills, rescales and edits. The sinks must end with the rows that a recomputation gives. See docs/testing.md.
+//! pauses, kills, rescales and edits. The sinks must end with the rows that a recomputation gives.
+//! See docs/internals/testing.md.
 
 mod allowances;
 mod checks;

@@ -1,6 +1,7 @@
-//! Checks the manual against the planner. Each row of the Flink SQL table in `docs/flink.md` is planned here, and must
-//! match the result. `docs/sql-functions.md` must list exactly the existing functions; its examples run in
-//! `tests/full/shipping/manual.rs`. SET options must be in `docs/settings.md`, or in `docs/state.md` for checkpoints.
+//! Checks the manual against the planner. Each row of the Flink SQL table in `docs/guides/flink.md` is planned here,
+//! and must match the result. `docs/reference/sql-functions.md` must list exactly the existing functions; its examples
+//! run in `tests/full/shipping/manual.rs`. SET options must be in `docs/reference/settings.md`, or in
+//! `docs/operate/state.md` for checkpoints.
 
 use super::{AnyModel, try_plan};
 use crate::contract::options::PlanOptions;
@@ -131,7 +132,7 @@ const PARTS: &[(&str, &str, FlinkSupport)] = &[
         "FOR SYSTEM_TIME AS OF processing time",
         "SELECT t.k FROM t JOIN v FOR SYSTEM_TIME AS OF t.p ON t.n > v.n;",
         Differs(
-            "also accepts a small source table, which Flink rejects; see [broadcast joins](sql.md#broadcast-joins-for-dynamic-rules)",
+            "also accepts a small source table, which Flink rejects; see [broadcast joins](../reference/sql.md#broadcast-joins-for-dynamic-rules)",
         ),
     ),
     ("IN, EXISTS and their negations", "SELECT k FROM t WHERE NOT EXISTS (SELECT 1 FROM v WHERE v.k = t.k);", Same),
@@ -200,7 +201,7 @@ fn manual_matches_flink_sql_support() {
         table += &line(part, here);
     }
     assert!(wrong.is_empty(), "{wrong}");
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/flink.md");
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/guides/flink.md");
     let text = std::fs::read_to_string(&path).expect("the manual");
     let (before, rest) = text.split_once(BEGIN).expect("the manual has the table");
     let (found, after) = rest.split_once(END).expect("the table ends");
@@ -208,7 +209,7 @@ fn manual_matches_flink_sql_support() {
         std::fs::write(&path, format!("{before}{BEGIN}{table}{END}{after}")).expect("writable");
         return;
     }
-    assert!(found == table, "docs/flink.md differs (UPDATE_GOLDEN=1 writes it):\n{table}");
+    assert!(found == table, "docs/guides/flink.md differs (UPDATE_GOLDEN=1 writes it):\n{table}");
 }
 
 /// Syntax that looks like a function call but is not a function to the planner.
@@ -229,28 +230,32 @@ fn names(calls: &str) -> Vec<String> {
 
 #[test]
 fn manual_lists_each_function_and_no_other() {
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/sql-functions.md");
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/sql-functions.md");
     let text = std::fs::read_to_string(&path).expect("the manual");
     let calls = text.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     let listed: BTreeSet<String> = calls.flat_map(names).collect();
     let known: BTreeSet<String> = known_names().into_iter().chain(SYNTAX.map(String::from)).collect();
     let missing: Vec<&String> = known.difference(&listed).collect();
     let unknown: Vec<&String> = listed.difference(&known).collect();
-    assert!(missing.is_empty() && unknown.is_empty(), "docs/sql-functions.md lacks {missing:?}, and has {unknown:?}");
+    assert!(
+        missing.is_empty() && unknown.is_empty(),
+        "docs/reference/sql-functions.md lacks {missing:?}, and has {unknown:?}"
+    );
 }
 
 #[test]
 fn manual_lists_each_set_option() {
     let page = |name| std::fs::read_to_string(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name));
-    let text = ["settings.md", "scheduling.md", "state.md"].map(|name| page(name).expect("the manual")).concat();
+    let pages = ["reference/settings.md", "operate/scheduling.md", "operate/state.md"];
+    let text = pages.map(|name| page(name).expect("the manual")).concat();
     let missing: Vec<&str> = config::known().filter(|key| !text.contains(&format!("`{key}`"))).collect();
-    assert!(missing.is_empty(), "docs/settings.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/settings.md lacks {missing:?}");
 }
 
 #[test]
 fn manual_lists_each_option_of_models() {
     use crate::bind::model::{OPTIONS, learner, learner_inputs, publishing};
-    let page = |name| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("../../docs/{name}.md"));
+    let page = |name| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("../../docs/guides/{name}.md"));
     let pages = ["anomalies", "inference", "registry", "learning", "federated", "reinforcement-learning"];
     let text = pages.map(|name| std::fs::read_to_string(page(name)).expect("the manual")).concat();
     let all = [OPTIONS, learner::OPTIONS, learner_inputs::OPTIONS, publishing::OPTIONS].concat();

@@ -254,8 +254,8 @@ fn manual_lists_every_metric_and_alerts_use_only_those() {
     let page = render(&metric_values(), 10_000);
     let families: BTreeSet<&str> =
         page.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next()).collect();
-    let manual =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md")).expect("the manual");
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md"))
+        .expect("the manual");
     let listed = |family: &str| {
         let mut rows = manual.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
         rows.any(|(begin, metric_values)| {
@@ -269,12 +269,12 @@ fn manual_lists_every_metric_and_alerts_use_only_those() {
         manual.contains(&format!("`{family}`")) || at_site.is_some_and(|row| manual.contains(&row))
     };
     let missing: Vec<&str> = families.iter().copied().filter(|family| !listed(family) && !is_counter(family)).collect();
-    assert!(missing.is_empty(), "docs/metrics.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/metrics.md lacks {missing:?}");
     // In the docs, the first column of the metrics reference table holds prefixes, not metric names.
     let lines = manual.lines().map(|line| {
         line.strip_prefix("| `edgeflow").and_then(|row| row.split_once("_` | ")).map_or(line, |(_, rest)| rest)
     });
     let words = lines.flat_map(|line| line.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_')));
     let unknown: Vec<&str> = words.filter(|word| word.starts_with("edgeflow_") && !families.contains(word)).collect();
-    assert!(unknown.is_empty(), "docs/metrics.md names {unknown:?}");
+    assert!(unknown.is_empty(), "docs/reference/metrics.md names {unknown:?}");
 }

@@ -1,7 +1,7 @@
 """Expressions over one row: casts, numbers, texts, times, arrays, maps and JSON, each with values at the edges of their types.
 
 An expression grows from a template of its kind. In a template `{text}` is an expression of that kind, and `{1|2|3}` one of these.
-What docs/sql.md names under "Values at the edges" is left out where Flink does not follow its own manual. So are
+What docs/reference/sql.md names under "Values at the edges" is left out where Flink does not follow its own manual. So are
 - a FLOAT before a DOUBLE, whose result is a FLOAT in Flink, and a DOUBLE the other way round;
 - `EXTRACT(EPOCH …)` of an instant, to which Flink adds the offset of the session's zone;
 - `TRY_CAST(… AS DECIMAL(p, s))` of a text that is no number inside another expression, where it is 0 in Flink;

@@ -8,17 +8,26 @@ pub fn root() -> PathBuf {
 
 /// One Markdown file of the manual: README.md or a page of docs/.
 pub struct ManualPage {
-    /// The page's path, such as `docs/run.md`.
+    /// The page's path, such as `docs/operate/run.md`.
     pub name: String,
     pub text: String,
 }
 
-/// README.md, then the pages of docs/ by name.
+/// README.md, then the pages of docs/ and its folders by file name. The examples run in this order, in one directory.
 pub fn pages() -> Vec<ManualPage> {
-    let entries = std::fs::read_dir(root().join("docs")).expect("the manual");
-    let names = entries.map(|entry| format!("docs/{}", entry.expect("readable").file_name().display()));
-    let mut names: Vec<String> = names.filter(|name| name.ends_with(".md")).collect();
-    names.sort();
+    let mut names: Vec<String> = Vec::new();
+    let mut folders = vec!["docs".to_string()];
+    while let Some(folder) = folders.pop() {
+        for entry in std::fs::read_dir(root().join(&folder)).expect("the manual") {
+            let name = format!("{folder}/{}", entry.expect("readable").file_name().display());
+            if root().join(&name).is_dir() {
+                folders.push(name);
+            } else if name.ends_with(".md") {
+                names.push(name);
+            }
+        }
+    }
+    names.sort_by_key(|name| (name.rsplit('/').next().map(str::to_string), name.clone()));
     names.insert(0, "README.md".into());
     let read = |name: &String| std::fs::read_to_string(root().join(name)).expect("UTF-8");
     names.iter().map(|name| ManualPage { name: name.clone(), text: read(name) }).collect()
@@ -88,6 +97,24 @@ impl ManualPage {
     /// The targets of the page's links, such as `run.md#run-summary` or `#options`.
     pub fn links(&self) -> impl Iterator<Item = &str> {
         self.text.split("](").skip(1).filter_map(|rest| rest.split(')').next())
+    }
+
+    /// The path in the repository of a `file` that the page links to. An empty `file` is the page itself.
+    pub fn resolve_link(&self, file: &str) -> String {
+        if file.is_empty() {
+            return self.name.clone();
+        }
+
+        let mut parts: Vec<&str> = self.name.split('/').collect();
+        parts.pop();
+        for part in file.split('/') {
+            if part == ".." {
+                assert!(parts.pop().is_some(), "{}: {file} is outside the repository", self.name);
+            } else {
+                parts.push(part);
+            }
+        }
+        parts.join("/")
     }
 
     /// The anchors of the page's headings.

@@ -24,7 +24,7 @@ const PAUSES: &[(&str, &str)] = &[
 #[test]
 fn tutorial_prints_what_it_shows() {
     require_root();
-    let page = pages().into_iter().find(|page| page.name == "docs/tutorial.md").expect("the tutorial exists");
+    let page = pages().into_iter().find(|page| page.name == "docs/start/tutorial.md").expect("the tutorial exists");
     let blocks: Vec<String> = page.examples().iter().map(|block| block.text.trim_end().into()).collect();
     let (mut script, mut outputs) = (PRELUDE.to_string(), 0);
     for (index, block) in blocks.iter().enumerate().filter(|(_, block)| !block.starts_with('{')) {

@@ -423,8 +423,8 @@ mod tests {
             format!("| `{}` | {default} | {} |\n", opt.name, opt.help)
         };
         let table: String = ALL.iter().map(row).collect();
-        let page = include_str!("../../../../docs/postgres.md");
-        assert!(page.contains(&table), "the table in docs/postgres.md is to be:\n{table}");
+        let page = include_str!("../../../../docs/reference/postgres.md");
+        assert!(page.contains(&table), "the table in docs/reference/postgres.md is to be:\n{table}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Computes each time-series aggregate from one key's readings in time order, as specified in `docs/time-series.md`.
+//! Computes each time-series aggregate from one key's readings in time order, as specified in `docs/guides/time-series.md`.
 
 use crate::error::Result;
 use crate::operator::keyed::take_i64;
