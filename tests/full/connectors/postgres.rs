@@ -349,7 +349,8 @@ fn script_of_the_manual_runs_as_it_stands() {
     require_root();
     PostgresServer::require_installed();
     let page = std::fs::read_to_string(ef_tests::repository().join("docs/reference/postgres.md")).expect("UTF-8");
-    let script = page.split("```\n").nth(1).expect("the page has a script");
+    let (_, from_script) = page.split_once("```sh\n").expect("the page has a script");
+    let (script, _) = from_script.split_once("```\n").expect("the script ends");
     let programs = efctl().parent().expect("a folder").display().to_string();
     let mut command = std::process::Command::new("unshare");
     command.args(["--net", "bash", "-c", &format!("set -e; ip link set lo up\n{script}")]);
