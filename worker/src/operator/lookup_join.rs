@@ -2,7 +2,7 @@
 //!
 //! Rows keep their order. Several batches may wait for responses at a time, but all are completed and emitted before a
 //! watermark, a barrier, an idle-status message or the end of input. So there is no state to snapshot, only a cache that starts
-//! empty. Only a changelog needs keyed state: see [`history`].
+//! empty. Only a changelog needs keyed state: see `history.rs`.
 
 mod cache;
 mod history;

@@ -188,7 +188,7 @@ impl OperatorOutputs {
         Ok(())
     }
 
-    /// Announces to downstream tasks that rows will follow; see [`super::gated::InputGateTask::waits`].
+    /// Announces to downstream tasks that rows will follow; see `InputLayout::waits`.
     pub fn announce(&mut self) -> TaskResult {
         self.metrics.is_idle.store(false, Ordering::Relaxed);
         self.each(&StreamElement::Watermark(i64::MIN), &mut |child| child.outputs.announce())
