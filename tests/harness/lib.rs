@@ -57,6 +57,7 @@ use anyhow::{Context, Result, bail};
 use process::TestHost;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use wait::PATIENCE;
 
@@ -72,7 +73,13 @@ pub fn select_settings<P>(settings: impl IntoIterator<Item = (P, &'static str)>)
 
 /// The root of the checkout.
 pub fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in tests/harness")
+    // Checkouts that share a target directory also share this crate's build, so the working directory decides.
+    static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
+        let current = std::env::current_dir().unwrap_or_default();
+        let mut candidates = current.ancestors().chain(Path::new(env!("CARGO_MANIFEST_DIR")).ancestors());
+        candidates.find(|folder| folder.join("tests/harness/lib.rs").exists()).expect("a checkout").into()
+    });
+    &ROOT
 }
 
 /// The path of a file or folder in `tests/data`.
