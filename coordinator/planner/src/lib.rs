@@ -29,7 +29,7 @@ mod text;
 pub use contract::edition::PlannerEdition;
 pub use contract::inspector::{ModelInspector, descriptor_key, module_key};
 pub use contract::options::{JobPartSpec, PlanOptions};
-pub use contract::planned::{PlannedJob, heirs};
+pub use contract::planned::{PlannedJob, heirs, predict_heirs};
 #[cfg(feature = "sql")]
 pub use logical::catalog::{
     CatalogColumn, CatalogTable, CatalogView, ColumnKind, PlannerTable, SqlCatalog, WatermarkClause,

@@ -6,7 +6,7 @@ use ef_proto::error::{Error, ErrorKind};
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::IGNORE_UNCLAIMED_STATE;
 use ef_proto::plan::{OperatorKind, Plan, StateInheritance};
-use ef_proto::state_transfer::plan_state_transfer;
+use ef_proto::state_transfer::{StateTransfer, plan_state_transfer};
 use ef_proto::wire::generated::control::StateMapping;
 
 /// The advice, appended to error messages, on how to start operators without state in a resumed job.
@@ -116,6 +116,8 @@ pub(super) fn check_consistency(manifest: &Manifest, plan: &Plan, fresh_start_hi
              table under another name, or start without its earlier rows with --allow-non-restored-state",
             name(table)
         )
+    } else if let Some(loss) = describe_abandoned(manifest, &transfer).next() {
+        format!("{loss}; keep that part of the SQL as it was, or accept the loss with --allow-non-restored-state")
     } else if let Some((heir, aggregate)) = inheritances.find_map(|heir| Some((heir, heir.list_redefined().next()?))) {
         format!(
             "`{aggregate}` in `{}` cannot continue, because its argument has another type or definition; keep that \
@@ -128,11 +130,19 @@ pub(super) fn check_consistency(manifest: &Manifest, plan: &Plan, fresh_start_hi
     Err(Error::invalid(message).or_kind(ErrorKind::StateLoss))
 }
 
+/// Describes the state that a changed query loses, although another query keeps it.
+fn describe_abandoned(manifest: &Manifest, transfer: &StateTransfer) -> impl Iterator<Item = String> {
+    transfer.abandoned.iter().filter_map(|(id, sink)| {
+        let old = manifest.operators.iter().find(|old| old.id == *id && has_state(old))?;
+        Some(format!("the query for table `{sink}` loses the state of `{}`, which only other queries keep", old.name))
+    })
+}
+
 /// Notices about tables that are read again, and about results that lack earlier rows or keep outdated ones.
 pub fn list_notices(manifest: &Manifest, plan: &Plan) -> Vec<String> {
     let transfer = plan_state_transfer(manifest, plan);
     let name = |id: &OperatorId| name_operator(plan, *id);
-    let mut notices = Vec::new();
+    let mut notices: Vec<String> = describe_abandoned(manifest, &transfer).collect();
 
     for (from, new) in &transfer.unprepared {
         if let Some(OperatorKind::Source(source)) = plan.operator(*from).map(|from| &from.kind) {

@@ -3,8 +3,8 @@
 //! Ids are not enough: any change upstream gives another one, and similar operators are numbered in file
 //! order. State fits if the operator does the same (kind, window, clock) with the same keys of the same tables. For windows
 //! and GROUP BY this is decided per aggregate: aggregates in both revisions continue, and new ones start with the rows
-//! after the change. A changed upstream WHERE applies from the change on, if the results reach the same table. Operators
-//! that store rows need the same conditions as before, and no new columns.
+//! after the change. For these and for the streams of a regular join, a changed upstream WHERE applies from the change on, if
+//! the results reach the same table. Other operators that store rows need the same conditions. None gets new columns.
 //!
 //! Each sink that an old operator fed passes its state to one new operator. State that fits several equally well is not used.
 
@@ -19,6 +19,8 @@ pub struct StateOrigin {
     pub inheritance: StateInheritance,
     /// For each input, the columns that remain of its stored rows. Empty if all rows are unchanged.
     pub projections: Vec<RowProjection>,
+    /// For each grouping key, its position in the stored keys. Empty if their order is unchanged.
+    pub key_order: Vec<usize>,
 }
 
 /// Selects columns from stored rows.
@@ -39,13 +41,18 @@ impl StateOrigin {
         inheritance.old == inheritance.new
             && !inheritance.rewrites()
             && !inheritance.refiltered
-            && self.projections.is_empty()
+            && self.is_inheritance()
+    }
+
+    /// Whether [`StateOrigin::inheritance`] alone describes the migration.
+    pub fn is_inheritance(&self) -> bool {
+        self.projections.is_empty() && self.key_order.is_empty()
     }
 }
 
 impl From<StateInheritance> for StateOrigin {
     fn from(inheritance: StateInheritance) -> StateOrigin {
-        StateOrigin { inheritance, projections: Vec::new() }
+        StateOrigin { inheritance, ..StateOrigin::default() }
     }
 }
 
@@ -137,14 +144,18 @@ fn compare<'a>(
         && is.inputs.values().all(keeps_side)
         && (!is.stored.is_empty() || common_inputs().all(|(now, then)| now.columns == then.columns));
     let strands_rows = is.is_updated && was.inputs.keys().any(|from| !is.inputs.contains_key(from));
-    if !does_the_same || strands_rows {
+    if !does_the_same || strands_rows || !has_same_bounded_rows(was, is) {
         return None;
     }
 
     // If the input has retractions, only the filters after the retracting operator must stay the same, so that every
     // retraction reaches the row that it cancels.
-    let may_refilter =
-        if is.is_updated { common_inputs().all(|(now, then)| now.since == then.since) } else { is.counts };
+    let is_regular_join = is.stored.len() == 2;
+    let may_refilter = if is.is_updated {
+        common_inputs().all(|(now, then)| now.since == then.since)
+    } else {
+        is.counts || is_regular_join
+    };
     let has_same_filters = common_inputs().all(|(now, then)| now.filters == then.filters);
     let sinks: Vec<&String> = was.ends.iter().filter(|sink| is.ends.contains(*sink)).collect();
     if !has_same_filters && (!may_refilter || sinks.is_empty()) {
@@ -158,15 +169,39 @@ fn compare<'a>(
         projections.clear();
     }
 
+    let key_order = match_keys(was, is)?;
+
     let rank = MatchRank {
         shares_sink: !sinks.is_empty(),
         has_same_filters,
-        has_same_contents: was.inputs == is.inputs && !inheritance.rewrites(),
+        has_same_contents: was.inputs == is.inputs && !inheritance.rewrites() && key_order.is_empty(),
         has_same_settings: was.settings == is.settings,
         kept_aggregates: inheritance.kept.len(),
         has_same_id: old == new,
     };
-    Some(Candidate { rank, origin: StateOrigin { inheritance, projections }, sinks })
+    Some(Candidate { rank, origin: StateOrigin { inheritance, projections, key_order }, sinks })
+}
+
+/// Whether each bounded input of a join gets exactly the rows that it got before. It will not receive the others, and
+/// after its end the join has not stored the rows that they would match.
+fn has_same_bounded_rows(was: &StateMeaning, is: &StateMeaning) -> bool {
+    let is_bounded = |input: &InputLineage| was.inputs.values().any(|old| old.is_bounded && old.number == input.number);
+    let is_in = |all: &StateMeaning, (from, input): (&String, &InputLineage)| {
+        !is_bounded(input) || all.inputs.get(from).is_some_and(|other| other.filters == input.filters)
+    };
+
+    was.inputs.iter().all(|input| is_in(is, input)) && is.inputs.iter().all(|input| is_in(was, input))
+}
+
+/// Returns [`StateOrigin::key_order`], or None if the keys differ in more than their order.
+fn match_keys(was: &StateMeaning, is: &StateMeaning) -> Option<Vec<usize>> {
+    let order = match_columns(&was.key_columns, &is.key_columns)?.kept;
+    let mut stored = 0..was.key_columns.len();
+
+    if order.iter().copied().eq(stored.clone()) {
+        return Some(Vec::new());
+    }
+    (order.len() == stored.len() && stored.all(|key| order.contains(&key))).then_some(order)
 }
 
 fn match_aggregates(was: &StateMeaning, is: &StateMeaning) -> Option<StateInheritance> {

@@ -23,6 +23,10 @@ pub struct StateDescription {
     pub meanings: StateMeanings,
     /// The operators whose state can be dropped without a loss, such as the copy of a table.
     pub disposable: BTreeSet<OperatorId>,
+    /// The joins of a stream with bounded tables, each with the sources of those tables. Once these have finished, no
+    /// stored row of the stream can match again, so the state can be dropped without a loss.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub disposable_after: BTreeMap<OperatorId, Vec<OperatorId>>,
 }
 
 /// Describes what an operator's state contains, independently of the operator's id. It is stored, so
@@ -39,7 +43,7 @@ pub struct StateMeaning {
     pub columns: usize,
     /// Whether the aggregates are emitted as partial results.
     pub is_partial: bool,
-    /// Whether the operator is an aggregation, even one without aggregate calls.
+    /// Whether the operator is an aggregation, even one without aggregate calls, or prepares the values of one.
     pub counts: bool,
     /// The sink tables that the operator's results reach.
     pub ends: BTreeSet<String>,
@@ -56,6 +60,12 @@ pub struct StateMeaning {
     /// For each input, the stored columns, if the operator can continue with only some of them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub stored: Vec<Vec<StoredColumn>>,
+    /// The grouping keys in stored order, if there are several.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub key_columns: Vec<StoredColumn>,
+    /// Whether the state only serves aggregates downstream, which report its loss as their own.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_auxiliary: bool,
     /// A hash of each output column's lineage, if the columns may change while the state is kept.
     #[serde(default, skip_serializing_if = "is_default")]
     pub outputs: Vec<u64>,
@@ -80,6 +90,9 @@ pub struct InputLineage {
     /// The filters between this operator and the upstream operator that retracts rows. A new revision must keep these
     /// filters to inherit the state.
     pub since: BTreeSet<BTreeSet<String>>,
+    /// Whether these rows reach an input of a regular join that has only bounded tables.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_bounded: bool,
 }
 
 /// A description of one aggregate call that can be compared between revisions of a job.

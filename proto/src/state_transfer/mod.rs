@@ -31,6 +31,8 @@ pub struct StateTransfer {
     pub stale_sinks: Vec<OperatorId>,
     /// Sources whose read position belongs to other data, with their old and new location.
     pub moved_sources: Vec<(OperatorId, String, String)>,
+    /// Operators of the checkpoint whose state other queries keep, each with a sink table whose query loses it.
+    pub abandoned: Vec<(OperatorId, String)>,
     /// Operators of the checkpoint whose state can be dropped without a loss.
     pub disposable: BTreeSet<OperatorId>,
 }
@@ -71,9 +73,28 @@ pub fn plan_state_transfer(manifest: &Manifest, plan: &Plan) -> StateTransfer {
 
     if let Some((old, new)) = descriptions {
         transfer.compare_tables(plan, &old.meanings, &new.meanings);
-        transfer.disposable = old.disposable;
+        transfer.disposable = list_disposable(&old, &new.meanings, manifest);
+        transfer.abandoned = transfer.list_abandoned(&old.meanings, &new.meanings);
     }
     transfer
+}
+
+fn list_disposable(old: &StateDescription, new: &StateMeanings, manifest: &Manifest) -> BTreeSet<OperatorId> {
+    let has_finished =
+        |source: &OperatorId| manifest.operators.iter().any(|state| state.id == *source && tables::has_finished(state));
+    let mut disposable = old.disposable.clone();
+
+    for (join, sources) in &old.disposable_after {
+        if sources.iter().all(has_finished) {
+            disposable.insert(*join);
+        }
+    }
+    for (id, was) in &old.meanings {
+        if was.is_auxiliary && new.values().all(|is| is.what != was.what) {
+            disposable.insert(*id);
+        }
+    }
+    disposable
 }
 
 impl StateTransfer {
@@ -99,6 +120,12 @@ impl StateTransfer {
             Some(OperatorState { id, ..state.clone() })
         };
         manifest.operators = self.origins.iter().filter_map(assign).collect();
+
+        // Reordered keys have other key groups, so each subtask must look for its keys in the state of all.
+        let is_rekeyed = |id| self.find_origin(id).is_some_and(|origin| !origin.key_order.is_empty());
+        for state in manifest.operators.iter_mut().filter(|state| is_rekeyed(state.id)) {
+            state.subtasks.iter_mut().for_each(|subtask| subtask.key_groups = 0..manifest.max_parallelism);
+        }
     }
 
     /// Finds the sources and sinks that no longer fit what they have read or written.
@@ -128,6 +155,20 @@ impl StateTransfer {
                     .retain(|origin| !(feeds_sink(origin.inheritance.new) && is_materializer(origin.inheritance.new)));
             }
         }
+    }
+
+    fn list_abandoned(&self, old: &StateMeanings, new: &StateMeanings) -> Vec<(OperatorId, String)> {
+        let mut abandoned = Vec::new();
+        for (id, was) in old.iter().filter(|(id, was)| !was.inputs.is_empty() && !self.disposable.contains(id)) {
+            let heirs: Vec<&StateMeaning> = self.list_heirs(*id).filter_map(|heir| new.get(&heir)).collect();
+            let has_lost_it = |sink: &&String| {
+                !heirs.is_empty()
+                    && heirs.iter().all(|heir| !heir.ends.contains(*sink))
+                    && new.values().any(|is| is.ends.contains(*sink))
+            };
+            abandoned.extend(was.ends.iter().filter(has_lost_it).map(|sink| (*id, sink.clone())));
+        }
+        abandoned
     }
 
     fn is_stale(&self, was: Option<&StateMeaning>, is: &StateMeaning) -> bool {

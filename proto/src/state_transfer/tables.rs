@@ -26,18 +26,20 @@ pub(super) fn plan_rebuild<'a>(
 
     // The edges on which all rows must flow, found from the sinks towards the sources.
     let mut needed: Vec<&PlanEdge> = Vec::new();
+    // The edges into a new regular join, on which all rows of bounded tables must flow.
+    let mut joined: Vec<&PlanEdge> = Vec::new();
     for operator in plan.operators.iter().rev() {
-        let is_needed = needed.iter().any(|edge| edge.from == operator.id);
+        let is_joined = joined.iter().any(|edge| edge.from == operator.id);
+        let is_needed = needed.iter().any(|edge| edge.from == operator.id) || is_joined && plan.is_bounded(operator.id);
         let state = find_state(operator.id).filter(|_| operator.kind.keeps_state());
 
         match (&operator.kind, state) {
             (OperatorKind::Source(source), Some(state)) if is_needed => {
-                let others = list_other_edges(plan, operator.id, &needed);
-                let has_finished = state.subtasks.iter().all(|subtask| subtask.contents.is_some());
+                let others = list_other_edges(plan, operator.id, &[needed.as_slice(), &joined].concat());
 
                 if !is_replayable(&source.connector) {
                     rebuild.incomplete.push(operator.id);
-                } else if has_finished && others.iter().all(|edge| has_one_source(plan, edge.from)) {
+                } else if has_finished(state) && others.iter().all(|edge| has_one_source(plan, edge.from)) {
                     rebuild.sources.push(operator.id);
                     rebuild.muted.extend(others.into_iter().cloned());
                 } else if others.iter().all(|edge| absorbs_repeats(plan, edge)) {
@@ -52,23 +54,35 @@ pub(super) fn plan_rebuild<'a>(
                 // A new aggregate of a stream begins with the change, as it does anywhere else.
                 let passes_need = is_needed
                     && (!kind.has_state() || matches!(kind, OperatorKind::TopN(_)) || plan.is_bounded(operator.id));
-                let inputs = plan.inputs_of(operator.id).filter(|edge| edge.output == EdgeOutput::Main);
-                needed.extend(inputs.filter(|edge| passes_need || needs_all_rows(plan, operator, edge)));
+
+                for edge in plan.inputs_of(operator.id).filter(|edge| edge.output == EdgeOutput::Main) {
+                    if passes_need || needs_all_rows(operator, edge) {
+                        needed.push(edge);
+                    } else if is_joined && !kind.has_state() || meets_stream(plan, operator, edge) {
+                        joined.push(edge);
+                    }
+                }
             }
         }
     }
     rebuild
 }
 
-fn needs_all_rows(plan: &Plan, operator: &PlanOperator, edge: &PlanEdge) -> bool {
+/// Whether a source had read all of its input at the checkpoint.
+pub(super) fn has_finished(source: &OperatorState) -> bool {
+    source.subtasks.iter().all(|subtask| subtask.contents.is_some())
+}
+
+/// Whether the edge enters a regular join whose other input is unbounded.
+fn meets_stream(plan: &Plan, operator: &PlanOperator, edge: &PlanEdge) -> bool {
+    matches!(&operator.kind, OperatorKind::Join(join) if join.interval.is_none())
+        && plan.inputs_of(operator.id).any(|other| other.input != edge.input && !plan.is_bounded(other.from))
+}
+
+fn needs_all_rows(operator: &PlanOperator, edge: &PlanEdge) -> bool {
     match &operator.kind {
         // The source of a site's copy sends all of it at each start.
         OperatorKind::TemporalJoin(join) => edge.input == 1 && !join.copied,
-        OperatorKind::Join(join) if join.interval.is_none() => {
-            let is_bounded =
-                |input| plan.inputs_of(operator.id).all(|edge| edge.input != input || plan.is_bounded(edge.from));
-            is_bounded(edge.input) && !is_bounded(1 - edge.input)
-        }
         kind => kind.published_stream().is_some(),
     }
 }

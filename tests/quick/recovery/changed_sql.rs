@@ -94,3 +94,83 @@ fn join_and_top_n_keep_their_rows_when_a_column_is_removed() {
     let done = job.run_until(&sql.replace("unit || ", ""), &[], "a,5,1", "pump12");
     assert!(done.stderr.contains("earlier results are neither rewritten nor removed"), "{}", done.stderr);
 }
+
+#[test]
+fn groups_survive_another_order_of_their_keys() {
+    let job = ResumedJob::new();
+    let sql = format!("{TABLES} INSERT INTO results SELECT k || CAST(SUM(v) + w AS STRING) FROM t GROUP BY k, w;");
+    job.run_until(&sql, &[], "a,10,1", "a11");
+    job.run_until(&sql, &[], "b,10,2", "b12");
+
+    let sql = sql.replace("BY k, w", "BY w, k");
+    job.run_until(&sql, &[], "a,20,1", "a31");
+    job.run_until(&sql, &[], "b,20,2", "b32");
+}
+
+#[test]
+fn join_of_streams_keeps_its_rows_when_a_filter_changes() {
+    let job = ResumedJob::new();
+    let sql = format!(
+        "{TABLES} INSERT INTO results SELECT CAST(10 * l.v + r.v AS STRING) FROM t AS l JOIN t AS r ON l.k = r.k
+         WHERE r.w > 0 AND l.v + r.v < 9;"
+    );
+    job.run_until(&sql, &[], "a,1,1", "11");
+
+    let done = job.run_until(&sql.replace("r.w > 0", "r.w > 5").replace("< 9", "< 20"), &[], "a,9,7", "19");
+    assert!(done.stderr.contains("previous WHERE"), "{}", done.stderr);
+}
+
+#[test]
+fn join_with_a_file_reads_it_again_for_another_filter_column_or_table() {
+    let job = ResumedJob::new();
+    let sql = format!(
+        "{TABLES} INSERT INTO results SELECT COALESCE(name, '-') || CAST(v AS STRING)
+         FROM t LEFT JOIN (SELECT * FROM dim WHERE unit = 'psi') AS d ON t.k = d.k;"
+    );
+    job.run_until(&sql, &[], "a,1,1", "-1");
+    job.run_until(&sql, &[], "a,2,1", "-2");
+
+    let sql = sql.replace("'psi'", "'bar'");
+    let done = job.run_until(&sql, &[], "a,3,1", "pump3");
+    assert!(done.stderr.contains("reads its table again"), "{}", done.stderr);
+
+    let sql = sql.replace("COALESCE(name", "COALESCE(name || unit");
+    job.run_until(&sql, &[], "a,4,1", "pumpbar4");
+
+    let sql = sql.replace("'bar')", "'bar' UNION ALL SELECT room, k, k FROM t)");
+    job.run_until(&sql, &[], "a,5,1", "pumpbar5");
+}
+
+#[test]
+fn counters_and_ordinary_aggregates_are_added_beside_each_other() {
+    let job = ResumedJob::new();
+    let tables = TABLES.replace("room AS k || '$1'", "ts AS TO_TIMESTAMP_LTZ(w, 0), WATERMARK FOR ts AS ts");
+    let select = |sum: &str| {
+        format!("{tables} INSERT INTO results SELECT CAST(CAST({sum} AS INT) AS STRING) FROM t GROUP BY k;")
+    };
+
+    job.run_until(&select("100 * COUNT(*)"), &[], "a,10,1", "100");
+    let with_counter = select("100 * COUNT(*) + COALESCE(COUNTER_INCREASE(v, ts), 0)");
+    job.run_until(&with_counter, &[], "a,12,2", "200");
+    job.run_until(&with_counter, &[], "a,15,3", "303");
+
+    let with_maximum = select("1000 * MAX(w) + 100 * COUNT(*) + COALESCE(COUNTER_INCREASE(v, ts), 0)");
+    job.run_until(&with_maximum, &[], "a,19,4", "4407");
+    job.run_until(&select("100 * COUNT(*)"), &[], "a,20,5", "500");
+}
+
+#[test]
+fn query_does_not_lose_shared_state_without_consent() {
+    let job = ResumedJob::new();
+    let insert = |sink: &str, line: &str| {
+        format!(
+            "INSERT INTO {sink} SELECT {line} FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) AS n FROM t)
+             WHERE n = 1;"
+        )
+    };
+    let others = insert("others", "k");
+    job.run_until(&format!("{TABLES}{others}{}", insert("results", "k")), &[], "a,1,1", "a");
+
+    let sql = format!("{TABLES}{others}{}", insert("results", "k || CAST(w AS STRING)"));
+    job.assert_refused(&sql, "the query for table `results` loses the state of `TopN(1)`");
+}

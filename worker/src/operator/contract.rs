@@ -119,6 +119,10 @@ pub struct DownstreamState {
     pub exists: bool,
     /// Some keep state that expires unless it is updated, and this operator's output may contain updates.
     pub expires: bool,
+    /// The results of some depend on the order in which the rows of a key arrive.
+    pub reads_order: bool,
+    /// Some depend on event time, and can wait for results that this operator holds back, because those have a time limit.
+    pub awaits_results: bool,
 }
 
 /// Two-phase commit for an operator that, like a sink, publishes something when a checkpoint completes.
@@ -175,6 +179,12 @@ pub trait StreamOperator: Send {
         Ok(())
     }
 
+    /// Whether a result with event time `time` may wait for the next watermark. The task then does not forward that this
+    /// time has settled, or a temporal join would not wait for that version.
+    fn may_hold_result_at(&self, _time: i64) -> bool {
+        false
+    }
+
     /// The earliest time at which [`StreamOperator::on_settled`] has anything to do.
     fn oldest_buffered_ms(&self) -> Option<i64> {
         None
@@ -188,6 +198,11 @@ pub trait StreamOperator: Send {
     /// Output rows can be this much older than the input's watermark. The task lowers the forwarded watermark by it.
     fn delay_ms(&self) -> u64 {
         0
+    }
+
+    /// The highest watermark that the task may forward, because results with this time may still follow.
+    fn watermark_limit(&self) -> i64 {
+        i64::MAX
     }
 
     /// The processing clock has advanced (`scope.now_ms`). Called about every 10 ms between batches, if

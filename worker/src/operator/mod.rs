@@ -29,6 +29,7 @@ mod guard_counts;
 mod inline_bytes;
 pub mod interval_join;
 pub mod join;
+mod key_migration;
 mod keyed;
 pub mod learn;
 pub mod lookup_join;

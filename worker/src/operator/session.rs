@@ -29,6 +29,7 @@ use std::sync::Arc;
 mod cold;
 mod open;
 
+pub use cold::sessions_key;
 pub use open::head;
 
 /// Aggregates the rows of each key in session windows.
@@ -226,6 +227,10 @@ impl StreamOperator for SessionWindowOperator {
         }
         (self.groups, self.wide) = (groups, wide);
         Ok(())
+    }
+
+    fn may_hold_result_at(&self, _time: i64) -> bool {
+        true
     }
 
     fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {

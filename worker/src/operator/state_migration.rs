@@ -1,33 +1,60 @@
-//! Migrates state when a job's SQL is changed: rewrites the stored values into the new operator's format.
+//! Migrates state when a job's SQL is changed: rewrites the stored keys and values into the new operator's format.
 
 use super::accumulate::AccumulatorMigration;
+use super::key_migration::KeyMigration;
 use super::row_migration::RowMigration;
 use super::session;
 use super::window_aggregate::ROWS;
 use crate::error::{Error, Result};
-use ef_proto::plan::{OperatorKind, StateInheritance, WindowKind};
+use ef_proto::plan::{OperatorKind, PlanOperator, StateInheritance, WindowKind};
 use ef_proto::state_transfer::StateOrigin;
 
-/// Rewrites an operator's stored values into the format that it needs after the job's SQL was changed.
-pub enum StateMigration {
-    Aggregates(AggregateMigration),
-    Rows(RowMigration),
+/// Rewrites an operator's state into the format that it needs after the job's SQL was changed.
+pub struct StateMigration {
+    keys: Option<KeyMigration>,
+    aggregates: Option<AggregateMigration>,
+    rows: Option<RowMigration>,
 }
 
 impl StateMigration {
     /// Returns None if the state needs no migration.
-    pub fn new(kind: &OperatorKind, origin: &StateOrigin) -> Result<Option<StateMigration>> {
-        match origin.projections.as_slice() {
-            [] => Ok(AggregateMigration::new(kind, &origin.inheritance)?.map(StateMigration::Aggregates)),
-            projections => Ok(Some(StateMigration::Rows(RowMigration::new(kind, projections)?))),
-        }
+    pub fn new(operator: &PlanOperator, origin: &StateOrigin, max_parallelism: u16) -> Result<Option<StateMigration>> {
+        let StateOrigin { inheritance, projections, key_order } = origin;
+        let keys =
+            (!key_order.is_empty()).then(|| KeyMigration::new(operator, key_order, max_parallelism)).transpose()?;
+        let rows = (!projections.is_empty()).then(|| RowMigration::new(&operator.kind, projections)).transpose()?;
+        let aggregates = AggregateMigration::new(&operator.kind, inheritance)?;
+
+        let is_needed = keys.is_some() || rows.is_some() || aggregates.is_some();
+        Ok(is_needed.then_some(StateMigration { keys, aggregates, rows }))
     }
 
-    /// Appends the migrated value of a key to `out`.
-    pub fn value(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) -> Result<()> {
-        match self {
-            StateMigration::Aggregates(aggregates) => aggregates.value(key, value, out),
-            StateMigration::Rows(rows) => rows.migrate_value(key, value, out),
+    /// Writes the migrated key and value of an entry into two empty buffers. The key stays empty if the entry is dropped.
+    pub fn migrate_entry(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        new_key: &mut Vec<u8>,
+        new_value: &mut Vec<u8>,
+    ) -> Result<()> {
+        match &mut self.keys {
+            Some(keys) => keys.migrate_key(key, new_key)?,
+            None => new_key.extend_from_slice(key),
+        }
+
+        match (&mut self.aggregates, &self.rows) {
+            (Some(aggregates), _) => aggregates.value(key, value, new_value)?,
+            (None, Some(rows)) => rows.migrate_value(key, value, new_value)?,
+            (None, None) => new_value.extend_from_slice(value),
+        }
+        Ok(())
+    }
+
+    /// Migrates a subtask's non-keyed state.
+    pub fn migrate_blob(&self, blob: Vec<u8>) -> Result<Vec<u8>> {
+        match &self.keys {
+            Some(keys) => keys.migrate_blob(blob),
+            None => Ok(blob),
         }
     }
 }

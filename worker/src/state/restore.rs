@@ -38,7 +38,7 @@ pub fn entries(parent: &DownloadedState, key_groups: &Range<u16>, visit: StoreVi
 }
 
 /// Whether a key starts with one of these key groups.
-fn contains(key_groups: &Range<u16>, key: &[u8]) -> bool {
+pub(super) fn contains(key_groups: &Range<u16>, key: &[u8]) -> bool {
     key.first_chunk().is_some_and(|group| key_groups.contains(&u16::from_be_bytes(*group)))
 }
 

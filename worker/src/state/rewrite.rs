@@ -1,4 +1,4 @@
-//! Rewrites the values of downloaded state, so that an operator can restore state written before the job's SQL was changed.
+//! Rewrites the entries of downloaded state, so that an operator can restore state written before the job's SQL was changed.
 
 use super::snapshot::SnapshotFileWriter;
 use super::{DownloadedState, restore, tempdir};
@@ -10,15 +10,15 @@ use std::path::{Path, PathBuf};
 /// The bytes of compressed entries to buffer before writing them to a file.
 const BUFFERED_BYTES: usize = 16 << 20;
 
-/// A callback that migrates one state entry: it gets the key and the old value, and appends the new value to its last argument.
-type ValueRewriter<'a> = &'a mut dyn FnMut(&[u8], &[u8], &mut Vec<u8>) -> Result<()>;
+/// A callback that migrates one state entry: it gets the old key and value, and two empty buffers for the new ones.
+type EntryRewriter<'a> = &'a mut dyn FnMut(&[u8], &[u8], &mut Vec<u8>, &mut Vec<u8>) -> Result<()>;
 
-/// Rewrites the entries of `old` that belong to `key_groups` with `change`, into files in `directory`.
+/// Rewrites the entries of `old` with `change`, and writes those that then belong to `key_groups` into files in `directory`.
 pub fn rewrite(
     old: DownloadedState,
     key_groups: &Range<u16>,
     directory: PathBuf,
-    change: ValueRewriter<'_>,
+    change: EntryRewriter<'_>,
 ) -> Result<DownloadedState> {
     if old.state.keyed.is_empty() {
         return Ok(old);
@@ -36,11 +36,17 @@ pub fn rewrite(
         }
         Ok(())
     };
-    let (mut writer, mut now) = (SnapshotFileWriter::new()?, Vec::new());
-    restore::entries(&old, key_groups, &mut |key, value| {
-        now.clear();
-        change(key, value, &mut now)?;
-        writer.put(key, &now)?;
+
+    let mut writer = SnapshotFileWriter::new()?;
+    let mut new_key = Vec::new();
+    let mut new_value = Vec::new();
+    restore::entries(&old, &old.state.key_groups, &mut |key, value| {
+        new_key.clear();
+        new_value.clear();
+        change(key, value, &mut new_key, &mut new_value)?;
+        if restore::contains(key_groups, &new_key) {
+            writer.put(&new_key, &new_value)?;
+        }
         if writer.bytes() >= BUFFERED_BYTES {
             end(std::mem::replace(&mut writer, SnapshotFileWriter::new()?))?;
         }

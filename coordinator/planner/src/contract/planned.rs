@@ -5,6 +5,7 @@ use crate::replace::meaning::{self, StateMeanings};
 use ef_proto::error::Error;
 use ef_proto::placement::Tier;
 use ef_proto::plan::{Plan, StateInheritance};
+use ef_proto::state_transfer::StateOrigin;
 use ef_proto::wire::generated::control;
 
 /// The planner's result: the plan of a job or, if the job is divided among tiers, of the operators that run in one tier and site.
@@ -54,5 +55,11 @@ impl PlannedJob {
 
 /// The operators in this tier and site that inherit other state than that under their own id, or that must ignore it.
 pub fn heirs(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
-    meaning::heirs((&old.plan, &old.meanings), (&new.plan, &new.meanings))
+    meaning::heirs((&old.plan, &old.meanings), (&new.plan, &new.meanings), StateOrigin::is_inheritance)
+}
+
+/// Like [`heirs`], but with the operators whose stored rows or keys are migrated too. A plan's list of heirs cannot describe
+/// that, so it only predicts what a site decides from its checkpoint.
+pub fn predict_heirs(old: &PlannedJob, new: &PlannedJob) -> Vec<StateInheritance> {
+    meaning::heirs((&old.plan, &old.meanings), (&new.plan, &new.meanings), |_| true)
 }

@@ -3,7 +3,7 @@
 
 use ef_proto::ids::OperatorId;
 use ef_proto::plan::{Plan, StateInheritance};
-use ef_proto::state_transfer::{AggregateMeaning, match_states};
+use ef_proto::state_transfer::{AggregateMeaning, StateOrigin, match_states};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -13,10 +13,14 @@ pub use ef_proto::state_transfer::{StateMeaning, StateMeanings};
 pub type ColumnNames = BTreeMap<OperatorId, Vec<String>>;
 
 /// The operators in this tier and site that inherit other state than that under their own id, or that must ignore it.
-pub fn heirs(old: (&Plan, &StateMeanings), new: (&Plan, &StateMeanings)) -> Vec<StateInheritance> {
+/// Only the origins that `is_usable` accepts count.
+pub fn heirs(
+    old: (&Plan, &StateMeanings),
+    new: (&Plan, &StateMeanings),
+    is_usable: fn(&StateOrigin) -> bool,
+) -> Vec<StateInheritance> {
     let mut origins = match_states(old.1, new.1);
-    // A list of heirs cannot describe a migration of stored rows.
-    origins.retain(|origin| origin.projections.is_empty() && old.0.operator(origin.inheritance.old).is_some());
+    origins.retain(|origin| is_usable(origin) && old.0.operator(origin.inheritance.old).is_some());
 
     let mut heirs = Vec::new();
     for operator in &new.0.operators {
@@ -42,20 +46,24 @@ pub fn inherit_state(
     new: &StateMeanings,
     names: &ColumnNames,
 ) -> (Vec<StateInheritance>, ColumnNames) {
-    let changed = match_states(old, new).into_iter().filter(|origin| !origin.is_unchanged());
-    let heirs: Vec<StateInheritance> =
-        changed.map(|origin| origin.inheritance).filter(|heir| !new[&heir.new].inputs.is_empty()).collect();
+    let mut origins = match_states(old, new);
+    origins.retain(|origin| !origin.is_unchanged() && !new[&origin.inheritance.new].inputs.is_empty());
+    let heirs: Vec<StateInheritance> = origins.iter().map(|origin| origin.inheritance.clone()).collect();
 
     let mut all: ColumnNames = names.clone();
     all.retain(|id, _| new.contains_key(id) && heirs.iter().all(|heir| heir.new != *id));
-    for heir in &heirs {
+    for StateOrigin { inheritance: heir, key_order, .. } in &origins {
         let was = &old[&heir.old];
         let is = &new[&heir.new];
         let before = names.get(&heir.old).cloned().unwrap_or_else(|| number_columns(was));
-        let now = match was.outputs.is_empty() || was.outputs == is.outputs {
+        let mut now = match was.outputs.is_empty() || was.outputs == is.outputs {
             true => name_by_position(heir, was, is, &before),
             false => name_by_lineage(heir, was, is, &before),
         };
+        for (name, old_key) in now.iter_mut().zip(key_order) {
+            name.clone_from(&before[*old_key]);
+        }
+
         if now != number_columns(is) {
             all.insert(heir.new, now);
         }

@@ -184,7 +184,7 @@ pub async fn left(
         // This EdgeFlow version may no longer accept the old SQL, which must not prevent replacing it.
         let Ok(before) = planned_at(old, place, cut).await else { return Ok(ChangedSiteOperators::new()) };
         let after = planned_at(new, place, cut).await?;
-        let mut heirs = planner::heirs(&before, &after);
+        let mut heirs = planner::predict_heirs(&before, &after);
         let reassigned: BTreeSet<OperatorId> = heirs.iter().map(|heir| heir.new).collect();
         heirs.retain(|heir| !heir.is_reset());
         let ids = before.plan.operators.iter().map(|op| op.id).filter(|id| !reassigned.contains(id));

@@ -14,8 +14,7 @@ use crate::time::IdleEventTime;
 use ef_proto::features::Feature;
 use ef_proto::ids::SubtaskId;
 use ef_proto::keys::range_of;
-use ef_proto::plan::Plan;
-use ef_proto::plan::{OperatorKind, PlanOperator};
+use ef_proto::plan::{AggregateFunction, OperatorKind, Plan, PlanOperator};
 use std::ops::Range;
 
 impl<'a> Builder<'a> {
@@ -95,21 +94,24 @@ impl<'a> Builder<'a> {
                 {
                     operator.set_input_bounded(edge.input);
                 }
-                operator.set_downstream(describe_downstream(self.plan, op));
                 idle_release = plan_idle_release(self.plan, op, idle_time);
+            }
+            if op.kind.has_state() || matches!(op.kind, OperatorKind::WindowAssign(_)) {
+                operator.set_downstream(describe_downstream(self.plan, op));
             }
             operator
                 .set_percentile_fractions(&|column| operator::percentiles::fractions_read(self.plan, op.id, column));
+
+            // Skip empty checkpoint blobs, which come from subtasks that had already finished.
+            let mut blobs: Vec<Vec<u8>> = blobs.into_iter().filter(|blob| !blob.is_empty()).collect();
             if op.kind.has_state() {
                 let restored = self.restored.remove(&subtask).unwrap_or_default();
-                let restored = self.inherited(op, subtask, &key_groups, restored).map_err(named)?;
+                let restored = self.migrate_state(op, subtask, &key_groups, restored, &mut blobs).map_err(named)?;
                 store = self.stores.create(subtask, key_groups, restored).map_err(named)?;
                 if let Some(stand_ins) = &self.with.stand_ins {
                     store = stand_ins.wrap_store(store)?;
                 }
             }
-            // Skip empty checkpoint blobs, which come from subtasks that had already finished.
-            let blobs: Vec<Vec<u8>> = blobs.into_iter().filter(|blob| !blob.is_empty()).collect();
             operator.restore(store.as_mut(), &blobs).map_err(named)?;
             OperatorOrSink::Operator(operator)
         };
@@ -129,21 +131,28 @@ impl<'a> Builder<'a> {
     }
 
     /// Converts the state that an operator inherits when its job's SQL is changed to the new operator's format.
-    fn inherited(
+    fn migrate_state(
         &self,
         op: &PlanOperator,
         subtask: SubtaskId,
         key_groups: &Range<u16>,
         restored: Vec<DownloadedState>,
+        blobs: &mut [Vec<u8>],
     ) -> Result<Vec<DownloadedState>> {
-        let heir = self.transfer.find_origin(op.id);
-        let Some(mut inherited) = heir.map(|heir| StateMigration::new(&op.kind, heir)).transpose()?.flatten() else {
+        let Some(origin) = self.transfer.find_origin(op.id) else { return Ok(restored) };
+        let Some(mut migration) = StateMigration::new(op, origin, self.plan.max_parallelism)? else {
             return Ok(restored);
         };
+        for blob in blobs {
+            *blob = migration.migrate_blob(std::mem::take(blob))?;
+        }
+
         let rewritten = |old: DownloadedState| {
             let name = format!("inherit-{}-{}-{}", subtask.operator, subtask.index, old.state.index);
             let directory = self.held.scratch.path().join(name);
-            rewrite(old, key_groups, directory, &mut |key, value, out| inherited.value(key, value, out))
+            rewrite(old, key_groups, directory, &mut |key, value, new_key, new_value| {
+                migration.migrate_entry(key, value, new_key, new_value)
+            })
         };
         restored.into_iter().map(rewritten).collect()
     }
@@ -152,10 +161,29 @@ impl<'a> Builder<'a> {
 fn describe_downstream(plan: &Plan, op: &PlanOperator) -> DownstreamState {
     let expires =
         |next: &&PlanOperator| !next.kind.is_materializer() && next.kind.ttl_ms(0).or(next.kind.ttl_ms(1)).is_some();
+    let downstream = plan.downstream(op.id);
+
+    // Without WITHIN, one silent key would stall event time for as long as the input lasts.
+    let has_time_limit =
+        matches!(&op.kind, OperatorKind::Match(pattern) if pattern.within_ms.is_some() || plan.is_bounded(op.id));
+    let may_read_time = |next: &&PlanOperator| next.kind.has_state() || next.kind.is_bridge();
+
     DownstreamState {
         exists: plan.feeds_state(op.id),
-        expires: plan.downstream(op.id).iter().any(expires) && !plan.inserting().contains(&op.id),
+        expires: downstream.iter().any(expires) && !plan.inserting().contains(&op.id),
+        reads_order: downstream.iter().any(|next| reads_arrival_order(&next.kind)),
+        awaits_results: has_time_limit && downstream.iter().any(may_read_time),
     }
+}
+
+/// Whether an operator's results depend on the order of a key's rows. Rows that leave the site may meet such an operator.
+fn reads_arrival_order(kind: &OperatorKind) -> bool {
+    use AggregateFunction::{ArrayAgg, FirstValue, LastValue, Own};
+
+    let mut calls = kind.aggregates().unwrap_or_default().iter();
+    matches!(kind, OperatorKind::TopN(_))
+        || kind.is_bridge()
+        || calls.any(|call| matches!(call.function, FirstValue | LastValue | ArrayAgg | Own))
 }
 
 /// Returns None unless the operator buffers rows by event time, and event time downstream advances without it in a pause.

@@ -5,10 +5,10 @@
 //! Version 3 first lists the windows that fired early while the input was idle: their count, then each end and start.
 //! It is written only if there are such windows.
 
-use super::pane::{SliceSpan, WindowPane};
+use super::pane::SliceSpan;
 use crate::error::{Error, Result};
 use crate::operator::group_set::KeyGroupSet;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 const VERSION: u8 = 2;
@@ -28,9 +28,9 @@ pub fn write(
     progress: i64,
     arrived: u64,
     shown: &BTreeSet<SliceSpan>,
-    panes: &BTreeMap<SliceSpan, WindowPane>,
+    slices: &[(SliceSpan, &KeyGroupSet)],
 ) -> Vec<u8> {
-    let words = panes.values().map(|pane| pane.stored.words().len()).max().unwrap_or(0);
+    let words = slices.iter().map(|(_, stored)| stored.words().len()).max().unwrap_or(0);
     let mut blob = vec![if shown.is_empty() { VERSION } else { WITH_SHOWN }];
     let mut put = |number: u64| blob.extend_from_slice(&number.to_le_bytes());
     if !shown.is_empty() {
@@ -40,12 +40,23 @@ pub fn write(
     put(progress as u64);
     put(arrived);
     put(words as u64);
-    for ((end, start), pane) in panes {
+    for ((end, start), stored) in slices {
         put(*end as u64);
         put(*start as u64);
-        (0..words).for_each(|i| put(pane.stored.words().get(i).copied().unwrap_or(0)));
+        (0..words).for_each(|i| put(stored.words().get(i).copied().unwrap_or(0)));
     }
     blob
+}
+
+/// Records that each stored slice may have entries in any key group, because its keys were migrated.
+pub fn spread_over_key_groups(blob: &[u8], max_parallelism: u16) -> Result<Vec<u8>> {
+    let WindowAggregateBlob { progress, arrived, shown, slices } = parse(blob, &(0..max_parallelism))?;
+    let mut all_groups = KeyGroupSet::default();
+    (0..max_parallelism).for_each(|group| all_groups.insert(group));
+
+    let stored = slices.iter().filter(|(_, stored)| !stored.is_empty());
+    let slices: Vec<_> = stored.map(|(span, _)| (*span, &all_groups)).collect();
+    Ok(write(progress, arrived, &shown, &slices))
 }
 
 pub fn parse(blob: &[u8], range: &Range<u16>) -> Result<WindowAggregateBlob> {

@@ -34,8 +34,10 @@ mod rows;
 pub(super) mod slicer;
 mod spilled;
 use blob::WindowAggregateBlob;
+pub(super) use blob::spread_over_key_groups;
 use early_firing::EarlyFiredWindows;
 use merged::SliceMergeTable;
+pub(super) use pane::parse as parse_store_key;
 use pane::{SliceSpan, WindowPane};
 use slicer::WindowSlicer;
 
@@ -217,6 +219,11 @@ impl StreamOperator for WindowAggregateOperator {
         }
     }
 
+    fn may_hold_result_at(&self, time: i64) -> bool {
+        let is_due = |span: &SliceSpan| self.next_end(*span).saturating_sub(1) <= self.wall.passed(time);
+        self.panes.keys().next().is_some_and(is_due)
+    }
+
     fn newest_result_ms(&self) -> Option<i64> {
         self.last_end.map(|end| self.wall.instant(end - 1))
     }
@@ -276,7 +283,8 @@ impl StreamOperator for WindowAggregateOperator {
         for (span, pane) in &mut self.panes {
             pane.put(*span, self.max_parallelism, store)?;
         }
-        Ok(blob::write(self.progress, self.arrived, &self.shown.windows, &self.panes))
+        let slices: Vec<_> = self.panes.iter().map(|(span, pane)| (*span, &pane.stored)).collect();
+        Ok(blob::write(self.progress, self.arrived, &self.shown.windows, &slices))
     }
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {

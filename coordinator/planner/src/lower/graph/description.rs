@@ -1,8 +1,9 @@
 //! Writes the description of a plan's state, which its checkpoints store.
 
 use super::VALUES_TABLE;
+use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
-use ef_proto::plan::{OperatorKind, Plan, PlanOperator};
+use ef_proto::plan::{JoinKind, OperatorKind, Plan, PlanOperator};
 use ef_proto::state_transfer::{StateDescription, StateMeanings};
 
 /// The size up to which a plan has a whole description. It is below the limit for submitted plans.
@@ -17,7 +18,10 @@ pub fn describe_state(plan: &Plan, meanings: &StateMeanings) -> String {
 
     let disposable =
         plan.operators.iter().filter(|operator| is_disposable(plan, operator)).map(|operator| operator.id).collect();
-    let json = serde_json::to_string(&StateDescription { meanings, disposable }).expect("plain data");
+    let disposable_after =
+        plan.operators.iter().filter_map(|join| Some((join.id, list_joined_tables(plan, join)?))).collect();
+
+    let json = serde_json::to_string(&StateDescription { meanings, disposable, disposable_after }).expect("plain data");
     if json.len() + plan.encode().len() <= PLAN_BYTES_MAX {
         json
     } else {
@@ -32,4 +36,28 @@ fn is_disposable(plan: &Plan, operator: &PlanOperator) -> bool {
         OperatorKind::TopN(top) => top.materializes || top.normalizes && !plan.feeds_state(operator.id),
         kind => kind.shared_input().is_some() || kind.published_stream().is_some(),
     }
+}
+
+/// The sources of the bounded tables with which a regular join enriches an insert-only stream. None for other operators, and
+/// for joins that emit a table's row by whether the stream has matched it.
+fn list_joined_tables(plan: &Plan, operator: &PlanOperator) -> Option<Vec<OperatorId>> {
+    let OperatorKind::Join(join) = &operator.kind else { return None };
+    let list_inputs = |input| plan.inputs_of(operator.id).filter(move |edge| edge.input == input).map(|edge| edge.from);
+    let is_bounded = |input| list_inputs(input).all(|from| plan.is_bounded(from));
+
+    let table_input = match (is_bounded(0), is_bounded(1), join.kind) {
+        _ if join.interval.is_some() || join.left_retracting || join.right_retracting => return None,
+        (false, true, JoinKind::Inner | JoinKind::Left | JoinKind::Semi | JoinKind::Anti) => 1,
+        (true, false, JoinKind::Inner | JoinKind::Right) => 0,
+        _ => return None,
+    };
+
+    let mut upstream: Vec<OperatorId> = list_inputs(table_input).collect();
+    for earlier in plan.operators.iter().rev() {
+        if upstream.contains(&earlier.id) {
+            upstream.extend(plan.inputs_of(earlier.id).map(|edge| edge.from));
+        }
+    }
+    upstream.retain(|id| plan.inputs_of(*id).next().is_none());
+    Some(upstream)
 }

@@ -37,7 +37,7 @@ struct RowLineage {
 
 /// Describes what the state of each stateful operator contains. `ids` holds the ids of all operators, in the graph's order.
 pub fn meanings(graph: &OperatorGraph, ids: &[OperatorId]) -> StateMeanings {
-    let mut all = MeaningBuilder { graph, ids, flows: Vec::new(), meanings: Vec::new() };
+    let mut all = MeaningBuilder { graph, ids, flows: Vec::new(), meanings: Vec::new(), bounded: Vec::new() };
     let ends = sink_targets::tables(graph);
     let settings = wording::hash_settings(graph);
     for (index, (node, tables)) in graph.nodes.iter().zip(ends).enumerate() {
@@ -57,13 +57,17 @@ pub fn meanings(graph: &OperatorGraph, ids: &[OperatorId]) -> StateMeanings {
             meaning.ends = tables.into_iter().map(str::to_owned).collect();
             meaning.version = MEANING_VERSION;
             meaning.settings = settings[index];
-            if !meaning.stored.is_empty()
-                || node.kind.shared_input().is_some()
-                || wording::adds_learned_columns(&node.kind)
+            if !meaning.stored.is_empty() || node.kind.shared_input().is_some() || wording::appends_columns(&node.kind)
             {
                 meaning.outputs = merge_columns(&flows).iter().map(|name| hash_bytes(name.as_bytes())).collect();
             }
         }
+
+        let is_bounded = match &node.kind {
+            OperatorKind::Source(source) => source.connector.is_bounded(),
+            _ => node.inputs.iter().all(|ports| all.is_bounded(ports)),
+        };
+        all.bounded.push(is_bounded);
         all.flows.push(flows);
         all.meanings.push(meaning);
     }
@@ -77,6 +81,8 @@ struct MeaningBuilder<'a> {
     /// The row lineages of the output of each operator visited so far.
     flows: Vec<Vec<RowLineage>>,
     meanings: Vec<Option<StateMeaning>>,
+    /// Whether each operator visited so far gets rows only from bounded tables.
+    bounded: Vec<bool>,
 }
 
 impl MeaningBuilder<'_> {
@@ -168,8 +174,10 @@ impl MeaningBuilder<'_> {
                 })
             }
             // A learner stores no rows either. Its results depend on what it has learned, and not on the other columns.
-            kind if wording::adds_learned_columns(kind) => each(&|flow| {
+            kind if wording::appends_columns(kind) => each(&|flow| {
                 let what = &meaning.expect("it has state").what;
+                flow.columns.extend(matches!(kind, OperatorKind::Figures(_)).then(|| wording::IS_INPUT_ROW.into()));
+
                 let added = node.schema.fields.iter().skip(flow.columns.len());
                 flow.columns.extend(added.map(|field| brief(format!("{} of {what}", field.name))));
             }),
@@ -199,6 +207,13 @@ impl MeaningBuilder<'_> {
             if meaning.stored.is_empty() { format!("{:?}", input.columns) } else { String::new() }
         };
         if node.inputs.len() > 1 {
+            let conditions = match &node.kind {
+                OperatorKind::Join(join) if wording::only_filters_output(join) => {
+                    wording::describe_condition(join, &self.name_inputs(node))
+                }
+                _ => BTreeSet::new(),
+            };
+
             // Describe a join's output separately for each pair of left and right source, so that adding a table to one
             // side does not change the descriptions of the other pairs.
             let side = |number| meaning.inputs.iter().filter(move |(_, input)| input.number == number);
@@ -207,6 +222,7 @@ impl MeaningBuilder<'_> {
                     format!("{} of {left}: {} and {right}: {}", meaning.what, fixed_columns(l), fixed_columns(r));
                 let mut flow = self.opaque(brief(from), node);
                 flow.filters.insert(brief(format!("{:?} and {:?}", l.filters, r.filters)));
+                flow.filters.extend(conditions.iter().cloned());
 
                 let sides = meaning.stored.iter().zip([left, right]).enumerate();
                 let stored = sides.flat_map(|(side, (columns, from))| {
@@ -261,9 +277,9 @@ impl MeaningBuilder<'_> {
         let input = |ports: &[OutputPort]| ports.first().map(|port| self.schema(*port)).unwrap_or_default();
         let first = node.inputs.first().map(|ports| input(ports)).unwrap_or_default();
         let types = |columns: &[usize]| -> Vec<String> {
-            columns.iter().filter_map(|at| Some(first.fields.get(*at)?.ty.to_string())).collect()
+            sorted(columns.iter().filter_map(|at| Some(first.fields.get(*at)?.ty.to_string())))
         };
-        let names: Vec<Vec<String>> = node.inputs.iter().map(|ports| merge_columns(&self.arriving(ports))).collect();
+        let names = self.name_inputs(node);
         let row_store = wording::describe_row_store(&node.kind, &names);
         let what = match &node.kind {
             OperatorKind::WindowAggregate(window) => {
@@ -277,7 +293,7 @@ impl MeaningBuilder<'_> {
             OperatorKind::TemporalJoin(join) if let Some(key) = &join.shared => {
                 format!("table by {key:?} copied {}", join.copied)
             }
-            kind if wording::adds_learned_columns(kind) => wording::describe_learner(kind, &names[0], &first),
+            kind if wording::appends_columns(kind) => wording::describe_appender(kind, &names[0], &first),
             kind => row_store.clone().unwrap_or_else(|| kind.about().identity()),
         };
         let part = |call: &AggregateCall| AggregateMeaning {
@@ -285,13 +301,20 @@ impl MeaningBuilder<'_> {
             name: shown(call, &first),
             of: BTreeMap::new(),
         };
+        let describe_column = |field: &Field| StoredColumn { ty: field.ty.clone(), of: BTreeMap::new() };
+        let key_fields = if keys.len() > 1 { &node.schema.fields[..keys.len()] } else { &[] };
+        let is_auxiliary = matches!(node.kind, OperatorKind::Figures(_));
+        let is_regular_join = row_store.is_some() && node.inputs.len() == 2;
+
         let mut meaning = StateMeaning {
             what,
+            key_columns: key_fields.iter().map(describe_column).collect(),
+            is_auxiliary,
             keys: keys.len(),
             parts: calls.iter().map(part).collect(),
             columns: node.schema.len(),
             is_partial: matches!(&node.kind, OperatorKind::WindowAggregate(window) if window.phase.is_partial()),
-            counts: grouped.is_some(),
+            counts: grouped.is_some() || is_auxiliary,
             ..StateMeaning::default()
         };
         for (number, ports) in node.inputs.iter().enumerate().skip(node.kind.shared_input().unwrap_or(0)) {
@@ -300,10 +323,9 @@ impl MeaningBuilder<'_> {
             let schema = input(ports);
             if row_store.is_some() {
                 let fields = &schema.fields[..schema.len() - usize::from(is_changelog)];
-                meaning.stored.push(
-                    fields.iter().map(|field| StoredColumn { ty: field.ty.clone(), of: BTreeMap::new() }).collect(),
-                );
+                meaning.stored.push(fields.iter().map(describe_column).collect());
             }
+            let is_bounded = is_regular_join && self.is_bounded(ports);
 
             for flow in self.arriving(ports) {
                 let name = |at: &usize| flow.columns.get(*at).cloned().unwrap_or_default();
@@ -312,8 +334,10 @@ impl MeaningBuilder<'_> {
                         TimeDomain::Event { column } => name(column),
                         TimeDomain::Processing => String::new(),
                     });
-                    format!("{:?}", keys.iter().chain(&carried).map(name).chain(time).collect::<Vec<_>>())
-                } else if wording::adds_learned_columns(&node.kind) {
+                    let mut read = sorted(keys.iter().map(name));
+                    read.extend(carried.iter().map(name).chain(time));
+                    format!("{read:?}")
+                } else if wording::appends_columns(&node.kind) {
                     String::new()
                 } else {
                     let typed = flow.columns.iter().zip(&schema.fields);
@@ -329,8 +353,13 @@ impl MeaningBuilder<'_> {
                 for (column, name) in meaning.stored.last_mut().into_iter().flatten().zip(&flow.columns) {
                     column.of.entry(from.clone()).or_default().insert(name.clone());
                 }
+                for (column, key) in meaning.key_columns.iter_mut().zip(keys) {
+                    column.of.entry(from.clone()).or_default().insert(name(key));
+                }
+
                 let input: &mut InputLineage = meaning.inputs.entry(from).or_default();
                 input.number = number;
+                input.is_bounded = is_bounded;
                 input.columns.insert(columns);
                 input.filters.insert(flow.filters);
                 input.since.insert(flow.since);
@@ -358,9 +387,21 @@ impl MeaningBuilder<'_> {
             for (part, more) in all.parts.iter_mut().zip(other.parts) {
                 more.of.into_iter().for_each(|(from, of)| part.of.entry(from).or_default().extend(of));
             }
+            for (key, more) in all.key_columns.iter_mut().zip(other.key_columns) {
+                more.of.into_iter().for_each(|(from, of)| key.of.entry(from).or_default().extend(of));
+            }
             all.behind.extend(other.behind);
         }
         all
+    }
+
+    /// The names of the columns of each input.
+    fn name_inputs(&self, node: &GraphNode) -> Vec<Vec<String>> {
+        node.inputs.iter().map(|ports| merge_columns(&self.arriving(ports))).collect()
+    }
+
+    fn is_bounded(&self, ports: &[OutputPort]) -> bool {
+        ports.iter().all(|port| self.bounded[port.node.0])
     }
 
     fn schema(&self, port: OutputPort) -> Schema {
@@ -377,11 +418,19 @@ fn add_results(flow: &mut RowLineage, node: &GraphNode, what: &str) {
     flow.columns.extend(new.enumerate().map(|(at, _)| brief(format!("result {at} of {what}"))));
 }
 
+/// Sorts the descriptions of grouping keys, whose order has no meaning.
+fn sorted(descriptions: impl Iterator<Item = String>) -> Vec<String> {
+    let mut descriptions: Vec<String> = descriptions.collect();
+    descriptions.sort();
+    descriptions
+}
+
 /// Formats an aggregate call, using `name` for its columns.
 fn called(call: &AggregateCall, name: &dyn Fn(&usize) -> String) -> String {
     let arg = call.arg.as_ref().map_or_else(|| "*".to_owned(), name);
     let distinct = if call.distinct { "DISTINCT " } else { "" };
-    let filter = call.filter.as_ref().map(|filter| format!(" where {}", name(filter))).unwrap_or_default();
+    let filter = call.filter.as_ref().map(name).filter(|filter| filter != wording::IS_INPUT_ROW);
+    let filter = filter.map(|filter| format!(" where {filter}")).unwrap_or_default();
     format!("{}({distinct}{arg}){filter}", call.sql())
 }
 

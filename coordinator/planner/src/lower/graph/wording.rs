@@ -9,13 +9,16 @@ use ef_proto::expr::{BinaryOp, Expr, ExprKind, LiteralValue};
 use ef_proto::function::module;
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
-use ef_proto::plan::{Join, Learn, OperatorKind, Source, TopN};
+use ef_proto::plan::{Figures, Join, JoinKind, Learn, OperatorKind, Source, TimeSeriesCall, TopN, zone_identity};
 use ef_proto::schema::{DataType, Field, Schema};
 use ef_proto::state_transfer::StateMeaning;
 use std::collections::BTreeSet;
 
 /// Maximum length of the name that describes a column's or row's lineage. Longer names are hashed.
 const NAME_BYTES_MAX: usize = 80;
+
+/// Names the column that distinguishes input rows from the partial results of time-series aggregates.
+pub const IS_INPUT_ROW: &str = "is input row";
 
 pub fn brief(text: String) -> String {
     if text.len() <= NAME_BYTES_MAX { text } else { format!("{:016x}", hash_bytes(text.as_bytes())) }
@@ -28,6 +31,11 @@ pub fn expression(expr: &Expr, columns: &[String], with_modules: bool) -> String
         && matches!((&input.ty, &expr.ty), (DataType::Int8 | DataType::Int16 | DataType::Int32, DataType::Int64))
     {
         return expression(input, columns, with_modules);
+    }
+    if let ExprKind::Binary { op: BinaryOp::And, left, right } = &expr.kind
+        && column_of(left).and_then(|column| columns.get(column)).is_some_and(|name| name == IS_INPUT_ROW)
+    {
+        return expression(right, columns, with_modules);
     }
     if let Some(column) = column_of(expr) {
         return columns.get(column).cloned().unwrap_or_default();
@@ -128,23 +136,21 @@ pub fn select_output<'a>(kind: &'a OperatorKind, column: &Field) -> &'a str {
 /// The patterns list all fields, so that a new one needs a decision.
 pub fn describe_row_store(kind: &OperatorKind, names: &[Vec<String>]) -> Option<String> {
     match kind {
-        OperatorKind::Join(Join {
-            kind,
-            keys,
-            matches_nulls,
-            filter,
-            left_retracting,
-            right_retracting: _,
-            ttl_ms: _,
-            right_ttl_ms: _,
-            interval: None,
-        }) => {
+        OperatorKind::Join(
+            join @ Join {
+                kind,
+                keys,
+                matches_nulls,
+                filter: _,
+                left_retracting: _,
+                right_retracting: _,
+                ttl_ms: _,
+                right_ttl_ms: _,
+                interval: None,
+            },
+        ) => {
             let keys: Vec<_> = keys.iter().map(|(left, right)| (&names[0][*left], &names[1][*right])).collect();
-            let mut both = names[0][..names[0].len() - usize::from(*left_retracting)].to_vec();
-            both.extend(names[1].iter().map(|name| format!("right {name}")));
-
-            let terms: BTreeSet<String> =
-                filter.iter().flat_map(split_conjunction).map(|term| expression(term, &both, true)).collect();
+            let terms = if only_filters_output(join) { BTreeSet::new() } else { describe_condition(join, names) };
             Some(format!("join {kind:?} on {keys:?} nulls {matches_nulls} where {terms:?}"))
         }
         OperatorKind::TopN(TopN {
@@ -176,15 +182,33 @@ pub fn describe_row_store(kind: &OperatorKind, names: &[Vec<String>]) -> Option<
     }
 }
 
-/// Whether the operator passes each row on at once, with results of a model that it learns.
-pub fn adds_learned_columns(kind: &OperatorKind) -> bool {
-    matches!(kind, OperatorKind::Change(_) | OperatorKind::Learn(Learn { federation: None, .. }))
+/// Whether the join's state is independent of its condition, apart from the keys. The planner moves a WHERE there.
+pub fn only_filters_output(join: &Join) -> bool {
+    join.kind == JoinKind::Inner && join.interval.is_none() && !join.updates()
+}
+
+/// Describes the terms of a join's condition, apart from the keys, by the `names` of its inputs' columns.
+pub fn describe_condition(join: &Join, names: &[Vec<String>]) -> BTreeSet<String> {
+    let mut both = names[0][..names[0].len() - usize::from(join.left_retracting)].to_vec();
+    both.extend(names[1].iter().map(|name| format!("right {name}")));
+
+    join.filter.iter().flat_map(split_conjunction).map(|term| expression(term, &both, true)).collect()
+}
+
+/// Whether the operator stores no rows, but passes each on at once with further columns: the results of a model that it
+/// learns, or the partial results of time-series aggregates.
+pub fn appends_columns(kind: &OperatorKind) -> bool {
+    matches!(
+        kind,
+        OperatorKind::Change(_) | OperatorKind::Figures(_) | OperatorKind::Learn(Learn { federation: None, .. })
+    )
 }
 
 /// Describes such an operator by the `names` and types of the columns that it reads, instead of their positions.
-pub fn describe_learner(kind: &OperatorKind, names: &[String], input: &Schema) -> String {
+pub fn describe_appender(kind: &OperatorKind, names: &[String], input: &Schema) -> String {
     let mut kind = kind.clone();
     let columns: Vec<&mut usize> = match &mut kind {
+        OperatorKind::Figures(series) => return describe_time_series(series, names, input),
         OperatorKind::Learn(learn) => learn.args.iter_mut().chain(&mut learn.label).chain(&mut learn.keys).collect(),
         OperatorKind::Change(change) => change.keys.iter_mut().chain([&mut change.value]).collect(),
         _ => Vec::new(),
@@ -196,6 +220,24 @@ pub fn describe_learner(kind: &OperatorKind, names: &[String], input: &Schema) -
         .map(|column| format!("{}: {}", names[column], input.fields[column].ty))
         .collect();
     format!("{} of {read:?}", kind.about().identity())
+}
+
+fn describe_time_series(series: &Figures, names: &[String], input: &Schema) -> String {
+    let Figures { keys, time, window, zone, figures, passes: _, ttl_ms: _ } = series;
+    let name_column = |column: &usize| format!("{}: {}", names[*column], input.fields[*column].ty);
+
+    // The other arguments may change, unless only they distinguish two calls.
+    let describe_call = |call: &TimeSeriesCall| {
+        let TimeSeriesCall { measure, value, rollover, max_step, max_age_ms } = call;
+        let twins = figures.iter().filter(|other| (other.measure, other.value) == (*measure, *value)).count();
+        let arguments = if twins > 1 { format!(" {rollover:?} {max_step:?} {max_age_ms:?}") } else { String::new() };
+        format!("{}({}){arguments}", measure.sql(), name_column(value))
+    };
+
+    let calls: Vec<String> = figures.iter().map(describe_call).collect();
+    let keys: Vec<String> = keys.iter().map(name_column).collect();
+    let window = window.as_ref().map(ToString::to_string).unwrap_or_default();
+    format!("time series {calls:?} by {keys:?} at {} {window}{}", name_column(time), zone_identity(zone.as_deref()))
 }
 
 /// For each node, a hash of the settings that its meaning leaves out, and of those upstream.

@@ -1,0 +1,92 @@
+//! Reorders the grouping keys in the store keys of a GROUP BY or a window aggregate. That also changes their key groups.
+
+use super::state::KeySlots;
+use super::{session, window_aggregate};
+use crate::error::{Error, Result};
+use crate::frame::BATCH_ROWS;
+use crate::keys::RowSelection;
+use arrow_array::ArrayRef;
+use ef_proto::plan::{OperatorKind, PlanOperator, WindowKind};
+use ef_proto::schema::DataType;
+
+const KEY_GROUP_BYTES: usize = 2;
+
+/// Whose store keys are migrated. The operators' modules describe the bytes.
+#[derive(Clone, Copy, PartialEq)]
+enum KeyLayout {
+    Groups,
+    Slices,
+    Sessions,
+}
+
+/// Rewrites store keys.
+pub struct KeyMigration {
+    layout: KeyLayout,
+    /// For each grouping key, its position in the stored keys.
+    order: Vec<usize>,
+    old_keys: KeySlots,
+    new_keys: KeySlots,
+    max_parallelism: u16,
+}
+
+impl KeyMigration {
+    pub fn new(operator: &PlanOperator, order: &[usize], max_parallelism: u16) -> Result<KeyMigration> {
+        let layout = match &operator.kind {
+            OperatorKind::WindowAggregate(window) if matches!(window.window, WindowKind::Session { .. }) => {
+                KeyLayout::Sessions
+            }
+            OperatorKind::WindowAggregate(_) => KeyLayout::Slices,
+            _ => KeyLayout::Groups,
+        };
+
+        let new_types: Vec<DataType> = operator.schema.fields[..order.len()].iter().map(|key| key.ty.clone()).collect();
+        let mut old_types = new_types.clone();
+        for (ty, old_position) in new_types.iter().zip(order) {
+            old_types[*old_position] = ty.clone();
+        }
+
+        Ok(KeyMigration {
+            layout,
+            order: order.to_vec(),
+            old_keys: KeySlots::new(old_types, &[], max_parallelism)?,
+            new_keys: KeySlots::new(new_types, &[], max_parallelism)?,
+            max_parallelism,
+        })
+    }
+
+    /// Appends the new store key to `out`. Appends nothing for a session's timer, which the operator sets again.
+    pub fn migrate_key(&mut self, key: &[u8], out: &mut Vec<u8>) -> Result<()> {
+        let grouping_key = match self.layout {
+            KeyLayout::Groups => key.get(KEY_GROUP_BYTES..).ok_or_else(|| Error::corrupt("a key is cut short"))?,
+            KeyLayout::Slices => window_aggregate::parse_store_key(key)?.1,
+            KeyLayout::Sessions => match session::sessions_key(key)? {
+                Some(grouping_key) => grouping_key,
+                None => return Ok(()),
+            },
+        };
+        if self.old_keys.len() >= BATCH_ROWS {
+            self.old_keys.clear()?;
+            self.new_keys.clear()?;
+        }
+
+        let mut slots = self.old_keys.find_encoded(&[grouping_key])?;
+        let old_columns = self.old_keys.export(&slots)?;
+        let new_columns: Vec<ArrayRef> = self.order.iter().map(|position| old_columns[*position].clone()).collect();
+        slots.clear();
+        self.new_keys.find(&new_columns, RowSelection::All(1), &mut slots)?;
+
+        self.new_keys.store_key(slots[0], out);
+        out.truncate(KEY_GROUP_BYTES);
+        out.extend_from_slice(&key[KEY_GROUP_BYTES..key.len() - grouping_key.len()]);
+        self.new_keys.encode(slots[0], out);
+        Ok(())
+    }
+
+    /// Migrates a subtask's non-keyed state.
+    pub fn migrate_blob(&self, blob: Vec<u8>) -> Result<Vec<u8>> {
+        if self.layout == KeyLayout::Slices {
+            return window_aggregate::spread_over_key_groups(&blob, self.max_parallelism);
+        }
+        Ok(blob)
+    }
+}
