@@ -48,6 +48,7 @@ pub struct TopN {
     #[serde(default, skip_serializing_if = "is_false")]
     pub materializes: bool,
     /// The columns that a materializer does not compare, because a retraction computes them again, as with CURRENT_TIMESTAMP.
+    /// For a normalizer before a temporal join, this is the time column: deletions then pass unchanged, with their own time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volatile: Vec<usize>,
 }

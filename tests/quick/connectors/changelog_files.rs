@@ -94,3 +94,17 @@ fn temporal_joins_keep_values_that_debezium_leaves_out() {
         assert_eq!(done.stdout, "{\"body\":\"abc\"}\n", "{}", done.stderr);
     }
 }
+
+#[test]
+fn expressions_before_temporal_joins_see_the_values_that_debezium_leaves_out() {
+    let view = "CREATE VIEW loud AS SELECT id, UPPER(body) AS body, ts FROM notes;";
+    for time in ["ts", "arrived"] {
+        for (column, table, expected) in [("letters", "notes", "3"), ("body", "loud", "\"ABC\"")] {
+            let query = format!(
+                "SELECT {column} AS it FROM visits AS v JOIN {table} FOR SYSTEM_TIME AS OF v.{time} AS n ON v.id = n.id;"
+            );
+            let (done, _) = run_job(&format!("{NOTES}{view}{query}"), NOTE_EVENTS.as_bytes());
+            assert_eq!(done.stdout, format!("{{\"it\":{expected}}}\n"), "{query}: {}", done.stderr);
+        }
+    }
+}

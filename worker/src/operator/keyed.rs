@@ -71,7 +71,7 @@ impl<E: KeyedStateEntry> KeyedValues for KeyedEntries<E> {
     }
 
     fn load(&mut self, slot: u32, value: &[u8]) -> Result<()> {
-        self.slots[slot as usize].entry = E::get(&mut value.get(HEAD..).ok_or_else(damaged)?)?;
+        self.slots[slot as usize].entry = decode_entry(value)?;
         self.measure(slot);
         Ok(())
     }
@@ -254,6 +254,11 @@ const HEAD: usize = 16;
 const AHEAD: usize = 16;
 
 const NEVER: i64 = i64::MAX;
+
+/// Decodes the entry in a stored value.
+pub fn decode_entry<E: KeyedStateEntry>(value: &[u8]) -> Result<E> {
+    E::get(&mut value.get(HEAD..).ok_or_else(damaged)?)
+}
 
 /// Reads the time of the key's timer from its stored value.
 fn due_ms(value: &[u8]) -> Result<i64> {

@@ -92,6 +92,11 @@ impl StreamOperator for NormalizeOperator {
             let row: Box<[u8]> = rows.row(index).data().into();
             let mut previous = self.state.change(slot, |last| last.0.take());
 
+            if kind == RowKind::Delete && !self.plan.volatile.is_empty() {
+                changes.push((kind, row));
+                self.state.touch(slot);
+                continue;
+            }
             if kind.retracts() {
                 previous = previous.or(self.forwards_unknown_rows().then_some(row));
                 self.unmatched_retractions += u64::from(previous.is_none() && !self.plan.replaces);

@@ -5,6 +5,7 @@
 //! evaluate conditions, and `measures` the output.
 
 mod grouped_runs;
+mod held_matches;
 mod individual_runs;
 mod items;
 mod measures;
@@ -17,11 +18,11 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
-use super::keyed::KeyedEntryState;
+use super::keyed::{KeyedEntryState, decode_entry};
 use super::row_format::RowFormat;
 use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
-use super::{OperatorContext, StreamOperator, key_types};
+use super::{DownstreamState, OperatorContext, StreamOperator, key_types};
 use crate::error::{Error, ErrorContext, Result};
 use crate::frame::END_OF_TIME;
 use crate::keys::RowSelection;
@@ -30,6 +31,7 @@ use arrow_array::{ArrayRef, RecordBatch};
 use arrow_schema::SchemaRef;
 use ef_proto::plan::{self, TimeDomain};
 use ef_proto::schema::Schema;
+use held_matches::HeldMatches;
 use items::{CurrentPatternRow, PatternExpressions};
 use measures::PendingMatches;
 use rows::{BufferedPatternRow, MatchPath};
@@ -49,6 +51,8 @@ pub struct MatchRecognizeOperator {
     /// Encodes the sort key that orders rows with equal times.
     ties: Option<RowFormat>,
     matches: PendingMatches,
+    /// None unless event time downstream waits for held-back matches.
+    held: Option<HeldMatches>,
 }
 
 impl MatchRecognizeOperator {
@@ -68,6 +72,7 @@ impl MatchRecognizeOperator {
             ties: converter.invalid(|| "rows cannot be sorted by these columns in MATCH_RECOGNIZE".into())?,
             plan: plan.clone(),
             matches: PendingMatches::new(plan, input)?,
+            held: None,
         })
     }
 
@@ -78,7 +83,9 @@ impl MatchRecognizeOperator {
         now_ms: i64,
         change: impl FnOnce(&mut PatternKeyState, &PatternAutomaton, &mut PatternExpressions) -> Result<Vec<MatchPath>>,
     ) -> Result<()> {
-        let (rules, items) = (&self.rules, &mut self.items);
+        let was_awaited = self.rows.entry(id).is_awaited;
+        let rules = &self.rules;
+        let items = &mut self.items;
         self.rows.change(id, |runs| {
             runs.wake(rules, items, now_ms)?;
             let matches = change(runs, rules, items)?;
@@ -87,7 +94,25 @@ impl MatchRecognizeOperator {
             Ok::<_, Error>(())
         })?;
         self.rows.touch(id);
+
+        if let Some(held) = &mut self.held
+            && (was_awaited || self.rows.entry(id).is_awaited)
+        {
+            let mut key = Vec::new();
+            self.rows.keys().encode(id, &mut key);
+            held.record(&key, self.rows.entry(id).held_since_ms());
+        }
         Ok(())
+    }
+
+    fn restore_held_matches(&mut self, store: &mut dyn KeyedStateStore) -> Result<()> {
+        let Some(held) = &mut self.held else { return Ok(()) };
+        store.scan(&[], &[0xff; 32], &mut |key, value| {
+            if let Some(key) = self.rows.keys().of_store_key(key)? {
+                held.record(key, decode_entry::<PatternKeyState>(value)?.held_since_ms());
+            }
+            Ok(true)
+        })
     }
 
     fn emit(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
@@ -161,10 +186,23 @@ impl StreamOperator for MatchRecognizeOperator {
 
     fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         match self.plan.time {
-            TimeDomain::Event { .. } => self.expire(watermark.saturating_add(1), scope),
+            TimeDomain::Event { .. } => {
+                let next_ms = watermark.saturating_add(1);
+                self.expire(next_ms, scope)?;
+                self.held.iter_mut().for_each(|held| held.advance(next_ms));
+                Ok(())
+            }
             TimeDomain::Processing if watermark == END_OF_TIME => self.expire(END_OF_TIME, scope),
             TimeDomain::Processing => Ok(()),
         }
+    }
+
+    fn watermark_limit(&self) -> i64 {
+        self.held.as_ref().map_or(i64::MAX, |held| held.watermark)
+    }
+
+    fn set_downstream(&mut self, downstream: DownstreamState) {
+        self.held = (downstream.awaits_results && self.plan.time != TimeDomain::Processing).then(HeldMatches::new);
     }
 
     fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
@@ -189,6 +227,7 @@ impl StreamOperator for MatchRecognizeOperator {
         if blobs.iter().any(|blob| !matches!(blob.as_slice(), [1..=VERSION])) {
             return Err(self.rows.unknown_form());
         }
+        self.restore_held_matches(store)?;
         self.rows.restore(store, blobs.is_empty())
     }
 

@@ -261,6 +261,10 @@ impl StreamOperator for ResampleOperator {
         Ok(())
     }
 
+    fn may_hold_result_at(&self, _time: i64) -> bool {
+        true
+    }
+
     fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.reached.advance(watermark);
         match watermark {

@@ -2,10 +2,11 @@
 //! `window_end` and `window_time` appended.
 //!
 //! Rows are not copied: a batch is emitted once for the k-th window of its rows, sharing the input's columns. Rows are
-//! filtered only if some have no k-th window (CUMULATE, NULL times).
+//! filtered only if some have no k-th window (CUMULATE, NULL times). That changes the order of a window's rows, so where it
+//! matters downstream, each row is copied for all its windows before the next.
 
 use super::batches::pick;
-use super::{OperatorContext, StreamOperator, UntimelyRowCounts};
+use super::{DownstreamState, OperatorContext, StreamOperator, UntimelyRowCounts};
 use crate::error::{Error, Result};
 use crate::time::WindowTimeZone;
 use arrow_array::cast::AsArray;
@@ -27,6 +28,8 @@ pub struct WindowAssignOperator {
     zones: [Option<Arc<str>>; 3],
     schema: SchemaRef,
     untimely: UntimelyRowCounts,
+    /// Whether the rows of a window must stay in the order of their arrival, although a row has several windows.
+    keeps_order: bool,
     // Buffers, reused from batch to batch.
     times: Vec<Option<i64>>,
     rows: Vec<u32>,
@@ -92,6 +95,7 @@ impl WindowAssignOperator {
             zones: [zone(0)?, zone(1)?, zone(2)?],
             schema: output.to_arrow(),
             untimely: UntimelyRowCounts::default(),
+            keeps_order: false,
             times: Vec::new(),
             rows: Vec::new(),
         })
@@ -100,11 +104,47 @@ impl WindowAssignOperator {
     fn column(&self, i: usize, values: Vec<i64>) -> ArrayRef {
         Arc::new(TimestampMillisecondArray::from(values).with_timezone_opt(self.zones[i].clone()))
     }
+
+    /// Emits each of these rows of the batch with its k-th window, if it has one.
+    fn emit(
+        &mut self,
+        batch: &RecordBatch,
+        rows_and_windows: impl Iterator<Item = (usize, i64)>,
+        scope: &mut OperatorContext<'_>,
+    ) -> Result<()> {
+        self.rows.clear();
+        let mut starts = Vec::with_capacity(batch.num_rows());
+        let mut ends = Vec::with_capacity(batch.num_rows());
+        for (row, k) in rows_and_windows {
+            let window = |ts| self.calendar.map_or_else(|| nth(self.windows, ts, k), |calendar| calendar.nth(ts, k));
+            if let Some((start, end)) = self.times[row].and_then(window) {
+                self.rows.push(row as u32);
+                starts.push(start);
+                ends.push(end);
+            }
+        }
+        if self.rows.is_empty() {
+            return Ok(());
+        }
+
+        let mut columns = if self.rows.len() == batch.num_rows() && !self.keeps_order {
+            batch.columns().to_vec()
+        } else {
+            pick(batch.columns(), &UInt32Array::from(self.rows.clone()), "cannot select the rows of a window")?
+        };
+        let times = ends.iter().map(|end| self.wall.instant(end - 1)).collect();
+        columns.extend([self.column(0, starts), self.column(1, ends), self.column(2, times)]);
+        scope.emit(&self.schema, columns, "appending window columns")
+    }
 }
 
 impl StreamOperator for WindowAssignOperator {
     fn untimely(&self) -> UntimelyRowCounts {
         self.untimely
+    }
+
+    fn set_downstream(&mut self, downstream: DownstreamState) {
+        self.keeps_order = downstream.reads_order && count_max(self.windows) > 1;
     }
 
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
@@ -121,28 +161,16 @@ impl StreamOperator for WindowAssignOperator {
         if self.wall.is_local() {
             self.times.iter_mut().flatten().for_each(|time| *time = self.wall.of_row(*time));
         }
-        for k in 0..count_max(self.windows) {
-            self.rows.clear();
-            let (mut starts, mut ends) = (Vec::with_capacity(batch.num_rows()), Vec::with_capacity(batch.num_rows()));
-            let window = |ts| self.calendar.map_or_else(|| nth(self.windows, ts, k), |calendar| calendar.nth(ts, k));
-            for (row, ts) in self.times.iter().enumerate() {
-                if let Some((start, end)) = ts.and_then(window) {
-                    self.rows.push(row as u32);
-                    starts.push(start);
-                    ends.push(end);
-                }
-            }
-            if self.rows.is_empty() {
-                continue;
-            }
-            let mut columns = if self.rows.len() == batch.num_rows() {
-                batch.columns().to_vec()
-            } else {
-                pick(batch.columns(), &UInt32Array::from(self.rows.clone()), "cannot select the rows of a window")?
-            };
-            let times = ends.iter().map(|end| self.wall.instant(end - 1)).collect();
-            columns.extend([self.column(0, starts), self.column(1, ends), self.column(2, times)]);
-            scope.emit(&self.schema, columns, "appending window columns")?;
+
+        let windows = 0..count_max(self.windows);
+        let rows = 0..batch.num_rows();
+        if !self.keeps_order {
+            return windows.clone().try_for_each(|k| self.emit(&batch, rows.clone().map(|row| (row, k)), scope));
+        }
+
+        let mut pairs = rows.flat_map(|row| windows.clone().map(move |k| (row, k))).peekable();
+        while pairs.peek().is_some() {
+            self.emit(&batch, pairs.by_ref().take(batch.num_rows()), scope)?;
         }
         Ok(())
     }

@@ -210,6 +210,10 @@ impl StreamOperator for WindowJoinOperator {
         Ok(())
     }
 
+    fn may_hold_result_at(&self, _time: i64) -> bool {
+        true
+    }
+
     fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.pause.end();
         self.event_time = self.event_time.max(watermark);

@@ -146,6 +146,10 @@ impl StreamOperator for WindowTopNOperator {
         Ok(())
     }
 
+    fn may_hold_result_at(&self, _time: i64) -> bool {
+        true
+    }
+
     fn on_watermark(&mut self, watermark: i64, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.watermark = self.watermark.max(watermark);
         while let Some(due) = self.first.due(watermark, scope.store)? {

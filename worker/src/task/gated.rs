@@ -104,7 +104,7 @@ impl InputGateTask {
         let mut watermarks = WatermarkMerger::new(channels);
         watermarks.set_leaders(std::mem::take(&mut layout.leaders));
         for channel in (0..channels).filter(|channel| timeless[*channel]) {
-            watermarks.idle(channel);
+            watermarks.close(channel);
         }
 
         InputGateTask {
@@ -204,8 +204,8 @@ impl InputGateTask {
                 self.watermarks.stir(channel);
                 return self.root.on_batch(self.layout.inputs[channel], batch, now_ms);
             }
-            StreamElement::Watermark(watermark) | StreamElement::Settled(watermark)
-                if watermark != END_OF_TIME && self.layout.timeless == Some(self.layout.inputs[channel]) =>
+            StreamElement::Watermark(_) | StreamElement::Settled(_) | StreamElement::Idle(_)
+                if self.layout.timeless == Some(self.layout.inputs[channel]) =>
             {
                 return Ok(());
             }

@@ -230,7 +230,7 @@ impl TaskNode {
     fn below(&self, watermark: i64) -> i64 {
         match &self.body {
             OperatorOrSink::Operator(operator) if watermark != END_OF_TIME => {
-                watermark.saturating_sub_unsigned(operator.delay_ms())
+                watermark.saturating_sub_unsigned(operator.delay_ms()).min(operator.watermark_limit())
             }
             _ => watermark,
         }
@@ -239,6 +239,9 @@ impl TaskNode {
     /// Handles the notification that the sources have no more rows for now; see [`crate::frame::StreamElement::Settled`].
     pub fn on_settled(&mut self, watermark: i64, now_ms: i64) -> TaskResult {
         self.call(now_ms, |operator, scope| operator.on_settled(watermark, scope))?;
+        if matches!(&self.body, OperatorOrSink::Operator(operator) if operator.may_hold_result_at(watermark)) {
+            return Ok(());
+        }
         self.outputs.settled(self.below(watermark))
     }
 

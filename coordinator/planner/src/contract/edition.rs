@@ -46,6 +46,8 @@ pub enum PlannerEdition {
     /// - A Debezium table with a PRIMARY KEY is normalized by that key.
     /// - A filter on a broadcast table that is updated by key removes the rows that no longer pass it.
     /// - Changes that may reach an upsert sink out of order are materialized.
+    /// - A time-series aggregate that no outer query reads still gives windows without rows a result.
+    /// - A temporal join over a window TVF gets each row once for each of its windows.
     #[default]
     Fourth,
 }

@@ -62,6 +62,7 @@ pub fn lower(bound: BoundScript, options: &PlanOptions) -> Result<LoweredPlan, P
         versions: None,
         versioned: false,
         is_broadcast: false,
+        computes_versions: false,
         needs_labels: false,
         uses_geometries: false,
         updating_window: Default::default(),

@@ -12,6 +12,7 @@ mod filters;
 pub mod global_aggregates;
 pub mod join_keys;
 pub mod subquery_predicates;
+mod time_series;
 
 use crate::logical::{opaque, size};
 use datafusion_common::config::ConfigOptions;
@@ -87,7 +88,10 @@ fn by_rules(plan: LogicalPlan, local: bool) -> Result<LogicalPlan> {
         rules.insert(2, Arc::new(global_aggregates::JoinSimplified));
     }
     let config = OptimizerContext::new_with_config_options(OPTIONS.clone()).without_query_execution_start_time();
-    join_keys::finish(Optimizer::with_rules(rules).optimize(plan, &config, |_, _| {})?, &config)
+    let optimizer = Optimizer::with_rules(rules);
+
+    let optimized = time_series::keep_aggregates(plan, &|plan| optimizer.optimize(plan, &config, |_, _| {}))?;
+    join_keys::finish(optimized, &config)
 }
 
 /// The planner's options: Flink's names keep their case, decimal literals are exact, strings are plain Utf8.

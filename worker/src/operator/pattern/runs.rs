@@ -186,6 +186,20 @@ impl PatternKeyState {
         };
     }
 
+    /// A time that the last row of no held-back match precedes. None if no match is held back.
+    pub fn held_since_ms(&self) -> Option<i64> {
+        if !self.is_awaited {
+            return None;
+        }
+
+        // A match that only waits for the next row ends with the newest one.
+        let number = match self.kind {
+            PartialMatchStorage::Rows => self.rows.first,
+            _ => self.oldest().1.unwrap_or(self.rows.end() - 1),
+        };
+        Some(self.rows.get(number).time_ms)
+    }
+
     /// The time at which the oldest partial match expires.
     pub fn due_ms(&self) -> Option<i64> {
         match (self.oldest().0, self.within_ms) {

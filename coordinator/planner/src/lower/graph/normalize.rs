@@ -6,7 +6,8 @@ use ef_proto::plan::{Calc, OperatorKind, TopN};
 use ef_proto::schema::Schema;
 use std::collections::BTreeSet;
 
-/// Normalizes these columns of a changelog source. `has_duplicates`: events may be delivered twice.
+/// Normalizes these columns of a changelog source. `has_duplicates`: events may be delivered twice. `version_time` is the
+/// time column, if the reader is a temporal join.
 pub fn add_normalizer(
     graph: &mut OperatorGraph,
     source: OutputPort,
@@ -14,6 +15,7 @@ pub fn add_normalizer(
     primary_key: &[String],
     ttl_ms: Option<u64>,
     has_duplicates: bool,
+    version_time: Option<&str>,
 ) -> OutputPort {
     let all = graph.schema(source);
     let row_kind = all.len() - 1;
@@ -26,7 +28,8 @@ pub fn add_normalizer(
     }
 
     let keys: Vec<usize> = primary_key.iter().filter_map(|name| schema.index_of(name)).collect();
-    let normalizer = TopN { normalizes: true, replaces: has_duplicates, ..last_of_each(&keys, ttl_ms) };
+    let volatile = version_time.and_then(|name| schema.index_of(name)).into_iter().collect();
+    let normalizer = TopN { normalizes: true, replaces: has_duplicates, volatile, ..last_of_each(&keys, ttl_ms) };
     graph.add(OperatorKind::TopN(normalizer), vec![vec![input]], schema, true)
 }
 

@@ -67,6 +67,8 @@ pub struct RelationLowering<'a> {
     pub versioned: bool,
     /// Whether that temporal join is a broadcast join.
     pub is_broadcast: bool,
+    /// Whether an expression reads a STRING or BYTES column between the current node and that join.
+    pub computes_versions: bool,
     /// Whether the current node feeds a model guard or a learner. They may see a row only once its label is final, so
     /// an interval join holds the row until its horizon has passed.
     pub needs_labels: bool,
@@ -83,16 +85,17 @@ impl RelationLowering<'_> {
 
     pub fn plan(&mut self, plan: &LogicalPlan) -> Result<PendingRelation, PlannerError> {
         use LogicalPlan::{Filter, Projection, SubqueryAlias, Window};
-        let above = (self.filtered, self.versioned);
+        let above = (self.filtered, self.versioned, self.computes_versions);
         self.filtered &= matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | Window(_));
         let is_side = self.versions.as_deref().is_some_and(|side| std::ptr::eq(side, plan));
         self.versioned = (self.versioned || is_side) && source::keeps_versions(plan);
+        self.computes_versions = self.versioned && (self.computes_versions || source::computes_from_text(plan));
         let is_tvf = matches!(plan, LogicalPlan::Extension(extension) if extension.node.as_any().is::<WindowTvf>());
         if !is_tvf && !matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_)) {
             self.updating_window = UpdatingWindow::Refused;
         }
         let planned = self.node(plan);
-        (self.filtered, self.versioned) = above;
+        (self.filtered, self.versioned, self.computes_versions) = above;
         planned
     }
 
@@ -120,6 +123,7 @@ impl RelationLowering<'_> {
             LogicalPlan::TableScan(scan) => {
                 let usage = match self.versioned {
                     true if self.is_broadcast && self.filtered => source::ScanUsage::FilteredCopy,
+                    true if self.computes_versions => source::ScanUsage::ComputedVersions,
                     true => source::ScanUsage::Versions,
                     false => source::ScanUsage::Rows,
                 };

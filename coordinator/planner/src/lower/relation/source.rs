@@ -16,9 +16,9 @@ use crate::lower::graph::upsert::last_of_each;
 use crate::lower::graph::{NodeId, OperatorGraph, OutputPort};
 use crate::text::diagnose::datafusion;
 use crate::text::error::{PlannerError, SqlSpan, near};
-use datafusion_common::DFSchema;
 use datafusion_common::tree_node::TreeNodeRecursion;
-use datafusion_expr::{LogicalPlan, TableScan};
+use datafusion_common::{Column, DFSchema};
+use datafusion_expr::{Filter, LogicalPlan, Projection, TableScan};
 use ef_connectors::connector::TableUse;
 use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::connector::{
@@ -56,6 +56,9 @@ pub enum ScanUsage {
     Versions,
     /// The same for a broadcast join with a filter, which would hide the change that replaces a row.
     FilteredCopy,
+    /// The same, where an expression reads a STRING or BYTES column before the join. Debezium may leave out such a value,
+    /// which must be restored first.
+    ComputedVersions,
 }
 
 struct SourceTableUsage {
@@ -156,7 +159,7 @@ impl SourceLowering {
                 // Read all columns, because late rows are written to the `late.table` in full.
                 used.columns.extend(0..used.table.columns.len());
             }
-            if used.is_keyed_cdc() && !used.versioned && used.common.late_table.is_none() {
+            if used.is_keyed_cdc() && used.common.late_table.is_none() {
                 used.defer_computed_columns();
             }
             if used.columns.is_empty() {
@@ -215,13 +218,14 @@ impl SourceLowering {
             }
         };
         let source = port;
-        let versions = match usage {
-            ScanUsage::Rows => false,
-            ScanUsage::Versions => true,
-            ScanUsage::FilteredCopy => !(used.is_keyed_cdc() || used.is_upsert() && since(PlannerEdition::Fourth)),
-        };
         let all: Vec<usize> = (0..used.table.columns.len()).collect();
         let wanted = scan.projection.as_ref().unwrap_or(&all);
+        let versions = match usage {
+            ScanUsage::Rows => false,
+            ScanUsage::Versions => !wanted.iter().any(|column| used.deferred.contains_key(column)),
+            ScanUsage::ComputedVersions => !used.is_keyed_cdc(),
+            ScanUsage::FilteredCopy => !(used.is_keyed_cdc() || used.is_upsert() && since(PlannerEdition::Fourth)),
+        };
         let mut available: Vec<usize> = used.columns.iter().copied().collect();
 
         let is_changelog = graph.nodes[port.node.0].changelog;
@@ -239,7 +243,18 @@ impl SourceLowering {
                     || used.table.primary_key.contains(&used.table.columns[*column].field.name)
             });
             let positions: Vec<usize> = available.iter().map(|column| used.columns.range(..column).count()).collect();
-            add_normalizer(graph, port, &positions, &used.table.primary_key, self.ttl_ms, self.events_duplicate)
+            let keeps_delete_time = matches!(usage, ScanUsage::Versions | ScanUsage::ComputedVersions);
+            let time = used.table.watermark.as_ref().map(|watermark| watermark.column.as_str());
+            let version_time = if keeps_delete_time { time } else { None };
+            add_normalizer(
+                graph,
+                port,
+                &positions,
+                &used.table.primary_key,
+                self.ttl_ms,
+                self.events_duplicate,
+                version_time,
+            )
         } else if self.events_duplicate && is_changelog && !used.table.primary_key.is_empty() {
             used.once(port, self.ttl_ms, graph)
         } else {
@@ -561,6 +576,21 @@ fn versioned_table(plan: &LogicalPlan) -> Option<String> {
 pub fn keeps_versions(plan: &LogicalPlan) -> bool {
     use LogicalPlan::{Filter, Projection, SubqueryAlias, TableScan};
     matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | TableScan(_))
+}
+
+/// Whether a filter or projection has an expression over a STRING or BYTES column.
+pub fn computes_from_text(plan: &LogicalPlan) -> bool {
+    let (LogicalPlan::Filter(Filter { input, .. }) | LogicalPlan::Projection(Projection { input, .. })) = plan else {
+        return false;
+    };
+    let columns = super::fields(input.schema());
+    let is_text = |column: &&Column| {
+        let index = input.schema().maybe_index_of_column(column);
+        index.is_some_and(|index| matches!(columns[index].ty, DataType::String | DataType::Bytes))
+    };
+
+    let mut expressions = plan.expressions().into_iter().map(|expr| expr.unalias());
+    expressions.any(|expr| expr.try_as_col().is_none() && expr.column_refs().iter().any(is_text))
 }
 
 fn table_of(scan: &TableScan) -> Result<&Arc<CatalogTable>, PlannerError> {

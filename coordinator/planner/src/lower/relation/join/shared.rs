@@ -17,7 +17,9 @@ impl RelationLowering<'_> {
     /// Lowers a processing-time temporal join. `key` is the primary key of the right table; if `key` is empty, all of
     /// the table's rows are joined.
     pub fn shared_join(&mut self, node: &TemporalNode, key: &[Column]) -> Result<PendingRelation, PlannerError> {
-        let (left, right) = (self.rows(&node.left)?, self.plan(&node.right)?);
+        let mut left = self.rows(&node.left)?;
+        self.assign_windows(&mut left)?;
+        let right = self.plan(&node.right)?;
         if left.changelog {
             return Err(takes_no_changelog("a join with FOR SYSTEM_TIME AS OF", node.span));
         }

@@ -1,9 +1,10 @@
 //! Lowers event-time temporal joins.
 
 use super::side::{JoinInputColumns, MaterializedJoinInputs, push_keys};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::logical::catalog::scanned;
 use crate::logical::temporal::{TemporalNode, TemporalVersion};
-use crate::lower::graph::columns::column_of;
+use crate::lower::graph::columns::{below, column_of};
 use crate::lower::relation::rel::PendingRelation;
 use crate::lower::relation::roles::{ColumnTimeRole, RelationWindowing};
 use crate::lower::relation::{RelationLowering, expr, fields};
@@ -22,7 +23,8 @@ impl RelationLowering<'_> {
             TemporalVersion::Newest(key) => return self.shared_join(node, key),
         };
         let refuse = |what: &str, hint: &str| Err(PlannerError::new(what, node.span).hint(hint));
-        let left = self.final_rows(&node.left, "a join with FOR SYSTEM_TIME AS OF", node.span)?;
+        let mut left = self.final_rows(&node.left, "a join with FOR SYSTEM_TIME AS OF", node.span)?;
+        self.assign_windows(&mut left)?;
         let left_time = node.left.schema().index_of_column(left_time).map_err(datafusion)?;
         let left_time = left.columns[left_time].clone();
         let mut right = self.plan(&node.right)?;
@@ -98,6 +100,17 @@ impl RelationLowering<'_> {
             copied: false,
         };
         Ok(self.versioned(node, both, changelog, windowing, join))
+    }
+
+    /// Creates the operator for a window TVF that a temporal join reads.
+    pub fn assign_windows(&mut self, left: &mut PendingRelation) -> Result<(), PlannerError> {
+        if left.assign.is_none() {
+            return Ok(());
+        }
+
+        // Earlier editions left the operator out, which failed if its columns were read.
+        let reads_windows = !left.columns.iter().chain(&left.filter).all(|expr| below(expr, left.delivered()));
+        if reads_windows || since(PlannerEdition::Fourth) { left.make(&mut self.graph) } else { Ok(()) }
     }
 
     /// Adds a temporal join operator. `changelog` is whether the right side may retract rows, and `windowing` describes

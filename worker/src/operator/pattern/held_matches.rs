@@ -1,0 +1,35 @@
+//! Holds the output watermark back at the matches that are complete but not emitted yet, so that they are not late
+//! downstream. Nothing of this is stored: it is rebuilt from the keys' state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// For each key with held-back matches, a time that none of them precedes.
+pub struct HeldMatches {
+    by_key: BTreeMap<Box<[u8]>, i64>,
+    by_time: BTreeSet<(i64, Box<[u8]>)>,
+    /// The watermark for the operator's output. It never decreases.
+    pub watermark: i64,
+}
+
+impl HeldMatches {
+    pub fn new() -> HeldMatches {
+        HeldMatches { by_key: BTreeMap::new(), by_time: BTreeSet::new(), watermark: i64::MIN }
+    }
+
+    /// Records the time of an encoded key's held-back matches, or that it has none.
+    pub fn record(&mut self, key: &[u8], time_ms: Option<i64>) {
+        if let Some((key, previous_ms)) = self.by_key.remove_entry(key) {
+            self.by_time.remove(&(previous_ms, key));
+        }
+        if let Some(time_ms) = time_ms {
+            self.by_key.insert(key.into(), time_ms);
+            self.by_time.insert((time_ms, key.into()));
+        }
+    }
+
+    /// Advances the watermark, now that no row will arrive before `next_ms`.
+    pub fn advance(&mut self, next_ms: i64) {
+        let oldest_ms = self.by_time.first().map_or(next_ms, |(time_ms, _)| next_ms.min(*time_ms));
+        self.watermark = self.watermark.max(oldest_ms);
+    }
+}
