@@ -2,6 +2,7 @@
 
 use crate::query::{JoinType, Query, Step, Table, Window};
 use crate::scenario::{Feature, Scenario};
+use ef_proto::plan::{OperatorKind, Plan};
 
 /// Floating-point sums depend on the order of their rows in the last digits.
 pub fn are_close(found: f64, expected: f64) -> bool {
@@ -20,6 +21,13 @@ pub fn may_expire(query: &Query) -> bool {
         Step::Join(JoinType::Semi | JoinType::Anti)
             | Step::FilteredJoin(JoinType::Semi | JoinType::Anti)
             | Step::FirstRow
+            | Step::FirstArrival
+            | Step::NullSafeJoin(JoinType::Semi | JoinType::Anti)
+            | Step::SetOperation { .. }
+            | Step::NotIn
+            | Step::AboveMean
+            | Step::ClockWindow
+            | Step::RuleJoin(_)
             | Step::TemporalJoin(_)
     );
 
@@ -37,14 +45,18 @@ pub fn keeps_idle_keys(query: &Query) -> bool {
 /// event-time.md: "A row is late if the last window it belongs to has already been emitted", which depends on scheduling.
 /// "A session that closed during the pause stays closed". time-series.md: gaps are filled while the input is idle.
 pub fn depends_on_timing(scenario: &Scenario, query: &Query) -> bool {
-    let fills_gaps = |step| matches!(step, Step::CounterIncrease { .. } | Step::Resample);
     let overtakes = may_be_overtaken(scenario, query)
         && query.any(|step| {
-            matches!(step, Step::Window(Window::Session | Window::Hop | Window::Cumulate, _) | Step::TemporalJoin(_))
+            matches!(
+                step,
+                Step::Window(Window::Session | Window::Hop | Window::Cumulate, _)
+                    | Step::WindowRows(Window::Session)
+                    | Step::TemporalJoin(_)
+            )
         });
 
     scenario.has(Feature::LateRows) && query.any(Step::needs_event_time) && !has_exact_lateness(scenario, query)
-        || scenario.has(Feature::IdleTimeout) && query.any(fills_gaps)
+        || scenario.has(Feature::IdleTimeout) && query.any(Step::fills_gaps)
         || overtakes
 }
 
@@ -58,13 +70,15 @@ pub fn may_be_overtaken(scenario: &Scenario, query: &Query) -> bool {
             && scans.len() > 1
             && query.1.iter().any(|input| input.any(|step| step.needs_event_time() && !step.sorts_by_time()))
     };
-    scenario.has(Feature::IdleTimeout) && query.list_subqueries().iter().any(meets_held_rows)
+    // sql.md: "In a pause, windows do not wait for a held-back match".
+    let reads_held_matches = query.1.iter().any(|input| input.any(|step| step == Step::Echo));
+
+    scenario.has(Feature::IdleTimeout) && (reads_held_matches || query.list_subqueries().iter().any(meets_held_rows))
 }
 
 /// event-time.md: "A window that was emitted during the pause is emitted again, complete, if it received new rows".
 pub fn may_repeat_windows(scenario: &Scenario, query: &Query) -> bool {
-    scenario.has(Feature::IdleTimeout)
-        && query.any(|step| matches!(step, Step::Window(..) | Step::CounterIncrease { .. }))
+    scenario.has(Feature::IdleTimeout) && query.any(Step::aggregates_windows)
 }
 
 /// event-time.md: "a row is late if the watermark of the preceding rows in its partition has closed its window".
@@ -77,7 +91,12 @@ pub fn has_exact_lateness(scenario: &Scenario, query: &Query) -> bool {
 /// event-time.md: "a partition without rows holds back the watermark: event time stalls until its next row". After a restart,
 /// that is true of every partition and subtask.
 pub fn may_lag(scenario: &Scenario, query: &Query) -> bool {
-    let keeps_watermark = scenario.partitions == 1
-        || scenario.has(Feature::StoredWatermarks) && scenario.is_serial() && !scenario.has(Feature::Tiers);
+    let keeps_watermark = scenario.is_serial()
+        && (scenario.partitions == 1 || scenario.has(Feature::StoredWatermarks) && !scenario.has(Feature::Tiers));
     scenario.has_restarts() && !(keeps_watermark && query.list_tables().len() == 1)
+}
+
+/// event-time.md: "If `efctl explain` shows a separate `WindowAssign`, a row is counted once for each of its closed windows".
+pub fn counts_late_rows_per_window(plan: &Plan) -> bool {
+    plan.operators.iter().any(|operator| matches!(operator.kind, OperatorKind::WindowAssign(_)))
 }

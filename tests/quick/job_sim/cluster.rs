@@ -1,8 +1,10 @@
 //! Runs a plan's real tasks in a seeded order on a simulated clock, and keeps their checkpoints.
 
 use crate::checks::{Checked, Violation, require};
-use crate::connectors::{OutsideSystems, SinkChange};
+use crate::connectors::OutsideSystems;
 use crate::inputs::Inputs;
+use crate::links::Link;
+use crate::planning::Location;
 use crate::scenario::{Feature, Scenario};
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile, SubtaskState};
 use ef_proto::counters::CounterValues;
@@ -24,14 +26,13 @@ use std::sync::{Arc, Mutex};
 
 const START_MS: i64 = 1_780_000_000_000;
 /// How far the clock jumps when no task has anything to do.
-const TICK_MS: i64 = 500;
+pub const TICK_MS: i64 = 500;
 const STEPS_MAX: u32 = 1_000_000;
 const CHECKPOINT_TIMEOUT_MS: i64 = 20_000;
 
 pub struct Cluster {
     pub plan: Plan,
     pub outside: OutsideSystems,
-    pub committed: Vec<SinkChange>,
     /// The last completed checkpoint.
     pub manifest: Option<Manifest>,
     /// The counters of all attempts that have ended.
@@ -55,17 +56,17 @@ impl Cluster {
         let outside = OutsideSystems {
             inputs: Arc::new(Mutex::new(Inputs::new(scenario))),
             pending: Arc::default(),
+            committed: Arc::default(),
             seed: scenario.schedule,
             spills: scenario.has(Feature::Spilling),
             stores_watermarks: scenario.has(Feature::StoredWatermarks),
-            uplinks: Arc::default(),
-            site: None,
+            links: Arc::default(),
+            location: Location::Cloud,
         };
 
         Cluster {
             plan,
             outside,
-            committed: Vec::new(),
             manifest: None,
             counters: CounterValues::default(),
             deployment: None,
@@ -89,15 +90,27 @@ impl Cluster {
         self.acknowledged = None;
         self.watermarks.clear();
         lock(&self.outside.pending).clear();
-        if let Some(site) = self.outside.site {
-            lock(&self.outside.uplinks)[site].roll_back();
-        }
+        self.change_link(Link::roll_back);
+    }
+
+    pub fn change_link(&self, change: impl FnOnce(&mut Link)) {
+        change(lock(&self.outside.links).entry(self.outside.location).or_default());
+    }
+
+    /// Sets the plan of the next start.
+    pub fn set_plan(&mut self, plan: Plan) {
+        self.change_link(|link| link.set_streams(&plan));
+        self.plan = plan;
     }
 
     /// Starts the plan from the last completed checkpoint.
     pub fn restart(&mut self) -> Checked {
         self.kill();
         self.incarnation += 1;
+        if self.plan.operators.is_empty() {
+            self.manifest = None;
+            return Ok(());
+        }
 
         let clock_ms = self.clock_ms.clone();
         let config = WorkerConfig {
@@ -129,7 +142,7 @@ impl Cluster {
     }
 
     pub fn wake_sources(&mut self) {
-        let deployment = self.deployment.as_mut().expect("a running job");
+        let Some(deployment) = &mut self.deployment else { return };
         let roots: Vec<SubtaskId> = deployment.roots().collect();
         for (task, root) in roots.into_iter().enumerate() {
             if self
@@ -157,7 +170,7 @@ impl Cluster {
     /// Returns whether the tasks came to rest. Each bit of `starved` stands for some channels.
     fn run_steps(&mut self, steps: u32, starved: u64) -> Checked<bool> {
         for _ in 0..steps {
-            let deployment = self.deployment.as_mut().expect("a running job");
+            let Some(deployment) = &mut self.deployment else { return Ok(true) };
             let tasks = deployment.roots().len();
             let first = self.random.random_range(0..tasks);
             let receive = |task: usize| {
@@ -186,28 +199,23 @@ impl Cluster {
         Ok(false)
     }
 
-    /// Lets time pass, for the job and for the devices that write its tables.
-    pub fn pass_time(&mut self, duration_ms: i64) -> Checked {
-        self.settle()?;
-        for _ in 0..duration_ms / TICK_MS {
-            self.clock_ms.fetch_add(TICK_MS, Ordering::Relaxed);
-            lock(&self.outside.inputs).event_time_ms += TICK_MS;
-            self.settle()?;
-        }
-        Ok(())
+    /// Advances the clock by one tick.
+    pub fn tick(&mut self) -> Checked {
+        self.clock_ms.fetch_add(TICK_MS, Ordering::Relaxed);
+        self.settle()
     }
 
     pub fn step_clock(&mut self, by_ms: i64) {
         self.clock_ms.fetch_add(by_ms, Ordering::Relaxed);
 
         // A thread waits for a duration, whatever the clock shows.
-        let deployment = self.deployment.as_mut().expect("a running job");
+        let Some(deployment) = &mut self.deployment else { return };
         let tasks = deployment.roots().len();
         (0..tasks).for_each(|task| deployment.wake(task));
     }
 
     pub fn trigger_checkpoint(&mut self) {
-        if self.acknowledged.is_none() {
+        if self.acknowledged.is_none() && self.deployment.is_some() {
             self.epoch = Epoch(self.epoch.0 + 1);
             self.acknowledged = Some(BTreeMap::new());
             self.send_control(&TaskControlMessage::Trigger(self.epoch, 0));
@@ -228,7 +236,8 @@ impl Cluster {
 
         for _ in 0..CHECKPOINT_TIMEOUT_MS / TICK_MS {
             if self.acknowledged.is_some() {
-                self.pass_time(TICK_MS)?;
+                lock(&self.outside.inputs).pass_time(TICK_MS);
+                self.tick()?;
             }
         }
         require(self.acknowledged.is_none(), Violation::Progress, || "a checkpoint does not complete".into())
@@ -263,10 +272,9 @@ impl Cluster {
         };
 
         self.manifest = Some(Manifest::decode(&manifest.encode()).expect("a valid manifest"));
-        self.committed.extend(lock(&self.outside.pending).extract_if(.., |change| change.epoch.is_some()));
-        if let Some(site) = self.outside.site {
-            lock(&self.outside.uplinks)[site].commit();
-        }
+        lock(&self.outside.committed)
+            .extend(lock(&self.outside.pending).extract_if(.., |change| change.epoch.is_some()));
+        self.change_link(Link::commit);
         self.send_control(&TaskControlMessage::Complete(self.epoch));
     }
 

@@ -2,16 +2,18 @@
 
 use crate::disk_store::SimulatedDiskStore;
 use crate::inputs::{Inputs, list_file_rows};
-use crate::links::{LinkSink, LinkSource, Uplinks};
+use crate::links::{LinkSink, LinkSource, Links, find_stream};
+use crate::planning::Location;
 use crate::query::Row;
+use crate::table_copy::CopySource;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int8Type, Int32Type, Int64Type, TimestampMillisecondType};
 use arrow_array::{ArrayRef, ArrowPrimitiveType, Int8Array, Int64Array, RecordBatch};
 use ef_proto::connector::kafka_source::ROW_KIND;
-use ef_proto::connector::{KafkaTopics, SinkConnector, SourceConnector};
+use ef_proto::connector::{KafkaTopics, SourceConnector};
 use ef_proto::ids::Epoch;
-use ef_proto::plan;
-use ef_proto::schema::RowKind;
+use ef_proto::plan::{self, OperatorKind};
+use ef_proto::schema::{RowKind, Schema};
 use ef_worker::agent::StandIns;
 use ef_worker::connector::sync::lock;
 use ef_worker::connector::{PartitionTimes, PollResult, Sink, Source, SourceBatch, SubtaskContext};
@@ -41,12 +43,13 @@ pub struct OutsideSystems {
     pub inputs: Arc<Mutex<Inputs>>,
     /// The uncommitted changes of all sinks, in the order of their arrival.
     pub pending: Arc<Mutex<Vec<SinkChange>>>,
+    /// The committed changes of the sinks at all locations.
+    pub committed: Arc<Mutex<Vec<SinkChange>>>,
     pub seed: u64,
     pub spills: bool,
     pub stores_watermarks: bool,
-    pub uplinks: Uplinks,
-    /// The gateway that this is, which reads the partition of its number.
-    pub site: Option<usize>,
+    pub links: Links,
+    pub location: Location,
 }
 
 impl StandIns for OutsideSystems {
@@ -61,10 +64,19 @@ impl StandIns for OutsideSystems {
             SourceConnector::Kafka(kafka) if let KafkaTopics::Names(names) = &kafka.topics => names[0].clone(),
             SourceConnector::Bridge(bridge) => {
                 return Ok(Box::new(LinkSource::open(
-                    self.uplinks.clone(),
+                    self.links.clone(),
                     bridge.stream.clone(),
                     source.physical.clone(),
                     positions,
+                )));
+            }
+            SourceConnector::Described(copy) => {
+                let stream = copy.connector.identity.clone();
+                return Ok(Box::new(CopySource::new(
+                    self.links.clone(),
+                    self.location,
+                    stream,
+                    source.physical.clone(),
                 )));
             }
             _ => return ef_worker::connector::source(source, subtask, positions, Box::new(|| 0)),
@@ -80,7 +92,10 @@ impl StandIns for OutsideSystems {
                 watermark: None,
             })
         };
-        let partitions = self.site.map_or(0..lock(&self.inputs).messages[&topic].len(), |site| site..site + 1);
+        let partitions = match self.location {
+            Location::Gateway(number) => number..number + 1,
+            _ => 0..lock(&self.inputs).messages[&topic].len(),
+        };
 
         Ok(Box::new(ScriptedSource {
             positions: partitions
@@ -99,8 +114,12 @@ impl StandIns for OutsideSystems {
     }
 
     fn open_sink(&self, sink: &plan::Sink, subtask: &SubtaskContext) -> Result<Box<dyn Sink>> {
-        if let (SinkConnector::Bridge(bridge), Some(site)) = (&sink.connector, self.site) {
-            return Ok(Box::new(LinkSink { uplinks: self.uplinks.clone(), site, stream: bridge.stream.clone() }));
+        if let Some(stream) = find_stream(&OperatorKind::Sink(sink.clone())) {
+            return Ok(Box::new(LinkSink {
+                links: self.links.clone(),
+                location: self.location,
+                stream: stream.into(),
+            }));
         }
         Ok(Box::new(RecordingSink { plan: sink.clone(), subtask: subtask.index, pending: self.pending.clone() }))
     }
@@ -217,8 +236,7 @@ impl Source for ScriptedSource {
                 _ => columns.insert(*position, Arc::new(Int64Array::from(offsets.clone()))),
             }
         }
-        let batch = RecordBatch::try_new(self.plan.physical.to_arrow(), columns).expect("the table's columns");
-        Ok(PollResult::Batch(SourceBatch { lane, batch, errors: None, field_errors: 0, field_error: None, bytes: 0 }))
+        Ok(wrap_batch(lane, &self.plan.physical, columns))
     }
 
     fn position(&self) -> Result<Vec<u8>> {
@@ -247,7 +265,7 @@ impl Sink for RecordingSink {
                 x: read_value::<Float64Type>(&columns[3], index),
                 ts: read_value::<TimestampMillisecondType>(&columns[4], index),
                 extra: read_value::<Int64Type>(&columns[5], index),
-                watermark: None,
+                ..Row::default()
             };
             let kind = columns.get(6).and_then(|kinds| RowKind::from_i8(read_value::<Int8Type>(kinds, index)?));
             let retracts = matches!(kind, Some(RowKind::UpdateBefore | RowKind::Delete));
@@ -271,6 +289,12 @@ impl Sink for RecordingSink {
         }
         Ok(Vec::new())
     }
+}
+
+/// The rows that a source has read from one partition.
+pub fn wrap_batch(lane: usize, schema: &Schema, columns: Vec<ArrayRef>) -> PollResult {
+    let batch = RecordBatch::try_new(schema.to_arrow(), columns).expect("the table's columns");
+    PollResult::Batch(SourceBatch { lane, batch, errors: None, field_errors: 0, field_error: None, bytes: 0 })
 }
 
 fn read_value<T: ArrowPrimitiveType>(column: &ArrayRef, index: usize) -> Option<T::Native> {

@@ -1,49 +1,84 @@
 //! Counts how often each kind of operator has met each feature.
 
-use crate::generate::FEATURES;
-use crate::scenario::{Feature, Scenario};
-use ef_proto::plan::{OperatorKind, Plan};
+use crate::query::{Step, Table};
+use crate::scenario::{Edit, Event, Scenario};
+use ef_proto::plan::{OperatorKind, Plan, WindowKind};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The number of scenarios for each kind of operator and each feature.
 #[derive(Default)]
-pub struct Coverage(BTreeMap<&'static str, BTreeMap<Feature, u64>>);
+pub struct Coverage(BTreeMap<&'static str, BTreeMap<String, u64>>);
 
-/// Why no query has this kind of operator. There is no default arm: a new kind needs a step in `query.rs`, or a reason.
-fn explain_absence(kind: &OperatorKind) -> Option<&'static str> {
+/// Names the implementation of an operator. There is no default arm: a new kind needs a step in `query.rs`, or a reason.
+fn name_operator(kind: &OperatorKind) -> &'static str {
     use OperatorKind::*;
 
     match kind {
-        Source(_) | Sink(_) | Calc(_) | Unnest(_) | ArrayAggregate(_) | LookupJoin(_) | SetEventTime(_)
-        | WindowAssign(_) | WindowAggregate(_) => None,
-        GroupAggregate(_) | TopN(_) | Over(_) | Match(_) | Join(_) | WindowJoin(_) | TemporalJoin(_) => None,
-        Figures(_) | Resample(_) | Learn(_) | Change(_) => None,
+        WindowAggregate(window) if matches!(window.window, WindowKind::Session { .. }) => "SessionAggregate",
+        TopN(top) if top.normalizes => "ChangelogNormalize",
+        TopN(top) if top.materializes => "UpsertMaterialize",
+        TopN(top) if top.window_end.is_some() => "WindowTopN",
+        TopN(top) if top.time.is_some() => "Deduplicate",
+        TopN(top) if !top.calls.is_empty() => "OverByValue",
+        Join(join) if join.interval.is_some() => "IntervalJoin",
+        TemporalJoin(join) if join.shared.is_some() => "BroadcastJoin",
+        Source(_) | Sink(_) | Calc(_) | Unnest(_) | ArrayAggregate(_) | LookupJoin(_) | SetEventTime(_) => kind.name(),
+        WindowAssign(_) | WindowAggregate(_) | GroupAggregate(_) | TopN(_) | Over(_) | Match(_) => kind.name(),
+        Join(_) | WindowJoin(_) | TemporalJoin(_) | Figures(_) | Resample(_) => kind.name(),
+        Learn(_) | Change(_) | Predict(_) | Recommend(_) => kind.name(),
 
-        Predict(_) | Score(_) | Bins(_) | Guard(_) => Some("it needs a model file or the registry"),
-        Track(_) | Crossings(_) => Some("it needs detections, and the full build"),
-        Recommend(_) => Some("every result depends on the order of arrival"),
+        Score(_) | Bins(_) | Guard(_) => unreachable!("no step has it, because it needs the model registry"),
+        Track(_) | Crossings(_) => unreachable!("no step has it, because it needs detections and the full build"),
     }
 }
 
-impl Coverage {
-    pub fn record(&mut self, scenario: &Scenario, plan: &Plan) {
-        assert_eq!(plan.operators.iter().find_map(|operator| explain_absence(&operator.kind)), None);
+/// The features of a scenario, and the kinds of its tables, events and edits.
+fn list_features(scenario: &Scenario) -> BTreeSet<String> {
+    let mut features: BTreeSet<String> = scenario.features.iter().map(|feature| format!("{feature:?}")).collect();
+    for table in [Table::Upserts, Table::Debezium, Table::File] {
+        features.extend(scenario.job.any(|step| step == Step::Scan(table)).then(|| format!("Table{table:?}")));
+    }
+    features.extend(scenario.job.any(|step| step == Step::Function).then(|| "Function".into()));
+    features.extend((scenario.job.inserts.len() > 1).then(|| "SeveralInserts".into()));
+    features.extend((scenario.partitions < scenario.parallelism as usize).then(|| "FewerPartitions".into()));
 
-        let kinds: BTreeSet<&str> = plan.operators.iter().map(|operator| operator.kind.name()).collect();
-        for kind in kinds {
-            for feature in &scenario.features {
-                *self.0.entry(kind).or_default().entry(*feature).or_default() += 1;
+    for event in &scenario.events {
+        features.insert(match event {
+            Event::Edit(Edit::Put(insert)) if scenario.job.find_insert(insert.sink).is_some() => "ChangeQuery".into(),
+            Event::Edit(Edit::Put(_)) => "AddInsert".into(),
+            Event::Edit(edit) => format!("{edit:?}"),
+            Event::Restart { stops: true, .. } => "Stop".into(),
+            Event::Restart { parallelism, .. } if *parallelism != scenario.parallelism => "Rescale".into(),
+            Event::AbortCheckpoint => "AbortCheckpoint".into(),
+            Event::ToggleLink(_) => "CutLink".into(),
+            _ => continue,
+        });
+    }
+    features
+}
+
+impl Coverage {
+    /// `plans` are those with which the scenario began.
+    pub fn record(&mut self, scenario: &Scenario, plans: &[Plan]) {
+        let operators = plans.iter().flat_map(|plan| &plan.operators);
+        let kinds: BTreeSet<&str> = operators.map(|operator| name_operator(&operator.kind)).collect();
+
+        for feature in list_features(scenario) {
+            for kind in &kinds {
+                *self.0.entry(kind).or_default().entry(feature.clone()).or_default() += 1;
             }
         }
     }
 
     /// Prints the counts as CSV.
     pub fn print(&self) {
-        println!("operator,{}", FEATURES.map(|(feature, _)| format!("{feature:?}")).join(","));
+        let features: BTreeSet<&str> = self.0.values().flat_map(BTreeMap::keys).map(String::as_str).collect();
+        println!("operator,{}", Vec::from_iter(features.iter().copied()).join(","));
+
         for (kind, counts) in &self.0 {
-            println!(
-                "{kind},{}",
-                FEATURES.map(|(feature, _)| counts.get(&feature).unwrap_or(&0).to_string()).join(",")
-            );
+            let counts: Vec<String> =
+                features.iter().map(|feature| counts.get(*feature).unwrap_or(&0).to_string()).collect();
+            println!("{kind},{}", counts.join(","));
         }
     }
 }

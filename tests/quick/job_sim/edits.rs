@@ -40,7 +40,10 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
     let is_unshared = old.inserts.iter().all(|insert| !has_updating_input(&insert.query));
 
     match edit {
-        Edit::Reverse => true,
+        Edit::Reverse | Edit::ToggleOptions => true,
+        Edit::ChangeModule => !old.inserts.iter().any(|insert| calls_function(&insert.query, true)),
+        Edit::ReorderKeys => old.inserts.iter().all(|insert| stores_no_rows(&insert.query)),
+        Edit::Put(insert) if changes_only_join_filters(old, insert) => true,
         Edit::Put(insert) if changes_only_filters(old, insert) => true,
         Edit::Put(insert) => {
             old.find_insert(insert.sink).is_none()
@@ -50,7 +53,8 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
         Edit::ToggleExtraAggregate => {
             // "If a change makes two operators equal, they become one".
             let first = &old.inserts[0].query;
-            stores_no_rows(first)
+            let is_counter = matches!(first.0, Step::CounterIncrease { .. }) && first.1[0].is_local();
+            (stores_no_rows(first) || is_counter && old.inserts.len() == 1)
                 && !old.inserts[1..].iter().any(|other| other.query.list_subqueries().contains(&first))
         }
         Edit::ReorderAggregates => {
@@ -60,39 +64,70 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
             is_unshared
                 && old.inserts.iter().all(|insert| stores_no_rows(&insert.query) && insert.query.1[0].1.is_empty())
         }
-        Edit::OmitX => {
+        Edit::OmitX | Edit::ReorderColumns => {
             let migrates = |step: Step| {
                 step.count_inputs() == 0
                     || matches!(step, Step::Join(_) | Step::FilteredJoin(_) | Step::Enrich(_) | Step::TopN { .. })
             };
             matches!(&old.inserts[..], [Insert { query, .. }] if stores_no_rows(query) || query.list_subqueries().len() <= 3 && !query.any(|step| !migrates(step)))
         }
-        Edit::RemoveFirst | Edit::ChangeComputedKey | Edit::ChangeFile => false,
+        Edit::RemoveFirst | Edit::ChangeComputedKey | Edit::ChangeFile | Edit::ChangeZone => false,
     }
 }
 
 /// Whether only the `WHERE` before a job's one aggregation changes, which then applies to later rows.
 fn changes_only_filters(old: &Job, new: &Insert) -> bool {
-    let other_steps = |query: &Query| -> Vec<Step> {
-        query.list_subqueries().iter().map(|query| query.0).filter(|step| !matches!(step, Step::Filter(_))).collect()
-    };
     let is_plain = |query: &Query| {
         query.aggregates_rows()
             && is_enrichment(&query.1[0])
             && !query.any(|step| matches!(step, Step::BroadcastJoin(_) | Step::LookupJoin(_)))
     };
 
-    matches!(&old.inserts[..], [old] if old.sink == new.sink && is_plain(&old.query) && is_plain(&new.query) && other_steps(&old.query) == other_steps(&new.query))
+    is_plain(&new.query) && differs_in_filters(old, new)
+}
+
+/// Whether only a `WHERE` before or after a job's one inner join of two append-only tables changes.
+fn changes_only_join_filters(old: &Job, new: &Insert) -> bool {
+    use JoinType::Inner;
+
+    let steps = list_other_steps(&new.query);
+    let is_join = matches!(
+        steps[..],
+        [
+            Step::Join(Inner) | Step::Enrich(Inner),
+            Step::Scan(Table::A | Table::B),
+            Step::Scan(Table::A | Table::B | Table::File)
+        ]
+    );
+    is_join && differs_in_filters(old, new)
+}
+
+fn differs_in_filters(old: &Job, new: &Insert) -> bool {
+    let [old] = &old.inserts[..] else { return false };
+    let is_filtered = |query: &Query| matches!(query.0, Step::Filter(_));
+
+    old.sink == new.sink
+        && list_other_steps(&old.query) == list_other_steps(&new.query)
+        && (!new.query.aggregates_rows() || !is_filtered(&old.query))
+}
+
+fn list_other_steps(query: &Query) -> Vec<Step> {
+    query.list_subqueries().iter().map(|query| query.0).filter(|step| !matches!(step, Step::Filter(_))).collect()
+}
+
+/// Whether the query applies the user-defined function to an updating input, or else to an insert-only one.
+fn calls_function(query: &Query, to_updates: bool) -> bool {
+    query.list_subqueries().iter().any(|it| it.0 == Step::Function && updates(&it.1[0]) == to_updates)
 }
 
 fn has_updating_input(query: &Query) -> bool {
-    query.any(Step::reads_changelog) || query.1.iter().any(updates)
+    query.any(|step| step.reads_changelog() || step.is_composite()) || query.1.iter().any(updates)
 }
 
 /// Whether a join needs all rows of something other than a plain table, which a running job cannot provide again.
 fn has_derived_table(query: &Query) -> bool {
     let is_derived = |input: &Query| !input.1.is_empty() && is_bounded(input);
-    matches!(query.0, Step::TemporalJoin(_))
+    matches!(query.0, Step::TemporalJoin(_) | Step::RuleJoin(_))
         || query.1.iter().any(|input| is_derived(input) || has_derived_table(input))
 }
 
@@ -155,16 +190,19 @@ impl AcceptedEdit<'_> {
         let old_query = self.old.find_insert(insert.sink).map(|old| &old.query);
         let reads_key = query.list_tables().iter().any(|table| matches!(table, Table::A | Table::B));
         let reads_file = query.any(|step| matches!(step, Step::Scan(Table::File) | Step::BroadcastJoin(_)));
+        let changes_module = self.old.module != self.new.module;
         let is_untouched = old_query == Some(query)
-            && !(reads_key && self.old.key_offset != self.new.key_offset)
+            && !(reads_key && self.old.sum_key_offsets() != self.new.sum_key_offsets())
+            && !(changes_module && query.any(|step| step == Step::Function))
             && !(insert.upserts && self.has_warning && self.old.omits_x != self.new.omits_x)
             && !(reads_file && self.old.file != self.new.file);
 
-        // An updating result claims to be that of all rows, unless the user was warned. DISTINCT updates nothing,
-        // and the arguments of a time-series function apply from the change on.
+        // An updating result claims to be that of all rows, unless the user was warned. DISTINCT updates nothing, and
+        // a new module and the arguments of a time-series function apply from the change on.
         let claims_all_rows = old_query.is_some_and(updates)
             && updates(query)
-            && !query.any(|step| matches!(step, Step::Distinct | Step::CounterIncrease { .. }))
+            && !query.any(|step| matches!(step, Step::Distinct | Step::FirstArrival | Step::CounterIncrease { .. }))
+            && !(changes_module && calls_function(query, false))
             && !self.has_warning;
         match previous {
             Some(previous) if is_untouched => previous,

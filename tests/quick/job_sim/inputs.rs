@@ -6,6 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 const FIRST_EVENT_TIME_MS: i64 = 60_000;
+/// The start of 2036, and how far into that year a wrong clock is. Other rows stay before that minute, so ids remain unique.
+const FUTURE_YEAR_MS: i64 = 2_082_758_400_000;
+const FUTURE_MINUTES_MS: i64 = 40 * 60_000;
 
 pub struct Message {
     pub json: String,
@@ -16,8 +19,15 @@ pub struct Message {
 pub struct Inputs {
     /// The partitions of each topic or file.
     pub messages: BTreeMap<String, Vec<Vec<Message>>>,
-    /// The current rows by table and id, each with the number of writes before it.
-    rows: BTreeMap<(Table, String), (usize, Row)>,
+    /// The current rows by table and id.
+    rows: BTreeMap<(Table, String), Row>,
+    /// The rows of the table of upserts after each of its changes, by the number of writes before that.
+    rules: BTreeMap<usize, Vec<Row>>,
+    /// The time that has passed in pauses, and its value at the last write to each partition of a table.
+    elapsed_ms: i64,
+    written_ms: BTreeMap<(Table, usize), i64>,
+    /// The longest time between two writes to any partition of a table.
+    gaps_ms: BTreeMap<Table, i64>,
     pub writes: usize,
     pub event_time_ms: i64,
     used_times: BTreeSet<(Table, i64)>,
@@ -44,13 +54,30 @@ impl Inputs {
 
     /// The rows of a table as `job` declares it, from these writes.
     pub fn read_table(&self, table: Table, job: &Job, writes: &Range<usize>) -> Vec<Row> {
-        let rows = self.rows.iter().filter(|((of, _), (number, _))| *of == table && writes.contains(number));
-        let rows = rows.map(|(_, (_, row))| row.clone());
+        let rows = self.rows.iter().filter(|((of, _), row)| *of == table && writes.contains(&row.arrival));
+        let rows = rows.map(|(_, row)| row.clone());
         match table {
             Table::File => list_file_rows(job.file),
-            Table::A | Table::B => rows.map(|row| Row { k: row.k.map(|k| k + job.key_offset), ..row }).collect(),
+            Table::A | Table::B => rows.map(|row| Row { k: row.k.map(|k| k + job.sum_key_offsets()), ..row }).collect(),
             Table::Upserts | Table::Debezium => rows.collect(),
         }
+    }
+
+    /// The rows that the table of upserts had at this write.
+    pub fn read_rules(&self, write: usize) -> Vec<Row> {
+        self.rules.range(..write).next_back().map(|(_, rows)| rows.clone()).unwrap_or_default()
+    }
+
+    /// Lets time pass for the devices that write the tables.
+    pub fn pass_time(&mut self, duration_ms: i64) {
+        self.event_time_ms += duration_ms;
+        self.elapsed_ms += duration_ms;
+    }
+
+    /// The longest time for which a partition of a table has had no write.
+    pub fn find_longest_silence_ms(&self, table: Table, partitions: usize) -> i64 {
+        let silent_ms = |partition| self.elapsed_ms - self.written_ms.get(&(table, partition)).unwrap_or(&0);
+        (0..partitions).map(silent_ms).chain(self.gaps_ms.get(&table).copied()).max().unwrap_or(0)
     }
 
     /// The watermark that all partitions of a table have reached.
@@ -60,11 +87,16 @@ impl Inputs {
 
     pub fn write(&mut self, write: &Write, scenario: &Scenario) {
         self.event_time_ms += write.gap_ms;
+        self.gaps_ms.insert(write.table, self.find_longest_silence_ms(write.table, scenario.partitions));
+        self.written_ms.insert((write.table, write.id % scenario.partitions), self.elapsed_ms);
         self.append(write, write.x.parse().ok(), scenario);
 
         for _ in 0..write.burst {
             self.event_time_ms += 1;
             self.append(write, Some((self.writes as f64).sqrt()), scenario);
+        }
+        if write.table == Table::Upserts {
+            self.rules.insert(self.writes - 1, self.read_table(Table::Upserts, &scenario.job, &(0..usize::MAX)));
         }
     }
 
@@ -77,7 +109,12 @@ impl Inputs {
         let reached = self.watermarks.entry((table, write.id % scenario.partitions)).or_insert(i64::MIN);
         let watermark = Some(*reached);
         // A row with exactly the time of the WATERMARK expression is still punctual.
-        *reached = (ts.unwrap_or_default() - WATERMARK_DELAY_MS - 1).max(*reached);
+        // event-time.md: "A partition that has had only such rows does not hold the watermark back".
+        let is_future = write.is_future && *reached > i64::MIN;
+        if !is_future {
+            *reached = (ts.unwrap_or_default() - WATERMARK_DELAY_MS - 1).max(*reached);
+        }
+        let ts = ts.map(|ts| if is_future { FUTURE_YEAR_MS + FUTURE_MINUTES_MS + ts } else { ts });
 
         let partition =
             &mut self.messages.get_mut(&format!("{table:?}")).expect("a topic")[write.id % scenario.partitions];
@@ -96,15 +133,23 @@ impl Inputs {
             && table == Table::Debezium
             && !is_key_only
             && !self.rows.contains_key(&(table, next_id.clone()));
-        let row =
-            Row { id: if changes_id { next_id } else { id.clone() }, k: write.k, v, x, ts, watermark, extra: None };
+        let row = Row {
+            id: if changes_id { next_id } else { id.clone() },
+            k: write.k,
+            v,
+            x,
+            ts,
+            watermark,
+            extra: None,
+            arrival: self.writes,
+        };
         let key = format!(r#"{{"id":"{id}"}}"#);
         let after = format_row(&row);
 
-        let before = self.rows.remove(&(table, id.clone())).map(|(_, row)| format_row(&row));
+        let before = self.rows.remove(&(table, id.clone())).map(|row| format_row(&row));
         let deletes = is_changelog && write.deletes;
         if !deletes {
-            self.rows.insert((table, row.id.clone()), (self.writes, row));
+            self.rows.insert((table, row.id.clone()), row);
         }
         self.writes += 1;
 
@@ -133,7 +178,8 @@ fn format_row(Row { id, k, v, x, ts, .. }: &Row) -> String {
     let [k, v] = [k, v].map(|number| number.map_or("null".into(), |number| number.to_string()));
     let x = x.map_or("null".into(), |x| format!("{x:e}"));
     let ts = ts.map_or("null".into(), |ms| {
-        format!("\"1970-01-01 00:{:02}:{:02}.{:03}\"", ms / 60_000, ms / 1_000 % 60, ms % 1_000)
+        let year = if ms < FUTURE_YEAR_MS { 1970 } else { 2036 };
+        format!("\"{year}-01-01 00:{:02}:{:02}.{:03}\"", ms / 60_000 % 60, ms / 1_000 % 60, ms % 1_000)
     });
     format!(r#"{{"id":"{id}","k":{k},"stored_k":{k},"v":{v},"x":{x},"ts":{ts}}}"#)
 }

@@ -9,6 +9,7 @@ mod connectors;
 mod coverage;
 mod disk_store;
 mod edits;
+mod files;
 mod generate;
 mod inputs;
 mod links;
@@ -20,6 +21,7 @@ mod scenario;
 mod shrink;
 mod simulation;
 mod sql;
+mod table_copy;
 
 use checks::Failure;
 use coverage::Coverage;
@@ -44,7 +46,7 @@ fn every_seed_gives_exact_results() {
     for seed in seeds {
         let scenario = generate_scenario(seed);
         match simulate(&scenario) {
-            Ok(cluster) => coverage.record(&scenario, &cluster.plan),
+            Ok(outcome) => coverage.record(&scenario, &outcome.first_plans),
             Err(failure) => {
                 let mut failing = FailingScenario { scenario, failure };
                 if failed_seeds.len() < shrunk_max {
@@ -91,7 +93,7 @@ fn saved_scenarios_give_exact_results() {
 #[test]
 fn same_seed_gives_the_same_changes_in_the_same_order() {
     for seed in 0..SEEDS / 15 {
-        let trace = || format!("{:?}", simulate(&generate_scenario(seed)).map(|cluster| cluster.committed));
+        let trace = || format!("{:?}", simulate(&generate_scenario(seed)).map(|outcome| outcome.committed));
         assert_eq!(trace(), trace(), "seed {seed}");
     }
 }

@@ -1,34 +1,52 @@
 //! Recomputes a query from all rows of its tables, without any code of the engine.
 
+mod aggregates;
+mod patterns;
+mod time_series;
+mod windows;
+
 use crate::inputs::list_file_rows;
-use crate::query::{Aggregate, Frame, JoinType, Query, Row, Step, Table, Window};
+use crate::query::{JoinType, Query, Row, Step, Table, Window};
+use aggregates::{aggregate, aggregate_frames};
+use patterns::{find_echoes, find_rises, find_streaks, match_climb};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::collections::BTreeMap;
+use windows::{format_time, list_windows};
+
+pub use windows::count_late_rows;
 
 /// The size of tumbling windows, the slide of others, and the range of frames.
 const STEP_MS: i64 = 2_000;
 const LONG_WINDOW_MS: i64 = 6_000;
-/// No two rows are exactly this far apart. As in Flink, they would share a session only if the watermark came after both.
-const SESSION_GAP_MS: i64 = 2_123;
 
-/// None if the query has a time-series function.
-pub fn evaluate(Query(step, inputs): &Query, read: &dyn Fn(Table) -> Vec<Row>) -> Option<Vec<Row>> {
-    let mut inputs = inputs.iter().map(|input| evaluate(input, read)).collect::<Option<Vec<_>>>()?.into_iter();
-    apply_step(*step, inputs.next().unwrap_or_default(), inputs.next().unwrap_or_default(), read)
+/// What a query reads.
+#[derive(Clone, Copy)]
+pub struct Sources<'a> {
+    pub read_table: &'a dyn Fn(Table) -> Vec<Row>,
+    /// Returns the rows that the table of upserts had at a write.
+    pub read_rules: &'a dyn Fn(usize) -> Vec<Row>,
+    /// What the user-defined function adds.
+    pub module: i64,
 }
 
-pub fn apply_step(
-    step: Step,
-    mut rows: Vec<Row>,
-    right: Vec<Row>,
-    read: &dyn Fn(Table) -> Vec<Row>,
-) -> Option<Vec<Row>> {
-    rows.retain(|row| !is_late(step, row));
-    rows.sort_by_key(|row| row.ts);
+/// None if a time-series function carries values to the end of a derived table, whose time the rows do not tell.
+pub fn evaluate(Query(step, inputs): &Query, sources: &Sources) -> Option<Vec<Row>> {
+    if matches!(step, Step::Resample | Step::Integral(Window::Tumble)) && !inputs[0].1.is_empty() {
+        return None;
+    }
 
+    let mut inputs = inputs.iter().map(|input| evaluate(input, sources)).collect::<Option<Vec<_>>>()?.into_iter();
+    Some(apply_step(*step, inputs.next().unwrap_or_default(), inputs.next().unwrap_or_default(), sources))
+}
+
+pub fn apply_step(step: Step, mut rows: Vec<Row>, right: Vec<Row>, sources: &Sources) -> Vec<Row> {
+    let is_by_arrival = step.reads_arrival_order() || matches!(step, Step::Window(..));
+    rows.sort_by_key(|row| (if is_by_arrival { None } else { row.ts }, row.arrival));
+
+    let read = sources.read_table;
+    let end_ms = rows.iter().filter_map(|row| row.ts).max().unwrap_or(0);
     let has_same_key = |l: &Row, r: &Row| l.k.is_some() && l.k == r.k;
-    Some(match step {
+    match step {
         Step::Scan(table) | Step::HintedScan(table) => read(table),
         Step::Values(count) => (0..count)
             .map(|k| Row { id: k.to_string(), k: Some(k), v: Some(k + count), x: Some(1.0), ..Row::default() })
@@ -49,27 +67,21 @@ pub fn apply_step(
                 }]
             },
         ),
-        Step::Distinct => map_groups(
-            rows,
-            |row| (row.k, row.v),
-            |rows| {
-                let Row { k, v, .. } = rows[0];
-                vec![Row {
-                    id: format!("{}:{}", format_number(k), format_number(v)),
-                    k,
-                    v,
-                    x: Some(1.0),
-                    ..Row::default()
-                }]
-            },
-        ),
+        Step::Distinct => {
+            map_groups(rows, |row| (row.k, row.v), |rows| vec![Row { v: rows[0].v, ..count_value(&rows[0], 1) }])
+        }
         Step::TopN { limit, numbered } => map_groups(rows, |row| row.k, |rows| select_top(rows, limit, numbered)),
         Step::WindowTopN => map_groups(rows, |row| (row.k, time(row) / STEP_MS), |rows| select_top(rows, 1, false)),
-        Step::FirstRow => map_groups(rows, |row| (row.k, row.v), |rows| rows[..1].to_vec()),
-        Step::LastRow => map_groups(rows, |row| row.k, |rows| rows[rows.len() - 1..].to_vec()),
-        Step::Window(window, function) => {
-            map_groups(rows, |row| row.k, |rows| aggregate_windows(window, function, rows))
-        }
+        Step::FirstRow | Step::FirstArrival => map_groups(rows, |row| (row.k, row.v), |rows| rows[..1].to_vec()),
+        Step::LastRow | Step::LastArrival => map_groups(rows, |row| row.k, |rows| rows[rows.len() - 1..].to_vec()),
+        Step::Window(window, function) => map_groups(
+            rows,
+            |row| row.k,
+            |rows| {
+                let windows = list_windows(window, rows).into_iter();
+                windows.map(|(span, rows)| windows::name_result(&span, aggregate(function, &rows))).collect()
+            },
+        ),
         Step::Over(frame, function) => map_groups(rows, |row| row.k, |rows| aggregate_frames(frame, function, rows)),
         Step::SumItems => {
             let sum_items = |row: &Row| {
@@ -100,7 +112,7 @@ pub fn apply_step(
         Step::LookupJoin(kind) => join(kind, &rows, &list_file_rows(0), false, has_same_key),
         Step::Pattern => map_groups(rows, |row| row.k, find_rises),
         Step::Join(kind) => join(kind, &rows, &right, true, has_same_key),
-        Step::Enrich(kind) => join(kind, &rows, &right, false, |l, r| l.k.is_some_and(|k| k.to_string() == r.id)),
+        Step::Enrich(kind) => join(kind, &rows, &right, false, has_key_as_id),
         Step::IntervalJoin(kind) => join(kind, &rows, &right, true, |l, r| {
             has_same_key(l, r) && (-1_000..=2_000).contains(&(time(r) - time(l)))
         }),
@@ -108,28 +120,110 @@ pub fn apply_step(
             join(kind, &rows, &right, true, |l, r| has_same_key(l, r) && time(l) / STEP_MS == time(r) / STEP_MS)
         }
         Step::TemporalJoin(kind) => join(kind, &rows, &right, false, |l, r| {
-            let is_newer = |other: &Row| other.k == r.k && other.ts > r.ts && other.ts <= l.ts;
+            let is_newer =
+                |other: &Row| other.k == r.k && (other.ts, other.arrival) > (r.ts, r.arrival) && other.ts <= l.ts;
             has_same_key(l, r) && r.ts <= l.ts && !right.iter().any(is_newer)
         }),
         Step::BroadcastJoin(kind) => join(kind, &rows, &read(Table::File), false, has_same_key),
-        Step::SetEventTime | Step::Learn | Step::DetectChange => rows,
-        Step::CounterIncrease { .. } | Step::Resample => return None,
-    })
-}
-
-/// Whether the watermark at a row's arrival excludes it from all results of a step.
-pub fn is_late(step: Step, row: &Row) -> bool {
-    matches!(step, Step::Window(window, _) if Some(list_window_ends(window, row, i64::MAX).end() - 1) <= row.watermark)
-}
-
-fn list_window_ends(window: Window, row: &Row, session_end: i64) -> RangeInclusive<i64> {
-    let slice_end = (time(row) / STEP_MS + 1) * STEP_MS;
-    match window {
-        Window::Tumble => slice_end..=slice_end,
-        Window::Hop => slice_end..=slice_end - STEP_MS + LONG_WINDOW_MS,
-        Window::Cumulate => slice_end..=(time(row) / LONG_WINDOW_MS + 1) * LONG_WINDOW_MS,
-        Window::Session => session_end..=session_end,
+        Step::SetEventTime | Step::Learn | Step::DetectChange | Step::Recommend => rows,
+        Step::CounterIncrease { max_step } => {
+            map_groups(rows, |row| row.k, |rows| time_series::sum_increases(rows, max_step))
+        }
+        Step::Integral(window) => map_groups(rows, |row| row.k, |rows| time_series::integrate(window, rows, end_ms)),
+        Step::Resample => map_groups(rows, |row| row.k, |rows| time_series::resample(rows, end_ms)),
+        Step::Function => rows.into_iter().map(|row| Row { v: row.v.map(|v| v + sources.module), ..row }).collect(),
+        Step::Predict => rows.into_iter().map(|row| Row { v: row.v.map(|v| v + 1), ..row }).collect(),
+        Step::Total(function) => map_groups(
+            rows,
+            |_| (),
+            |rows| vec![Row { id: "all".into(), k: Some(0), ts: None, ..aggregate(function, rows) }],
+        ),
+        Step::Limit => {
+            rows.sort_by_key(|row| (row.v, row.id.clone()));
+            rows.into_iter().skip(1).take(2).collect()
+        }
+        Step::TopCounts => map_groups(
+            rows,
+            |row| row.k,
+            |rows| {
+                let mut counts = map_groups(rows.to_vec(), |row| row.v, |rows| vec![count_value(&rows[0], rows.len())]);
+                counts.sort_by_key(|row| Reverse(row.v));
+                counts.into_iter().take(2).collect()
+            },
+        ),
+        Step::WindowRank => map_groups(rows, |row| (row.k, time(row) / STEP_MS), |rows| select_top(rows, 2, true)),
+        Step::WindowLastRow => {
+            map_groups(rows, |row| (row.k, time(row) / STEP_MS), |rows| rows[rows.len() - 1..].to_vec())
+        }
+        Step::WindowRows(window) => map_groups(
+            rows,
+            |row| row.k,
+            |rows| {
+                let mut assigned = Vec::new();
+                for (span, rows) in list_windows(window, rows) {
+                    let assign = |row: Row| Row {
+                        id: format!("{}@{}", row.id, format_time(span.end)),
+                        ts: Some(span.start),
+                        ..row
+                    };
+                    assigned.extend(rows.into_iter().map(assign));
+                }
+                assigned
+            },
+        ),
+        Step::ClockWindow => map_groups(
+            rows,
+            |row| row.k,
+            |rows| vec![Row { id: format_number(rows[0].k), ..count_value(&rows[0], rows.len()) }],
+        ),
+        Step::RunningSum => {
+            let sum_up_to = |row: &Row| {
+                let lower = rows.iter().filter(|other| other.k == row.k && other.v <= row.v);
+                lower.filter_map(|other| other.v).reduce(|sum, v| sum + v)
+            };
+            rows.iter().map(|row| Row { v: sum_up_to(row), ..row.clone() }).collect()
+        }
+        Step::Numbering => map_groups(
+            rows,
+            |row| row.k,
+            |rows| rows.iter().zip(1..).map(|(row, number)| Row { v: Some(number), ..row.clone() }).collect(),
+        ),
+        Step::Streak => map_groups(rows, |row| row.k, find_streaks),
+        Step::Echo => map_groups(rows, |row| row.k, find_echoes),
+        Step::SetOperation { intersects, all } => map_groups(
+            rows,
+            |row| (row.k, row.v),
+            |rows| {
+                let others = right.iter().filter(|other| (other.k, other.v) == (rows[0].k, rows[0].v)).count();
+                let own = if all { rows.len() } else { 1 };
+                let count = if intersects { own.min(others) } else { own.saturating_sub(others) };
+                Vec::from_iter((count > 0).then(|| count_value(&rows[0], count)))
+            },
+        ),
+        Step::NotIn => join(JoinType::Anti, &rows, &right, false, |l, r| {
+            r.k == Some(1) && (l.v.is_none() || r.v.is_none() || l.v == r.v)
+        }),
+        Step::AboveMean => {
+            let values: Vec<i64> = right.iter().filter_map(|row| row.v).collect();
+            let mean = values.iter().sum::<i64>().checked_div(values.len() as i64);
+            rows.into_iter().filter(|row| mean.is_some() && row.v >= mean).collect()
+        }
+        Step::NullSafeJoin(kind) => join(kind, &rows, &right, true, |l, r| l.k == r.k),
+        Step::RuleJoin(kind) => rows
+            .chunks(1)
+            .flat_map(|row| join(kind, row, &(sources.read_rules)(row[0].arrival), false, has_key_as_id))
+            .collect(),
     }
+}
+
+fn has_key_as_id(l: &Row, r: &Row) -> bool {
+    l.k.is_some_and(|k| k.to_string() == r.id)
+}
+
+/// The result row for a key and value that occur `count` times.
+fn count_value(Row { k, v, .. }: &Row, count: usize) -> Row {
+    let id = format!("{}:{}", format_number(*k), format_number(*v));
+    Row { id, k: *k, v: Some(count as i64), x: Some(1.0), ..Row::default() }
 }
 
 fn time(row: &Row) -> i64 {
@@ -152,43 +246,6 @@ fn map_groups<K: Ord>(rows: Vec<Row>, key: impl Fn(&Row) -> K, map: impl Fn(&[Ro
     groups.values().flat_map(|rows| map(rows)).collect()
 }
 
-/// The last row, with the aggregates of all rows as `v` and `x`.
-fn aggregate(function: Aggregate, rows: &[Row]) -> Row {
-    let mut floats: Vec<f64> = rows.iter().filter_map(|row| row.x).map(f64::abs).collect();
-    floats.sort_by(f64::total_cmp);
-    if function == Aggregate::Distinct {
-        floats.dedup();
-    }
-
-    let of_integers = |integers: Vec<i64>, count: usize| {
-        let sum = integers.iter().copied().reduce(|sum, v| sum + v);
-        match function {
-            Aggregate::Sum => sum,
-            Aggregate::Max => integers.into_iter().max(),
-            Aggregate::Count => Some(count as i64),
-            Aggregate::Distinct => Some(BTreeSet::from_iter(integers).len() as i64),
-            Aggregate::Variance => integers.into_iter().min(),
-            Aggregate::Average => sum.map(|sum| sum / integers.len() as i64),
-        }
-    };
-    let v = of_integers(rows.iter().filter_map(|row| row.v).collect(), rows.len());
-    let extra = of_integers(
-        rows.iter().map(|row| row.id.len() as i64).collect(),
-        rows.iter().filter(|row| row.v > Some(3)).count(),
-    );
-
-    let sum: f64 = floats.iter().sum();
-    let count = floats.len() as f64;
-    let x = floats.last().map(|greatest| match function {
-        Aggregate::Sum | Aggregate::Distinct => sum,
-        Aggregate::Max => *greatest,
-        Aggregate::Average => floats[0],
-        Aggregate::Count => sum / count,
-        Aggregate::Variance => floats.iter().map(|x| (x - sum / count).powi(2)).sum::<f64>() / count,
-    });
-    Row { v, x, extra, watermark: None, ..rows[rows.len() - 1].clone() }
-}
-
 fn select_top(rows: &[Row], limit: usize, numbered: bool) -> Vec<Row> {
     let mut rows = rows.to_vec();
     rows.sort_by_key(|row| (Reverse(row.v), row.id.clone()));
@@ -197,61 +254,6 @@ fn select_top(rows: &[Row], limit: usize, numbered: bool) -> Vec<Row> {
         .zip(1..)
         .map(|(row, rank)| Row { v: row.v.map(|v| v + rank * i64::from(numbered)), ..row })
         .collect()
-}
-
-fn aggregate_windows(window: Window, function: Aggregate, rows: &[Row]) -> Vec<Row> {
-    let mut by_end: BTreeMap<i64, Vec<Row>> = BTreeMap::new();
-    for session in rows.chunk_by(|earlier, later| time(later) - time(earlier) <= SESSION_GAP_MS) {
-        let session_end = time(&session[session.len() - 1]) + SESSION_GAP_MS;
-        for row in session {
-            let ends = list_window_ends(window, row, session_end).step_by(STEP_MS as usize);
-            ends.filter(|end| Some(end - 1) > row.watermark)
-                .for_each(|end| by_end.entry(end).or_default().push(row.clone()));
-        }
-    }
-
-    by_end
-        .into_iter()
-        .map(|(end, rows)| {
-            let start = match window {
-                Window::Tumble => end - STEP_MS,
-                Window::Hop => end - LONG_WINDOW_MS,
-                Window::Cumulate => (end - 1) / LONG_WINDOW_MS * LONG_WINDOW_MS,
-                Window::Session => time(&rows[0]),
-            };
-            let format_time = |ms: i64| format!("{:02}{:05}", ms / 60_000, ms % 60_000);
-            let id = format!("{}@{}-{}", format_number(rows[0].k), format_time(start), format_time(end));
-            Row { id, ts: Some(end - 1), ..aggregate(function, &rows) }
-        })
-        .collect()
-}
-
-fn aggregate_frames(frame: Frame, function: Aggregate, rows: &[Row]) -> Vec<Row> {
-    let find_first = |last: usize| match frame {
-        Frame::Rows => last.saturating_sub(2),
-        Frame::Range => rows.partition_point(|row| time(row) < time(&rows[last]) - STEP_MS),
-        Frame::Unbounded => 0,
-    };
-    (0..rows.len()).map(|last| aggregate(function, &rows[find_first(last)..=last])).collect()
-}
-
-fn find_rises(mut rows: &[Row]) -> Vec<Row> {
-    let mut rises = Vec::new();
-    while let [low, high, ..] = rows {
-        let is_rise = low.v.is_some() && high.v > low.v;
-        rises.extend(is_rise.then(|| Row { v: low.v, ..high.clone() }));
-        rows = &rows[1 + usize::from(is_rise)..];
-    }
-    rises
-}
-
-fn match_climb(rows: &[Row]) -> Option<Row> {
-    let (low, later) = rows.split_first()?;
-    let steps = later.iter().position(|row| !matches!(row.v, Some(3 | 4)))?;
-    let high = &later[steps];
-
-    let matches = low.v? < 3 && high.v? > 4 && time(high) - time(low) < LONG_WINDOW_MS;
-    matches.then(|| Row { v: Some(steps as i64), x: low.x, ..high.clone() })
 }
 
 fn join(

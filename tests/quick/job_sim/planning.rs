@@ -1,57 +1,111 @@
 //! Plans the jobs of scenarios, and remembers recent plans.
 
 use crate::checks::{Checked, Failure, Violation};
+use crate::files::SimulatedFiles;
 use crate::scenario::{Feature, Job, Scenario};
 use crate::sql;
-use ef_coordinator::planner::{self, JobPartSpec, ModelInspector, PlanOptions};
+use ef_coordinator::planner::{self, ColumnNames, JobPartSpec, PlanOptions, PlannedJob, bridges};
+use ef_proto::ids::OperatorId;
 use ef_proto::placement::Tier;
-use ef_proto::plan::{ModelSpec, Plan};
-use ef_proto::schema::Schema;
+use ef_proto::plan::Plan;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 
-const RECENT_PLANS_MAX: usize = 32;
+const RECENT_PLANS_MAX: usize = 128;
 
 thread_local! {
-    /// Each plan with a text of its SQL, parallelism and site, newest first.
-    static RECENT_PLANS: RefCell<VecDeque<(String, Plan)>> = RefCell::default();
+    /// Each plan with a text of its SQL and options, newest first.
+    static RECENT_PLANS: RefCell<VecDeque<(String, Rc<PlannedJob>)>> = RefCell::default();
 }
 
-/// Plans a job or a gateway's part of it, and passes the plan through its stored format.
-pub fn plan_job(scenario: &Scenario, job: &Job, parallelism: u32, site: Option<usize>) -> Checked<Plan> {
-    let sql = format!("SET 'state.backend' = '{}';\n{}", ef_tests::STATE_BACKEND, sql::write_job(scenario, job));
-    let key = format!("{parallelism} {site:?} {sql}");
-    if let Some((_, plan)) = RECENT_PLANS.with_borrow(|plans| plans.iter().find(|(known, _)| *known == key).cloned()) {
-        return Ok(plan);
+/// Where a part of the job runs, in the order in which rows travel. Without tiers, everything runs in the cloud.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Location {
+    /// The gateway that reads the partition of this number.
+    Gateway(usize),
+    Region,
+    Cloud,
+}
+
+/// A job's SQL, and what its streams between tiers have inherited from earlier SQL.
+#[derive(Clone)]
+pub struct Revision {
+    pub job: Job,
+    continued: BTreeMap<OperatorId, OperatorId>,
+    columns: ColumnNames,
+}
+
+impl Revision {
+    pub fn new(job: Job) -> Revision {
+        Revision { job, continued: BTreeMap::new(), columns: ColumnNames::new() }
     }
 
-    let cut = scenario.has(Feature::Tiers).then(|| JobPartSpec {
-        job: "job".into(),
-        tiers: vec![Tier::Gateway, Tier::Cloud],
-        here: site.map_or(Tier::Cloud, |_| Tier::Gateway),
-        site: site.map(|site| format!("site{site}")).unwrap_or_default(),
-        labels: BTreeMap::new(),
-        slices: true,
-        continued: BTreeMap::new(),
-        columns: Default::default(),
-    });
+    /// The next revision, whose streams continue those of this one.
+    pub fn replace_job(&self, scenario: &Scenario, job: Job, parallelism: u32) -> Checked<Revision> {
+        let mut next = Revision { job, ..self.clone() };
+        if !scenario.has(Feature::Tiers) {
+            return Ok(next);
+        }
 
-    let options = PlanOptions { cut, name: "job".into(), parallelism: Some(parallelism), ..PlanOptions::default() };
-    let planned = planner::plan_part(&sql, &BTreeMap::new(), options, &NoFiles);
-    let planned = planned.map_err(|error| Failure(Violation::Planning, error.to_string()))?;
-    let plan = Plan::decode(&planned.plan.encode())?;
+        let old = self.plan_part(scenario, parallelism, Location::Cloud)?;
+        let new = next.plan_part(scenario, parallelism, Location::Cloud)?;
+        let (heirs, columns) = planner::inherit_state(&old.meanings, &new.meanings, &self.columns);
+        next.continued.extend(bridges::continued(&bridges::inherited(old.bridges.clone(), &heirs), &new.bridges));
+        next.columns = columns;
+        Ok(next)
+    }
 
-    RECENT_PLANS.with_borrow_mut(|plans| {
-        plans.push_front((key, plan.clone()));
-        plans.truncate(RECENT_PLANS_MAX);
-    });
-    Ok(plan)
-}
+    /// The plan of the operators at one location, which may be none.
+    pub fn plan(&self, scenario: &Scenario, parallelism: u32, location: Location) -> Checked<Plan> {
+        Ok(self.plan_part(scenario, parallelism, location)?.plan.clone())
+    }
 
-struct NoFiles;
+    /// Plans a part of the job, and passes the plan through its stored format.
+    fn plan_part(&self, scenario: &Scenario, parallelism: u32, location: Location) -> Checked<Rc<PlannedJob>> {
+        let sql =
+            format!("SET 'state.backend' = '{}';\n{}", ef_tests::STATE_BACKEND, sql::write_job(scenario, &self.job));
+        let cut = scenario.has(Feature::Tiers).then(|| self.describe_part(scenario, location));
+        let key = format!("{parallelism} {cut:?} {sql}");
+        if let Some((_, planned)) = RECENT_PLANS.with_borrow(|all| all.iter().find(|(known, _)| *known == key).cloned())
+        {
+            return Ok(planned);
+        }
 
-impl ModelInspector for NoFiles {
-    fn inspect(&self, path: &str, _: &Schema, _: &Schema, _: &BTreeMap<String, String>) -> Result<ModelSpec, String> {
-        Err(format!("a simulation has no file `{path}`"))
+        let options = PlanOptions { cut, name: "job".into(), parallelism: Some(parallelism), ..PlanOptions::default() };
+        let planned = planner::plan_part(&sql, &BTreeMap::new(), options, &SimulatedFiles);
+        let mut planned = planned.map_err(|error| Failure(Violation::Planning, error.to_string()))?;
+        if !planned.plan.operators.is_empty() {
+            planned.plan = Plan::decode(&planned.plan.encode())?;
+        }
+
+        let planned = Rc::new(planned);
+        RECENT_PLANS.with_borrow_mut(|plans| {
+            plans.push_front((key, planned.clone()));
+            plans.truncate(RECENT_PLANS_MAX);
+        });
+        Ok(planned)
+    }
+
+    fn describe_part(&self, scenario: &Scenario, location: Location) -> JobPartSpec {
+        let mut tiers = vec![Tier::Gateway, Tier::Regional, Tier::Cloud];
+        tiers.retain(|tier| *tier != Tier::Regional || scenario.has(Feature::Region));
+
+        // No query reads a site's name, so all gateways have the same plan.
+        let (here, site) = match location {
+            Location::Gateway(_) => (Tier::Gateway, "north/gateway"),
+            Location::Region => (Tier::Regional, "north"),
+            Location::Cloud => (Tier::Cloud, ""),
+        };
+        JobPartSpec {
+            job: "job".into(),
+            tiers,
+            here,
+            site: site.into(),
+            labels: BTreeMap::new(),
+            slices: true,
+            continued: self.continued.clone(),
+            columns: self.columns.clone(),
+        }
     }
 }

@@ -4,6 +4,7 @@ use crate::checks::{Checked, Failure, Violation, find_difference, read_sink, req
 use crate::connectors::SinkChange;
 use crate::edits::{Expectation, SinkHistory};
 use crate::inputs::Inputs;
+use crate::oracle::Sources;
 use crate::query::{Query, Row, Step, Table, Window};
 use crate::scenario::{Feature, Insert, Job, Scenario};
 use crate::{allowances, oracle};
@@ -17,7 +18,7 @@ pub struct SinkCheck<'a> {
     pub insert: &'a Insert,
     pub history: &'a SinkHistory,
     pub inputs: &'a Mutex<Inputs>,
-    pub committed: &'a [SinkChange],
+    pub committed: &'a Mutex<Vec<SinkChange>>,
 }
 
 impl SinkCheck<'_> {
@@ -32,7 +33,7 @@ impl SinkCheck<'_> {
         };
         let is_complete = self.history.expectation == Expectation::AllRows;
 
-        let contents = read_sink(self.committed, self.insert, self.job.omits_x)?;
+        let contents = read_sink(&lock(self.committed), self.insert, self.job.omits_x)?;
         let may_repeat = !is_complete || allowances::may_repeat_windows(self.scenario, query);
         if let Some(rows) = contents.values().find(|rows| rows.len() > 1 && !may_repeat) {
             return fail(format!("duplicates {rows:?}"));
@@ -48,16 +49,20 @@ impl SinkCheck<'_> {
             }
         }
 
-        let expected = self.recompute(skipped).map_or_else(run_plainly, Ok)?;
+        let expected = match self.recompute(skipped) {
+            Some(rows) => rows,
+            // A plain run would join all rows with the last rules.
+            None if query.any(|step| matches!(step, Step::RuleJoin(_))) => return Ok(()),
+            None => run_plainly()?,
+        };
         find_difference(contents, &expected, is_complete).map_or(Ok(()), fail)
     }
 
     /// Checks that the sink has the results that the watermark has completed, and no window that is still open.
     pub fn check_timeliness(&self) -> Checked {
         let Insert { sink, query, .. } = self.insert;
-        let is_known = self.history.expectation == Expectation::AllRows
-            && !self.scenario.has(Feature::IdleTimeout)
-            && !self.depends_on_timing();
+        let is_known =
+            self.history.expectation == Expectation::AllRows && !self.may_have_idled() && !self.depends_on_timing();
         let Some(delay_ms) = find_delay_ms(query).filter(|_| is_known) else { return Ok(()) };
 
         let watermark = query
@@ -66,7 +71,7 @@ impl SinkCheck<'_> {
             .map(|table| lock(self.inputs).find_watermark(table, self.scenario.partitions))
             .min()
             .flatten();
-        let contents = read_sink(self.committed, self.insert, self.job.omits_x)?;
+        let contents = read_sink(&lock(self.committed), self.insert, self.job.omits_x)?;
         let is_early = |row: &&Row| match query.0 {
             Step::Window(..) => row.ts > watermark,
             // event-time.md: "Rows exactly at the watermark are emitted as soon as there is nothing more to read".
@@ -93,8 +98,15 @@ impl SinkCheck<'_> {
     pub fn count_late_rows(&self) -> Option<u64> {
         let query = &self.insert.query;
         let step = query.find_late_row_filter().filter(|_| allowances::has_exact_lateness(self.scenario, query))?;
-        let rows = self.read_table(query.list_tables()[0], &(0..usize::MAX));
-        Some(rows.iter().filter(|row| oracle::is_late(step, row)).count() as u64)
+        let Step::Window(window, _) = step else { return None };
+        Some(oracle::count_late_rows(window, self.read_table(query.list_tables()[0], &(0..usize::MAX))))
+    }
+
+    /// Whether a partition that the query reads has been silent for the idle timeout.
+    fn may_have_idled(&self) -> bool {
+        let Some(timeout_ms) = self.scenario.idle_timeout_ms() else { return false };
+        let silence_ms = |table| lock(self.inputs).find_longest_silence_ms(table, self.scenario.partitions);
+        self.insert.query.list_tables().into_iter().any(|table| silence_ms(table) >= timeout_ms)
     }
 
     fn depends_on_timing(&self) -> bool {
@@ -111,8 +123,11 @@ impl SinkCheck<'_> {
     /// The result without the rows of the first `skipped` writes.
     fn recompute(&self, mut skipped: usize) -> Option<Vec<Row>> {
         let query = &self.insert.query;
-        let evaluate =
-            |query: &Query, writes: Range<usize>| oracle::evaluate(query, &|table| self.read_table(table, &writes));
+        let read_rules = |write| lock(self.inputs).read_rules(write);
+        let no_tables = Sources { read_table: &|_| Vec::new(), read_rules: &read_rules, module: self.job.module };
+        let evaluate = |query: &Query, writes: Range<usize>| {
+            oracle::evaluate(query, &Sources { read_table: &|table| self.read_table(table, &writes), ..no_tables })
+        };
 
         let rows = if self.history.earlier_inputs.is_empty() {
             evaluate(query, skipped..usize::MAX)?
@@ -122,7 +137,7 @@ impl SinkCheck<'_> {
                 rows.extend(evaluate(input, skipped..*until)?);
                 skipped = skipped.max(*until);
             }
-            oracle::apply_step(query.0, rows, Vec::new(), &|_| Vec::new())?
+            oracle::apply_step(query.0, rows, Vec::new(), &no_tables)
         };
         Some(rows.into_iter().map(|row| Row { x: row.x.filter(|_| !self.job.omits_x), ..row }).collect())
     }
@@ -130,7 +145,10 @@ impl SinkCheck<'_> {
     /// The rows whose extra aggregate is known.
     fn recompute_extra(&self) -> Option<Vec<Row>> {
         let query = &self.insert.query;
-        let since = self.history.extra_since.filter(|_| matches!(query.0, Step::Group(_) | Step::Window(..)))?;
+        let since = self
+            .history
+            .extra_since
+            .filter(|_| matches!(query.0, Step::Group(_) | Step::Window(..) | Step::CounterIncrease { .. }))?;
         let needs_all_rows = query
             .any(|step| matches!(step, Step::Scan(Table::File) | Step::Values(_) | Step::Window(Window::Session, _)));
         if since > 0 && needs_all_rows { None } else { self.recompute(since) }
@@ -141,7 +159,9 @@ impl SinkCheck<'_> {
 fn find_delay_ms(Query(step, inputs): &Query) -> Option<i64> {
     let own_ms = match step {
         Step::Scan(Table::File) | Step::Values(_) => return None,
-        Step::WindowTopN | Step::WindowJoin(_) => 2_000,
+        // A match may wait for older partial matches.
+        Step::Echo => 6_000,
+        Step::WindowTopN | Step::WindowRank | Step::WindowLastRow | Step::WindowJoin(_) => 2_000,
         Step::IntervalJoin(_) if !inputs.iter().any(|input| input.any(|step| step == Step::FirstRow)) => 4_000,
         Step::Window(..) => 0,
         _ if step.is_row_wise() || step.sorts_by_time() => 0,

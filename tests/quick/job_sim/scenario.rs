@@ -1,6 +1,6 @@
 //! A scenario: a job, and everything that happens to it. Any event can be left out, and the rest is still valid.
 
-use crate::query::{Query, Table};
+use crate::query::{Query, Step, Table};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -40,6 +40,16 @@ pub enum Feature {
     StoredWatermarks,
     /// Each partition of the append-only tables is at a gateway, whose link to the cloud may be cut.
     Tiers,
+    /// A region merges the partial aggregates of the gateways.
+    Region,
+    /// Queries that need only a gateway's rows write their results there.
+    SiteSinks,
+    /// A TTL that no key exceeds, which every query may have.
+    LongTtl,
+    /// The idle timeout is longer than most pauses.
+    ShortPauses,
+    /// A few rows come from a clock that is years ahead.
+    FutureRows,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -69,6 +79,21 @@ pub struct Job {
     /// No query selects `x`.
     #[serde(default)]
     pub omits_x: bool,
+    /// The hours of the job's time zone, which the computed column `k` adds too. None: `k` does not depend on the zone.
+    #[serde(default)]
+    pub zone_hours: Option<i64>,
+    /// The version of the module with the user-defined function, which the function adds to its argument.
+    #[serde(default)]
+    pub module: i64,
+    /// Whether aggregations have a second key, and if so, whether it comes first.
+    #[serde(default)]
+    pub has_second_key_first: Option<bool>,
+    /// Tables declare their columns in reverse order.
+    #[serde(default)]
+    pub reverses_columns: bool,
+    /// The job and its tables have further options, which change no result.
+    #[serde(default)]
+    pub has_more_options: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -91,6 +116,8 @@ pub enum Event {
     /// Starts a checkpoint, which completes while later events happen.
     Checkpoint,
     AbortCheckpoint,
+    /// Commits all results so far, and checks that they are neither early nor overdue.
+    Commit,
     Kill,
     /// Takes a checkpoint, or stops with a savepoint, and resumes with this parallelism.
     Restart {
@@ -123,6 +150,9 @@ pub struct Write {
     pub delay_ms: i64,
     /// Further rows with other values of `x`.
     pub burst: usize,
+    /// The row's time is years ahead of the clock.
+    #[serde(default)]
+    pub is_future: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -137,11 +167,20 @@ pub enum Edit {
     ChangeComputedKey,
     ChangeFile,
     OmitX,
+    ChangeZone,
+    ChangeModule,
+    ToggleOptions,
+    ReorderColumns,
+    ReorderKeys,
 }
 
 impl Scenario {
     pub fn has(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
+    }
+
+    pub fn idle_timeout_ms(&self) -> Option<i64> {
+        self.has(Feature::IdleTimeout).then_some(if self.has(Feature::ShortPauses) { 5_000 } else { 1_000 })
     }
 
     /// Whether each operator always has one subtask.
@@ -178,6 +217,15 @@ impl Job {
         self.inserts.iter().find(|insert| insert.sink == sink)
     }
 
+    pub fn any(&self, matches: impl Fn(Step) -> bool) -> bool {
+        self.inserts.iter().any(|insert| insert.query.any(&matches))
+    }
+
+    /// What the computed column `k` adds to the stored key, with the time zone.
+    pub fn sum_key_offsets(&self) -> i64 {
+        self.key_offset + self.zone_hours.unwrap_or(0)
+    }
+
     pub fn apply_edit(&self, edit: &Edit) -> Job {
         let mut job = self.clone();
         match edit {
@@ -194,6 +242,11 @@ impl Job {
             Edit::ChangeComputedKey => job.key_offset += 1,
             Edit::OmitX => job.omits_x = true,
             Edit::ChangeFile => job.file += 1,
+            Edit::ChangeZone => job.zone_hours = job.zone_hours.map(|hours| hours + 1),
+            Edit::ChangeModule => job.module += 1,
+            Edit::ToggleOptions => job.has_more_options ^= true,
+            Edit::ReorderColumns => job.reverses_columns ^= true,
+            Edit::ReorderKeys => job.has_second_key_first = job.has_second_key_first.map(|is_first| !is_first),
         }
         job
     }

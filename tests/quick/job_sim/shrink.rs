@@ -20,9 +20,14 @@ impl FailingScenario {
 
         self.try_change(|scenario| scenario.parallelism = 1);
         self.try_change(|scenario| scenario.partitions = 1);
+        self.try_change(|scenario| scenario.job.zone_hours = None);
+        self.try_change(|scenario| scenario.job.has_second_key_first = None);
         for feature in self.scenario.features.clone() {
             let needs_feature = |event: &Event| match event {
-                Event::Write(write) => feature == Feature::LateRows && write.delay_ms > WATERMARK_DELAY_MS,
+                Event::Write(write) => {
+                    feature == Feature::LateRows && write.delay_ms > WATERMARK_DELAY_MS
+                        || feature == Feature::FutureRows && write.is_future
+                }
                 Event::Edit(_) => feature == Feature::Edits,
                 _ => false,
             };

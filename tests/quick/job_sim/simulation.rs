@@ -1,44 +1,60 @@
 //! Plays a scenario, and checks the job's results.
 
-use crate::allowances;
 use crate::checks::{Checked, Failure, Violation, read_sink, require};
-use crate::cluster::Cluster;
-use crate::connectors::OutsideSystems;
+use crate::cluster::{Cluster, TICK_MS};
+use crate::connectors::{OutsideSystems, SinkChange};
 use crate::edits::{AcceptedEdit, Expectation, SinkHistory, must_accept};
-use crate::links::Uplink;
-use crate::planning::plan_job;
+use crate::planning::{Location, Revision};
 use crate::query::{Query, Row, Step, Table};
 use crate::results::SinkCheck;
 use crate::scenario::{Edit, Event, Feature, Insert, Job, Scenario, Write};
+use crate::{allowances, files};
 use ef_coordinator::manifests::{replacement, savepoint};
-use ef_proto::counters::Counter;
+use ef_proto::counters::{Counter, CounterValues};
+use ef_proto::plan::Plan;
+use ef_proto::state_transfer::plan_state_transfer;
 use ef_worker::connector::sync::lock;
 use ef_worker::task::TaskControlMessage;
 use std::collections::BTreeMap;
 
 /// A pause after which an idle job has emitted all windows.
-const LAST_PAUSE_SECONDS: i64 = 16;
+const LAST_PAUSE_SECONDS: i64 = 20;
 
-/// Runs a scenario to its end, and returns the cluster with the committed output.
-pub fn simulate(scenario: &Scenario) -> Checked<Cluster> {
+/// A time after which a broadcast join no longer waits for the first rows of its table.
+const RULES_WAIT_MS: i64 = 6_000;
+
+/// What a scenario without failures has produced.
+pub struct Outcome {
+    pub first_plans: Vec<Plan>,
+    pub committed: Vec<SinkChange>,
+}
+
+/// Runs a scenario to its end, and checks it.
+pub fn simulate(scenario: &Scenario) -> Checked<Outcome> {
     let run = || {
         let mut simulation = Simulation::start(scenario)?;
+        let first_plans = simulation.clusters.iter().map(|cluster| cluster.plan.clone()).collect();
+
         scenario.events.iter().try_for_each(|event| simulation.play(event))?;
         simulation.check_progress()?;
         simulation.finish()?;
         simulation.check_results()?;
-        Ok(simulation.cluster)
+        Ok(Outcome { first_plans, committed: lock(&simulation.outside.committed).clone() })
     };
     std::panic::catch_unwind(run).unwrap_or_else(|_| Err(Failure(Violation::JobFailed, "a panic".into())))
 }
 
 struct Simulation<'a> {
     scenario: &'a Scenario,
-    job: Job,
+    revision: Revision,
     parallelism: u32,
-    /// The only cluster, or the cloud.
-    cluster: Cluster,
-    gateways: Vec<Cluster>,
+    /// One for each location, in the order in which rows travel.
+    clusters: Vec<Cluster>,
+    outside: OutsideSystems,
+    /// Whether a broadcast join may still wait for its table.
+    has_restarted: bool,
+    /// Whether an edit has warned that retractions may not match a sink's rows.
+    has_stale_sink: bool,
     /// Counts kills and restarts, which hit the clusters in turn.
     faults: usize,
     histories: BTreeMap<usize, SinkHistory>,
@@ -49,18 +65,31 @@ struct Simulation<'a> {
 
 impl<'a> Simulation<'a> {
     fn start(scenario: &'a Scenario) -> Checked<Simulation<'a>> {
-        let mut cluster = Cluster::new(scenario, plan_job(scenario, &scenario.job, scenario.parallelism, None)?);
-        lock(&cluster.outside.inputs).create_file(scenario.job.file);
-        let gateways = start_gateways(scenario, &cluster)?;
-        cluster.restart()?;
+        let revision = Revision::new(scenario.job.clone());
+        let mut clusters = Vec::new();
+        for location in list_locations(scenario) {
+            let plan = revision.plan(scenario, scenario.parallelism, location)?;
+            let mut cluster = Cluster::new(scenario, plan.clone());
+            let shared = &clusters.first().unwrap_or(&cluster).outside;
+            cluster.outside = OutsideSystems { location, pending: Default::default(), ..shared.clone() };
+            cluster.set_plan(plan);
+            clusters.push(cluster);
+        }
+
+        let outside = clusters[0].outside.clone();
+        lock(&outside.inputs).create_file(scenario.job.file);
+        files::install_module(scenario.job.module);
+        clusters.iter_mut().try_for_each(Cluster::restart)?;
 
         Ok(Simulation {
-            gateways,
-            faults: scenario.schedule as usize,
             scenario,
-            job: scenario.job.clone(),
+            revision,
             parallelism: scenario.parallelism,
-            cluster,
+            clusters,
+            outside,
+            has_restarted: true,
+            has_stale_sink: false,
+            faults: scenario.schedule as usize,
             histories: scenario.job.inserts.iter().map(|insert| (insert.sink, SinkHistory::new(insert))).collect(),
             heartbeats: Vec::new(),
             last_partition: None,
@@ -73,19 +102,20 @@ impl<'a> Simulation<'a> {
                 self.heartbeats.retain(|old| {
                     matches!(old.table, Table::A | Table::B) || (old.table, old.id) != (write.table, write.id)
                 });
-                self.heartbeats.push(Write { gap_ms: 1, delay_ms: 0, burst: 0, ..write.clone() });
+                self.heartbeats.push(Write { gap_ms: 1, delay_ms: 0, burst: 0, is_future: false, ..write.clone() });
                 self.write(write)?;
             }
-            Event::Run(steps) => self.clusters().try_for_each(|cluster| {
+            Event::Run(steps) => self.clusters.iter_mut().try_for_each(|cluster| {
                 cluster.wake_sources();
                 cluster.run(*steps)
             })?,
             Event::Pause(seconds) => self.pause(*seconds)?,
-            Event::Checkpoint => self.clusters().for_each(Cluster::trigger_checkpoint),
-            Event::AbortCheckpoint => self.clusters().for_each(Cluster::abort_checkpoint),
+            Event::Checkpoint => self.clusters.iter_mut().for_each(Cluster::trigger_checkpoint),
+            Event::AbortCheckpoint => self.clusters.iter_mut().for_each(Cluster::abort_checkpoint),
+            Event::Commit => self.check_timeliness()?,
             Event::StepClock(seconds) => self.pick_victim().step_clock(seconds * 1_000),
             Event::ToggleLink(site) => {
-                lock(&self.cluster.outside.uplinks).get_mut(*site).into_iter().for_each(|uplink| uplink.is_cut ^= true)
+                lock(&self.outside.links).entry(Location::Gateway(*site)).and_modify(|link| link.is_cut ^= true);
             }
             Event::Kill => self.pick_victim().restart()?,
             Event::Restart { stops, parallelism } => self.restart(*stops, *parallelism)?,
@@ -94,20 +124,17 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
-    fn clusters(&mut self) -> impl Iterator<Item = &mut Cluster> {
-        self.gateways.iter_mut().chain([&mut self.cluster])
-    }
-
     fn pick_victim(&mut self) -> &mut Cluster {
         self.faults += 1;
-        let victim = self.faults % (self.gateways.len() + 1);
-        self.gateways.get_mut(victim).unwrap_or(&mut self.cluster)
+        self.has_restarted = true;
+        let victim = self.faults % self.clusters.len();
+        &mut self.clusters[victim]
     }
 
     fn restart(&mut self, stops: bool, parallelism: u32) -> Checked {
         let scenario = self.scenario;
-        let job = self.job.clone();
-        let rescales = std::mem::replace(&mut self.parallelism, parallelism) != parallelism;
+        let revision = self.revision.clone();
+        self.parallelism = parallelism;
 
         let cluster = self.pick_victim();
         if stops {
@@ -116,9 +143,7 @@ impl<'a> Simulation<'a> {
         }
         cluster.complete_checkpoint()?;
 
-        if rescales {
-            cluster.plan = plan_job(scenario, &job, parallelism, cluster.outside.site)?;
-        }
+        cluster.set_plan(revision.plan(scenario, parallelism, cluster.outside.location)?);
         cluster.restart()
     }
 
@@ -127,70 +152,140 @@ impl<'a> Simulation<'a> {
         let partition = (write.table, write.id % self.scenario.partitions);
         let has_idle_timeout = self.scenario.has(Feature::IdleTimeout);
         if has_idle_timeout && self.last_partition.replace(partition) != Some(partition) {
-            self.cluster.settle()?;
+            self.deliver_rows()?;
         }
 
-        lock(&self.cluster.outside.inputs).write(write, self.scenario);
-        self.clusters().for_each(Cluster::wake_sources);
+        // sql.md: "Rule changes apply at the next checkpoint".
+        let changes_rules = write.table == Table::Upserts && self.has_rules();
+        if changes_rules {
+            self.commit_all()?;
+        }
+
+        lock(&self.outside.inputs).write(write, self.scenario);
+        self.clusters.iter_mut().for_each(Cluster::wake_sources);
 
         // Two sources of one topic are such partitions too.
-        let is_read_twice =
-            self.job.inserts.iter().any(|insert| insert.query.any(|step| matches!(step, Step::HintedScan(_))));
-        if has_idle_timeout && is_read_twice { self.cluster.settle() } else { Ok(()) }
+        if has_idle_timeout && self.revision.job.any(|step| matches!(step, Step::HintedScan(_))) {
+            self.deliver_rows()?;
+        }
+        if changes_rules { self.commit_all() } else { Ok(()) }
+    }
+
+    fn has_rules(&self) -> bool {
+        self.revision.job.any(|step| matches!(step, Step::RuleJoin(_)))
+    }
+
+    /// Lets all rows reach the cloud.
+    fn deliver_rows(&mut self) -> Checked {
+        if let [cluster] = self.clusters.as_mut_slice() { cluster.settle() } else { self.take_checkpoints() }
     }
 
     fn pause(&mut self, seconds: i64) -> Checked {
         let may_idle = !self.scenario.has(Feature::Edits)
-            && self.job.inserts.iter().all(|insert| !insert.upserts && allowances::keeps_idle_keys(&insert.query));
+            && self
+                .revision
+                .job
+                .inserts
+                .iter()
+                .all(|insert| !insert.upserts && allowances::keeps_idle_keys(&insert.query));
         if !self.scenario.has(Feature::Ttl) || may_idle {
-            return self.cluster.pass_time(seconds * 1_000);
+            return self.pass_time(seconds * 1_000);
         }
 
         for _ in 0..seconds / 2 {
-            self.cluster.pass_time(2_000)?;
+            self.pass_time(2_000)?;
             self.heartbeats.clone().iter().try_for_each(|write| self.write(write))?;
             self.commit_all()?;
         }
         Ok(())
     }
 
-    fn commit_all(&mut self) -> Checked {
-        lock(&self.cluster.outside.uplinks).iter_mut().for_each(|uplink| uplink.is_cut = false);
-        self.clusters().try_for_each(|cluster| {
-            cluster.wake_sources();
-            cluster.settle()?;
-            cluster.complete_checkpoint()
-        })
+    /// Lets time pass, for the job and for the devices that write its tables.
+    fn pass_time(&mut self, duration_ms: i64) -> Checked {
+        // The cloud learns from a gateway's checkpoint that it is idle.
+        let takes_checkpoints = self.clusters.len() > 1 && self.scenario.has(Feature::IdleTimeout);
+        self.clusters.iter_mut().try_for_each(Cluster::settle)?;
+
+        for tick in 0..duration_ms / TICK_MS {
+            if takes_checkpoints && tick % 4 == 0 {
+                self.take_checkpoints()?;
+            }
+            lock(&self.outside.inputs).pass_time(TICK_MS);
+            self.clusters.iter_mut().try_for_each(Cluster::tick)?;
+        }
+        Ok(())
     }
 
+    /// Restores all links, and commits the results of all rows so far.
+    fn commit_all(&mut self) -> Checked {
+        lock(&self.outside.links).values_mut().for_each(|link| link.is_cut = false);
+        if self.has_rules() && std::mem::take(&mut self.has_restarted) {
+            self.pass_time(RULES_WAIT_MS)?;
+        }
+        self.take_checkpoints()
+    }
+
+    fn take_checkpoints(&mut self) -> Checked {
+        // The cloud publishes a table, a gateway stores its copy, and only then do its rows start.
+        let has_copy = self.clusters[0].plan.operators.iter().any(|operator| operator.kind.copied_table().is_some());
+        for _ in 0..if has_copy { 3 } else { 1 } {
+            for cluster in &mut self.clusters {
+                cluster.wake_sources();
+                cluster.settle()?;
+                cluster.complete_checkpoint()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the SQL at all locations at once, unless one of them refuses.
     fn edit(&mut self, edit: &Edit) -> Checked {
-        let job = self.job.apply_edit(edit);
-        let plan = plan_job(self.scenario, &job, self.parallelism, None)?;
+        let old_job = self.revision.job.clone();
+        let job = old_job.apply_edit(edit);
+        let revision = self.revision.replace_job(self.scenario, job.clone(), self.parallelism)?;
         self.commit_all()?;
 
-        let manifest = self.cluster.manifest.as_ref().expect("a checkpoint");
-        if let Err(refusal) = replacement::check_state(manifest, &plan, *edit == Edit::RemoveFirst) {
-            return require(!must_accept(&self.job, edit), Violation::Edit, || refusal.message);
+        let mut plans = Vec::new();
+        let mut has_warning = false;
+        let mut has_stale_sink = false;
+        for cluster in &self.clusters {
+            let plan = revision.plan(self.scenario, self.parallelism, cluster.outside.location)?;
+            if let Some(manifest) = &cluster.manifest {
+                if let Err(refusal) = replacement::check_state(manifest, &plan, *edit == Edit::RemoveFirst) {
+                    return require(!must_accept(&old_job, edit), Violation::Edit, || refusal.message);
+                }
+                has_warning |= !savepoint::list_notices(manifest, &plan).is_empty();
+                has_stale_sink |= !plan_state_transfer(manifest, &plan).stale_sinks.is_empty();
+            }
+
+            let mut mapping = cluster.manifest.iter().flat_map(|manifest| savepoint::mapping(manifest, &plan));
+            has_warning |= mapping.any(|state| state.starts_empty || state.refiltered || !state.fresh.is_empty());
+            has_warning |= cluster.manifest.is_none() && !plan.operators.is_empty();
+            plans.push(plan);
         }
 
-        let mapping = savepoint::mapping(manifest, &plan);
-        let has_warning = !savepoint::list_notices(manifest, &plan).is_empty()
-            || mapping.iter().any(|state| state.starts_empty || state.refiltered || !state.fresh.is_empty());
-
-        let writes = lock(&self.cluster.outside.inputs).writes;
-        let accepted = AcceptedEdit { old: &self.job, new: &job, has_warning, writes };
+        let writes = lock(&self.outside.inputs).writes;
+        let accepted = AcceptedEdit { old: &old_job, new: &job, has_warning, writes };
         for insert in &job.inserts {
             let history = accepted.update_history(insert, self.histories.get(&insert.sink));
             self.histories.insert(insert.sink, history);
         }
-        for removed in self.job.inserts.iter().filter(|old| job.find_insert(old.sink).is_none()) {
+        for removed in old_job.inserts.iter().filter(|old| job.find_insert(old.sink).is_none()) {
             self.histories.entry(removed.sink).and_modify(|history| history.expectation = Expectation::Unknown);
         }
 
-        lock(&self.cluster.outside.inputs).create_file(job.file);
-        self.cluster.plan = plan;
-        self.job = job;
-        self.cluster.restart()
+        lock(&self.outside.inputs).create_file(job.file);
+        files::install_module(job.module);
+        self.revision = revision;
+        self.has_stale_sink |= has_stale_sink;
+        self.has_restarted = true;
+        self.clusters.iter_mut().zip(plans).for_each(|(cluster, plan)| cluster.set_plan(plan));
+        self.clusters.iter_mut().try_for_each(Cluster::restart)
+    }
+
+    fn check_timeliness(&mut self) -> Checked {
+        self.commit_all()?;
+        self.revision.job.inserts.iter().try_for_each(|insert| self.inspect_sink(insert).check_timeliness())
     }
 
     /// Checks that all results that are due arrive without further input.
@@ -201,19 +296,20 @@ impl<'a> Simulation<'a> {
         };
         let pauses = self.scenario.has(Feature::IdleTimeout)
             && !self.scenario.has(Feature::Ttl)
-            && self.job.inserts.iter().any(|insert| fires_in_pause(&insert.query));
+            && !self.scenario.has(Feature::FutureRows)
+            && self.revision.job.inserts.iter().any(|insert| fires_in_pause(&insert.query));
+        self.check_timeliness()?;
         if pauses {
             self.pause(LAST_PAUSE_SECONDS)?;
+            self.commit_all()?;
         }
-        self.commit_all()?;
-
-        self.job.inserts.iter().try_for_each(|insert| self.inspect_sink(insert).check_timeliness())?;
 
         let is_due = |query: &Query| {
-            !query.any(Step::needs_event_time)
+            !query.any(|step| step.needs_event_time() || step == Step::ClockWindow)
                 || pauses && fires_in_pause(query) && !allowances::may_be_overtaken(self.scenario, query)
         };
-        self.job
+        self.revision
+            .job
             .inserts
             .iter()
             .filter(|insert| is_due(&insert.query))
@@ -222,36 +318,37 @@ impl<'a> Simulation<'a> {
 
     /// Ends the input, and commits all results.
     fn finish(&mut self) -> Checked {
-        self.cluster.settle()?;
-        lock(&self.cluster.outside.inputs).is_closed = true;
+        lock(&self.outside.inputs).is_closed = true;
         self.commit_all()?;
-        if !self.gateways.is_empty() {
-            lock(&self.cluster.outside.uplinks).iter_mut().for_each(|uplink| uplink.has_ended = true);
-            self.commit_all()?;
-        }
-
-        self.clusters().for_each(Cluster::kill);
-        self.gateways.iter().for_each(|gateway| self.cluster.counters.add(&gateway.counters));
+        self.clusters.iter_mut().for_each(Cluster::kill);
         Ok(())
     }
 
     fn check_results(&self) -> Checked {
-        let late_rows = self.cluster.counters[Counter::LateRows];
+        let mut counters = CounterValues::default();
+        self.clusters.iter().for_each(|cluster| counters.add(&cluster.counters));
+
+        let late_rows = counters[Counter::LateRows];
         let may_be_late = |insert: &Insert| allowances::may_be_overtaken(self.scenario, &insert.query);
-        for insert in self.job.inserts.iter().filter(|insert| late_rows == 0 || !may_be_late(insert)) {
+        for insert in self.revision.job.inserts.iter().filter(|insert| late_rows == 0 || !may_be_late(insert)) {
             self.check_sink(insert, "at the end")?;
         }
 
-        let is_unedited = self.job == self.scenario.job
+        let is_unedited = self.revision.job == self.scenario.job
             && self.histories.values().all(|history| history.expectation == Expectation::AllRows);
-        let unmatched = self.cluster.counters[Counter::UnmatchedRetractions];
-        require(unmatched == 0 || self.scenario.has(Feature::Ttl), Violation::Retraction, || {
-            format!("{unmatched} retractions matched no row")
-        })?;
+        let unmatched = counters[Counter::UnmatchedRetractions];
+        let has_new_upsert_sink =
+            self.revision.job.inserts.iter().any(|it| it.upserts && it.sink >= self.scenario.job.inserts.len());
+        require(
+            unmatched == 0 || self.scenario.has(Feature::Ttl) || self.has_stale_sink && has_new_upsert_sink,
+            Violation::Retraction,
+            || format!("{unmatched} retractions matched no row"),
+        )?;
 
-        if let [insert] = self.job.inserts.as_slice()
+        if let [insert] = self.revision.job.inserts.as_slice()
             && !self.scenario.has_restarts()
             && insert.query.list_subqueries().len() == 2
+            && !allowances::counts_late_rows_per_window(&self.clusters[0].plan)
             && let Some(expected) = self.inspect_sink(insert).count_late_rows()
         {
             require(late_rows == expected, Violation::Lateness, || {
@@ -260,7 +357,7 @@ impl<'a> Simulation<'a> {
         }
 
         let is_punctual =
-            is_unedited && !self.scenario.has(Feature::LateRows) && !self.job.inserts.iter().any(may_be_late);
+            is_unedited && !self.scenario.has(Feature::LateRows) && !self.revision.job.inserts.iter().any(may_be_late);
         require(late_rows == 0 || !is_punctual, Violation::Lateness, || format!("{late_rows} punctual rows were late"))
     }
 
@@ -271,42 +368,35 @@ impl<'a> Simulation<'a> {
     fn inspect_sink<'b>(&'b self, insert: &'b Insert) -> SinkCheck<'b> {
         SinkCheck {
             scenario: self.scenario,
-            job: &self.job,
+            job: &self.revision.job,
             insert,
             history: &self.histories[&insert.sink],
-            inputs: &self.cluster.outside.inputs,
-            committed: &self.cluster.committed,
+            inputs: &self.outside.inputs,
+            committed: &self.outside.committed,
         }
     }
 
     /// The result of one INSERT over the same messages, with one subtask and without any event.
     fn run_plainly(&self, insert: &Insert) -> Checked<Vec<Row>> {
-        let job = Job { inserts: vec![insert.clone()], ..self.job.clone() };
+        let job = Job { inserts: vec![insert.clone()], ..self.revision.job.clone() };
         let mut scenario = self.scenario.clone();
         scenario.features.retain(|feature| !matches!(feature, Feature::Tiers | Feature::Spilling));
-        let mut cluster = Cluster::new(&scenario, plan_job(&scenario, &job, 1, None)?);
-        cluster.outside.inputs = self.cluster.outside.inputs.clone();
+        let mut cluster = Cluster::new(&scenario, Revision::new(job.clone()).plan(&scenario, 1, Location::Cloud)?);
+        cluster.outside.inputs = self.outside.inputs.clone();
 
         cluster.restart()?;
         cluster.settle()?;
         cluster.complete_checkpoint()?;
-        Ok(read_sink(&cluster.committed, insert, job.omits_x)?.into_values().flatten().collect())
+        Ok(read_sink(&lock(&cluster.outside.committed), insert, job.omits_x)?.into_values().flatten().collect())
     }
 }
 
-/// Starts one gateway for each partition, if a part of the job runs there.
-fn start_gateways(scenario: &Scenario, cloud: &Cluster) -> Checked<Vec<Cluster>> {
-    let mut gateways = Vec::new();
-    if !cloud.plan.operators.iter().any(|operator| operator.kind.is_bridge()) {
-        return Ok(gateways);
+fn list_locations(scenario: &Scenario) -> Vec<Location> {
+    let mut locations = Vec::new();
+    if scenario.has(Feature::Tiers) {
+        locations.extend((0..scenario.partitions).map(Location::Gateway));
+        locations.extend(scenario.has(Feature::Region).then_some(Location::Region));
     }
-
-    for site in 0..scenario.partitions {
-        lock(&cloud.outside.uplinks).push(Uplink::default());
-        let mut gateway = Cluster::new(scenario, plan_job(scenario, &scenario.job, scenario.parallelism, Some(site))?);
-        gateway.outside = OutsideSystems { site: Some(site), pending: Default::default(), ..cloud.outside.clone() };
-        gateway.restart()?;
-        gateways.push(gateway);
-    }
-    Ok(gateways)
+    locations.push(Location::Cloud);
+    locations
 }
