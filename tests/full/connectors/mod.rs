@@ -10,6 +10,7 @@ pub mod lookup;
 pub mod mqtt;
 pub mod parquet_files;
 pub mod postgres;
+pub mod recorded_cases;
 pub mod redis;
 pub mod rejected_rows;
 pub mod schema_registry;
