@@ -48,6 +48,7 @@ pub enum PlannerEdition {
     /// - Changes that may reach an upsert sink out of order are materialized.
     /// - A time-series aggregate that no outer query reads still gives windows without rows a result.
     /// - A temporal join over a window TVF gets each row once for each of its windows.
+    /// - A filter before a `SESSION` without `GROUP BY` removes rows before they extend a session.
     #[default]
     Fourth,
 }

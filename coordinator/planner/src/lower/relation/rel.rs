@@ -27,6 +27,8 @@ pub struct PendingWindowAssign {
     pub zone: Option<String>,
     /// The PARTITION BY columns of a session window, as indices of the upstream operator's columns.
     pub partition_by: Vec<usize>,
+    /// The part of the pending filter that precedes the window TVF. Rows that fail it must not extend a session.
+    pub input_filter: Option<Expr>,
     /// Calcs, not yet created, that compute expensive columns once for a session window TVF. They run before the
     /// aggregate if a GROUP BY assigns the sessions itself, and otherwise after the session operator, which needs the
     /// unfiltered rows.

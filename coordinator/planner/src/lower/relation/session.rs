@@ -3,9 +3,10 @@
 
 use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::ColumnTimeRole;
+use crate::contract::edition::{PlannerEdition, since};
 use crate::lower::graph::OperatorGraph;
 use crate::text::error::PlannerError;
-use ef_proto::expr::Expr;
+use ef_proto::expr::{BinaryOp, Expr, ExprKind};
 use ef_proto::function::Builtin;
 use ef_proto::plan::{
     AggregateCall, AggregateFunction, AggregationPhase, Calc, OperatorKind, TimeDomain, Unnest, WindowAggregate,
@@ -39,13 +40,18 @@ impl PendingRelation {
             }
             TimeDomain::Processing => TimeDomain::Processing,
         };
-        let row = DataType::Row(kept.iter().map(|index| field(*index)).collect());
+        let stored_fields = kept.iter().enumerate().map(|(position, index)| name_stored_field(field(*index), position));
+        let row = DataType::Row(stored_fields.collect());
         let args = kept.iter().map(|index| column(*index)).collect();
         let mut below = PendingRelation::of(self.ports.clone(), self.base.clone(), false);
         below.columns = inputs.iter().map(|index| column(*index)).collect();
         below.columns.push(Expr::call(Builtin::MakeRow.name(), args, row.clone()));
         below.names = inputs.iter().map(|index| field(*index)).collect();
         below.names.push(Field::new("row", row.clone(), true));
+        if let Some(input_filter) = assign.input_filter.filter(|_| since(PlannerEdition::Fourth)) {
+            self.filter = self.filter.take().and_then(|filter| remove_first_condition(filter, &input_filter));
+            below.filter = Some(input_filter);
+        }
         below.make(graph)?;
 
         let rows = DataType::Array(Box::new(row.clone()));
@@ -102,5 +108,29 @@ impl PendingRelation {
         self.columns = std::mem::take(&mut self.columns).into_iter().map(|expr| expr.map_columns(&to)).collect();
         self.filter = self.filter.take().map(|filter| filter.map_columns(&to));
         Ok(())
+    }
+}
+
+/// Replaces a generated name such as `max(my_view.v)`. It is part of the state's type, which must not depend on a view's name.
+fn name_stored_field(field: Field, position: usize) -> Field {
+    let is_generated = field.name.contains('.') || field.name.starts_with("__common_expr");
+    if is_generated && since(PlannerEdition::Fourth) {
+        Field { name: format!("EXPR${position}"), ..field }
+    } else {
+        field
+    }
+}
+
+/// Removes `first` from a filter of the form `(first AND …) AND …`.
+fn remove_first_condition(filter: Expr, first: &Expr) -> Option<Expr> {
+    if filter == *first {
+        return None;
+    }
+
+    match filter.kind {
+        ExprKind::Binary { op: BinaryOp::And, left, right } => {
+            remove_first_condition(*left, first).into_iter().chain([*right]).reduce(Expr::and)
+        }
+        _ => Some(filter),
     }
 }

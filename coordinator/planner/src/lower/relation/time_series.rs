@@ -149,7 +149,13 @@ impl RelationLowering<'_> {
                 ColumnTimeRole::WindowTime,
             ]);
             let time = TimeDomain::Event { column: time };
-            parts.assign = Some(PendingWindowAssign { time, partition_by: key_columns, shared: vec![], ..assign });
+            parts.assign = Some(PendingWindowAssign {
+                time,
+                partition_by: key_columns,
+                input_filter: None,
+                shared: vec![],
+                ..assign
+            });
             parts.windowing = windowing;
         }
         Ok((parts, keys, calls))

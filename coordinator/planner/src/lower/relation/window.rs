@@ -62,8 +62,14 @@ impl RelationLowering<'_> {
         }
         rel.names = names;
         rel.windowing = Some(RelationWindowing { window: tvf.window.clone(), processing, zone: tvf.zone.clone() });
-        let (window, zone) = (tvf.window.clone(), tvf.zone.clone());
-        rel.assign = Some(PendingWindowAssign { window, time, zone, partition_by, shared: vec![] });
+        rel.assign = Some(PendingWindowAssign {
+            window: tvf.window.clone(),
+            time,
+            zone: tvf.zone.clone(),
+            partition_by,
+            input_filter: rel.filter.clone(),
+            shared: vec![],
+        });
         if is_updating {
             self.updating_window = UpdatingWindow::Found;
             return self.cancel_retractions(rel);
