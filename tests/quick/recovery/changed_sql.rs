@@ -144,7 +144,10 @@ fn join_with_a_file_reads_it_again_for_another_filter_column_or_table() {
 #[test]
 fn counters_and_ordinary_aggregates_are_added_beside_each_other() {
     let job = ResumedJob::new();
-    let tables = TABLES.replace("room AS k || '$1'", "ts AS TO_TIMESTAMP_LTZ(w, 0), WATERMARK FOR ts AS ts");
+    // With one source subtask, each row's watermark reaches the counter before the next row.
+    let tables = TABLES
+        .replace("room AS k || '$1'", "ts AS TO_TIMESTAMP_LTZ(w, 0), WATERMARK FOR ts AS ts")
+        .replace("'path' = 'in'", "'path' = 'in', 'scan.parallelism' = '1'");
     let select = |sum: &str| {
         format!("{tables} INSERT INTO results SELECT CAST(CAST({sum} AS INT) AS STRING) FROM t GROUP BY k;")
     };
