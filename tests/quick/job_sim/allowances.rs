@@ -100,3 +100,8 @@ pub fn may_lag(scenario: &Scenario, query: &Query) -> bool {
 pub fn counts_late_rows_per_window(plan: &Plan) -> bool {
     plan.operators.iter().any(|operator| matches!(operator.kind, OperatorKind::WindowAssign(_)))
 }
+
+/// event-time.md: "Emitting windows during a pause never makes rows late", except in sessions and windows that feed others.
+pub fn accepts_backlog(Query(step, inputs): &Query) -> bool {
+    matches!(step, Step::Window(window, _) if *window != Window::Session) && inputs[0].is_local()
+}

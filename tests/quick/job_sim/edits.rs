@@ -1,7 +1,9 @@
 //! What the manual promises when a job's SQL changes.
 
-use crate::query::{JoinType, Query, Step, Table};
+use crate::query::{Aggregate, JoinType, Query, Step, Table};
 use crate::scenario::{Edit, Insert, Job};
+use ef_proto::plan::{OperatorKind, Plan};
+use ef_proto::state_transfer::StateTransfer;
 
 /// What a sink must hold at the end.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -71,8 +73,24 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
             };
             matches!(&old.inserts[..], [Insert { query, .. }] if stores_no_rows(query) || query.list_subqueries().len() <= 3 && !query.any(|step| !migrates(step)))
         }
-        Edit::RemoveFirst | Edit::ChangeComputedKey | Edit::ChangeFile | Edit::ChangeZone => false,
+        Edit::RemoveFirst
+        | Edit::ChangeComputedKey
+        | Edit::ChangeFile
+        | Edit::ChangeZone
+        | Edit::ChangeAggregateFilter => false,
     }
+}
+
+/// Names an operator that keeps the rows of an earlier `WHERE`, although state.md says that it is reset.
+pub fn find_refiltered_rows<'a>(plan: &'a Plan, transfer: &StateTransfer) -> Option<&'a str> {
+    let refiltered = transfer.origins.iter().filter(|origin| origin.inheritance.refiltered);
+    let mut operators = refiltered.filter_map(|origin| plan.operator(origin.inheritance.new));
+
+    let found = operators.find(|operator| {
+        matches!(operator.kind, OperatorKind::TopN(_) | OperatorKind::Over(_) | OperatorKind::Match(_))
+            && plan.inputs_of(operator.id).all(|edge| !edge.changelog)
+    });
+    found.map(|operator| operator.name.as_str())
 }
 
 /// Whether only the `WHERE` before a job's one aggregation changes, which then applies to later rows.
@@ -172,7 +190,9 @@ impl AcceptedEdit<'_> {
             _ => history.expectation = self.update_expectation(insert, previous.map(|previous| previous.expectation)),
         }
 
-        if old.is_none_or(|old| old.has_extra_aggregate != insert.has_extra_aggregate) {
+        let has_filter = matches!(insert.query.0, Step::Group(Aggregate::Count) | Step::Window(_, Aggregate::Count));
+        let changes_filter = has_filter && self.old.filter_offset != self.new.filter_offset;
+        if changes_filter || old.is_none_or(|old| old.has_extra_aggregate != insert.has_extra_aggregate) {
             // Beside a similar query, the aggregate may get that one's state.
             let is_known = insert.has_extra_aggregate && self.new.inserts.len() == 1;
             history.extra_since = match () {

@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 use std::collections::{BTreeSet, VecDeque};
 
 /// Each feature, and the share of seeds that have it. Features that restrict queries or checks are rarer.
-const FEATURES: [(Feature, f64); 28] = [
+const FEATURES: [(Feature, f64); 30] = [
     (Feature::Changelogs, 0.5),
     (Feature::KeyOnlyChanges, 0.4),
     (Feature::Metadata, 0.3),
@@ -37,10 +37,15 @@ const FEATURES: [(Feature, f64); 28] = [
     (Feature::LongTtl, 0.15),
     (Feature::ShortPauses, 0.3),
     (Feature::FutureRows, 0.1),
+    (Feature::FewKeys, 0.4),
+    (Feature::Backlog, 0.15),
 ];
 
 /// Where the first feature is on, the second is off.
-const EXCLUSIONS: [(Feature, Feature); 3] = [
+const EXCLUSIONS: [(Feature, Feature); 6] = [
+    (Feature::Backlog, Feature::Ttl),
+    (Feature::Backlog, Feature::SiteSinks),
+    (Feature::Backlog, Feature::Edits),
     // Timeouts follow the clock.
     (Feature::Ttl, Feature::ClockSteps),
     (Feature::IdleTimeout, Feature::ClockSteps),
@@ -48,7 +53,8 @@ const EXCLUSIONS: [(Feature, Feature); 3] = [
 ];
 
 /// The first feature needs the second.
-const REQUIREMENTS: [(Feature, Feature); 3] = [
+const REQUIREMENTS: [(Feature, Feature); 4] = [
+    (Feature::Backlog, Feature::IdleTimeout),
     (Feature::Region, Feature::Tiers),
     (Feature::SiteSinks, Feature::Tiers),
     (Feature::ShortPauses, Feature::IdleTimeout),
@@ -67,14 +73,14 @@ pub fn generate_scenario(seed: u64) -> Scenario {
     let mut random = SmallRng::seed_from_u64(seed / SEEDS_PER_JOB);
     let mut features: BTreeSet<Feature> =
         FEATURES.iter().filter(|(_, share)| random.random_bool(*share)).map(|(feature, _)| *feature).collect();
-    for (feature, excluded) in EXCLUSIONS {
-        if features.contains(&feature) {
-            features.remove(&excluded);
-        }
-    }
     for (feature, required) in REQUIREMENTS {
         if !features.contains(&required) {
             features.remove(&feature);
+        }
+    }
+    for (feature, excluded) in EXCLUSIONS {
+        if features.contains(&feature) {
+            features.remove(&excluded);
         }
     }
     let mut generator = Generator { random, features, inserts: Vec::new() };
@@ -202,7 +208,7 @@ impl Generator {
             35 => Step::LookupJoin(join),
             23 | 24 => Step::Join(any_join),
             25 | 26 => Step::Enrich(join),
-            27 | 36 => Step::IntervalJoin(any_join),
+            27 | 36 => self.pick(&[Step::IntervalJoin(any_join), Step::IntervalJoin(pairing), Step::BackwardJoin]),
             28 => Step::WindowJoin(any_join),
             29 | 37 => Step::TemporalJoin(join),
             30 => Step::BroadcastJoin(join),
@@ -236,6 +242,7 @@ impl Generator {
                         | Step::FilteredJoin(_)
                         | Step::NullSafeJoin(_)
                         | Step::IntervalJoin(_)
+                        | Step::BackwardJoin
                         | Step::WindowJoin(_)
                 )
             })
@@ -319,6 +326,7 @@ impl Generator {
                 query = Query(Step::BroadcastJoin(self.pick(&[JoinType::Inner, JoinType::Left])), vec![query]);
             }
             if query.list_tables().iter().any(|table| *table != Table::File)
+                && (!self.features.contains(&Feature::Backlog) || allowances::accepts_backlog(&query))
                 && (!needs_site || query.is_local())
                 && (!needs_exact_lateness || query.find_late_row_filter().is_some())
             {
@@ -338,6 +346,15 @@ impl Generator {
         let special_edits = [
             (Edit::ChangeZone, job.zone_hours.is_some()),
             (Edit::ChangeModule, self.has_step(|step| step == Step::Function)),
+            (
+                Edit::ChangeAggregateFilter,
+                self.has_step(|step| matches!(step, Step::Group(Aggregate::Count) | Step::Window(_, Aggregate::Count))),
+            ),
+            (
+                Edit::OmitX,
+                self.inserts.len() == 1
+                    && self.has_step(|step| matches!(step, Step::Join(_) | Step::FilteredJoin(_) | Step::TopN { .. })),
+            ),
             (Edit::ReorderKeys, job.has_second_key_first.is_some()),
         ];
         for (edit, applies) in special_edits {
@@ -382,15 +399,19 @@ impl Generator {
             () => 0,
         };
 
+        let keys = if self.features.contains(&Feature::FewKeys) { 1..3 } else { 0..4 };
+        // Without a gap, a row with the longest delay may have exactly the time of the watermark.
+        let has_no_gap = self.uses(Feature::Ties, 0.4) || delay_ms == WATERMARK_DELAY_MS && self.random.random();
+
         Write {
             table: self.pick(&tables),
             id: self.random.random_range(0..5),
-            k: (!self.uses(Feature::Nulls, 0.1)).then(|| self.random.random_range(0..4)),
+            k: (!self.uses(Feature::Nulls, 0.1)).then(|| self.random.random_range(keys)),
             v: (!self.uses(Feature::Nulls, 0.1)).then(|| self.random.random_range(0..8)),
             x,
             deletes: self.random.random_bool(0.2),
             changes_id: !self.features.contains(&Feature::Ttl) && self.random.random_bool(0.2),
-            gap_ms: if self.uses(Feature::Ties, 0.4) { 0 } else { self.pick(&[250, 250, 500, 1_000, 2_000]) },
+            gap_ms: if has_no_gap { 0 } else { self.pick(&[250, 250, 500, 1_000, 2_000]) },
             delay_ms,
             burst: if self.uses(Feature::Bursts, 0.07) { 300 } else { 0 },
             is_future: false,
@@ -424,6 +445,9 @@ impl Generator {
                 events.push(Event::Pause(self.pick(&[1, 2, 2, 4])));
             } else if !self.features.contains(&Feature::ShortPauses) && self.uses(Feature::Pauses, 2.0 * once) {
                 events.push(Event::Pause(self.pick(&[2, 4, 7])));
+            }
+            if self.uses(Feature::Backlog, 2.0 * once) {
+                events.push(Event::Outage(self.pick(&[6, 12])));
             }
             if self.uses(Feature::Checkpoints, 2.0 * once) {
                 events.push(Event::Commit);

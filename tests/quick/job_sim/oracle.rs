@@ -27,6 +27,8 @@ pub struct Sources<'a> {
     pub read_rules: &'a dyn Fn(usize) -> Vec<Row>,
     /// What the user-defined function adds.
     pub module: i64,
+    /// What is added to the limit in the FILTER of an extra aggregate.
+    pub filter_offset: i64,
 }
 
 /// None if a time-series function carries values to the end of a derived table, whose time the rows do not tell.
@@ -44,6 +46,7 @@ pub fn apply_step(step: Step, mut rows: Vec<Row>, right: Vec<Row>, sources: &Sou
     rows.sort_by_key(|row| (if is_by_arrival { None } else { row.ts }, row.arrival));
 
     let read = sources.read_table;
+    let aggregate = |function, rows: &[Row]| aggregate(function, rows, 3 + sources.filter_offset);
     let end_ms = rows.iter().filter_map(|row| row.ts).max().unwrap_or(0);
     let has_same_key = |l: &Row, r: &Row| l.k.is_some() && l.k == r.k;
     match step {
@@ -116,6 +119,14 @@ pub fn apply_step(step: Step, mut rows: Vec<Row>, right: Vec<Row>, sources: &Sou
         Step::IntervalJoin(kind) => join(kind, &rows, &right, true, |l, r| {
             has_same_key(l, r) && (-1_000..=2_000).contains(&(time(r) - time(l)))
         }),
+        Step::BackwardJoin => {
+            let is_in_interval = |l: &Row, r: &Row| has_same_key(l, r) && (0..=4_000).contains(&(time(l) - time(r)));
+            let join_row = |r: &[Row]| {
+                let ts = r[0].ts;
+                join(JoinType::Inner, &rows, r, true, is_in_interval).into_iter().map(move |row| Row { ts, ..row })
+            };
+            right.chunks(1).flat_map(join_row).collect()
+        }
         Step::WindowJoin(kind) => {
             join(kind, &rows, &right, true, |l, r| has_same_key(l, r) && time(l) / STEP_MS == time(r) / STEP_MS)
         }

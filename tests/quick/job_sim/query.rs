@@ -113,6 +113,8 @@ pub enum Step {
     /// A join of the left key with the right id, which keeps the left id.
     Enrich(JoinType),
     IntervalJoin(JoinType),
+    /// An inner interval join that looks further back than ahead, and has the right row's time.
+    BackwardJoin,
     WindowJoin(JoinType),
     TemporalJoin(JoinType),
     /// A processing-time join with the bounded table.
@@ -197,6 +199,7 @@ impl Step {
             | Step::NotIn
             | Step::AboveMean
             | Step::NullSafeJoin(_)
+            | Step::BackwardJoin
             | Step::TemporalJoin(_) => 2,
             _ => 1,
         }
@@ -382,7 +385,7 @@ impl Query {
             Step::Limit | Step::RunningSum | Step::FirstArrival | Step::LastArrival => updating,
             _ if step.is_composite() => updating,
             // After a deduplication, this is planned as a regular join.
-            Step::IntervalJoin(_) if self.any(|step| step == Step::FirstRow) => updating,
+            Step::IntervalJoin(_) | Step::BackwardJoin if self.any(|step| step == Step::FirstRow) => updating,
             Step::IntervalJoin(join) if !matches!(join, JoinType::Inner | JoinType::Left) => untimed,
             Step::Group(_) | Step::Total(_) => Properties { is_rounded: true, ..updating },
             Step::Window(..) | Step::Over(..) | Step::CounterIncrease { .. } | Step::Integral(_) => {
@@ -390,7 +393,7 @@ impl Query {
             }
             // A union keeps `window_time` as a time attribute only for equal windows.
             Step::Union if self.any(Step::aggregates_windows) => untimed,
-            Step::Rekey(_) | Step::Unnest | Step::Union | Step::IntervalJoin(_) => {
+            Step::Rekey(_) | Step::Unnest | Step::Union | Step::IntervalJoin(_) | Step::BackwardJoin => {
                 Properties { has_ties: true, ..input }
             }
             _ => input,

@@ -86,6 +86,12 @@ impl SinkCheck<'_> {
             return Ok(());
         }
 
+        let includes_watermark = matches!(query.0, Step::Over(..) | Step::Lag | Step::Numbering)
+            && query.1[0].1.is_empty()
+            && !self.scenario.has(Feature::Tiers)
+            && !self.scenario.has_restarts();
+        let delay_ms = delay_ms - i64::from(includes_watermark);
+
         let mut due = self.recompute(0).unwrap_or_default();
         due.retain(|row| row.ts.is_some_and(|ts| Some(ts + delay_ms) <= watermark));
         let difference = find_difference(contents, &due, false);
@@ -124,7 +130,12 @@ impl SinkCheck<'_> {
     fn recompute(&self, mut skipped: usize) -> Option<Vec<Row>> {
         let query = &self.insert.query;
         let read_rules = |write| lock(self.inputs).read_rules(write);
-        let no_tables = Sources { read_table: &|_| Vec::new(), read_rules: &read_rules, module: self.job.module };
+        let no_tables = Sources {
+            read_table: &|_| Vec::new(),
+            read_rules: &read_rules,
+            module: self.job.module,
+            filter_offset: self.job.filter_offset,
+        };
         let evaluate = |query: &Query, writes: Range<usize>| {
             oracle::evaluate(query, &Sources { read_table: &|table| self.read_table(table, &writes), ..no_tables })
         };
@@ -162,7 +173,11 @@ fn find_delay_ms(Query(step, inputs): &Query) -> Option<i64> {
         // A match may wait for older partial matches.
         Step::Echo => 6_000,
         Step::WindowTopN | Step::WindowRank | Step::WindowLastRow | Step::WindowJoin(_) => 2_000,
-        Step::IntervalJoin(_) if !inputs.iter().any(|input| input.any(|step| step == Step::FirstRow)) => 4_000,
+        Step::IntervalJoin(_) | Step::BackwardJoin
+            if !inputs.iter().any(|input| input.any(|step| step == Step::FirstRow)) =>
+        {
+            4_000
+        }
         Step::Window(..) => 0,
         _ if step.is_row_wise() || step.sorts_by_time() => 0,
         _ => return None,

@@ -50,6 +50,10 @@ pub enum Feature {
     ShortPauses,
     /// A few rows come from a clock that is years ahead.
     FutureRows,
+    /// Rows have one or two keys, so that each has a long history.
+    FewKeys,
+    /// After a pause, event time continues where it was.
+    Backlog,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -94,6 +98,9 @@ pub struct Job {
     /// The job and its tables have further options, which change no result.
     #[serde(default)]
     pub has_more_options: bool,
+    /// What is added to the limit in the FILTER of an extra aggregate.
+    #[serde(default)]
+    pub filter_offset: i64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -113,6 +120,8 @@ pub enum Event {
     Run(u32),
     /// Lets the job finish its work, and then this many seconds pass.
     Pause(i64),
+    /// A pause of this many seconds in which event time does not advance.
+    Outage(i64),
     /// Starts a checkpoint, which completes while later events happen.
     Checkpoint,
     AbortCheckpoint,
@@ -172,6 +181,7 @@ pub enum Edit {
     ToggleOptions,
     ReorderColumns,
     ReorderKeys,
+    ChangeAggregateFilter,
 }
 
 impl Scenario {
@@ -243,6 +253,7 @@ impl Job {
             Edit::OmitX => job.omits_x = true,
             Edit::ChangeFile => job.file += 1,
             Edit::ChangeZone => job.zone_hours = job.zone_hours.map(|hours| hours + 1),
+            Edit::ChangeAggregateFilter => job.filter_offset += 1,
             Edit::ChangeModule => job.module += 1,
             Edit::ToggleOptions => job.has_more_options ^= true,
             Edit::ReorderColumns => job.reverses_columns ^= true,

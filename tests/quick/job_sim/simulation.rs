@@ -3,7 +3,7 @@
 use crate::checks::{Checked, Failure, Violation, read_sink, require};
 use crate::cluster::{Cluster, TICK_MS};
 use crate::connectors::{OutsideSystems, SinkChange};
-use crate::edits::{AcceptedEdit, Expectation, SinkHistory, must_accept};
+use crate::edits::{AcceptedEdit, Expectation, SinkHistory, find_refiltered_rows, must_accept};
 use crate::planning::{Location, Revision};
 use crate::query::{Query, Row, Step, Table};
 use crate::results::SinkCheck;
@@ -110,6 +110,10 @@ impl<'a> Simulation<'a> {
                 cluster.run(*steps)
             })?,
             Event::Pause(seconds) => self.pause(*seconds)?,
+            Event::Outage(seconds) => {
+                self.pass_time(seconds * 1_000)?;
+                lock(&self.outside.inputs).event_time_ms -= seconds * 1_000;
+            }
             Event::Checkpoint => self.clusters.iter_mut().for_each(Cluster::trigger_checkpoint),
             Event::AbortCheckpoint => self.clusters.iter_mut().for_each(Cluster::abort_checkpoint),
             Event::Commit => self.check_timeliness()?,
@@ -255,7 +259,13 @@ impl<'a> Simulation<'a> {
                     return require(!must_accept(&old_job, edit), Violation::Edit, || refusal.message);
                 }
                 has_warning |= !savepoint::list_notices(manifest, &plan).is_empty();
-                has_stale_sink |= !plan_state_transfer(manifest, &plan).stale_sinks.is_empty();
+
+                let transfer = plan_state_transfer(manifest, &plan);
+                has_stale_sink |= !transfer.stale_sinks.is_empty();
+                let refiltered = find_refiltered_rows(&plan, &transfer);
+                require(refiltered.is_none(), Violation::Edit, || {
+                    format!("{refiltered:?} keeps rows of the old WHERE")
+                })?;
             }
 
             let mut mapping = cluster.manifest.iter().flat_map(|manifest| savepoint::mapping(manifest, &plan));

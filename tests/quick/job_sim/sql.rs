@@ -26,7 +26,8 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
         .inserts
         .iter()
         .map(|insert| {
-            let call = write_extra_aggregate(insert.query.0);
+            let call =
+                write_extra_aggregate(insert.query.0).replace("v > 3", &format!("v > {}", 3 + job.filter_offset));
             let has_extra = insert.has_extra_aggregate && !call.is_empty();
             let mut select = writer.write_select(&insert.query);
             if has_extra && job.has_extra_first {

@@ -4,8 +4,8 @@ use super::{STEP_MS, time};
 use crate::query::{Aggregate, Frame, Row};
 use std::collections::BTreeSet;
 
-/// The last row, with the aggregates of all rows as `v`, `x` and `extra`.
-pub fn aggregate(function: Aggregate, rows: &[Row]) -> Row {
+/// The last row, with the aggregates of all rows as `v`, `x` and `extra`. An extra COUNT takes the rows above `filter_limit`.
+pub fn aggregate(function: Aggregate, rows: &[Row], filter_limit: i64) -> Row {
     let values: Vec<i64> = rows.iter().filter_map(|row| row.v).collect();
     let lengths: Vec<i64> = rows.iter().map(|row| row.id.len() as i64).collect();
 
@@ -15,7 +15,7 @@ pub fn aggregate(function: Aggregate, rows: &[Row]) -> Row {
         Aggregate::Ends => rows[0].v.or(Some(9)),
         _ => reduce_integers(function, &values, rows.len()),
     };
-    let extra = reduce_integers(function, &lengths, rows.iter().filter(|row| row.v > Some(3)).count());
+    let extra = reduce_integers(function, &lengths, rows.iter().filter(|row| row.v > Some(filter_limit)).count());
     Row { v, x: reduce_floats(function, rows), extra, watermark: None, ..rows[rows.len() - 1].clone() }
 }
 
@@ -67,7 +67,7 @@ pub fn aggregate_frames(frame: Frame, function: Aggregate, rows: &[Row]) -> Vec<
             Frame::Range => rows.partition_point(|row| time(row) < time(current) - STEP_MS)..after_ties,
             Frame::Unbounded => 0..after_ties,
         };
-        Row { id: current.id.clone(), ..aggregate(function, &rows[range]) }
+        Row { id: current.id.clone(), ..aggregate(function, &rows[range], 0) }
     };
     rows.iter().enumerate().map(aggregate_frame).collect()
 }

@@ -279,6 +279,10 @@ impl SqlWriter {
             Step::IntervalJoin(join) | Step::WindowJoin(join) => {
                 format!("SELECT {pair} FROM {left} AS l {join:?} JOIN {right} AS r ON {on}")
             }
+            Step::BackwardJoin => format!(
+                "SELECT {} FROM {left} AS l JOIN {right} AS r ON l.k = r.k AND r.ts BETWEEN l.ts - INTERVAL '4' SECOND AND l.ts",
+                pair.replace("l.ts", "r.ts")
+            ),
             Step::SetOperation { intersects, all } => format!(
                 "SELECT {KEY_AND_VALUE_TEXT} AS id, k, COUNT(*) AS v, 1e0 AS x, {NO_TIME} AS ts \
                  FROM (SELECT k, v FROM {left} {}{} SELECT k, v FROM {right}) AS t GROUP BY t.k, t.v",
