@@ -104,7 +104,7 @@ fn deduplicated_rows_stay_punctual_over_a_pause() {
         let broker = start_broker(MosquittoOptions::default());
         let address = format!("mqtt=127.0.0.1:{}", broker.port());
         let run = EfctlRun::sql(work.path(), &case.read("job.sql")).args(&["-p", parallelism, "-D", &address]);
-        let mut running = run.start().expect("efctl starts");
+        let running = run.start().expect("efctl starts");
         assert!(subscribed(&broker, 1), "{}", running.logged());
 
         let mut session = broker.session(&TestMqttLogin::new("line")).expect("a session");
