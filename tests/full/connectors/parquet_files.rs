@@ -6,7 +6,8 @@ use ef_tests::recorded::difference;
 use ef_tests::s3::{BUCKET, TestS3Server};
 use ef_tests::servers::duckdb::DuckDb;
 use ef_tests::table::objects;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 const COLUMNS: &str = "id INT, site STRING, `day` DATE, ts TIMESTAMP(6), price DECIMAL(9, 2), v DOUBLE, ok BOOLEAN, tags MAP<STRING, INT>,
   wave ARRAY<FLOAT>, part ROW<name STRING, n BIGINT>";
@@ -80,9 +81,23 @@ fn windows_over_files_in_any_order_have_no_late_rows_and_wrong_types_are_named()
     }
 }
 
-fn published(folder: &Path) -> usize {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
-    entries.map(|path| usize::from(path.extension().is_some_and(|it| it == "parquet")) + published(&path)).sum()
+fn list_published(path: &Path) -> Vec<PathBuf> {
+    if path.extension().is_some_and(|extension| extension == "parquet") {
+        return vec![path.into()];
+    }
+    std::fs::read_dir(path).into_iter().flatten().flatten().flat_map(|entry| list_published(&entry.path())).collect()
+}
+
+fn read_modified_time(file: &Path) -> SystemTime {
+    file.metadata().and_then(|metadata| metadata.modified()).expect("the file exists")
+}
+
+/// Leaves a published file as a kill between its copy and the deletion of its staged object does.
+fn restore_staged_copy(folder: &Path, file: &Path) {
+    let staged = folder.join(".staging").join(file.file_name().expect("a name")).with_extension("inprogress");
+    if !staged.exists() {
+        std::fs::copy(file, staged).expect("writable");
+    }
 }
 
 /// One job writes a table while a second one follows it and copies it. Both are killed, and resume with another parallelism.
@@ -106,12 +121,28 @@ fn is_exactly_once(work: &Path, (path, options): (&str, &str), folder: &Path, se
         run.env("EDGEFLOW_SECRET_KEY", secret).start().expect("efctl starts")
     };
     let copied = || objects(&ef_tests::rows::directory(&work.join("copy/copied")));
+    let mut modified_times = Vec::new();
     for parallelism in ["2", "1", "3"] {
-        let (mut writer, _reader, before) =
-            (start("write", &write, parallelism), start("copy", &copy, parallelism), published(folder));
-        writer.until(|| published(folder) >= before + 6).expect("files are published");
+        let before = list_published(folder).len();
+        let mut writer = start("write", &write, parallelism);
+        let reader = start("copy", &copy, parallelism);
+        writer.until(|| list_published(folder).len() >= before + 6).expect("files are published");
+        drop(writer);
+        drop(reader);
+
+        // An empty file is a copy that the server has only begun.
+        for file in list_published(folder).into_iter().filter(|file| file.metadata().is_ok_and(|it| it.len() > 0)) {
+            if path.starts_with("s3://") {
+                restore_staged_copy(folder, &file);
+            }
+            modified_times.push((read_modified_time(&file), file));
+        }
     }
     start("write", &write, "2").wait().expect("it ends").success();
+    for (time, file) in modified_times {
+        assert_eq!(read_modified_time(&file), time, "{} was published twice", file.display());
+    }
+
     let mut reader = start("copy", &copy, "2");
     reader.until(|| copied().len() as u64 >= ROWS).expect("all rows are copied");
     let expected: String = (1..=ROWS).map(|n| format!("{{\"n\":{n},\"site\":\"a:{}\"}}\n", n % 2)).collect();

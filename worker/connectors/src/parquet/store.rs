@@ -253,8 +253,15 @@ impl FileStore {
             }
             FileStore::Local(_) => Ok(false),
             FileStore::Remote(remote) => {
+                // A second copy would change the modification time, and a monitoring source would read the file again.
                 let target = remote.object(to)?;
-                Ok(remote.request(from, async |object| remote.root.store.rename(object, &target).await)?.is_some())
+                let store = &remote.root.store;
+                let renamed = remote.request(from, async |object| match store.head(&target).await {
+                    Ok(_) => store.delete(object).await,
+                    Err(object_store::Error::NotFound { .. }) => store.rename(object, &target).await,
+                    Err(error) => Err(error),
+                })?;
+                Ok(renamed.is_some())
             }
         }
     }
