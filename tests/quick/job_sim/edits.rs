@@ -81,7 +81,7 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
     }
 }
 
-/// Names an operator that keeps the rows of an earlier `WHERE`, although state.md says that it is reset.
+/// Names an operator that keeps the rows of an earlier `WHERE`, although state.md promises a reset.
 pub fn find_refiltered_rows<'a>(plan: &'a Plan, transfer: &StateTransfer) -> Option<&'a str> {
     let refiltered = transfer.origins.iter().filter(|origin| origin.inheritance.refiltered);
     let mut operators = refiltered.filter_map(|origin| plan.operator(origin.inheritance.new));
