@@ -22,6 +22,7 @@ pub mod top_n;
 pub mod unnest;
 mod updating_window;
 pub mod values;
+mod versions;
 pub mod window;
 
 use super::config::PlannerSettings;
@@ -88,8 +89,8 @@ impl RelationLowering<'_> {
         let above = (self.filtered, self.versioned, self.computes_versions);
         self.filtered &= matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | Window(_));
         let is_side = self.versions.as_deref().is_some_and(|side| std::ptr::eq(side, plan));
-        self.versioned = (self.versioned || is_side) && source::keeps_versions(plan);
-        self.computes_versions = self.versioned && (self.computes_versions || source::computes_from_text(plan));
+        self.versioned = (self.versioned || is_side) && versions::keeps_versions(plan);
+        self.computes_versions = self.versioned && (self.computes_versions || versions::computes_from_text(plan));
         let is_tvf = matches!(plan, LogicalPlan::Extension(extension) if extension.node.as_any().is::<WindowTvf>());
         if !is_tvf && !matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_)) {
             self.updating_window = UpdatingWindow::Refused;

@@ -16,9 +16,9 @@ use crate::lower::graph::upsert::last_of_each;
 use crate::lower::graph::{NodeId, OperatorGraph, OutputPort};
 use crate::text::diagnose::datafusion;
 use crate::text::error::{PlannerError, SqlSpan, near};
+use datafusion_common::DFSchema;
 use datafusion_common::tree_node::TreeNodeRecursion;
-use datafusion_common::{Column, DFSchema};
-use datafusion_expr::{Filter, LogicalPlan, Projection, TableScan};
+use datafusion_expr::{LogicalPlan, TableScan};
 use ef_connectors::connector::TableUse;
 use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::connector::{
@@ -563,34 +563,13 @@ impl SourceTableUsage {
 fn versioned_table(plan: &LogicalPlan) -> Option<String> {
     let LogicalPlan::Extension(extension) = plan else { return None };
     let mut plan = extension.node.as_any().downcast_ref::<TemporalNode>()?.right.as_ref();
-    while keeps_versions(plan) {
+    while super::versions::keeps_versions(plan) {
         match plan {
             LogicalPlan::TableScan(scan) => return table_of(scan).ok().map(|table| table.name.clone()),
             _ => plan = plan.inputs().first()?,
         }
     }
     None
-}
-
-/// Whether the node passes changes of its input rows through as changes of its output rows.
-pub fn keeps_versions(plan: &LogicalPlan) -> bool {
-    use LogicalPlan::{Filter, Projection, SubqueryAlias, TableScan};
-    matches!(plan, Filter(_) | Projection(_) | SubqueryAlias(_) | TableScan(_))
-}
-
-/// Whether a filter or projection has an expression over a STRING or BYTES column.
-pub fn computes_from_text(plan: &LogicalPlan) -> bool {
-    let (LogicalPlan::Filter(Filter { input, .. }) | LogicalPlan::Projection(Projection { input, .. })) = plan else {
-        return false;
-    };
-    let columns = super::fields(input.schema());
-    let is_text = |column: &&Column| {
-        let index = input.schema().maybe_index_of_column(column);
-        index.is_some_and(|index| matches!(columns[index].ty, DataType::String | DataType::Bytes))
-    };
-
-    let mut expressions = plan.expressions().into_iter().map(|expr| expr.unalias());
-    expressions.any(|expr| expr.try_as_col().is_none() && expr.column_refs().iter().any(is_text))
 }
 
 fn table_of(scan: &TableScan) -> Result<&Arc<CatalogTable>, PlannerError> {
