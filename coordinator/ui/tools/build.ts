@@ -1,6 +1,6 @@
 // Builds all generated files that are committed: the web UI, the OpenAPI file and the Grafana dashboards.
 
-import { readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { gzipSync } from "node:zlib";
 import { buildSync } from "esbuild";
 import { BOARDS } from "./boards";
@@ -11,12 +11,17 @@ const BYTES_MAX = 400_000;
 
 const read = (path: string): string => readFileSync(path, "utf8");
 
-const { openapi, types } = describeApi(/^version = "(.*)"/m.exec(read("../../Cargo.toml"))?.[1] ?? "");
-writeFileSync("dist/openapi.json", openapi);
-writeFileSync("src/api/types.ts", types);
-writeFileSync("dist/index.html", read("src/index.html"));
+/** Keeps the modification time of an unchanged file. Otherwise cargo would compile the coordinator again. */
+function writeIfChanged(path: string, contents: string): void {
+  if (!existsSync(path) || read(path) !== contents) writeFileSync(path, contents);
+}
 
-const { metafile } = buildSync({
+const { openapi, types } = describeApi(/^version = "(.*)"/m.exec(read("../../Cargo.toml"))?.[1] ?? "");
+writeIfChanged("dist/openapi.json", openapi);
+writeIfChanged("src/api/types.ts", types);
+writeIfChanged("dist/index.html", read("src/index.html"));
+
+const { metafile, outputFiles } = buildSync({
   entryPoints: { app: "src/app.tsx", editor: "src/editor.ts" },
   outdir: "dist",
   bundle: true,
@@ -30,7 +35,9 @@ const { metafile } = buildSync({
   legalComments: "none",
   metafile: true,
   logLevel: "warning",
+  write: false,
 });
+for (const file of outputFiles) writeIfChanged(file.path, file.text);
 
 const folders = Object.keys(metafile.inputs).flatMap((path) => /^node_modules\/(@[^/]+\/)?[^/]+/.exec(path)?.[0] ?? []);
 const licenses = [...new Set(folders)].sort().map((folder) => {
@@ -40,10 +47,10 @@ const licenses = [...new Set(folders)].sort().map((folder) => {
   if (!file) throw new Error(`${folder} has no licence file`);
   return `${"-".repeat(72)}\n${folder.replace("node_modules/", "")}\n\n${read(`${folder}/${file}`).trim()}\n`;
 });
-writeFileSync("dist/licenses.txt", licenses.join("\n"));
+writeIfChanged("dist/licenses.txt", licenses.join("\n"));
 
 for (const [name, board] of Object.entries(BOARDS)) {
-  writeFileSync(`../../deploy/grafana/${name}.json`, `${JSON.stringify(board, null, 1)}\n`);
+  writeIfChanged(`../../deploy/grafana/${name}.json`, `${JSON.stringify(board, null, 1)}\n`);
 }
 
 const sizes = ["index.html", "app.js", "app.css", "editor.js"].map((name) => gzipSync(read(`dist/${name}`)).length);
