@@ -139,8 +139,8 @@ lint: test-rocksdb
 		{ echo "The web UI has errors, or its built files were out of date: commit what 'make page' writes." >&2; exit 1; }
 	sh .ci/lint-scripts.sh
 	$(CARGO) fmt --all --check
-	$(TEST_CARGO) clippy --profile demo --workspace --features ef-tiers/full --all-targets -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(TEST_CARGO) doc --profile demo --workspace --features ef-tiers/full --lib --no-deps
+	RUSTC_WORKSPACE_WRAPPER="$(CURDIR)/.cargo/lint-rustc.sh" \
+		$(TEST_CARGO) build --profile demo --workspace --features ef-tiers/full --all-targets
 
 ## clippy on the small build and on a runtime, which leave out code of the full build
 lint-builds:
