@@ -58,11 +58,13 @@ pub fn search_path() -> String {
 /// therefore must not be spawned from a short-lived thread.
 pub fn dies_with_us(command: &mut Command) {
     let us = std::process::id();
-    // SAFETY: between fork and exec only async-signal-safe calls are made: signal, prctl, getppid.
+    // SAFETY: between fork and exec only async-signal-safe calls are made: signal, close_range, prctl, getppid.
     unsafe {
         command.pre_exec(move || {
             // Reset SIGHUP: under `nohup` all children would inherit ignoring it.
             libc::signal(libc::SIGHUP, libc::SIG_DFL);
+            // The Kafka client of another test has pipes without this flag. They would count as the child's open files.
+            libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC);
             if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) != 0 {
                 return Err(std::io::Error::last_os_error());
             }
@@ -190,6 +192,7 @@ pub fn ready_line(said: &str) -> Option<BTreeMap<String, String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
     fn shell(script: &str) -> Command {
         let mut command = Command::new("/bin/sh");
@@ -209,6 +212,17 @@ mod tests {
             let mut process = TestProcess::start("p", command, logs.path()).expect("sh starts");
             assert_eq!(process.ready(wait::PATIENCE).expect("it says so")["data"], format!("x:{port}"));
         }
+    }
+
+    #[test]
+    fn child_inherits_no_open_file() {
+        // SAFETY: `dup` returns a new descriptor, without close-on-exec, that nothing else owns.
+        let inheritable = unsafe { OwnedFd::from_raw_fd(libc::dup(libc::STDERR_FILENO)) };
+        let mut command = shell(&format!("test -e /proc/self/fd/{}", inheritable.as_raw_fd()));
+        assert!(command.status().expect("sh starts").success());
+
+        dies_with_us(&mut command);
+        assert!(!command.status().expect("sh starts").success());
     }
 
     #[test]
