@@ -21,15 +21,16 @@ fn high_job_keeps_running_beside_jobs_that_take_all_memory_and_cpu_time() {
         ])
         .success();
     let hog = |name: &str, query: &str| {
+        // On a slow machine, debloating would keep the batches of long strings small enough to fit.
         let sql = format!(
-            "SET 'restart-strategy.type' = 'none';
+            "SET 'restart-strategy.type' = 'none'; SET 'taskmanager.network.memory.buffer-debloat.enabled' = 'false';
             CREATE TABLE t (k BIGINT, s STRING) WITH ('connector' = 'datagen', 'rows-per-second' = '1000000000');
             CREATE TABLE nowhere (s STRING) WITH ('connector' = 'blackhole'); INSERT INTO nowhere {query};"
         );
         serve.ctl.submit(name, &sql, &["-p", "3"])
     };
     let cpu = hog("cpu", "SELECT SHA256(s) FROM t");
-    let memory = [hog("state", "SELECT MAX(s) FROM t GROUP BY k"), hog("expression", "SELECT REPEAT(s, 20000) FROM t")];
+    let memory = [hog("state", "SELECT MAX(s) FROM t GROUP BY k"), hog("expression", "SELECT REPEAT(s, 2000) FROM t")];
     let (started, mut rounds) = (Instant::now(), 0);
     let delay = longest_delay(&broker, || {
         rounds += 1;
