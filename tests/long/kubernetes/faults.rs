@@ -141,17 +141,17 @@ fn slow_server(node: &KubernetesNode) -> String {
 
 #[test]
 fn job_and_pods_follow_an_eightfold_load_but_not_a_slow_sink() {
-    const BASE: u64 = 600;
+    const BASE: u64 = 120;
     let node = KubernetesNode::start();
     let feeder = feed(&node, 256, BASE);
     let autoscale =
         "SET 'autoscale' = 'on'; SET 'autoscale.target-lag' = '15 s'; SET 'autoscale.scale-down-delay' = '20 s';";
     let mut values = values(1, json!({ "sql": format!("{autoscale}\n{}", numbered::sql("/state", "")) }));
-    // A subtask reads at most 1,000 rows a second, however many cores this machine has.
-    values["env"] = json!([{ "name": "EDGEFLOW_TEST_ROW_MICROS", "value": "1000" }]);
+    // A subtask reads at most 200 rows a second, however many cores this machine has. The real work adds little to that.
+    values["env"] = json!([{ "name": "EDGEFLOW_TEST_ROW_MICROS", "value": "5000" }]);
     values["worker"]["slots"] = 4.into();
     values["worker"]["autoscaling"] = json!({ "enabled": true, "maxReplicas": 5, "scaleDownDelaySeconds": 15 });
-    feeder.set_rate(50);
+    feeder.set_rate(10);
     install(&node, &values, &feeder);
     feeder.set_rate(BASE);
     wait::lasting(Duration::from_secs(25));
