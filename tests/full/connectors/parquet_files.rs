@@ -7,6 +7,7 @@ use ef_tests::s3::{BUCKET, TestS3Server};
 use ef_tests::servers::duckdb::DuckDb;
 use ef_tests::table::objects;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::SystemTime;
 
 const COLUMNS: &str = "id INT, site STRING, `day` DATE, ts TIMESTAMP(6), price DECIMAL(9, 2), v DOUBLE, ok BOOLEAN, tags MAP<STRING, INT>,
@@ -158,13 +159,80 @@ fn each_row_is_written_and_read_once_on_a_disk() {
     is_exactly_once(work.path(), (&folder.display().to_string(), ""), &folder, "");
 }
 
+fn format_store_options(server: &TestS3Server) -> String {
+    let [(_, access_key), _] = server.environment();
+    format!(
+        ", 'store.endpoint' = 'http://{}', 'store.access-key' = '{access_key}', 'store.secret-key' = '${{secret:key}}'",
+        server.address()
+    )
+}
+
 #[test]
 fn each_row_is_written_and_read_once_in_s3() {
     let (work, server) = (tempfile::tempdir().expect("a temporary directory"), TestS3Server::start());
-    let [(_, access_key), (_, secret_key)] = server.environment();
-    let options = format!(
-        ", 'store.endpoint' = 'http://{}', 'store.access-key' = '{access_key}', 'store.secret-key' = '${{secret:key}}'",
-        server.address()
-    );
+    let [_, (_, secret_key)] = server.environment();
+    let options = format_store_options(&server);
     is_exactly_once(work.path(), (&format!("s3://{BUCKET}/table"), &options), &server.file("table"), secret_key);
+}
+
+/// Writes the rows 1 and 2 in two runs, puts the state of the first run back, and writes the row 3.
+fn assert_older_state_keeps_published_files(work: &Path, (path, options): (&str, &str), folder: &Path, secret: &str) {
+    let history = table("history", "n INT", path, options);
+    let write = format!(
+        "SET 'execution.checkpointing.interval' = '100 ms'; {history}
+         CREATE TABLE arriving (n INT)
+         WITH ('connector' = 'filesystem', 'format' = 'csv', 'path' = 'in', 'source.monitor-interval' = '50 ms');
+         INSERT INTO history SELECT * FROM arriving;"
+    );
+    let count_markers = || {
+        let names = std::fs::read_dir(folder.join(".staging")).into_iter().flatten().flatten();
+        names.filter(|file| file.path().extension().is_some_and(|extension| extension == "published")).count()
+    };
+    let count_complete_files = || {
+        let files = list_published(folder).into_iter().flat_map(std::fs::read);
+        files.filter(|bytes| bytes.len() > 4 && bytes.ends_with(b"PAR1")).count()
+    };
+    let write_row = |row: usize| {
+        std::fs::write(work.join(format!("in/{row}.csv")), format!("{row}\n")).expect("writable");
+        let run = EfctlRun::sql(work, &write).args(&["--state-dir", "state"]);
+        let mut writer = run.env("EDGEFLOW_SECRET_KEY", secret).start().expect("efctl starts");
+        writer.until(|| count_complete_files() == row && count_markers() > 0).expect("the row gets a file of its own");
+    };
+
+    std::fs::create_dir(work.join("in")).expect("writable");
+    write_row(1);
+    let copied = Command::new("cp").args(["-a", "state", "older"]).current_dir(work).status();
+    assert!(copied.expect("cp runs").success());
+    write_row(2);
+
+    std::fs::remove_file(work.join("in/2.csv")).expect("it exists");
+    std::fs::remove_dir_all(work.join("state")).expect("it exists");
+    std::fs::rename(work.join("older"), work.join("state")).expect("writable");
+    write_row(3);
+
+    let read = format!(
+        "{history} CREATE TABLE found (n INT) WITH ('connector' = 'filesystem', 'format' = 'json', 'path' = 'found');
+         INSERT INTO found SELECT * FROM history;"
+    );
+    let reader = EfctlRun::sql(work, &read).env("EDGEFLOW_SECRET_KEY", secret).start();
+    reader.expect("efctl starts").wait().expect("it ends").success();
+    let found = objects(&ef_tests::rows::directory(&work.join("found")));
+    assert_eq!(difference(found, objects("{\"n\":1}\n{\"n\":2}\n{\"n\":3}\n")), Ok(()));
+}
+
+#[test]
+fn an_older_state_keeps_published_files_on_a_disk() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let folder = work.path().join("table");
+    assert_older_state_keeps_published_files(work.path(), (&folder.display().to_string(), ""), &folder, "");
+}
+
+#[test]
+fn an_older_state_keeps_published_files_in_s3() {
+    let work = tempfile::tempdir().expect("a temporary directory");
+    let server = TestS3Server::start();
+    let [_, (_, secret_key)] = server.environment();
+    let path = format!("s3://{BUCKET}/table");
+    let options = format_store_options(&server);
+    assert_older_state_keeps_published_files(work.path(), (&path, &options), &server.file("table"), secret_key);
 }

@@ -117,9 +117,10 @@ impl ParquetSink {
         })
     }
 
-    fn create(&mut self) -> Result<OpenFile> {
-        let id = self.next_id;
-        self.next_id.counter += 1;
+    fn create(&mut self, folder: &str) -> Result<OpenFile> {
+        let id = self.area.find_unused_id(self.next_id, folder)?;
+        self.next_id.counter = id.counter + 1;
+
         let properties = WriterProperties::builder()
             .set_compression(match self.options.codec {
                 ParquetCodec::Uncompressed => Compression::UNCOMPRESSED,
@@ -167,7 +168,7 @@ impl ParquetSink {
             let idlest = self.open.iter().min_by_key(|(_, file)| file.last_batch).map(|(folder, _)| folder.clone());
             self.close(idlest.unwrap_or_default())?;
         }
-        let mut file = self.open.remove(&folder).map_or_else(|| self.create(), Ok)?;
+        let mut file = self.open.remove(&folder).map_or_else(|| self.create(&folder), Ok)?;
         file.last_batch = self.batches;
         file.writer.write(rows).unavailable(|| self.cannot_write())?;
         self.open.insert(folder, file);

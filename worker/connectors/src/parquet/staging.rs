@@ -9,7 +9,7 @@ use crate::error::{Error, ErrorContext, Result};
 use crate::{SubtaskContext, check_version};
 use ef_proto::keys::hash_bytes;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub const STAGING: &str = ".staging";
 const VERSION: u32 = 1;
@@ -38,6 +38,10 @@ impl PartId {
 
     pub fn staged(self) -> String {
         format!("{STAGING}/{}.inprogress", self.stem())
+    }
+
+    fn published(self, folder: &str) -> String {
+        format!("{folder}{}.parquet", self.stem())
     }
 
     fn marker(self) -> String {
@@ -101,12 +105,13 @@ pub struct StagingArea {
     /// The last published file of each sink and subtask.
     markers: BTreeMap<(u64, u32), PartId>,
     /// The files that were in the folder when it was opened.
-    found: Vec<PartId>,
+    found: BTreeSet<PartId>,
 }
 
 impl StagingArea {
     pub fn open(store: FileStore) -> Result<StagingArea> {
-        let (mut markers, mut found) = (BTreeMap::new(), Vec::new());
+        let mut markers = BTreeMap::new();
+        let mut found = BTreeSet::new();
         for file in store.list(STAGING)? {
             match PartId::of(&file.name) {
                 Some(id) if file.name == id.marker() => {
@@ -119,11 +124,28 @@ impl StagingArea {
         Ok(StagingArea { store, markers, found })
     }
 
+    /// Returns `id`, or a later one if a file in `folder` or in the staging folder has it already. That happens after a restore
+    /// from an older copy of the job's state, which repeats the number of a run.
+    pub fn find_unused_id(&self, mut id: PartId, folder: &str) -> Result<PartId> {
+        // A consumer may have removed the files up to the marker, and remember their names.
+        if let Some(last) = self.markers.get(&id.writer()).filter(|last| last.incarnation == id.incarnation) {
+            id.counter = id.counter.max(last.counter + 1);
+        }
+
+        // Each step may be a request, and the repeated run may have written millions of files.
+        let mut stride = 1;
+        while self.found.contains(&id) || self.store.exists(&id.published(folder))? {
+            id.counter += stride;
+            stride *= 2;
+        }
+        Ok(id)
+    }
+
     /// Publishes files whose checkpoint has completed. Idempotent.
     pub fn publish(&mut self, files: &[StagedFile]) -> Result<()> {
         let mut newest = BTreeMap::new();
         for StagedFile { id, folder, epoch } in files {
-            let name = format!("{folder}{}.parquet", id.stem());
+            let name = id.published(folder);
             let is_marked = self.markers.get(&id.writer()).is_some_and(|last| last >= id);
             if !self.store.rename(&id.staged(), &name)? && !is_marked && !self.store.exists(&name)? {
                 return Err(Error::corrupt(format!(
@@ -144,9 +166,9 @@ impl StagingArea {
     }
 
     /// Deletes the files that earlier runs of this sink have left, after the restored ones were published.
-    pub fn clean(&mut self, current: PartId, is_mine: impl Fn(u32) -> bool) -> Result<()> {
+    pub fn clean(&self, current: PartId, is_mine: impl Fn(u32) -> bool) -> Result<()> {
         let is_stale =
             |id: &PartId| id.sink == current.sink && id.incarnation < current.incarnation && is_mine(id.subtask);
-        std::mem::take(&mut self.found).into_iter().filter(is_stale).try_for_each(|id| self.store.delete(&id.staged()))
+        self.found.iter().copied().filter(is_stale).try_for_each(|id| self.store.delete(&id.staged()))
     }
 }

@@ -240,7 +240,8 @@ impl FileStore {
         fs::remove_file(from).unavailable(failed)
     }
 
-    /// Durably gives a file another name. Returns false if it does not exist. Repeating an interrupted call completes it.
+    /// Durably gives a file another name. Returns false if it does not exist. Repeating an interrupted call completes it:
+    /// a file that is already named `to` is taken to be its copy, so no other file may have that name.
     pub fn rename(&self, from: &str, to: &str) -> Result<bool> {
         match self {
             FileStore::Local(root) if self.exists(from)? => {
