@@ -1,7 +1,7 @@
 //! Where correct behaviour leaves some freedom. Each allowance names the page of the manual that grants it.
 
 use crate::query::{JoinType, Query, Step, Table, Window};
-use crate::scenario::{Feature, Scenario};
+use crate::scenario::{Event, Feature, Scenario};
 use ef_proto::plan::{OperatorKind, Plan};
 
 /// Floating-point sums depend on the order of their rows in the last digits.
@@ -29,6 +29,7 @@ pub fn may_expire(query: &Query) -> bool {
             | Step::ClockWindow
             | Step::RuleJoin(_)
             | Step::TemporalJoin(_)
+            | Step::VersionJoin(_)
     );
 
     // A lookup join stores rows, as a regular join does, but has no hint.
@@ -42,22 +43,40 @@ pub fn keeps_idle_keys(query: &Query) -> bool {
     matches!(query.0, Step::Join(_) | Step::Enrich(_)) && query.1.iter().all(|input| input.1.is_empty())
 }
 
+/// settings.md: "Non-windowed `GROUP BY` and `ROW_NUMBER` clear the state of keys that are idle this long". After a longer
+/// pause, these queries begin anew.
+pub fn expires_as_a_whole(Query(step, inputs): &Query) -> bool {
+    let expires =
+        matches!(step, Step::Group(_) | Step::Distinct | Step::Regress | Step::RunningSum | Step::RunningRank)
+            || matches!(step, Step::TopN { .. } | Step::TopTies { .. } | Step::LastRow | Step::LastArrival);
+    expires && inputs[0].is_local()
+}
+
 /// event-time.md: "A row is late if the last window it belongs to has already been emitted", which depends on scheduling.
 /// "A session that closed during the pause stays closed". time-series.md: gaps are filled while the input is idle.
 pub fn depends_on_timing(scenario: &Scenario, query: &Query) -> bool {
-    let overtakes = may_be_overtaken(scenario, query)
-        && query.any(|step| {
-            matches!(
-                step,
-                Step::Window(Window::Session | Window::Hop | Window::Cumulate, _)
-                    | Step::WindowRows(Window::Session)
-                    | Step::TemporalJoin(_)
-            )
-        });
+    let hides_overtaken_rows = |step| match step {
+        Step::Window(window, _) | Step::WindowTotal(window, _) | Step::WindowRows(window) => window.overlaps(),
+        Step::TemporalJoin(_) | Step::HopJoin(_) => true,
+        // A punctual row follows the newer ones that were released in a pause.
+        _ => step.sorts_by_time() && scenario.has(Feature::Backlog),
+    };
+    let follows_idle_time = |step: Step| step.fills_gaps() || matches!(step, Step::VersionJoin(_));
 
-    scenario.has(Feature::LateRows) && query.any(Step::needs_event_time) && !has_exact_lateness(scenario, query)
-        || scenario.has(Feature::IdleTimeout) && query.any(Step::fills_gaps)
-        || overtakes
+    may_have_late_rows(scenario) && query.any(Step::needs_event_time) && !has_exact_lateness(scenario, query)
+        || scenario.has(Feature::IdleTimeout) && query.any(follows_idle_time)
+        || may_be_overtaken(scenario, query) && query.any(hides_overtaken_rows)
+}
+
+/// event-time.md: "In a bounded table, out-of-order rows are not late", but "when an unsampled source pauses, the watermark
+/// catches up after one second". In `batch` mode it never does.
+pub fn may_have_late_rows(scenario: &Scenario) -> bool {
+    let pauses = scenario.events.iter().any(|event| matches!(event, Event::Pause(_)));
+    scenario.has(Feature::LateRows) && (!waits_for_all_rows(scenario) || pauses && !scenario.has(Feature::BatchMode))
+}
+
+fn waits_for_all_rows(scenario: &Scenario) -> bool {
+    scenario.has(Feature::Bounded) && !scenario.has(Feature::StreamingMode)
 }
 
 /// event-time.md: "the watermark ignores a partition that is idle". Results that a window holds for an idle table can
@@ -71,9 +90,12 @@ pub fn may_be_overtaken(scenario: &Scenario, query: &Query) -> bool {
             && query.1.iter().any(|input| input.any(|step| step.needs_event_time() && !step.sorts_by_time()))
     };
     // sql.md: "In a pause, windows do not wait for a held-back match".
-    let reads_held_matches = query.1.iter().any(|input| input.any(|step| step == Step::Echo));
+    let reads_held_matches = query.1.iter().any(|input| input.any(|step| matches!(step, Step::Echo | Step::Match(_))));
+    let refuses_backlog =
+        scenario.has(Feature::Backlog) && query.any(Step::needs_event_time) && !accepts_backlog(query);
 
-    scenario.has(Feature::IdleTimeout) && (reads_held_matches || query.list_subqueries().iter().any(meets_held_rows))
+    scenario.has(Feature::IdleTimeout)
+        && (reads_held_matches || refuses_backlog || query.list_subqueries().iter().any(meets_held_rows))
 }
 
 /// event-time.md: "A window that was emitted during the pause is emitted again, complete, if it received new rows".
@@ -83,9 +105,16 @@ pub fn may_repeat_windows(scenario: &Scenario, query: &Query) -> bool {
 
 /// event-time.md: "a row is late if the watermark of the preceding rows in its partition has closed its window".
 pub fn has_exact_lateness(scenario: &Scenario, query: &Query) -> bool {
-    let has_one_watermark = scenario.partitions == 1 && scenario.is_serial() && !scenario.has(Feature::Tiers);
+    let Some(step) = query.find_late_row_filter() else { return false };
 
-    has_one_watermark && !scenario.has(Feature::IdleTimeout) && query.find_late_row_filter().is_some()
+    // A bounded source holds a late row back until the other partitions have closed its window too.
+    let ignores_other_partitions = scenario.has(Feature::StreamingMode)
+        && matches!(step, Step::Window(window, _) if window != Window::Session)
+        && (scenario.has(Feature::StoredWatermarks) || !scenario.has_restarts());
+    let has_one_watermark =
+        (scenario.partitions == 1 || ignores_other_partitions) && scenario.is_serial() && !scenario.has(Feature::Tiers);
+
+    has_one_watermark && !scenario.has(Feature::IdleTimeout) && !waits_for_all_rows(scenario)
 }
 
 /// event-time.md: "a partition without rows holds back the watermark: event time stalls until its next row". After a restart,
@@ -93,7 +122,7 @@ pub fn has_exact_lateness(scenario: &Scenario, query: &Query) -> bool {
 pub fn may_lag(scenario: &Scenario, query: &Query) -> bool {
     let keeps_watermark = scenario.is_serial()
         && (scenario.partitions == 1 || scenario.has(Feature::StoredWatermarks) && !scenario.has(Feature::Tiers));
-    scenario.has_restarts() && !(keeps_watermark && query.list_tables().len() == 1)
+    waits_for_all_rows(scenario) || scenario.has_restarts() && !(keeps_watermark && query.list_tables().len() == 1)
 }
 
 /// event-time.md: "If `efctl explain` shows a separate `WindowAssign`, a row is counted once for each of its closed windows".

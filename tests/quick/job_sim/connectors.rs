@@ -121,7 +121,12 @@ impl StandIns for OutsideSystems {
                 stream: stream.into(),
             }));
         }
-        Ok(Box::new(RecordingSink { plan: sink.clone(), subtask: subtask.index, pending: self.pending.clone() }))
+        Ok(Box::new(RecordingSink {
+            plan: sink.clone(),
+            inputs: self.inputs.clone(),
+            subtask: subtask.index,
+            pending: self.pending.clone(),
+        }))
     }
 
     fn open_lookup(&self, join: &plan::LookupJoin) -> Result<Box<dyn LookupTable>> {
@@ -212,7 +217,9 @@ impl Source for ScriptedSource {
             |lane: &usize| self.positions[*lane].offset < partitions[self.positions[*lane].partition].len();
         let ready: Vec<usize> = (0..self.positions.len()).filter(has_messages).collect();
         if ready.is_empty() {
-            return Ok(if self.bounded() || inputs.is_closed { PollResult::End } else { PollResult::Wait(10) });
+            let is_file = matches!(self.plan.connector, SourceConnector::Filesystem(_));
+            let has_ended = is_file || inputs.is_closed || self.bounded() && self.positions.is_empty();
+            return Ok(if has_ended { PollResult::End } else { PollResult::Wait(10) });
         }
 
         let lane = ready[self.random.random_range(0..ready.len())];
@@ -250,6 +257,7 @@ impl Source for ScriptedSource {
 
 struct RecordingSink {
     plan: plan::Sink,
+    inputs: Arc<Mutex<Inputs>>,
     subtask: u32,
     pending: Arc<Mutex<Vec<SinkChange>>>,
 }
@@ -265,7 +273,8 @@ impl Sink for RecordingSink {
                 x: read_value::<Float64Type>(&columns[3], index),
                 ts: read_value::<TimestampMillisecondType>(&columns[4], index),
                 extra: read_value::<Int64Type>(&columns[5], index),
-                ..Row::default()
+                watermark: None,
+                arrival: lock(&self.inputs).writes,
             };
             let kind = columns.get(6).and_then(|kinds| RowKind::from_i8(read_value::<Int8Type>(kinds, index)?));
             let retracts = matches!(kind, Some(RowKind::UpdateBefore | RowKind::Delete));

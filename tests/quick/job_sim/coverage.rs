@@ -41,6 +41,7 @@ fn list_features(scenario: &Scenario) -> BTreeSet<String> {
     features.extend(scenario.job.any(|step| step == Step::Function).then(|| "Function".into()));
     features.extend((scenario.job.inserts.len() > 1).then(|| "SeveralInserts".into()));
     features.extend((scenario.partitions < scenario.parallelism as usize).then(|| "FewerPartitions".into()));
+    features.insert(format!("Time{:?}", scenario.job.time_type));
 
     for event in &scenario.events {
         features.insert(match event {

@@ -34,6 +34,44 @@ impl SinkHistory {
             extra_since: insert.has_extra_aggregate.then_some(0),
         }
     }
+
+    /// Records that the query has lost the state of the rows of this many writes.
+    pub fn forget_rows(&mut self, writes: usize) {
+        if self.expectation != Expectation::Unknown {
+            self.expectation = Expectation::RowsSince(writes);
+        }
+        self.extra_since = self.extra_since.map(|_| writes);
+    }
+}
+
+/// Whether docs/operate/state.md promises that a job's one stateful operator begins anew after this change.
+pub fn resets_state(old_job: &Job, new_job: &Job) -> bool {
+    let ([old], [new]) = (&old_job.inserts[..], &new_job.inserts[..]) else { return false };
+    let Query(old_step, old_inputs) = &old.query;
+    let Query(new_step, new_inputs) = &new.query;
+    let is_plain = |input: &Query| matches!(list_other_steps(input)[..], [Step::Scan(Table::A | Table::B)]);
+    if !old_inputs.iter().chain(new_inputs).all(is_plain) {
+        return false;
+    }
+
+    let stores_rows = new_step.sorts_by_time() && new_inputs.len() == 1
+        || new_step.ranks_windows()
+        || matches!(new_step, Step::TopN { .. } | Step::TopTies { .. } | Step::LastRow | Step::RunningSum);
+    let has_keys = stores_rows || new_step.pairs_rows() || matches!(new_step, Step::Group(_) | Step::Window(..));
+    match (*old_step, *new_step) {
+        _ if old_job.key_offset != new_job.key_offset => has_keys,
+        (Step::Window(old, _), Step::Window(new, _)) => old != new,
+        (Step::Over(old, _), Step::Over(new, _)) if old != new => true,
+        (Step::TopN { limit: old, .. }, Step::TopN { limit: new, .. }) if old != new => true,
+        (old, new) if old != new => new.pairs_rows(),
+        _ => stores_rows && find_filter_limit(&old_inputs[0]) != find_filter_limit(&new_inputs[0]),
+    }
+}
+
+/// The limit of the strictest filter of a query.
+fn find_filter_limit(query: &Query) -> Option<i64> {
+    let limits = query.list_subqueries().into_iter().map(|query| query.0);
+    limits.filter_map(|step| if let Step::Filter(limit) = step { Some(limit) } else { None }).max()
 }
 
 /// Whether docs/operate/state.md allows this edit without consent to a loss.
@@ -98,7 +136,7 @@ fn changes_only_filters(old: &Job, new: &Insert) -> bool {
     let is_plain = |query: &Query| {
         query.aggregates_rows()
             && is_enrichment(&query.1[0])
-            && !query.any(|step| matches!(step, Step::BroadcastJoin(_) | Step::LookupJoin(_)))
+            && !query.any(|step| step.broadcasts_file() || matches!(step, Step::LookupJoin(_)))
     };
 
     is_plain(&new.query) && differs_in_filters(old, new)
@@ -145,7 +183,7 @@ fn has_updating_input(query: &Query) -> bool {
 /// Whether a join needs all rows of something other than a plain table, which a running job cannot provide again.
 fn has_derived_table(query: &Query) -> bool {
     let is_derived = |input: &Query| !input.1.is_empty() && is_bounded(input);
-    matches!(query.0, Step::TemporalJoin(_) | Step::RuleJoin(_))
+    matches!(query.0, Step::TemporalJoin(_) | Step::RuleJoin(_) | Step::VersionJoin(_))
         || query.1.iter().any(|input| is_derived(input) || has_derived_table(input))
 }
 
@@ -183,6 +221,7 @@ impl AcceptedEdit<'_> {
         let old = self.old.find_insert(insert.sink);
 
         match old.filter(|old| old.query != insert.query) {
+            _ if resets_state(self.old, self.new) => history.forget_rows(self.writes),
             Some(old) if changes_only_filters(self.old, insert) => {
                 history.earlier_inputs.push((old.query.1[0].clone(), self.writes))
             }
@@ -209,7 +248,7 @@ impl AcceptedEdit<'_> {
         let query = &insert.query;
         let old_query = self.old.find_insert(insert.sink).map(|old| &old.query);
         let reads_key = query.list_tables().iter().any(|table| matches!(table, Table::A | Table::B));
-        let reads_file = query.any(|step| matches!(step, Step::Scan(Table::File) | Step::BroadcastJoin(_)));
+        let reads_file = query.any(|step| step == Step::Scan(Table::File) || step.broadcasts_file());
         let changes_module = self.old.module != self.new.module;
         let is_untouched = old_query == Some(query)
             && !(reads_key && self.old.sum_key_offsets() != self.new.sum_key_offsets())

@@ -1,7 +1,7 @@
 //! The input tables of a run: their messages, which sources decode, and their rows, which the oracle reads.
 
 use crate::query::{Row, Table};
-use crate::scenario::{Feature, Job, Scenario, WATERMARK_DELAY_MS, Write};
+use crate::scenario::{Feature, Job, Scenario, TimeType, WATERMARK_DELAY_MS, Write};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -9,6 +9,8 @@ const FIRST_EVENT_TIME_MS: i64 = 60_000;
 /// The start of 2036, and how far into that year a wrong clock is. Other rows stay before that minute, so ids remain unique.
 const FUTURE_YEAR_MS: i64 = 2_082_758_400_000;
 const FUTURE_MINUTES_MS: i64 = 40 * 60_000;
+
+pub type Versions = BTreeMap<String, BTreeMap<Option<i64>, Option<Row>>>;
 
 pub struct Message {
     pub json: String,
@@ -23,6 +25,8 @@ pub struct Inputs {
     rows: BTreeMap<(Table, String), Row>,
     /// The rows of the table of upserts after each of its changes, by the number of writes before that.
     rules: BTreeMap<usize, Vec<Row>>,
+    /// The versions of the table of upserts by id and time. None is a deletion.
+    pub versions: Versions,
     /// The time that has passed in pauses, and its value at the last write to each partition of a table.
     elapsed_ms: i64,
     written_ms: BTreeMap<(Table, usize), i64>,
@@ -47,8 +51,10 @@ impl Inputs {
     }
 
     pub fn create_file(&mut self, file: i64) {
-        let lines =
-            list_file_rows(file).iter().map(|row| Message { json: format_row(row), is_tombstone: false }).collect();
+        let lines = list_file_rows(file)
+            .iter()
+            .map(|row| Message { json: format_row(row, TimeType::Millis), is_tombstone: false })
+            .collect();
         self.messages.insert(format!("File{file}"), vec![lines]);
     }
 
@@ -91,9 +97,10 @@ impl Inputs {
         self.written_ms.insert((write.table, write.id % scenario.partitions), self.elapsed_ms);
         self.append(write, write.x.parse().ok(), scenario);
 
-        for _ in 0..write.burst {
+        for number in 1..=write.burst as i64 {
+            let v = write.v.map(|v| (v + number * write.burst_step) % 8);
             self.event_time_ms += 1;
-            self.append(write, Some((self.writes as f64).sqrt()), scenario);
+            self.append(&Write { v, ..write.clone() }, Some((self.writes as f64).sqrt()), scenario);
         }
         if write.table == Table::Upserts {
             self.rules.insert(self.writes - 1, self.read_table(Table::Upserts, &scenario.job, &(0..usize::MAX)));
@@ -144,10 +151,16 @@ impl Inputs {
             arrival: self.writes,
         };
         let key = format!(r#"{{"id":"{id}"}}"#);
-        let after = format_row(&row);
+        let after = format_row(&row, scenario.job.time_type);
 
-        let before = self.rows.remove(&(table, id.clone())).map(|row| format_row(&row));
+        let before = self.rows.remove(&(table, id.clone())).map(|row| format_row(&row, scenario.job.time_type));
         let deletes = is_changelog && write.deletes;
+        if table == Table::Upserts {
+            // A tombstone has no time, and takes that of the newest version.
+            let versions = self.versions.entry(id).or_default();
+            let time = if deletes { versions.keys().next_back().copied().flatten() } else { ts };
+            versions.insert(time, (!deletes).then(|| row.clone()));
+        }
         if !deletes {
             self.rows.insert((table, row.id.clone()), row);
         }
@@ -174,12 +187,13 @@ pub fn list_file_rows(file: i64) -> Vec<Row> {
         .collect()
 }
 
-fn format_row(Row { id, k, v, x, ts, .. }: &Row) -> String {
+fn format_row(Row { id, k, v, x, ts, .. }: &Row, time_type: TimeType) -> String {
     let [k, v] = [k, v].map(|number| number.map_or("null".into(), |number| number.to_string()));
     let x = x.map_or("null".into(), |x| format!("{x:e}"));
     let ts = ts.map_or("null".into(), |ms| {
         let year = if ms < FUTURE_YEAR_MS { 1970 } else { 2036 };
-        format!("\"{year}-01-01 00:{:02}:{:02}.{:03}\"", ms / 60_000 % 60, ms / 1_000 % 60, ms % 1_000)
+        let zone = if time_type == TimeType::Instant { "Z" } else { "" };
+        format!("\"{year}-01-01 00:{:02}:{:02}.{:03}{zone}\"", ms / 60_000 % 60, ms / 1_000 % 60, ms % 1_000)
     });
     format!(r#"{{"id":"{id}","k":{k},"stored_k":{k},"v":{v},"x":{x},"ts":{ts}}}"#)
 }

@@ -1,14 +1,19 @@
 //! Recomputes a query from all rows of its tables, without any code of the engine.
 
 mod aggregates;
+mod joins;
+mod learners;
 mod patterns;
+mod rankings;
 mod time_series;
 mod windows;
 
-use crate::inputs::list_file_rows;
-use crate::query::{JoinType, Query, Row, Step, Table, Window};
+use crate::inputs::{Versions, list_file_rows};
+use crate::query::{Frame, JoinType, Learner, Query, Row, Step, Table, Window};
 use aggregates::{aggregate, aggregate_frames};
-use patterns::{find_echoes, find_rises, find_streaks, match_climb};
+use joins::join;
+use patterns::{find_echoes, find_matches, find_rises, find_streaks, match_climb};
+use rankings::select_top;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use windows::{format_time, list_windows};
@@ -25,15 +30,21 @@ pub struct Sources<'a> {
     pub read_table: &'a dyn Fn(Table) -> Vec<Row>,
     /// Returns the rows that the table of upserts had at a write.
     pub read_rules: &'a dyn Fn(usize) -> Vec<Row>,
+    pub read_versions: &'a dyn Fn() -> Versions,
     /// What the user-defined function adds.
     pub module: i64,
     /// What is added to the limit in the FILTER of an extra aggregate.
     pub filter_offset: i64,
 }
 
-/// None if a time-series function carries values to the end of a derived table, whose time the rows do not tell.
+/// None if a time-series function carries values to the end of a derived table, whose time the rows do not tell, and for the
+/// learners that are not recomputed.
 pub fn evaluate(Query(step, inputs): &Query, sources: &Sources) -> Option<Vec<Row>> {
-    if matches!(step, Step::Resample | Step::Integral(Window::Tumble)) && !inputs[0].1.is_empty() {
+    let carries_values =
+        matches!(step, Step::Resample | Step::Interpolate | Step::Gauge(_) | Step::Integral(Window::Tumble));
+    if carries_values && !inputs[0].1.is_empty()
+        || matches!(step, Step::Outputs(Learner::PageHinkley | Learner::Recommender))
+    {
         return None;
     }
 
@@ -42,7 +53,8 @@ pub fn evaluate(Query(step, inputs): &Query, sources: &Sources) -> Option<Vec<Ro
 }
 
 pub fn apply_step(step: Step, mut rows: Vec<Row>, right: Vec<Row>, sources: &Sources) -> Vec<Row> {
-    let is_by_arrival = step.reads_arrival_order() || matches!(step, Step::Window(..));
+    let is_by_arrival = step.reads_arrival_order() || matches!(step, Step::Window(..) | Step::WindowTotal(..));
+    rows.retain(|row| !windows::is_dropped_first(step, row));
     rows.sort_by_key(|row| (if is_by_arrival { None } else { row.ts }, row.arrival));
 
     let read = sources.read_table;
@@ -224,7 +236,50 @@ pub fn apply_step(step: Step, mut rows: Vec<Row>, right: Vec<Row>, sources: &Sou
             .chunks(1)
             .flat_map(|row| join(kind, row, &(sources.read_rules)(row[0].arrival), false, has_key_as_id))
             .collect(),
+        Step::Items => rows.iter().flat_map(list_items).collect(),
+        Step::UnequalBroadcast(kind) => join(kind, &rows, &read(Table::File), true, |l, r| l.v > r.v),
+        Step::WindowTotal(window, function) => {
+            let rows = rows.into_iter().map(|row| Row { k: Some(0), ..row }).collect();
+            apply_step(Step::Window(window, function), rows, right, sources)
+        }
+        Step::WindowLeaders => map_groups(rows, |row| time(row) / STEP_MS, rankings::select_leaders),
+        Step::HopJoin(kind) => joins::join_hopping_windows(kind, &rows, &right),
+        Step::RangeJoin { join: kind, least_ms, most_ms } => join(kind, &rows, &right, true, |l, r| {
+            has_same_key(l, r) && has_other_value(l, r) && (least_ms..=most_ms).contains(&(time(r) - time(l)))
+        }),
+        Step::VersionJoin(kind) => joins::join_versions(kind, &rows, &(sources.read_versions)()),
+        Step::MixedFrames => map_groups(rows, |row| row.k, aggregates::mix_frames),
+        Step::Ranking => map_groups(rows, |row| row.k, rankings::rank_by_time),
+        Step::ArrivalOver(function) => {
+            map_groups(rows, |row| row.k, |rows| aggregate_frames(Frame::Rows, function, rows))
+        }
+        Step::RunningRank => map_groups(rows, |row| row.k, rankings::number_by_id),
+        Step::TopTies { limit } => map_groups(rows, |row| row.k, |rows| rankings::select_first_lowest(rows, limit)),
+        Step::WindowTies => map_groups(rows, |row| (row.k, time(row) / STEP_MS), rankings::select_first_highest),
+        Step::Match(pattern) => map_groups(rows, |row| row.k, |rows| find_matches(&pattern, rows)),
+        Step::Gauge(window) => map_groups(rows, |row| row.k, |rows| time_series::weigh_by_time(window, rows, end_ms)),
+        Step::Rate(window) => map_groups(rows, |row| row.k, |rows| time_series::compute_rates(window, rows)),
+        Step::SeriesTotal => map_groups(rows, |row| row.k, |rows| vec![time_series::summarize(rows)]),
+        Step::Interpolate => map_groups(rows, |row| row.k, |rows| time_series::interpolate(rows, end_ms)),
+        Step::Regress => map_groups(rows, |row| row.k, learners::predict_by_gradient_descent),
+        Step::Outputs(Learner::Baseline) => map_groups(rows, |row| row.k, learners::score_against_baseline),
+        Step::Outputs(Learner::Policy) => map_groups(rows, |row| row.k, learners::learn_action_values),
+        Step::Outputs(Learner::ProposalCount) => learners::count_proposals(&rows),
+        Step::Outputs(learner) => unreachable!("{learner:?} is not recomputed"),
     }
+}
+
+fn list_items(row: &Row) -> Vec<Row> {
+    let items = row.v.into_iter().flat_map(|v| [v, v % 3]).filter(|item| *item != 0);
+    let rows: Vec<Row> = items
+        .zip(1..)
+        .map(|(item, number)| Row { id: format!("{}:{number}", row.id), v: Some(item), ..row.clone() })
+        .collect();
+    if rows.is_empty() { vec![Row { id: format!("{}:", row.id), v: None, ..row.clone() }] } else { rows }
+}
+
+fn has_other_value(l: &Row, r: &Row) -> bool {
+    l.v.zip(r.v).is_some_and(|(l, r)| l != r)
 }
 
 fn has_key_as_id(l: &Row, r: &Row) -> bool {
@@ -255,49 +310,4 @@ fn map_groups<K: Ord>(rows: Vec<Row>, key: impl Fn(&Row) -> K, map: impl Fn(&[Ro
         groups.entry(key(&row)).or_default().push(row);
     }
     groups.values().flat_map(|rows| map(rows)).collect()
-}
-
-fn select_top(rows: &[Row], limit: usize, numbered: bool) -> Vec<Row> {
-    let mut rows = rows.to_vec();
-    rows.sort_by_key(|row| (Reverse(row.v), row.id.clone()));
-    rows.into_iter()
-        .take(limit)
-        .zip(1..)
-        .map(|(row, rank)| Row { v: row.v.map(|v| v + rank * i64::from(numbered)), ..row })
-        .collect()
-}
-
-fn join(
-    kind: JoinType,
-    left: &[Row],
-    right: &[Row],
-    pairs_ids: bool,
-    matches: impl Fn(&Row, &Row) -> bool,
-) -> Vec<Row> {
-    let combine = |l: &Row, r: &Row| Row {
-        id: if pairs_ids { format!("({},{})", l.id, r.id) } else { l.id.clone() },
-        k: l.k.or(r.k),
-        v: Some(l.v.unwrap_or(0) + r.v.unwrap_or(0)),
-        x: l.x,
-        ts: l.ts,
-        ..Row::default()
-    };
-
-    let mut rows = Vec::new();
-    for l in left {
-        let partners: Vec<&Row> = right.iter().filter(|r| matches(l, r)).collect();
-        match kind {
-            JoinType::Semi | JoinType::Anti => {
-                rows.extend((partners.is_empty() == (kind == JoinType::Anti)).then(|| l.clone()))
-            }
-            JoinType::Left | JoinType::Full if partners.is_empty() => rows.push(combine(l, &Row::default())),
-            _ => rows.extend(partners.iter().map(|r| combine(l, r))),
-        }
-    }
-
-    let unmatched = right
-        .iter()
-        .filter(|r| matches!(kind, JoinType::Right | JoinType::Full) && !left.iter().any(|l| matches(l, r)));
-    rows.extend(unmatched.map(|r| combine(&Row::default(), r)));
-    rows
 }

@@ -1,6 +1,13 @@
 //! Generated queries. Every step reads and writes the columns of [`Row`], so that steps can be nested freely.
 
+mod aggregate;
+mod pattern;
+mod properties;
+
 use serde::{Deserialize, Serialize};
+
+pub use aggregate::Aggregate;
+pub use pattern::{Condition, Pattern, Skip, Variable};
 
 /// A row of any table or step. `id` is unique among the rows of a result.
 #[derive(Clone, Debug, Default)]
@@ -14,7 +21,7 @@ pub struct Row {
     pub extra: Option<i64>,
     /// The watermark when the row arrives, if that is known.
     pub watermark: Option<i64>,
-    /// The number of writes before this row's.
+    /// The number of writes before this row's, or before a sink got it.
     pub arrival: usize,
 }
 
@@ -28,27 +35,6 @@ pub enum Table {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Aggregate {
-    Sum,
-    Max,
-    Count,
-    /// `COUNT(DISTINCT v)` and `SUM(DISTINCT x)`.
-    Distinct,
-    /// `MIN(v)` and `VAR_POP(x)`.
-    Variance,
-    /// `AVG(v)` and `MIN(x)`.
-    Average,
-    /// `SUM(DISTINCT v)` and `PERCENTILE(v, 0.5)`.
-    Median,
-    /// The lengths of `LISTAGG(id)` and `ARRAY_AGG(id)`.
-    Lists,
-    /// A `SUM` of decimals, and `STDDEV_SAMP(v)`.
-    Decimal,
-    /// `FIRST_VALUE(v)` and `LAST_VALUE(v)`.
-    Ends,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Window {
     Tumble,
     /// Tumbling windows with an offset.
@@ -56,6 +42,27 @@ pub enum Window {
     Hop,
     Cumulate,
     Session,
+    OffsetHop,
+    OffsetCumulate,
+    /// Hopping windows of 36 slices.
+    FineHop,
+}
+
+impl Window {
+    /// Whether a row's window depends on other rows, or a row has several.
+    pub fn overlaps(self) -> bool {
+        !matches!(self, Window::Tumble | Window::Offset)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Learner {
+    Baseline,
+    Policy,
+    ProposalCount,
+    /// The outputs of these two are compared only with those of a run without faults.
+    PageHinkley,
+    Recommender,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -63,6 +70,8 @@ pub enum Frame {
     Rows,
     Range,
     Unbounded,
+    /// `ROWS UNBOUNDED PRECEDING`.
+    AllRows,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -168,22 +177,53 @@ pub enum Step {
     NullSafeJoin(JoinType),
     /// A processing-time join with the table of upserts, which changes.
     RuleJoin(JoinType),
+    /// An outer `UNNEST` with ordinality, of arrays that may be empty or NULL.
+    Items,
+    /// A processing-time join with the rows of the bounded table whose `v` is lower.
+    UnequalBroadcast(JoinType),
+    /// A window aggregation without keys.
+    WindowTotal(Window, Aggregate),
+    /// The two keys with the most rows in each window.
+    WindowLeaders,
+    /// A join of hopping windows in which the left `v` is not greater.
+    HopJoin(JoinType),
+    /// An interval join of unequal `v`, in which the right row is this much newer than the left.
+    RangeJoin {
+        join: JoinType,
+        least_ms: i64,
+        most_ms: i64,
+    },
+    /// An event-time temporal join with the table of upserts.
+    VersionJoin(JoinType),
+    /// Two frames, and two `LAG`s.
+    MixedFrames,
+    /// `RANK` and `DENSE_RANK` by time.
+    Ranking,
+    /// A frame of rows in processing time.
+    ArrivalOver(Aggregate),
+    /// `ROW_NUMBER` in the order of `id`, without a limit.
+    RunningRank,
+    /// Rankings in which the order of arrival breaks ties.
+    TopTies {
+        limit: usize,
+    },
+    WindowTies,
+    Match(Pattern),
+    /// `TIME_WEIGHTED_AVG` and `TIME_IN_STATE`.
+    Gauge(Window),
+    /// The `COUNTER_RATE` of a counter that rolls over.
+    Rate(Window),
+    /// Time-series aggregates without a window.
+    SeriesTotal,
+    /// `RESAMPLE` with interpolation, which forgets silent keys.
+    Interpolate,
+    /// The predictions of a linear regression for each key.
+    Regress,
+    Outputs(Learner),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Query(pub Step, pub Vec<Query>);
-
-/// What later steps may assume about a result.
-#[derive(Clone, Copy, Default)]
-pub struct Properties {
-    pub updates: bool,
-    /// `ts` is an event-time attribute.
-    pub is_timed: bool,
-    /// Rows of a key may have the same time.
-    pub has_ties: bool,
-    /// The last digits of `x` may depend on the order of rows.
-    pub is_rounded: bool,
-}
 
 impl Step {
     pub fn count_inputs(self) -> usize {
@@ -200,6 +240,8 @@ impl Step {
             | Step::AboveMean
             | Step::NullSafeJoin(_)
             | Step::BackwardJoin
+            | Step::HopJoin(_)
+            | Step::RangeJoin { .. }
             | Step::TemporalJoin(_) => 2,
             _ => 1,
         }
@@ -223,22 +265,79 @@ impl Step {
                     | Step::LookupJoin(_)
                     | Step::Function
                     | Step::Predict
+                    | Step::Items
+                    | Step::UnequalBroadcast(_)
             )
     }
 
+    /// Whether the step joins rows with the bounded table in processing time.
+    pub fn broadcasts_file(self) -> bool {
+        matches!(self, Step::BroadcastJoin(_) | Step::UnequalBroadcast(_))
+    }
+
+    pub fn is_interval_join(self) -> bool {
+        matches!(self, Step::IntervalJoin(_) | Step::BackwardJoin | Step::RangeJoin { .. })
+    }
+
+    /// Whether the step may emit a row for each pair of its inputs' rows.
+    pub fn pairs_rows(self) -> bool {
+        self.is_interval_join()
+            || matches!(
+                self,
+                Step::Join(_) | Step::FilteredJoin(_) | Step::NullSafeJoin(_) | Step::WindowJoin(_) | Step::HopJoin(_)
+            )
+    }
+
+    pub fn is_pattern(self) -> bool {
+        matches!(self, Step::Climb | Step::Pattern | Step::Streak | Step::Echo | Step::Match(_))
+    }
+
     pub fn sorts_by_time(self) -> bool {
-        matches!(self, Step::FirstRow | Step::Over(..) | Step::Lag | Step::Numbering | Step::TemporalJoin(_))
-            || matches!(self, Step::Climb | Step::Pattern | Step::Streak | Step::Echo)
+        self.drops_rows_behind_watermark() || matches!(self, Step::Over(..) | Step::TemporalJoin(_))
+    }
+
+    /// Whether every row that is older than the watermark is late.
+    pub fn drops_rows_behind_watermark(self) -> bool {
+        self.is_pattern()
+            || matches!(
+                self,
+                Step::FirstRow
+                    | Step::Lag
+                    | Step::Numbering
+                    | Step::Ranking
+                    | Step::MixedFrames
+                    | Step::Over(Frame::Unbounded | Frame::AllRows, _)
+            )
+    }
+
+    /// Whether the step selects rows of each key and tumbling window.
+    pub fn ranks_windows(self) -> bool {
+        matches!(self, Step::WindowTopN | Step::WindowRank | Step::WindowLastRow | Step::WindowTies)
     }
 
     /// Whether the step has a time-series function, which carries values from one window or sample to the next.
     pub fn fills_gaps(self) -> bool {
-        matches!(self, Step::CounterIncrease { .. } | Step::Integral(_) | Step::Resample)
+        matches!(self, Step::CounterIncrease { .. } | Step::Integral(_) | Step::Gauge(_) | Step::Rate(_))
+            || matches!(self, Step::Resample | Step::Interpolate | Step::SeriesTotal)
     }
 
     /// Whether the step emits one result for each key and window.
     pub fn aggregates_windows(self) -> bool {
-        matches!(self, Step::Window(..) | Step::CounterIncrease { .. } | Step::Integral(_))
+        matches!(self, Step::Window(..) | Step::WindowTotal(..))
+            || matches!(self, Step::CounterIncrease { .. } | Step::Integral(_) | Step::Gauge(_) | Step::Rate(_))
+    }
+
+    /// The aggregates of a step that may have any.
+    pub fn find_aggregate(self) -> Option<Aggregate> {
+        match self {
+            Step::Group(aggregate)
+            | Step::Total(aggregate)
+            | Step::Window(_, aggregate)
+            | Step::WindowTotal(_, aggregate)
+            | Step::Over(_, aggregate)
+            | Step::ArrivalOver(aggregate) => Some(aggregate),
+            _ => None,
+        }
     }
 
     /// Whether one stateful operator of the step reads the results of another.
@@ -248,11 +347,14 @@ impl Step {
 
     /// Whether the result depends on the order of arrival even if all times differ.
     pub fn reads_arrival_order(self) -> bool {
-        use Aggregate::Ends;
-        matches!(
-            self,
-            Step::FirstArrival | Step::LastArrival | Step::Group(Ends) | Step::Total(Ends) | Step::Window(_, Ends)
-        )
+        match self {
+            Step::FirstArrival | Step::LastArrival | Step::ArrivalOver(_) | Step::TopTies { .. } | Step::WindowTies => {
+                true
+            }
+            Step::Regress | Step::Outputs(_) => true,
+            Step::Over(..) => false,
+            _ => self.find_aggregate().is_some_and(Aggregate::depends_on_order),
+        }
     }
 
     /// Whether rows with equal times would make the result depend on the order of arrival.
@@ -277,143 +379,12 @@ impl Step {
                 | Step::LastArrival
                 | Step::NullSafeJoin(_)
                 | Step::RuleJoin(_)
+                | Step::ArrivalOver(_)
+                | Step::RunningRank
+                | Step::TopTies { .. }
+                | Step::Regress
+                | Step::Outputs(_)
         );
         !is_timeless && !self.is_composite() && !self.is_row_wise()
-    }
-}
-
-impl Query {
-    /// The step that drops late rows, if all rows pass from one table directly into it.
-    pub fn find_late_row_filter(&self) -> Option<Step> {
-        match (self.0, self.1.as_slice()) {
-            (Step::Window(..), [Query(Step::Scan(Table::A | Table::B), _)]) => Some(self.0),
-            (_, [input]) => input.find_late_row_filter(),
-            _ => None,
-        }
-    }
-
-    /// Whether this is one aggregation of rows that no other stateful step has seen.
-    pub fn aggregates_rows(&self) -> bool {
-        matches!(self.0, Step::Group(_) | Step::Window(..)) && !self.1[0].any(|step| !step.is_row_wise())
-    }
-
-    /// Whether the rows of one append-only table pass through this query in the order of their partition.
-    pub fn keeps_arrival_order(&self) -> bool {
-        let keeps_order = |step| match step {
-            Step::Scan(table) | Step::HintedScan(table) => matches!(table, Table::A | Table::B),
-            _ => matches!(step, Step::Filter(_) | Step::Function | Step::Predict | Step::SumItems),
-        };
-        !self.any(|step| !keeps_order(step))
-    }
-
-    /// Whether a gateway can compute the query from its own rows.
-    pub fn is_local(&self) -> bool {
-        !self.any(|step| !step.is_row_wise() || matches!(step, Step::Scan(Table::File) | Step::Values(_)))
-    }
-
-    /// This query and all that it reads, outermost first.
-    pub fn list_subqueries(&self) -> Vec<&Query> {
-        std::iter::once(self).chain(self.1.iter().flat_map(Query::list_subqueries)).collect()
-    }
-
-    pub fn any(&self, matches: impl Fn(Step) -> bool) -> bool {
-        self.list_subqueries().iter().any(|query| matches(query.0))
-    }
-
-    /// The tables that the query scans, or takes its rules from.
-    pub fn list_tables(&self) -> Vec<Table> {
-        let scanned = |query: &Query| match query.0 {
-            Step::Scan(table) | Step::HintedScan(table) => Some(table),
-            Step::RuleJoin(_) => Some(Table::Upserts),
-            _ => None,
-        };
-        self.list_subqueries().into_iter().filter_map(scanned).collect()
-    }
-
-    /// None if SQL does not allow the query, or if its result depends on the order of arrival.
-    pub fn derive_properties(&self) -> Option<Properties> {
-        let Query(step, inputs) = self;
-        let inputs: Vec<Properties> = inputs.iter().map(Query::derive_properties).collect::<Option<_>>()?;
-        let input = Properties {
-            updates: inputs.iter().any(|input| input.updates),
-            is_timed: inputs.iter().all(|input| input.is_timed),
-            has_ties: inputs.iter().any(|input| input.has_ties),
-            is_rounded: inputs.iter().any(|input| input.is_rounded),
-        };
-        let updating = Properties { updates: true, is_timed: false, ..input };
-        let untimed = Properties { is_timed: false, ..input };
-
-        if let Step::Window(window, aggregate) = step
-            && *window != Window::Session
-            && !matches!(aggregate, Aggregate::Lists | Aggregate::Ends)
-            && self.1[0].0.reads_changelog()
-        {
-            return Some(Properties { is_rounded: true, ..Properties::default() });
-        }
-
-        let is_refused = match step {
-            _ if step.reads_arrival_order() => !self.1[0].keeps_arrival_order(),
-            Step::RuleJoin(_) => !self.1[0].keeps_arrival_order(),
-            Step::Group(aggregate) | Step::Total(aggregate) | Step::Window(_, aggregate) | Step::Over(_, aggregate)
-                if input.is_rounded && matches!(aggregate, Aggregate::Distinct | Aggregate::Variance) =>
-            {
-                true
-            }
-            // The planner takes the result of a deduplication for an updating one here.
-            Step::FirstRow | Step::TemporalJoin(_) if self.1[inputs.len() - 1].any(|step| step == Step::FirstRow) => {
-                true
-            }
-            _ if step.needs_distinct_times() => inputs[inputs.len() - 1].has_ties,
-            Step::BroadcastJoin(_) | Step::ClockWindow | Step::Predict => input.updates,
-            _ => false,
-        };
-        if is_refused || step.needs_event_time() && !input.is_timed {
-            return None;
-        }
-
-        Some(match step {
-            Step::Scan(Table::File) | Step::Values(_) | Step::WindowTopN | Step::WindowJoin(_) => untimed,
-            Step::WindowRank | Step::WindowLastRow | Step::WindowRows(_) => untimed,
-            Step::Join(JoinType::Inner | JoinType::Semi)
-            | Step::NullSafeJoin(JoinType::Inner | JoinType::Semi)
-            | Step::FilteredJoin(JoinType::Inner | JoinType::Semi)
-            | Step::Enrich(JoinType::Inner) => untimed,
-            Step::Scan(Table::Upserts | Table::Debezium) | Step::Distinct | Step::TopN { .. } | Step::LastRow => {
-                updating
-            }
-            Step::FilteredJoin(_) | Step::Join(_) | Step::Enrich(_) | Step::NullSafeJoin(_) => updating,
-            Step::Limit | Step::RunningSum | Step::FirstArrival | Step::LastArrival => updating,
-            _ if step.is_composite() => updating,
-            // After a deduplication, this is planned as a regular join.
-            Step::IntervalJoin(_) | Step::BackwardJoin if self.any(|step| step == Step::FirstRow) => updating,
-            Step::IntervalJoin(join) if !matches!(join, JoinType::Inner | JoinType::Left) => untimed,
-            Step::Group(_) | Step::Total(_) => Properties { is_rounded: true, ..updating },
-            Step::Window(..) | Step::Over(..) | Step::CounterIncrease { .. } | Step::Integral(_) => {
-                Properties { is_rounded: true, has_ties: false, ..input }
-            }
-            // A union keeps `window_time` as a time attribute only for equal windows.
-            Step::Union if self.any(Step::aggregates_windows) => untimed,
-            Step::Rekey(_) | Step::Unnest | Step::Union | Step::IntervalJoin(_) | Step::BackwardJoin => {
-                Properties { has_ties: true, ..input }
-            }
-            _ => input,
-        })
-    }
-
-    /// Whether the planner accepts `id` as the primary key of a sink.
-    pub fn is_keyed_by_id(&self) -> bool {
-        match self.0 {
-            Step::SumItems
-            | Step::LookupJoin(_)
-            | Step::Filter(_)
-            | Step::Rekey(_)
-            | Step::Union
-            | Step::Function
-            | Step::Predict => self.1.iter().all(Query::is_keyed_by_id),
-            Step::TopN { limit, numbered } => limit > 1 && !numbered,
-            Step::FirstRow | Step::LastRow | Step::WindowTopN | Step::WindowLastRow => false,
-            Step::FirstArrival | Step::LastArrival => false,
-            _ => true,
-        }
     }
 }

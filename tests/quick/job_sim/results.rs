@@ -52,10 +52,26 @@ impl SinkCheck<'_> {
         let expected = match self.recompute(skipped) {
             Some(rows) => rows,
             // A plain run would join all rows with the last rules.
-            None if query.any(|step| matches!(step, Step::RuleJoin(_))) => return Ok(()),
+            None if !is_complete || query.any(|step| matches!(step, Step::RuleJoin(_))) => return Ok(()),
             None => run_plainly()?,
         };
+        if let Some(rows) = contents.values().find(|rows| is_complete && self.is_repeated_in_vain(rows, &expected)) {
+            return fail(format!("emitted again without a new row: {rows:?}"));
+        }
         find_difference(contents, &expected, is_complete).map_or(Ok(()), fail)
+    }
+
+    /// Whether a window's last result follows an earlier one that had all rows of that window already.
+    fn is_repeated_in_vain(&self, results: &[Row], expected: &[Row]) -> bool {
+        let Query(step, inputs) = &self.insert.query;
+        let [.., earlier, _] = results else { return false };
+
+        // Other steps and links may hold a row back.
+        let gets_rows_at_once = matches!(step, Step::Window(..))
+            && inputs[0].keeps_arrival_order()
+            && self.history.earlier_inputs.is_empty()
+            && !self.scenario.has(Feature::Tiers);
+        gets_rows_at_once && expected.iter().all(|row| row.ts != earlier.ts || row.arrival < earlier.arrival)
     }
 
     /// Checks that the sink has the results that the watermark has completed, and no window that is still open.
@@ -73,7 +89,7 @@ impl SinkCheck<'_> {
             .flatten();
         let contents = read_sink(&lock(self.committed), self.insert, self.job.omits_x)?;
         let is_early = |row: &&Row| match query.0 {
-            Step::Window(..) => row.ts > watermark,
+            Step::Window(..) | Step::WindowTotal(..) => row.ts > watermark,
             // event-time.md: "Rows exactly at the watermark are emitted as soon as there is nothing more to read".
             Step::Over(..) => row.ts.map(|ts| ts - 1) > watermark,
             _ => false,
@@ -104,8 +120,9 @@ impl SinkCheck<'_> {
     pub fn count_late_rows(&self) -> Option<u64> {
         let query = &self.insert.query;
         let step = query.find_late_row_filter().filter(|_| allowances::has_exact_lateness(self.scenario, query))?;
-        let Step::Window(window, _) = step else { return None };
-        Some(oracle::count_late_rows(window, self.read_table(query.list_tables()[0], &(0..usize::MAX))))
+        // A deduplication does not count a row that it would have dropped anyway.
+        (step != Step::FirstRow)
+            .then(|| oracle::count_late_rows(step, self.read_table(query.list_tables()[0], &(0..usize::MAX))))
     }
 
     /// Whether a partition that the query reads has been silent for the idle timeout.
@@ -116,8 +133,10 @@ impl SinkCheck<'_> {
     }
 
     fn depends_on_timing(&self) -> bool {
+        let has_lost_watermark =
+            self.history.expectation != Expectation::AllRows && self.insert.query.any(Step::needs_event_time);
         allowances::depends_on_timing(self.scenario, &self.insert.query)
-            || self.scenario.has(Feature::LateRows) && !self.history.earlier_inputs.is_empty()
+            || self.scenario.has(Feature::LateRows) && (has_lost_watermark || !self.history.earlier_inputs.is_empty())
     }
 
     fn read_table(&self, table: Table, writes: &Range<usize>) -> Vec<Row> {
@@ -133,6 +152,7 @@ impl SinkCheck<'_> {
         let no_tables = Sources {
             read_table: &|_| Vec::new(),
             read_rules: &read_rules,
+            read_versions: &|| lock(self.inputs).versions.clone(),
             module: self.job.module,
             filter_offset: self.job.filter_offset,
         };
@@ -171,14 +191,11 @@ fn find_delay_ms(Query(step, inputs): &Query) -> Option<i64> {
     let own_ms = match step {
         Step::Scan(Table::File) | Step::Values(_) => return None,
         // A match may wait for older partial matches.
-        Step::Echo => 6_000,
-        Step::WindowTopN | Step::WindowRank | Step::WindowLastRow | Step::WindowJoin(_) => 2_000,
-        Step::IntervalJoin(_) | Step::BackwardJoin
-            if !inputs.iter().any(|input| input.any(|step| step == Step::FirstRow)) =>
-        {
-            4_000
-        }
-        Step::Window(..) => 0,
+        Step::Match(pattern) if !pattern.has_time_limit => return None,
+        Step::Echo | Step::Match(_) | Step::HopJoin(_) => 6_000,
+        _ if step.ranks_windows() || matches!(step, Step::WindowJoin(_)) => 2_000,
+        _ if step.is_interval_join() && !inputs.iter().any(|input| input.any(|step| step == Step::FirstRow)) => 4_000,
+        Step::Window(..) | Step::WindowTotal(..) => 0,
         _ if step.is_row_wise() || step.sorts_by_time() => 0,
         _ => return None,
     };

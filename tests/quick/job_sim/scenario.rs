@@ -54,6 +54,21 @@ pub enum Feature {
     FewKeys,
     /// After a pause, event time continues where it was.
     Backlog,
+    /// The job is one stateful step, for which the manual promises the most.
+    OneStep,
+    /// The append-only tables are bounded, and end with the scenario.
+    Bounded,
+    BatchMode,
+    StreamingMode,
+}
+
+/// The type of the column `ts`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum TimeType {
+    #[default]
+    Millis,
+    Micros,
+    Instant,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -101,6 +116,11 @@ pub struct Job {
     /// What is added to the limit in the FILTER of an extra aggregate.
     #[serde(default)]
     pub filter_offset: i64,
+    #[serde(default)]
+    pub time_type: TimeType,
+    /// The job's `pipeline.max-parallelism`.
+    #[serde(default)]
+    pub key_groups: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -138,6 +158,8 @@ pub enum Event {
     StepClock(i64),
     /// Cuts or restores the link of a gateway.
     ToggleLink(usize),
+    /// A pause in which all keys exceed the TTL, if the results are then still defined.
+    Expire,
 }
 
 /// A change of an input table.
@@ -159,6 +181,9 @@ pub struct Write {
     pub delay_ms: i64,
     /// Further rows with other values of `x`.
     pub burst: usize,
+    /// What each further row adds to `v`, modulo 8.
+    #[serde(default)]
+    pub burst_step: i64,
     /// The row's time is years ahead of the clock.
     #[serde(default)]
     pub is_future: bool,

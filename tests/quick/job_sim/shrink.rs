@@ -2,7 +2,7 @@
 
 use crate::checks::Failure;
 use crate::query::Query;
-use crate::scenario::{Event, Feature, Scenario, WATERMARK_DELAY_MS};
+use crate::scenario::{Event, Feature, Scenario, TimeType, WATERMARK_DELAY_MS};
 use crate::simulation::simulate;
 
 /// A scenario that fails, and how.
@@ -22,6 +22,8 @@ impl FailingScenario {
         self.try_change(|scenario| scenario.partitions = 1);
         self.try_change(|scenario| scenario.job.zone_hours = None);
         self.try_change(|scenario| scenario.job.has_second_key_first = None);
+        self.try_change(|scenario| scenario.job.time_type = TimeType::Millis);
+        self.try_change(|scenario| scenario.job.key_groups = None);
         for feature in self.scenario.features.clone() {
             let needs_feature = |event: &Event| match event {
                 Event::Write(write) => {
@@ -29,6 +31,7 @@ impl FailingScenario {
                         || feature == Feature::FutureRows && write.is_future
                 }
                 Event::Edit(_) => feature == Feature::Edits,
+                Event::Outage(_) => feature == Feature::Backlog,
                 _ => false,
             };
             if !self.scenario.events.iter().any(needs_feature) {

@@ -3,11 +3,11 @@
 use crate::checks::{Checked, Failure, Violation, read_sink, require};
 use crate::cluster::{Cluster, TICK_MS};
 use crate::connectors::{OutsideSystems, SinkChange};
-use crate::edits::{AcceptedEdit, Expectation, SinkHistory, find_refiltered_rows, must_accept};
+use crate::edits::{AcceptedEdit, Expectation, SinkHistory, find_refiltered_rows, must_accept, resets_state};
 use crate::planning::{Location, Revision};
 use crate::query::{Query, Row, Step, Table};
 use crate::results::SinkCheck;
-use crate::scenario::{Edit, Event, Feature, Insert, Job, Scenario, Write};
+use crate::scenario::{Edit, Event, Feature, Insert, Job, Scenario, TTL_MS, Write};
 use crate::{allowances, files};
 use ef_coordinator::manifests::{replacement, savepoint};
 use ef_proto::counters::{Counter, CounterValues};
@@ -121,6 +121,7 @@ impl<'a> Simulation<'a> {
             Event::ToggleLink(site) => {
                 lock(&self.outside.links).entry(Location::Gateway(*site)).and_modify(|link| link.is_cut ^= true);
             }
+            Event::Expire => self.expire_keys()?,
             Event::Kill => self.pick_victim().restart()?,
             Event::Restart { stops, parallelism } => self.restart(*stops, *parallelism)?,
             Event::Edit(edit) => self.edit(edit)?,
@@ -204,6 +205,21 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
+    fn expire_keys(&mut self) -> Checked {
+        let is_defined = self.revision.job.inserts.iter().all(|insert| allowances::expires_as_a_whole(&insert.query));
+        if !is_defined || !self.scenario.has(Feature::Ttl) {
+            return Ok(());
+        }
+
+        self.commit_all()?;
+        self.pass_time(3 * TTL_MS)?;
+        self.heartbeats.clear();
+
+        let writes = lock(&self.outside.inputs).writes;
+        self.histories.values_mut().for_each(|history| history.forget_rows(writes));
+        Ok(())
+    }
+
     /// Lets time pass, for the job and for the devices that write its tables.
     fn pass_time(&mut self, duration_ms: i64) -> Checked {
         // The cloud learns from a gateway's checkpoint that it is idle.
@@ -249,13 +265,14 @@ impl<'a> Simulation<'a> {
         let revision = self.revision.replace_job(self.scenario, job.clone(), self.parallelism)?;
         self.commit_all()?;
 
+        let consents_to_loss = *edit == Edit::RemoveFirst || resets_state(&old_job, &job);
         let mut plans = Vec::new();
         let mut has_warning = false;
         let mut has_stale_sink = false;
         for cluster in &self.clusters {
             let plan = revision.plan(self.scenario, self.parallelism, cluster.outside.location)?;
             if let Some(manifest) = &cluster.manifest {
-                if let Err(refusal) = replacement::check_state(manifest, &plan, *edit == Edit::RemoveFirst) {
+                if let Err(refusal) = replacement::check_state(manifest, &plan, consents_to_loss) {
                     return require(!must_accept(&old_job, edit), Violation::Edit, || refusal.message);
                 }
                 has_warning |= !savepoint::list_notices(manifest, &plan).is_empty();
@@ -366,8 +383,9 @@ impl<'a> Simulation<'a> {
             })?;
         }
 
-        let is_punctual =
-            is_unedited && !self.scenario.has(Feature::LateRows) && !self.revision.job.inserts.iter().any(may_be_late);
+        let is_punctual = is_unedited
+            && !allowances::may_have_late_rows(self.scenario)
+            && !self.revision.job.inserts.iter().any(may_be_late);
         require(late_rows == 0 || !is_punctual, Violation::Lateness, || format!("{late_rows} punctual rows were late"))
     }
 

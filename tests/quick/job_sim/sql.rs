@@ -1,12 +1,17 @@
 //! Writes a job as Flink SQL, with one view for each step.
 
+mod aggregates;
+mod learners;
+mod patterns;
 mod steps;
+mod time_series;
 
 use crate::files;
 use crate::query::{Query, Step, Table};
-use crate::scenario::{Feature, Insert, Job, Scenario, TTL_MS, WATERMARK_DELAY_MS};
+use crate::scenario::{Feature, Insert, Job, Scenario, TTL_MS, TimeType, WATERMARK_DELAY_MS};
+use aggregates::write_extra_aggregate;
 use std::collections::BTreeSet;
-use steps::{SqlWriter, write_extra_aggregate};
+use steps::SqlWriter;
 
 /// No connector is opened, so nothing connects to this address.
 const BROKERS: &str = "'properties.bootstrap.servers' = '127.0.0.1:1'";
@@ -19,6 +24,7 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
     let mut writer = SqlWriter {
         has_ttl: scenario.has(Feature::Ttl),
         has_second_key_first: job.has_second_key_first,
+        time_type: name_time_type(job.time_type),
         tables: BTreeSet::new(),
         views: Vec::new(),
     };
@@ -53,6 +59,14 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
     statements.join(";\n") + ";\n"
 }
 
+fn name_time_type(time_type: TimeType) -> &'static str {
+    match time_type {
+        TimeType::Millis => "TIMESTAMP(3)",
+        TimeType::Micros => "TIMESTAMP(6)",
+        TimeType::Instant => "TIMESTAMP_LTZ(3)",
+    }
+}
+
 fn write_settings(scenario: &Scenario, job: &Job) -> Vec<String> {
     let long_ttl_hours = if job.has_more_options { 48 } else { 24 };
     let long_ttl = scenario.has(Feature::LongTtl).then(|| format!("{long_ttl_hours} h"));
@@ -65,17 +79,16 @@ fn write_settings(scenario: &Scenario, job: &Job) -> Vec<String> {
             (scenario.has(Feature::Tiers) && scenario.has(Feature::Region)).then(|| "regional".into()),
         ),
         ("execution.checkpointing.interval", job.has_more_options.then(|| "3 s".into())),
+        ("execution.runtime-mode", scenario.has(Feature::BatchMode).then(|| "batch".into())),
+        ("execution.runtime-mode", scenario.has(Feature::StreamingMode).then(|| "streaming".into())),
+        ("pipeline.max-parallelism", job.key_groups.map(|count| count.to_string())),
     ];
     settings.into_iter().filter_map(|(key, value)| Some(format!("SET '{key}' = '{}'", value?))).collect()
 }
 
 /// Declares the models, functions and lookup tables that the job's steps use.
 fn declare_helpers(job: &Job) -> BTreeSet<String> {
-    let declare = |query: &Query| {
-        match query.0 {
-        Step::Learn => Some(
-            "CREATE MODEL usual INPUT (v DOUBLE) OUTPUT (score DOUBLE) WITH ('provider' = 'learn', 'algorithm' = 'mahalanobis')".into(),
-        ),
+    let declare = |query: &Query| match query.0 {
         Step::Predict => Some(format!(
             "CREATE MODEL successor INPUT (v DOUBLE) OUTPUT (y FLOAT) WITH ('provider' = 'onnx', 'path' = '{}')",
             files::write_model().display()
@@ -84,8 +97,7 @@ fn declare_helpers(job: &Job) -> BTreeSet<String> {
         Step::LookupJoin(_) => {
             Some(format!("CREATE TABLE looked_up (k INT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ({REDIS})"))
         }
-        _ => None,
-    }
+        step => learners::declare_model(step),
     };
     job.inserts.iter().flat_map(|insert| insert.query.list_subqueries()).filter_map(declare).collect()
 }
@@ -109,7 +121,8 @@ fn declare_source(table: Table, scenario: &Scenario, job: &Job) -> String {
     };
     let options = match table {
         Table::A | Table::B => {
-            format!("{KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'format' = 'json', 'json.nan' = 'keep'")
+            let end = if scenario.has(Feature::Bounded) { ", 'scan.bounded.mode' = 'latest-offset'" } else { "" };
+            format!("{KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'format' = 'json', 'json.nan' = 'keep'{end}")
         }
         Table::Upserts => format!("{UPSERT_KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'value.json.nan' = 'keep'"),
         Table::Debezium => format!("{KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'format' = 'debezium-json'"),
@@ -118,7 +131,8 @@ fn declare_source(table: Table, scenario: &Scenario, job: &Job) -> String {
     let tier = write_tier(scenario, if matches!(table, Table::A | Table::B) { "gateway" } else { "cloud" });
     let more = if job.has_more_options && table != Table::File { ", 'properties.group.id' = 'job'" } else { "" };
 
-    let mut columns = ["id STRING", &format!("v {value}"), "x DOUBLE", "ts TIMESTAMP(3)"].map(String::from);
+    let time_type = name_time_type(job.time_type);
+    let mut columns = ["id STRING", &format!("v {value}"), "x DOUBLE", &format!("ts {time_type}")].map(String::from);
     if job.reverses_columns {
         columns.reverse();
     }
@@ -132,7 +146,8 @@ fn write_tier(scenario: &Scenario, tier: &str) -> String {
 fn declare_sink(Insert { sink, upserts, query, .. }: &Insert, scenario: &Scenario) -> String {
     let tier =
         write_tier(scenario, if scenario.has(Feature::SiteSinks) && query.is_local() { "gateway" } else { "cloud" });
-    let columns = "id STRING, k BIGINT, v BIGINT, x DOUBLE, ts TIMESTAMP(3), extra BIGINT";
+    let time_type = name_time_type(scenario.job.time_type).replace('6', "3");
+    let columns = format!("id STRING, k BIGINT, v BIGINT, x DOUBLE, ts {time_type}, extra BIGINT");
     match upserts {
         true => format!(
             "CREATE TABLE sink{sink} ({columns}, {KEY}) WITH ({UPSERT_KAFKA}, {BROKERS}, 'topic' = 'sink{sink}'{tier})"

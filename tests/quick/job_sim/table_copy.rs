@@ -59,7 +59,7 @@ impl CopySource {
 }
 
 impl Source for CopySource {
-    fn beside(&mut self, others: Vec<Arc<OperatorMetrics>>) {
+    fn set_other_sources(&mut self, others: Vec<Arc<OperatorMetrics>>) {
         self.others = others;
     }
 

@@ -110,7 +110,7 @@ pub trait Source: Send {
     }
 
     /// Passes the metrics of the job's other sources in this process. Called once, before the first `poll`.
-    fn beside(&mut self, _others: Vec<Arc<OperatorMetrics>>) {}
+    fn set_other_sources(&mut self, _others: Vec<Arc<OperatorMetrics>>) {}
 
     /// Passes a waker that ends the wait after [`PollResult::Wait`] early. Called once, before the first `poll`. Returns
     /// true if the source uses it for all new rows, so that the task may wait longer than it is asked to.

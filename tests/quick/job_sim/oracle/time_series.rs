@@ -1,12 +1,16 @@
 //! Recomputes time-series functions from one key's rows, which are sorted by time. The rules are those of time-series.md.
 
 use super::windows::{format_time, list_windows, name_result};
-use super::{STEP_MS, time};
+use super::{STEP_MS, format_number, time};
 use crate::query::{Row, Window};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 const MAX_AGE_MS: i64 = 3_000;
+const FORGET_MS: i64 = 5_000;
+const ROLLOVER: i64 = 8;
+/// All windows begin and end at multiples of this.
+const GRID_MS: i64 = 250;
 
 /// The results of tumbling windows, by their start.
 struct TumblingResults {
@@ -38,29 +42,96 @@ pub fn sum_increases(rows: &[Row], max_step: i64) -> Vec<Row> {
         result.extra = result.extra.max(Some(row.id.len() as i64));
     }
 
+    for (span, increase) in list_increases(rows, max_step, None) {
+        // A reading on a boundary counts toward the earlier window.
+        *results.find_or_add(span.end - 1).x.get_or_insert(0.0) += increase as f64;
+    }
+    results.into_rows()
+}
+
+/// The increase of a counter between each two readings.
+fn list_increases(rows: &[Row], max_step: i64, rollover: Option<i64>) -> Vec<(Range<i64>, i64)> {
+    let roll_over =
+        |from: i64, to: i64| rollover.filter(|limit| 2 * (from - to) > *limit).map(|limit| (limit - from + to).max(0));
     let readings = list_readings(rows);
     let mut previous = readings.first().map_or(0, |(_, value)| *value);
     let mut low_reading = None;
-    for (time_ms, value) in readings.into_iter().skip(1) {
+
+    let mut increases = Vec::new();
+    for pair in readings.windows(2) {
+        let value = pair[1].1;
+        let mut increase = 0;
         if let Some(low) = low_reading.take()
             && value < previous
         {
+            increase = roll_over(previous, low).unwrap_or(0);
             previous = low;
         }
 
-        let mut increase = 0;
         if value < previous && (value == 0 || 10 * value > 9 * previous) {
             low_reading = Some(value);
         } else {
-            increase = if value < previous { value } else { value - previous };
+            increase += if value < previous { roll_over(previous, value).unwrap_or(value) } else { value - previous };
             previous = value;
         }
-
-        // A reading on a boundary counts toward the earlier window.
-        *results.find_or_add(time_ms - 1).x.get_or_insert(0.0) +=
-            if increase > max_step { 0.0 } else { increase as f64 };
+        increases.push((pair[0].0..pair[1].0, if increase > max_step { 0 } else { increase }));
     }
-    results.into_rows()
+    increases
+}
+
+/// Counts the rows of each window that has a row or one of the further `times`, and computes its `x`.
+fn map_windows(
+    window: Window,
+    rows: &[Row],
+    times: Vec<i64>,
+    compute: impl Fn(&Range<i64>) -> Option<f64>,
+) -> Vec<Row> {
+    let probes: Vec<Row> =
+        rows.iter().map(time).chain(times).map(|ms| Row { ts: Some(ms), ..Row::default() }).collect();
+    let summarize = |(span, _): (Range<i64>, Vec<Row>)| {
+        let count = rows.iter().filter(|row| span.contains(&time(row))).count();
+        name_result(&span, Row { k: rows[0].k, v: Some(count as i64), x: compute(&span), ..Row::default() })
+    };
+    list_windows(window, &probes).into_iter().map(summarize).collect()
+}
+
+pub fn compute_rates(window: Window, rows: &[Row]) -> Vec<Row> {
+    let increases = list_increases(rows, i64::MAX, Some(ROLLOVER));
+    let compute_rate = |window: &Range<i64>| {
+        let inside = increases.iter().filter(|(span, _)| window.contains(&(span.end - 1)));
+        let duration_ms: i64 = inside.clone().map(|(span, _)| span.end - span.start).sum();
+        (duration_ms > 0).then(|| inside.map(|(_, increase)| *increase).sum::<i64>() as f64 * 1e3 / duration_ms as f64)
+    };
+    map_windows(window, rows, increases.iter().map(|(span, _)| span.end - 1).collect(), compute_rate)
+}
+
+/// The time-weighted mean in each window, plus ten times the seconds above 3. `end_ms` is the table's latest time.
+pub fn weigh_by_time(window: Window, rows: &[Row], end_ms: i64) -> Vec<Row> {
+    let readings = list_readings(rows);
+    let ends = readings.iter().skip(1).map(|(next_ms, _)| *next_ms).chain([end_ms]);
+    let values: Vec<(Range<i64>, i64)> =
+        readings.iter().zip(ends).map(|((start, value), end)| (*start..end.min(start + MAX_AGE_MS), *value)).collect();
+
+    let weigh = |window: &Range<i64>| {
+        let overlap_ms = |span: &Range<i64>| (span.end.min(window.end) - span.start.max(window.start)).max(0);
+        let integrate =
+            |weight: fn(i64) -> i64| values.iter().map(|(span, v)| overlap_ms(span) * weight(*v)).sum::<i64>() as f64;
+        match integrate(|_| 1) {
+            0.0 => readings.iter().rfind(|(time_ms, _)| window.contains(time_ms)).map(|(_, value)| *value as f64),
+            duration_ms => Some(integrate(|v| v) / duration_ms + integrate(|v| (v > 3).into()) / 1e2),
+        }
+    };
+    let list_times =
+        |(span, _): &(Range<i64>, i64)| ((span.start / GRID_MS + 1) * GRID_MS..span.end).step_by(GRID_MS as usize);
+    map_windows(window, rows, values.iter().flat_map(list_times).collect(), weigh)
+}
+
+/// The number of changes and the counter's increase over all rows.
+pub fn summarize(rows: &[Row]) -> Row {
+    let changes = list_readings(rows).windows(2).filter(|pair| pair[0].1 != pair[1].1).count();
+    let increases = list_increases(rows, i64::MAX, Some(ROLLOVER));
+    let increase = increases.iter().map(|(_, increase)| *increase as f64).reduce(|sum, increase| sum + increase);
+    Row { id: format_number(rows[0].k), k: rows[0].k, v: Some(changes as i64), x: increase, ..Row::default() }
 }
 
 /// The number of changes and the integral in each window. `end_ms` is the table's latest time.
@@ -105,6 +176,26 @@ pub fn resample(rows: &[Row], end_ms: i64) -> Vec<Row> {
         let latest = rows.iter().rfind(|row| time(row) <= time_ms)?;
         let id = format!("{}{}", latest.id, &format_time(time_ms)[..4]);
         (time_ms - time(latest) <= MAX_AGE_MS).then(|| Row { id, ts: Some(time_ms), ..latest.clone() })
+    };
+    (time(&rows[0]) / STEP_MS * STEP_MS..=end_ms).step_by(STEP_MS as usize).filter_map(take_sample).collect()
+}
+
+/// The age of the latest row at each step, and `x` on the line to the next row.
+pub fn interpolate(rows: &[Row], end_ms: i64) -> Vec<Row> {
+    let take_sample = |time_ms: i64| {
+        let latest = rows.iter().rfind(|row| time(row) <= time_ms)?;
+        let age_ms = time_ms - time(latest);
+        let next_ms = rows.iter().map(time).find(|next_ms| *next_ms > time_ms);
+        let next = rows.iter().rfind(|row| row.ts == next_ms).filter(|next| time(next) - time(latest) <= MAX_AGE_MS);
+
+        let x = match (latest.x, next.and_then(|next| Some((time(next), next.x?)))) {
+            (Some(from), Some((next_ms, to))) if age_ms > 0 => {
+                Some(from + (to - from) * (age_ms as f64 / (next_ms - time(latest)) as f64))
+            }
+            (x, _) => x.filter(|_| age_ms <= MAX_AGE_MS),
+        };
+        let id = format!("{}@{}", format_number(latest.k), format_time(time_ms));
+        (age_ms <= FORGET_MS).then(|| Row { id, v: Some(age_ms), x, ts: Some(time_ms), ..latest.clone() })
     };
     (time(&rows[0]) / STEP_MS * STEP_MS..=end_ms).step_by(STEP_MS as usize).filter_map(take_sample).collect()
 }

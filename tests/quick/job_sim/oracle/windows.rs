@@ -1,7 +1,7 @@
 //! Assigns one key's rows to windows. A row with a known watermark is left out of the windows that had closed before it.
 
 use super::{LONG_WINDOW_MS, STEP_MS, format_number, map_groups, time};
-use crate::query::{Row, Window};
+use crate::query::{Row, Step, Window};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -15,25 +15,24 @@ pub fn list_windows(window: Window, rows: &[Row]) -> Vec<(Range<i64>, Vec<Row>)>
         return list_sessions(rows);
     }
 
+    let (step_ms, size_ms, offset_ms) = match window {
+        Window::Hop | Window::Cumulate => (STEP_MS, LONG_WINDOW_MS, 0),
+        Window::OffsetHop | Window::OffsetCumulate => (STEP_MS, LONG_WINDOW_MS, OFFSET_MS),
+        Window::FineHop => (250, 9_000, 0),
+        Window::Offset => (STEP_MS, STEP_MS, OFFSET_MS),
+        Window::Tumble | Window::Session => (STEP_MS, STEP_MS, 0),
+    };
+    let round_down = |time_ms: i64, unit_ms: i64| time_ms - (time_ms - offset_ms) % unit_ms;
+    let cumulates = matches!(window, Window::Cumulate | Window::OffsetCumulate);
+    let find_start = |end: i64| if cumulates { round_down(end - 1, size_ms) } else { end - size_ms };
+
     let mut by_end: BTreeMap<i64, Vec<Row>> = BTreeMap::new();
     for row in rows {
-        let offset_ms = if window == Window::Offset { OFFSET_MS } else { 0 };
-        let first_end = ((time(row) - offset_ms) / STEP_MS + 1) * STEP_MS + offset_ms;
-        let last_end = match window {
-            Window::Hop => first_end - STEP_MS + LONG_WINDOW_MS,
-            Window::Cumulate => (time(row) / LONG_WINDOW_MS + 1) * LONG_WINDOW_MS,
-            _ => first_end,
-        };
-        for end in (first_end..=last_end).step_by(STEP_MS as usize).filter(|end| is_open(*end, row)) {
+        let ends = (round_down(time(row), step_ms) + step_ms..).step_by(step_ms as usize);
+        for end in ends.take_while(|end| find_start(*end) <= time(row)).filter(|end| is_open(*end, row)) {
             by_end.entry(end).or_default().push(row.clone());
         }
     }
-
-    let find_start = |end: i64| match window {
-        Window::Hop => end - LONG_WINDOW_MS,
-        Window::Cumulate => (end - 1) / LONG_WINDOW_MS * LONG_WINDOW_MS,
-        _ => end - STEP_MS,
-    };
     by_end.into_iter().map(|(end, rows)| (find_start(end)..end, rows)).collect()
 }
 
@@ -61,8 +60,18 @@ fn is_open(window_end: i64, row: &Row) -> bool {
     Some(window_end - 1) > row.watermark
 }
 
-/// The number of a table's rows that are in no window.
-pub fn count_late_rows(window: Window, mut rows: Vec<Row>) -> u64 {
+/// Whether a row is late for a step that does not aggregate windows.
+pub fn is_dropped_first(step: Step, row: &Row) -> bool {
+    step.drops_rows_behind_watermark() && row.ts <= row.watermark
+        || step.ranks_windows() && !is_open((time(row) / STEP_MS + 1) * STEP_MS, row)
+}
+
+/// The number of a table's rows that a step counts as late.
+pub fn count_late_rows(step: Step, mut rows: Vec<Row>) -> u64 {
+    let (Step::Window(window, _) | Step::WindowTotal(window, _)) = step else {
+        return rows.iter().filter(|row| is_dropped_first(step, row)).count() as u64;
+    };
+
     rows.sort_by_key(|row| row.arrival);
     let all = rows.len();
 

@@ -1,18 +1,21 @@
 //! Writes the SELECT of each step.
 
-use crate::query::{Aggregate, Frame, JoinType, Query, Step, Table, Window};
+use super::aggregates::write_aggregates;
+use super::{learners, patterns, time_series};
+use crate::query::{Frame, JoinType, Query, Step, Table, Window};
 use std::collections::BTreeSet;
 
-const KEY_TEXT: &str = "COALESCE(CAST(k AS STRING), '-')";
+pub(super) const KEY_TEXT: &str = "COALESCE(CAST(k AS STRING), '-')";
 /// The same text, from both keys of an aggregation.
 const BOTH_KEYS_TEXT: &str = "COALESCE(SUBSTRING(label || CAST(k AS STRING), CHAR_LENGTH(label) + 1), '-')";
 const KEY_AND_VALUE_TEXT: &str = "COALESCE(CAST(k AS STRING), '-') || ':' || COALESCE(CAST(v AS STRING), '-')";
-const NO_TIME: &str = "CAST(NULL AS TIMESTAMP(3))";
+const BY_KEY_AND_TIME: &str = "PARTITION BY k ORDER BY ts";
 
 /// Collects the views and tables of a job's queries.
 pub struct SqlWriter {
     pub has_ttl: bool,
     pub has_second_key_first: Option<bool>,
+    pub time_type: &'static str,
     pub tables: BTreeSet<Table>,
     pub views: Vec<String>,
 }
@@ -42,6 +45,7 @@ impl SqlWriter {
     }
 
     fn write_scan(&mut self, step: Step) -> String {
+        let no_time = format!("CAST(NULL AS {})", self.time_type);
         match step {
             Step::Scan(table) => {
                 self.tables.insert(table);
@@ -53,14 +57,21 @@ impl SqlWriter {
             }
             Step::Values(count) => {
                 let rows: Vec<String> = (0..count).map(|row| format!("('{row}', {row}, {})", row + count)).collect();
-                format!("SELECT id, k, v, 1e0 AS x, {NO_TIME} AS ts FROM (VALUES {}) AS t (id, k, v)", rows.join(", "))
+                format!("SELECT id, k, v, 1e0 AS x, {no_time} AS ts FROM (VALUES {}) AS t (id, k, v)", rows.join(", "))
             }
             other => unreachable!("{other:?} has inputs"),
         }
     }
 
     fn write_unary(&mut self, step: Step, input: &str) -> String {
+        let no_time = format!("CAST(NULL AS {})", self.time_type);
         match step {
+            _ if step.is_pattern() => patterns::write_select(step, input),
+            _ if step.fills_gaps() => time_series::write_select(step, input, &no_time),
+            Step::Learn | Step::DetectChange | Step::Recommend => learners::write_select(step, input),
+            Step::Regress | Step::Outputs(_) => {
+                learners::write_select(step, &self.name_view(format!("SELECT *, {} FROM {input}", learners::FEATURES)))
+            }
             Step::Filter(least) => format!("SELECT * FROM {input} WHERE v > {least}"),
             Step::Rekey(keys) => format!("SELECT id, CAST(MOD(v, {keys}) AS INT) AS k, v, x, ts FROM {input}"),
             Step::Unnest => format!(
@@ -72,11 +83,11 @@ impl SqlWriter {
                 let id = write_key_text(keys);
                 let keys = keys.replace('k', "t.k");
                 format!(
-                    "SELECT {id} AS id, MOD(t.k, 2) AS k, {aggregates}, {NO_TIME} AS ts FROM {input} AS t GROUP BY {keys}"
+                    "SELECT {id} AS id, MOD(t.k, 2) AS k, {aggregates}, {no_time} AS ts FROM {input} AS t GROUP BY {keys}"
                 )
             }
             Step::Distinct => format!(
-                "SELECT {KEY_AND_VALUE_TEXT} AS id, k, v, 1e0 AS x, {NO_TIME} AS ts FROM (SELECT DISTINCT {} FROM {input})",
+                "SELECT {KEY_AND_VALUE_TEXT} AS id, k, v, 1e0 AS x, {no_time} AS ts FROM (SELECT DISTINCT {} FROM {input})",
                 if self.has_second_key_first == Some(true) { "v, k" } else { "k, v" }
             ),
             Step::TopN { limit, numbered } => {
@@ -99,6 +110,7 @@ impl SqlWriter {
                     Frame::Rows => "ROWS BETWEEN 2",
                     Frame::Range => "RANGE BETWEEN INTERVAL '2' SECOND",
                     Frame::Unbounded => "RANGE BETWEEN UNBOUNDED",
+                    Frame::AllRows => "ROWS BETWEEN UNBOUNDED",
                 };
                 let over = format!(" OVER (PARTITION BY k ORDER BY ts {start} PRECEDING AND CURRENT ROW)");
                 format!("SELECT id, k, {}, ts FROM {input}", write_aggregates(aggregate, &over))
@@ -111,17 +123,6 @@ impl SqlWriter {
                 "SELECT l.id, l.k, {JOINED} FROM (SELECT *, PROCTIME() AS arrived FROM {input}) AS l \
                  {join:?} JOIN looked_up FOR SYSTEM_TIME AS OF l.arrived AS r ON CAST(l.k AS INT) = r.k"
             ),
-            Step::Climb => format!(
-                "SELECT id, k, v, x, ts FROM {input} MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts \
-                 MEASURES high.id AS id, COUNT(mid.v) AS v, low.x AS x, MATCH_ROWTIME() AS ts AFTER MATCH SKIP TO NEXT ROW \
-                 PATTERN (low mid* high) WITHIN INTERVAL '6' SECOND \
-                 DEFINE low AS low.v < 3, mid AS mid.v IN (3, 4), high AS high.v > 4)"
-            ),
-            Step::Pattern => format!(
-                "SELECT id, k, v, x, ts FROM {input} MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts \
-                 MEASURES high.id AS id, low.v AS v, high.x AS x, MATCH_ROWTIME() AS ts AFTER MATCH SKIP PAST LAST ROW \
-                 PATTERN (low high) DEFINE high AS high.v > low.v)"
-            ),
             Step::BroadcastJoin(join) => {
                 self.tables.insert(Table::File);
                 format!(
@@ -132,39 +133,17 @@ impl SqlWriter {
             Step::SetEventTime => {
                 format!("SELECT * FROM SET_EVENT_TIME(TABLE {input}, DESCRIPTOR(ts), INTERVAL '2' SECOND)")
             }
-            Step::CounterIncrease { max_step } => group_by_window(
-                Window::Tumble,
-                input,
-                "k",
-                &format!("COUNT(*) AS v, COUNTER_INCREASE(v, ts, max_step => {max_step}) AS x"),
-            ),
-            Step::Resample => format!(
-                "SELECT id || DATE_FORMAT(ts, 'mmss') AS id, k, v, x, ts FROM RESAMPLE(TABLE {input} PARTITION BY k, \
-                 DESCRIPTOR(ts), INTERVAL '2' SECOND, max_age => INTERVAL '3' SECOND) WHERE id IS NOT NULL"
-            ),
-            Step::Learn => format!(
-                "SELECT id, k, v, x, ts FROM ML_LEARN(TABLE {input} PARTITION BY k, MODEL usual, DESCRIPTOR(v)) \
-                 WHERE score IS NULL OR score >= 0"
-            ),
-            Step::DetectChange => format!(
-                "SELECT id, k, v, x, ts FROM ML_CHANGE(TABLE {input} PARTITION BY k, DESCRIPTOR(v), 'adwin') \
-                 WHERE changed OR id <> ''"
-            ),
-            Step::Recommend => format!(
-                "SELECT id, k, v, x, ts FROM ML_RECOMMEND(TABLE {input} PARTITION BY k, DESCRIPTOR(v)) \
-                 WHERE items IS NULL OR CARDINALITY(items) <= 10"
-            ),
             Step::Function => format!("SELECT id, k, shift(CAST(v AS BIGINT)) AS v, x, ts FROM {input}"),
             Step::Predict => format!(
                 "SELECT id, k, CAST(y AS BIGINT) AS v, x, ts FROM ML_PREDICT(TABLE {input}, MODEL successor, DESCRIPTOR(v))"
             ),
             Step::Total(aggregate) => format!(
-                "SELECT 'all' AS id, 0 AS k, {}, {NO_TIME} AS ts FROM {input} HAVING COUNT(*) > 0",
+                "SELECT 'all' AS id, 0 AS k, {}, {no_time} AS ts FROM {input} HAVING COUNT(*) > 0",
                 write_aggregates(aggregate, "")
             ),
             Step::Limit => format!("SELECT * FROM {input} ORDER BY v, id LIMIT 2 OFFSET 1"),
             Step::TopCounts => format!(
-                "SELECT {KEY_AND_VALUE_TEXT} AS id, k, c AS v, 1e0 AS x, {NO_TIME} AS ts FROM (\
+                "SELECT {KEY_AND_VALUE_TEXT} AS id, k, c AS v, 1e0 AS x, {no_time} AS ts FROM (\
                  SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY c DESC, v) AS n \
                  FROM (SELECT k, v, COUNT(*) AS c FROM {input} GROUP BY k, v)) WHERE n <= 2"
             ),
@@ -178,11 +157,12 @@ impl SqlWriter {
                 write_rank("v", &write_window(Window::Tumble, input), "window_start, window_end, k ORDER BY ts DESC", 1)
             }
             Step::WindowRows(window) => format!(
-                "SELECT id || '@' || DATE_FORMAT(window_end, 'mmssSSS') AS id, k, v, x, window_start AS ts FROM {}",
+                "SELECT id || '@' || DATE_FORMAT(window_end, 'mmssSSS') AS id, k, v, x, CAST(window_start AS {}) AS ts FROM {}",
+                self.time_type,
                 write_window(window, input)
             ),
             Step::ClockWindow => format!(
-                "SELECT {KEY_TEXT} AS id, k, SUM(n) AS v, 1e0 AS x, {NO_TIME} AS ts FROM (SELECT k, COUNT(*) AS n \
+                "SELECT {KEY_TEXT} AS id, k, SUM(n) AS v, 1e0 AS x, {no_time} AS ts FROM (SELECT k, COUNT(*) AS n \
                  FROM TUMBLE(TABLE {}, DESCRIPTOR(arrived), INTERVAL '2' SECOND) GROUP BY k, window_start, window_end) GROUP BY k",
                 self.add_arrival_time(input)
             ),
@@ -194,24 +174,6 @@ impl SqlWriter {
             }
             Step::FirstArrival => write_rank("v", &self.add_arrival_time(input), "k, v ORDER BY arrived", 1),
             Step::LastArrival => write_rank("v", &self.add_arrival_time(input), "k ORDER BY arrived DESC", 1),
-            Step::Streak => format!(
-                "SELECT id, k, v, x, ts FROM {input} MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts \
-                 MEASURES low.id AS id, SUM(high.v) AS v, FIRST(high.x) AS x, MATCH_ROWTIME() AS ts \
-                 AFTER MATCH SKIP PAST LAST ROW PATTERN (high{{2,}} low) DEFINE high AS high.v >= 3, low AS low.v < 3)"
-            ),
-            Step::Echo => format!(
-                "SELECT id, k, v, x, ts FROM {input} MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts \
-                 MEASURES echo.id AS id, COUNT(gap.id) AS v, head.x AS x, MATCH_ROWTIME() AS ts \
-                 AFTER MATCH SKIP PAST LAST ROW PATTERN (head gap{{,3}}? echo) WITHIN INTERVAL '6' SECOND \
-                 DEFINE echo AS MOD(echo.v, 4) = MOD(head.v, 4))"
-            ),
-            Step::Integral(window) => group_by_window(
-                window,
-                input,
-                "k",
-                "COALESCE(COUNT_CHANGES(v, ts), 0) AS v, \
-                 COALESCE(TIME_INTEGRAL(v, ts, INTERVAL '1' SECOND, max_age => INTERVAL '3' SECOND), 0e0) AS x",
-            ),
             Step::RuleJoin(join) => {
                 self.tables.insert(Table::Upserts);
                 format!(
@@ -220,6 +182,59 @@ impl SqlWriter {
                     self.add_arrival_time(input)
                 )
             }
+            Step::Items => format!(
+                "SELECT id || ':' || COALESCE(CAST(n AS STRING), '') AS id, k, item AS v, x, ts \
+                 FROM (SELECT *, CASE WHEN v >= 0 THEN ARRAY_REMOVE(ARRAY[v, MOD(v, 3)], 0) END AS items FROM {input}) AS t \
+                 LEFT JOIN UNNEST(t.items) WITH ORDINALITY AS u (item, n) ON TRUE"
+            ),
+            Step::UnequalBroadcast(join) => {
+                self.tables.insert(Table::File);
+                format!(
+                    "SELECT {PAIR}, {JOINED} FROM {} AS l {join:?} JOIN `File` FOR SYSTEM_TIME AS OF l.arrived AS r ON l.v > r.v",
+                    self.add_arrival_time(input)
+                )
+            }
+            Step::VersionJoin(join) => {
+                self.tables.insert(Table::Upserts);
+                format!(
+                    "SELECT l.id, l.k, {JOINED} FROM {input} AS l \
+                     {join:?} JOIN `Upserts` FOR SYSTEM_TIME AS OF l.ts AS r ON CAST(l.k AS STRING) = r.id AND l.v <> r.v"
+                )
+            }
+            Step::WindowTotal(window, aggregate) => format!(
+                "SELECT '0@' || {SPAN_TEXT} AS id, 0 AS k, {}, window_time AS ts FROM {} GROUP BY window_start, window_end, window_time",
+                write_aggregates(aggregate, ""),
+                write_window(window, input)
+            ),
+            Step::WindowLeaders => format!(
+                "SELECT {KEY_TEXT} || '@' || {SPAN_TEXT} AS id, k, c + n AS v, 1e0 AS x, {no_time} AS ts FROM (\
+                 SELECT *, ROW_NUMBER() OVER (PARTITION BY window_start, window_end ORDER BY c DESC, k) AS n \
+                 FROM (SELECT k, window_start, window_end, COUNT(*) AS c FROM {} GROUP BY k, window_start, window_end)) WHERE n <= 2",
+                write_window(Window::Tumble, input)
+            ),
+            Step::MixedFrames => format!(
+                "SELECT id, k, SUM(v) OVER ({BY_KEY_AND_TIME} ROWS 1 PRECEDING) + LAG(v, 3, 5) OVER ({BY_KEY_AND_TIME}) \
+                 + COALESCE(LAG(v) OVER ({BY_KEY_AND_TIME}), 0) AS v, \
+                 CAST(COUNT(*) OVER ({BY_KEY_AND_TIME} RANGE INTERVAL '1' SECOND PRECEDING) AS DOUBLE) AS x, ts FROM {input}"
+            ),
+            Step::Ranking => format!(
+                "SELECT id, k, RANK() OVER w + DENSE_RANK() OVER w AS v, x, ts FROM {input} WINDOW w AS ({BY_KEY_AND_TIME})"
+            ),
+            Step::ArrivalOver(aggregate) => format!(
+                "SELECT id, k, {}, ts FROM {}",
+                write_aggregates(aggregate, " OVER (PARTITION BY k ORDER BY arrived ROWS 2 PRECEDING)"),
+                self.add_arrival_time(input)
+            ),
+            Step::RunningRank => {
+                format!("SELECT id, k, ROW_NUMBER() OVER (PARTITION BY k ORDER BY id) AS v, x, ts FROM {input}")
+            }
+            Step::TopTies { limit } => write_rank("v", input, "k ORDER BY v", limit),
+            Step::WindowTies => write_rank(
+                "v + n AS v",
+                &write_window(Window::Tumble, input),
+                "window_start, window_end, k ORDER BY v DESC",
+                2,
+            ),
             other => unreachable!("{other:?} does not have one input"),
         }
     }
@@ -237,22 +252,17 @@ impl SqlWriter {
 
     fn write_binary(&mut self, step: Step, left: &str, right: &str) -> String {
         let hint = if self.has_ttl { "/*+ STATE_TTL('l' = '0 s', 'r' = '0 s') */ " } else { "" };
-        let on = match step {
-            Step::FilteredJoin(_) => "l.k = r.k AND l.v <= r.v",
-            Step::NullSafeJoin(_) => "l.k IS NOT DISTINCT FROM r.k",
-            Step::IntervalJoin(_) => {
-                "l.k = r.k AND r.ts BETWEEN l.ts - INTERVAL '1' SECOND AND l.ts + INTERVAL '2' SECOND"
-            }
-            Step::WindowJoin(_) => "l.k = r.k AND l.window_start = r.window_start AND l.window_end = r.window_end",
-            _ => "l.k = r.k",
-        };
+        let no_time = format!("CAST(NULL AS {})", self.time_type);
+        let on = write_join_condition(step);
         let [left, right] = &[left, right].map(|input| match step {
             Step::WindowJoin(_) => format!("(SELECT * FROM {})", write_window(Window::Tumble, input)),
+            Step::HopJoin(_) => format!(
+                "(SELECT id || '@' || DATE_FORMAT(window_end, 'mmssSSS') AS id, k, v, x, ts, window_start, window_end FROM {})",
+                write_window(Window::Hop, input)
+            ),
             _ => input.into(),
         });
-        let pair = format!(
-            "'(' || COALESCE(l.id, '') || ',' || COALESCE(r.id, '') || ')' AS id, COALESCE(l.k, r.k) AS k, {JOINED}"
-        );
+        let pair = format!("{PAIR}, {JOINED}");
 
         match step {
             Step::Union => format!(
@@ -263,6 +273,8 @@ impl SqlWriter {
             | Step::NullSafeJoin(join)
             | Step::IntervalJoin(join)
             | Step::WindowJoin(join)
+            | Step::HopJoin(join)
+            | Step::RangeJoin { join, .. }
                 if matches!(join, JoinType::Semi | JoinType::Anti) =>
             {
                 let not = if join == JoinType::Anti { "NOT " } else { "" };
@@ -276,7 +288,7 @@ impl SqlWriter {
             Step::Enrich(join) => format!(
                 "SELECT {hint}l.id, l.k, {JOINED} FROM {left} AS l {join:?} JOIN {right} AS r ON CAST(l.k AS STRING) = r.id"
             ),
-            Step::IntervalJoin(join) | Step::WindowJoin(join) => {
+            Step::IntervalJoin(join) | Step::WindowJoin(join) | Step::HopJoin(join) | Step::RangeJoin { join, .. } => {
                 format!("SELECT {pair} FROM {left} AS l {join:?} JOIN {right} AS r ON {on}")
             }
             Step::BackwardJoin => format!(
@@ -284,7 +296,7 @@ impl SqlWriter {
                 pair.replace("l.ts", "r.ts")
             ),
             Step::SetOperation { intersects, all } => format!(
-                "SELECT {KEY_AND_VALUE_TEXT} AS id, k, COUNT(*) AS v, 1e0 AS x, {NO_TIME} AS ts \
+                "SELECT {KEY_AND_VALUE_TEXT} AS id, k, COUNT(*) AS v, 1e0 AS x, {no_time} AS ts \
                  FROM (SELECT k, v FROM {left} {}{} SELECT k, v FROM {right}) AS t GROUP BY t.k, t.v",
                 if intersects { "INTERSECT" } else { "EXCEPT" },
                 if all { " ALL" } else { "" }
@@ -303,16 +315,35 @@ impl SqlWriter {
 }
 
 const JOINED: &str = "COALESCE(l.v, 0) + COALESCE(r.v, 0) AS v, l.x, l.ts";
+const PAIR: &str = "'(' || COALESCE(l.id, '') || ',' || COALESCE(r.id, '') || ')' AS id, COALESCE(l.k, r.k) AS k";
+const SPAN_TEXT: &str = "DATE_FORMAT(window_start, 'mmssSSS-') || DATE_FORMAT(window_end, 'mmssSSS')";
+
+fn write_join_condition(step: Step) -> String {
+    let same_window = "l.k = r.k AND l.window_start = r.window_start AND l.window_end = r.window_end";
+    let shift =
+        |ms: i64| format!("l.ts {} INTERVAL '{}' SECOND", if ms < 0 { '-' } else { '+' }, ms.abs() as f64 / 1e3);
+    let between = |least_ms, most_ms| format!("l.k = r.k AND r.ts BETWEEN {} AND {}", shift(least_ms), shift(most_ms));
+
+    match step {
+        Step::FilteredJoin(_) => "l.k = r.k AND l.v <= r.v".into(),
+        Step::NullSafeJoin(_) => "l.k IS NOT DISTINCT FROM r.k".into(),
+        Step::IntervalJoin(_) => between(-1_000, 2_000),
+        Step::RangeJoin { least_ms, most_ms, .. } => format!("{} AND l.v <> r.v", between(least_ms, most_ms)),
+        Step::WindowJoin(_) => same_window.into(),
+        Step::HopJoin(_) => format!("{same_window} AND l.v <= r.v"),
+        _ => "l.k = r.k".into(),
+    }
+}
 
 fn write_key_text(keys: &str) -> &'static str {
     if keys == "k" { KEY_TEXT } else { BOTH_KEYS_TEXT }
 }
 
-fn group_by_window(window: Window, input: &str, keys: &str, aggregates: &str) -> String {
+pub(super) fn group_by_window(window: Window, input: &str, keys: &str, aggregates: &str) -> String {
     let key_text = write_key_text(keys);
     let windows = write_window(window, input).replace("PARTITION BY k", &format!("PARTITION BY ({keys})"));
     format!(
-        "SELECT {key_text} || '@' || DATE_FORMAT(window_start, 'mmssSSS-') || DATE_FORMAT(window_end, 'mmssSSS') AS id, \
+        "SELECT {key_text} || '@' || {SPAN_TEXT} AS id, \
          k, {aggregates}, window_time AS ts FROM {windows} GROUP BY {keys}, window_start, window_end, window_time"
     )
 }
@@ -323,50 +354,18 @@ fn write_rank(value: &str, input: &str, over: &str, limit: usize) -> String {
     )
 }
 
-fn write_aggregates(aggregate: Aggregate, over: &str) -> String {
-    // `@` marks the place of the OVER clause.
-    let [of_v, of_x] = match aggregate {
-        Aggregate::Sum => ["SUM(v)@", "SUM(x)@"],
-        Aggregate::Max => ["MAX(v)@", "MAX(x)@"],
-        Aggregate::Count => ["COUNT(*)@", "AVG(x)@"],
-        Aggregate::Distinct => ["COUNT(DISTINCT v)@", "SUM(DISTINCT x)@"],
-        Aggregate::Average => ["AVG(v)@", "MIN(x)@"],
-        Aggregate::Variance => ["MIN(v)@", "VAR_POP(x)@"],
-        Aggregate::Median => ["SUM(DISTINCT v)@", "PERCENTILE(v, 0.5)@"],
-        Aggregate::Lists => ["CHAR_LENGTH(LISTAGG(id, '')@)", "CAST(CARDINALITY(ARRAY_AGG(id)@) AS DOUBLE)"],
-        Aggregate::Decimal => ["CAST(SUM(CAST(v AS DECIMAL(20, 2)))@ AS BIGINT)", "STDDEV_SAMP(CAST(v AS DOUBLE))@"],
-        Aggregate::Ends => ["FIRST_VALUE(COALESCE(v, 9))@", "LAST_VALUE(CAST(COALESCE(v, 9) AS DOUBLE))@"],
-    };
-    format!("{of_v} AS v, {of_x} AS x").replace('@', over)
-}
-
-/// The function of `v` with another argument or a filter, so that only these distinguish the two. Empty for other steps.
-pub fn write_extra_aggregate(step: Step) -> &'static str {
-    let aggregate = match step {
-        Step::Group(aggregate) | Step::Window(_, aggregate) => aggregate,
-        Step::CounterIncrease { .. } => Aggregate::Max,
-        _ => return "",
-    };
-    match aggregate {
-        Aggregate::Sum | Aggregate::Median | Aggregate::Lists | Aggregate::Decimal | Aggregate::Ends => {
-            "SUM(CHAR_LENGTH(id))"
-        }
-        Aggregate::Max => "MAX(CHAR_LENGTH(id))",
-        Aggregate::Count => "COUNT(*) FILTER (WHERE v > 3)",
-        Aggregate::Distinct => "COUNT(DISTINCT CHAR_LENGTH(id))",
-        Aggregate::Variance => "MIN(CHAR_LENGTH(id))",
-        Aggregate::Average => "AVG(CHAR_LENGTH(id))",
-    }
-}
-
 fn write_window(window: Window, input: &str) -> String {
-    match window {
-        Window::Tumble => format!("TUMBLE(TABLE {input}, DESCRIPTOR(ts), INTERVAL '2' SECOND)"),
-        Window::Offset => format!("TUMBLE(TABLE {input}, DESCRIPTOR(ts), INTERVAL '2' SECOND, INTERVAL '0.5' SECOND)"),
-        Window::Hop => format!("HOP(TABLE {input}, DESCRIPTOR(ts), INTERVAL '2' SECOND, INTERVAL '6' SECOND)"),
-        Window::Cumulate => {
-            format!("CUMULATE(TABLE {input}, DESCRIPTOR(ts), INTERVAL '2' SECOND, INTERVAL '6' SECOND)")
-        }
-        Window::Session => format!("SESSION(TABLE {input} PARTITION BY k, DESCRIPTOR(ts), INTERVAL '2.123' SECOND)"),
-    }
+    let (function, seconds): (&str, &[f64]) = match window {
+        Window::Tumble => ("TUMBLE", &[2.0]),
+        Window::Offset => ("TUMBLE", &[2.0, 0.5]),
+        Window::Hop => ("HOP", &[2.0, 6.0]),
+        Window::OffsetHop => ("HOP", &[2.0, 6.0, 0.5]),
+        Window::FineHop => ("HOP", &[0.25, 9.0]),
+        Window::Cumulate => ("CUMULATE", &[2.0, 6.0]),
+        Window::OffsetCumulate => ("CUMULATE", &[2.0, 6.0, 0.5]),
+        Window::Session => ("SESSION", &[2.123]),
+    };
+    let keys = if window == Window::Session { " PARTITION BY k" } else { "" };
+    let intervals: Vec<String> = seconds.iter().map(|seconds| format!("INTERVAL '{seconds}' SECOND")).collect();
+    format!("{function}(TABLE {input}{keys}, DESCRIPTOR(ts), {})", intervals.join(", "))
 }

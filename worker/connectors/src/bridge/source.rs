@@ -227,7 +227,7 @@ impl Source for BridgeSource {
         Some(self)
     }
 
-    fn beside(&mut self, others: Vec<Arc<OperatorMetrics>>) {
+    fn set_other_sources(&mut self, others: Vec<Arc<OperatorMetrics>>) {
         self.others = others;
     }
 

@@ -22,7 +22,7 @@ impl<'a> Builder<'a> {
             let id = of.subtask.operator;
             id != root.operator && matches!(of.role, OperatorRole::Source { .. }) && !is_copy(id)
         };
-        task.source.beside(self.metered.iter().filter(is_other).map(|of| of.metrics.clone()).collect());
+        task.source.set_other_sources(self.metered.iter().filter(is_other).map(|of| of.metrics.clone()).collect());
         for copy in self.plan.copies_joined_by(operator(self.plan, root.operator)?) {
             let here = self.metered.iter().find(|of| of.subtask.operator == copy);
             let apart = "a job that joins a copy of a table must run on one worker of its site; lower its parallelism";

@@ -114,7 +114,7 @@ impl TableCopySource {
 }
 
 impl Source for TableCopySource {
-    fn beside(&mut self, others: Vec<Arc<OperatorMetrics>>) {
+    fn set_other_sources(&mut self, others: Vec<Arc<OperatorMetrics>>) {
         self.others = others;
     }
 

@@ -1,0 +1,117 @@
+//! Generates the rows and faults of a scenario.
+
+use super::Generator;
+use crate::query::{Step, Table};
+use crate::scenario::{Edit, Event, Feature, WATERMARK_DELAY_MS, Write};
+use rand::Rng;
+use std::collections::VecDeque;
+
+/// With more such rows, a source would take its own clock for the wrong one.
+const FUTURE_ROWS_MAX: usize = 2;
+
+impl Generator {
+    fn generate_write(&mut self) -> Write {
+        let mut tables: Vec<Table> = self.inserts.iter().flat_map(|insert| insert.query.list_tables()).collect();
+        tables.retain(|table| *table != Table::File);
+
+        let x = match () {
+            () if self.uses(Feature::BadReadings, 0.1) => self.pick(&["NaN".into(), format!("{:e}", 2f64.powi(126))]),
+            () if self.uses(Feature::Nulls, 0.1) => "null".into(),
+            () => self.pick(&["0.1", "0.7", "20", "33.3"]).into(),
+        };
+        // event-time.md: rows with the time of the watermark may be emitted before the other rows with that time arrive.
+        let avoids_watermark = self.sorts_ties() || self.has_step(|step| matches!(step, Step::TemporalJoin(_)));
+        let longest_delay_ms = WATERMARK_DELAY_MS - i64::from(avoids_watermark);
+        let delay_ms = match () {
+            () if self.uses(Feature::LateRows, 0.2) => WATERMARK_DELAY_MS + self.pick(&[1, 1_000, 4_000]),
+            () if self.uses(Feature::Disorder, 0.4) => self.pick(&[250, 1_000, 2_000, longest_delay_ms]),
+            // The last millisecond of a window.
+            () if self.uses(Feature::Disorder, 0.2) => 1,
+            () => 0,
+        };
+
+        let keys = if self.features.contains(&Feature::FewKeys) { 1..3 } else { 0..4 };
+        // Without a gap, a row with the longest delay may have exactly the time of the watermark.
+        let has_no_gap = self.uses(Feature::Ties, 0.4) || delay_ms == WATERMARK_DELAY_MS && self.random.random();
+
+        Write {
+            table: self.pick(&tables),
+            id: self.random.random_range(0..5),
+            k: (!self.uses(Feature::Nulls, 0.1)).then(|| self.random.random_range(keys)),
+            v: (!self.uses(Feature::Nulls, 0.1)).then(|| self.random.random_range(0..8)),
+            x,
+            deletes: self.random.random_bool(0.2),
+            changes_id: !self.features.contains(&Feature::Ttl) && self.random.random_bool(0.2),
+            gap_ms: if has_no_gap { 0 } else { self.pick(&[250, 250, 500, 1_000, 2_000]) },
+            delay_ms,
+            burst: if self.uses(Feature::Bursts, 0.07) { self.pick(&[70, 70, 300]) } else { 0 },
+            burst_step: self.pick(&[0, 1, 3]),
+            is_future: false,
+        }
+    }
+
+    pub(super) fn generate_events(&mut self, parallelisms: &[u32], mut edits: VecDeque<Edit>) -> Vec<Event> {
+        // With a TTL, pauses repeat rows.
+        let writes = if self.features.contains(&Feature::Ttl) { 8 } else { self.random.random_range(10..40) };
+        let once = 1.0 / f64::from(writes);
+
+        // These steps would carry their values through the years, or take the row's time for their watermark.
+        let accepts_future_rows = !self.has_step(|step| step.fills_gaps() || step == Step::SetEventTime);
+        let mut future_rows = 0;
+
+        let mut events = Vec::new();
+        for _ in 0..writes {
+            let mut write = self.generate_write();
+            write.is_future = accepts_future_rows
+                && future_rows < FUTURE_ROWS_MAX
+                && matches!(write.table, Table::A | Table::B)
+                && write.burst == 0
+                && self.uses(Feature::FutureRows, 2.0 * once);
+            future_rows += usize::from(write.is_future);
+            events.push(Event::Write(write));
+
+            if self.random.random() {
+                events.push(Event::Run(self.pick(&[3, 20, 200])));
+            }
+            if self.uses(Feature::ShortPauses, 4.0 * once) {
+                events.push(Event::Pause(self.pick(&[1, 2, 2, 4])));
+            } else if !self.features.contains(&Feature::ShortPauses) && self.uses(Feature::Pauses, 2.0 * once) {
+                events.push(Event::Pause(self.pick(&[2, 4, 7])));
+            }
+            if self.uses(Feature::Backlog, 2.0 * once) {
+                events.push(Event::Outage(self.pick(&[6, 12])));
+            }
+            if self.uses(Feature::Ttl, once) {
+                events.push(Event::Expire);
+            }
+            if self.uses(Feature::Checkpoints, 2.0 * once) {
+                events.push(Event::Commit);
+            }
+            if self.uses(Feature::Checkpoints, 4.0 * once) {
+                events.push(self.pick(&[
+                    Event::Checkpoint,
+                    Event::Checkpoint,
+                    Event::Checkpoint,
+                    Event::AbortCheckpoint,
+                ]));
+            }
+            if self.uses(Feature::Kills, 2.0 * once) {
+                events.push(Event::Kill);
+            }
+            if self.uses(Feature::Restarts, 1.5 * once) {
+                events.push(Event::Restart { stops: self.random.random(), parallelism: self.pick(parallelisms) });
+            }
+            if self.uses(Feature::ClockSteps, once) {
+                events.push(Event::StepClock(self.pick(&[-3_600, -2, 3_600])));
+            }
+            // Behind an idle gateway's cut link, rows are late.
+            if self.uses(Feature::Tiers, 3.0 * once) && !self.features.contains(&Feature::IdleTimeout) {
+                events.push(Event::ToggleLink(self.pick(&[0, 1])));
+            }
+            if self.uses(Feature::Edits, 2.5 * once) {
+                events.extend(edits.pop_front().map(Event::Edit));
+            }
+        }
+        events
+    }
+}

@@ -1,0 +1,122 @@
+//! Draws the steps of queries.
+
+use super::Generator;
+use crate::query::{Aggregate, Condition, Frame, JoinType, Learner, Pattern, Skip, Step, Table, Variable, Window};
+use crate::scenario::Feature;
+use rand::Rng;
+use rand::seq::IndexedRandom;
+
+impl Generator {
+    pub(super) fn pick_scan(&mut self) -> Step {
+        if self.uses(Feature::Changelogs, 0.5) {
+            return Step::Scan(self.pick(&[Table::Upserts, Table::Debezium]));
+        }
+
+        let table = self.pick(&[Table::A, Table::A, Table::B]);
+        match self.random.random_range(0..10) {
+            0 => Step::Scan(Table::File),
+            1 => Step::Values(self.pick(&[2, 3])),
+            2 => Step::HintedScan(table),
+            _ => Step::Scan(table),
+        }
+    }
+
+    pub(super) fn pick_step(&mut self) -> Step {
+        use crate::query::Window as Windows;
+        use Step::*;
+
+        let aggregate = if self.random.random() { self.pick(&Aggregate::COMMON) } else { self.pick(&Aggregate::RARE) };
+        let join = self.pick(&[JoinType::Inner, JoinType::Left]);
+        let pairing = self.pick(&[join, join, JoinType::Right, JoinType::Full]);
+        let any_join = self.pick(&[pairing, pairing, pairing, JoinType::Semi, JoinType::Anti]);
+        let number = self.pick(&[2, 3, 4]);
+        let limit = self.pick(&[1, 2, 3]);
+        let frame =
+            self.pick(&[Frame::Rows, Frame::Rows, Frame::Range, Frame::Range, Frame::Unbounded, Frame::AllRows]);
+        let learner = self.pick(&[
+            Learner::Baseline,
+            Learner::PageHinkley,
+            Learner::Recommender,
+            Learner::Policy,
+            Learner::ProposalCount,
+        ]);
+        let grid = self.pick_grid();
+        let window = self.pick(&[grid, grid, grid, Windows::Session]);
+        let least_ms = self.pick(&[-3_000, -1_000, 0, 500]);
+        let most_ms = least_ms + self.pick(&[0, 1_000, 2_500]);
+
+        // Each family has a weight, which its steps share.
+        let families: &[(u32, &[Step])] = &[
+            (3, &[Filter(number), Filter(number), Rekey(number)]),
+            (2, &[Unnest, Items, SumItems]),
+            (2, &[Union]),
+            (2, &[Function, Function, Predict]),
+            (6, &[Group(aggregate), Group(aggregate), Group(aggregate), Total(aggregate)]),
+            (2, &[Distinct, SetOperation { intersects: self.random.random(), all: self.random.random() }]),
+            (3, &[TopN { limit, numbered: self.random.random() }]),
+            (4, &[Limit, TopCounts, TopTies { limit }, RunningSum, RunningRank]),
+            (3, &[FirstRow, FirstRow, LastRow, LastRow, FirstArrival, LastArrival]),
+            (8, &[Window(window, aggregate)]),
+            (3, &[WindowTotal(grid, aggregate), WindowRows(window), WindowRows(Windows::Session), ClockWindow]),
+            (2, &[WindowTopN, WindowRank, WindowLastRow, WindowTies, WindowLeaders]),
+            (4, &[Over(frame, aggregate)]),
+            (2, &[Lag, Numbering, Ranking, MixedFrames, ArrivalOver(aggregate)]),
+            (1, &[Pattern, Climb, Streak, Echo]),
+            (5, &[Match(self.pick_pattern())]),
+            (5, &[Join(any_join), Join(any_join), FilteredJoin(any_join), Enrich(join), Enrich(join)]),
+            (1, &[NotIn, AboveMean, NullSafeJoin(any_join)]),
+            (3, &[IntervalJoin(any_join), BackwardJoin, RangeJoin { join: any_join, least_ms, most_ms }]),
+            (2, &[WindowJoin(any_join), HopJoin(any_join)]),
+            (3, &[TemporalJoin(join), VersionJoin(join)]),
+            (4, &[LookupJoin(join), BroadcastJoin(join), UnequalBroadcast(join), RuleJoin(join)]),
+            (3, &[CounterIncrease { max_step: number }, Gauge(grid), Rate(grid), SeriesTotal]),
+            (3, &[Resample, Interpolate, Integral(Windows::Tumble), Integral(Windows::Session)]),
+            (2, &[SetEventTime, SetEventTime, Learn, DetectChange, Recommend]),
+            (3, &[Regress, Outputs(learner), Outputs(learner)]),
+        ];
+        let (_, steps) = families.choose_weighted(&mut self.random, |(weight, _)| *weight).expect("positive weights");
+        self.pick(steps)
+    }
+
+    fn pick_grid(&mut self) -> Window {
+        let rare = self.pick(&[Window::OffsetHop, Window::OffsetCumulate, Window::FineHop]);
+        self.pick(&[Window::Tumble, Window::Offset, Window::Hop, Window::Cumulate, rare])
+    }
+
+    fn pick_pattern(&mut self) -> Pattern {
+        let reads_other_rows = self.random.random();
+        loop {
+            let mut variables = [(); 3].map(|()| self.pick_variable(reads_other_rows));
+            variables[2].is_greedy = false;
+
+            let skip = self.pick(&[Skip::PastLastRow, Skip::ToNextRow, Skip::ToFirst, Skip::ToLast]);
+            let pattern = Pattern { variables, skip, has_time_limit: self.random.random_bool(0.6) };
+            if pattern.is_valid() {
+                return pattern;
+            }
+        }
+    }
+
+    fn pick_variable(&mut self, reads_other_rows: bool) -> Variable {
+        use Condition::*;
+
+        let (least, most) = self.pick(&[
+            (1, Some(1)),
+            (1, Some(1)),
+            (2, Some(2)),
+            (0, Some(1)),
+            (0, Some(2)),
+            (1, Some(2)),
+            (2, Some(3)),
+            (0, None),
+            (1, None),
+            (2, None),
+        ]);
+        let condition = if reads_other_rows && self.random.random_bool(0.6) {
+            self.pick(&[Rises, StaysNear, HasParity, Changes, SumBelow(9), IsSoon])
+        } else {
+            self.pick(&[Any, Above(1), Above(3), Below(4), Below(6)])
+        };
+        Variable { least, most, is_greedy: self.random.random(), condition }
+    }
+}

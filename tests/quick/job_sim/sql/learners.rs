@@ -1,0 +1,63 @@
+//! Writes the models and SELECTs of learners and detectors.
+
+use crate::query::{Learner, Step};
+
+/// The columns that a view adds for the learners whose outputs are checked.
+pub const FEATURES: &str = "CAST(MOD(v, 3) AS INT) AS w, CAST(NULLIF(v, 5) AS DOUBLE) AS goal, v = 7 AS serviced";
+
+pub fn declare_model(step: Step) -> Option<String> {
+    let (signature, options) = match step {
+        Step::Learn => ("usual INPUT (v DOUBLE) OUTPUT (score DOUBLE)", "'mahalanobis'"),
+        Step::Regress => ("line INPUT (w DOUBLE) OUTPUT (guess DOUBLE)", "'linear-regression', 'scale' = 'none'"),
+        Step::Outputs(Learner::Baseline) => (
+            "baseline INPUT (v DOUBLE) OUTPUT (score DOUBLE)",
+            "'mahalanobis', 'warm-up.rows' = '3', 'adapt' = 'always'",
+        ),
+        Step::Outputs(Learner::Policy) => (
+            "policy INPUT (w INT) OUTPUT (move BIGINT, worth DOUBLE)",
+            "'q-learning', 'actions' = '3', 'explore' = '0', 'range.w' = '0, 2'",
+        ),
+        _ => return None,
+    };
+    Some(format!("CREATE MODEL {signature} WITH ('provider' = 'learn', 'algorithm' = {options})"))
+}
+
+pub fn write_select(step: Step, input: &str) -> String {
+    match step {
+        Step::Learn => format!(
+            "SELECT id, k, v, x, ts FROM ML_LEARN(TABLE {input} PARTITION BY k, MODEL usual, DESCRIPTOR(v)) \
+                 WHERE score IS NULL OR score >= 0"
+        ),
+        Step::DetectChange => format!(
+            "SELECT id, k, v, x, ts FROM ML_CHANGE(TABLE {input} PARTITION BY k, DESCRIPTOR(v), 'adwin') \
+                 WHERE changed OR id <> ''"
+        ),
+        Step::Recommend => format!(
+            "SELECT id, k, v, x, ts FROM ML_RECOMMEND(TABLE {input} PARTITION BY k, DESCRIPTOR(v)) \
+                 WHERE items IS NULL OR CARDINALITY(items) <= 10"
+        ),
+        Step::Regress => format!(
+            "SELECT id, k, v, ABS(guess) AS x, ts FROM ML_LEARN(TABLE {input} PARTITION BY k, MODEL line, DESCRIPTOR(goal), DESCRIPTOR(w))"
+        ),
+        Step::Outputs(Learner::Baseline) => format!(
+            "SELECT id, k, v, LEAST(score, 1e3) AS x, ts \
+             FROM ML_LEARN(TABLE {input} PARTITION BY k, MODEL baseline, DESCRIPTOR(v), MAP['reset', 'serviced'])"
+        ),
+        Step::Outputs(Learner::PageHinkley) => format!(
+            "SELECT id, k, CAST(changed AS INT) AS v, x, ts \
+             FROM ML_CHANGE(TABLE {input} PARTITION BY k, DESCRIPTOR(v), 'page-hinkley', MAP['threshold', '3'])"
+        ),
+        Step::Outputs(Learner::Recommender) => format!(
+            "SELECT id, k, items[1] + 10 * COALESCE(items[2], 0) AS v, x, ts \
+             FROM ML_RECOMMEND(TABLE {input} PARTITION BY k, DESCRIPTOR(v), MAP['history', '2', 'remember', '3', 'count', '2'])"
+        ),
+        Step::Outputs(Learner::ProposalCount) => format!(
+            "SELECT id, k, CARDINALITY(items) AS v, x, ts FROM ML_RECOMMEND(TABLE {input} PARTITION BY k, DESCRIPTOR(v), MAP['count', '20'])"
+        ),
+        Step::Outputs(Learner::Policy) => format!(
+            "SELECT id, k, move AS v, ABS(worth) AS x, ts \
+             FROM ML_LEARN(TABLE {input} PARTITION BY k, MODEL policy, DESCRIPTOR(goal), DESCRIPTOR(w))"
+        ),
+        other => unreachable!("{other:?} is no learner"),
+    }
+}

@@ -1,0 +1,80 @@
+//! Writes the SELECTs with `MATCH_RECOGNIZE`.
+
+use crate::query::{Condition, Pattern, Skip, Step, Variable};
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+pub fn write_select(step: Step, input: &str) -> String {
+    match step {
+        Step::Climb => format!(
+            "SELECT id, k, v, x, ts FROM {input} MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts \
+                 MEASURES high.id AS id, COUNT(mid.v) AS v, low.x AS x, MATCH_ROWTIME() AS ts AFTER MATCH SKIP TO NEXT ROW \
+                 PATTERN (low mid* high) WITHIN INTERVAL '6' SECOND \
+                 DEFINE low AS low.v < 3, mid AS mid.v IN (3, 4), high AS high.v > 4)"
+        ),
+        Step::Pattern => format!(
+            "SELECT id, k, v, x, ts FROM {input} MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts \
+                 MEASURES high.id AS id, low.v AS v, high.x AS x, MATCH_ROWTIME() AS ts AFTER MATCH SKIP PAST LAST ROW \
+                 PATTERN (low high) DEFINE high AS high.v > low.v)"
+        ),
+        Step::Streak => format!(
+            "SELECT id, k, v, x, ts FROM {input} MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts \
+                 MEASURES low.id AS id, SUM(high.v) AS v, FIRST(high.x) AS x, MATCH_ROWTIME() AS ts \
+                 AFTER MATCH SKIP PAST LAST ROW PATTERN (high{{2,}} low) DEFINE high AS high.v >= 3, low AS low.v < 3)"
+        ),
+        Step::Echo => format!(
+            "SELECT id, k, v, x, ts FROM {input} MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts \
+                 MEASURES echo.id AS id, COUNT(gap.id) AS v, head.x AS x, MATCH_ROWTIME() AS ts \
+                 AFTER MATCH SKIP PAST LAST ROW PATTERN (head gap{{,3}}? echo) WITHIN INTERVAL '6' SECOND \
+                 DEFINE echo AS MOD(echo.v, 4) = MOD(head.v, 4))"
+        ),
+        Step::Match(pattern) => write_pattern(pattern, input),
+        other => unreachable!("{other:?} is no pattern"),
+    }
+}
+
+fn write_pattern(Pattern { variables, skip, has_time_limit }: Pattern, input: &str) -> String {
+    let skip = match skip {
+        Skip::PastLastRow => "PAST LAST ROW",
+        Skip::ToNextRow => "TO NEXT ROW",
+        Skip::ToFirst => "TO FIRST b",
+        Skip::ToLast => "TO LAST b",
+    };
+    let within = if has_time_limit { " WITHIN INTERVAL '6' SECOND" } else { "" };
+    let sequence: Vec<String> = variables.iter().zip(NAMES).map(|(variable, name)| quantify(variable, name)).collect();
+    let define =
+        |(variable, name): (&Variable, &str)| format!("{name} AS {}", write_condition(variable.condition, name));
+    let definitions: Vec<String> = variables.iter().zip(NAMES).map(define).collect();
+
+    format!(
+        "SELECT id, k, v, x, ts FROM {input} MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts \
+         MEASURES FIRST(id) AS id, COUNT(a.id) + 3 * COUNT(b.id) + COUNT(c.id) AS v, \
+         CAST(COALESCE(SUM(b.v), 0) + 10 * COALESCE(LAST(b.v, 1), 0) + 100 * COALESCE(FIRST(c.v), 0) AS DOUBLE) AS x, \
+         MATCH_ROWTIME() AS ts AFTER MATCH SKIP {skip} PATTERN ({}){within} DEFINE {})",
+        sequence.join(" "),
+        definitions.join(", ")
+    )
+}
+
+fn quantify(&Variable { least, most, is_greedy, .. }: &Variable, name: &str) -> String {
+    let reluctance = if is_greedy { "" } else { "?" };
+    match most {
+        Some(most) if most == least => format!("{name}{{{least}}}"),
+        Some(most) => format!("{name}{{{least},{most}}}{reluctance}"),
+        None => format!("{name}{{{least},}}{reluctance}"),
+    }
+}
+
+fn write_condition(condition: Condition, name: &str) -> String {
+    match condition {
+        Condition::Any => "TRUE".into(),
+        Condition::Above(limit) => format!("{name}.v > {limit}"),
+        Condition::Below(limit) => format!("{name}.v < {limit}"),
+        Condition::Rises => format!("NOT {name}.v < a.v"),
+        Condition::StaysNear => format!("ABS({name}.v - FIRST(a.v)) * 2 <= 5e0"),
+        Condition::HasParity => format!("MOD({name}.v + a.v, 2) = 0"),
+        Condition::Changes => format!("LAST({name}.v, 1) IS NULL OR {name}.v <> LAST({name}.v, 1)"),
+        Condition::SumBelow(limit) => format!("SUM({name}.v) < {limit}"),
+        Condition::IsSoon => format!("{name}.v IS NOT NULL AND {name}.ts <= FIRST(a.ts) + INTERVAL '3' SECOND"),
+    }
+}
