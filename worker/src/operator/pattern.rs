@@ -231,6 +231,10 @@ impl StreamOperator for MatchRecognizeOperator {
         self.rows.restore(store, blobs.is_empty())
     }
 
+    fn memory_bytes(&self) -> usize {
+        self.rows.memory_bytes() + self.held.as_ref().map_or(0, |held| held.memory_bytes)
+    }
+
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.rows)
     }

@@ -3,27 +3,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The estimated memory per key in addition to the two copies of its bytes.
+const OVERHEAD: usize = 96;
+
 /// For each key with held-back matches, a time that none of them precedes.
 pub struct HeldMatches {
     by_key: BTreeMap<Box<[u8]>, i64>,
     by_time: BTreeSet<(i64, Box<[u8]>)>,
+    pub memory_bytes: usize,
     /// The watermark for the operator's output. It never decreases.
     pub watermark: i64,
 }
 
 impl HeldMatches {
     pub fn new() -> HeldMatches {
-        HeldMatches { by_key: BTreeMap::new(), by_time: BTreeSet::new(), watermark: i64::MIN }
+        HeldMatches { by_key: BTreeMap::new(), by_time: BTreeSet::new(), memory_bytes: 0, watermark: i64::MIN }
     }
 
     /// Records the time of an encoded key's held-back matches, or that it has none.
     pub fn record(&mut self, key: &[u8], time_ms: Option<i64>) {
+        let entry_bytes = 2 * key.len() + OVERHEAD;
         if let Some((key, previous_ms)) = self.by_key.remove_entry(key) {
             self.by_time.remove(&(previous_ms, key));
+            self.memory_bytes -= entry_bytes;
         }
         if let Some(time_ms) = time_ms {
             self.by_key.insert(key.into(), time_ms);
             self.by_time.insert((time_ms, key.into()));
+            self.memory_bytes += entry_bytes;
         }
     }
 
