@@ -6,6 +6,7 @@
 //! expressions below filters (sources decode whole columns anyway).
 
 pub mod align;
+mod common_expressions;
 pub mod decorrelate;
 pub mod divisors;
 mod filters;
@@ -20,7 +21,6 @@ use datafusion_common::{DFSchemaRef, DataFusionError, Result};
 use datafusion_expr::simplify::SimplifyContext;
 use datafusion_expr::{Expr, LogicalPlan};
 use datafusion_optimizer::analyzer::Analyzer;
-use datafusion_optimizer::common_subexpr_eliminate::CommonSubexprEliminate;
 use datafusion_optimizer::decorrelate_predicate_subquery::DecorrelatePredicateSubquery;
 use datafusion_optimizer::eliminate_cross_join::EliminateCrossJoin;
 use datafusion_optimizer::eliminate_duplicated_expr::EliminateDuplicatedExpr;
@@ -80,7 +80,7 @@ fn by_rules(plan: LogicalPlan, local: bool) -> Result<LogicalPlan> {
         Arc::new(EliminateCrossJoin::new()),
         Arc::new(EliminateOuterJoin::new()),
         Arc::new(filters::PushDownSmallFilter::default()),
-        Arc::new(CommonSubexprEliminate::new()),
+        Arc::new(common_expressions::ShareCommonExpressions::default()),
         Arc::new(OptimizeProjections::new()),
     ];
     if has_subquery {
