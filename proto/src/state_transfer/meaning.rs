@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The version of the planner's wording in a [`StateMeaning`]. It must be raised whenever the same SQL gets other words,
 /// or jobs with unchanged SQL would not find their state. Across versions, an equal operator id is trusted.
-pub const MEANING_VERSION: u32 = 1;
+pub const MEANING_VERSION: u32 = 2;
 
 /// The meaning of each source, stateful operator and changelog sink, by operator id.
 pub type StateMeanings = BTreeMap<OperatorId, StateMeaning>;

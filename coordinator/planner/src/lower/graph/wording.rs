@@ -43,7 +43,20 @@ pub fn expression(expr: &Expr, columns: &[String], with_modules: bool) -> String
 
     let mut expr = expr.clone();
     escape(&mut expr, with_modules);
-    brief(id::named(&id::expression(&expr), |column| columns.get(column).map(|name| format!("`{name}`"))))
+    let text = escape_field_names(&id::expression(&expr));
+    brief(id::named(&text, |column| columns.get(column).map(|name| format!("`{name}`"))))
+}
+
+/// Keeps the end of a field's name, as in `ROW<EXPR$1 INT>`, from being read as a column.
+fn escape_field_names(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for part in text.split_inclusive('$') {
+        escaped.push_str(part);
+        if part.strip_suffix('$').is_some_and(|name| name.ends_with(char::is_alphanumeric)) {
+            escaped.push(' ');
+        }
+    }
+    escaped
 }
 
 /// Keeps `$1` in a string from being read as a column, and makes the digests of modules visible.
