@@ -1,6 +1,7 @@
 //! Windows that fired early, while the input was idle and the watermark had not reached their end. Their state is
 //! retained: if more rows arrive for one, it is emitted again with all its rows when event time passes its end.
 
+use super::blob::WindowAggregateBlob;
 use super::pane::SliceSpan;
 use super::{OperatorContext, WindowAggregateOperator};
 use crate::error::Result;
@@ -22,6 +23,17 @@ impl Default for EarlyFiredWindows {
 }
 
 impl EarlyFiredWindows {
+    /// A window counts as fired only if all checkpointed subtasks with rows in it had fired it. Otherwise it is emitted again.
+    pub(super) fn restore(&mut self, subtasks: &[WindowAggregateBlob]) {
+        let is_pending = |window @ &(end, start): &SliceSpan, subtask: &WindowAggregateBlob| {
+            !subtask.shown.contains(window)
+                && subtask.slices.iter().any(|((slice_end, _), _)| start < *slice_end && *slice_end <= end)
+        };
+
+        self.windows = subtasks.iter().flat_map(|subtask| &subtask.shown).copied().collect();
+        self.windows.retain(|window| !subtasks.iter().any(|subtask| is_pending(window, subtask)));
+    }
+
     /// Makes windows that fired early fire again because they got new rows. `inside` selects those windows.
     pub fn changed(&mut self, inside: impl Fn(&SliceSpan) -> bool) {
         self.due = i64::MIN;

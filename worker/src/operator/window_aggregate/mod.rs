@@ -19,8 +19,8 @@ use arrow_schema::{DataType as Arrow, SchemaRef, TimeUnit};
 use ef_proto::checkpoint::StateSummary;
 use ef_proto::plan::{self, AggregateCall, AggregateFunction, AggregationPhase, EdgeOutput, TimeDomain, WindowKind};
 use ef_proto::schema::{DataType, Schema};
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 mod batch_slices;
@@ -289,25 +289,20 @@ impl StreamOperator for WindowAggregateOperator {
 
     fn restore(&mut self, store: &mut dyn KeyedStateStore, blobs: &[Vec<u8>]) -> Result<()> {
         self.disk = store.kind() == StateStoreKind::Disk;
-        let mut spans = Vec::new();
-        let mut known: Option<(i64, BTreeSet<SliceSpan>)> = None;
-        for blob in blobs.iter().filter(|blob| !blob.is_empty()) {
-            let WindowAggregateBlob { progress, arrived, shown, slices } = blob::parse(blob, &self.key_groups)?;
-            // A window counts as fired early only if all checkpointed subtasks had fired it; otherwise it is emitted again.
-            known = Some(match known {
-                Some((least, all)) => (least.min(progress), all.intersection(&shown).copied().collect()),
-                None => (progress, shown),
-            });
-            self.arrived = self.arrived.max(arrived);
-            spans.extend(slices);
-        }
-        if let Some((progress, shown)) = known {
+        let blobs = blobs.iter().filter(|blob| !blob.is_empty()).map(|blob| blob::parse(blob, &self.key_groups));
+        let blobs = blobs.collect::<Result<Vec<WindowAggregateBlob>>>()?;
+
+        self.arrived = blobs.iter().map(|blob| blob.arrived).fold(self.arrived, u64::max);
+        if let Some(progress) = blobs.iter().map(|blob| blob.progress).min() {
             self.progress = progress;
             self.watermark = if progress == i64::MIN { progress } else { self.wall.instant(progress) };
-            self.shown.windows = shown;
+            self.shown.restore(&blobs);
         }
+
         if self.disk {
-            for (span, stored) in spans.into_iter().filter(|(_, stored)| !stored.is_empty()) {
+            for (span, stored) in
+                blobs.into_iter().flat_map(|blob| blob.slices).filter(|(_, stored)| !stored.is_empty())
+            {
                 let pane = self.pane(span)?;
                 pane.spilled = true;
                 pane.stored.extend(&stored);
