@@ -155,6 +155,11 @@ impl SourceEventTime {
     /// Restores the value of [`SourceEventTime::greatest_watermark`].
     pub fn restore_watermark(&mut self, watermark: Option<i64>) {
         self.partitions.restore_greatest(watermark);
+
+        // The input may end without another row.
+        if let (Some(newest_ms), Some(watermark), Some(times)) = (&mut self.newest_ms, watermark, &self.times) {
+            *newest_ms = watermark.saturating_add(times.delay_ms());
+        }
     }
 
     /// Returns the checkpoint blob: the source's position plus the rows that have not been emitted yet.
@@ -336,7 +341,8 @@ impl SourceEventTime {
                 let least = span.map(|(least, _)| time.millis(least));
                 recent.read(rows.num_rows() as u64, least, now_ms);
                 let ahead = source.and_then(|source| source.least_ahead(lane));
-                reached = ahead.or(least.map(|least| least.saturating_sub(time.delay_ms())));
+                // Even the oldest row of a batch may be too far in the future.
+                reached = ahead.or(least.map(|least| least.saturating_sub(time.delay_ms())).min(reached));
                 self.steps.push(SourceEmission::Rows(rows));
             }
             _ if several => {
