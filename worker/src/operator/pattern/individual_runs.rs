@@ -150,9 +150,14 @@ fn first_choice(known: &mut BTreeMap<u64, MatchPath>, path: MatchPath) {
 
 impl IndividualPartialMatches {
     pub fn new(runs: VecDeque<PartialMatch>) -> IndividualPartialMatches {
-        let waits = runs.iter().any(|run| run.waits);
-        let oldest = runs.iter().map(PartialMatch::oldest).min();
-        IndividualPartialMatches { runs, waits, oldest, join_at: 0 }
+        let mut matches = IndividualPartialMatches { runs, ..IndividualPartialMatches::default() };
+        matches.update_summary();
+        matches
+    }
+
+    fn update_summary(&mut self) {
+        self.waits = self.runs.iter().any(|run| run.waits);
+        self.oldest = self.runs.iter().map(PartialMatch::oldest).min();
     }
 
     /// Advances all partial matches by the newest row and starts a new one with it. Completed matches are added to `done`, keyed
@@ -193,7 +198,6 @@ impl IndividualPartialMatches {
             longer.append(&mut found);
         }
         let found = longer;
-        self.waits = next.iter().any(|next| next.place.stage == MatchStage::Waiting);
         // A partial match takes its last transition in place, and is copied for the others.
         let (mut rest, mut number, mut copies) = (next.as_slice(), 0, Vec::new());
         runs.retain_mut(|run| {
@@ -223,7 +227,7 @@ impl IndividualPartialMatches {
         if self.runs.len() >= self.join_at.max(FEW) {
             self.join(rules, rows, judge)?;
         }
-        self.oldest = self.runs.iter().map(PartialMatch::oldest).min();
+        self.update_summary();
         Ok(())
     }
 
@@ -281,7 +285,7 @@ impl IndividualPartialMatches {
             run.older = newer;
             !is_over
         });
-        self.oldest = self.runs.iter().map(PartialMatch::oldest).min();
+        self.update_summary();
     }
 
     pub fn heap_bytes(&self) -> usize {
