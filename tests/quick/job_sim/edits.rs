@@ -101,7 +101,9 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
             old.inserts.iter().all(|insert| !insert.has_extra_aggregate || stores_no_rows(&insert.query))
         }
         Edit::WidenValues => {
+            let keeps_layout = |step: Step| step.find_aggregate().is_none_or(|it| Aggregate::COMMON.contains(&it));
             is_unshared
+                && !old.any(|step| !keeps_layout(step))
                 && old.inserts.iter().all(|insert| stores_no_rows(&insert.query) && insert.query.1[0].1.is_empty())
         }
         Edit::OmitX | Edit::ReorderColumns => {

@@ -41,10 +41,20 @@ pub fn expression(expr: &Expr, columns: &[String], with_modules: bool) -> String
         return columns.get(column).cloned().unwrap_or_default();
     }
 
+    // Each operand is described like a column, because the optimizer may or may not compute it in an earlier step.
     let mut expr = expr.clone();
+    let mut operands = Vec::new();
+    let is_call = matches!(expr.kind, ExprKind::Call { .. });
+    for child in expr.children_mut().into_iter().filter(|child| !matches!(child.kind, ExprKind::Literal(_))) {
+        // A function's result may depend on the width of an integer, as with HEX.
+        let ty = if is_call { format!(" as {}", child.ty) } else { String::new() };
+        operands.push(expression(child, columns, with_modules) + &ty);
+        *child = Expr::column(operands.len() - 1, child.ty.clone());
+    }
+
     escape(&mut expr, with_modules);
     let text = escape_field_names(&id::expression(&expr));
-    brief(id::named(&text, |column| columns.get(column).map(|name| format!("`{name}`"))))
+    brief(id::named(&text, |operand| operands.get(operand).map(|name| format!("`{name}`"))))
 }
 
 /// Keeps the end of a field's name, as in `ROW<EXPR$1 INT>`, from being read as a column.
