@@ -65,7 +65,8 @@ pub struct SubtaskState {
     /// A source has a summary, which is empty, once it has read all of its input.
     #[serde(default)]
     pub contents: Option<StateSummary>,
-    /// The greatest watermark of a source's partitions, unless the source stores their watermarks with its position.
+    /// The greatest watermark of a source's partitions, unless the source stores their watermarks with its position. For a
+    /// window Top-N, the watermark up to which it has emitted its windows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watermark: Option<i64>,
 }

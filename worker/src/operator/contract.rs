@@ -297,6 +297,14 @@ pub trait StreamOperator: Send {
         self.keyed().map_or(0, |state| state.memory_bytes())
     }
 
+    /// A watermark for the checkpoint to store beside the operator's state.
+    fn snapshot_watermark(&self) -> Option<i64> {
+        None
+    }
+
+    /// Restores the lowest [`StreamOperator::snapshot_watermark`] of the checkpointed subtasks.
+    fn restore_watermark(&mut self, _watermark: i64) {}
+
     /// A description of the state for the user, called after [`StreamOperator::snapshot`]. None: the operator has no state.
     fn contents(&self) -> Option<StateSummary> {
         self.keyed().map(|state| state.contents())

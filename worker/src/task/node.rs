@@ -260,6 +260,11 @@ impl TaskNode {
                 operator.on_settled(watermark, scope)?;
             }
             operator.on_pause(silent_ms.map(|silent| scope.now_ms.saturating_sub_unsigned(silent)));
+
+            // After a long timeout, results are due at once. They must precede the report that starts the clocks downstream.
+            if silent_ms.is_some() && operator.clocked() {
+                operator.on_clock(scope)?;
+            }
             operator.before_barrier(scope)
         })?;
         if let Some((release, silent_ms)) = self.idle_release.as_mut().zip(silent_ms) {
@@ -348,7 +353,12 @@ impl TaskNode {
         if let Some(staged) = &staged {
             self.unconfirmed.push_back((epoch, staged.sequence));
         }
-        Ok(SubtaskSnapshot { subtask: self.subtask, blob, staged, contents: self.contents(), watermark: None })
+
+        let watermark = match &self.body {
+            OperatorOrSink::Operator(operator) => operator.snapshot_watermark(),
+            OperatorOrSink::Sink(_) => None,
+        };
+        Ok(SubtaskSnapshot { subtask: self.subtask, blob, staged, contents: self.contents(), watermark })
     }
 
     fn publisher(&mut self) -> Option<&mut dyn CheckpointPublisher> {

@@ -113,6 +113,11 @@ impl<'a> Builder<'a> {
                 }
             }
             operator.restore(store.as_mut(), &blobs).map_err(named)?;
+
+            let checkpointed = self.restored_state(op.id).into_iter().flat_map(|state| &state.subtasks);
+            if let Some(watermark) = checkpointed.map(|subtask| subtask.watermark).min().flatten() {
+                operator.restore_watermark(watermark);
+            }
             OperatorOrSink::Operator(operator)
         };
         let outputs = self.outputs(op, subtask, subtasks)?;

@@ -155,10 +155,14 @@ impl SourceEventTime {
     /// Restores the value of [`SourceEventTime::greatest_watermark`].
     pub fn restore_watermark(&mut self, watermark: Option<i64>) {
         self.partitions.restore_greatest(watermark);
+        self.restore_newest_time(watermark);
+    }
 
-        // The input may end without another row.
+    /// Derives the time of the newest row from a restored watermark, because the input may end without another row.
+    fn restore_newest_time(&mut self, watermark: Option<i64>) {
+        let watermark = watermark.filter(|watermark| !matches!(*watermark, i64::MIN | END_OF_TIME));
         if let (Some(newest_ms), Some(watermark), Some(times)) = (&mut self.newest_ms, watermark, &self.times) {
-            *newest_ms = watermark.saturating_add(times.delay_ms());
+            *newest_ms = watermark.saturating_add(times.delay_ms()).max(*newest_ms);
         }
     }
 
@@ -296,6 +300,8 @@ impl SourceEventTime {
             WatermarkPace::LookAhead(_) => source.least_ahead(lane),
             WatermarkPace::AtEnd => None,
         });
+        self.restore_newest_time(reached.filter(|_| matches!(self.pace, WatermarkPace::ByRow(_))));
+
         match reached {
             Some(watermark) => self.partitions.open_at(lane, watermark),
             None => self.partitions.open(lane),
