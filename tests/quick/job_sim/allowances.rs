@@ -44,7 +44,7 @@ pub fn keeps_idle_keys(query: &Query) -> bool {
 }
 
 /// settings.md: "Non-windowed `GROUP BY` and `ROW_NUMBER` clear the state of keys that are idle this long". After a longer
-/// pause, these queries begin anew.
+/// pause, these queries start from scratch.
 pub fn expires_as_a_whole(Query(step, inputs): &Query) -> bool {
     let expires =
         matches!(step, Step::Group(_) | Step::Distinct | Step::Regress | Step::RunningSum | Step::RunningRank)

@@ -44,7 +44,7 @@ impl SinkHistory {
     }
 }
 
-/// Whether docs/operate/state.md promises that a job's one stateful operator begins anew after this change.
+/// Whether docs/operate/state.md promises that a job's one stateful operator starts from scratch after this change.
 pub fn resets_state(old_job: &Job, new_job: &Job) -> bool {
     let ([old], [new]) = (&old_job.inserts[..], &new_job.inserts[..]) else { return false };
     let Query(old_step, old_inputs) = &old.query;
