@@ -22,7 +22,12 @@ impl Query {
                 let has_windows = step.ranks_windows() || matches!(step, Step::Window(..) | Step::WindowTotal(..));
                 (has_windows || step.drops_rows_behind_watermark()).then_some(step)
             }
-            (_, [input]) => input.find_late_row_filter(),
+            // The planner leaves out an OVER whose results no later step reads.
+            (_, [input]) => {
+                let may_be_left_out =
+                    |step: &Step| step.sorts_by_time() && !step.is_pattern() && *step != Step::FirstRow;
+                input.find_late_row_filter().filter(|step| !may_be_left_out(step))
+            }
             _ => None,
         }
     }
@@ -80,7 +85,7 @@ impl Query {
 
         if let Step::Window(window, aggregate) = step
             && *window != Window::Session
-            && *aggregate != Aggregate::Lists
+            && !matches!(aggregate, Aggregate::Lists | Aggregate::Nested)
             && !aggregate.depends_on_order()
             && self.1[0].0.reads_changelog()
         {
