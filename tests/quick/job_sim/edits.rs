@@ -46,7 +46,8 @@ impl SinkHistory {
 
 /// Whether docs/operate/state.md promises that a job's one stateful operator starts from scratch after this change.
 pub fn resets_state(old_job: &Job, new_job: &Job) -> bool {
-    let ([old], [new]) = (&old_job.inserts[..], &new_job.inserts[..]) else { return false };
+    let [old] = &old_job.inserts[..] else { return false };
+    let [new] = &new_job.inserts[..] else { return false };
     let Query(old_step, old_inputs) = &old.query;
     let Query(new_step, new_inputs) = &new.query;
     let is_plain = |input: &Query| matches!(list_other_steps(input)[..], [Step::Scan(Table::A | Table::B)]);

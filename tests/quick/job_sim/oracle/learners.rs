@@ -44,7 +44,10 @@ pub fn learn_action_values(rows: &[Row]) -> Vec<Row> {
     let mut previous_state: Option<usize> = None;
     let learn = |row: &Row| {
         let state = row.v.map(|v| v as usize % 3);
-        if let (Some(previous), Some(state), Some(reward)) = (previous_state, state, row.v.filter(|v| *v != 5)) {
+        if let Some(previous) = previous_state
+            && let Some(state) = state
+            && let Some(reward) = row.v.filter(|v| *v != 5)
+        {
             values[previous] += 0.1 * (reward as f64 + 0.9 * values[state] - values[previous]);
         }
         previous_state = state;

@@ -161,7 +161,10 @@ impl SourceEventTime {
     /// Derives the time of the newest row from a restored watermark, because the input may end without another row.
     fn restore_newest_time(&mut self, watermark: Option<i64>) {
         let watermark = watermark.filter(|watermark| !matches!(*watermark, i64::MIN | END_OF_TIME));
-        if let (Some(newest_ms), Some(watermark), Some(times)) = (&mut self.newest_ms, watermark, &self.times) {
+        if let Some(newest_ms) = &mut self.newest_ms
+            && let Some(watermark) = watermark
+            && let Some(times) = &self.times
+        {
             *newest_ms = watermark.saturating_add(times.delay_ms()).max(*newest_ms);
         }
     }
