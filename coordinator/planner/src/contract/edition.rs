@@ -49,6 +49,7 @@ pub enum PlannerEdition {
     /// - A time-series aggregate that no outer query reads still gives windows without rows a result.
     /// - A temporal join over a window TVF gets each row once for each of its windows.
     /// - A filter before a `SESSION` without `GROUP BY` removes rows before they extend a session.
+    /// - A window aggregate whose calls share an expression still assigns the rows to slices itself.
     #[default]
     Fourth,
 }

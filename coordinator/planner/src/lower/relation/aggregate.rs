@@ -5,6 +5,7 @@ use super::expr::{self, is_non_null_literal, to_type};
 use super::rel::{PendingRelation, PendingWindowAssign};
 use super::roles::{ColumnTimeRole, RelationWindowing, UpdatingWindow};
 use super::{RelationLowering, fields, takes_no_changelog};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::functions::time_series::time_series_call;
 use crate::logical::nodes::WINDOW_COLUMNS;
 use crate::logical::udf;
@@ -91,10 +92,20 @@ impl RelationLowering<'_> {
                 }
             }
         }
-        if uses.iter().zip(&rel.columns).any(|(uses, column)| *uses > 1 && !expr::is_cheap(column)) {
-            rel.make_costly(&mut self.graph)?;
+        if !uses.iter().zip(&rel.columns).any(|(uses, column)| *uses > 1 && !expr::is_cheap(column)) {
+            return Ok(());
         }
-        Ok(())
+
+        let has_key = |role| {
+            let columns = aggregate.group_expr.iter().filter_map(DfExpr::try_as_col);
+            columns.filter_map(|column| schema.maybe_index_of_column(column)).any(|index| rel.role(index) == role)
+        };
+        let groups_by_window = has_key(ColumnTimeRole::Start) && has_key(ColumnTimeRole::End);
+        if groups_by_window && rel.can_compute_before_slicing() && since(PlannerEdition::Fourth) {
+            rel.share();
+            return Ok(());
+        }
+        rel.make_costly(&mut self.graph)
     }
 
     /// Adds an aggregate operator. `keys` are expressions over the upstream operator's columns. The output has the keys, then

@@ -29,9 +29,8 @@ pub struct PendingWindowAssign {
     pub partition_by: Vec<usize>,
     /// The part of the pending filter that precedes the window TVF. Rows that fail it must not extend a session.
     pub input_filter: Option<Expr>,
-    /// Calcs, not yet created, that compute expensive columns once for a session window TVF. They run before the
-    /// aggregate if a GROUP BY assigns the sessions itself, and otherwise after the session operator, which needs the
-    /// unfiltered rows.
+    /// Calcs, not yet created, that compute expensive columns once. They run before the aggregate if a GROUP BY assigns
+    /// the windows itself, and otherwise after the window TVF's operator, because sessions need the unfiltered rows.
     pub shared: Vec<PendingRelation>,
 }
 
@@ -279,9 +278,17 @@ impl PendingRelation {
         }
     }
 
-    /// Moves expensive column expressions into a Calc that will be created together with the session window TVF's
-    /// operator, so that they are computed once.
-    fn share(&mut self) {
+    /// Whether a TUMBLE, HOP or CUMULATE is pending, and neither the filter nor an expensive column reads its window columns.
+    pub fn can_compute_before_slicing(&self) -> bool {
+        let mut computed = self.columns.iter().filter(|column| !is_cheap(column)).chain(&self.filter);
+
+        self.assign.as_ref().is_some_and(|assign| !matches!(assign.window, WindowKind::Session { .. }))
+            && computed.all(|expr| below(expr, self.delivered()))
+    }
+
+    /// Moves expensive column expressions into a Calc that will be created together with the window TVF's operator, so
+    /// that they are computed once.
+    pub fn share(&mut self) {
         let delivered = self.delivered();
         let mut costly: Vec<(Expr, Field)> = Vec::new();
         for (column, name) in self.columns.iter().zip(&self.names) {
@@ -312,7 +319,7 @@ impl PendingRelation {
         self.filter = self.filter.take().map(moved);
     }
 
-    /// Creates the deferred operators for a session window TVF, then the Calcs that compute expensive columns from its output.
+    /// Creates the deferred operators for a window TVF, then the Calcs that compute expensive columns from its output.
     fn make_shared(&mut self, mut assign: PendingWindowAssign, graph: &mut OperatorGraph) -> Result<(), PlannerError> {
         let shared = std::mem::take(&mut assign.shared);
         let bounds = self.base.fields.split_off(self.base.len() - 3);
