@@ -93,10 +93,6 @@ pub fn generate_scenario(seed: u64) -> Scenario {
             remove_unsupported(&mut features);
         }
     }
-    // event-time.md: other sources forget at a restart that a partition has had rows with a correct time.
-    if features.contains(&Feature::FutureRows) {
-        features.insert(Feature::StoredWatermarks);
-    }
     let mut generator = Generator { random, features, inserts: Vec::new() };
 
     let insert_count = if generator.uses(Feature::OneStep, 1.0) { 1 } else { generator.pick(&[1, 1, 2, 2, 2, 3]) };

@@ -338,13 +338,13 @@ impl SourceEventTime {
         }
         let disorder_ms = source.map_or(0, PartitionTimes::disorder_ms);
         cuts.iter_mut().for_each(|(_, watermark)| *watermark = watermark.saturating_sub(disorder_ms));
-        let (doubted, _) = time.ahead_rows();
+        let earlier_future_rows = time.ahead_rows().0;
         let span = time.span(&times);
         let mut reached = time.max_ms(&times, span, now_ms);
         if let (Some(newest_ms), Some(reached)) = (&mut self.newest_ms, reached) {
             *newest_ms = reached.saturating_add(time.delay_ms()).max(*newest_ms);
         }
-        let is_doubted = time.ahead_rows().0 > doubted;
+        let future_rows = time.ahead_rows().0.saturating_sub(earlier_future_rows);
         match &mut self.pace {
             WatermarkPace::LookAhead(recent) => {
                 let least = span.map(|(least, _)| time.millis(least));
@@ -372,7 +372,7 @@ impl SourceEventTime {
         self.cuts = cuts;
         Ok(match reached {
             Some(watermark) => self.partitions.advance(lane, watermark.saturating_sub(disorder_ms)),
-            None if is_doubted => self.partitions.doubted(lane),
+            None if future_rows > 0 => self.partitions.record_future_rows(lane, future_rows),
             None => WatermarkChange::None,
         })
     }

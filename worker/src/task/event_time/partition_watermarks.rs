@@ -8,6 +8,10 @@
 use crate::frame::END_OF_TIME;
 use crate::time::{WatermarkChange, WatermarkMerger};
 
+/// After a restart it may be unknown whether a partition has had rows with a correct time. It then needs this many far-future
+/// rows to become idle, so that one such row does not make its other rows late.
+const FUTURE_ROWS_AFTER_RESTART: u64 = 5;
+
 /// Merges the watermarks of a source's partitions, and tracks which partitions are idle.
 #[derive(Default)]
 pub struct PartitionWatermarks {
@@ -25,6 +29,10 @@ pub struct PartitionWatermarks {
     quiet_since: Option<u64>,
     /// The greatest watermark before a restart. Event time advances to it when all partitions are idle, as it would have then.
     restored: Option<i64>,
+    /// Whether the source has restored the watermarks of single partitions.
+    has_restored_partitions: bool,
+    /// For each partition without a watermark, the number of its far-future rows.
+    future_rows: Vec<u64>,
 }
 
 impl PartitionWatermarks {
@@ -62,7 +70,9 @@ impl PartitionWatermarks {
         self.merge.open(partition);
         self.watermarks.resize(self.watermarks.len().max(partition + 1), i64::MIN);
         self.active_at.resize(self.watermarks.len(), None);
+        self.future_rows.resize(self.watermarks.len(), 0);
         self.watermarks[partition] = i64::MIN;
+        self.future_rows[partition] = 0;
         self.active_at[partition] = Some(self.dry_ms);
     }
 
@@ -71,6 +81,7 @@ impl PartitionWatermarks {
         self.open(partition);
         self.merge.open_at(partition, watermark);
         self.watermarks[partition] = watermark;
+        self.has_restored_partitions = true;
     }
 
     pub fn close(&mut self, partition: usize) -> WatermarkChange {
@@ -102,8 +113,17 @@ impl PartitionWatermarks {
     }
 
     /// Records that the partition had only rows too far in the future. If it never had others, it is marked idle.
-    pub fn doubted(&mut self, partition: usize) -> WatermarkChange {
-        if self.watermarks[partition] == i64::MIN { self.merge.idle(partition) } else { WatermarkChange::None }
+    pub fn record_future_rows(&mut self, partition: usize, rows: u64) -> WatermarkChange {
+        if self.watermarks[partition] != i64::MIN {
+            return WatermarkChange::None;
+        }
+
+        self.future_rows[partition] += rows;
+        let knows_history = self.restored.is_none() || self.has_restored_partitions;
+        match knows_history || self.future_rows[partition] >= FUTURE_ROWS_AFTER_RESTART {
+            true => self.merge.idle(partition),
+            false => WatermarkChange::None,
+        }
     }
 
     /// Marks the partition as idle until its next watermark.
@@ -196,8 +216,19 @@ mod tests {
         partitions.open(0);
         partitions.open(1);
         assert_eq!(partitions.advance(0, 5), WatermarkChange::None);
-        assert_eq!(partitions.doubted(1), WatermarkChange::Advanced(5));
-        assert_eq!(partitions.doubted(0), WatermarkChange::None, "it has had others");
+        assert_eq!(partitions.record_future_rows(1, 1), WatermarkChange::Advanced(5));
+        assert_eq!(partitions.record_future_rows(0, 1), WatermarkChange::None, "it has had others");
+    }
+
+    #[test]
+    fn after_a_restart_only_several_future_rows_make_a_partition_idle() {
+        let mut partitions = PartitionWatermarks::default();
+        partitions.restore_greatest(Some(3));
+        (0..2).for_each(|partition| partitions.open(partition));
+        partitions.advance(0, 5);
+
+        assert_eq!(partitions.record_future_rows(1, 4), WatermarkChange::None);
+        assert_eq!(partitions.record_future_rows(1, 1), WatermarkChange::Advanced(5));
         assert_eq!(partitions.advance(1, 7), WatermarkChange::None, "its clock is right now");
         assert_eq!(partitions.advance(0, 9), WatermarkChange::Advanced(7));
     }
