@@ -66,7 +66,7 @@ pub struct SubtaskState {
     #[serde(default)]
     pub contents: Option<StateSummary>,
     /// The greatest watermark of a source's partitions, unless the source stores their watermarks with its position. For a
-    /// window Top-N, the watermark up to which it has emitted its windows.
+    /// window Top-N, an interval join or a temporal join, the watermark that it has reached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watermark: Option<i64>,
 }

@@ -205,6 +205,11 @@ pub trait StreamOperator: Send {
         i64::MAX
     }
 
+    /// Called once, before any input. By default it removes the restored state that has expired while the job was down.
+    fn on_start(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
+        if self.clocked() { self.on_clock(scope) } else { Ok(()) }
+    }
+
     /// The processing clock has advanced (`scope.now_ms`). Called about every 10 ms between batches, if
     /// [`StreamOperator::clocked`].
     fn on_clock(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {

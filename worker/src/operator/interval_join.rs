@@ -375,6 +375,14 @@ impl StreamOperator for IntervalJoinOperator {
         self.keep_ms.into_iter().chain(held_ms).max().and_then(|keep_ms| u64::try_from(keep_ms).ok()).unwrap_or(0)
     }
 
+    fn snapshot_watermark(&self) -> Option<i64> {
+        Some(self.watermark)
+    }
+
+    fn restore_watermark(&mut self, watermark: i64) {
+        self.watermark = watermark;
+    }
+
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.rows)
     }

@@ -322,6 +322,14 @@ impl StreamOperator for TemporalJoinOperator {
         self.leave(time, scope)
     }
 
+    fn snapshot_watermark(&self) -> Option<i64> {
+        Some(self.watermark)
+    }
+
+    fn restore_watermark(&mut self, watermark: i64) {
+        self.watermark = watermark;
+    }
+
     fn keyed(&self) -> Option<&dyn AnyKeyedState> {
         Some(&self.rows)
     }

@@ -7,7 +7,7 @@ use super::state::AnyKeyedState;
 use super::window_assign::times_ms;
 use super::{OperatorContext, StreamOperator, UntimelyRowCounts, key_types};
 use crate::error::{Error, ErrorCode, ErrorContext, Result};
-use crate::frame::{BATCH_ROWS, END_OF_TIME};
+use crate::frame::BATCH_ROWS;
 use crate::keys::RowSelection;
 use crate::time::WindowTimeZone;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
@@ -166,7 +166,7 @@ impl StreamOperator for WindowTopNOperator {
     }
 
     fn snapshot_watermark(&self) -> Option<i64> {
-        Some(self.watermark).filter(|watermark| !matches!(*watermark, i64::MIN | END_OF_TIME))
+        Some(self.watermark)
     }
 
     fn restore_watermark(&mut self, watermark: i64) {

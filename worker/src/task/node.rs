@@ -48,6 +48,8 @@ pub struct TaskNode {
     growth_allowance: usize,
     /// Whether the operator has keyed state in `store` ([`ef_proto::plan::OperatorKind::has_state`]).
     keyed: bool,
+    /// Whether the operator has not been called yet.
+    is_new: bool,
     /// Whether all inputs have sent their final watermark and ended, so that the state is no longer needed.
     over: bool,
     /// Set when the task is cancelled.
@@ -92,6 +94,7 @@ impl TaskNode {
             announces_newest_result: false,
             growth_allowance: 0,
             keyed: false,
+            is_new: true,
             over: false,
             cancelled: Arc::default(),
             to_publish: None,
@@ -142,8 +145,10 @@ impl TaskNode {
                 in_flight: &self.in_flight,
                 exit: None,
             };
-            let called =
-                f(operator.as_mut(), &mut OperatorContext { out: &mut below, store: self.store.as_mut(), now_ms });
+            let mut scope = OperatorContext { out: &mut below, store: self.store.as_mut(), now_ms };
+            let started = if std::mem::take(&mut self.is_new) { operator.on_start(&mut scope) } else { Ok(()) };
+            let called = started.and_then(|()| f(operator.as_mut(), &mut scope));
+
             // An error after the task was cancelled is not a failure.
             called.map_err(|error| match below.exit {
                 _ if self.cancelled.load(Ordering::Relaxed) => TaskExit::Cancelled,
@@ -358,6 +363,7 @@ impl TaskNode {
             OperatorOrSink::Operator(operator) => operator.snapshot_watermark(),
             OperatorOrSink::Sink(_) => None,
         };
+        let watermark = watermark.filter(|watermark| !matches!(*watermark, i64::MIN | END_OF_TIME));
         Ok(SubtaskSnapshot { subtask: self.subtask, blob, staged, contents: self.contents(), watermark })
     }
 

@@ -9,6 +9,8 @@ use crate::keys::KeyTable;
 use crate::operator::OperatorContext;
 use crate::operator::accumulate::GroupAccumulators;
 use arrow_array::{ArrayRef, Int64Array, TimestampMillisecondArray};
+use ef_proto::keys::key_group;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// Receives the keys of a slice that is being removed.
@@ -142,6 +144,12 @@ impl WindowAggregateOperator {
         (end, start): SliceSpan,
         scope: &mut OperatorContext<'_>,
     ) -> Result<()> {
+        let mut groups = Cow::Borrowed(groups);
+        if !self.restored.is_empty() {
+            let find_key_group = |group: u32| key_group(keys.hash_of(group), self.max_parallelism);
+            groups.to_mut().retain(|group| !self.restored.has_emitted(end, find_key_group(*group)));
+        }
+
         for groups in groups.chunks(BATCH_ROWS) {
             let mut columns = keys.export(groups)?;
             columns.extend(accumulators.finish_for(groups, &self.fractions)?);

@@ -30,6 +30,7 @@ mod early_firing;
 mod fire;
 mod merged;
 mod pane;
+mod restored_progress;
 mod rows;
 pub(super) mod slicer;
 mod spilled;
@@ -39,6 +40,7 @@ use early_firing::EarlyFiredWindows;
 use merged::SliceMergeTable;
 pub(super) use pane::parse as parse_store_key;
 use pane::{SliceSpan, WindowPane};
+use restored_progress::RestoredProgress;
 use slicer::WindowSlicer;
 
 /// The local phase of a two-phase aggregation flushes its partial results when it holds more than this many groups, or
@@ -78,6 +80,7 @@ pub struct WindowAggregateOperator {
     fractions: PercentileFractions,
     /// Windows that end at or before this time have fired.
     progress: i64,
+    restored: RestoredProgress,
     watermark: i64,
     pause: IdleEventTime,
     /// Whether the input has just become idle.
@@ -146,6 +149,7 @@ impl WindowAggregateOperator {
             merged,
             fractions: PercentileFractions::default(),
             progress: i64::MIN,
+            restored: RestoredProgress::default(),
             watermark: i64::MIN,
             pause: IdleEventTime::default(),
             rests: false,
@@ -177,6 +181,10 @@ impl WindowAggregateOperator {
 }
 
 impl StreamOperator for WindowAggregateOperator {
+    fn on_start(&mut self, scope: &mut OperatorContext<'_>) -> Result<()> {
+        self.catch_up(scope)
+    }
+
     fn on_batch(&mut self, _input: usize, batch: RecordBatch, scope: &mut OperatorContext<'_>) -> Result<()> {
         self.tick(scope.now_ms);
         let late = self.assign(&batch)?;
@@ -297,6 +305,9 @@ impl StreamOperator for WindowAggregateOperator {
             self.progress = progress;
             self.watermark = if progress == i64::MIN { progress } else { self.wall.instant(progress) };
             self.shown.restore(&blobs);
+        }
+        if !self.plan.phase.is_partial() {
+            self.restored = RestoredProgress::new(&blobs);
         }
 
         if self.disk {

@@ -1,6 +1,7 @@
 //! Compares windows with a naive recomputation, using random rows, disorder, batch splits, watermarks, restarts and spills.
 
 mod pauses;
+mod restores;
 mod slices;
 mod sliding;
 mod zones;
