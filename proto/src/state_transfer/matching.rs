@@ -246,10 +246,10 @@ fn is_same_aggregate(was: &AggregateMeaning, is: &AggregateMeaning) -> bool {
 
 /// Whether the new aggregate can read the old one's state. A user-defined one may have a new module.
 fn has_same_layout(was: &AggregateCall, is: &AggregateCall) -> bool {
-    use AggregateFunction::{Avg, Count, Max, Min, Sum};
+    use AggregateFunction::{Avg, Count, FirstValue, LastValue, Max, Min, Sum};
 
     // These functions store every integer in 64 bits.
-    let may_widen = matches!(is.function, Sum | Avg | Min | Max | Count);
+    let may_widen = matches!(is.function, Sum | Avg | Min | Max | Count | FirstValue | LastValue);
     let width = |ty: &DataType| {
         [DataType::Int8, DataType::Int16, DataType::Int32, DataType::Int64].iter().position(|integer| integer == ty)
     };

@@ -52,6 +52,13 @@ pub fn expression(expr: &Expr, columns: &[String], with_modules: bool) -> String
         *child = Expr::column(operands.len() - 1, child.ty.clone());
     }
 
+    // Arithmetic and CASE only follow the width of their operands.
+    if matches!(expr.kind, ExprKind::Binary { .. } | ExprKind::Unary { .. } | ExprKind::Case { .. })
+        && matches!(expr.ty, DataType::Int8 | DataType::Int16 | DataType::Int32)
+    {
+        expr.ty = DataType::Int64;
+    }
+
     escape(&mut expr, with_modules);
     let text = escape_field_names(&id::expression(&expr));
     brief(id::named(&text, |operand| operands.get(operand).map(|name| format!("`{name}`"))))
