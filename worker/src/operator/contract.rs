@@ -190,9 +190,9 @@ pub trait StreamOperator: Send {
         None
     }
 
-    /// The event time of the newest result so far, if that can be later than all input rows.
-    fn newest_result_ms(&self) -> Option<i64> {
-        None
+    /// The event time that the output has reached at the end of an input whose newest row is at `input_ms`.
+    fn newest_result_ms(&self, input_ms: i64) -> Option<i64> {
+        Some(input_ms)
     }
 
     /// Output rows can be this much older than the input's watermark. The task lowers the forwarded watermark by it.

@@ -245,7 +245,7 @@ impl StreamOperator for SessionWindowOperator {
         Ok(())
     }
 
-    fn newest_result_ms(&self) -> Option<i64> {
+    fn newest_result_ms(&self, _input_ms: i64) -> Option<i64> {
         self.last_end.map(|end| end - 1)
     }
 

@@ -32,7 +32,7 @@ impl StreamOperator for SetEventTimeOperator {
         scope.out.emit(batch)
     }
 
-    fn newest_result_ms(&self) -> Option<i64> {
+    fn newest_result_ms(&self, _input_ms: i64) -> Option<i64> {
         self.newest_ms
     }
 

@@ -215,7 +215,8 @@ impl TaskNode {
         if let OperatorOrSink::Operator(operator) = &self.body
             && watermark == END_OF_TIME
             && self.announces_newest_result
-            && let Some(newest_ms) = operator.newest_result_ms().filter(|newest_ms| *newest_ms > self.below(previous))
+            && let Some(newest_ms) = operator.newest_result_ms(previous)
+            && newest_ms > self.below(previous)
         {
             self.outputs.watermark(newest_ms)?;
         }

@@ -125,8 +125,7 @@ impl<'a> Builder<'a> {
         let mut node = TaskNode::new(subtask, op.name.clone(), body, store, outputs, self.memory_share);
         (node.batch_budget, node.in_flight) = (self.batch_budget, self.in_flight.clone());
         node.idle_release = idle_release;
-        node.announces_newest_result = (op.kind.grouped().is_some()
-            || matches!(op.kind, OperatorKind::SetEventTime(_)))
+        node.announces_newest_result = (op.kind.has_state() || matches!(op.kind, OperatorKind::SetEventTime(_)))
             && self
                 .plan
                 .downstream(op.id)

@@ -232,7 +232,7 @@ impl StreamOperator for WindowAggregateOperator {
         self.panes.keys().next().is_some_and(is_due)
     }
 
-    fn newest_result_ms(&self) -> Option<i64> {
+    fn newest_result_ms(&self, _input_ms: i64) -> Option<i64> {
         self.last_end.map(|end| self.wall.instant(end - 1))
     }
 

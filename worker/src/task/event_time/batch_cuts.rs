@@ -38,6 +38,13 @@ impl DownstreamWindowEnds {
     /// have their own times.
     pub fn below(plan: &Plan, operator: OperatorId) -> DownstreamWindowEnds {
         let (mut ends, mut next) = (DownstreamWindowEnds::default(), vec![operator]);
+
+        // An operator that fills gaps may also follow a window, or run in the parent tier.
+        ends.fills = plan.downstream(operator).iter().any(|next| {
+            matches!(next.kind, OperatorKind::Figures(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_))
+                || next.kind.is_bridge()
+        });
+
         while let Some(from) = next.pop() {
             for edge in plan.edges.iter().filter(|edge| edge.from == from) {
                 match plan.operator(edge.to).map(|operator| &operator.kind) {
@@ -64,7 +71,7 @@ impl DownstreamWindowEnds {
                     // These operators need the exact watermark at all times, because an earlier reading of a key may
                     // come anywhere in a file.
                     Some(OperatorKind::Figures(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_)) => {
-                        (ends.anywhere, ends.in_order, ends.fills) = (true, true, true);
+                        (ends.anywhere, ends.in_order) = (true, true);
                         next.push(edge.to);
                     }
                     Some(kind) => {
@@ -81,8 +88,6 @@ impl DownstreamWindowEnds {
                             OperatorKind::Match(_) => ends.in_order,
                             _ => time != TimeDomain::Processing,
                         };
-                        // An operator that fills gaps may run in the parent tier.
-                        ends.fills |= kind.is_bridge();
                         ends.each |= matches!(kind, OperatorKind::Calc(calc) if asks(calc));
                         next.push(edge.to);
                     }
