@@ -1,6 +1,7 @@
 //! The bridges of a job that is divided among tiers: the streams that carry its rows from one tier to another. All
 //! coordinators plan the same bridges.
 
+use ef_proto::connector::crossing;
 use ef_proto::ids::OperatorId;
 use ef_proto::keys::hash_bytes;
 use ef_proto::placement::{PlacementConstraint, Tier};
@@ -42,7 +43,7 @@ pub fn fingerprint(bridges: &PlannedBridges) -> u64 {
 
 /// Whether a bridge (stream between tiers) of the job's new revision takes over the buffered rows of an old one. It
 /// does if it feeds all of the old bridge's sink tables that still exist, and no other old bridge feeds them.
-pub fn is_continued_by(old: (&PlannedBridges, &PlannedBridge), new: (&PlannedBridges, &PlannedBridge)) -> bool {
+fn is_continued_by(old: (&PlannedBridges, &PlannedBridge), new: (&PlannedBridges, &PlannedBridge)) -> bool {
     let ((all_old, old), (all_new, new)) = (old, new);
     let meets = |a: &PlannedBridge, b: &PlannedBridge| a.from == b.from && !a.tables.is_disjoint(&b.tables);
     let alone = |all: &PlannedBridges, one: &PlannedBridge| all.values().filter(|other| meets(other, one)).count() == 1;
@@ -82,5 +83,51 @@ pub fn continued(old: &PlannedBridges, new: &PlannedBridges) -> BTreeMap<Operato
         let (old_id, _) = others.find(|(_, other)| is_continued_by((old, other), (new, bridge)))?;
         (old_id != id).then_some((*id, *old_id))
     };
-    new.iter().filter_map(before).collect()
+    let mut pairs = new.iter().filter_map(before).collect();
+    pair_twins(old, new, &mut pairs);
+    pairs
+}
+
+/// Adds to `pairs` the old bridges that have the same origins and sink tables as another, as the two sides of a self-join do,
+/// if one of them now feeds further tables. They are told apart by their columns, and the last one by elimination.
+fn pair_twins(old: &PlannedBridges, new: &PlannedBridges, pairs: &mut BTreeMap<OperatorId, OperatorId>) {
+    let is_extended_twin =
+        |was: &PlannedBridge| has_twin(old, was) && new.values().any(|is| extends(was, is) && is.tables != was.tables);
+
+    for compares_columns in [true, false] {
+        let is_taken = |id: &OperatorId| new.contains_key(id) || pairs.values().any(|taken| taken == id);
+        let mut candidates = Vec::new();
+        for (old_id, was) in old.iter().filter(|(id, was)| !is_taken(id) && is_extended_twin(was)) {
+            let unpaired = new.iter().filter(|(id, _)| !old.contains_key(id) && !pairs.contains_key(id));
+            let fitting = unpaired
+                .filter(|(_, is)| extends(was, is) && (!compares_columns || list_origins(was) == list_origins(is)));
+            candidates.extend(fitting.map(|(new_id, _)| (*new_id, *old_id)));
+        }
+
+        let is_unique = |pair: &&(OperatorId, OperatorId)| {
+            candidates.iter().filter(|other| other.0 == pair.0 || other.1 == pair.1).count() == 1
+        };
+        pairs.extend(candidates.iter().filter(is_unique).copied());
+    }
+}
+
+fn has_twin(all: &PlannedBridges, bridge: &PlannedBridge) -> bool {
+    all.values().filter(|other| other.from == bridge.from && other.tables == bridge.tables).count() > 1
+}
+
+/// The expressions that compute a bridge's columns.
+fn list_origins(bridge: &PlannedBridge) -> Vec<&str> {
+    bridge.columns.fields.iter().map(|column| crossing(&column.name).0).collect()
+}
+
+fn extends(old: &PlannedBridge, new: &PlannedBridge) -> bool {
+    old.from == new.from && old.tables.is_subset(&new.tables)
+}
+
+/// Finds an old bridge whose buffered rows would reach only some of their tables through the new bridge with its id.
+pub fn find_split<'a>(old: &'a PlannedBridges, new: &PlannedBridges) -> Option<&'a PlannedBridge> {
+    let mut pairs = old.iter().filter_map(|(id, was)| Some((was, new.get(id)?)));
+    let split =
+        pairs.find(|(was, is)| !(is_continued_by((old, was), (new, is)) || has_twin(old, was) && extends(was, is)));
+    split.map(|(was, _)| was)
 }

@@ -319,11 +319,7 @@ pub async fn keep_streams(
 
 /// Rejects new SQL for a job if rows still buffered at edge sites would reach only some of their target tables.
 pub fn check_tables(old: &PlannedBridges, new: &PlannedBridges) -> Result<()> {
-    let both = old.iter().filter_map(|(id, bridge)| Some((bridge, new.get(id)?)));
-    let Some((split, _)) = both.into_iter().find(|(one, other)| !bridges::is_continued_by((old, one), (new, other)))
-    else {
-        return Ok(());
-    };
+    let Some(split) = bridges::find_split(old, new) else { return Ok(()) };
     let tables = split.tables.iter().map(|table| format!("`{table}`")).collect::<Vec<_>>().join(", ");
     Err(Error::invalid(format!(
         "rows that wait at sites are for {tables}, and would not reach all of those tables in the new \
