@@ -2,6 +2,7 @@
 
 use super::options::{OptionError, TableOptions};
 use super::{OptionSpec, units};
+use crate::ids::OperatorId;
 use serde::{Deserialize, Serialize};
 
 /// The keys of the METADATA columns that a table of this connector may declare.
@@ -122,6 +123,10 @@ pub struct BridgeSourceOptions {
     /// `None`: the rows have no known event time, so those that a restored site sends again are not recognised.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub row_time: Option<BridgeRowTime>,
+    /// The sources at the sites whose watermarks the stream carries. Only set if one of them can become idle and also feeds
+    /// another stream: such streams resume together.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub time_sources: Vec<OperatorId>,
     /// The child sites whose watermarks the source waits for from the job's start. The coordinator sets them when it
     /// deploys the job.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -207,6 +212,7 @@ impl BridgeSourceOptions {
             on_gap,
             max_hold_ms: None,
             max_behind_ms: None,
+            time_sources: Vec::new(),
             row_time: None,
             sites: Vec::new(),
             excluded: Vec::new(),

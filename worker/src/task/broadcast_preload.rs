@@ -7,24 +7,37 @@ use crate::frame::{END_OF_TIME, StreamElement};
 const SILENT_MS: i64 = 500;
 /// An unbounded broadcast table that has sent no rows counts as loaded after this long.
 const EMPTY_MS: i64 = 5_000;
-/// A bounded broadcast table is read to its end before the stream that is joined with it, unless it sends nothing for
-/// this long: its source may itself be blocked by the unread stream.
+/// A bounded broadcast table that the unread stream may block counts as loaded when it has sent nothing for this long.
 const STUCK_MS: i64 = 10_000;
+/// A task is woken more often than this. So a longer interval is a step of the clock, or a suspended process.
+const INTERVAL_MS_MAX: i64 = 1_000;
+
+/// How a task knows that it has a broadcast table's first version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TableEnd {
+    /// The table is unbounded.
+    #[default]
+    Silence,
+    /// The table is bounded.
+    End,
+    /// The table is bounded, but its sources also feed other operators, which may be waiting for this task.
+    EndOrStuck,
+}
 
 /// Blocks a task's other input channels until the broadcast table is loaded.
 pub struct BroadcastPreload {
     /// For each channel, whether it carries the broadcast table and more of its rows may follow.
     reading: Vec<bool>,
-    /// Whether the broadcast table is bounded.
-    ends: bool,
-    since_ms: Option<i64>,
+    end: TableEnd,
+    clock_ms: Option<i64>,
+    silent_ms: i64,
     has_rows: bool,
 }
 
 impl BroadcastPreload {
     /// Creates the state. `shared` marks the channels that carry the broadcast table.
-    pub fn new(shared: Vec<bool>, ends: bool) -> BroadcastPreload {
-        BroadcastPreload { reading: shared, ends, since_ms: None, has_rows: false }
+    pub fn new(shared: Vec<bool>, end: TableEnd) -> BroadcastPreload {
+        BroadcastPreload { reading: shared, end, clock_ms: None, silent_ms: 0, has_rows: false }
     }
 
     pub fn is_over(&self) -> bool {
@@ -36,15 +49,18 @@ impl BroadcastPreload {
         !self.is_over() && !self.reading[channel]
     }
 
-    pub fn record_frame(&mut self, channel: usize, frame: &StreamElement, now_ms: i64) {
+    pub fn record_frame(&mut self, channel: usize, frame: &StreamElement) {
         if self.is_over() {
             return;
         }
         match frame {
-            StreamElement::Data(_) => (self.since_ms, self.has_rows) = (Some(now_ms), true),
+            StreamElement::Data(_) => {
+                self.silent_ms = 0;
+                self.has_rows = true;
+            }
             StreamElement::Watermark(END_OF_TIME) | StreamElement::End => self.reading[channel] = false,
             // The source of a bounded table defers its barrier, so its other subtasks may still have rows.
-            StreamElement::Barrier(_) if self.ends => self.reading[channel] = false,
+            StreamElement::Barrier(_) if self.end != TableEnd::Silence => self.reading[channel] = false,
             // Stop waiting for the broadcast table, because a barrier can only be aligned if the other channels are read.
             StreamElement::Barrier(_) => self.reading.fill(false),
             StreamElement::Watermark(_) | StreamElement::Settled(_) | StreamElement::Idle(_) => {}
@@ -55,13 +71,16 @@ impl BroadcastPreload {
     }
 
     pub fn on_clock(&mut self, now_ms: i64) {
-        let silent_ms = now_ms - *self.since_ms.get_or_insert(now_ms);
-        let enough_ms = match self.has_rows {
-            _ if self.ends => STUCK_MS,
-            true => SILENT_MS,
-            false => EMPTY_MS,
+        let previous_ms = self.clock_ms.replace(now_ms).unwrap_or(now_ms);
+        self.silent_ms += (now_ms - previous_ms).clamp(0, INTERVAL_MS_MAX);
+
+        let enough_ms = match self.end {
+            TableEnd::End => return,
+            TableEnd::EndOrStuck => STUCK_MS,
+            TableEnd::Silence if self.has_rows => SILENT_MS,
+            TableEnd::Silence => EMPTY_MS,
         };
-        if silent_ms >= enough_ms {
+        if self.silent_ms >= enough_ms {
             self.reading.fill(false);
         }
     }
@@ -80,48 +99,57 @@ mod tests {
         StreamElement::Data(RecordBatch::new_empty(Arc::new(Schema::empty())))
     }
 
+    /// Wakes the task every 100 ms, beginning and ending at the given times.
+    fn pass_time(preload: &mut BroadcastPreload, from_ms: i64, to_ms: i64) {
+        (from_ms..=to_ms).step_by(100).for_each(|now_ms| preload.on_clock(now_ms));
+    }
+
     #[test]
-    fn others_wait_until_the_table_is_read() {
-        let mut first = BroadcastPreload::new(vec![false, true, true], true);
-        first.on_clock(0);
-        assert!(first.holds(0) && !first.holds(1));
-        first.record_frame(1, &rows(), 10);
-        first.record_frame(1, &StreamElement::Watermark(END_OF_TIME), 20);
-        first.on_clock(STUCK_MS);
-        assert!(first.holds(0), "the other channel has not ended");
-        first.record_frame(2, &StreamElement::End, STUCK_MS);
-        assert!(!first.holds(0) && !first.holds(1));
-        let mut stuck = BroadcastPreload::new(vec![false, true], true);
-        stuck.on_clock(0);
-        stuck.on_clock(STUCK_MS);
-        assert!(!stuck.holds(0));
+    fn others_wait_until_a_bounded_table_is_read_however_slow_it_is() {
+        let mut preload = BroadcastPreload::new(vec![false, true, true], TableEnd::End);
+        assert!(preload.holds(0) && !preload.holds(1));
+
+        preload.record_frame(1, &rows());
+        preload.record_frame(1, &StreamElement::Watermark(END_OF_TIME));
+        pass_time(&mut preload, 0, 10 * STUCK_MS);
+        assert!(preload.holds(0), "the other channel has not ended");
+
+        preload.record_frame(2, &StreamElement::End);
+        assert!(!preload.holds(0) && !preload.holds(1));
+    }
+
+    #[test]
+    fn blocked_table_is_given_up_after_real_time_and_not_after_a_step_of_the_clock() {
+        let mut preload = BroadcastPreload::new(vec![false, true], TableEnd::EndOrStuck);
+        preload.on_clock(-3_600_000);
+        preload.on_clock(0);
+        assert!(preload.holds(0));
+
+        pass_time(&mut preload, 0, STUCK_MS);
+        assert!(!preload.holds(0));
     }
 
     #[test]
     fn unbounded_table_counts_as_loaded_once_it_is_silent() {
-        let mut first = BroadcastPreload::new(vec![false, true], false);
-        first.on_clock(0);
-        first.on_clock(EMPTY_MS - 1);
+        let mut first = BroadcastPreload::new(vec![false, true], TableEnd::Silence);
+        pass_time(&mut first, 0, EMPTY_MS - 100);
         assert!(first.holds(0));
-        first.record_frame(1, &rows(), EMPTY_MS - 1);
+        first.record_frame(1, &rows());
         first.on_clock(EMPTY_MS + 1);
         assert!(first.holds(0), "it has just begun");
         first.on_clock(EMPTY_MS + SILENT_MS);
         assert!(!first.holds(0));
-        let mut empty = BroadcastPreload::new(vec![false, true], false);
-        empty.on_clock(0);
-        empty.on_clock(EMPTY_MS);
+
+        let mut empty = BroadcastPreload::new(vec![false, true], TableEnd::Silence);
+        pass_time(&mut empty, 0, EMPTY_MS);
         assert!(!empty.holds(0));
     }
 
     #[test]
     fn a_barrier_is_not_held_up() {
-        let mut first = BroadcastPreload::new(vec![false, true], true);
-        first.record_frame(
-            1,
-            &StreamElement::Barrier(CheckpointBarrier { epoch: Epoch(1), completed: Epoch(0), generation: 0 }),
-            0,
-        );
+        let mut first = BroadcastPreload::new(vec![false, true], TableEnd::End);
+        let barrier = CheckpointBarrier { epoch: Epoch(1), completed: Epoch(0), generation: 0 };
+        first.record_frame(1, &StreamElement::Barrier(barrier));
         assert!(!first.holds(0));
     }
 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::broadcast_preload::BroadcastPreload;
+use super::broadcast_preload::{BroadcastPreload, TableEnd};
 use super::driver::{SteppedTask, TaskInput};
 use super::linger::{
     FinishedTaskEvent, TaskCheckpointProgress, control, report_ended, report_published, send, step_after_end,
@@ -30,8 +30,8 @@ pub struct InputLayout {
     /// something. Otherwise an empty channel would hold back the watermark until its end arrived, and which rows are
     /// late would depend on timing.
     pub waits: bool,
-    /// Whether the input that does not contribute to the watermark is bounded.
-    pub is_table_bounded: bool,
+    /// What completes the input that does not contribute to the watermark.
+    pub table_end: TableEnd,
     /// See [`WatermarkMerger::set_leaders`].
     pub leaders: Vec<Vec<usize>>,
     /// For each channel, the channels from all subtasks of the same operator.
@@ -113,7 +113,7 @@ impl InputGateTask {
             events,
             alignment: BarrierAlignment::new(channels),
             watermarks,
-            preload: BroadcastPreload::new(timeless, layout.is_table_bounded),
+            preload: BroadcastPreload::new(timeless, layout.table_end),
             idle_times: ChannelIdleTimes(vec![None; channels]),
             first_frames: FirstFrameTracker::new(if layout.waits { channels } else { 0 }),
             unfinished: layout.inputs.iter().copied().map(Some).collect(),
@@ -146,7 +146,7 @@ impl InputGateTask {
             GateInput::Failed(error) => return Err(failed(self.root.subtask, &self.root.name, error)),
             GateInput::Timeout => {}
             GateInput::Frame(channel, frame) => {
-                self.preload.record_frame(channel, &frame, now_ms);
+                self.preload.record_frame(channel, &frame);
                 if self.first_frames.record_frame(channel, &frame) {
                     self.root.outputs.announce()?;
                 }

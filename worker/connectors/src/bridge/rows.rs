@@ -282,6 +282,7 @@ mod tests {
                 on_gap: BridgeGapPolicy::Fail,
                 max_hold_ms: None,
                 max_behind_ms: None,
+                time_sources: Vec::new(),
                 row_time: None,
                 sites: Vec::new(),
                 excluded: Vec::new(),

@@ -146,6 +146,7 @@ impl Above {
             on_gap,
             max_hold_ms,
             max_behind_ms: None,
+            time_sources: Vec::new(),
             row_time: None,
             sites: vec![],
             excluded: vec![],

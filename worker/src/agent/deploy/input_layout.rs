@@ -2,9 +2,10 @@
 
 use crate::agent::wiring::{operator, senders_of};
 use crate::error::Result;
-use crate::task::InputLayout;
+use crate::task::{InputLayout, TableEnd};
+use ef_proto::connector::SourceConnector;
 use ef_proto::ids::OperatorId;
-use ef_proto::plan::{ExchangeStrategy, OperatorKind, Plan, PlanOperator};
+use ef_proto::plan::{ExchangeStrategy, OperatorKind, Plan, PlanEdge, PlanOperator};
 
 /// An unbounded source whose watermarks reach an operator.
 #[derive(Clone, Copy, PartialEq)]
@@ -44,10 +45,30 @@ pub(super) fn describe_inputs(plan: &Plan, op: &PlanOperator, index: u32, inputs
         inputs,
         timeless,
         waits: plan.is_bounded(op.id),
-        is_table_bounded: plan.inputs_of(op.id).all(|edge| timeless != Some(edge.input) || plan.is_bounded(edge.from)),
+        table_end: find_table_end(plan, op),
         leaders: leaders.collect(),
         siblings,
     })
+}
+
+fn find_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
+    let is_table =
+        |edge: &PlanEdge| plan.operator(edge.to).is_some_and(|to| to.kind.shared_input() == Some(edge.input));
+    let mut upstream: Vec<OperatorId> =
+        plan.inputs_of(join.id).filter(|edge| is_table(edge)).map(|edge| edge.from).collect();
+    if !upstream.iter().all(|id| plan.is_bounded(*id)) {
+        return TableEnd::Silence;
+    }
+
+    for op in plan.operators.iter().rev() {
+        if upstream.contains(&op.id) {
+            upstream.extend(plan.inputs_of(op.id).map(|edge| edge.from));
+        }
+    }
+
+    let branches_off =
+        |edge: &PlanEdge| upstream.contains(&edge.from) && !upstream.contains(&edge.to) && !is_table(edge);
+    if plan.edges.iter().any(branches_off) { TableEnd::EndOrStuck } else { TableEnd::End }
 }
 
 fn list_time_sources(plan: &Plan, id: OperatorId) -> Vec<TimeSource> {
@@ -57,8 +78,14 @@ fn list_time_sources(plan: &Plan, id: OperatorId) -> Vec<TimeSource> {
         let Some(is_whole) = reached.iter().filter(|known| known.id == op.id).map(|known| known.is_whole).max() else {
             continue;
         };
-        if matches!(&op.kind, OperatorKind::Source(source) if !source.connector.is_bounded()) {
-            sources.push(TimeSource { id: op.id, is_whole: is_whole || op.parallelism == 1 });
+        if let OperatorKind::Source(source) = &op.kind
+            && !source.connector.is_bounded()
+        {
+            let ids = match &source.connector {
+                SourceConnector::Bridge(bridge) if !bridge.time_sources.is_empty() => bridge.time_sources.as_slice(),
+                _ => std::slice::from_ref(&op.id),
+            };
+            sources.extend(ids.iter().map(|id| TimeSource { id: *id, is_whole: is_whole || op.parallelism == 1 }));
         }
 
         for edge in plan.inputs_of(op.id).filter(|edge| op.kind.shared_input() != Some(edge.input)) {

@@ -23,7 +23,7 @@ use ef_proto::connector::DeferredOptions;
 use ef_proto::expr::Expr;
 use ef_proto::plan::{Calc, EdgeOutput, OperatorKind, OutputColumn, error_schema};
 use ef_proto::schema::{DataType, Schema};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// The table name of the source that generates the rows of a VALUES clause. No declared table can have this name.
 pub const VALUES_TABLE: &str = "(VALUES)";
@@ -173,6 +173,22 @@ impl OperatorGraph {
                 _ => node.inputs.iter().all(|ports| self.ends(ports)),
             }
         })
+    }
+
+    /// The unbounded sources whose watermarks reach this output.
+    pub fn list_time_sources(&self, port: OutputPort) -> BTreeSet<NodeId> {
+        let mut reached = BTreeSet::from([port.node]);
+        for (index, node) in self.nodes.iter().enumerate().rev() {
+            if reached.contains(&NodeId(index)) {
+                let timed_inputs = node.inputs.iter().take(node.kind.shared_input().unwrap_or(usize::MAX));
+                reached.extend(timed_inputs.flatten().map(|input| input.node));
+            }
+        }
+
+        reached.retain(
+            |node| matches!(&self.nodes[node.0].kind, OperatorKind::Source(source) if !source.connector.is_bounded()),
+        );
+        reached
     }
 
     /// Whether every source upstream of these ports has a watermark or is bounded.

@@ -252,6 +252,7 @@ impl JobPartBuilder<'_> {
                 row_time: row_time::columns(self.whole, port).into_iter().next(),
                 max_hold_ms: self.max_hold_ms(port),
                 max_behind_ms: self.max_behind_ms(port),
+                time_sources: self.list_shared_time_sources(port, self.cut.tiers[place.level]),
                 sites: Vec::new(),
                 excluded: Vec::new(),
             }),
@@ -311,6 +312,22 @@ impl JobPartBuilder<'_> {
         let inputs = self.whole.nodes[port.node.0].streams();
         let limits = inputs.filter_map(|port| self.max_behind_ms(*port));
         limits.chain(self.max_behinds_ms.get(&port.node).copied()).max_by_key(|ms| (*ms == 0, *ms))
+    }
+
+    /// Computes [`BridgeSourceOptions::time_sources`] for the stream that carries `port`'s rows to tier `to`.
+    fn list_shared_time_sources(&self, port: OutputPort, to: Tier) -> Vec<OperatorId> {
+        let sources = self.whole.list_time_sources(port);
+        let may_idle = |node: &NodeId| match &self.whole.nodes[node.0].kind {
+            OperatorKind::Source(source) => {
+                source.watermark.as_ref().is_some_and(|time| time.idle_timeout_ms.is_some())
+            }
+            _ => false,
+        };
+
+        let mut others = self.bridges.keys().filter(|(other, tier)| *other != port && *tier == to);
+        let is_shared =
+            others.any(|(other, _)| self.whole.list_time_sources(*other).intersection(&sources).any(may_idle));
+        sources.iter().filter(|_| is_shared).map(|node| self.ids[node.0]).collect()
     }
 
     /// A display label for the rows of an output, which names the source tables they come from.

@@ -60,6 +60,7 @@ impl RandomPlanGenerator {
                 listen: self.text(),
                 on_gap: self.any(),
                 max_behind_ms: None,
+                time_sources: Vec::new(),
                 row_time: None,
                 max_hold_ms: self.option(RandomPlanGenerator::number),
                 sites: self.list(3, RandomPlanGenerator::text),
