@@ -86,6 +86,7 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
         Edit::ReorderKeys => old.inserts.iter().all(|insert| stores_no_rows(&insert.query)),
         Edit::Put(insert) if changes_only_join_filters(old, insert) => true,
         Edit::Put(insert) if changes_only_filters(old, insert) => true,
+        Edit::Put(insert) if adds_reader_of_rules(old, insert) => true,
         Edit::Put(insert) => {
             old.find_insert(insert.sink).is_none()
                 && !has_updating_input(&insert.query)
@@ -95,8 +96,12 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
             // "If a change makes two operators equal, they become one".
             let first = &old.inserts[0].query;
             let is_counter = matches!(first.0, Step::CounterIncrease { .. }) && first.1[0].is_local();
+            let equals_first = |query: &Query| {
+                list_other_steps(query) == list_other_steps(first)
+                    && find_filter_limit(query) == find_filter_limit(first)
+            };
             (stores_no_rows(first) || is_counter && old.inserts.len() == 1)
-                && !old.inserts[1..].iter().any(|other| other.query.list_subqueries().contains(&first))
+                && !old.inserts[1..].iter().flat_map(|other| other.query.list_subqueries()).any(equals_first)
         }
         Edit::ReorderAggregates => {
             old.inserts.iter().all(|insert| !insert.has_extra_aggregate || stores_no_rows(&insert.query))
@@ -139,6 +144,7 @@ fn changes_only_filters(old: &Job, new: &Insert) -> bool {
     let is_plain = |query: &Query| {
         query.aggregates_rows()
             && is_enrichment(&query.1[0])
+            && !has_derived_table(query)
             && !query.any(|step| step.broadcasts_file() || matches!(step, Step::LookupJoin(_)))
     };
 
@@ -161,6 +167,13 @@ fn changes_only_join_filters(old: &Job, new: &Insert) -> bool {
     is_join && differs_in_filters(old, new)
 }
 
+/// Whether a new INSERT joins a table that all others also read only as rules, so that reading it again does no harm.
+fn adds_reader_of_rules(old: &Job, new: &Insert) -> bool {
+    old.find_insert(new.sink).is_none()
+        && matches!(list_other_steps(&new.query)[..], [Step::RuleJoin(_), Step::Scan(Table::A | Table::B)])
+        && !old.any(|step| matches!(step, Step::Scan(Table::Upserts) | Step::VersionJoin(_)))
+}
+
 fn differs_in_filters(old: &Job, new: &Insert) -> bool {
     let [old] = &old.inserts[..] else { return false };
     let is_filtered = |query: &Query| matches!(query.0, Step::Filter(_));
@@ -168,6 +181,11 @@ fn differs_in_filters(old: &Job, new: &Insert) -> bool {
     old.sink == new.sink
         && list_other_steps(&old.query) == list_other_steps(&new.query)
         && (!new.query.aggregates_rows() || !is_filtered(&old.query))
+}
+
+/// state.md: a new table is read from the beginning.
+fn shares_table(old: &Query, new: &Query) -> bool {
+    new.list_tables().iter().any(|table| old.list_tables().contains(table))
 }
 
 fn list_other_steps(query: &Query) -> Vec<Step> {
@@ -203,7 +221,7 @@ fn is_enrichment(Query(step, inputs): &Query) -> bool {
     match step {
         Step::Scan(Table::File) | Step::Values(_) => false,
         Step::Join(JoinType::Inner) | Step::Enrich(JoinType::Inner) => {
-            is_enrichment(&inputs[0]) && inputs[1].1.is_empty() && is_bounded(&inputs[1])
+            is_enrichment(&inputs[0]) && is_bounded(&inputs[1])
         }
         _ => step.is_row_wise() && inputs.iter().all(is_enrichment),
     }
@@ -224,6 +242,9 @@ impl AcceptedEdit<'_> {
         let old = self.old.find_insert(insert.sink);
 
         match old.filter(|old| old.query != insert.query) {
+            Some(old) if resets_state(self.old, self.new) && !shares_table(&old.query, &insert.query) => {
+                history.forget_rows(0)
+            }
             _ if resets_state(self.old, self.new) => history.forget_rows(self.writes),
             Some(old) if changes_only_filters(self.old, insert) => {
                 history.earlier_inputs.push((old.query.1[0].clone(), self.writes))

@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
 
 /// Each feature, and the share of seeds that have it. Features that restrict queries or checks are rarer.
-const FEATURES: [(Feature, f64); 34] = [
+const FEATURES: [(Feature, f64); 38] = [
     (Feature::Changelogs, 0.5),
     (Feature::KeyOnlyChanges, 0.4),
     (Feature::Metadata, 0.3),
@@ -46,10 +46,23 @@ const FEATURES: [(Feature, f64); 34] = [
     (Feature::Bounded, 0.12),
     (Feature::BatchMode, 0.25),
     (Feature::StreamingMode, 0.45),
+    (Feature::FewSteps, 0.5),
+    (Feature::Dimensions, 0.08),
+    (Feature::CoarseSinks, 0.2),
+    (Feature::Placeholders, 0.5),
+];
+
+/// Where the first feature is on, the second gets another chance, because they share code.
+const AFFINITIES: [(Feature, Feature); 5] = [
+    (Feature::StreamingMode, Feature::LateRows),
+    (Feature::LateRows, Feature::Restarts),
+    (Feature::Dimensions, Feature::Edits),
+    (Feature::CoarseSinks, Feature::UpsertSinks),
+    (Feature::CoarseSinks, Feature::Changelogs),
 ];
 
 /// Where the first feature is on, the second is off.
-const EXCLUSIONS: [(Feature, Feature); 13] = [
+const EXCLUSIONS: [(Feature, Feature); 14] = [
     (Feature::Bounded, Feature::Changelogs),
     (Feature::Bounded, Feature::Tiers),
     (Feature::Bounded, Feature::Edits),
@@ -60,6 +73,7 @@ const EXCLUSIONS: [(Feature, Feature); 13] = [
     (Feature::Backlog, Feature::Ttl),
     (Feature::Backlog, Feature::SiteSinks),
     (Feature::Backlog, Feature::Edits),
+    (Feature::Edits, Feature::CoarseSinks),
     // Timeouts follow the clock.
     (Feature::Ttl, Feature::ClockSteps),
     (Feature::IdleTimeout, Feature::ClockSteps),
@@ -67,7 +81,8 @@ const EXCLUSIONS: [(Feature, Feature); 13] = [
 ];
 
 /// The first feature needs the second.
-const REQUIREMENTS: [(Feature, Feature); 6] = [
+const REQUIREMENTS: [(Feature, Feature); 7] = [
+    (Feature::Placeholders, Feature::KeyOnlyChanges),
     (Feature::BatchMode, Feature::Bounded),
     (Feature::StreamingMode, Feature::Bounded),
     (Feature::Backlog, Feature::IdleTimeout),
@@ -80,20 +95,26 @@ const REQUIREMENTS: [(Feature, Feature); 6] = [
 const STEPS_MAX: usize = 7;
 
 /// Planning takes most of a scenario's time, so this many consecutive seeds share their SQL, with other rows and faults.
-const SEEDS_PER_JOB: u64 = 4;
+const SEEDS_PER_JOB: u64 = 8;
 
 pub fn generate_scenario(seed: u64) -> Scenario {
     let mut random = SmallRng::seed_from_u64(seed / SEEDS_PER_JOB);
     let mut features: BTreeSet<Feature> =
         FEATURES.iter().filter(|(_, share)| random.random_bool(*share)).map(|(feature, _)| *feature).collect();
     remove_unsupported(&mut features);
+    for (feature, related) in AFFINITIES {
+        if features.contains(&feature) && random.random_bool(0.6) {
+            features.insert(related);
+        }
+    }
     for (feature, excluded) in EXCLUSIONS {
         if features.contains(&feature) {
             features.remove(&excluded);
             remove_unsupported(&mut features);
         }
     }
-    let mut generator = Generator { random, features, inserts: Vec::new() };
+    let favorites = random.random();
+    let mut generator = Generator { random, features, favorites, reads_only_file: false, inserts: Vec::new() };
 
     let insert_count = if generator.uses(Feature::OneStep, 1.0) { 1 } else { generator.pick(&[1, 1, 2, 2, 2, 3]) };
     let inserts = (0..insert_count).map(|_| generator.add_insert()).collect();
@@ -136,6 +157,9 @@ fn remove_unsupported(features: &mut BTreeSet<Feature>) {
 struct Generator {
     random: SmallRng,
     features: BTreeSet<Feature>,
+    /// The seeds that select the families of [`Feature::FewSteps`].
+    favorites: [u64; 3],
+    reads_only_file: bool,
     /// The INSERTs of all revisions so far.
     inserts: Vec<Insert>,
 }
@@ -172,7 +196,9 @@ impl Generator {
     }
 
     fn accepts(&self, query: &Query) -> bool {
-        let multiplies_rows = self.features.contains(&Feature::Bursts) && query.any(|step| step.count_inputs() == 2);
+        let multiplies_rows = self.features.contains(&Feature::Bursts)
+            && query.any(|step| step.count_inputs() == 2)
+            && query.1.iter().any(|input| !input.1.is_empty());
         let pairings = query.list_subqueries().iter().filter(|query| query.0.pairs_rows()).count();
         let sorts_unordered_rows =
             |query: &&Query| query.0.needs_distinct_times() && !query.1[query.1.len() - 1].keeps_arrival_order();
@@ -206,6 +232,29 @@ impl Generator {
                 if self.accepts(&query) {
                     return query;
                 }
+            }
+        }
+    }
+
+    /// Joins a stream with the table of upserts, or with rows that are computed from the bounded table.
+    fn generate_enrichment(&mut self) -> Query {
+        loop {
+            let stream = Query(Step::Scan(self.pick(&[Table::A, Table::B])), Vec::new());
+            let join = self.pick(&[JoinType::Inner, JoinType::Inner, JoinType::Left]);
+            let step =
+                self.pick(&[Step::Join(join), Step::Enrich(join), Step::BroadcastJoin(join), Step::RuleJoin(join)]);
+
+            let mut inputs = vec![stream];
+            if step.count_inputs() == 2 {
+                let depth = self.pick(&[0, 1]);
+                self.reads_only_file = true;
+                inputs.push(self.generate_query(depth));
+                self.reads_only_file = false;
+            }
+
+            let query = Query(step, inputs);
+            if self.accepts(&query) {
+                return query;
             }
         }
     }
@@ -249,7 +298,11 @@ impl Generator {
         let query = loop {
             let depth = if self.features.contains(&Feature::OneStep) { 1 } else { self.pick(&[1, 2, 2, 2, 3, 4]) };
             let is_similar = !self.inserts.is_empty() && self.random.random_bool(0.7);
-            let mut query = if is_similar { self.vary_insert().query } else { self.generate_query(depth) };
+            let mut query = match () {
+                () if self.uses(Feature::Dimensions, 0.8) => self.generate_enrichment(),
+                () if is_similar => self.vary_insert().query,
+                () => self.generate_query(depth),
+            };
             if query.is_local() && self.uses(Feature::SiteSinks, 0.8) && !self.features.contains(&Feature::Ttl) {
                 query = Query(Step::BroadcastJoin(self.pick(&[JoinType::Inner, JoinType::Left])), vec![query]);
             }
@@ -289,6 +342,10 @@ impl Generator {
             if applies && self.random.random_bool(0.3) {
                 return edit;
             }
+        }
+
+        if self.uses(Feature::Dimensions, 0.5) {
+            return Edit::Put(self.add_insert());
         }
 
         match self.random.random_range(0..15) {

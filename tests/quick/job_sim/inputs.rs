@@ -10,6 +10,9 @@ const FIRST_EVENT_TIME_MS: i64 = 60_000;
 const FUTURE_YEAR_MS: i64 = 2_082_758_400_000;
 const FUTURE_MINUTES_MS: i64 = 40 * 60_000;
 
+/// What Debezium sends for a large value that an update has not changed.
+const UNAVAILABLE: &str = "__debezium_unavailable_value";
+
 pub type Versions = BTreeMap<String, BTreeMap<Option<i64>, Option<Row>>>;
 
 pub struct Message {
@@ -135,6 +138,9 @@ impl Inputs {
         // `debezium-json` has no NaN.
         let x = x.filter(|x| table != Table::Debezium || !x.is_nan());
         let is_key_only = scenario.has(Feature::KeyOnlyChanges);
+        let kept_x = self.rows.get(&(table, id.clone())).map(|row| row.x);
+        let kept_x =
+            kept_x.filter(|_| write.keeps_x && table == Table::Debezium && scenario.has(Feature::Placeholders));
         let next_id = (write.id + scenario.partitions).to_string();
         let changes_id = write.changes_id
             && table == Table::Debezium
@@ -144,14 +150,19 @@ impl Inputs {
             id: if changes_id { next_id } else { id.clone() },
             k: write.k,
             v,
-            x,
+            x: kept_x.unwrap_or(x),
             ts,
             watermark,
             extra: None,
             arrival: self.writes,
         };
         let key = format!(r#"{{"id":"{id}"}}"#);
-        let after = format_row(&row, scenario.job.time_type);
+        let note = if kept_x.is_some() { Some(UNAVAILABLE.into()) } else { x.map(|x| format!("{x:e}")) };
+        let after = format_row(&row, scenario.job.time_type).replacen(
+            '{',
+            &format!(r#"{{"note":{},"#, serde_json::json!(note)),
+            1,
+        );
 
         let before = self.rows.remove(&(table, id.clone())).map(|row| format_row(&row, scenario.job.time_type));
         let deletes = is_changelog && write.deletes;
@@ -187,13 +198,23 @@ pub fn list_file_rows(file: i64) -> Vec<Row> {
         .collect()
 }
 
-fn format_row(Row { id, k, v, x, ts, .. }: &Row, time_type: TimeType) -> String {
+fn format_row(Row { id, k, v, x, ts, arrival, .. }: &Row, time_type: TimeType) -> String {
     let [k, v] = [k, v].map(|number| number.map_or("null".into(), |number| number.to_string()));
     let x = x.map_or("null".into(), |x| format!("{x:e}"));
-    let ts = ts.map_or("null".into(), |ms| {
-        let year = if ms < FUTURE_YEAR_MS { 1970 } else { 2036 };
-        let zone = if time_type == TimeType::Instant { "Z" } else { "" };
-        format!("\"{year}-01-01 00:{:02}:{:02}.{:03}{zone}\"", ms / 60_000 % 60, ms / 1_000 % 60, ms % 1_000)
-    });
+    let ts = serde_json::json!(ts.map(|ms| format_timestamp(ms, time_type, *arrival)));
     format!(r#"{{"id":"{id}","k":{k},"stored_k":{k},"v":{v},"x":{x},"ts":{ts}}}"#)
+}
+
+/// Writes a time in one of the notations of formats.md.
+fn format_timestamp(ms: i64, time_type: TimeType, notation: usize) -> String {
+    let year = if ms < FUTURE_YEAR_MS { 1970 } else { 2036 };
+    let minutes = format!("{:02}:{:02}.{:03}", ms / 60_000 % 60, ms / 1_000 % 60, ms % 1_000);
+    let zone = if time_type == TimeType::Instant { " UTC" } else { "" };
+
+    match notation % 6 {
+        3 => format!("Jan 1, {year} 12:{minutes} AM{zone}"),
+        4 => format!("1.1.{year} 02:{minutes} +0200"),
+        5 => format!("{year}-01-01T01:{minutes}+01:00"),
+        _ => format!("{year}-01-01 00:{minutes}{zone}"),
+    }
 }

@@ -71,7 +71,10 @@ impl SinkCheck<'_> {
             && inputs[0].keeps_arrival_order()
             && self.history.earlier_inputs.is_empty()
             && !self.scenario.has(Feature::Tiers);
-        gets_rows_at_once && expected.iter().all(|row| row.ts != earlier.ts || row.arrival < earlier.arrival)
+        let has_times = !self.scenario.has(Feature::CoarseSinks);
+        gets_rows_at_once
+            && has_times
+            && expected.iter().all(|row| row.ts != earlier.ts || row.arrival < earlier.arrival)
     }
 
     /// Checks that the sink has the results that the watermark has completed, and no window that is still open.
@@ -170,7 +173,11 @@ impl SinkCheck<'_> {
             }
             oracle::apply_step(query.0, rows, Vec::new(), &no_tables)
         };
-        Some(rows.into_iter().map(|row| Row { x: row.x.filter(|_| !self.job.omits_x), ..row }).collect())
+        let select_columns = |row: Row| match self.scenario.has(Feature::CoarseSinks) {
+            true => Row { k: Some(0), v: row.v.map(|v| v % 2), x: None, ts: None, ..row },
+            false => Row { x: row.x.filter(|_| !self.job.omits_x), ..row },
+        };
+        Some(rows.into_iter().map(select_columns).collect())
     }
 
     /// The rows whose extra aggregate is known.
@@ -192,8 +199,10 @@ fn find_delay_ms(Query(step, inputs): &Query) -> Option<i64> {
         Step::Scan(Table::File) | Step::Values(_) => return None,
         // A match may wait for older partial matches.
         Step::Match(pattern) if !pattern.has_time_limit => return None,
-        Step::Echo | Step::Match(_) | Step::HopJoin(_) => 6_000,
-        _ if step.ranks_windows() || matches!(step, Step::WindowJoin(_)) => 2_000,
+        Step::Echo | Step::Match(_) => 6_000,
+        // From the first to the last millisecond of a window.
+        Step::HopJoin(_) => 5_999,
+        _ if step.ranks_windows() || matches!(step, Step::WindowJoin(_)) => 1_999,
         _ if step.is_interval_join() && !inputs.iter().any(|input| input.any(|step| step == Step::FirstRow)) => 4_000,
         Step::Window(..) | Step::WindowTotal(..) => 0,
         _ if step.is_row_wise() || step.sorts_by_time() => 0,

@@ -60,6 +60,14 @@ pub enum Feature {
     Bounded,
     BatchMode,
     StreamingMode,
+    /// Most steps are from a few families, so that similar operators meet.
+    FewSteps,
+    /// Most queries add the columns of a small table to a stream.
+    Dimensions,
+    /// Sinks get so little of each row that most updates change nothing.
+    CoarseSinks,
+    /// The Debezium table has `x` as text, and an update may send a placeholder for it.
+    Placeholders,
 }
 
 /// The type of the column `ts`.
@@ -187,6 +195,9 @@ pub struct Write {
     /// The row's time is years ahead of the clock.
     #[serde(default)]
     pub is_future: bool,
+    /// An update leaves `x` as it is, where the format can express that.
+    #[serde(default)]
+    pub keeps_x: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -319,7 +319,9 @@ impl<'a> Simulation<'a> {
     fn check_progress(&mut self) -> Checked {
         let fires_in_pause = |Query(step, inputs): &Query| {
             let is_released = |step: Step| step.is_row_wise() || step.sorts_by_time();
-            matches!(step, Step::Window(..)) && !inputs[0].any(|step| !is_released(step))
+            let has_windows =
+                matches!(step, Step::Window(..) | Step::WindowTotal(..) | Step::WindowJoin(_) | Step::HopJoin(_));
+            has_windows && !inputs.iter().any(|input| input.any(|step| !is_released(step)))
         };
         let pauses = self.scenario.has(Feature::IdleTimeout)
             && !self.scenario.has(Feature::Ttl)

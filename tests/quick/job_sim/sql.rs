@@ -23,6 +23,7 @@ const KEY: &str = "PRIMARY KEY (id) NOT ENFORCED";
 pub fn write_job(scenario: &Scenario, job: &Job) -> String {
     let mut writer = SqlWriter {
         has_ttl: scenario.has(Feature::Ttl),
+        has_placeholders: scenario.has(Feature::Placeholders),
         has_second_key_first: job.has_second_key_first,
         time_type: name_time_type(job.time_type),
         tables: BTreeSet::new(),
@@ -45,7 +46,11 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
             let view = writer.name_view(select);
             let x = if job.omits_x { "CAST(NULL AS DOUBLE)" } else { "x" };
             let extra = if has_extra { "extra" } else { "0" };
-            format!("INSERT INTO sink{} SELECT id, k, v, {x}, ts, {extra} FROM {view}", insert.sink)
+            let columns = match scenario.has(Feature::CoarseSinks) {
+                true => format!("0, MOD(v, 2), CAST(NULL AS DOUBLE), CAST(NULL AS {})", writer.time_type),
+                false => format!("k, v, {x}, ts"),
+            };
+            format!("INSERT INTO sink{} SELECT id, {columns}, {extra} FROM {view}", insert.sink)
         })
         .collect();
 
@@ -117,7 +122,7 @@ fn declare_source(table: Table, scenario: &Scenario, job: &Job) -> String {
         ),
         Table::File => format!("k INT, {KEY}"),
         // No retraction is late.
-        _ => format!("k INT, {KEY}, WATERMARK FOR ts AS ts - INTERVAL '1' HOUR"),
+        _ => format!("k INT, note STRING, {KEY}, WATERMARK FOR ts AS ts - INTERVAL '1' HOUR"),
     };
     let options = match table {
         Table::A | Table::B => {

@@ -9,8 +9,11 @@ use std::collections::VecDeque;
 /// With more such rows, a source would take its own clock for the wrong one.
 const FUTURE_ROWS_MAX: usize = 2;
 
+/// A join pairs the rows of two bursts. These give more pairs than fit into one batch.
+const JOINED_BURSTS: [usize; 2] = [120, 120];
+
 impl Generator {
-    fn generate_write(&mut self) -> Write {
+    fn generate_write(&mut self, follows_restart: bool) -> Write {
         let mut tables: Vec<Table> = self.inserts.iter().flat_map(|insert| insert.query.list_tables()).collect();
         tables.retain(|table| *table != Table::File);
 
@@ -23,7 +26,9 @@ impl Generator {
         let avoids_watermark = self.sorts_ties() || self.has_step(|step| matches!(step, Step::TemporalJoin(_)));
         let longest_delay_ms = WATERMARK_DELAY_MS - i64::from(avoids_watermark);
         let delay_ms = match () {
-            () if self.uses(Feature::LateRows, 0.2) => WATERMARK_DELAY_MS + self.pick(&[1, 1_000, 4_000]),
+            () if self.uses(Feature::LateRows, if follows_restart { 0.7 } else { 0.2 }) => {
+                WATERMARK_DELAY_MS + self.pick(&[1, 1_000, 4_000])
+            }
             () if self.uses(Feature::Disorder, 0.4) => self.pick(&[250, 1_000, 2_000, longest_delay_ms]),
             // The last millisecond of a window.
             () if self.uses(Feature::Disorder, 0.2) => 1,
@@ -47,6 +52,7 @@ impl Generator {
             burst: if self.uses(Feature::Bursts, 0.07) { self.pick(&[70, 70, 300]) } else { 0 },
             burst_step: self.pick(&[0, 1, 3]),
             is_future: false,
+            keeps_x: self.uses(Feature::Placeholders, 0.4),
         }
     }
 
@@ -58,10 +64,15 @@ impl Generator {
         // These steps would carry their values through the years, or take the row's time for their watermark.
         let accepts_future_rows = !self.has_step(|step| step.fills_gaps() || step == Step::SetEventTime);
         let mut future_rows = 0;
+        let mut joined_bursts = JOINED_BURSTS.into_iter();
 
         let mut events = Vec::new();
         for _ in 0..writes {
-            let mut write = self.generate_write();
+            let follows_restart = matches!(events.last(), Some(Event::Kill | Event::Restart { .. } | Event::Edit(_)));
+            let mut write = self.generate_write(follows_restart);
+            if write.burst > 0 && self.has_step(Step::pairs_rows) {
+                write.burst = joined_bursts.next().unwrap_or(0);
+            }
             write.is_future = accepts_future_rows
                 && future_rows < FUTURE_ROWS_MAX
                 && matches!(write.table, Table::A | Table::B)

@@ -3,11 +3,15 @@
 use super::Generator;
 use crate::query::{Aggregate, Condition, Frame, JoinType, Learner, Pattern, Skip, Step, Table, Variable, Window};
 use crate::scenario::Feature;
-use rand::Rng;
+use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
 
 impl Generator {
     pub(super) fn pick_scan(&mut self) -> Step {
+        if self.reads_only_file {
+            return Step::Scan(Table::File);
+        }
         if self.uses(Feature::Changelogs, 0.5) {
             return Step::Scan(self.pick(&[Table::Upserts, Table::Debezium]));
         }
@@ -74,8 +78,10 @@ impl Generator {
             (2, &[SetEventTime, SetEventTime, Learn, DetectChange, Recommend]),
             (3, &[Regress, Outputs(learner), Outputs(learner)]),
         ];
-        let (_, steps) = families.choose_weighted(&mut self.random, |(weight, _)| *weight).expect("positive weights");
-        self.pick(steps)
+        let favorites = self.favorites;
+        let seed = if self.uses(Feature::FewSteps, 0.8) { self.pick(&favorites) } else { self.random.random() };
+        let family = families.choose_weighted(&mut SmallRng::seed_from_u64(seed), |(weight, _)| *weight);
+        self.pick(family.expect("positive weights").1)
     }
 
     fn pick_grid(&mut self) -> Window {

@@ -14,6 +14,7 @@ const BY_KEY_AND_TIME: &str = "PARTITION BY k ORDER BY ts";
 /// Collects the views and tables of a job's queries.
 pub struct SqlWriter {
     pub has_ttl: bool,
+    pub has_placeholders: bool,
     pub has_second_key_first: Option<bool>,
     pub time_type: &'static str,
     pub tables: BTreeSet<Table>,
@@ -49,7 +50,9 @@ impl SqlWriter {
         match step {
             Step::Scan(table) => {
                 self.tables.insert(table);
-                format!("SELECT id, k, v, x, ts FROM `{table:?}`")
+                let is_text = self.has_placeholders && table == Table::Debezium;
+                let x = if is_text { "TRY_CAST(note AS DOUBLE) AS x" } else { "x" };
+                format!("SELECT id, k, v, {x}, ts FROM `{table:?}`")
             }
             Step::HintedScan(table) => {
                 self.tables.insert(Table::A);
