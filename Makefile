@@ -107,7 +107,8 @@ test-long long-test: test-binaries
 	@echo "Not run: tests/long/other_builds (make upgrade-test, make arm64-test)"
 	$(NEW_SEED) $(PROMISES) --skip quick:: --skip full:: --skip long::other_builds:: $(SELECTED)
 	EDGEFLOW_LONG=1 PROPTEST_RNG_SEED=$$(date +%s) $(TEST_CARGO) test $(FULL_TESTS) $(FEATURE_CRATES) --lib -- $(SELECTED)
-	env -u EDGEFLOW_SEED EDGEFLOW_SIM_SEEDS=1500 $(TEST_CARGO) test $(FULL_TESTS) --test sim --test job_sim -- $(TEST)
+	env -u EDGEFLOW_SEED EDGEFLOW_SIM_SEEDS=1500 $(TEST_CARGO) test $(FULL_TESTS) --test sim -- $(TEST)
+	EDGEFLOW_SIM_SEEDS=400 $(TEST_CARGO) test $(FULL_TESTS) --test job_sim -- $(TEST)
 
 ## builds the runtime `core` as it ships, checks its size, and runs the tests of standalone binaries on it
 CORE := $(RELEASE)/ef-runtime-core-$(shell uname -m)

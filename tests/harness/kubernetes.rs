@@ -12,6 +12,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -21,12 +22,16 @@ pub const NODE_ADDRESS: &str = "10.88.0.1";
 const VOLUMES: usize = 12;
 const START: Duration = Duration::from_secs(400);
 
+/// Nodes run one at a time. Together they take all of a small machine, so autoscaling never catches up and other tests starve.
+static TURN: Mutex<()> = Mutex::new(());
+
 /// A Kubernetes cluster of one node. It ends when the value is dropped.
 pub struct KubernetesNode {
     process: TestProcess,
     tools: PathBuf,
-    // The directory is the last field, so that it is dropped after the node.
+    // These are the last fields, so that they are dropped after the node.
     work: TempDir,
+    _turn: MutexGuard<'static, ()>,
 }
 
 /// Runs a command, and returns its standard output, or all its output if it fails.
@@ -88,6 +93,7 @@ impl KubernetesNode {
             fail_as_missing("Kubernetes is not installed: install micromamba, and run `sh deploy/setup.sh test`");
         }
 
+        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let work = tempfile::tempdir().expect("a temporary directory");
         build_images(&tools, work.path());
         let mut command = Command::new("unshare");
@@ -95,7 +101,7 @@ impl KubernetesNode {
         command.arg(repository().join("tests/harness/kubernetes/node.sh")).arg(&tools).arg(work.path());
         let mut process = TestProcess::start("node", command, work.path()).unwrap_or_else(|error| panic!("{error:#}"));
         process.ready(START).unwrap_or_else(|error| panic!("{error:#}"));
-        let node = KubernetesNode { process, tools, work };
+        let node = KubernetesNode { process, tools, work, _turn: turn };
         node.add_volumes();
         node
     }
