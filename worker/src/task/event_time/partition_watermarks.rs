@@ -218,6 +218,8 @@ mod tests {
         assert_eq!(partitions.advance(0, 5), WatermarkChange::None);
         assert_eq!(partitions.record_future_rows(1, 1), WatermarkChange::Advanced(5));
         assert_eq!(partitions.record_future_rows(0, 1), WatermarkChange::None, "it has had others");
+        assert_eq!(partitions.advance(1, 7), WatermarkChange::None, "its clock is right now");
+        assert_eq!(partitions.advance(0, 9), WatermarkChange::Advanced(7));
     }
 
     #[test]
@@ -229,8 +231,6 @@ mod tests {
 
         assert_eq!(partitions.record_future_rows(1, 4), WatermarkChange::None);
         assert_eq!(partitions.record_future_rows(1, 1), WatermarkChange::Advanced(5));
-        assert_eq!(partitions.advance(1, 7), WatermarkChange::None, "its clock is right now");
-        assert_eq!(partitions.advance(0, 9), WatermarkChange::Advanced(7));
     }
 
     #[test]
