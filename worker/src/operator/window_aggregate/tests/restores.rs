@@ -18,6 +18,7 @@ fn window_that_only_one_subtask_had_fired_is_emitted_once_for_each_key() {
         let mut blobs = Vec::new();
         for (key, checkpoint_ms) in [(1, 1_009), (2, 1_010)] {
             let mut subtask = count_by_the_clock();
+            subtask.restore(&mut OperatorTestEnv::new(store).store, &[]).unwrap();
             subtask.on_batch(0, keyed_rows([(key, 0)].into_iter()), &mut world.at(1_001)).unwrap();
             subtask.on_clock(&mut world.at(checkpoint_ms)).unwrap();
             blobs.push(subtask.snapshot(&mut world.store).unwrap());
