@@ -52,7 +52,7 @@ const FEATURES: [(Feature, f64); 38] = [
     (Feature::Placeholders, 0.5),
 ];
 
-/// Where the first feature is on, the second gets another chance, because they share code.
+/// Where the first feature is on, the second is more likely, because they share code.
 const AFFINITIES: [(Feature, Feature); 5] = [
     (Feature::StreamingMode, Feature::LateRows),
     (Feature::LateRows, Feature::Restarts),

@@ -89,7 +89,7 @@ pub fn continued(old: &PlannedBridges, new: &PlannedBridges) -> BTreeMap<Operato
 }
 
 /// Adds to `pairs` the old bridges that have the same origins and sink tables as another, as the two sides of a self-join do,
-/// if one of them now feeds further tables. They are told apart by their columns, and the last one by elimination.
+/// if one of them now feeds further tables. They are matched by their columns, and the last one by elimination.
 fn pair_twins(old: &PlannedBridges, new: &PlannedBridges, pairs: &mut BTreeMap<OperatorId, OperatorId>) {
     let is_extended_twin =
         |was: &PlannedBridge| has_twin(old, was) && new.values().any(|is| extends(was, is) && is.tables != was.tables);
