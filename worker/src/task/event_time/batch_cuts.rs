@@ -71,7 +71,8 @@ impl DownstreamWindowEnds {
                     // These operators need the exact watermark at all times, because an earlier reading of a key may
                     // come anywhere in a file.
                     Some(OperatorKind::Figures(_) | OperatorKind::Resample(_) | OperatorKind::SetEventTime(_)) => {
-                        (ends.anywhere, ends.in_order) = (true, true);
+                        ends.anywhere = true;
+                        ends.in_order = true;
                         next.push(edge.to);
                     }
                     Some(kind) => {
