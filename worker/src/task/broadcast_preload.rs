@@ -7,7 +7,7 @@ use crate::frame::{END_OF_TIME, StreamElement};
 const SILENT_MS: i64 = 500;
 /// An unbounded broadcast table that has sent no rows counts as loaded after this long.
 const EMPTY_MS: i64 = 5_000;
-/// A bounded broadcast table that the unread stream may block counts as loaded when it has sent nothing for this long.
+/// The wait for a bounded broadcast table that the unread stream may block ends when the table has sent nothing for this long.
 const STUCK_MS: i64 = 10_000;
 /// A task is woken more often than this. So a longer interval is a step of the clock, or a suspended process.
 const INTERVAL_MS_MAX: i64 = 1_000;
@@ -20,7 +20,7 @@ pub enum TableEnd {
     Silence,
     /// The table is bounded.
     End,
-    /// The table is bounded, but its sources also feed other operators, which may be waiting for this task.
+    /// The table is bounded, but its sources also feed operators that may be waiting for this task.
     EndOrStuck,
 }
 
@@ -32,16 +32,22 @@ pub struct BroadcastPreload {
     clock_ms: Option<i64>,
     silent_ms: i64,
     has_rows: bool,
+    has_given_up: bool,
 }
 
 impl BroadcastPreload {
     /// Creates the state. `shared` marks the channels that carry the broadcast table.
     pub fn new(shared: Vec<bool>, end: TableEnd) -> BroadcastPreload {
-        BroadcastPreload { reading: shared, end, clock_ms: None, silent_ms: 0, has_rows: false }
+        BroadcastPreload { reading: shared, end, clock_ms: None, silent_ms: 0, has_rows: false, has_given_up: false }
     }
 
     pub fn is_over(&self) -> bool {
         !self.reading.contains(&true)
+    }
+
+    /// Whether the task stopped waiting for a bounded table before its end.
+    pub fn has_given_up(&self) -> bool {
+        self.has_given_up
     }
 
     /// Whether the task must not read from this channel yet.
@@ -80,7 +86,8 @@ impl BroadcastPreload {
             TableEnd::Silence if self.has_rows => SILENT_MS,
             TableEnd::Silence => EMPTY_MS,
         };
-        if self.silent_ms >= enough_ms {
+        if self.silent_ms >= enough_ms && !self.is_over() {
+            self.has_given_up = self.end == TableEnd::EndOrStuck;
             self.reading.fill(false);
         }
     }

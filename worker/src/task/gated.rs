@@ -197,10 +197,20 @@ impl InputGateTask {
         self.root.visit(&mut |node| control(node, message, events))
     }
 
+    /// Whether the rows of this channel are joined with a bounded broadcast table that is not complete.
+    fn lacks_table(&self, channel: usize) -> bool {
+        let table = self.layout.timeless;
+        self.preload.has_given_up() && table != Some(self.layout.inputs[channel]) && self.unfinished.contains(&table)
+    }
+
     fn handle_frame(&mut self, channel: usize, frame: StreamElement, now_ms: i64) -> TaskResult {
         let lead = self.watermarks.lead();
         let change = match frame {
             StreamElement::Data(batch) => {
+                if self.lacks_table(channel) {
+                    self.root.outputs.metrics.add(Counter::EarlyRows, batch.num_rows() as u64);
+                }
+
                 self.watermarks.stir(channel);
                 return self.root.on_batch(self.layout.inputs[channel], batch, now_ms);
             }
@@ -328,7 +338,7 @@ mod tests {
     use crate::metrics::OperatorMetrics;
     use crate::operator::{OperatorContext, StreamOperator};
     use crate::state::MemoryStore;
-    use arrow_array::RecordBatch;
+    use arrow_array::{ArrayRef, Int32Array, RecordBatch};
     use ef_proto::ids::{OperatorId, SubtaskId};
     use std::sync::{Arc, Mutex};
 
@@ -346,17 +356,21 @@ mod tests {
         }
     }
 
-    /// Feeds frames to a task with two channels, and returns the watermarks that its operator received.
-    fn heard(waits: bool, frames: &[(usize, StreamElement)]) -> Vec<i64> {
-        let gate = gate::<TaskControlMessage>(2, 1 << 20);
-        let senders = [gate.sender(0), gate.sender(1)];
+    fn create_recorder(times: &Arc<Mutex<Vec<i64>>>) -> TaskNode {
         let subtask = SubtaskId { operator: OperatorId(1), index: 0 };
-        let times = Arc::new(Mutex::new(Vec::new()));
         let outputs =
             OperatorOutputs { operator: subtask.operator, outs: vec![], metrics: OperatorMetrics::new(), now_ms: 0 };
         let store = Box::new(MemoryStore::new(String::new(), 0..0));
         let body = OperatorOrSink::Operator(Box::new(WatermarkRecorder(times.clone())));
-        let root = TaskNode::new(subtask, "hears".into(), body, store, outputs, 1 << 20);
+        TaskNode::new(subtask, "recorder".into(), body, store, outputs, 1 << 20)
+    }
+
+    /// Feeds frames to a task with two channels, and returns the watermarks that its operator received.
+    fn heard(waits: bool, frames: &[(usize, StreamElement)]) -> Vec<i64> {
+        let gate = gate::<TaskControlMessage>(2, 1 << 20);
+        let senders = [gate.sender(0), gate.sender(1)];
+        let times = Arc::new(Mutex::new(Vec::new()));
+        let root = create_recorder(&times);
         let (events, mut task_events) = tokio::sync::mpsc::channel(16);
         let task =
             InputGateTask::new(root, gate, InputLayout { inputs: vec![0, 0], waits, ..Default::default() }, events);
@@ -369,6 +383,32 @@ mod tests {
         senders[0].control(TaskControlMessage::Cancel);
         assert!(matches!(running.join().expect("no panic"), TaskExit::Cancelled));
         Arc::into_inner(times).expect("the task has gone").into_inner().expect("no panic")
+    }
+
+    #[test]
+    fn rows_that_overtake_a_bounded_table_are_counted_until_its_end() {
+        let root = create_recorder(&Arc::default());
+        let metrics = root.outputs.metrics.clone();
+        let layout = InputLayout {
+            inputs: vec![0, 1],
+            timeless: Some(1),
+            table_end: TableEnd::EndOrStuck,
+            ..Default::default()
+        };
+        let (events, _task_events) = tokio::sync::mpsc::channel(16);
+        let mut task = InputGateTask::new(root, gate(2, 1 << 20), layout, events);
+        let column: ArrayRef = Arc::new(Int32Array::from(vec![1, 2, 3]));
+        let rows = StreamElement::Data(RecordBatch::try_from_iter([("n", column)]).unwrap());
+
+        for second in 0..=10 {
+            assert!(task.step(GateInput::Timeout, second * 1_000).is_ok());
+        }
+        let table_end = StreamElement::Watermark(END_OF_TIME);
+        for (channel, frame) in [(0, rows.clone()), (1, rows.clone()), (0, rows.clone()), (1, table_end), (0, rows)] {
+            assert!(task.step(GateInput::Frame(channel, frame), 11_000).is_ok());
+        }
+
+        assert_eq!(metrics.get(Counter::EarlyRows), 6);
     }
 
     #[test]

@@ -66,9 +66,19 @@ fn find_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
         }
     }
 
-    let branches_off =
-        |edge: &PlanEdge| upstream.contains(&edge.from) && !upstream.contains(&edge.to) && !is_table(edge);
-    if plan.edges.iter().any(branches_off) { TableEnd::EndOrStuck } else { TableEnd::End }
+    // An operator that reads only from the table's sources, such as a sink for its bad rows, never waits for the join.
+    for op in &plan.operators {
+        if !plan.inputs_of(op.id).any(|edge| upstream.contains(&edge.from) && !is_table(edge)) {
+            continue;
+        }
+        if op.kind.shared_input().is_some() && !upstream.contains(&op.id)
+            || plan.inputs_of(op.id).any(|edge| !upstream.contains(&edge.from))
+        {
+            return TableEnd::EndOrStuck;
+        }
+        upstream.push(op.id);
+    }
+    TableEnd::End
 }
 
 fn list_time_sources(plan: &Plan, id: OperatorId) -> Vec<TimeSource> {
@@ -94,4 +104,61 @@ fn list_time_sources(plan: &Plan, id: OperatorId) -> Vec<TimeSource> {
         }
     }
     sources
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::testing;
+    use ef_proto::connector::SinkConnector;
+    use ef_proto::plan::TemporalJoin;
+
+    const TABLE: u64 = 1;
+    const STREAM: u64 = 2;
+    const JOIN: u64 = 3;
+    const SINK: u64 = 4;
+
+    /// Finds the end of a bounded table in a job that has these edges besides the one from the table to the join.
+    fn find_end(edges: &[(u64, u64)]) -> TableEnd {
+        let mut plan = testing::plan(SinkConnector::Blackhole);
+        let stream = plan.operators[0].kind.clone();
+        let sink = plan.operators[1].kind.clone();
+        let mut table = stream.clone();
+        let OperatorKind::Source(source) = &mut table else { panic!("a source") };
+        let SourceConnector::Datagen(options) = &mut source.connector else { panic!("a generator") };
+        options.number_of_rows = Some(1);
+        let join = OperatorKind::TemporalJoin(TemporalJoin {
+            outer: false,
+            keys: vec![],
+            left_time: 0,
+            right_time: 0,
+            filter: None,
+            ttl_ms: None,
+            shared: Some(vec![]),
+            copied: false,
+        });
+
+        plan.operators = [(TABLE, table), (STREAM, stream), (JOIN, join), (SINK, sink)]
+            .map(|(id, kind)| PlanOperator { id: OperatorId(id), kind, ..plan.operators[0].clone() })
+            .to_vec();
+        plan.edges = (edges.iter().map(|(from, to)| (*from, *to, 0)).chain([(TABLE, JOIN, 1)]))
+            .map(|(from, to, input)| PlanEdge {
+                from: OperatorId(from),
+                to: OperatorId(to),
+                input,
+                ..plan.edges[0].clone()
+            })
+            .collect();
+        find_table_end(&plan, &plan.operators[2])
+    }
+
+    #[test]
+    fn wait_for_a_bounded_table_is_limited_only_if_the_join_may_block_it() {
+        assert_eq!(find_end(&[(STREAM, JOIN), (JOIN, SINK)]), TableEnd::End);
+        assert_eq!(find_end(&[(STREAM, JOIN), (TABLE, SINK)]), TableEnd::End);
+
+        assert_eq!(find_end(&[(TABLE, JOIN), (JOIN, SINK)]), TableEnd::EndOrStuck);
+        assert_eq!(find_end(&[(STREAM, JOIN), (JOIN, SINK), (TABLE, SINK)]), TableEnd::EndOrStuck);
+        assert_eq!(find_end(&[(STREAM, JOIN), (STREAM, SINK), (TABLE, SINK)]), TableEnd::EndOrStuck);
+    }
 }
