@@ -246,7 +246,8 @@ impl Generator {
 
             let mut inputs = vec![stream];
             if step.count_inputs() == 2 {
-                let depth = self.pick(&[0, 1]);
+                // With a TTL, no step over the bounded table is accepted.
+                let depth = self.pick(&[0, usize::from(!self.features.contains(&Feature::Ttl))]);
                 self.reads_only_file = true;
                 inputs.push(self.generate_query(depth));
                 self.reads_only_file = false;
