@@ -146,7 +146,11 @@ struct FileLookup {
 
 impl LookupTable for FileLookup {
     fn request(&mut self, id: u64, keys: RecordBatch) -> Result<()> {
-        let find_value = |key: Option<i32>| list_file_rows(0).iter().find(|row| row.k == key.map(i64::from))?.v;
+        // A filter in the join's condition rejects this value.
+        let rejected = self.plan.filter.as_ref().map(|_| 0);
+        let find_value = |key: Option<i32>| {
+            list_file_rows(0).iter().find(|row| row.k == key.map(i64::from)).map_or(rejected, |row| row.v)
+        };
         let found: Vec<Option<i64>> = keys.column(0).as_primitive::<Int32Type>().iter().map(find_value).collect();
         let counts = found.iter().map(|value| value.is_some().into()).collect();
 

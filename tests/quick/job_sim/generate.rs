@@ -11,13 +11,13 @@ use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
 
 /// Each feature, and the share of seeds that have it. Features that restrict queries or checks are rarer.
-const FEATURES: [(Feature, f64); 38] = [
+const FEATURES: [(Feature, f64); 40] = [
     (Feature::Changelogs, 0.5),
     (Feature::KeyOnlyChanges, 0.4),
     (Feature::Metadata, 0.3),
     (Feature::Nulls, 0.5),
     (Feature::BadReadings, 0.3),
-    (Feature::Bursts, 0.08),
+    (Feature::Bursts, 0.1),
     (Feature::Disorder, 0.5),
     (Feature::LateRows, 0.15),
     (Feature::Pauses, 0.6),
@@ -50,6 +50,8 @@ const FEATURES: [(Feature, f64); 38] = [
     (Feature::Dimensions, 0.08),
     (Feature::CoarseSinks, 0.2),
     (Feature::Placeholders, 0.5),
+    (Feature::OtherNotation, 0.4),
+    (Feature::LookupCache, 0.5),
 ];
 
 /// Where the first feature is on, the second is more likely, because they share code.
@@ -209,7 +211,7 @@ impl Generator {
             && !multiplies_rows
             && !(self.features.contains(&Feature::Bounded) && query.list_tables().contains(&Table::Upserts))
             // The planner refuses processing-time windows over the rows of sites.
-            && !(self.features.contains(&Feature::Tiers) && query.any(|step| matches!(step, Step::ClockWindow | Step::ArrivalOver(_))))
+            && !(self.features.contains(&Feature::Tiers) && query.any(|step| matches!(step, Step::ClockWindow | Step::ArrivalOver(_) | Step::ArrivalMatch(_))))
             && !(self.features.contains(&Feature::Ties) && query.list_subqueries().iter().any(sorts_unordered_rows))
             && !(self.features.contains(&Feature::Ttl) && allowances::may_expire(query))
     }

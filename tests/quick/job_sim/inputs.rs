@@ -102,8 +102,9 @@ impl Inputs {
 
         for number in 1..=write.burst as i64 {
             let v = write.v.map(|v| (v + number * write.burst_step) % 8);
+            let id = write.id + if write.spreads_burst { number as usize * scenario.partitions } else { 0 };
             self.event_time_ms += 1;
-            self.append(&Write { v, ..write.clone() }, Some((self.writes as f64).sqrt()), scenario);
+            self.append(&Write { id, v, ..write.clone() }, Some((self.writes as f64).sqrt()), scenario);
         }
         if write.table == Table::Upserts {
             self.rules.insert(self.writes - 1, self.read_table(Table::Upserts, &scenario.job, &(0..usize::MAX)));

@@ -256,7 +256,9 @@ pub fn apply_step(step: Step, mut rows: Vec<Row>, right: Vec<Row>, sources: &Sou
         Step::RunningRank => map_groups(rows, |row| row.k, rankings::number_by_id),
         Step::TopTies { limit } => map_groups(rows, |row| row.k, |rows| rankings::select_first_lowest(rows, limit)),
         Step::WindowTies => map_groups(rows, |row| (row.k, time(row) / STEP_MS), rankings::select_first_highest),
-        Step::Match(pattern) => map_groups(rows, |row| row.k, |rows| find_matches(&pattern, rows)),
+        Step::Match(pattern) | Step::ArrivalMatch(pattern) => {
+            map_groups(rows, |row| row.k, |rows| find_matches(&pattern, rows))
+        }
         Step::Gauge(window) => map_groups(rows, |row| row.k, |rows| time_series::weigh_by_time(window, rows, end_ms)),
         Step::Rate(window) => map_groups(rows, |row| row.k, |rows| time_series::compute_rates(window, rows)),
         Step::SeriesTotal => map_groups(rows, |row| row.k, |rows| vec![time_series::summarize(rows)]),

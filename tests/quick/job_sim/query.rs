@@ -6,7 +6,7 @@ mod properties;
 
 use serde::{Deserialize, Serialize};
 
-pub use aggregate::Aggregate;
+pub use aggregate::{Aggregate, Function, ValueType};
 pub use pattern::{Condition, Pattern, Skip, Variable};
 
 /// A row of any table or step. `id` is unique among the rows of a result.
@@ -209,6 +209,8 @@ pub enum Step {
     },
     WindowTies,
     Match(Pattern),
+    /// A pattern in processing time.
+    ArrivalMatch(Pattern),
     /// `TIME_WEIGHTED_AVG` and `TIME_IN_STATE`.
     Gauge(Window),
     /// The `COUNTER_RATE` of a counter that rolls over.
@@ -351,7 +353,7 @@ impl Step {
             Step::FirstArrival | Step::LastArrival | Step::ArrivalOver(_) | Step::TopTies { .. } | Step::WindowTies => {
                 true
             }
-            Step::Regress | Step::Outputs(_) => true,
+            Step::Regress | Step::Outputs(_) | Step::ArrivalMatch(_) => true,
             Step::Over(..) => false,
             _ => self.find_aggregate().is_some_and(Aggregate::depends_on_order),
         }

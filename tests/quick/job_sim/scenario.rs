@@ -68,6 +68,9 @@ pub enum Feature {
     CoarseSinks,
     /// The Debezium table has `x` as text, and an update may send a placeholder for it.
     Placeholders,
+    /// Some steps are written in another way that gives the same rows.
+    OtherNotation,
+    LookupCache,
 }
 
 /// The type of the column `ts`.
@@ -192,6 +195,9 @@ pub struct Write {
     /// What each further row adds to `v`, modulo 8.
     #[serde(default)]
     pub burst_step: i64,
+    /// In a changelog, each further row has the next primary key of the partition.
+    #[serde(default)]
+    pub spreads_burst: bool,
     /// The row's time is years ahead of the clock.
     #[serde(default)]
     pub is_future: bool,

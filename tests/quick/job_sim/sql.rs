@@ -18,12 +18,14 @@ const BROKERS: &str = "'properties.bootstrap.servers' = '127.0.0.1:1'";
 const UPSERT_KAFKA: &str = "'connector' = 'upsert-kafka', 'key.format' = 'json', 'value.format' = 'json'";
 const KAFKA: &str = "'connector' = 'kafka', 'scan.startup.mode' = 'earliest-offset'";
 const REDIS: &str = "'connector' = 'redis', 'url' = 'redis://127.0.0.1:1'";
+const LOOKUP_CACHE: &str = ", 'lookup.cache.max-rows' = '2', 'lookup.cache.ttl' = '3 s'";
 const KEY: &str = "PRIMARY KEY (id) NOT ENFORCED";
 
 pub fn write_job(scenario: &Scenario, job: &Job) -> String {
     let mut writer = SqlWriter {
         has_ttl: scenario.has(Feature::Ttl),
         has_placeholders: scenario.has(Feature::Placeholders),
+        has_other_notation: scenario.has(Feature::OtherNotation),
         has_second_key_first: job.has_second_key_first,
         time_type: name_time_type(job.time_type),
         tables: BTreeSet::new(),
@@ -55,7 +57,7 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
         .collect();
 
     let mut statements = write_settings(scenario, job);
-    statements.extend(declare_helpers(job));
+    statements.extend(declare_helpers(scenario, job));
     statements.extend(writer.tables.iter().map(|table| declare_source(*table, scenario, job)));
     statements.extend(job.inserts.iter().map(|insert| declare_sink(insert, scenario)));
     statements
@@ -92,16 +94,17 @@ fn write_settings(scenario: &Scenario, job: &Job) -> Vec<String> {
 }
 
 /// Declares the models, functions and lookup tables that the job's steps use.
-fn declare_helpers(job: &Job) -> BTreeSet<String> {
+fn declare_helpers(scenario: &Scenario, job: &Job) -> BTreeSet<String> {
+    let cache = if scenario.has(Feature::LookupCache) { LOOKUP_CACHE } else { "" };
     let declare = |query: &Query| match query.0 {
         Step::Predict => Some(format!(
             "CREATE MODEL successor INPUT (v DOUBLE) OUTPUT (y FLOAT) WITH ('provider' = 'onnx', 'path' = '{}')",
             files::write_model().display()
         )),
         Step::Function => Some(format!("CREATE FUNCTION shift AS 'module{}'", job.module)),
-        Step::LookupJoin(_) => {
-            Some(format!("CREATE TABLE looked_up (k INT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ({REDIS})"))
-        }
+        Step::LookupJoin(_) => Some(format!(
+            "CREATE TABLE looked_up (k INT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ({REDIS}{cache})"
+        )),
         step => learners::declare_model(step),
     };
     job.inserts.iter().flat_map(|insert| insert.query.list_subqueries()).filter_map(declare).collect()

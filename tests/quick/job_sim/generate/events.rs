@@ -51,6 +51,8 @@ impl Generator {
             delay_ms,
             burst: if self.uses(Feature::Bursts, 0.07) { self.pick(&[70, 70, 300]) } else { 0 },
             burst_step: self.pick(&[0, 1, 3]),
+            // With a TTL, pauses repeat only the first row.
+            spreads_burst: !self.features.contains(&Feature::Ttl) && self.random.random_bool(0.8),
             is_future: false,
             keeps_x: self.uses(Feature::Placeholders, 0.4),
         }

@@ -1,7 +1,9 @@
 //! Draws the steps of queries.
 
 use super::Generator;
-use crate::query::{Aggregate, Condition, Frame, JoinType, Learner, Pattern, Skip, Step, Table, Variable, Window};
+use crate::query::{
+    Aggregate, Condition, Frame, JoinType, Learner, Pattern, Skip, Step, Table, ValueType, Variable, Window,
+};
 use crate::scenario::Feature;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -29,7 +31,7 @@ impl Generator {
         use crate::query::Window as Windows;
         use Step::*;
 
-        let aggregate = if self.random.random() { self.pick(&Aggregate::COMMON) } else { self.pick(&Aggregate::RARE) };
+        let aggregate = self.pick_aggregate();
         let join = self.pick(&[JoinType::Inner, JoinType::Left]);
         let pairing = self.pick(&[join, join, JoinType::Right, JoinType::Full]);
         let any_join = self.pick(&[pairing, pairing, pairing, JoinType::Semi, JoinType::Anti]);
@@ -67,12 +69,14 @@ impl Generator {
             (2, &[Lag, Numbering, Ranking, MixedFrames, ArrivalOver(aggregate)]),
             (1, &[Pattern, Climb, Streak, Echo]),
             (5, &[Match(self.pick_pattern())]),
+            (1, &[ArrivalMatch(crate::query::Pattern { has_time_limit: false, ..self.pick_pattern() })]),
             (5, &[Join(any_join), Join(any_join), FilteredJoin(any_join), Enrich(join), Enrich(join)]),
             (1, &[NotIn, AboveMean, NullSafeJoin(any_join)]),
             (3, &[IntervalJoin(any_join), BackwardJoin, RangeJoin { join: any_join, least_ms, most_ms }]),
             (2, &[WindowJoin(any_join), HopJoin(any_join)]),
             (3, &[TemporalJoin(join), VersionJoin(join)]),
-            (4, &[LookupJoin(join), BroadcastJoin(join), UnequalBroadcast(join), RuleJoin(join)]),
+            (2, &[LookupJoin(join)]),
+            (3, &[BroadcastJoin(join), UnequalBroadcast(join), RuleJoin(join)]),
             (3, &[CounterIncrease { max_step: number }, Gauge(grid), Rate(grid), SeriesTotal]),
             (3, &[Resample, Interpolate, Integral(Windows::Tumble), Integral(Windows::Session)]),
             (2, &[SetEventTime, SetEventTime, Learn, DetectChange, Recommend]),
@@ -82,6 +86,15 @@ impl Generator {
         let seed = if self.uses(Feature::FewSteps, 0.8) { self.pick(&favorites) } else { self.random.random() };
         let family = families.choose_weighted(&mut SmallRng::seed_from_u64(seed), |(weight, _)| *weight);
         self.pick(family.expect("positive weights").1)
+    }
+
+    fn pick_aggregate(&mut self) -> Aggregate {
+        let value_type = self.pick(&ValueType::ALL);
+        match self.random.random_range(0..5) {
+            0 | 1 => self.pick(&Aggregate::COMMON),
+            2 | 3 => self.pick(&Aggregate::RARE),
+            _ => Aggregate::Typed(value_type, [(); 2].map(|()| self.pick(value_type.list_functions()))),
+        }
     }
 
     fn pick_grid(&mut self) -> Window {

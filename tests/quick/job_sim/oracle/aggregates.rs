@@ -1,7 +1,7 @@
 //! Recomputes aggregate functions.
 
 use super::{STEP_MS, time};
-use crate::query::{Aggregate, Frame, Row};
+use crate::query::{Aggregate, Frame, Function, Row, ValueType};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -38,6 +38,7 @@ pub fn aggregate(function: Aggregate, rows: &[Row], filter_limit: i64) -> Row {
         Aggregate::DecimalMean => values.iter().copied().max(),
         Aggregate::Filtered => values.iter().copied().filter(|v| *v > 2).reduce(|sum, v| sum + v),
         Aggregate::Nested => Some(count_distinct(list_or_nine(rows).map(|v| v % 3))),
+        Aggregate::Typed(value_type, [function, _]) => reduce_digits(value_type, function, rows),
         _ => reduce_integers(function, &values, rows.len()),
     };
     let extra = reduce_integers(function, &lengths, rows.iter().filter(|row| row.v > Some(filter_limit)).count());
@@ -65,6 +66,25 @@ fn reduce_integers(function: Aggregate, integers: &[i64], count: usize) -> Optio
     }
 }
 
+fn reduce_digits(value_type: ValueType, function: Function, rows: &[Row]) -> Option<i64> {
+    let convert = |v: i64| if value_type == ValueType::Boolean { i64::from(v % 10 > 4) } else { v % 10 };
+    let mut digits: Vec<i64> = list_or_nine(rows).map(convert).collect();
+    if matches!(function, Function::CountDistinct | Function::SumDistinct | Function::AverageDistinct) {
+        digits = Vec::from_iter(BTreeSet::from_iter(digits));
+    }
+
+    let sum: i64 = digits.iter().sum();
+    match function {
+        Function::Min => digits.into_iter().min(),
+        Function::Max => digits.into_iter().max(),
+        Function::First => digits.first().copied(),
+        Function::Last => digits.last().copied(),
+        Function::CountDistinct => Some(digits.len() as i64),
+        Function::Sum | Function::SumDistinct => Some(sum),
+        Function::Average | Function::AverageDistinct => sum.checked_div(digits.len() as i64),
+    }
+}
+
 fn reduce_floats(function: Aggregate, rows: &[Row]) -> Option<f64> {
     use Aggregate::*;
 
@@ -84,6 +104,7 @@ fn reduce_floats(function: Aggregate, rows: &[Row]) -> Option<f64> {
     let count = floats.len() as f64;
     let squares: f64 = floats.iter().map(|x| (x - sum / count).powi(2)).sum();
     match function {
+        Typed(value_type, [_, function]) => reduce_digits(value_type, function, rows).map(|result| result as f64),
         Lists => Some(rows.len() as f64),
         Ends => list_or_nine(rows).last().map(|v| v as f64),
         Texts => Some(count_distinct(rows.iter().map(|row| row.id.bytes().last())) as f64),

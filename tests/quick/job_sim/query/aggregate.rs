@@ -47,6 +47,46 @@ pub enum Aggregate {
     Nested,
     /// `COUNT(v)` and `ML_RECALL`.
     Recall,
+    /// Two functions of the last digit of `v`, as a value of this type. Their results are cut to integers.
+    Typed(ValueType, [Function; 2]),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ValueType {
+    SmallInt,
+    Float,
+    Decimal,
+    String,
+    /// Whether the digit is above 4.
+    Boolean,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Function {
+    Min,
+    Max,
+    First,
+    Last,
+    CountDistinct,
+    Sum,
+    Average,
+    SumDistinct,
+    AverageDistinct,
+}
+
+impl ValueType {
+    pub const ALL: [ValueType; 5] =
+        [ValueType::SmallInt, ValueType::Float, ValueType::Decimal, ValueType::String, ValueType::Boolean];
+
+    /// The functions that accept the type.
+    pub fn list_functions(self) -> &'static [Function] {
+        use Function::*;
+
+        match self {
+            ValueType::String | ValueType::Boolean => &[Min, Max, First, Last, CountDistinct],
+            _ => &[Min, Max, First, Last, CountDistinct, Sum, Average, SumDistinct, AverageDistinct],
+        }
+    }
 }
 
 impl Aggregate {
@@ -76,6 +116,9 @@ impl Aggregate {
     };
 
     pub fn depends_on_order(self) -> bool {
-        matches!(self, Aggregate::Ends | Aggregate::Sequence)
+        match self {
+            Aggregate::Typed(_, functions) => functions.iter().any(|it| matches!(it, Function::First | Function::Last)),
+            _ => matches!(self, Aggregate::Ends | Aggregate::Sequence),
+        }
     }
 }

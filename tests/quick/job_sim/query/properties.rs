@@ -115,7 +115,7 @@ impl Query {
         Some(match step {
             Step::Scan(Table::File) | Step::Values(_) | Step::WindowTopN | Step::WindowJoin(_) => untimed,
             Step::WindowRank | Step::WindowLastRow | Step::WindowRows(_) | Step::WindowTies => untimed,
-            Step::WindowLeaders | Step::HopJoin(_) | Step::VersionJoin(_) => untimed,
+            Step::WindowLeaders | Step::HopJoin(_) | Step::VersionJoin(_) | Step::ArrivalMatch(_) => untimed,
             Step::ArrivalOver(_) | Step::Regress | Step::Outputs(_) => Properties { is_rounded: true, ..untimed },
             // sql.md: without WITHIN, "nothing waits, and a match may be late".
             Step::Match(pattern) => Properties { is_timed: pattern.has_time_limit, has_ties: true, ..input },

@@ -1,6 +1,6 @@
 //! Writes aggregate calls.
 
-use crate::query::{Aggregate, Step};
+use crate::query::{Aggregate, Function, Step, ValueType};
 
 pub fn write_aggregates(aggregate: Aggregate, over: &str) -> String {
     // `@` marks the place of the OVER clause.
@@ -44,8 +44,33 @@ pub fn write_aggregates(aggregate: Aggregate, over: &str) -> String {
             "CAST(CARDINALITY(ARRAY_AGG(DISTINCT COALESCE(v, 9))@) AS DOUBLE)",
         ],
         Aggregate::Recall => ["COUNT(v)@", "COALESCE(ML_RECALL(v > 3, MOD(v, 2) = 1)@, 0e0)"],
+        Aggregate::Typed(value_type, functions) => {
+            let [of_v, of_x] = functions.map(|function| write_typed_call(value_type, function, over));
+            return format!("{of_v} AS v, CAST({of_x} AS DOUBLE) AS x");
+        }
     };
     format!("{of_v} AS v, {of_x} AS x").replace('@', over)
+}
+
+fn write_typed_call(value_type: ValueType, function: Function, over: &str) -> String {
+    let digit = "MOD(COALESCE(v, 9), 10)";
+    let value = match value_type {
+        ValueType::Boolean => format!("{digit} > 4"),
+        ValueType::Decimal => format!("CAST({digit} AS DECIMAL(10, 2))"),
+        other => format!("CAST({digit} AS {other:?})"),
+    };
+    let opening = match function {
+        Function::Min => "MIN(",
+        Function::Max => "MAX(",
+        Function::First => "FIRST_VALUE(",
+        Function::Last => "LAST_VALUE(",
+        Function::CountDistinct => "COUNT(DISTINCT ",
+        Function::Sum => "SUM(",
+        Function::Average => "AVG(",
+        Function::SumDistinct => "SUM(DISTINCT ",
+        Function::AverageDistinct => "AVG(DISTINCT ",
+    };
+    format!("CAST({opening}{value}){over} AS BIGINT)")
 }
 
 /// The function of `v` with another argument or a filter, so that only these distinguish the two. Empty for other steps.

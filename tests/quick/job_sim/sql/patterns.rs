@@ -4,7 +4,11 @@ use crate::query::{Condition, Pattern, Skip, Step, Variable};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-pub fn write_select(step: Step, input: &str) -> String {
+/// The columns that the other notation of conditions reads. They are `v` as values of other types.
+pub const OTHER_TYPES: &str = "CAST(v AS FLOAT) AS single, CAST(v AS DECIMAL(20, 2)) AS exact, MOD(v, 2) = 1 AS is_odd, \
+     LPAD(CAST(v AS STRING), 40, '0') AS digits";
+
+pub fn write_select(step: Step, input: &str, has_other_notation: bool) -> String {
     match step {
         Step::Climb => format!(
             "SELECT id, k, v, x, ts FROM {input} MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts \
@@ -28,12 +32,19 @@ pub fn write_select(step: Step, input: &str) -> String {
                  AFTER MATCH SKIP PAST LAST ROW PATTERN (head gap{{,3}}? echo) WITHIN INTERVAL '6' SECOND \
                  DEFINE echo AS MOD(echo.v, 4) = MOD(head.v, 4))"
         ),
-        Step::Match(pattern) => write_pattern(pattern, input),
+        Step::Match(pattern) => write_pattern(pattern, input, has_other_notation),
+        Step::ArrivalMatch(pattern) => write_pattern(pattern, input, has_other_notation)
+            .replace("ORDER BY ts", "ORDER BY arrived")
+            .replace("MATCH_ROWTIME()", "LAST(ts)"),
         other => unreachable!("{other:?} is no pattern"),
     }
 }
 
-fn write_pattern(Pattern { variables, skip, has_time_limit }: Pattern, input: &str) -> String {
+fn write_pattern(
+    Pattern { variables, skip, has_time_limit }: Pattern,
+    input: &str,
+    has_other_notation: bool,
+) -> String {
     let skip = match skip {
         Skip::PastLastRow => "PAST LAST ROW",
         Skip::ToNextRow => "TO NEXT ROW",
@@ -42,6 +53,7 @@ fn write_pattern(Pattern { variables, skip, has_time_limit }: Pattern, input: &s
     };
     let within = if has_time_limit { " WITHIN INTERVAL '6' SECOND" } else { "" };
     let sequence: Vec<String> = variables.iter().zip(NAMES).map(|(variable, name)| quantify(variable, name)).collect();
+    let write_condition = if has_other_notation { write_condition_otherwise } else { write_condition };
     let define =
         |(variable, name): (&Variable, &str)| format!("{name} AS {}", write_condition(variable.condition, name));
     let definitions: Vec<String> = variables.iter().zip(NAMES).map(define).collect();
@@ -76,5 +88,21 @@ fn write_condition(condition: Condition, name: &str) -> String {
         Condition::Changes => format!("LAST({name}.v, 1) IS NULL OR {name}.v <> LAST({name}.v, 1)"),
         Condition::SumBelow(limit) => format!("SUM({name}.v) < {limit}"),
         Condition::IsSoon => format!("{name}.v IS NOT NULL AND {name}.ts <= FIRST(a.ts) + INTERVAL '3' SECOND"),
+    }
+}
+
+fn write_condition_otherwise(condition: Condition, name: &str) -> String {
+    match condition {
+        Condition::Any => format!("({name}.exact < FIRST(a.exact) AND {name}.single > FIRST(a.single)) IS NOT TRUE"),
+        Condition::Above(limit) => format!("{name}.exact > {limit}.5"),
+        Condition::Below(limit) => format!("-{name}.single > -{limit}"),
+        Condition::Rises => format!("{name}.digits >= a.digits"),
+        Condition::StaysNear => format!("ABS(CAST({name}.v AS DOUBLE) - FIRST(a.v)) / 2e0 + 1e0 <= 2e0"),
+        Condition::HasParity => format!("{name}.is_odd = a.is_odd"),
+        Condition::Changes => {
+            format!("({name}.exact <> LAST({name}.exact, 1)) IS TRUE OR (LAST({name}.is_odd, 1) IS NULL) IS NOT FALSE")
+        }
+        Condition::SumBelow(limit) => format!("SUM({name}.exact) < {limit}"),
+        Condition::IsSoon => format!("-{name}.v <= 0 AND {name}.ts - INTERVAL '3' SECOND <= FIRST(a.ts)"),
     }
 }

@@ -15,6 +15,7 @@ const BY_KEY_AND_TIME: &str = "PARTITION BY k ORDER BY ts";
 pub struct SqlWriter {
     pub has_ttl: bool,
     pub has_placeholders: bool,
+    pub has_other_notation: bool,
     pub has_second_key_first: Option<bool>,
     pub time_type: &'static str,
     pub tables: BTreeSet<Table>,
@@ -69,7 +70,17 @@ impl SqlWriter {
     fn write_unary(&mut self, step: Step, input: &str) -> String {
         let no_time = format!("CAST(NULL AS {})", self.time_type);
         match step {
-            _ if step.is_pattern() => patterns::write_select(step, input),
+            Step::Match(_) | Step::ArrivalMatch(_) => {
+                let mut input = input.to_string();
+                if self.has_other_notation {
+                    input = self.name_view(format!("SELECT {}, * FROM {input}", patterns::OTHER_TYPES));
+                }
+                if matches!(step, Step::ArrivalMatch(_)) {
+                    input = self.add_arrival_time(&input);
+                }
+                patterns::write_select(step, &input, self.has_other_notation)
+            }
+            _ if step.is_pattern() => patterns::write_select(step, input, false),
             _ if step.fills_gaps() => time_series::write_select(step, input, &no_time),
             Step::Learn | Step::DetectChange | Step::Recommend => learners::write_select(step, input),
             Step::Regress | Step::Outputs(_) => {
@@ -124,7 +135,8 @@ impl SqlWriter {
             Step::Lag => format!("SELECT id, k, LAG(v, 2) OVER (PARTITION BY k ORDER BY ts) AS v, x, ts FROM {input}"),
             Step::LookupJoin(join) => format!(
                 "SELECT l.id, l.k, {JOINED} FROM (SELECT *, PROCTIME() AS arrived FROM {input}) AS l \
-                 {join:?} JOIN looked_up FOR SYSTEM_TIME AS OF l.arrived AS r ON CAST(l.k AS INT) = r.k"
+                 {join:?} JOIN looked_up FOR SYSTEM_TIME AS OF l.arrived AS r ON CAST(l.k AS INT) = r.k{}",
+                if self.has_other_notation { " AND r.v > l.k" } else { "" }
             ),
             Step::BroadcastJoin(join) => {
                 self.tables.insert(Table::File);
@@ -166,8 +178,11 @@ impl SqlWriter {
             ),
             Step::ClockWindow => format!(
                 "SELECT {KEY_TEXT} AS id, k, SUM(n) AS v, 1e0 AS x, {no_time} AS ts FROM (SELECT k, COUNT(*) AS n \
-                 FROM TUMBLE(TABLE {}, DESCRIPTOR(arrived), INTERVAL '2' SECOND) GROUP BY k, window_start, window_end) GROUP BY k",
-                self.add_arrival_time(input)
+                 FROM {}, DESCRIPTOR(arrived), INTERVAL '2' SECOND) GROUP BY k, window_start, window_end) GROUP BY k",
+                match self.has_other_notation {
+                    true => format!("SESSION(TABLE {} PARTITION BY k", self.add_arrival_time(input)),
+                    false => format!("TUMBLE(TABLE {}", self.add_arrival_time(input)),
+                }
             ),
             Step::RunningSum => {
                 format!("SELECT id, k, SUM(v) OVER (PARTITION BY k ORDER BY v) AS v, x, ts FROM {input}")
