@@ -87,7 +87,7 @@ impl EfctlClient {
 
     /// Runs `efctl ARGS… -o json` and parses its output; None if it failed or timed out.
     pub fn try_json(&self, args: &[&str]) -> Option<Value> {
-        let running = self.call(args).args(&["-o", "json"]).start().ok()?;
+        let running = self.call(args).args(&["-o", "json"]).start_finite().ok()?;
         let done = running.wait_at_most(QUERY_LIMIT).ok()??;
         (done.code == Some(0)).then(|| parse(&done.stdout))
     }

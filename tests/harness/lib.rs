@@ -142,7 +142,6 @@ impl EfctlRun {
     pub fn file(program: &Path, host: &TestHost, directory: &Path, args: &[&str]) -> EfctlRun {
         let mut command = host.command(program);
         command.args(args).current_dir(directory).stdin(Stdio::null()).env_remove("RUST_LOG");
-        process::dies_with_us(&mut command);
         EfctlRun { command, out: directory.join(".stdout"), err: directory.join(".stderr"), unheard: false }
     }
 
@@ -181,6 +180,13 @@ impl EfctlRun {
     }
 
     pub fn start(mut self) -> Result<RunningEfctl> {
+        process::dies_with_us(&mut self.command);
+        self.start_finite()
+    }
+
+    /// Starts a run that ends by itself. It is not tied to this process, because that needs a fork, which costs more than most
+    /// runs once the tests have used much memory.
+    pub(crate) fn start_finite(mut self) -> Result<RunningEfctl> {
         // Use files rather than pipes: the output of a killed process is preserved, and no thread has to drain it.
         let EfctlRun { out, err, .. } = self;
         self.command.stdout(std::fs::File::create(&out)?).stderr(std::fs::File::create(&err)?);
@@ -192,7 +198,7 @@ impl EfctlRun {
     }
 
     pub fn done(self) -> FinishedRun {
-        self.start().and_then(RunningEfctl::wait).expect("efctl runs")
+        self.start_finite().and_then(RunningEfctl::wait).expect("efctl runs")
     }
 
     /// Like [`EfctlRun::done`], for a run that computes for most of a minute and shares its core with other tests.
@@ -241,10 +247,14 @@ impl RunningEfctl {
     }
 
     /// Waits until `condition` holds or the process has exited; polls every few milliseconds.
-    pub fn until(&mut self, mut condition: impl FnMut() -> bool) -> Result<()> {
-        let (patience, deadline) = (self.patience, Instant::now() + self.patience);
+    pub fn until(&mut self, condition: impl FnMut() -> bool) -> Result<()> {
+        self.until_since(Instant::now(), condition)
+    }
+
+    fn until_since(&mut self, start: Instant, mut condition: impl FnMut() -> bool) -> Result<()> {
+        let patience = self.patience;
         while !condition() && !self.ended() {
-            if Instant::now() > deadline {
+            if start.elapsed() > patience {
                 let said = std::fs::read_to_string(&self.err).unwrap_or_default();
                 bail!("the process is still running after {patience:?}; its log:\n{said}");
             }
@@ -278,15 +288,34 @@ impl RunningEfctl {
         })
     }
 
+    /// Sleeps until the process exits, but no longer than `limit`. Returns at once on a kernel that cannot report the exit.
+    fn await_exit(&mut self, limit: Duration) {
+        if self.ended() {
+            return;
+        }
+
+        // SAFETY: the pid is that of our own child, which we have not reaped. Nothing else owns the new descriptor.
+        unsafe {
+            let fd = libc::syscall(libc::SYS_pidfd_open, self.child.id(), 0) as i32;
+            if fd >= 0 {
+                libc::poll(&mut libc::pollfd { fd, events: libc::POLLIN, revents: 0 }, 1, limit.as_millis() as i32);
+                libc::close(fd);
+            }
+        }
+    }
+
     pub fn wait(mut self) -> Result<FinishedRun> {
-        self.until(|| false)?;
+        let start = Instant::now();
+        self.await_exit(self.patience);
+        self.until_since(start, || false)?;
         self.done()
     }
 
     /// Waits for the process to exit. If it is still running after `limit`, kills it and returns None.
     pub fn wait_at_most(mut self, limit: Duration) -> Result<Option<FinishedRun>> {
-        let deadline = Instant::now() + limit;
-        self.until(|| Instant::now() >= deadline)?;
+        let start = Instant::now();
+        self.await_exit(limit.min(self.patience));
+        self.until_since(start, || start.elapsed() >= limit)?;
         if self.ended() { self.done().map(Some) } else { Ok(None) }
     }
 
