@@ -60,6 +60,7 @@ impl Cluster {
             seed: scenario.schedule,
             spills: scenario.has(Feature::Spilling),
             stores_watermarks: scenario.has(Feature::StoredWatermarks),
+            rejected_value: scenario.has(Feature::OtherNotation).then_some(0),
             links: Arc::default(),
             location: Location::Cloud,
         };

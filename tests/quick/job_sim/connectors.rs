@@ -48,6 +48,8 @@ pub struct OutsideSystems {
     pub seed: u64,
     pub spills: bool,
     pub stores_watermarks: bool,
+    /// What a lookup finds for a key that the file lacks. The join's condition rejects it.
+    pub rejected_value: Option<i64>,
     pub links: Links,
     pub location: Location,
 }
@@ -130,7 +132,7 @@ impl StandIns for OutsideSystems {
     }
 
     fn open_lookup(&self, join: &plan::LookupJoin) -> Result<Box<dyn LookupTable>> {
-        Ok(Box::new(FileLookup { plan: join.clone(), responses: Vec::new() }))
+        Ok(Box::new(FileLookup { plan: join.clone(), rejected_value: self.rejected_value, responses: Vec::new() }))
     }
 
     fn wrap_store(&self, store: Box<dyn KeyedStateStore>) -> Result<Box<dyn KeyedStateStore>> {
@@ -141,15 +143,14 @@ impl StandIns for OutsideSystems {
 
 struct FileLookup {
     plan: plan::LookupJoin,
+    rejected_value: Option<i64>,
     responses: Vec<LookupResponse>,
 }
 
 impl LookupTable for FileLookup {
     fn request(&mut self, id: u64, keys: RecordBatch) -> Result<()> {
-        // A filter in the join's condition rejects this value.
-        let rejected = self.plan.filter.as_ref().map(|_| 0);
         let find_value = |key: Option<i32>| {
-            list_file_rows(0).iter().find(|row| row.k == key.map(i64::from)).map_or(rejected, |row| row.v)
+            list_file_rows(0).iter().find(|row| row.k == key.map(i64::from)).map_or(self.rejected_value, |row| row.v)
         };
         let found: Vec<Option<i64>> = keys.column(0).as_primitive::<Int32Type>().iter().map(find_value).collect();
         let counts = found.iter().map(|value| value.is_some().into()).collect();
@@ -272,15 +273,15 @@ impl Sink for RecordingSink {
         for index in 0..batch.num_rows() {
             let row = Row {
                 id: columns[0].as_string::<i32>().value(index).into(),
-                k: read_value::<Int64Type>(&columns[1], index),
-                v: read_value::<Int64Type>(&columns[2], index),
-                x: read_value::<Float64Type>(&columns[3], index),
-                ts: read_value::<TimestampMillisecondType>(&columns[4], index),
-                extra: read_value::<Int64Type>(&columns[5], index),
+                k: read_value::<Int64Type>(columns.get(1), index),
+                v: read_value::<Int64Type>(columns.get(2), index),
+                x: read_value::<Float64Type>(columns.get(3), index),
+                ts: read_value::<TimestampMillisecondType>(columns.get(4), index),
+                extra: read_value::<Int64Type>(columns.get(5), index),
                 watermark: None,
                 arrival: lock(&self.inputs).writes,
             };
-            let kind = columns.get(6).and_then(|kinds| RowKind::from_i8(read_value::<Int8Type>(kinds, index)?));
+            let kind = read_value::<Int8Type>(columns.get(6), index).and_then(RowKind::from_i8);
             let retracts = matches!(kind, Some(RowKind::UpdateBefore | RowKind::Delete));
             lock(&self.pending).push(SinkChange {
                 table: self.plan.table.clone(),
@@ -310,6 +311,6 @@ pub fn wrap_batch(lane: usize, schema: &Schema, columns: Vec<ArrayRef>) -> PollR
     PollResult::Batch(SourceBatch { lane, batch, errors: None, field_errors: 0, field_error: None, bytes: 0 })
 }
 
-fn read_value<T: ArrowPrimitiveType>(column: &ArrayRef, index: usize) -> Option<T::Native> {
-    column.is_valid(index).then(|| column.as_primitive::<T>().value(index))
+fn read_value<T: ArrowPrimitiveType>(column: Option<&ArrayRef>, index: usize) -> Option<T::Native> {
+    column.filter(|column| column.is_valid(index)).map(|column| column.as_primitive::<T>().value(index))
 }

@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
 
 /// Each feature, and the share of seeds that have it. Features that restrict queries or checks are rarer.
-const FEATURES: [(Feature, f64); 40] = [
+const FEATURES: [(Feature, f64); 41] = [
     (Feature::Changelogs, 0.5),
     (Feature::KeyOnlyChanges, 0.4),
     (Feature::Metadata, 0.3),
@@ -52,6 +52,7 @@ const FEATURES: [(Feature, f64); 40] = [
     (Feature::Placeholders, 0.5),
     (Feature::OtherNotation, 0.4),
     (Feature::LookupCache, 0.5),
+    (Feature::LateTable, 0.4),
 ];
 
 /// Where the first feature is on, the second is more likely, because they share code.
@@ -64,7 +65,7 @@ const AFFINITIES: [(Feature, Feature); 5] = [
 ];
 
 /// Where the first feature is on, the second is off.
-const EXCLUSIONS: [(Feature, Feature); 14] = [
+const EXCLUSIONS: [(Feature, Feature); 16] = [
     (Feature::Bounded, Feature::Changelogs),
     (Feature::Bounded, Feature::Tiers),
     (Feature::Bounded, Feature::Edits),
@@ -76,6 +77,8 @@ const EXCLUSIONS: [(Feature, Feature); 14] = [
     (Feature::Backlog, Feature::SiteSinks),
     (Feature::Backlog, Feature::Edits),
     (Feature::Edits, Feature::CoarseSinks),
+    (Feature::Edits, Feature::LateTable),
+    (Feature::Bounded, Feature::LateTable),
     // Timeouts follow the clock.
     (Feature::Ttl, Feature::ClockSteps),
     (Feature::IdleTimeout, Feature::ClockSteps),
@@ -120,7 +123,8 @@ pub fn generate_scenario(seed: u64) -> Scenario {
 
     let insert_count = if generator.uses(Feature::OneStep, 1.0) { 1 } else { generator.pick(&[1, 1, 2, 2, 2, 3]) };
     let inserts = (0..insert_count).map(|_| generator.add_insert()).collect();
-    let time_type = generator.pick(&[TimeType::Millis, TimeType::Millis, TimeType::Micros, TimeType::Instant]);
+    let time_type =
+        generator.pick(&[TimeType::Millis, TimeType::Millis, TimeType::Micros, TimeType::Nanos, TimeType::Instant]);
     let has_zone = generator.uses(Feature::Edits, 0.2) || time_type == TimeType::Instant && generator.random.random();
     let job = Job {
         inserts,

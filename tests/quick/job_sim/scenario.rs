@@ -71,6 +71,8 @@ pub enum Feature {
     /// Some steps are written in another way that gives the same rows.
     OtherNotation,
     LookupCache,
+    /// The table `A` has a `'late.table'`, if the job aggregates windows of it.
+    LateTable,
 }
 
 /// The type of the column `ts`.
@@ -79,6 +81,7 @@ pub enum TimeType {
     #[default]
     Millis,
     Micros,
+    Nanos,
     Instant,
 }
 
@@ -229,6 +232,15 @@ pub enum Edit {
 impl Scenario {
     pub fn has(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
+    }
+
+    pub fn has_late_table(&self) -> bool {
+        let aggregates_table = |Query(step, inputs): &Query| {
+            matches!(step, Step::Window(..) | Step::WindowTotal(..))
+                && inputs[0].keeps_arrival_order()
+                && inputs[0].any(|step| step == Step::Scan(Table::A))
+        };
+        self.has(Feature::LateTable) && self.job.inserts.iter().any(|insert| aggregates_table(&insert.query))
     }
 
     pub fn idle_timeout_ms(&self) -> Option<i64> {

@@ -8,6 +8,7 @@ use crate::planning::{Location, Revision};
 use crate::query::{Query, Row, Step, Table};
 use crate::results::SinkCheck;
 use crate::scenario::{Edit, Event, Feature, Insert, Job, Scenario, TTL_MS, Write};
+use crate::sql::LATE_TABLE;
 use crate::{allowances, files};
 use ef_coordinator::manifests::{replacement, savepoint};
 use ef_proto::counters::{Counter, CounterValues};
@@ -375,13 +376,18 @@ impl<'a> Simulation<'a> {
         )?;
 
         if let [insert] = self.revision.job.inserts.as_slice()
-            && !self.scenario.has_restarts()
             && insert.query.list_subqueries().len() == 2
             && !allowances::counts_late_rows_per_window(&self.clusters[0].plan)
             && let Some(expected) = self.inspect_sink(insert).count_late_rows()
         {
-            require(late_rows == expected, Violation::Lateness, || {
+            // A restart counts replayed rows again, but a late table gets each of them once.
+            require(late_rows == expected || self.scenario.has_restarts(), Violation::Lateness, || {
                 format!("{late_rows} late rows were counted, not {expected}")
+            })?;
+
+            let kept = lock(&self.outside.committed).iter().filter(|change| change.table == LATE_TABLE).count() as u64;
+            require(kept == expected || !self.scenario.has_late_table(), Violation::Lateness, || {
+                format!("the late table has {kept} rows, not {expected}")
             })?;
         }
 

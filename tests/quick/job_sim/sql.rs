@@ -19,6 +19,7 @@ const UPSERT_KAFKA: &str = "'connector' = 'upsert-kafka', 'key.format' = 'json',
 const KAFKA: &str = "'connector' = 'kafka', 'scan.startup.mode' = 'earliest-offset'";
 const REDIS: &str = "'connector' = 'redis', 'url' = 'redis://127.0.0.1:1'";
 const LOOKUP_CACHE: &str = ", 'lookup.cache.max-rows' = '2', 'lookup.cache.ttl' = '3 s'";
+pub const LATE_TABLE: &str = "late";
 const KEY: &str = "PRIMARY KEY (id) NOT ENFORCED";
 
 pub fn write_job(scenario: &Scenario, job: &Job) -> String {
@@ -59,6 +60,10 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
     let mut statements = write_settings(scenario, job);
     statements.extend(declare_helpers(scenario, job));
     statements.extend(writer.tables.iter().map(|table| declare_source(*table, scenario, job)));
+    if scenario.has_late_table() {
+        let tier = write_tier(scenario, "cloud");
+        statements.push(format!("CREATE TABLE {LATE_TABLE} (id STRING) WITH ('connector' = 'print'{tier})"));
+    }
     statements.extend(job.inserts.iter().map(|insert| declare_sink(insert, scenario)));
     statements
         .extend(writer.views.iter().enumerate().map(|(number, select)| format!("CREATE VIEW q{number} AS {select}")));
@@ -70,6 +75,7 @@ fn name_time_type(time_type: TimeType) -> &'static str {
     match time_type {
         TimeType::Millis => "TIMESTAMP(3)",
         TimeType::Micros => "TIMESTAMP(6)",
+        TimeType::Nanos => "TIMESTAMP(9)",
         TimeType::Instant => "TIMESTAMP_LTZ(3)",
     }
 }
@@ -130,7 +136,9 @@ fn declare_source(table: Table, scenario: &Scenario, job: &Job) -> String {
     let options = match table {
         Table::A | Table::B => {
             let end = if scenario.has(Feature::Bounded) { ", 'scan.bounded.mode' = 'latest-offset'" } else { "" };
-            format!("{KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'format' = 'json', 'json.nan' = 'keep'{end}")
+            let has_late_table = table == Table::A && scenario.has_late_table();
+            let late = if has_late_table { format!(", 'late.table' = '{LATE_TABLE}'") } else { String::new() };
+            format!("{KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'format' = 'json', 'json.nan' = 'keep'{end}{late}")
         }
         Table::Upserts => format!("{UPSERT_KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'value.json.nan' = 'keep'"),
         Table::Debezium => format!("{KAFKA}, {BROKERS}, 'topic' = '{table:?}', 'format' = 'debezium-json'"),
@@ -154,7 +162,7 @@ fn write_tier(scenario: &Scenario, tier: &str) -> String {
 fn declare_sink(Insert { sink, upserts, query, .. }: &Insert, scenario: &Scenario) -> String {
     let tier =
         write_tier(scenario, if scenario.has(Feature::SiteSinks) && query.is_local() { "gateway" } else { "cloud" });
-    let time_type = name_time_type(scenario.job.time_type).replace('6', "3");
+    let time_type = name_time_type(scenario.job.time_type).replace(['6', '9'], "3");
     let columns = format!("id STRING, k BIGINT, v BIGINT, x DOUBLE, ts {time_type}, extra BIGINT");
     match upserts {
         true => format!(
