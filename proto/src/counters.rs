@@ -71,7 +71,6 @@ counters! {
     DroppedFrames, "dropped_frames", Rows, Loss, "Frames of cameras that were dropped, because the job was too slow.";
     LostVideo, "lost_video_ms", Milliseconds, Loss, "Time of live video that is missing, because the job restarted.";
     UnmatchedRetractions, "unmatched_retractions", Rows, Loss, "Retractions of rows that an operator did not have.";
-    EarlyRows, "early_rows", Rows, Loss, "Rows that were joined before their bounded broadcast table was complete.";
     UnscoredRows, "unscored_rows", Rows, Notice, "Rows with NULL outputs, because an input was NULL, or their model had no version or failed.";
     UnlearnedRows, "unlearned_rows", Rows, Notice, "Rows not used for learning, because of an unknown class or category, a NULL input or an invalid value.";
     AheadRows, "ahead_rows", Rows, Notice, "Rows too far in the future to advance event time.";

@@ -67,11 +67,6 @@ pub fn notices(plan: &Plan, loads: &[&SubtaskLoad], rows_min: u64) -> Vec<LossNo
                 sum(Counter::UnmatchedRetractions),
                 " retracted rows were not in the state, so results may be wrong; check the PRIMARY KEY and the state TTL",
             ),
-            (
-                "early rows",
-                sum(Counter::EarlyRows),
-                " were joined before the broadcast table was complete; declare that table a second time, for the join alone",
-            ),
             ("jump in the event time", sum(Counter::TimeJumps), jumped),
         ] {
             if count > 0 {

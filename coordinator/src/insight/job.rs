@@ -226,10 +226,6 @@ fn loss(job: FindingSubject<'_>, counter: Counter, sum: u64, first: Option<&str>
              check that the state TTL is long enough. A job that release 0.2 started applies changes by key only \
              after a start without state."
         }
-        Counter::EarlyRows => {
-            "Results may lack matches. Declare the broadcast table a second time, for the join alone: the join then waits \
-             for its end."
-        }
         Counter::LateRows => {
             "The job's events show how late the rows are. If by years, set the sender's clock. If their site was \
              offline, raise 'offline.max-hold'. Otherwise allow more out-of-orderness in WATERMARK FOR. A \

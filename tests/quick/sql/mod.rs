@@ -1,6 +1,7 @@
 //! Queries return the rows of Flink, or of an independent computation.
 
 pub mod array_subqueries;
+mod broadcast_joins;
 mod changelog;
 pub mod expressions;
 pub mod flink;

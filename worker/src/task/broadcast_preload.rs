@@ -1,14 +1,19 @@
 //! Makes a task read a broadcast table before the stream that is joined with it, so that the first rows' results do not
 //! depend on which channel is faster.
+//!
+//! The stream normally waits in its channels. If that backpressure could reach the table's sources, it waits in a buffer. The
+//! buffer is never part of a checkpoint, because those sources take none before their end.
 
+use crate::error::{Error, Result};
 use crate::frame::{END_OF_TIME, StreamElement};
+use std::collections::VecDeque;
 
 /// An unbounded broadcast table counts as loaded when it has sent rows and then none for this long.
 const SILENT_MS: i64 = 500;
 /// An unbounded broadcast table that has sent no rows counts as loaded after this long.
 const EMPTY_MS: i64 = 5_000;
-/// The wait for a bounded broadcast table that the unread stream may block ends when the table has sent nothing for this long.
-const STUCK_MS: i64 = 10_000;
+/// A bounded broadcast table counts as blocked when it has sent nothing for this long while the buffer is full.
+const BLOCKED_MS: i64 = 30_000;
 /// A task is woken more often than this. So a longer interval is a step of the clock, or a suspended process.
 const INTERVAL_MS_MAX: i64 = 1_000;
 
@@ -21,7 +26,7 @@ pub enum TableEnd {
     /// The table is bounded.
     End,
     /// The table is bounded, but its sources also feed operators that may be waiting for this task.
-    EndOrStuck,
+    SharedEnd,
 }
 
 /// Blocks a task's other input channels until the broadcast table is loaded.
@@ -32,27 +37,57 @@ pub struct BroadcastPreload {
     clock_ms: Option<i64>,
     silent_ms: i64,
     has_rows: bool,
-    has_given_up: bool,
+    /// For each channel, its buffered frames with their numbers in the order of arrival.
+    buffered: Vec<VecDeque<(u64, StreamElement)>>,
+    next_number: u64,
+    free_bytes: usize,
 }
 
 impl BroadcastPreload {
     /// Creates the state. `shared` marks the channels that carry the broadcast table.
-    pub fn new(shared: Vec<bool>, end: TableEnd) -> BroadcastPreload {
-        BroadcastPreload { reading: shared, end, clock_ms: None, silent_ms: 0, has_rows: false, has_given_up: false }
+    pub fn new(shared: Vec<bool>, end: TableEnd, buffer_bytes: usize) -> BroadcastPreload {
+        BroadcastPreload {
+            reading: shared,
+            end,
+            clock_ms: None,
+            silent_ms: 0,
+            has_rows: false,
+            buffered: Vec::new(),
+            next_number: 0,
+            free_bytes: if end == TableEnd::SharedEnd { buffer_bytes } else { 0 },
+        }
     }
 
     pub fn is_over(&self) -> bool {
         !self.reading.contains(&true)
     }
 
-    /// Whether the task stopped waiting for a bounded table before its end.
-    pub fn has_given_up(&self) -> bool {
-        self.has_given_up
+    /// Whether the frames of this channel must not reach the join yet.
+    pub fn must_wait(&self, channel: usize) -> bool {
+        !self.is_over() && !self.reading[channel]
     }
 
     /// Whether the task must not read from this channel yet.
     pub fn holds(&self, channel: usize) -> bool {
-        !self.is_over() && !self.reading[channel]
+        self.must_wait(channel) && self.free_bytes == 0
+    }
+
+    pub fn buffer_frame(&mut self, channel: usize, frame: StreamElement) {
+        let row_bytes = if let StreamElement::Data(batch) = &frame { batch.get_array_memory_size() } else { 0 };
+        self.free_bytes = self.free_bytes.saturating_sub(size_of::<StreamElement>() + row_bytes);
+        self.silent_ms = 0;
+
+        self.buffered.resize_with(self.reading.len(), VecDeque::new);
+        self.buffered[channel].push_back((self.next_number, frame));
+        self.next_number += 1;
+    }
+
+    /// Once the table is loaded, takes the oldest buffered frame of a channel that is not blocked.
+    pub fn take_buffered(&mut self, is_blocked: impl Fn(usize) -> bool) -> Option<(usize, StreamElement)> {
+        let channel = (0..self.buffered.len())
+            .filter(|channel| !self.buffered[*channel].is_empty() && self.is_over() && !is_blocked(*channel))
+            .min_by_key(|channel| self.buffered[*channel][0].0)?;
+        self.buffered[channel].pop_front().map(|(_, frame)| (channel, frame))
     }
 
     pub fn record_frame(&mut self, channel: usize, frame: &StreamElement) {
@@ -65,7 +100,7 @@ impl BroadcastPreload {
                 self.has_rows = true;
             }
             StreamElement::Watermark(END_OF_TIME) | StreamElement::End => self.reading[channel] = false,
-            // The source of a bounded table defers its barrier, so its other subtasks may still have rows.
+            // Only a generator with a rate limit sends a barrier before its end. Its later rows are changes of the table.
             StreamElement::Barrier(_) if self.end != TableEnd::Silence => self.reading[channel] = false,
             // Stop waiting for the broadcast table, because a barrier can only be aligned if the other channels are read.
             StreamElement::Barrier(_) => self.reading.fill(false),
@@ -76,20 +111,28 @@ impl BroadcastPreload {
         }
     }
 
-    pub fn on_clock(&mut self, now_ms: i64) {
+    /// Fails if the table cannot end, because the waiting stream blocks its sources.
+    pub fn on_clock(&mut self, now_ms: i64) -> Result<()> {
+        if self.is_over() {
+            return Ok(());
+        }
+
         let previous_ms = self.clock_ms.replace(now_ms).unwrap_or(now_ms);
         self.silent_ms += (now_ms - previous_ms).clamp(0, INTERVAL_MS_MAX);
 
-        let enough_ms = match self.end {
-            TableEnd::End => return,
-            TableEnd::EndOrStuck => STUCK_MS,
-            TableEnd::Silence if self.has_rows => SILENT_MS,
-            TableEnd::Silence => EMPTY_MS,
-        };
-        if self.silent_ms >= enough_ms && !self.is_over() {
-            self.has_given_up = self.end == TableEnd::EndOrStuck;
+        let enough_ms = if self.has_rows { SILENT_MS } else { EMPTY_MS };
+        if self.end == TableEnd::Silence && self.silent_ms >= enough_ms {
             self.reading.fill(false);
         }
+
+        if self.end == TableEnd::SharedEnd && self.free_bytes == 0 && self.silent_ms >= BLOCKED_MS {
+            return Err(Error::invalid(
+                "the rows that wait for the end of the broadcast table exceed the join's share of worker.memory, and \
+                 the table shares a source with them or with another query; declare that source a second time for the \
+                 broadcast table alone (CREATE TABLE … LIKE), or give the worker more memory",
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -108,17 +151,17 @@ mod tests {
 
     /// Wakes the task every 100 ms, beginning and ending at the given times.
     fn pass_time(preload: &mut BroadcastPreload, from_ms: i64, to_ms: i64) {
-        (from_ms..=to_ms).step_by(100).for_each(|now_ms| preload.on_clock(now_ms));
+        (from_ms..=to_ms).step_by(100).for_each(|now_ms| preload.on_clock(now_ms).unwrap());
     }
 
     #[test]
     fn others_wait_until_a_bounded_table_is_read_however_slow_it_is() {
-        let mut preload = BroadcastPreload::new(vec![false, true, true], TableEnd::End);
+        let mut preload = BroadcastPreload::new(vec![false, true, true], TableEnd::End, 1);
         assert!(preload.holds(0) && !preload.holds(1));
 
         preload.record_frame(1, &rows());
         preload.record_frame(1, &StreamElement::Watermark(END_OF_TIME));
-        pass_time(&mut preload, 0, 10 * STUCK_MS);
+        pass_time(&mut preload, 0, 10 * BLOCKED_MS);
         assert!(preload.holds(0), "the other channel has not ended");
 
         preload.record_frame(2, &StreamElement::End);
@@ -126,35 +169,37 @@ mod tests {
     }
 
     #[test]
-    fn blocked_table_is_given_up_after_real_time_and_not_after_a_step_of_the_clock() {
-        let mut preload = BroadcastPreload::new(vec![false, true], TableEnd::EndOrStuck);
-        preload.on_clock(-3_600_000);
-        preload.on_clock(0);
-        assert!(preload.holds(0));
+    fn blocked_table_fails_after_real_time_and_not_after_a_step_of_the_clock() {
+        let mut preload = BroadcastPreload::new(vec![false, true], TableEnd::SharedEnd, 1);
+        pass_time(&mut preload, 0, 2 * BLOCKED_MS);
+        assert!(!preload.holds(0), "the buffer has space");
 
-        pass_time(&mut preload, 0, STUCK_MS);
-        assert!(!preload.holds(0));
+        preload.buffer_frame(0, rows());
+        preload.on_clock(-3_600_000).unwrap();
+        pass_time(&mut preload, 0, BLOCKED_MS - INTERVAL_MS_MAX - 100);
+        assert!(preload.holds(0));
+        assert!(preload.on_clock(BLOCKED_MS).unwrap_err().message.contains("a second time"));
     }
 
     #[test]
     fn unbounded_table_counts_as_loaded_once_it_is_silent() {
-        let mut first = BroadcastPreload::new(vec![false, true], TableEnd::Silence);
+        let mut first = BroadcastPreload::new(vec![false, true], TableEnd::Silence, 1);
         pass_time(&mut first, 0, EMPTY_MS - 100);
         assert!(first.holds(0));
         first.record_frame(1, &rows());
-        first.on_clock(EMPTY_MS + 1);
+        first.on_clock(EMPTY_MS + 1).unwrap();
         assert!(first.holds(0), "it has just begun");
-        first.on_clock(EMPTY_MS + SILENT_MS);
+        first.on_clock(EMPTY_MS + SILENT_MS).unwrap();
         assert!(!first.holds(0));
 
-        let mut empty = BroadcastPreload::new(vec![false, true], TableEnd::Silence);
+        let mut empty = BroadcastPreload::new(vec![false, true], TableEnd::Silence, 1);
         pass_time(&mut empty, 0, EMPTY_MS);
         assert!(!empty.holds(0));
     }
 
     #[test]
     fn a_barrier_is_not_held_up() {
-        let mut first = BroadcastPreload::new(vec![false, true], TableEnd::End);
+        let mut first = BroadcastPreload::new(vec![false, true], TableEnd::End, 1);
         let barrier = CheckpointBarrier { epoch: Epoch(1), completed: Epoch(0), generation: 0 };
         first.record_frame(1, &StreamElement::Barrier(barrier));
         assert!(!first.holds(0));

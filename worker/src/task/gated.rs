@@ -17,6 +17,7 @@ use crate::exchange::{GateInput, InputGate};
 use crate::frame::{CheckpointBarrier, END_OF_TIME, StreamElement};
 use crate::metrics::checkpoint_passed;
 use crate::time::{WatermarkChange, WatermarkMerger};
+use ef_proto::connector::COPY_BYTES_MAX;
 use ef_proto::counters::Counter;
 
 /// How the channels of an input gate feed a task.
@@ -80,6 +81,12 @@ impl SteppedTask for InputGateTask {
         }
 
         self.handle_input(input, now_ms)?;
+        while let Some((channel, frame)) =
+            self.preload.take_buffered(|channel| self.alignment.is_blocked(channel) || self.first_frames.holds(channel))
+        {
+            self.handle_input(GateInput::Frame(channel, frame), now_ms)?;
+        }
+
         self.tick(now_ms)?;
         if !self.alignment.all_ended() {
             return Ok(self.pace.timeout(now_ms));
@@ -107,13 +114,14 @@ impl InputGateTask {
             watermarks.close(channel);
         }
 
+        let buffer_bytes = root.memory_share.max(COPY_BYTES_MAX);
         InputGateTask {
             root,
             gate,
             events,
             alignment: BarrierAlignment::new(channels),
             watermarks,
-            preload: BroadcastPreload::new(timeless, layout.table_end),
+            preload: BroadcastPreload::new(timeless, layout.table_end, buffer_bytes),
             idle_times: ChannelIdleTimes(vec![None; channels]),
             first_frames: FirstFrameTracker::new(if layout.waits { channels } else { 0 }),
             unfinished: layout.inputs.iter().copied().map(Some).collect(),
@@ -130,7 +138,7 @@ impl InputGateTask {
             GateInput::Frame(..) => self.pace.on_input(now_ms),
             GateInput::Failed(_) | GateInput::Timeout => {}
         }
-        self.preload.on_clock(now_ms);
+        self.preload.on_clock(now_ms).map_err(|error| failed(self.root.subtask, &self.root.name, error))?;
 
         match input {
             GateInput::Control(TaskControlMessage::Cancel) => return Err(TaskExit::Cancelled),
@@ -145,6 +153,9 @@ impl InputGateTask {
             GateInput::Control(message) => self.control(&message)?,
             GateInput::Failed(error) => return Err(failed(self.root.subtask, &self.root.name, error)),
             GateInput::Timeout => {}
+            GateInput::Frame(channel, frame) if self.preload.must_wait(channel) => {
+                self.preload.buffer_frame(channel, frame)
+            }
             GateInput::Frame(channel, frame) => {
                 self.preload.record_frame(channel, &frame);
                 if self.first_frames.record_frame(channel, &frame) {
@@ -197,20 +208,10 @@ impl InputGateTask {
         self.root.visit(&mut |node| control(node, message, events))
     }
 
-    /// Whether the rows of this channel are joined with a bounded broadcast table that is not complete.
-    fn lacks_table(&self, channel: usize) -> bool {
-        let table = self.layout.timeless;
-        self.preload.has_given_up() && table != Some(self.layout.inputs[channel]) && self.unfinished.contains(&table)
-    }
-
     fn handle_frame(&mut self, channel: usize, frame: StreamElement, now_ms: i64) -> TaskResult {
         let lead = self.watermarks.lead();
         let change = match frame {
             StreamElement::Data(batch) => {
-                if self.lacks_table(channel) {
-                    self.root.outputs.metrics.add(Counter::EarlyRows, batch.num_rows() as u64);
-                }
-
                 self.watermarks.stir(channel);
                 return self.root.on_batch(self.layout.inputs[channel], batch, now_ms);
             }
@@ -386,29 +387,24 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_overtake_a_bounded_table_are_counted_until_its_end() {
+    fn rows_wait_in_the_task_for_a_table_that_they_could_block() {
         let root = create_recorder(&Arc::default());
         let metrics = root.outputs.metrics.clone();
-        let layout = InputLayout {
-            inputs: vec![0, 1],
-            timeless: Some(1),
-            table_end: TableEnd::EndOrStuck,
-            ..Default::default()
-        };
+        let layout =
+            InputLayout { inputs: vec![0, 1], timeless: Some(1), table_end: TableEnd::SharedEnd, ..Default::default() };
         let (events, _task_events) = tokio::sync::mpsc::channel(16);
         let mut task = InputGateTask::new(root, gate(2, 1 << 20), layout, events);
         let column: ArrayRef = Arc::new(Int32Array::from(vec![1, 2, 3]));
         let rows = StreamElement::Data(RecordBatch::try_from_iter([("n", column)]).unwrap());
 
-        for second in 0..=10 {
-            assert!(task.step(GateInput::Timeout, second * 1_000).is_ok());
+        for second in 0..60 {
+            assert!(task.step(GateInput::Frame(0, rows.clone()), second * 1_000).is_ok());
         }
-        let table_end = StreamElement::Watermark(END_OF_TIME);
-        for (channel, frame) in [(0, rows.clone()), (1, rows.clone()), (0, rows.clone()), (1, table_end), (0, rows)] {
-            assert!(task.step(GateInput::Frame(channel, frame), 11_000).is_ok());
-        }
+        assert!(task.step(GateInput::Frame(1, rows), 60_000).is_ok());
+        assert_eq!(metrics.get(Counter::RowsIn), 3);
 
-        assert_eq!(metrics.get(Counter::EarlyRows), 6);
+        assert!(task.step(GateInput::Frame(1, StreamElement::Watermark(END_OF_TIME)), 60_000).is_ok());
+        assert_eq!(metrics.get(Counter::RowsIn), 61 * 3);
     }
 
     #[test]

@@ -202,13 +202,16 @@ impl SourceTask {
                 if let Some(stop) = self.state.deferred_stop.take() {
                     self.gate.sender(0).control(stop);
                 }
-                if let Some(trigger) = self.state.deferred_trigger.take() {
-                    self.control(trigger)?;
-                }
 
-                match self.outlasts_input {
-                    true => self.outputs.follow(self.event_time.end()).map(|()| Duration::ZERO),
-                    false => self.end(true),
+                // Operators emit their last rows at the final watermark, so the deferred checkpoint must follow it.
+                if self.outlasts_input {
+                    self.outputs.follow(self.event_time.end())?;
+                } else {
+                    self.end(true)?;
+                }
+                match self.state.deferred_trigger.take() {
+                    Some(trigger) => self.step(GateInput::Control(trigger), now_ms),
+                    None => Ok(Duration::ZERO),
                 }
             }
         }

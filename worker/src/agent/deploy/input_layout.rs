@@ -74,7 +74,7 @@ fn find_table_end(plan: &Plan, join: &PlanOperator) -> TableEnd {
         if op.kind.shared_input().is_some() && !upstream.contains(&op.id)
             || plan.inputs_of(op.id).any(|edge| !upstream.contains(&edge.from))
         {
-            return TableEnd::EndOrStuck;
+            return TableEnd::SharedEnd;
         }
         upstream.push(op.id);
     }
@@ -153,12 +153,12 @@ mod tests {
     }
 
     #[test]
-    fn wait_for_a_bounded_table_is_limited_only_if_the_join_may_block_it() {
+    fn stream_is_buffered_only_if_the_join_may_block_its_table() {
         assert_eq!(find_end(&[(STREAM, JOIN), (JOIN, SINK)]), TableEnd::End);
         assert_eq!(find_end(&[(STREAM, JOIN), (TABLE, SINK)]), TableEnd::End);
 
-        assert_eq!(find_end(&[(TABLE, JOIN), (JOIN, SINK)]), TableEnd::EndOrStuck);
-        assert_eq!(find_end(&[(STREAM, JOIN), (JOIN, SINK), (TABLE, SINK)]), TableEnd::EndOrStuck);
-        assert_eq!(find_end(&[(STREAM, JOIN), (STREAM, SINK), (TABLE, SINK)]), TableEnd::EndOrStuck);
+        assert_eq!(find_end(&[(TABLE, JOIN), (JOIN, SINK)]), TableEnd::SharedEnd);
+        assert_eq!(find_end(&[(STREAM, JOIN), (JOIN, SINK), (TABLE, SINK)]), TableEnd::SharedEnd);
+        assert_eq!(find_end(&[(STREAM, JOIN), (STREAM, SINK), (TABLE, SINK)]), TableEnd::SharedEnd);
     }
 }

@@ -12,7 +12,7 @@ use crate::task::{ParkedLateRows, SourceEventTime, SourceTask};
 use ef_proto::connector::SourceConnector;
 use ef_proto::ids::{OperatorId, SubtaskId};
 use ef_proto::plan::Plan;
-use ef_proto::plan::{Calc, PlanOperator, Source, TimeDomain};
+use ef_proto::plan::{Calc, PlanEdge, PlanOperator, Source, TimeDomain};
 
 impl<'a> Builder<'a> {
     /// Gives a source the metrics of the job's other sources in this process.
@@ -129,11 +129,11 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// Whether an operator's rows become the table of a broadcast join, with only stateless operators in between.
-fn is_broadcast_table(plan: &Plan, id: OperatorId) -> bool {
-    plan.outputs_of(id).any(|edge| {
-        plan.operator(edge.to).is_some_and(|to| {
-            to.kind.shared_input() == Some(edge.input) || !to.kind.has_state() && is_broadcast_table(plan, to.id)
-        })
-    })
+/// Whether a bounded source contributes to the table of a broadcast join.
+fn is_broadcast_table(plan: &Plan, source: OperatorId) -> bool {
+    let mut reached = plan.downstream(source).into_iter().map(|operator| operator.id).chain([source]);
+    let enters_as_table =
+        |edge: &PlanEdge| plan.operator(edge.to).is_some_and(|to| to.kind.shared_input() == Some(edge.input));
+
+    reached.any(|id| plan.outputs_of(id).any(enters_as_table))
 }
