@@ -1,7 +1,8 @@
 //! Normalizes a changelog table: keeps the last row of each PRIMARY KEY, and retracts exactly that row when the key is updated
 //! or deleted. So an event needs no old row, and columns such as Kafka's timestamp may differ in it.
 //!
-//! State: see `KeyedEntryState`; an entry is the row's length (u32), and the row in Arrow's row format.
+//! State: see `KeyedEntryState`; an entry is the row's length (u32), and the row in Arrow's row format. With a TTL, a deleted key
+//! has a row of length 0 until it expires. A repeated delete would otherwise pass for that of an expired row.
 
 use super::keyed::{KeyedEntryState, KeyedStateEntry, put_bytes, take_bytes};
 use super::row_format::RowFormat;
@@ -91,6 +92,7 @@ impl StreamOperator for NormalizeOperator {
             let kind = RowKind::from_i8(kinds[index]).unwrap_or(RowKind::Insert);
             let row: Box<[u8]> = rows.row(index).data().into();
             let mut previous = self.state.change(slot, |last| last.0.take());
+            let was_deleted = previous.take_if(|row| row.is_empty()).is_some();
 
             if kind == RowKind::Delete && !self.plan.volatile.is_empty() {
                 changes.push((kind, row));
@@ -98,7 +100,7 @@ impl StreamOperator for NormalizeOperator {
                 continue;
             }
             if kind.retracts() {
-                previous = previous.or(self.forwards_unknown_rows().then_some(row));
+                previous = previous.or((self.forwards_unknown_rows() && !was_deleted).then_some(row));
                 self.unmatched_retractions += u64::from(previous.is_none() && !self.plan.replaces);
 
                 // The old row of an update is emitted with the new one.
@@ -106,6 +108,9 @@ impl StreamOperator for NormalizeOperator {
                     self.state.change(slot, |last| last.0 = previous);
                 } else {
                     changes.extend(previous.map(|row| (kind, row)));
+                    if self.plan.ttl_ms.is_some() && !self.plan.replaces {
+                        self.state.change(slot, |last| last.0 = Some(Box::default()));
+                    }
                     self.state.touch(slot);
                 }
                 continue;

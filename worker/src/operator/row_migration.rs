@@ -52,6 +52,12 @@ impl RowMigration {
         };
         out.extend_from_slice(take(&mut value, header_bytes)?);
 
+        let is_deleted_key = self.layout == RowLayout::Normalizer && value == [0; 4];
+        if is_deleted_key {
+            out.extend_from_slice(value);
+            return Ok(());
+        }
+
         // Between each row's length and its bytes are a join's two counters, or the sort key of a Top-N.
         let mut rows = Vec::new();
         while !value.is_empty() {
