@@ -117,6 +117,11 @@ impl ChangeAnalysis {
     }
 }
 
+/// Whether a retraction from these outputs may differ from the row that it retracts.
+pub fn has_volatile_columns(graph: &OperatorGraph, ports: &[OutputPort]) -> bool {
+    !ChangeAnalysis::new(graph).merge(ports).volatile.is_empty()
+}
+
 fn derive_upsert_key(node: &GraphNode, inputs: &[StreamChanges]) -> Option<BTreeSet<usize>> {
     match &node.kind {
         OperatorKind::GroupAggregate(group) => Some((0..group.keys.len()).collect()),
@@ -159,6 +164,7 @@ fn varies(expr: &Expr, volatile_inputs: &BTreeSet<usize>) -> bool {
         ExprKind::Call { function, .. } if Builtin::by_name(function).is_some_and(|builtin| builtin.is(VOLATILE)) => {
             true
         }
+        ExprKind::Call { function, .. } if matches!(function.as_str(), "random" | "uuid") => true,
         _ => expr.children().into_iter().any(|child| varies(child, volatile_inputs)),
     }
 }

@@ -4,8 +4,10 @@
 use super::rel::PendingRelation;
 use super::side_table;
 use crate::bind::bound::{BoundInsert, InsertTarget};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::logical::catalog::{CatalogTable, ColumnKind, SqlCatalog};
 use crate::lower::graph::columns::identity;
+use crate::lower::graph::materialize::has_volatile_columns;
 use crate::lower::graph::{NodeId, OperatorGraph, OutputPort, labels, upsert};
 use crate::text::error::{PlannerError, SqlSpan, near};
 use ef_proto::connector::{CommonTableOptions, DeferredOptions, SinkChangelogMode, SinkConnector, TableFormat};
@@ -202,6 +204,10 @@ impl PendingSink {
             ports.extend(match (input.changelog, with_op) {
                 (false, true) => graph.with_op(input.ports, &input.schema),
                 (true, false) => plain(graph, input.ports, &input.schema),
+                // A deduplication retracts rows by all their columns. These rows get a materializer instead.
+                _ if is_kept && has_volatile_columns(graph, &input.ports) && since(PlannerEdition::Fourth) => {
+                    input.ports
+                }
                 _ if is_kept => {
                     let last = OperatorKind::TopN(upsert::last_of_each(&sink.keys, ttl_ms));
                     vec![graph.add(last, vec![input.ports], input.schema, true)]

@@ -119,3 +119,25 @@ fn updates_that_a_sink_cannot_keep_are_refused_where_they_are_inserted() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn materializer_ignores_columns_that_differ_in_a_retraction() {
+    let ranking = "(SELECT *, ROW_NUMBER() OVER (ORDER BY k) AS n FROM t) AS l WHERE n <= 3";
+    let join = "t AS l LEFT JOIN (SELECT k, COUNT(*) AS n FROM t GROUP BY k) AS r ON l.k = r.k";
+
+    for from in [ranking, join] {
+        for call in ["CURRENT_TIMESTAMP", "UUID()", "RAND()"] {
+            let sql = format!(
+                "CREATE TABLE t (id INT, k INT) WITH ('connector' = 'datagen');
+                 CREATE TABLE ranks (id INT, n BIGINT, stamp STRING, PRIMARY KEY (id) NOT ENFORCED)
+                 WITH ('connector' = 'upsert-kafka', 'topic' = 'ranks', 'properties.bootstrap.servers' = 'broker:9092',
+                       'key.format' = 'json', 'value.format' = 'json');
+                 INSERT INTO ranks SELECT l.id, n, CAST({call} AS STRING) FROM {from};"
+            );
+            let plan = planned(&sql, 2);
+
+            let last = kinds(&plan, "TopN").pop();
+            assert!(matches!(last, Some(OperatorKind::TopN(top)) if top.materializes && top.volatile == [2]), "{sql}");
+        }
+    }
+}
