@@ -160,6 +160,17 @@ pub fn list_notices(manifest: &Manifest, plan: &Plan) -> Vec<String> {
     for table in &transfer.rebuild.incomplete {
         notices.push(format!("a new or changed join lacks the earlier rows of `{}`", name(table)));
     }
+    for materializer in plan.operators.iter().filter(|operator| operator.kind.is_materializer()) {
+        let continues = |id| transfer.find_origin(id).is_some() && !transfer.stale_sinks.contains(&id);
+        if !continues(materializer.id) && plan.outputs_of(materializer.id).any(|edge| continues(edge.to)) {
+            notices.push(format!(
+                "`{}` is new and lacks the rows that its sink already has: missing rows stay missing until they change, \
+                 and a row's first update may still be applied out of order; to repair the table, run the job from the \
+                 beginning of its input",
+                materializer.name
+            ));
+        }
+    }
     for sink in &transfer.stale_sinks {
         notices.push(format!(
             "`{}` gets only the rows that change from now on: earlier results are neither rewritten nor removed, and \
