@@ -73,6 +73,7 @@ impl PartitionWatermarks {
         self.future_rows.resize(self.watermarks.len(), 0);
         self.watermarks[partition] = i64::MIN;
         self.future_rows[partition] = 0;
+        self.quiet_since = None;
         self.active_at[partition] = Some(self.dry_ms);
     }
 
