@@ -47,6 +47,7 @@ pub enum PlannerEdition {
     /// - A filter on a broadcast table that is updated by key removes the rows that no longer pass it.
     /// - Changes that may reach an upsert sink out of order are materialized.
     /// - So is a ranking with a column such as `CURRENT_TIMESTAMP`, if the key of its sink omits the rank.
+    /// - A learner with `'publish.every'` or `'window.time'` gets its rows in the order of event time.
     /// - A time-series aggregate that no outer query reads still gives windows without rows a result.
     /// - A temporal join over a window TVF gets each row once for each of its windows.
     /// - A filter before a `SESSION` without `GROUP BY` removes rows before they extend a session.

@@ -87,6 +87,7 @@ impl DownstreamWindowEnds {
                         ends.computes_in_order |= match kind {
                             OperatorKind::Over(over) if over.sorts => false,
                             OperatorKind::Match(_) => ends.in_order,
+                            OperatorKind::Learn(learn) => ends.in_order && learn.time.is_some(),
                             _ => time != TimeDomain::Processing,
                         };
                         ends.each |= matches!(kind, OperatorKind::Calc(calc) if asks(calc));

@@ -27,6 +27,7 @@ pub mod window;
 
 use super::config::PlannerSettings;
 use super::graph::{NodeId, OperatorGraph};
+use crate::contract::edition::{PlannerEdition, since};
 use crate::logical::changelog::ChangelogNode;
 use crate::logical::nodes::{OperatorNode, WindowTvf};
 use crate::logical::pattern::MatchNode;
@@ -314,6 +315,15 @@ impl RelationLowering<'_> {
             }
             (_, kind) => kind,
         };
+
+        // The versions of periods and training windows must not depend on the order of arrival.
+        if let OperatorKind::Learn(learn) = &kind
+            && let Some(column) = learn.time
+            && since(PlannerEdition::Fourth)
+        {
+            self.add_time_sort(&mut rel, column, Vec::new());
+        }
+
         let port = self.graph.add(kind, vec![rel.ports.clone()], schema.clone(), false);
         let mut out = PendingRelation::of(vec![port], schema, false);
         out.roles[..rel.roles.len()].copy_from_slice(&rel.roles);

@@ -154,12 +154,17 @@ impl RelationLowering<'_> {
             rel.project(columns.exprs, columns.names, &mut self.graph)?;
         }
         rel.make(&mut self.graph)?;
-        let time = TimeDomain::Event { column: at };
-        let over = Over { keys: vec![], time, calls: vec![], ttl_ms: None, ties, sorts: true };
-        rel.ports = vec![self.graph.add(OperatorKind::Over(over), vec![rel.ports], rel.base.clone(), false)];
+        self.add_time_sort(&mut rel, at, ties);
         rel.columns.truncate(visible);
         rel.names = names;
         Ok(rel)
+    }
+
+    /// Sorts the rows of a relation without a pending Calc by the event time in `column`.
+    pub fn add_time_sort(&mut self, rel: &mut PendingRelation, column: usize, ties: Vec<SortColumn>) {
+        let time = TimeDomain::Event { column };
+        let over = Over { keys: vec![], time, calls: vec![], ttl_ms: None, ties, sorts: true };
+        rel.ports = vec![self.graph.add(OperatorKind::Over(over), vec![rel.ports.clone()], rel.base.clone(), false)];
     }
 }
 

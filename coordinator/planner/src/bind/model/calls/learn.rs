@@ -3,8 +3,7 @@
 use super::{ColumnArgument, ModelFunctionCall, Result};
 use crate::logical::models::{CatalogModel, LearnTableFunction, TrainingSpec};
 use crate::logical::time::{TimeAttributeKind, attribute};
-use crate::text::diagnose::from_datafusion;
-use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion_expr::LogicalPlan;
 use datafusion_sql::sqlparser::ast::Ident;
 use ef_proto::plan::{Federation, Learn, LearnerConfig, LearningAlgorithm};
 use ef_proto::schema::DataType;
@@ -15,7 +14,7 @@ impl ModelFunctionCall<'_> {
         Err(self.error(message, self.call.span).hint(hint))
     }
 
-    pub(super) fn learn(mut self, declared: &CatalogModel) -> Result<LogicalPlan> {
+    pub(super) fn learn(self, declared: &CatalogModel) -> Result<LogicalPlan> {
         let (Some(training), Some(scoring)) = (declared.training.clone(), &declared.scoring) else {
             return self.refuse(
                 format!("model `{}` cannot learn, so ML_LEARN cannot train it", declared.model.name),
@@ -29,7 +28,7 @@ impl ModelFunctionCall<'_> {
         }
         let TrainingSpec { learner, model, publish, federated_rows } = training;
         let follows_time = learner.window_ms.is_some() || publish.as_ref().is_some_and(|it| it.every_ms.is_some());
-        let time = follows_time.then(|| self.sort_by_event_time()).transpose()?;
+        let time = follows_time.then(|| self.find_event_time()).transpose()?;
         let federation = federated_rows.map(|min_rows| Federation {
             merges: false,
             site: String::new(),
@@ -106,8 +105,8 @@ impl ModelFunctionCall<'_> {
         self.refuse(format!("ML_LEARN of {what} with PARTITION BY is not supported"), hint)
     }
 
-    /// Sorts the input by its event time, so that the versions do not depend on the order of arrival. Returns that column.
-    fn sort_by_event_time(&mut self) -> Result<ColumnArgument> {
+    /// The column by which the input is sorted when the call is lowered. DataFusion would remove a sort that is added here.
+    fn find_event_time(&self) -> Result<ColumnArgument> {
         let mut columns = self.input.schema().columns().into_iter().enumerate();
         let Some((_, time)) = columns.find(|(at, _)| attribute(&self.input, *at) == Ok(TimeAttributeKind::Event))
         else {
@@ -115,9 +114,6 @@ impl ModelFunctionCall<'_> {
                 "'window.time' and 'publish.every' need event time, but the input of ML_LEARN has no time attribute";
             return self.refuse(message.into(), "accepted: an input with the column of a WATERMARK FOR");
         };
-        let sorted = LogicalPlanBuilder::from(self.input.clone()).sort([Expr::Column(time.clone()).sort(true, true)]);
-        self.input =
-            sorted.and_then(LogicalPlanBuilder::build).map_err(|error| from_datafusion(error, self.call.span))?;
         Ok((time, None))
     }
 }
