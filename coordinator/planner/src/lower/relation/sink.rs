@@ -320,6 +320,10 @@ impl PendingSink {
                     *kept = true;
                     continue;
                 }
+                // An insert-only branch of a union updates no rows.
+                if !graph.nodes[keyed.path[0].0].changelog {
+                    continue;
+                }
                 let primary: Vec<&str> = keys.iter().map(|key| schema.fields[*key].name.as_str()).collect();
                 let message = format!(
                     "the query updates rows by {}, which the PRIMARY KEY ({}) of table `{table}` does not \
