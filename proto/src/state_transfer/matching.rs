@@ -143,7 +143,8 @@ fn compare<'a>(
     let does_the_same = (&was.what, was.is_updated) == (&is.what, is.is_updated)
         && is.inputs.values().all(keeps_side)
         && (!is.stored.is_empty() || common_inputs().all(|(now, then)| now.columns == then.columns));
-    let strands_rows = is.is_updated && was.inputs.keys().any(|from| !is.inputs.contains_key(from));
+    let strands_rows =
+        is.is_updated && was.inputs.keys().any(|from| !is.inputs.contains_key(from) && !is_removable(was, is, from));
     if !does_the_same || strands_rows || !has_same_bounded_rows(was, is) {
         return None;
     }
@@ -180,6 +181,16 @@ fn compare<'a>(
         has_same_id: old == new,
     };
     Some(Candidate { rank, origin: StateOrigin { inheritance, projections, key_order }, sinks })
+}
+
+/// Whether the rows of a removed origin need no retractions, or still get them from an operator that has other origins too.
+fn is_removable(was: &StateMeaning, is: &StateMeaning, removed: &str) -> bool {
+    let Some(upstream) = was.retracted_by.get(removed) else { return false };
+    let remains = |(from, other): (&String, &Option<OperatorId>)| {
+        other == upstream && is.inputs.get(from).is_some_and(|input| input.number == was.inputs[removed].number)
+    };
+
+    upstream.is_none() || was.retracted_by.iter().any(remains)
 }
 
 /// Whether each bounded input of a join gets exactly the rows that it got before. It will not receive the others, and

@@ -51,6 +51,10 @@ pub struct StateMeaning {
     pub is_updated: bool,
     /// The nearest upstream stateful operators.
     pub behind: BTreeSet<OperatorId>,
+    /// For the origins of an updated operator with a union upstream: the operator that retracts their rows, or None if they
+    /// are insert-only. An origin is missing if neither is known.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retracted_by: BTreeMap<String, Option<OperatorId>>,
     /// See [`MEANING_VERSION`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub version: u32,

@@ -357,6 +357,12 @@ impl MeaningBuilder<'_> {
                     column.of.entry(from.clone()).or_default().insert(name(key));
                 }
 
+                if !is_changelog {
+                    meaning.retracted_by.insert(from.clone(), None);
+                } else if let Some(upstream) = flow.behind.filter(|upstream| self.is_output_of(*upstream, &flow)) {
+                    meaning.retracted_by.insert(from.clone(), Some(upstream));
+                }
+
                 let input: &mut InputLineage = meaning.inputs.entry(from).or_default();
                 input.number = number;
                 input.is_bounded = is_bounded;
@@ -366,7 +372,17 @@ impl MeaningBuilder<'_> {
                 meaning.behind.extend(flow.behind);
             }
         }
+
+        if !meaning.is_updated || meaning.inputs.len() == node.inputs.len() {
+            meaning.retracted_by.clear();
+        }
         meaning
+    }
+
+    /// Whether these are the rows that an operator emits, and not for example their items.
+    fn is_output_of(&self, operator: OperatorId, rows: &RowLineage) -> bool {
+        let mut outputs = self.ids.iter().zip(&self.flows).rev();
+        outputs.any(|(id, flows)| *id == operator && flows.iter().any(|flow| flow.from == rows.from))
     }
 
     /// Describes the state of a window aggregate that merges partial results from sites, by combining the descriptions
