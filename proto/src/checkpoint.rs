@@ -65,8 +65,8 @@ pub struct SubtaskState {
     /// A source has a summary, which is empty, once it has read all of its input.
     #[serde(default)]
     pub contents: Option<StateSummary>,
-    /// The greatest watermark of a source's partitions, unless the source stores their watermarks with its position. For a
-    /// window Top-N, an interval join or a temporal join, the watermark that it has reached.
+    /// The greatest watermark of a source's partitions. A source that stores their watermarks with its position has it only if
+    /// time-series functions may need it. For a window Top-N, an interval join or a temporal join, the watermark that it has reached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watermark: Option<i64>,
 }

@@ -388,14 +388,11 @@ fn snapshot(
     epoch: Epoch,
     is_exhausted: bool,
 ) -> Result<SubtaskSnapshot> {
-    let watermark = match source.partition_times() {
-        Some(times) if !times.closes_idle_partitions() => {
-            times.save_watermarks(event_time.watermarks());
-            None
-        }
-        _ => event_time.greatest_watermark(),
-    };
+    if let Some(times) = source.partition_times().filter(|times| !times.closes_idle_partitions()) {
+        times.save_watermarks(event_time.watermarks());
+    }
 
+    let watermark = event_time.greatest_watermark();
     let blob = event_time.position(source.snapshot(epoch)?)?;
     Ok(SubtaskSnapshot { subtask, blob, staged: None, contents: is_exhausted.then(Default::default), watermark })
 }

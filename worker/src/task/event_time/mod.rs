@@ -75,6 +75,8 @@ pub struct SourceEventTime {
     are_senders_idle: bool,
     /// See [`PartitionTimes::closes_idle_partitions`].
     closes_idle_partitions: bool,
+    /// Whether the source's position includes the watermarks of its partitions.
+    stores_watermarks: bool,
     /// Whether downstream tasks were notified that rows will follow. The next fields hold the watermark and the idle
     /// status last sent to them.
     is_announced: bool,
@@ -115,6 +117,7 @@ impl SourceEventTime {
         Ok(SourceEventTime {
             idle_timeout_ms,
             closes_idle_partitions: reader.partition_times().is_some_and(|times| times.closes_idle_partitions()),
+            stores_watermarks: reader.partition_times().is_some_and(|times| !times.closes_idle_partitions()),
             parked,
             settling,
             newest_ms,
@@ -133,6 +136,7 @@ impl SourceEventTime {
             idle_timeout_ms: None,
             are_senders_idle: false,
             closes_idle_partitions: false,
+            stores_watermarks: false,
             is_announced: !is_bounded,
             watermark: i64::MIN,
             is_idle: false,
@@ -147,14 +151,18 @@ impl SourceEventTime {
         self.partitions.watermarks()
     }
 
-    /// The greatest watermark of any partition, also from before a restart.
+    /// The greatest watermark of any partition, also from before a restart. None if a checkpoint need not store it.
     pub fn greatest_watermark(&self) -> Option<i64> {
-        self.partitions.greatest()
+        // A restarted source may end without opening a partition, and the watermarks of a bounded one trail its rows.
+        let newest_ms = self.newest_ms.filter(|ms| *ms > i64::MIN && (self.stores_watermarks || self.is_bounded));
+        let of_newest_row = newest_ms.zip(self.times.as_ref()).map(|(ms, times)| ms.saturating_sub(times.delay_ms()));
+
+        self.partitions.greatest().filter(|_| !self.stores_watermarks).max(of_newest_row)
     }
 
     /// Restores the value of [`SourceEventTime::greatest_watermark`].
     pub fn restore_watermark(&mut self, watermark: Option<i64>) {
-        self.partitions.restore_greatest(watermark);
+        self.partitions.restore_greatest(watermark.filter(|_| !self.stores_watermarks));
         self.restore_newest_time(watermark);
     }
 
