@@ -1,7 +1,7 @@
 //! Where correct behaviour leaves some freedom. Each allowance names the page of the manual that grants it.
 
-use crate::query::{JoinType, Query, Step, Table, Window};
-use crate::scenario::{Event, Feature, Scenario};
+use crate::query::{JoinType, Learner, Query, Step, Table, Window};
+use crate::scenario::{Edit, Event, Feature, Scenario};
 use ef_proto::plan::{OperatorKind, Plan};
 
 /// Floating-point sums depend on the order of their rows in the last digits.
@@ -30,10 +30,11 @@ pub fn may_expire(query: &Query) -> bool {
             | Step::RuleJoin(_)
             | Step::TemporalJoin(_)
             | Step::VersionJoin(_)
+            | Step::EndTimes
     );
 
     // A lookup join stores rows, as a regular join does, but has no hint.
-    let stores_lookups = matches!(query.0, Step::LookupJoin(_)) && query.any(|step| !step.is_row_wise());
+    let stores_lookups = query.0.is_lookup() && query.any(|step| !step.is_row_wise());
 
     stores_lookups || expires_itself || query.1.iter().any(|input| input.any(silences_keys) || may_expire(input))
 }
@@ -45,11 +46,17 @@ pub fn keeps_idle_keys(query: &Query) -> bool {
 
 /// settings.md: "Non-windowed `GROUP BY` and `ROW_NUMBER` clear the state of keys that are idle this long". After a longer
 /// pause, these queries start from scratch.
-pub fn expires_as_a_whole(Query(step, inputs): &Query) -> bool {
-    let expires =
-        matches!(step, Step::Group(_) | Step::Distinct | Step::Regress | Step::RunningSum | Step::RunningRank)
-            || matches!(step, Step::TopN { .. } | Step::TopTies { .. } | Step::LastRow | Step::LastArrival);
-    expires && inputs[0].is_local()
+pub fn expires_as_a_whole(scenario: &Scenario, Query(step, inputs): &Query) -> bool {
+    let expires = match step {
+        Step::Join(_) | Step::FilteredJoin(_) | Step::NullSafeJoin(_) => scenario.has(Feature::Expiry),
+        Step::Group(_) | Step::Distinct | Step::Rollup | Step::RunningSum | Step::RunningRank => true,
+        Step::TopN { .. } | Step::TopTies { .. } | Step::TopCounts | Step::TopSum { .. } | Step::Limit => true,
+        Step::LastRow | Step::LastArrival | Step::FirstArrival | Step::ArrivalOver(_) => true,
+        Step::Regress
+        | Step::Outputs(Learner::Baseline | Learner::FixedBaseline | Learner::Classifier | Learner::Policy) => true,
+        _ => false,
+    };
+    expires && inputs.iter().all(Query::is_local)
 }
 
 /// event-time.md: "A row is late if the last window it belongs to has already been emitted", which depends on scheduling.
@@ -61,15 +68,49 @@ pub fn depends_on_timing(scenario: &Scenario, query: &Query) -> bool {
         // A punctual row follows the newer ones that were released in a pause.
         _ => step.sorts_by_time() && scenario.has(Feature::Backlog),
     };
-    let follows_idle_time = |step: Step| step.fills_gaps() || matches!(step, Step::VersionJoin(_));
+    let is_plain_series = query.1.iter().all(|input| input.1.is_empty()) && !scenario.has(Feature::Backlog);
+    let has_open_end = |step: Step| step.fills_gaps() && !is_plain_series;
+    let follows_idle_time = |step: Step| has_open_end(step) || matches!(step, Step::VersionJoin(_));
+    let has_exact_watermarks = has_exact_lateness(scenario, query) && !scenario.has_restarts();
 
     may_have_late_rows(scenario) && query.any(Step::needs_event_time) && !has_exact_lateness(scenario, query)
         || scenario.has(Feature::IdleTimeout) && query.any(follows_idle_time)
+        || scenario.has(Feature::InputEdits) && query.any(has_open_end)
+        || query.any(|step| step == Step::FreshRows) && !has_exact_watermarks
         || may_be_overtaken(scenario, query) && query.any(hides_overtaken_rows)
 }
 
+/// Whether a row behind the watermark is either in all its results, or counted as late.
+pub fn includes_or_counts_rows(scenario: &Scenario, query: &Query) -> bool {
+    let is_all_or_nothing = |step: Step| match step {
+        Step::Window(window, _) | Step::WindowTotal(window, _) | Step::WindowRows(window) => !window.overlaps(),
+        Step::IntervalJoin(join) | Step::RangeJoin { join, .. } => join == JoinType::Inner,
+        Step::Over(..) | Step::WindowJoin(_) | Step::BackwardJoin | Step::LastRow | Step::Drift => true,
+        Step::Resample | Step::SeriesTotal | Step::CounterIncrease { .. } => true,
+        Step::FirstRow => false,
+        _ => !step.needs_event_time() || step.ranks_windows() || step.drops_rows_behind_watermark(),
+    };
+    !scenario.has(Feature::IdleTimeout) && !scenario.has(Feature::Ties) && !query.any(|step| !is_all_or_nothing(step))
+}
+
+/// Whether the rules for idle partitions alone decide when the query's results are due.
+pub fn has_exact_idleness(scenario: &Scenario, query: &Query) -> bool {
+    let has_other_delays =
+        [Feature::Tiers, Feature::Backlog, Feature::FutureRows].into_iter().any(|feature| scenario.has(feature));
+    !has_other_delays && !scenario.has_restarts() && query.1.iter().all(Query::is_local)
+}
+
+/// evaluation.md: "an interval join that feeds a guard […] holds every row until the watermark has passed its horizon". A guard
+/// may have other operators of its own too, so what depends on timing can differ from the sink.
+pub fn guards_same_rows(scenario: &Scenario, query: &Query) -> bool {
+    let has_timing = scenario.has(Feature::IdleTimeout) || depends_on_timing(scenario, query);
+    !scenario.has(Feature::Ttl)
+        && !query
+            .any(|step| step.is_interval_join() || step == Step::ClockWindow || step.needs_event_time() && has_timing)
+}
+
 /// event-time.md: "In a bounded table, out-of-order rows are not late", but "when an unsampled source pauses, the watermark
-/// catches up after one second". In `batch` mode it never does.
+/// catches up with its last batch after one second". In `batch` mode it never does.
 pub fn may_have_late_rows(scenario: &Scenario) -> bool {
     let pauses = scenario.events.iter().any(|event| matches!(event, Event::Pause(_)));
     scenario.has(Feature::LateRows) && (!waits_for_all_rows(scenario) || pauses && !scenario.has(Feature::BatchMode))
@@ -111,18 +152,31 @@ pub fn has_exact_lateness(scenario: &Scenario, query: &Query) -> bool {
     let ignores_other_partitions = scenario.has(Feature::StreamingMode)
         && matches!(step, Step::Window(window, _) if window != Window::Session)
         && (scenario.has(Feature::StoredWatermarks) || !scenario.has_restarts());
-    let has_one_watermark =
-        (scenario.partitions == 1 || ignores_other_partitions) && scenario.is_serial() && !scenario.has(Feature::Tiers);
+    let is_in_lockstep = scenario.has(Feature::Lockstep) && !scenario.events.contains(&Event::Kill);
+    let has_one_channel = scenario.is_serial() && step.count_inputs() == 1;
+    let has_one_watermark = !scenario.has(Feature::Tiers)
+        && if scenario.partitions == 1 {
+            has_one_channel || is_in_lockstep
+        } else {
+            has_one_channel && ignores_other_partitions
+        };
 
     has_one_watermark && !scenario.has(Feature::IdleTimeout) && !waits_for_all_rows(scenario)
 }
 
 /// event-time.md: "a partition without rows holds back the watermark: event time stalls until its next row". After a restart,
 /// that is true of every partition and subtask.
-pub fn may_lag(scenario: &Scenario, query: &Query) -> bool {
+/// "EdgeFlow needs at least five rows to detect a slow clock".
+pub fn may_lag(scenario: &Scenario, query: &Query, silent_ms: i64, rows: usize) -> bool {
     let keeps_watermark = scenario.is_serial()
         && (scenario.partitions == 1 || scenario.has(Feature::StoredWatermarks) && !scenario.has(Feature::Tiers));
-    waits_for_all_rows(scenario) || scenario.has_restarts() && !(keeps_watermark && query.list_tables().len() == 1)
+    let has_small_batches = scenario.has(Feature::Lockstep) && !scenario.has(Feature::Bursts);
+    let has_caught_up =
+        has_small_batches && silent_ms >= 1_000 && !scenario.has(Feature::BatchMode) && !scenario.has_restarts();
+
+    waits_for_all_rows(scenario) && !has_caught_up
+        || scenario.has(Feature::SlowClock) && (rows < 5 || scenario.has_restarts())
+        || scenario.has_restarts() && !(keeps_watermark && query.list_tables().len() == 1)
 }
 
 /// event-time.md: "If `efctl explain` shows a separate `WindowAssign`, a row is counted once for each of its closed windows".
@@ -133,4 +187,17 @@ pub fn counts_late_rows_per_window(plan: &Plan) -> bool {
 /// event-time.md: "Emitting windows during a pause never makes rows late", except in sessions and windows that feed others.
 pub fn accepts_backlog(Query(step, inputs): &Query) -> bool {
     matches!(step, Step::Window(window, _) if *window != Window::Session) && inputs[0].is_local()
+}
+
+/// Whether the query leaves out exactly the rows without a time wherever it needs one.
+pub fn drops_null_times(query: &Query) -> bool {
+    let is_direct =
+        query.find_late_row_filter().is_some_and(|step| step != Step::FreshRows && step.count_inputs() == 1);
+    is_direct || !query.any(Step::needs_event_time)
+}
+
+/// state.md: "If a change makes two operators equal, they become one", and a guard is a further query. edge.md rejects "adding a
+/// table to a `UNION ALL` that the site sends as one stream".
+pub fn may_refuse(scenario: &Scenario, edit: &Edit) -> bool {
+    scenario.has(Feature::Guard) || scenario.has(Feature::Tiers) && *edit == Edit::ToggleUnion
 }

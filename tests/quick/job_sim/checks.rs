@@ -1,9 +1,9 @@
 //! Reads the contents of sinks, and compares them with expected rows.
 
 use crate::allowances::are_close;
-use crate::connectors::SinkChange;
 use crate::query::Row;
 use crate::scenario::Insert;
+use crate::sink::SinkChange;
 use std::collections::BTreeMap;
 
 /// The kind of promise that a run has broken. Shrinking keeps it.
@@ -39,12 +39,14 @@ pub fn read_sink(changes: &[SinkChange], insert: &Insert, omits_x: bool) -> Chec
     let table = format!("sink{}", insert.sink);
     let mut contents: BTreeMap<String, Vec<Row>> = BTreeMap::new();
 
-    for SinkChange { retracts, row, .. } in changes.iter().filter(|change| change.table == table) {
+    for SinkChange { retracts, row, follows_unknown_delete, .. } in
+        changes.iter().filter(|change| change.table == table)
+    {
         let row = &Row { x: row.x.filter(|_| !omits_x), ..row.clone() };
         let rows = contents.entry(row.id.clone()).or_default();
         if insert.upserts {
             rows.clear();
-        } else if *retracts {
+        } else if *retracts && !(rows.is_empty() && *follows_unknown_delete) {
             let position =
                 rows.iter().position(|known| are_equal(known, row, |a, b| a == b || a.is_nan() && b.is_nan()));
             let position = position

@@ -1,15 +1,17 @@
 //! Runs a plan's real tasks in a seeded order on a simulated clock, and keeps their checkpoints.
 
-use crate::checks::{Checked, Violation, require};
+use crate::checks::{Checked, Failure, Violation, require};
 use crate::connectors::OutsideSystems;
 use crate::inputs::Inputs;
 use crate::links::Link;
+use crate::models::Models;
 use crate::planning::Location;
 use crate::scenario::{Feature, Scenario};
 use ef_proto::checkpoint::{Manifest, OperatorState, StateFile, SubtaskState};
 use ef_proto::counters::CounterValues;
 use ef_proto::ids::{DeploymentId, Epoch, Incarnation, JobId, SubtaskId};
 use ef_proto::plan::{OperatorKind, Plan};
+use ef_proto::wire::generated::control::ModelVersion;
 use ef_worker::agent::{SteppedDeployment, SteppedEnvironment};
 use ef_worker::config::WorkerConfig;
 use ef_worker::connector::sync::lock;
@@ -37,6 +39,12 @@ pub struct Cluster {
     pub manifest: Option<Manifest>,
     /// The counters of all attempts that have ended.
     pub counters: CounterValues,
+    pub models: Models,
+    /// Set while the job is being stopped. True: with drain.
+    stop: Option<bool>,
+    /// The number of subtasks that have ended in this attempt.
+    ended: usize,
+    is_checkpoint_wanted: bool,
     deployment: Option<SteppedDeployment>,
     incarnation: u64,
     clock_ms: Arc<AtomicI64>,
@@ -60,6 +68,7 @@ impl Cluster {
             seed: scenario.schedule,
             spills: scenario.has(Feature::Spilling),
             stores_watermarks: scenario.has(Feature::StoredWatermarks),
+            closes_idle_partitions: scenario.has(Feature::MonitoredFile) && scenario.partitions == 1,
             rejected_value: scenario.has(Feature::OtherNotation).then_some(0),
             links: Arc::default(),
             location: Location::Cloud,
@@ -70,6 +79,10 @@ impl Cluster {
             outside,
             manifest: None,
             counters: CounterValues::default(),
+            models: Models::new(),
+            stop: None,
+            ended: 0,
+            is_checkpoint_wanted: false,
             deployment: None,
             incarnation: 0,
             clock_ms: Arc::new(AtomicI64::new(START_MS)),
@@ -89,6 +102,8 @@ impl Cluster {
             self.counters.add(&subtask.metrics.counts());
         }
         self.acknowledged = None;
+        self.ended = 0;
+        self.is_checkpoint_wanted = false;
         self.watermarks.clear();
         lock(&self.outside.pending).clear();
         self.change_link(Link::roll_back);
@@ -113,6 +128,11 @@ impl Cluster {
             return Ok(());
         }
 
+        self.models.offer_versions(&self.plan)?;
+        let _runtime = self.models.runtime.enter();
+
+        // With a few kilobytes, some state is in memory and some on disk.
+        let memory_share = if self.random.random_bool(0.3) { 0 } else { 1 << self.random.random_range(8..17) };
         let clock_ms = self.clock_ms.clone();
         let config = WorkerConfig {
             memory_bytes: 1 << 28,
@@ -131,14 +151,64 @@ impl Cluster {
             config,
             clock: Arc::new(move || clock_ms.load(Ordering::Relaxed)),
             stand_ins: Arc::new(self.outside.clone()),
-            always_spills: self.outside.spills,
+            memory_share: self.outside.spills.then_some(memory_share),
+            stop: self.stop,
+            registry: self.models.registry.clone(),
+            models: self.models.offered.clone(),
             download: &|state, directory| Ok(self.download(state, directory)),
         };
         self.deployment = Some(SteppedDeployment::start(&self.plan, self.manifest.clone(), environment)?);
+        self.models.wait_for_publishers();
         Ok(())
     }
 
-    pub fn send_control(&self, message: &TaskControlMessage) {
+    /// Stops the job, and waits for its tasks to end. With `is_killed`, it restarts while it is being stopped.
+    pub fn stop(&mut self, drain: bool, is_killed: bool) -> Checked {
+        self.stop = Some(drain);
+        self.send_control(&TaskControlMessage::Stop { drain });
+        if is_killed {
+            self.run(5)?;
+            self.restart()?;
+        }
+
+        self.stop = None;
+        self.wait_for_end()
+    }
+
+    /// Waits for all subtasks to end, and takes the checkpoints that they request. Some of those are aborted.
+    pub fn wait_for_end(&mut self) -> Checked {
+        self.wake_sources();
+        self.settle()?;
+
+        let mut aborts: bool = self.random.random();
+        for _ in 0..CHECKPOINT_TIMEOUT_MS / TICK_MS {
+            if self.ended == self.count_subtasks() {
+                return Ok(());
+            }
+
+            self.pass_tick()?;
+            if std::mem::take(&mut self.is_checkpoint_wanted) {
+                self.trigger_checkpoint();
+                if std::mem::take(&mut aborts) {
+                    self.abort_checkpoint();
+                }
+                self.settle()?;
+            }
+        }
+        Err(Failure(Violation::Progress, "the tasks do not end".into()))
+    }
+
+    fn count_subtasks(&self) -> usize {
+        self.plan.operators.iter().map(|operator| operator.parallelism as usize).sum()
+    }
+
+    /// Lets one tick pass for this cluster and for the devices.
+    fn pass_tick(&mut self) -> Checked {
+        lock(&self.outside.inputs).pass_time(TICK_MS);
+        self.tick()
+    }
+
+    fn send_control(&self, message: &TaskControlMessage) {
         self.deployment.iter().for_each(|deployment| deployment.send_control(message));
     }
 
@@ -190,12 +260,16 @@ impl Cluster {
             }
 
             for event in deployment.step(task, input)? {
-                if let TaskToAgentEvent::Snapshot { epoch, nodes } = event
-                    && epoch == self.epoch
-                {
-                    nodes.into_iter().for_each(|snapshot| self.acknowledge(snapshot));
+                match event {
+                    TaskToAgentEvent::Snapshot { epoch, nodes } if epoch == self.epoch => {
+                        nodes.into_iter().for_each(|snapshot| self.acknowledge(snapshot))
+                    }
+                    TaskToAgentEvent::Ended { subtasks } => self.ended += subtasks.len(),
+                    TaskToAgentEvent::CheckpointWanted => self.is_checkpoint_wanted = true,
+                    _ => {}
                 }
             }
+            self.models.wait_for_publishers();
         }
         Ok(false)
     }
@@ -219,7 +293,7 @@ impl Cluster {
         if self.acknowledged.is_none() && self.deployment.is_some() {
             self.epoch = Epoch(self.epoch.0 + 1);
             self.acknowledged = Some(BTreeMap::new());
-            self.send_control(&TaskControlMessage::Trigger(self.epoch, 0));
+            self.send_control(&TaskControlMessage::Trigger(self.epoch, self.models.generation));
         }
     }
 
@@ -237,21 +311,26 @@ impl Cluster {
 
         for _ in 0..CHECKPOINT_TIMEOUT_MS / TICK_MS {
             if self.acknowledged.is_some() {
-                lock(&self.outside.inputs).pass_time(TICK_MS);
-                self.tick()?;
+                self.pass_tick()?;
             }
         }
         require(self.acknowledged.is_none(), Violation::Progress, || "a checkpoint does not complete".into())
     }
 
+    /// Lets the learner publish all its versions, one at each tick, and returns them.
+    pub fn collect_versions(&mut self) -> Checked<Vec<ModelVersion>> {
+        (0..CHECKPOINT_TIMEOUT_MS / TICK_MS).try_for_each(|_| self.tick())?;
+        Ok(self.models.list_published())
+    }
+
     fn acknowledge(&mut self, snapshot: SubtaskSnapshot) {
         let subtask = snapshot.subtask;
         let state = self.upload(snapshot);
-        let subtasks: u32 = self.plan.operators.iter().map(|operator| operator.parallelism).sum();
+        let subtasks = self.count_subtasks();
         let Some(acknowledged) = &mut self.acknowledged else { return };
         acknowledged.insert(subtask, state);
 
-        let Some(states) = self.acknowledged.take_if(|states| states.len() == subtasks as usize) else { return };
+        let Some(states) = self.acknowledged.take_if(|states| states.len() == subtasks) else { return };
         let operators = self.plan.operators.iter().map(|operator| OperatorState {
             id: operator.id,
             name: operator.name.clone(),

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub struct Coverage(BTreeMap<&'static str, BTreeMap<String, u64>>);
 
-/// Names the implementation of an operator. There is no default arm: a new kind needs a step in `query.rs`, or a reason.
+/// Names the implementation of an operator. There is no default arm: a new kind needs a step in `query.rs`.
 fn name_operator(kind: &OperatorKind) -> &'static str {
     use OperatorKind::*;
 
@@ -26,9 +26,7 @@ fn name_operator(kind: &OperatorKind) -> &'static str {
         WindowAssign(_) | WindowAggregate(_) | GroupAggregate(_) | TopN(_) | Over(_) | Match(_) => kind.name(),
         Join(_) | WindowJoin(_) | TemporalJoin(_) | Figures(_) | Resample(_) => kind.name(),
         Learn(_) | Change(_) | Predict(_) | Recommend(_) => kind.name(),
-
-        Score(_) | Bins(_) | Guard(_) => unreachable!("no step has it, because it needs the model registry"),
-        Track(_) | Crossings(_) => unreachable!("no step has it, because it needs detections and the full build"),
+        Score(_) | Bins(_) | Guard(_) | Track(_) | Crossings(_) => kind.name(),
     }
 }
 

@@ -24,6 +24,8 @@ pub struct SinkHistory {
     pub earlier_inputs: Vec<(Query, usize)>,
     /// The extra aggregate covers the rows after this many writes. None if there is none, or if that is unknown.
     pub extra_since: Option<usize>,
+    /// Whether all state has expired, so that later results owe nothing to earlier rows.
+    pub has_expired: bool,
 }
 
 impl SinkHistory {
@@ -32,7 +34,13 @@ impl SinkHistory {
             expectation: Expectation::AllRows,
             earlier_inputs: Vec::new(),
             extra_since: insert.has_extra_aggregate.then_some(0),
+            has_expired: false,
         }
+    }
+
+    pub fn expire_rows(&mut self, writes: usize) {
+        self.forget_rows(writes);
+        self.has_expired = true;
     }
 
     /// Records that the query has lost the state of the rows of this many writes.
@@ -50,6 +58,10 @@ pub fn resets_state(old_job: &Job, new_job: &Job) -> bool {
     let [new] = &new_job.inserts[..] else { return false };
     let Query(old_step, old_inputs) = &old.query;
     let Query(new_step, new_inputs) = &new.query;
+    if old_job.key_offset != new_job.key_offset && is_nested_aggregation(&new.query) {
+        return true;
+    }
+
     let is_plain = |input: &Query| matches!(list_other_steps(input)[..], [Step::Scan(Table::A | Table::B)]);
     if !old_inputs.iter().chain(new_inputs).all(is_plain) {
         return false;
@@ -69,6 +81,30 @@ pub fn resets_state(old_job: &Job, new_job: &Job) -> bool {
     }
 }
 
+fn is_nested_aggregation(query: &Query) -> bool {
+    matches!(list_other_steps(query)[..], [Step::Group(_), Step::Group(_), Step::Scan(Table::A | Table::B)])
+}
+
+/// Whether state.md promises that the query keeps its state if a table is added to a `UNION ALL` that it reads, or removed.
+fn survives_union(query: &Query) -> bool {
+    let keeps_state = |step: Step| {
+        step.pairs_rows()
+            || matches!(step, Step::Scan(_) | Step::Filter(_) | Step::Group(_) | Step::Window(..) | Step::Over(..))
+            || matches!(step, Step::TopN { .. } | Step::FirstRow | Step::LastRow)
+    };
+    !query.any(|step| !keeps_state(step))
+}
+
+/// Whether state.md promises that the query keeps its state if a `WHERE` on its tables changes.
+fn survives_filter(query: &Query) -> bool {
+    let is_stream = |input: &Query| matches!(input.0, Step::Scan(Table::A | Table::B));
+    match query.0 {
+        Step::Group(_) | Step::Window(..) | Step::Filter(_) => survives_filter(&query.1[0]),
+        Step::Join(JoinType::Inner) => query.1.iter().all(is_stream),
+        _ => is_stream(query),
+    }
+}
+
 /// The limit of the strictest filter of a query.
 fn find_filter_limit(query: &Query) -> Option<i64> {
     let limits = query.list_subqueries().into_iter().map(|query| query.0);
@@ -82,6 +118,8 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
 
     match edit {
         Edit::Reverse | Edit::ToggleOptions => true,
+        Edit::ChangeExcludedValue => old.inserts.iter().all(|insert| survives_filter(&insert.query)),
+        Edit::ToggleUnion => old.inserts.iter().all(|insert| survives_union(&insert.query)),
         Edit::ChangeModule => !old.inserts.iter().any(|insert| calls_function(&insert.query, true)),
         Edit::ReorderKeys => old.inserts.iter().all(|insert| stores_no_rows(&insert.query)),
         Edit::Put(insert) if changes_only_join_filters(old, insert) => true,
@@ -100,8 +138,13 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
                 list_other_steps(query) == list_other_steps(first)
                     && find_filter_limit(query) == find_filter_limit(first)
             };
-            (stores_no_rows(first) || is_counter && old.inserts.len() == 1)
-                && !old.inserts[1..].iter().flat_map(|other| other.query.list_subqueries()).any(equals_first)
+            let has_extra = old.inserts[0].has_extra_aggregate;
+            let is_twin = |other: &&Insert| other.query == *first && other.has_extra_aggregate == has_extra;
+            let others = old.inserts[1..].iter().filter(|other| !is_twin(other));
+            let is_removal = has_extra && matches!(first.0, Step::Group(_)) && first.1[0].0.reads_changelog();
+
+            (stores_no_rows(first) || (is_counter || is_removal) && old.inserts.len() == 1)
+                && !others.flat_map(|other| other.query.list_subqueries()).any(equals_first)
         }
         Edit::ReorderAggregates => {
             old.inserts.iter().all(|insert| !insert.has_extra_aggregate || stores_no_rows(&insert.query))
@@ -145,7 +188,7 @@ fn changes_only_filters(old: &Job, new: &Insert) -> bool {
         query.aggregates_rows()
             && is_enrichment(&query.1[0])
             && !has_derived_table(query)
-            && !query.any(|step| step.broadcasts_file() || matches!(step, Step::LookupJoin(_)))
+            && !query.any(|step| step.broadcasts_file() || step.is_lookup())
     };
 
     is_plain(&new.query) && differs_in_filters(old, new)
@@ -204,7 +247,7 @@ fn has_updating_input(query: &Query) -> bool {
 /// Whether a join needs all rows of something other than a plain table, which a running job cannot provide again.
 fn has_derived_table(query: &Query) -> bool {
     let is_derived = |input: &Query| !input.1.is_empty() && is_bounded(input);
-    matches!(query.0, Step::TemporalJoin(_) | Step::RuleJoin(_) | Step::VersionJoin(_))
+    matches!(query.0, Step::TemporalJoin(_) | Step::RuleJoin(_) | Step::VersionJoin(_) | Step::DerivedBroadcast(_))
         || query.1.iter().any(|input| is_derived(input) || has_derived_table(input))
 }
 
@@ -274,7 +317,9 @@ impl AcceptedEdit<'_> {
         let reads_key = query.list_tables().iter().any(|table| matches!(table, Table::A | Table::B));
         let reads_file = query.any(|step| step == Step::Scan(Table::File) || step.broadcasts_file());
         let changes_module = self.old.module != self.new.module;
+        let removes_table = self.old.has_union && !self.new.has_union;
         let is_untouched = old_query == Some(query)
+            && !(removes_table && self.has_warning && !survives_union(query))
             && !(reads_key && self.old.sum_key_offsets() != self.new.sum_key_offsets())
             && !(changes_module && query.any(|step| step == Step::Function))
             && !(insert.upserts && self.has_warning && self.old.omits_x != self.new.omits_x)

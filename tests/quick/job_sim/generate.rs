@@ -1,6 +1,7 @@
 //! Generates a scenario from a seed.
 
 mod events;
+mod features;
 mod steps;
 
 use crate::allowances;
@@ -8,93 +9,8 @@ use crate::query::{Aggregate, JoinType, Query, Step, Table};
 use crate::scenario::{Edit, Feature, Insert, Job, Scenario, TimeType};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use std::collections::BTreeSet;
-
-/// Each feature, and the share of seeds that have it. Features that restrict queries or checks are rarer.
-const FEATURES: [(Feature, f64); 41] = [
-    (Feature::Changelogs, 0.5),
-    (Feature::KeyOnlyChanges, 0.4),
-    (Feature::Metadata, 0.3),
-    (Feature::Nulls, 0.5),
-    (Feature::BadReadings, 0.3),
-    (Feature::Bursts, 0.1),
-    (Feature::Disorder, 0.5),
-    (Feature::LateRows, 0.15),
-    (Feature::Pauses, 0.6),
-    (Feature::IdleTimeout, 0.35),
-    (Feature::Ttl, 0.12),
-    (Feature::Parallelism, 0.7),
-    (Feature::StarvedChannels, 0.5),
-    (Feature::Spilling, 0.3),
-    (Feature::Checkpoints, 0.5),
-    (Feature::Kills, 0.4),
-    (Feature::Restarts, 0.3),
-    (Feature::Edits, 0.4),
-    (Feature::UpsertSinks, 0.5),
-    (Feature::Ties, 0.15),
-    (Feature::ClockSteps, 0.2),
-    (Feature::StoredWatermarks, 0.3),
-    (Feature::Tiers, 0.12),
-    (Feature::Region, 0.4),
-    (Feature::SiteSinks, 0.3),
-    (Feature::LongTtl, 0.15),
-    (Feature::ShortPauses, 0.3),
-    (Feature::FutureRows, 0.1),
-    (Feature::FewKeys, 0.4),
-    (Feature::Backlog, 0.15),
-    (Feature::OneStep, 0.3),
-    (Feature::Bounded, 0.12),
-    (Feature::BatchMode, 0.25),
-    (Feature::StreamingMode, 0.45),
-    (Feature::FewSteps, 0.5),
-    (Feature::Dimensions, 0.08),
-    (Feature::CoarseSinks, 0.2),
-    (Feature::Placeholders, 0.5),
-    (Feature::OtherNotation, 0.4),
-    (Feature::LookupCache, 0.5),
-    (Feature::LateTable, 0.4),
-];
-
-/// Where the first feature is on, the second is more likely, because they share code.
-const AFFINITIES: [(Feature, Feature); 5] = [
-    (Feature::StreamingMode, Feature::LateRows),
-    (Feature::LateRows, Feature::Restarts),
-    (Feature::Dimensions, Feature::Edits),
-    (Feature::CoarseSinks, Feature::UpsertSinks),
-    (Feature::CoarseSinks, Feature::Changelogs),
-];
-
-/// Where the first feature is on, the second is off.
-const EXCLUSIONS: [(Feature, Feature); 16] = [
-    (Feature::Bounded, Feature::Changelogs),
-    (Feature::Bounded, Feature::Tiers),
-    (Feature::Bounded, Feature::Edits),
-    (Feature::Bounded, Feature::IdleTimeout),
-    (Feature::Bounded, Feature::Ttl),
-    (Feature::Bounded, Feature::ClockSteps),
-    (Feature::BatchMode, Feature::StreamingMode),
-    (Feature::Backlog, Feature::Ttl),
-    (Feature::Backlog, Feature::SiteSinks),
-    (Feature::Backlog, Feature::Edits),
-    (Feature::Edits, Feature::CoarseSinks),
-    (Feature::Edits, Feature::LateTable),
-    (Feature::Bounded, Feature::LateTable),
-    // Timeouts follow the clock.
-    (Feature::Ttl, Feature::ClockSteps),
-    (Feature::IdleTimeout, Feature::ClockSteps),
-    (Feature::Ttl, Feature::LongTtl),
-];
-
-/// The first feature needs the second.
-const REQUIREMENTS: [(Feature, Feature); 7] = [
-    (Feature::Placeholders, Feature::KeyOnlyChanges),
-    (Feature::BatchMode, Feature::Bounded),
-    (Feature::StreamingMode, Feature::Bounded),
-    (Feature::Backlog, Feature::IdleTimeout),
-    (Feature::Region, Feature::Tiers),
-    (Feature::SiteSinks, Feature::Tiers),
-    (Feature::ShortPauses, Feature::IdleTimeout),
-];
+use std::cell::Cell;
+use std::collections::{BTreeSet, VecDeque};
 
 /// The most steps of a query, with its scans.
 const STEPS_MAX: usize = 7;
@@ -102,29 +18,34 @@ const STEPS_MAX: usize = 7;
 /// Planning takes most of a scenario's time, so this many consecutive seeds share their SQL, with other rows and faults.
 const SEEDS_PER_JOB: u64 = 8;
 
-pub fn generate_scenario(seed: u64) -> Scenario {
-    let mut random = SmallRng::seed_from_u64(seed / SEEDS_PER_JOB);
-    let mut features: BTreeSet<Feature> =
-        FEATURES.iter().filter(|(_, share)| random.random_bool(*share)).map(|(feature, _)| *feature).collect();
-    remove_unsupported(&mut features);
-    for (feature, related) in AFFINITIES {
-        if features.contains(&feature) && random.random_bool(0.6) {
-            features.insert(related);
-        }
-    }
-    for (feature, excluded) in EXCLUSIONS {
-        if features.contains(&feature) {
-            features.remove(&excluded);
-            remove_unsupported(&mut features);
-        }
-    }
+/// What the seeds of one job share.
+#[derive(Clone)]
+struct JobDraft {
+    number: u64,
+    generator: Generator,
+    job: Job,
+    parallelisms: [u32; 3],
+    edits: VecDeque<Edit>,
+}
+
+thread_local! {
+    static LAST_DRAFT: Cell<Option<JobDraft>> = const { Cell::new(None) };
+}
+
+fn draft_job(number: u64) -> JobDraft {
+    let mut random = SmallRng::seed_from_u64(number);
+    let features = features::draw_features(&mut random);
     let favorites = random.random();
     let mut generator = Generator { random, features, favorites, reads_only_file: false, inserts: Vec::new() };
 
-    let insert_count = if generator.uses(Feature::OneStep, 1.0) { 1 } else { generator.pick(&[1, 1, 2, 2, 2, 3]) };
+    let has_one_insert = generator.uses(Feature::OneStep, 1.0) || generator.uses(Feature::Aggregations, 0.5);
+    let insert_count = if has_one_insert { 1 } else { generator.pick(&[1, 1, 2, 2, 2, 3]) };
     let inserts = (0..insert_count).map(|_| generator.add_insert()).collect();
-    let time_type =
-        generator.pick(&[TimeType::Millis, TimeType::Millis, TimeType::Micros, TimeType::Nanos, TimeType::Instant]);
+    let time_type = if generator.has_step(|step| matches!(step, Step::CalendarWindow(_))) {
+        TimeType::Millis
+    } else {
+        generator.pick(&[TimeType::Millis, TimeType::Millis, TimeType::Micros, TimeType::Nanos, TimeType::Instant])
+    };
     let has_zone = generator.uses(Feature::Edits, 0.2) || time_type == TimeType::Instant && generator.random.random();
     let job = Job {
         inserts,
@@ -132,34 +53,39 @@ pub fn generate_scenario(seed: u64) -> Scenario {
         time_type,
         key_groups: generator.pick(&[None, None, Some(4), Some(11)]),
         zone_hours: has_zone.then_some((time_type == TimeType::Instant).into()),
-        has_second_key_first: generator.random.random_bool(0.3).then_some(false),
+        has_second_key_first: (generator.uses(Feature::Aggregations, 0.4) || generator.random.random_bool(0.2))
+            .then_some(false),
+        has_union: generator.uses(Feature::InputEdits, 0.3) && !generator.has_any(&[Feature::Tiers]),
         ..Job::default()
     };
     let parallelisms = [(); 3].map(|()| generator.pick_parallelism());
-    let edits = (0..if generator.uses(Feature::Edits, 1.0) { generator.pick(&[1, 2, 3]) } else { 0 })
-        .map(|_| generator.generate_edit(&job))
-        .collect();
+    let edits = generator.generate_edits(&job);
+    JobDraft { number, generator, job, parallelisms, edits }
+}
 
+pub fn generate_scenario(seed: u64) -> Scenario {
+    let number = seed / SEEDS_PER_JOB;
+    let draft = LAST_DRAFT.take().filter(|draft| draft.number == number).unwrap_or_else(|| draft_job(number));
+    LAST_DRAFT.set(Some(draft.clone()));
+
+    let JobDraft { mut generator, job, parallelisms, edits, .. } = draft;
     generator.random = SmallRng::seed_from_u64(!seed);
     let events = generator.generate_events(&parallelisms, edits);
     Scenario {
         schedule: seed,
         parallelism: parallelisms[0],
-        partitions: if generator.needs_one_partition() { 1 } else { generator.pick(&[1, 1, 2, 3]) },
+        partitions: if generator.needs_one_partition() || generator.uses(Feature::LateRows, 0.4) {
+            1
+        } else {
+            generator.pick(&[1, 1, 2, 3])
+        },
         features: generator.features,
         job,
         events,
     }
 }
 
-fn remove_unsupported(features: &mut BTreeSet<Feature>) {
-    for (feature, required) in REQUIREMENTS {
-        if !features.contains(&required) {
-            features.remove(&feature);
-        }
-    }
-}
-
+#[derive(Clone)]
 struct Generator {
     random: SmallRng,
     features: BTreeSet<Feature>,
@@ -190,7 +116,7 @@ impl Generator {
 
     /// Whether a result depends on the order of arrival, which only one partition determines.
     fn needs_one_partition(&self) -> bool {
-        self.sorts_ties() || self.has_step(Step::reads_arrival_order)
+        self.sorts_ties() || self.has_step(Step::reads_arrival_order) || self.features.contains(&Feature::SlowClock)
     }
 
     fn pick_parallelism(&mut self) -> u32 {
@@ -202,6 +128,10 @@ impl Generator {
     }
 
     fn accepts(&self, query: &Query) -> bool {
+        if query.derive_properties().is_none() {
+            return false;
+        }
+
         let multiplies_rows = self.features.contains(&Feature::Bursts)
             && query.any(|step| step.count_inputs() == 2)
             && query.1.iter().any(|input| !input.1.is_empty());
@@ -209,23 +139,49 @@ impl Generator {
         let sorts_unordered_rows =
             |query: &&Query| query.0.needs_distinct_times() && !query.1[query.1.len() - 1].keeps_arrival_order();
 
-        query.derive_properties().is_some()
-            && query.list_subqueries().len() <= STEPS_MAX
+        query.list_subqueries().len() <= STEPS_MAX
             && pairings <= if self.features.contains(&Feature::Ttl) { 1 } else { 2 }
             && !multiplies_rows
             && !(self.features.contains(&Feature::Bounded) && query.list_tables().contains(&Table::Upserts))
-            // The planner refuses processing-time windows over the rows of sites.
-            && !(self.features.contains(&Feature::Tiers) && query.any(|step| matches!(step, Step::ClockWindow | Step::ArrivalOver(_) | Step::ArrivalMatch(_))))
             && !(self.features.contains(&Feature::Ties) && query.list_subqueries().iter().any(sorts_unordered_rows))
-            && !(self.features.contains(&Feature::Ttl) && allowances::may_expire(query))
+            && !(self.has_any(&[Feature::Ttl]) && !self.has_any(&[Feature::Expiry]) && allowances::may_expire(query))
+            && !(self.has_any(&[Feature::NullTimes]) && !allowances::drops_null_times(query))
+            && !query.any(|step| !self.accepts_step(step))
+    }
+
+    fn has_any(&self, features: &[Feature]) -> bool {
+        features.iter().any(|feature| self.features.contains(feature))
+    }
+
+    fn accepts_step(&self, step: Step) -> bool {
+        use Feature::*;
+
+        match step {
+            // A job has one learner for each published model, and one time zone.
+            Step::Train(_) => self.has_any(&[OneStep]) && !self.has_any(&[Edits, Ttl, FutureRows]),
+            Step::CalendarWindow(_) => {
+                self.has_any(&[OneStep]) && !self.has_any(&[Edits, Ttl, FutureRows, SlowClock, Bounded, IdleTimeout])
+            }
+            // The planner refuses processing time over the rows of sites.
+            Step::ClockWindow | Step::ArrivalOver(_) | Step::ArrivalMatch(_) => !self.has_any(&[Tiers]),
+            Step::EndTimes => !self.has_any(&[Parallelism, Ties]),
+            Step::HintedScan(_) => !self.has_any(&[InputEdits]),
+            Step::RuleJoin(_) => !self.has_any(&[Ttl, SlowClock]),
+            Step::VersionJoin(_) | Step::FreshRows => !self.has_any(&[SlowClock]),
+            Step::Track | Step::Crossings => cfg!(feature = "vision"),
+            _ => step.count_inputs() < 2 || !self.has_any(&[SlowClock]),
+        }
     }
 
     fn generate_query(&mut self, depth: usize) -> Query {
         loop {
             let step = if depth == 0 { self.pick_scan() } else { self.pick_step() };
+            if !self.accepts_step(step) {
+                continue;
+            }
 
-            // Several attempts, so that steps with demands on their inputs are not much rarer than others.
-            for _ in 0..4 {
+            // Several attempts with ever simpler inputs, so that steps with demands on them are not much rarer than others.
+            for depth in [depth, depth.min(2), depth.min(2), depth.min(1)] {
                 let mut depths = [depth.saturating_sub(1), self.random.random_range(0..depth.max(1))];
                 if step.count_inputs() == 2 && self.random.random() {
                     depths.reverse();
@@ -297,6 +253,14 @@ impl Generator {
         }
     }
 
+    /// The first query with a further step, if that is accepted.
+    fn extend_first_query(&mut self) -> Query {
+        let first = self.inserts[0].query.clone();
+        let step = self.pick_step();
+        let extended = Query(step, vec![first.clone(); step.count_inputs()]);
+        if self.accepts(&extended) { extended } else { first }
+    }
+
     fn add_insert(&mut self) -> Insert {
         // With late rows, few queries have one right result.
         let needs_exact_lateness = self.uses(Feature::LateRows, 0.6);
@@ -307,6 +271,8 @@ impl Generator {
             let is_similar = !self.inserts.is_empty() && self.random.random_bool(0.7);
             let mut query = match () {
                 () if self.uses(Feature::Dimensions, 0.8) => self.generate_enrichment(),
+                () if is_similar && self.uses(Feature::Edits, 0.2) => self.inserts[0].query.clone(),
+                () if is_similar && self.uses(Feature::Edits, 0.15) => self.extend_first_query(),
                 () if is_similar => self.vary_insert().query,
                 () => self.generate_query(depth),
             };
@@ -327,6 +293,18 @@ impl Generator {
             Insert { sink: self.inserts.len(), upserts, has_extra_aggregate: self.uses(Feature::Edits, 0.5), query };
         self.inserts.push(insert.clone());
         insert
+    }
+
+    fn generate_edits(&mut self, job: &Job) -> VecDeque<Edit> {
+        if self.features.contains(&Feature::InputEdits) {
+            // A table that is added a second time would be read again.
+            let mut edits = VecDeque::from([Edit::ToggleUnion, Edit::ChangeExcludedValue, Edit::ChangeExcludedValue]);
+            edits.rotate_left(self.pick(&[0, 0, 1, 2]));
+            return edits;
+        }
+
+        let count = if self.uses(Feature::Edits, 1.0) { self.pick(&[1, 2, 3]) } else { 0 };
+        (0..count).map(|_| self.generate_edit(job)).collect()
     }
 
     fn generate_edit(&mut self, job: &Job) -> Edit {

@@ -1,7 +1,7 @@
 //! The input tables of a run: their messages, which sources decode, and their rows, which the oracle reads.
 
 use crate::query::{Row, Table};
-use crate::scenario::{Feature, Job, Scenario, TimeType, WATERMARK_DELAY_MS, Write};
+use crate::scenario::{Feature, Job, Rollout, Scenario, TimeType, WATERMARK_DELAY_MS, Write};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -9,6 +9,14 @@ const FIRST_EVENT_TIME_MS: i64 = 60_000;
 /// The start of 2036, and how far into that year a wrong clock is. Other rows stay before that minute, so ids remain unique.
 const FUTURE_YEAR_MS: i64 = 2_082_758_400_000;
 const FUTURE_MINUTES_MS: i64 = 40 * 60_000;
+
+/// The table that [`Job::has_union`] adds.
+pub const ADDED_TABLE: &str = "Added";
+
+const SKEW_MS: i64 = 4_000;
+
+/// The time after which a slow file is complete at the latest.
+const SLOW_FILE_MS: i64 = 12_000;
 
 /// What Debezium sends for a large value that an update has not changed.
 const UNAVAILABLE: &str = "__debezium_unavailable_value";
@@ -42,13 +50,25 @@ pub struct Inputs {
     watermarks: BTreeMap<(Table, usize), i64>,
     /// Set when live tables end.
     pub is_closed: bool,
+    /// Whether a message has retracted a row that its table does not have.
+    pub has_unknown_deletes: bool,
+    /// Whether the bounded table still withholds its last row.
+    pub is_file_slow: bool,
+    /// The versions of the registry's model, by the number of writes before the switch to them.
+    pub rollouts: BTreeMap<usize, Rollout>,
+    /// For each write, its table, the elapsed time, and the watermark of its partition afterwards.
+    progress: Vec<(Table, i64, i64)>,
 }
 
 impl Inputs {
     pub fn new(scenario: &Scenario) -> Inputs {
-        let mut inputs = Inputs { event_time_ms: FIRST_EVENT_TIME_MS, ..Inputs::default() };
-        for table in [Table::A, Table::B, Table::Upserts, Table::Debezium] {
-            inputs.messages.insert(format!("{table:?}"), (0..scenario.partitions).map(|_| Vec::new()).collect());
+        let mut inputs = Inputs {
+            event_time_ms: FIRST_EVENT_TIME_MS + if scenario.has(Feature::SlowClock) { FUTURE_YEAR_MS } else { 0 },
+            is_file_slow: scenario.has(Feature::SlowFile),
+            ..Inputs::default()
+        };
+        for topic in ["A", "B", "Upserts", "Debezium", ADDED_TABLE] {
+            inputs.messages.insert(topic.into(), (0..scenario.partitions).map(|_| Vec::new()).collect());
         }
         inputs
     }
@@ -77,10 +97,15 @@ impl Inputs {
         self.rules.range(..write).next_back().map(|(_, rows)| rows.clone()).unwrap_or_default()
     }
 
+    pub fn read_rollout(&self, write: usize) -> Rollout {
+        self.rollouts.range(..=write).next_back().map_or(Rollout::FIRST, |(_, rollout)| *rollout)
+    }
+
     /// Lets time pass for the devices that write the tables.
     pub fn pass_time(&mut self, duration_ms: i64) {
         self.event_time_ms += duration_ms;
         self.elapsed_ms += duration_ms;
+        self.is_file_slow &= self.elapsed_ms < SLOW_FILE_MS;
     }
 
     /// The longest time for which a partition of a table has had no write.
@@ -89,46 +114,68 @@ impl Inputs {
         (0..partitions).map(silent_ms).chain(self.gaps_ms.get(&table).copied()).max().unwrap_or(0)
     }
 
-    /// The watermark that all partitions of a table have reached.
-    pub fn find_watermark(&self, table: Table, partitions: usize) -> Option<i64> {
-        (0..partitions).map(|partition| self.watermarks.get(&(table, partition)).copied()).min()?
+    /// For each partition of these tables, its watermark and the time since its last write.
+    pub fn list_partitions(&self, tables: &[Table], partitions: usize) -> Vec<(Option<i64>, i64)> {
+        let keys = tables.iter().flat_map(|table| (0..partitions).map(|partition| (*table, partition)));
+        keys.map(|key| (self.watermarks.get(&key).copied(), self.elapsed_ms - self.written_ms.get(&key).unwrap_or(&0)))
+            .collect()
     }
 
-    pub fn write(&mut self, write: &Write, scenario: &Scenario) {
+    /// The furthest that event time can have advanced with the clock, in any pause of all these tables.
+    pub fn find_furthest_idle_time(&self, tables: &[Table]) -> Option<i64> {
+        let writes = self.progress.iter().filter(|(table, ..)| tables.contains(table));
+        let pause_ends = writes.clone().skip(1).map(|(_, written_ms, _)| *written_ms).chain([self.elapsed_ms]);
+
+        let mut greatest = i64::MIN;
+        let extrapolate = |((_, written_ms, watermark), end_ms): (&(Table, i64, i64), i64)| {
+            greatest = greatest.max(*watermark);
+            greatest + (end_ms - written_ms)
+        };
+        writes.zip(pause_ends).map(extrapolate).max()
+    }
+
+    pub fn write(&mut self, write: &Write, scenario: &Scenario, job: &Job) {
         self.event_time_ms += write.gap_ms;
         self.gaps_ms.insert(write.table, self.find_longest_silence_ms(write.table, scenario.partitions));
         self.written_ms.insert((write.table, write.id % scenario.partitions), self.elapsed_ms);
-        self.append(write, write.x.parse().ok(), scenario);
+        self.append(write, write.x.parse().ok(), scenario, job);
 
         for number in 1..=write.burst as i64 {
-            let v = write.v.map(|v| (v + number * write.burst_step) % 8);
+            let offset = number * write.burst_step;
+            let v = write.v.map(|v| if write.has_many_values { (v + number / 2 * 37) % 101 } else { (v + offset) % 8 });
+            let k = write.k.map(|k| if write.has_many_keys { k + number % 50 } else { k });
             let id = write.id + if write.spreads_burst { number as usize * scenario.partitions } else { 0 };
             self.event_time_ms += 1;
-            self.append(&Write { id, v, ..write.clone() }, Some((self.writes as f64).sqrt()), scenario);
+            self.append(&Write { id, k, v, ..write.clone() }, Some((self.writes as f64).sqrt()), scenario, job);
         }
         if write.table == Table::Upserts {
             self.rules.insert(self.writes - 1, self.read_table(Table::Upserts, &scenario.job, &(0..usize::MAX)));
         }
     }
 
-    fn append(&mut self, write: &Write, x: Option<f64>, scenario: &Scenario) {
+    fn append(&mut self, write: &Write, x: Option<f64>, scenario: &Scenario, job: &Job) {
         let table = write.table;
-        let ts = (self.event_time_ms - write.delay_ms..)
+        let is_skewed = scenario.has(Feature::Skew) && matches!(table, Table::A | Table::B);
+        let skew_ms = if is_skewed { SKEW_MS * (table as usize + write.id % scenario.partitions) as i64 } else { 0 };
+        let ts = (self.event_time_ms - write.delay_ms - skew_ms..)
             .find(|time| self.used_times.insert((table, *time)) || scenario.has(Feature::Ties));
-        self.event_time_ms = self.event_time_ms.max(ts.unwrap_or_default());
+        self.event_time_ms = self.event_time_ms.max(ts.unwrap_or_default() + skew_ms);
 
         let reached = self.watermarks.entry((table, write.id % scenario.partitions)).or_insert(i64::MIN);
         let watermark = Some(*reached);
         // A row with exactly the time of the WATERMARK expression is still punctual.
         // event-time.md: "A partition that has had only such rows does not hold the watermark back".
         let is_future = write.is_future && *reached > i64::MIN;
-        if !is_future {
+        if !is_future && !write.has_no_time {
             *reached = (ts.unwrap_or_default() - WATERMARK_DELAY_MS - 1).max(*reached);
         }
-        let ts = ts.map(|ts| if is_future { FUTURE_YEAR_MS + FUTURE_MINUTES_MS + ts } else { ts });
+        self.progress.push((table, self.elapsed_ms, *reached));
+        let ts = ts
+            .filter(|_| !write.has_no_time)
+            .map(|ts| if is_future { FUTURE_YEAR_MS + FUTURE_MINUTES_MS + ts } else { ts });
 
-        let partition =
-            &mut self.messages.get_mut(&format!("{table:?}")).expect("a topic")[write.id % scenario.partitions];
+        let topic = if table == Table::A && job.has_union { ADDED_TABLE.into() } else { format!("{table:?}") };
+        let partition = &mut self.messages.get_mut(&topic).expect("a topic")[write.id % scenario.partitions];
         let is_changelog = matches!(table, Table::Upserts | Table::Debezium);
         let id = if is_changelog { write.id } else { self.writes }.to_string();
         let v = if table == Table::Debezium && scenario.has(Feature::Metadata) {
@@ -173,12 +220,18 @@ impl Inputs {
             let time = if deletes { versions.keys().next_back().copied().flatten() } else { ts };
             versions.insert(time, (!deletes).then(|| row.clone()));
         }
-        if !deletes {
+        let is_excluded = table == Table::A && v.is_some() && v == job.excluded_value;
+        if !deletes && !is_excluded {
             self.rows.insert((table, row.id.clone()), row);
         }
         self.writes += 1;
 
+        let repeats = table == Table::Debezium && scenario.has(Feature::RepeatedChanges);
+        self.has_unknown_deletes |= repeats && (deletes || changes_id);
+        // With a TTL, the job takes an unknown key for one that has expired.
+        let has_ttl = scenario.has(Feature::Ttl) || scenario.has(Feature::LongTtl);
         let json = match (table, before) {
+            (Table::Debezium, None) if deletes && repeats && !has_ttl => format!(r#"{{"op":"d","before":{key}}}"#),
             (Table::Debezium, None) if deletes => return,
             (Table::Debezium, None) => format!(r#"{{"op":"c","after":{after}}}"#),
             (Table::Debezium, Some(before)) if deletes => {
@@ -189,6 +242,9 @@ impl Inputs {
             _ if deletes => key,
             _ => after,
         };
+        if repeats && self.writes.is_multiple_of(3) {
+            partition.push(Message { json: json.clone(), is_tombstone: deletes });
+        }
         partition.push(Message { json, is_tombstone: deletes });
     }
 }
@@ -200,10 +256,10 @@ pub fn list_file_rows(file: i64) -> Vec<Row> {
 }
 
 fn format_row(Row { id, k, v, x, ts, arrival, .. }: &Row, time_type: TimeType) -> String {
-    let [k, v] = [k, v].map(|number| number.map_or("null".into(), |number| number.to_string()));
+    let [k, v, ms] = [k, v, ts].map(|number| number.map_or("null".into(), |number| number.to_string()));
     let x = x.map_or("null".into(), |x| format!("{x:e}"));
     let ts = serde_json::json!(ts.map(|ms| format_timestamp(ms, time_type, *arrival)));
-    format!(r#"{{"id":"{id}","k":{k},"stored_k":{k},"v":{v},"x":{x},"ts":{ts}}}"#)
+    format!(r#"{{"id":"{id}","k":{k},"stored_k":{k},"v":{v},"x":{x},"ts":{ts},"ms":{ms}}}"#)
 }
 
 /// Writes a time in one of the notations of formats.md.

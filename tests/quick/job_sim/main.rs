@@ -13,6 +13,8 @@ mod files;
 mod generate;
 mod inputs;
 mod links;
+mod lookup;
+mod models;
 mod oracle;
 mod planning;
 mod query;
@@ -20,6 +22,8 @@ mod results;
 mod scenario;
 mod shrink;
 mod simulation;
+mod sink;
+mod source;
 mod sql;
 mod table_copy;
 
@@ -31,6 +35,9 @@ use scenario::Scenario;
 use shrink::FailingScenario;
 use simulation::simulate;
 use std::path::PathBuf;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Opening RocksDB takes most of a scenario's time.
 const SEEDS: u64 = if cfg!(feature = "full") { 30 } else { 600 };

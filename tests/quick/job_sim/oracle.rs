@@ -1,15 +1,18 @@
 //! Recomputes a query from all rows of its tables, without any code of the engine.
 
 mod aggregates;
+mod calendar;
 mod joins;
 mod learners;
+mod models;
 mod patterns;
 mod rankings;
 mod time_series;
 mod windows;
 
 use crate::inputs::{Versions, list_file_rows};
-use crate::query::{Frame, JoinType, Learner, Query, Row, Step, Table, Window};
+use crate::query::{Frame, JoinType, Learner, Query, Row, Step, Table, Training, Window};
+use crate::scenario::Rollout;
 use aggregates::{aggregate, aggregate_frames};
 use joins::join;
 use patterns::{find_echoes, find_matches, find_rises, find_streaks, match_climb};
@@ -18,6 +21,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use windows::{format_time, list_windows};
 
+pub use learners::{has_label, list_version_times};
 pub use windows::count_late_rows;
 
 /// The size of tumbling windows, the slide of others, and the range of frames.
@@ -31,6 +35,8 @@ pub struct Sources<'a> {
     /// Returns the rows that the table of upserts had at a write.
     pub read_rules: &'a dyn Fn(usize) -> Vec<Row>,
     pub read_versions: &'a dyn Fn() -> Versions,
+    /// Returns the versions of the model at a write.
+    pub read_rollout: &'a dyn Fn(usize) -> Rollout,
     /// What the user-defined function adds.
     pub module: i64,
     /// What is added to the limit in the FILTER of an extra aggregate.
@@ -43,7 +49,7 @@ pub fn evaluate(Query(step, inputs): &Query, sources: &Sources) -> Option<Vec<Ro
     let carries_values =
         matches!(step, Step::Resample | Step::Interpolate | Step::Gauge(_) | Step::Integral(Window::Tumble));
     if carries_values && !inputs[0].1.is_empty()
-        || matches!(step, Step::Outputs(Learner::PageHinkley | Learner::Recommender))
+        || matches!(step, Step::Outputs(Learner::PageHinkley | Learner::Recommender) | Step::Track)
     {
         return None;
     }
@@ -52,9 +58,12 @@ pub fn evaluate(Query(step, inputs): &Query, sources: &Sources) -> Option<Vec<Ro
     Some(apply_step(*step, inputs.next().unwrap_or_default(), inputs.next().unwrap_or_default(), sources))
 }
 
-pub fn apply_step(step: Step, mut rows: Vec<Row>, right: Vec<Row>, sources: &Sources) -> Vec<Row> {
+pub fn apply_step(step: Step, mut rows: Vec<Row>, mut right: Vec<Row>, sources: &Sources) -> Vec<Row> {
     let is_by_arrival = step.reads_arrival_order() || matches!(step, Step::Window(..) | Step::WindowTotal(..));
-    rows.retain(|row| !windows::is_dropped_first(step, row));
+    for input in [&mut rows, &mut right] {
+        input.retain(|row| row.ts.is_some() || !step.needs_event_time());
+        windows::drop_late_rows(step, input);
+    }
     rows.sort_by_key(|row| (if is_by_arrival { None } else { row.ts }, row.arrival));
 
     let read = sources.read_table;
@@ -102,8 +111,8 @@ pub fn apply_step(step: Step, mut rows: Vec<Row>, right: Vec<Row>, sources: &Sou
             let sum_items = |row: &Row| {
                 [row.v, Some(1), Some(3)]
                     .into_iter()
-                    .flatten()
-                    .filter(|n| row.k.is_some_and(|k| *n > k))
+                    .zip(1..)
+                    .filter_map(|(n, place)| (n? > row.k?).then_some(n? * place))
                     .reduce(|sum, n| sum + n)
             };
             rows.into_iter().map(|row| Row { v: sum_items(&row), ..row }).collect()
@@ -147,8 +156,10 @@ pub fn apply_step(step: Step, mut rows: Vec<Row>, right: Vec<Row>, sources: &Sou
                 |other: &Row| other.k == r.k && (other.ts, other.arrival) > (r.ts, r.arrival) && other.ts <= l.ts;
             has_same_key(l, r) && r.ts <= l.ts && !right.iter().any(is_newer)
         }),
-        Step::BroadcastJoin(kind) => join(kind, &rows, &read(Table::File), false, has_same_key),
-        Step::SetEventTime | Step::Learn | Step::DetectChange | Step::Recommend => rows,
+        Step::BroadcastJoin(kind) | Step::DerivedBroadcast(kind) => {
+            join(kind, &rows, &read(Table::File), false, has_same_key)
+        }
+        Step::SetEventTime | Step::Learn | Step::DetectChange | Step::Recommend | Step::Score => rows,
         Step::CounterIncrease { max_step } => {
             map_groups(rows, |row| row.k, |rows| time_series::sum_increases(rows, max_step))
         }
@@ -264,10 +275,30 @@ pub fn apply_step(step: Step, mut rows: Vec<Row>, right: Vec<Row>, sources: &Sou
         Step::SeriesTotal => map_groups(rows, |row| row.k, |rows| vec![time_series::summarize(rows)]),
         Step::Interpolate => map_groups(rows, |row| row.k, |rows| time_series::interpolate(rows, end_ms)),
         Step::Regress => map_groups(rows, |row| row.k, learners::predict_by_gradient_descent),
-        Step::Outputs(Learner::Baseline) => map_groups(rows, |row| row.k, learners::score_against_baseline),
+        Step::Outputs(learner @ (Learner::Baseline | Learner::FixedBaseline)) => {
+            map_groups(rows, |row| row.k, |rows| learners::score_against_baseline(rows, learner == Learner::Baseline))
+        }
+        Step::Outputs(Learner::Classifier) => map_groups(rows, |row| row.k, learners::classify),
         Step::Outputs(Learner::Policy) => map_groups(rows, |row| row.k, learners::learn_action_values),
         Step::Outputs(Learner::ProposalCount) => learners::count_proposals(&rows),
-        Step::Outputs(learner) => unreachable!("{learner:?} is not recomputed"),
+        Step::Outputs(_) | Step::Track => unreachable!("{step:?} is not recomputed"),
+        Step::Train(Training::Windowed) => learners::mark_predictions(&rows),
+        Step::Train(_) => learners::predict_by_gradient_descent(&rows),
+        Step::VersionedScore => {
+            rows.iter().map(|row| models::score(row.clone(), (sources.read_rollout)(row.arrival))).collect()
+        }
+        Step::Drift => {
+            let find_version = |row: &Row| (sources.read_rollout)(row.arrival).champion;
+            let measure = |rows: &[Row]| vec![models::measure_drift(rows, find_version(&rows[0]))];
+            map_groups(rows, |row| (time(row) / STEP_MS, find_version(row)), measure)
+        }
+        Step::Crossings => map_groups(rows, |row| row.k, models::find_crossings),
+        Step::CalendarWindow(kind) => map_groups(rows, |row| row.k, |rows| calendar::aggregate(kind, rows, end_ms)),
+        Step::FreshRows => rows.into_iter().filter(|row| Some(time(row) - STEP_MS - 1) > row.watermark).collect(),
+        Step::TopSum { limit } => map_groups(rows, |row| row.k, |rows| vec![rankings::sum_top(rows, limit)]),
+        Step::Rollup => aggregates::roll_up(rows),
+        Step::EndTimes => map_groups(rows, |row| row.k, |rows| vec![aggregates::find_end_times(rows)]),
+        Step::MultiLookup(kind) => rows.iter().flat_map(|row| joins::look_up_numbers(kind, row)).collect(),
     }
 }
 

@@ -60,9 +60,57 @@ pub enum Learner {
     Baseline,
     Policy,
     ProposalCount,
+    /// A baseline that is final after its warm-up.
+    FixedBaseline,
+    /// A logistic regression over a category and an array.
+    Classifier,
     /// The outputs of these two are compared only with those of a run without faults.
     PageHinkley,
     Recommender,
+}
+
+/// When a learner publishes versions, and what they are fitted to.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Training {
+    ByClock,
+    ByPeriod,
+    /// Each period's version is fitted to the rows of a training window.
+    Windowed,
+}
+
+/// Windows in the local time of Oslo, over rows whose times are stretched to hours or weeks.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Calendar {
+    /// `Tumble`, `Hop` or `Cumulate`. The last two span three units.
+    pub window: Window,
+    pub unit: CalendarUnit,
+    /// Whether the rows begin before the clocks go back, or else before they go forward.
+    pub is_autumn: bool,
+    /// Whether a time-series aggregate measures the seconds of each window since the key's first row.
+    pub measures_time: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum CalendarUnit {
+    Hour,
+    Day,
+    Month,
+}
+
+impl Calendar {
+    /// When summer time began and ended in 2024.
+    pub const SUMMER_MS: std::ops::Range<i64> = 1_711_846_800_000..1_729_990_800_000;
+
+    /// The instant for a row's time. The clocks change in the sixth second of a scenario.
+    pub fn stretch_time(self, time_ms: i64) -> i64 {
+        let factor = match self.unit {
+            CalendarUnit::Hour => 1_800,
+            CalendarUnit::Day => 14_400,
+            CalendarUnit::Month => 345_600,
+        };
+        let change_ms = if self.is_autumn { Calendar::SUMMER_MS.end } else { Calendar::SUMMER_MS.start };
+        change_ms + (time_ms - 66_000) * factor
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -222,6 +270,30 @@ pub enum Step {
     /// The predictions of a linear regression for each key.
     Regress,
     Outputs(Learner),
+    /// A prediction of the registry's model, less the number of the version that made it.
+    Score,
+    /// A prediction of the registry's model, which depends on the versions at the row's arrival.
+    VersionedScore,
+    /// `ML_DRIFT` in tumbling windows.
+    Drift,
+    /// A linear regression over all keys, which publishes versions.
+    Train(Training),
+    Track,
+    Crossings,
+    CalendarWindow(Calendar),
+    /// Keeps the rows that are well ahead of `CURRENT_WATERMARK`.
+    FreshRows,
+    /// The sum of each key's highest values, from a ranking of rows that may be identical.
+    TopSum {
+        limit: usize,
+    },
+    Rollup,
+    /// `FIRST_VALUE` and `LAST_VALUE` of the times in a changelog.
+    EndTimes,
+    /// A lookup that finds as many rows as the key modulo 4.
+    MultiLookup(JoinType),
+    /// A processing-time join with an aggregation of the bounded table.
+    DerivedBroadcast(JoinType),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -268,13 +340,34 @@ impl Step {
                     | Step::Function
                     | Step::Predict
                     | Step::Items
+                    | Step::Score
+                    | Step::MultiLookup(_)
+                    | Step::DerivedBroadcast(_)
                     | Step::UnequalBroadcast(_)
             )
     }
 
     /// Whether the step joins rows with the bounded table in processing time.
     pub fn broadcasts_file(self) -> bool {
-        matches!(self, Step::BroadcastJoin(_) | Step::UnequalBroadcast(_))
+        matches!(self, Step::BroadcastJoin(_) | Step::UnequalBroadcast(_) | Step::DerivedBroadcast(_))
+    }
+
+    pub fn is_lookup(self) -> bool {
+        matches!(self, Step::LookupJoin(_) | Step::MultiLookup(_))
+    }
+
+    pub fn reads_registry(self) -> bool {
+        matches!(self, Step::Score | Step::VersionedScore | Step::Drift)
+    }
+
+    /// Whether a row's result depends on the rules or the model versions at its arrival.
+    pub fn reads_current_version(self) -> bool {
+        matches!(self, Step::RuleJoin(_) | Step::VersionedScore | Step::Drift)
+    }
+
+    /// Whether the step follows objects, and so drops a row that is older than its key's last.
+    pub fn follows_objects(self) -> bool {
+        matches!(self, Step::Track | Step::Crossings)
     }
 
     pub fn is_interval_join(self) -> bool {
@@ -308,6 +401,7 @@ impl Step {
                     | Step::Numbering
                     | Step::Ranking
                     | Step::MixedFrames
+                    | Step::Train(Training::ByPeriod | Training::Windowed)
                     | Step::Over(Frame::Unbounded | Frame::AllRows, _)
             )
     }
@@ -325,7 +419,7 @@ impl Step {
 
     /// Whether the step emits one result for each key and window.
     pub fn aggregates_windows(self) -> bool {
-        matches!(self, Step::Window(..) | Step::WindowTotal(..))
+        matches!(self, Step::Window(..) | Step::WindowTotal(..) | Step::Drift)
             || matches!(self, Step::CounterIncrease { .. } | Step::Integral(_) | Step::Gauge(_) | Step::Rate(_))
     }
 
@@ -345,6 +439,7 @@ impl Step {
     /// Whether one stateful operator of the step reads the results of another.
     pub fn is_composite(self) -> bool {
         matches!(self, Step::TopCounts | Step::ClockWindow | Step::SetOperation { .. } | Step::NotIn | Step::AboveMean)
+            || matches!(self, Step::TopSum { .. })
     }
 
     /// Whether the result depends on the order of arrival even if all times differ.
@@ -354,6 +449,7 @@ impl Step {
                 true
             }
             Step::Regress | Step::Outputs(_) | Step::ArrivalMatch(_) => true,
+            Step::Train(Training::ByClock) | Step::Track | Step::Crossings | Step::EndTimes => true,
             Step::Over(..) => false,
             _ => self.find_aggregate().is_some_and(Aggregate::depends_on_order),
         }
@@ -386,6 +482,10 @@ impl Step {
                 | Step::TopTies { .. }
                 | Step::Regress
                 | Step::Outputs(_)
+                | Step::VersionedScore
+                | Step::Train(Training::ByClock)
+                | Step::Rollup
+                | Step::EndTimes
         );
         !is_timeless && !self.is_composite() && !self.is_row_wise()
     }

@@ -1,12 +1,14 @@
 //! Compares one sink with the recomputed result of its query.
 
-use crate::checks::{Checked, Failure, Violation, find_difference, read_sink, require};
-use crate::connectors::SinkChange;
+mod timeliness;
+
+use crate::checks::{Checked, Failure, Violation, find_difference, read_sink};
 use crate::edits::{Expectation, SinkHistory};
 use crate::inputs::Inputs;
 use crate::oracle::Sources;
 use crate::query::{Query, Row, Step, Table, Window};
 use crate::scenario::{Feature, Insert, Job, Scenario};
+use crate::sink::SinkChange;
 use crate::{allowances, oracle};
 use ef_worker::connector::sync::lock;
 use std::ops::Range;
@@ -19,6 +21,8 @@ pub struct SinkCheck<'a> {
     pub history: &'a SinkHistory,
     pub inputs: &'a Mutex<Inputs>,
     pub committed: &'a Mutex<Vec<SinkChange>>,
+    /// Whether the job has ended, and has counted no row as late.
+    pub has_no_late_rows: bool,
 }
 
 impl SinkCheck<'_> {
@@ -31,9 +35,13 @@ impl SinkCheck<'_> {
             Expectation::RowsSince(writes) => writes,
             Expectation::Unknown => return Ok(()),
         };
-        let is_complete = self.history.expectation == Expectation::AllRows;
+        let has_all_rows = self.history.expectation == Expectation::AllRows;
+        let starts_over = self.history.has_expired && !self.scenario.has(Feature::Edits);
+        let is_complete = (has_all_rows || starts_over) && !self.fills_pauses();
 
-        let contents = read_sink(&lock(self.committed), self.insert, self.job.omits_x)?;
+        let changes = lock(self.committed).clone();
+        let first = changes.iter().take_while(|change| starts_over && change.row.arrival <= skipped).count();
+        let contents = read_sink(&changes[first..], self.insert, self.job.omits_x)?;
         let may_repeat = !is_complete || allowances::may_repeat_windows(self.scenario, query);
         if let Some(rows) = contents.values().find(|rows| rows.len() > 1 && !may_repeat) {
             return fail(format!("duplicates {rows:?}"));
@@ -51,8 +59,11 @@ impl SinkCheck<'_> {
 
         let expected = match self.recompute(skipped) {
             Some(rows) => rows,
-            // A plain run would join all rows with the last rules.
-            None if !is_complete || query.any(|step| matches!(step, Step::RuleJoin(_))) => return Ok(()),
+            // A plain run would apply the last rules, versions and filters to all rows.
+            None if query.any(Step::reads_current_version) || self.scenario.has(Feature::InputEdits) => return Ok(()),
+            None if !has_all_rows || self.fills_pauses() || allowances::depends_on_timing(self.scenario, query) => {
+                return Ok(());
+            }
             None => run_plainly()?,
         };
         if let Some(rows) = contents.values().find(|rows| is_complete && self.is_repeated_in_vain(rows, &expected)) {
@@ -77,54 +88,12 @@ impl SinkCheck<'_> {
             && expected.iter().all(|row| row.ts != earlier.ts || row.arrival < earlier.arrival)
     }
 
-    /// Checks that the sink has the results that the watermark has completed, and no window that is still open.
-    pub fn check_timeliness(&self) -> Checked {
-        let Insert { sink, query, .. } = self.insert;
-        let is_known =
-            self.history.expectation == Expectation::AllRows && !self.may_have_idled() && !self.depends_on_timing();
-        let Some(delay_ms) = find_delay_ms(query).filter(|_| is_known) else { return Ok(()) };
-
-        let watermark = query
-            .list_tables()
-            .into_iter()
-            .map(|table| lock(self.inputs).find_watermark(table, self.scenario.partitions))
-            .min()
-            .flatten();
-        let contents = read_sink(&lock(self.committed), self.insert, self.job.omits_x)?;
-        let is_early = |row: &&Row| match query.0 {
-            Step::Window(..) | Step::WindowTotal(..) => row.ts > watermark,
-            // event-time.md: "Rows exactly at the watermark are emitted as soon as there is nothing more to read".
-            Step::Over(..) => row.ts.map(|ts| ts - 1) > watermark,
-            _ => false,
-        };
-        let early = contents.values().flatten().find(is_early);
-        require(early.is_none(), Violation::Watermark, || {
-            format!("sink{sink} has {early:?} at the watermark {watermark:?}")
-        })?;
-        if allowances::may_lag(self.scenario, query) {
-            return Ok(());
-        }
-
-        let includes_watermark = matches!(query.0, Step::Over(..) | Step::Lag | Step::Numbering)
-            && query.1[0].1.is_empty()
-            && !self.scenario.has(Feature::Tiers)
-            && !self.scenario.has_restarts();
-        let delay_ms = delay_ms - i64::from(includes_watermark);
-
-        let mut due = self.recompute(0).unwrap_or_default();
-        due.retain(|row| row.ts.is_some_and(|ts| Some(ts + delay_ms) <= watermark));
-        let difference = find_difference(contents, &due, false);
-        require(difference.is_none(), Violation::Progress, || {
-            format!("sink{sink} at the watermark {watermark:?}: {difference:?}")
-        })
-    }
-
     /// The number of late rows, if the manual determines it.
     pub fn count_late_rows(&self) -> Option<u64> {
         let query = &self.insert.query;
         let step = query.find_late_row_filter().filter(|_| allowances::has_exact_lateness(self.scenario, query))?;
         // A deduplication does not count a row that it would have dropped anyway.
-        (step != Step::FirstRow)
+        (step != Step::FirstRow && !self.scenario.has_union())
             .then(|| oracle::count_late_rows(step, self.read_table(query.list_tables()[0], &(0..usize::MAX))))
     }
 
@@ -135,10 +104,17 @@ impl SinkCheck<'_> {
         self.insert.query.list_tables().into_iter().any(|table| silence_ms(table) >= timeout_ms)
     }
 
+    /// Whether a time-series function may have carried its values beyond the table's latest time.
+    fn fills_pauses(&self) -> bool {
+        self.insert.query.any(Step::fills_gaps) && (self.may_have_idled() || self.job.excluded_value.is_some())
+    }
+
     fn depends_on_timing(&self) -> bool {
         let has_lost_watermark =
             self.history.expectation != Expectation::AllRows && self.insert.query.any(Step::needs_event_time);
-        allowances::depends_on_timing(self.scenario, &self.insert.query)
+        let includes_all_rows =
+            self.has_no_late_rows && allowances::includes_or_counts_rows(self.scenario, &self.insert.query);
+        allowances::depends_on_timing(self.scenario, &self.insert.query) && !includes_all_rows
             || self.scenario.has(Feature::LateRows) && (has_lost_watermark || !self.history.earlier_inputs.is_empty())
     }
 
@@ -156,6 +132,7 @@ impl SinkCheck<'_> {
             read_table: &|_| Vec::new(),
             read_rules: &read_rules,
             read_versions: &|| lock(self.inputs).versions.clone(),
+            read_rollout: &|write| lock(self.inputs).read_rollout(write),
             module: self.job.module,
             filter_offset: self.job.filter_offset,
         };
@@ -163,7 +140,7 @@ impl SinkCheck<'_> {
             oracle::evaluate(query, &Sources { read_table: &|table| self.read_table(table, &writes), ..no_tables })
         };
 
-        let rows = if self.history.earlier_inputs.is_empty() {
+        let mut rows = if self.history.earlier_inputs.is_empty() {
             evaluate(query, skipped..usize::MAX)?
         } else {
             let mut rows = Vec::new();
@@ -173,6 +150,12 @@ impl SinkCheck<'_> {
             }
             oracle::apply_step(query.0, rows, Vec::new(), &no_tables)
         };
+        if self.fills_pauses() {
+            let latest =
+                self.read_table(query.list_tables()[0], &(0..usize::MAX)).iter().filter_map(|row| row.ts).max();
+            rows.retain(|row| row.ts < latest);
+        }
+
         let select_columns = |row: Row| match self.scenario.has(Feature::CoarseSinks) {
             true => Row { k: Some(0), v: row.v.map(|v| v % 2), x: None, ts: None, ..row },
             false => Row { x: row.x.filter(|_| !self.job.omits_x), ..row },
@@ -191,22 +174,4 @@ impl SinkCheck<'_> {
             .any(|step| matches!(step, Step::Scan(Table::File) | Step::Values(_) | Step::Window(Window::Session, _)));
         if since > 0 && needs_all_rows { None } else { self.recompute(since) }
     }
-}
-
-/// How far the watermark may have to pass a result's time before it is emitted. None if event time does not decide that.
-fn find_delay_ms(Query(step, inputs): &Query) -> Option<i64> {
-    let own_ms = match step {
-        Step::Scan(Table::File) | Step::Values(_) => return None,
-        // A match may wait for older partial matches.
-        Step::Match(pattern) if !pattern.has_time_limit => return None,
-        Step::Echo | Step::Match(_) => 6_000,
-        // From the first to the last millisecond of a window.
-        Step::HopJoin(_) => 5_999,
-        _ if step.ranks_windows() || matches!(step, Step::WindowJoin(_)) => 1_999,
-        _ if step.is_interval_join() && !inputs.iter().any(|input| input.any(|step| step == Step::FirstRow)) => 4_000,
-        Step::Window(..) | Step::WindowTotal(..) => 0,
-        _ if step.is_row_wise() || step.sorts_by_time() => 0,
-        _ => return None,
-    };
-    inputs.iter().try_fold(own_ms, |total_ms, input| Some(total_ms + find_delay_ms(input)?))
 }

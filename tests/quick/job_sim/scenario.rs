@@ -73,6 +73,36 @@ pub enum Feature {
     LookupCache,
     /// The table `A` has a `'late.table'`, if the job aggregates windows of it.
     LateTable,
+    /// The bounded table's last row comes only after a long time.
+    SlowFile,
+    KeylessFile,
+    /// A source closes its one partition whenever it has read all rows, as that of a monitored file does.
+    MonitoredFile,
+    /// The first sink rejects some rows when it commits them, and has an error table.
+    RejectedRows,
+    /// The job ends by a stop with drain.
+    Drain,
+    /// The job finishes its work after each write, so that all subtasks have the same watermark.
+    Lockstep,
+    NullTimes,
+    /// The workers' clocks are years behind the devices'.
+    SlowClock,
+    /// Debezium repeats messages, and deletes keys that the job has never seen.
+    RepeatedChanges,
+    /// The first query also feeds a model guard.
+    Guard,
+    /// Edits change which rows the table `A` contributes to all queries.
+    InputEdits,
+    /// Time passes only in pauses that are longer than the TTL, so joins need no hint and no row is repeated.
+    Expiry,
+    /// Most steps are those whose state survives the most edits.
+    Aggregations,
+    /// Most steps hold rows back by event time, or merge streams.
+    TimedSteps,
+    /// The times of each table and partition are seconds behind those of the previous one.
+    Skew,
+    /// Many rows have the time of the watermark, or one next to it.
+    WatermarkTies,
 }
 
 /// The type of the column `ts`.
@@ -135,6 +165,12 @@ pub struct Job {
     /// The job's `pipeline.max-parallelism`.
     #[serde(default)]
     pub key_groups: Option<u32>,
+    /// Queries leave out the rows of the table `A` that have this `v`.
+    #[serde(default)]
+    pub excluded_value: Option<i64>,
+    /// Queries read `A` in a `UNION ALL` with a further table, which then gets the writes.
+    #[serde(default)]
+    pub has_union: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -174,6 +210,20 @@ pub enum Event {
     ToggleLink(usize),
     /// A pause in which all keys exceed the TTL, if the results are then still defined.
     Expire,
+    /// Switches the versions of the registry's model at a checkpoint.
+    SwitchModel(Rollout),
+}
+
+/// The versions in use. Each adds its number to its input.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Rollout {
+    pub champion: u32,
+    /// The percentage of the keys that the next version scores, if that is a candidate.
+    pub percent: Option<u32>,
+}
+
+impl Rollout {
+    pub const FIRST: Rollout = Rollout { champion: 1, percent: None };
 }
 
 /// A change of an input table.
@@ -207,6 +257,13 @@ pub struct Write {
     /// An update leaves `x` as it is, where the format can express that.
     #[serde(default)]
     pub keeps_x: bool,
+    #[serde(default)]
+    pub has_no_time: bool,
+    /// The further rows have about a hundred values of `v`, and not eight.
+    #[serde(default)]
+    pub has_many_values: bool,
+    #[serde(default)]
+    pub has_many_keys: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -227,6 +284,8 @@ pub enum Edit {
     ReorderColumns,
     ReorderKeys,
     ChangeAggregateFilter,
+    ChangeExcludedValue,
+    ToggleUnion,
 }
 
 impl Scenario {
@@ -255,6 +314,11 @@ impl Scenario {
 
     pub fn has_restarts(&self) -> bool {
         self.events.iter().any(|event| matches!(event, Event::Kill | Event::Restart { .. } | Event::Edit(_)))
+    }
+
+    /// Whether any revision reads `A` in a `UNION ALL`.
+    pub fn has_union(&self) -> bool {
+        self.job.has_union || self.events.contains(&Event::Edit(Edit::ToggleUnion))
     }
 
     /// The INSERTs of all revisions.
@@ -308,6 +372,8 @@ impl Job {
             Edit::ChangeFile => job.file += 1,
             Edit::ChangeZone => job.zone_hours = job.zone_hours.map(|hours| hours + 1),
             Edit::ChangeAggregateFilter => job.filter_offset += 1,
+            Edit::ChangeExcludedValue => job.excluded_value = Some(job.excluded_value.map_or(5, |value| value - 1)),
+            Edit::ToggleUnion => job.has_union ^= true,
             Edit::ChangeModule => job.module += 1,
             Edit::ToggleOptions => job.has_more_options ^= true,
             Edit::ReorderColumns => job.reverses_columns ^= true,

@@ -30,7 +30,7 @@ impl FailingScenario {
                     feature == Feature::LateRows && write.delay_ms > WATERMARK_DELAY_MS
                         || feature == Feature::FutureRows && write.is_future
                 }
-                Event::Edit(_) => feature == Feature::Edits,
+                Event::Edit(_) => matches!(feature, Feature::Edits | Feature::InputEdits),
                 Event::Outage(_) => feature == Feature::Backlog,
                 _ => false,
             };

@@ -1,21 +1,22 @@
 //! Plays a scenario, and checks the job's results.
 
+mod outcome;
+mod registry;
+
 use crate::checks::{Checked, Failure, Violation, read_sink, require};
 use crate::cluster::{Cluster, TICK_MS};
-use crate::connectors::{OutsideSystems, SinkChange};
+use crate::connectors::OutsideSystems;
 use crate::edits::{AcceptedEdit, Expectation, SinkHistory, find_refiltered_rows, must_accept, resets_state};
 use crate::planning::{Location, Revision};
 use crate::query::{Query, Row, Step, Table};
 use crate::results::SinkCheck;
 use crate::scenario::{Edit, Event, Feature, Insert, Job, Scenario, TTL_MS, Write};
-use crate::sql::LATE_TABLE;
+use crate::sink::SinkChange;
 use crate::{allowances, files};
 use ef_coordinator::manifests::{replacement, savepoint};
-use ef_proto::counters::{Counter, CounterValues};
 use ef_proto::plan::Plan;
 use ef_proto::state_transfer::plan_state_transfer;
 use ef_worker::connector::sync::lock;
-use ef_worker::task::TaskControlMessage;
 use std::collections::BTreeMap;
 
 /// A pause after which an idle job has emitted all windows.
@@ -38,7 +39,9 @@ pub fn simulate(scenario: &Scenario) -> Checked<Outcome> {
 
         scenario.events.iter().try_for_each(|event| simulation.play(event))?;
         simulation.check_progress()?;
+        simulation.check_guards()?;
         simulation.finish()?;
+        simulation.check_rejected_rows()?;
         simulation.check_results()?;
         Ok(Outcome { first_plans, committed: lock(&simulation.outside.committed).clone() })
     };
@@ -123,6 +126,7 @@ impl<'a> Simulation<'a> {
                 lock(&self.outside.links).entry(Location::Gateway(*site)).and_modify(|link| link.is_cut ^= true);
             }
             Event::Expire => self.expire_keys()?,
+            Event::SwitchModel(rollout) => self.switch_model(*rollout)?,
             Event::Kill => self.pick_victim().restart()?,
             Event::Restart { stops, parallelism } => self.restart(*stops, *parallelism)?,
             Event::Edit(edit) => self.edit(edit)?,
@@ -144,8 +148,7 @@ impl<'a> Simulation<'a> {
 
         let cluster = self.pick_victim();
         if stops {
-            cluster.send_control(&TaskControlMessage::Stop { drain: false });
-            cluster.settle()?;
+            cluster.stop(false, false)?;
         }
         cluster.complete_checkpoint()?;
 
@@ -167,11 +170,12 @@ impl<'a> Simulation<'a> {
             self.commit_all()?;
         }
 
-        lock(&self.outside.inputs).write(write, self.scenario);
+        lock(&self.outside.inputs).write(write, self.scenario, &self.revision.job);
         self.clusters.iter_mut().for_each(Cluster::wake_sources);
 
         // Two sources of one topic are such partitions too.
-        if has_idle_timeout && self.revision.job.any(|step| matches!(step, Step::HintedScan(_))) {
+        let has_two_readers = has_idle_timeout && self.revision.job.any(|step| matches!(step, Step::HintedScan(_)));
+        if has_two_readers || self.scenario.has(Feature::Lockstep) {
             self.deliver_rows()?;
         }
         if changes_rules { self.commit_all() } else { Ok(()) }
@@ -207,7 +211,8 @@ impl<'a> Simulation<'a> {
     }
 
     fn expire_keys(&mut self) -> Checked {
-        let is_defined = self.revision.job.inserts.iter().all(|insert| allowances::expires_as_a_whole(&insert.query));
+        let is_defined =
+            self.revision.job.inserts.iter().all(|insert| allowances::expires_as_a_whole(self.scenario, &insert.query));
         if !is_defined || !self.scenario.has(Feature::Ttl) {
             return Ok(());
         }
@@ -217,7 +222,7 @@ impl<'a> Simulation<'a> {
         self.heartbeats.clear();
 
         let writes = lock(&self.outside.inputs).writes;
-        self.histories.values_mut().for_each(|history| history.forget_rows(writes));
+        self.histories.values_mut().for_each(|history| history.expire_rows(writes));
         Ok(())
     }
 
@@ -240,6 +245,7 @@ impl<'a> Simulation<'a> {
     /// Restores all links, and commits the results of all rows so far.
     fn commit_all(&mut self) -> Checked {
         lock(&self.outside.links).values_mut().for_each(|link| link.is_cut = false);
+        lock(&self.outside.inputs).is_file_slow = false;
         if self.has_rules() && std::mem::take(&mut self.has_restarted) {
             self.pass_time(RULES_WAIT_MS)?;
         }
@@ -266,7 +272,8 @@ impl<'a> Simulation<'a> {
         let revision = self.revision.replace_job(self.scenario, job.clone(), self.parallelism)?;
         self.commit_all()?;
 
-        let consents_to_loss = *edit == Edit::RemoveFirst || resets_state(&old_job, &job);
+        let removes_table = old_job.has_union && !job.has_union;
+        let consents_to_loss = *edit == Edit::RemoveFirst || removes_table || resets_state(&old_job, &job);
         let mut plans = Vec::new();
         let mut has_warning = false;
         let mut has_stale_sink = false;
@@ -274,7 +281,8 @@ impl<'a> Simulation<'a> {
             let plan = revision.plan(self.scenario, self.parallelism, cluster.outside.location)?;
             if let Some(manifest) = &cluster.manifest {
                 if let Err(refusal) = replacement::check_state(manifest, &plan, consents_to_loss) {
-                    return require(!must_accept(&old_job, edit), Violation::Edit, || refusal.message);
+                    let may_refuse = !must_accept(&old_job, edit) || allowances::may_refuse(self.scenario, edit);
+                    return require(may_refuse, Violation::Edit, || refusal.message);
                 }
                 has_warning |= !savepoint::list_notices(manifest, &plan).is_empty();
 
@@ -348,57 +356,23 @@ impl<'a> Simulation<'a> {
 
     /// Ends the input, and commits all results.
     fn finish(&mut self) -> Checked {
-        lock(&self.outside.inputs).is_closed = true;
+        let drains = self.scenario.has(Feature::Drain);
+        lock(&self.outside.inputs).is_closed = !drains;
+        match self.clusters.as_mut_slice() {
+            [cluster] if drains => cluster.stop(true, self.scenario.events.contains(&Event::Kill))?,
+            [cluster] => cluster.wait_for_end()?,
+            _ => {}
+        }
         self.commit_all()?;
+
+        lock(&self.outside.inputs).is_closed = true;
+        self.check_versions()?;
         self.clusters.iter_mut().for_each(Cluster::kill);
         Ok(())
     }
 
-    fn check_results(&self) -> Checked {
-        let mut counters = CounterValues::default();
-        self.clusters.iter().for_each(|cluster| counters.add(&cluster.counters));
-
-        let late_rows = counters[Counter::LateRows];
-        let may_be_late = |insert: &Insert| allowances::may_be_overtaken(self.scenario, &insert.query);
-        for insert in self.revision.job.inserts.iter().filter(|insert| late_rows == 0 || !may_be_late(insert)) {
-            self.check_sink(insert, "at the end")?;
-        }
-
-        let is_unedited = self.revision.job == self.scenario.job
-            && self.histories.values().all(|history| history.expectation == Expectation::AllRows);
-        let unmatched = counters[Counter::UnmatchedRetractions];
-        let has_new_upsert_sink =
-            self.revision.job.inserts.iter().any(|it| it.upserts && it.sink >= self.scenario.job.inserts.len());
-        require(
-            unmatched == 0 || self.scenario.has(Feature::Ttl) || self.has_stale_sink && has_new_upsert_sink,
-            Violation::Retraction,
-            || format!("{unmatched} retractions matched no row"),
-        )?;
-
-        if let [insert] = self.revision.job.inserts.as_slice()
-            && insert.query.list_subqueries().len() == 2
-            && !allowances::counts_late_rows_per_window(&self.clusters[0].plan)
-            && let Some(expected) = self.inspect_sink(insert).count_late_rows()
-        {
-            // A restart counts replayed rows again, but a late table gets each of them once.
-            require(late_rows == expected || self.scenario.has_restarts(), Violation::Lateness, || {
-                format!("{late_rows} late rows were counted, not {expected}")
-            })?;
-
-            let kept = lock(&self.outside.committed).iter().filter(|change| change.table == LATE_TABLE).count() as u64;
-            require(kept == expected || !self.scenario.has_late_table(), Violation::Lateness, || {
-                format!("the late table has {kept} rows, not {expected}")
-            })?;
-        }
-
-        let is_punctual = is_unedited
-            && !allowances::may_have_late_rows(self.scenario)
-            && !self.revision.job.inserts.iter().any(may_be_late);
-        require(late_rows == 0 || !is_punctual, Violation::Lateness, || format!("{late_rows} punctual rows were late"))
-    }
-
     fn check_sink(&self, insert: &Insert, when: &str) -> Checked {
-        self.inspect_sink(insert).check_contents(when, || self.run_plainly(insert))
+        self.inspect_sink(insert).check_contents(when, || self.read_plain_result(insert))
     }
 
     fn inspect_sink<'b>(&'b self, insert: &'b Insert) -> SinkCheck<'b> {
@@ -409,21 +383,30 @@ impl<'a> Simulation<'a> {
             history: &self.histories[&insert.sink],
             inputs: &self.outside.inputs,
             committed: &self.outside.committed,
+            has_no_late_rows: false,
         }
     }
 
-    /// The result of one INSERT over the same messages, with one subtask and without any event.
-    fn run_plainly(&self, insert: &Insert) -> Checked<Vec<Row>> {
+    fn read_plain_result(&self, insert: &Insert) -> Checked<Vec<Row>> {
+        let cluster = self.run_plainly(insert)?;
+        Ok(read_sink(&lock(&cluster.outside.committed), insert, self.revision.job.omits_x)?
+            .into_values()
+            .flatten()
+            .collect())
+    }
+
+    /// Runs one INSERT over the same messages, with one subtask and without any event.
+    fn run_plainly(&self, insert: &Insert) -> Checked<Cluster> {
         let job = Job { inserts: vec![insert.clone()], ..self.revision.job.clone() };
         let mut scenario = self.scenario.clone();
-        scenario.features.retain(|feature| !matches!(feature, Feature::Tiers | Feature::Spilling));
-        let mut cluster = Cluster::new(&scenario, Revision::new(job.clone()).plan(&scenario, 1, Location::Cloud)?);
+        scenario.features.retain(|feature| !matches!(feature, Feature::Tiers | Feature::Spilling | Feature::Guard));
+        let mut cluster = Cluster::new(&scenario, Revision::new(job).plan(&scenario, 1, Location::Cloud)?);
         cluster.outside.inputs = self.outside.inputs.clone();
 
         cluster.restart()?;
         cluster.settle()?;
         cluster.complete_checkpoint()?;
-        Ok(read_sink(&lock(&cluster.outside.committed), insert, job.omits_x)?.into_values().flatten().collect())
+        Ok(cluster)
     }
 }
 

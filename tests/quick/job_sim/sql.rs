@@ -1,12 +1,15 @@
 //! Writes a job as Flink SQL, with one view for each step.
 
 mod aggregates;
+mod calendar;
 mod learners;
+mod models;
 mod patterns;
 mod steps;
 mod time_series;
 
 use crate::files;
+use crate::inputs::ADDED_TABLE;
 use crate::query::{Query, Step, Table};
 use crate::scenario::{Feature, Insert, Job, Scenario, TTL_MS, TimeType, WATERMARK_DELAY_MS};
 use aggregates::write_extra_aggregate;
@@ -18,13 +21,17 @@ const BROKERS: &str = "'properties.bootstrap.servers' = '127.0.0.1:1'";
 const UPSERT_KAFKA: &str = "'connector' = 'upsert-kafka', 'key.format' = 'json', 'value.format' = 'json'";
 const KAFKA: &str = "'connector' = 'kafka', 'scan.startup.mode' = 'earliest-offset'";
 const REDIS: &str = "'connector' = 'redis', 'url' = 'redis://127.0.0.1:1'";
+const HTTP: &str = "'connector' = 'http', 'url' = 'http://127.0.0.1:1/{k}', 'format' = 'json'";
 const LOOKUP_CACHE: &str = ", 'lookup.cache.max-rows' = '2', 'lookup.cache.ttl' = '3 s'";
 pub const LATE_TABLE: &str = "late";
+pub const ERROR_TABLE: &str = "rejected";
 const KEY: &str = "PRIMARY KEY (id) NOT ENFORCED";
 
 pub fn write_job(scenario: &Scenario, job: &Job) -> String {
     let mut writer = SqlWriter {
-        has_ttl: scenario.has(Feature::Ttl),
+        has_ttl_hints: scenario.has(Feature::Ttl) && !scenario.has(Feature::Expiry),
+        excluded_value: job.excluded_value,
+        has_union: job.has_union,
         has_placeholders: scenario.has(Feature::Placeholders),
         has_other_notation: scenario.has(Feature::OtherNotation),
         has_second_key_first: job.has_second_key_first,
@@ -32,7 +39,7 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
         tables: BTreeSet::new(),
         views: Vec::new(),
     };
-    let inserts: Vec<String> = job
+    let mut inserts: Vec<String> = job
         .inserts
         .iter()
         .map(|insert| {
@@ -48,7 +55,9 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
 
             let view = writer.name_view(select);
             let x = if job.omits_x { "CAST(NULL AS DOUBLE)" } else { "x" };
-            let extra = if has_extra { "extra" } else { "0" };
+            let is_volatile = insert.upserts && scenario.has(Feature::OtherNotation);
+            let filler = if is_volatile { "UNIX_TIMESTAMP()" } else { "0" };
+            let extra = if has_extra { "extra" } else { filler };
             let columns = match scenario.has(Feature::CoarseSinks) {
                 true => format!("0, MOD(v, 2), CAST(NULL AS DOUBLE), CAST(NULL AS {})", writer.time_type),
                 false => format!("k, v, {x}, ts"),
@@ -56,10 +65,20 @@ pub fn write_job(scenario: &Scenario, job: &Job) -> String {
             format!("INSERT INTO sink{} SELECT id, {columns}, {extra} FROM {view}", insert.sink)
         })
         .collect();
+    if let Some(guarded) = job.find_insert(0).filter(|_| scenario.has(Feature::Guard)) {
+        let select = writer.write_select(&guarded.query);
+        inserts.extend([models::GUARD_TABLE.into(), models::write_guard(&writer.name_view(select))]);
+    }
 
     let mut statements = write_settings(scenario, job);
     statements.extend(declare_helpers(scenario, job));
     statements.extend(writer.tables.iter().map(|table| declare_source(*table, scenario, job)));
+    if job.has_union && writer.tables.contains(&Table::A) {
+        statements.push(format!("CREATE TABLE `{ADDED_TABLE}` WITH ('topic' = '{ADDED_TABLE}') LIKE `A`"));
+    }
+    if scenario.has(Feature::RejectedRows) {
+        statements.push(format!("CREATE TABLE {ERROR_TABLE} (raw STRING) WITH ('connector' = 'print')"));
+    }
     if scenario.has_late_table() {
         let tier = write_tier(scenario, "cloud");
         statements.push(format!("CREATE TABLE {LATE_TABLE} (id STRING) WITH ('connector' = 'print'{tier})"));
@@ -111,9 +130,18 @@ fn declare_helpers(scenario: &Scenario, job: &Job) -> BTreeSet<String> {
         Step::LookupJoin(_) => Some(format!(
             "CREATE TABLE looked_up (k INT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ({REDIS}{cache})"
         )),
+        Step::MultiLookup(_) => Some(format!("CREATE TABLE numbers (k INT, v BIGINT) WITH ({HTTP}{cache})")),
+        Step::CalendarWindow(kind) => Some(calendar::declare_table(kind, &write_tier(scenario, "gateway"))),
+        step if step.reads_registry() => Some(models::SERVED_MODEL.into()),
         step => learners::declare_model(step),
     };
-    job.inserts.iter().flat_map(|insert| insert.query.list_subqueries()).filter_map(declare).collect()
+    let guarded_model = scenario.has(Feature::Guard).then(|| models::SERVED_MODEL.into());
+    job.inserts
+        .iter()
+        .flat_map(|insert| insert.query.list_subqueries())
+        .filter_map(declare)
+        .chain(guarded_model)
+        .collect()
 }
 
 fn declare_source(table: Table, scenario: &Scenario, job: &Job) -> String {
@@ -129,6 +157,7 @@ fn declare_source(table: Table, scenario: &Scenario, job: &Job) -> String {
             job.key_offset,
             WATERMARK_DELAY_MS / 1000
         ),
+        Table::File if scenario.has(Feature::KeylessFile) => "k INT".into(),
         Table::File => format!("k INT, {KEY}"),
         // No retraction is late.
         _ => format!("k INT, note STRING, {KEY}, WATERMARK FOR ts AS ts - INTERVAL '1' HOUR"),
@@ -164,10 +193,17 @@ fn declare_sink(Insert { sink, upserts, query, .. }: &Insert, scenario: &Scenari
         write_tier(scenario, if scenario.has(Feature::SiteSinks) && query.is_local() { "gateway" } else { "cloud" });
     let time_type = name_time_type(scenario.job.time_type).replace(['6', '9'], "3");
     let columns = format!("id STRING, k BIGINT, v BIGINT, x DOUBLE, ts {time_type}, extra BIGINT");
+    let rejects_rows = scenario.has(Feature::RejectedRows) && *sink == 0;
+    let errors = if rejects_rows { format!(", 'error.table' = '{ERROR_TABLE}'") } else { String::new() };
+    let topic = format!("{BROKERS}, 'topic' = 'sink{sink}'{errors}{tier}");
+
     match upserts {
-        true => format!(
-            "CREATE TABLE sink{sink} ({columns}, {KEY}) WITH ({UPSERT_KAFKA}, {BROKERS}, 'topic' = 'sink{sink}'{tier})"
-        ),
+        true => format!("CREATE TABLE sink{sink} ({columns}, {KEY}) WITH ({UPSERT_KAFKA}, {topic})"),
+        false if rejects_rows => {
+            format!(
+                "CREATE TABLE sink{sink} ({columns}) WITH ('connector' = 'kafka', 'format' = 'changelog-json', {topic})"
+            )
+        }
         false => format!("CREATE TABLE sink{sink} ({columns}) WITH ('connector' = 'print'{tier})"),
     }
 }

@@ -33,6 +33,11 @@ pub(super) struct DeploymentModels {
 type Loading<T> = Pin<Box<dyn Future<Output = Result<T>> + Send>>;
 
 impl DeploymentModels {
+    /// For a caller that loads and offers the versions itself.
+    pub fn new(registry: ModelRegistry, offered: OfferedGeneration) -> DeploymentModels {
+        DeploymentModels { registry, operators: Arc::default(), offered }
+    }
+
     /// Opens the registry and loads the initial model versions.
     pub fn start(
         command: &DeployRequest,

@@ -16,7 +16,8 @@ pub trait StandIns: Send + Sync {
         positions: &[Vec<u8>],
     ) -> Result<Box<dyn Source>>;
 
-    fn open_sink(&self, sink: &plan::Sink, subtask: &SubtaskContext) -> Result<Box<dyn Sink>>;
+    /// `states` are those of all subtasks in the restored checkpoint.
+    fn open_sink(&self, sink: &plan::Sink, subtask: &SubtaskContext, states: &[Vec<u8>]) -> Result<Box<dyn Sink>>;
 
     fn open_lookup(&self, join: &plan::LookupJoin) -> Result<Box<dyn LookupTable>>;
 

@@ -2,7 +2,8 @@
 
 use super::Generator;
 use crate::query::{
-    Aggregate, Condition, Frame, JoinType, Learner, Pattern, Skip, Step, Table, ValueType, Variable, Window,
+    Aggregate, Calendar, CalendarUnit, Condition, Frame, JoinType, Learner, Pattern, Skip, Step, Table, Training,
+    ValueType, Variable, Window,
 };
 use crate::scenario::Feature;
 use rand::rngs::SmallRng;
@@ -45,11 +46,40 @@ impl Generator {
             Learner::Recommender,
             Learner::Policy,
             Learner::ProposalCount,
+            Learner::FixedBaseline,
+            Learner::Classifier,
         ]);
         let grid = self.pick_grid();
         let window = self.pick(&[grid, grid, grid, Windows::Session]);
         let least_ms = self.pick(&[-3_000, -1_000, 0, 500]);
         let most_ms = least_ms + self.pick(&[0, 1_000, 2_500]);
+
+        if self.uses(Feature::Aggregations, 0.7) {
+            let aggregate = self.pick(&[aggregate, aggregate, Aggregate::Count]);
+            let ranking = TopN { limit, numbered: false };
+            return self.pick(&[
+                Group(aggregate),
+                Group(aggregate),
+                Window(window, aggregate),
+                Join(join),
+                Filter(number),
+                ranking,
+            ]);
+        }
+
+        if self.uses(Feature::TimedSteps, 0.7) {
+            let windows = Window(window, aggregate);
+            return self.pick(&[
+                windows,
+                windows,
+                Over(frame, aggregate),
+                Lag,
+                FirstRow,
+                Union,
+                IntervalJoin(join),
+                TemporalJoin(join),
+            ]);
+        }
 
         // Each family has a weight, which its steps share.
         let families: &[(u32, &[Step])] = &[
@@ -58,9 +88,10 @@ impl Generator {
             (2, &[Union]),
             (2, &[Function, Function, Predict]),
             (6, &[Group(aggregate), Group(aggregate), Group(aggregate), Total(aggregate)]),
+            (3, &[Rollup, EndTimes, TopSum { limit }, TopSum { limit: 70 }]),
             (2, &[Distinct, SetOperation { intersects: self.random.random(), all: self.random.random() }]),
             (3, &[TopN { limit, numbered: self.random.random() }]),
-            (4, &[Limit, TopCounts, TopTies { limit }, RunningSum, RunningRank]),
+            (5, &[Limit, TopCounts, TopTies { limit }, TopTies { limit }, RunningSum, RunningRank]),
             (3, &[FirstRow, FirstRow, LastRow, LastRow, FirstArrival, LastArrival]),
             (8, &[Window(window, aggregate)]),
             (3, &[WindowTotal(grid, aggregate), WindowRows(window), WindowRows(Windows::Session), ClockWindow]),
@@ -75,12 +106,16 @@ impl Generator {
             (3, &[IntervalJoin(any_join), BackwardJoin, RangeJoin { join: any_join, least_ms, most_ms }]),
             (2, &[WindowJoin(any_join), HopJoin(any_join)]),
             (3, &[TemporalJoin(join), VersionJoin(join)]),
-            (2, &[LookupJoin(join)]),
-            (3, &[BroadcastJoin(join), UnequalBroadcast(join), RuleJoin(join)]),
+            (2, &[LookupJoin(join), MultiLookup(join)]),
+            (3, &[BroadcastJoin(join), UnequalBroadcast(join), DerivedBroadcast(join), RuleJoin(join)]),
             (3, &[CounterIncrease { max_step: number }, Gauge(grid), Rate(grid), SeriesTotal]),
             (3, &[Resample, Interpolate, Integral(Windows::Tumble), Integral(Windows::Session)]),
             (2, &[SetEventTime, SetEventTime, Learn, DetectChange, Recommend]),
-            (3, &[Regress, Outputs(learner), Outputs(learner)]),
+            (3, &[Regress, Outputs(learner), Outputs(learner), Outputs(learner)]),
+            (3, &[Score, VersionedScore, Drift]),
+            (3, &[Training::ByClock, Training::ByPeriod, Training::Windowed].map(Train)),
+            (3, &[Track, Crossings, FreshRows]),
+            (6, &[CalendarWindow(self.pick_calendar())]),
         ];
         let favorites = self.favorites;
         let seed = if self.uses(Feature::FewSteps, 0.8) { self.pick(&favorites) } else { self.random.random() };
@@ -94,6 +129,15 @@ impl Generator {
             0 | 1 => self.pick(&Aggregate::COMMON),
             2 | 3 => self.pick(&Aggregate::RARE),
             _ => Aggregate::Typed(value_type, [(); 2].map(|()| self.pick(value_type.list_functions()))),
+        }
+    }
+
+    fn pick_calendar(&mut self) -> Calendar {
+        Calendar {
+            window: self.pick(&[Window::Tumble, Window::Hop, Window::Cumulate]),
+            unit: self.pick(&[CalendarUnit::Hour, CalendarUnit::Day, CalendarUnit::Month]),
+            is_autumn: self.random.random(),
+            measures_time: self.random.random_bool(0.4),
         }
     }
 
@@ -132,7 +176,7 @@ impl Generator {
             (2, None),
         ]);
         let condition = if reads_other_rows && self.random.random_bool(0.6) {
-            self.pick(&[Rises, StaysNear, HasParity, Changes, SumBelow(9), IsSoon])
+            self.pick(&[Rises, StaysNear, HasParity, Changes, SumBelow(9), IsSoon, WithinSum, WithinRange])
         } else {
             self.pick(&[Any, Above(1), Above(3), Below(4), Below(6)])
         };

@@ -1,6 +1,6 @@
 //! Recomputes aggregate functions.
 
-use super::{STEP_MS, time};
+use super::{STEP_MS, format_number, map_groups, time};
 use crate::query::{Aggregate, Frame, Function, Row, ValueType};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -36,7 +36,10 @@ pub fn aggregate(function: Aggregate, rows: &[Row], filter_limit: i64) -> Row {
             reduce_integers(Aggregate::Average, &Vec::from_iter(BTreeSet::from_iter(values)), 0)
         }
         Aggregate::DecimalMean => values.iter().copied().max(),
-        Aggregate::Filtered => values.iter().copied().filter(|v| *v > 2).reduce(|sum, v| sum + v),
+        Aggregate::Filtered => {
+            let count = rows.iter().filter(|row| row.x.is_some() && row.v > Some(1)).count() as i64;
+            values.iter().copied().filter(|v| *v > 2).reduce(|sum, v| sum + v).map(|sum| sum + count)
+        }
         Aggregate::Nested => Some(count_distinct(list_or_nine(rows).map(|v| v % 3))),
         Aggregate::Typed(value_type, [function, _]) => reduce_digits(value_type, function, rows),
         _ => reduce_integers(function, &values, rows.len()),
@@ -67,22 +70,29 @@ fn reduce_integers(function: Aggregate, integers: &[i64], count: usize) -> Optio
 }
 
 fn reduce_digits(value_type: ValueType, function: Function, rows: &[Row]) -> Option<i64> {
-    let convert = |v: i64| if value_type == ValueType::Boolean { i64::from(v % 10 > 4) } else { v % 10 };
-    let mut digits: Vec<i64> = list_or_nine(rows).map(convert).collect();
+    let convert = |v: i64| match value_type {
+        ValueType::Boolean => i64::from(v % 10 > 4),
+        ValueType::String | ValueType::Timestamp => v % 10,
+        _ => v % 10 - 4,
+    };
+    let for_null = matches!(function, Function::First | Function::Last).then_some(9);
+    let mut digits: Vec<i64> = rows.iter().filter_map(|row| row.v.or(for_null)).map(convert).collect();
     if matches!(function, Function::CountDistinct | Function::SumDistinct | Function::AverageDistinct) {
         digits = Vec::from_iter(BTreeSet::from_iter(digits));
     }
 
     let sum: i64 = digits.iter().sum();
-    match function {
+    let wrapped_sum = if value_type == ValueType::SmallInt { i64::from(sum as i16) } else { sum };
+    let result = match function {
         Function::Min => digits.into_iter().min(),
         Function::Max => digits.into_iter().max(),
         Function::First => digits.first().copied(),
         Function::Last => digits.last().copied(),
         Function::CountDistinct => Some(digits.len() as i64),
-        Function::Sum | Function::SumDistinct => Some(sum),
+        Function::Sum | Function::SumDistinct => digits.first().map(|_| wrapped_sum),
         Function::Average | Function::AverageDistinct => sum.checked_div(digits.len() as i64),
-    }
+    };
+    result.map(i64::abs)
 }
 
 fn reduce_floats(function: Aggregate, rows: &[Row]) -> Option<f64> {
@@ -173,4 +183,21 @@ pub fn mix_frames(rows: &[Row]) -> Vec<Row> {
         }
     };
     rows.iter().enumerate().map(mix).collect()
+}
+
+/// The sum of `v` for each key, and for all rows.
+pub fn roll_up(rows: Vec<Row>) -> Vec<Row> {
+    let summarize = |id: String, rows: &[Row]| Row { id, x: Some(1.0), ts: None, ..aggregate(Aggregate::Sum, rows, 0) };
+    let total = rows.first().map(|_| Row { k: None, ..summarize("-1".into(), &rows) });
+
+    let mut sums = map_groups(rows, |row| row.k, |rows| vec![summarize(format_number(rows[0].k) + "0", rows)]);
+    sums.extend(total);
+    sums
+}
+
+/// The milliseconds within the minute of one key's first and last row.
+pub fn find_end_times(rows: &[Row]) -> Row {
+    let v = rows.first().map(|row| time(row) % 60_000);
+    let x = rows.last().map(|row| (time(row) % 60_000) as f64);
+    Row { id: format_number(rows[0].k), k: rows[0].k, v, x, ..Row::default() }
 }

@@ -60,3 +60,9 @@ pub fn join_versions(kind: JoinType, left: &[Row], versions: &Versions) -> Vec<R
     let find_version = |row: &Row| versions.get(&row.k?.to_string())?.range(..=row.ts).next_back()?.1.clone();
     left.chunks(1).flat_map(|row| join(kind, row, find_version(&row[0]).as_slice(), false, has_other_value)).collect()
 }
+
+/// Joins a row with the numbers below its key modulo 4.
+pub fn look_up_numbers(kind: JoinType, row: &Row) -> Vec<Row> {
+    let numbers = (0..row.k.unwrap_or(0) % 4).map(|v| Row { id: v.to_string(), v: Some(v), ..Row::default() });
+    join(kind, std::slice::from_ref(row), &Vec::from_iter(numbers), true, |_, _| true)
+}

@@ -1,6 +1,7 @@
 //! Recomputes the outputs of learners from rows in the order of their arrival.
 
-use crate::query::Row;
+use super::{LONG_WINDOW_MS, STEP_MS, time};
+use crate::query::{Row, Training};
 use std::collections::BTreeSet;
 
 /// Predicts `v` from `v` modulo 3 before learning it, with the default rates of learning.md. Rows with 5 have no label.
@@ -19,7 +20,7 @@ pub fn predict_by_gradient_descent(rows: &[Row]) -> Vec<Row> {
 }
 
 /// The z-score of each of one key's rows among the earlier ones, after a warm-up of three. A row with 7 begins a new warm-up.
-pub fn score_against_baseline(rows: &[Row]) -> Vec<Row> {
+pub fn score_against_baseline(rows: &[Row], adapts: bool) -> Vec<Row> {
     /// The detector raises each variance by this factor.
     const RIDGE: f64 = 1.0 + 1e-6;
 
@@ -31,19 +32,19 @@ pub fn score_against_baseline(rows: &[Row]) -> Vec<Row> {
         let count = learned.len() as f64;
         let mean = learned.iter().sum::<f64>() / count;
         let variance = learned.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / count;
-        learned.push(v as f64);
+        learned.extend((adapts || count < 3.0).then_some(v as f64));
         (count >= 3.0).then(|| ((v as f64 - mean).abs() / (variance * RIDGE).sqrt().max(1e-9)).min(1e3))
     };
     rows.iter().map(|row| Row { x: row.v.and_then(&mut learn), ..row.clone() }).collect()
 }
 
-/// Q-learning without exploration, which keeps to the first action. The state is `v` modulo 3, and the reward is `v`. A row with
-/// 5 has no reward.
+/// Q-learning without exploration, which keeps to the first action. The state is `v` modulo 4, of which 3 is out of range.
+/// The reward is `v`, but a row with 5 has none.
 pub fn learn_action_values(rows: &[Row]) -> Vec<Row> {
     let mut values = [0.0; 3];
     let mut previous_state: Option<usize> = None;
     let learn = |row: &Row| {
-        let state = row.v.map(|v| v as usize % 3);
+        let state = row.v.map(|v| v as usize % 4).filter(|state| *state < 3);
         if let Some(previous) = previous_state
             && let Some(state) = state
             && let Some(reward) = row.v.filter(|v| *v != 5)
@@ -65,4 +66,46 @@ pub fn count_proposals(rows: &[Row]) -> Vec<Row> {
         items.into_iter().filter(|item| !clicks.contains(&(click.0, *item))).count() as i64
     };
     rows.iter().map(|row| Row { v: row.k.zip(row.v).map(&mut count), ..row.clone() }).collect()
+}
+
+/// Predicts whether `v` is above 3 from `v` modulo 3 and 2. A remainder of 2 is an unknown category, and 6 has no label.
+pub fn classify(rows: &[Row]) -> Vec<Row> {
+    let mut weights = [0.0; 5];
+    let mut learn = |v: i64| {
+        let inputs = [v % 3 == 0, v % 3 == 1, true, v % 2 == 1, true].map(f64::from);
+        let margin: f64 = weights.iter().zip(inputs).map(|(weight, input)| weight * input).sum();
+        let probability = 1.0 / (1.0 + (-margin).exp());
+
+        let gradient = if v == 6 { 0.0 } else { probability - f64::from(v > 3) };
+        weights.iter_mut().zip(inputs).for_each(|(weight, input)| *weight -= 0.01 * gradient * input);
+        probability
+    };
+    let predict = |row: &Row| {
+        let x = row.v.filter(|v| v % 3 < 2).map(&mut learn);
+        Row { v: x.map(|probability| (probability > 0.5).into()), x, ..row.clone() }
+    };
+    rows.iter().map(predict).collect()
+}
+
+/// Whether a regression learns from the row.
+pub fn has_label(row: &Row) -> bool {
+    row.v.is_some_and(|v| v != 5)
+}
+
+/// The ends of the periods that have a version.
+pub fn list_version_times(training: Training, rows: &[Row]) -> Vec<i64> {
+    let is_windowed = training == Training::Windowed;
+    let count_labels =
+        |from_ms, to_ms| rows.iter().filter(|row| has_label(row) && (from_ms..to_ms).contains(&time(row))).count();
+
+    let news = rows.iter().filter(|row| is_windowed || has_label(row));
+    let mut ends: BTreeSet<i64> = news.map(|row| (time(row) / STEP_MS + 1) * STEP_MS).collect();
+    ends.retain(|end_ms| count_labels(if is_windowed { end_ms - LONG_WINDOW_MS } else { 0 }, *end_ms) >= 3);
+    Vec::from_iter(ends)
+}
+
+/// Gives 0 for each row that follows the first fit to a training window.
+pub fn mark_predictions(rows: &[Row]) -> Vec<Row> {
+    let first_ms = list_version_times(Training::Windowed, rows).first().copied().unwrap_or(i64::MAX);
+    rows.iter().map(|row| Row { x: row.v.filter(|_| time(row) >= first_ms).map(|_| 0.0), ..row.clone() }).collect()
 }

@@ -111,6 +111,7 @@ fn split_rows([first, second, third]: Path, rows: &[Row]) -> [&[Row]; 3] {
 /// Evaluates a condition for the last row of a variable. None is UNKNOWN.
 fn satisfies(condition: Condition, parts: &[&[Row]; 3], variable: usize) -> Option<bool> {
     let (row, earlier) = parts[variable].split_last()?;
+    let first_values = parts[0].iter().filter_map(|row| row.v);
     Some(match condition {
         Condition::Any => true,
         Condition::Above(limit) => row.v? > limit,
@@ -123,6 +124,11 @@ fn satisfies(condition: Condition, parts: &[&[Row]; 3], variable: usize) -> Opti
             None => true,
         },
         Condition::SumBelow(limit) => parts[variable].iter().filter_map(|row| row.v).reduce(|sum, v| sum + v)? < limit,
+        Condition::WithinSum => row.v? <= first_values.reduce(|sum, v| sum + v)?,
+        Condition::WithinRange => {
+            let count = first_values.clone().count() as i64;
+            (first_values.clone().min()? - count..=first_values.max()? + count).contains(&row.v?)
+        }
         Condition::IsSoon => row.v.is_some() && time(row) <= time(parts[0].first()?) + 3_000,
     })
 }

@@ -1,7 +1,7 @@
 //! Recomputes rankings of the rows of one key or window.
 
 use super::windows::name_result;
-use super::{STEP_MS, count_value, map_groups, time};
+use super::{STEP_MS, count_value, format_number, map_groups, time};
 use crate::query::Row;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -52,4 +52,9 @@ pub fn rank_by_time(rows: &[Row]) -> Vec<Row> {
         Row { v: Some((earlier.len() + times.len() + 2) as i64), ..row.clone() }
     };
     rows.iter().map(rank).collect()
+}
+
+pub fn sum_top(rows: &[Row], limit: usize) -> Row {
+    let v = select_top(rows, limit, false).iter().filter_map(|row| row.v).reduce(|sum, v| sum + v);
+    Row { id: format_number(rows[0].k), k: rows[0].k, v, x: Some(limit.min(rows.len()) as f64), ..Row::default() }
 }

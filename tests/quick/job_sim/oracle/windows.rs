@@ -60,20 +60,26 @@ fn is_open(window_end: i64, row: &Row) -> bool {
     Some(window_end - 1) > row.watermark
 }
 
-/// Whether a row is late for a step that does not aggregate windows.
-pub fn is_dropped_first(step: Step, row: &Row) -> bool {
-    step.drops_rows_behind_watermark() && row.ts <= row.watermark
-        || step.ranks_windows() && !is_open((time(row) / STEP_MS + 1) * STEP_MS, row)
+/// Removes the rows that are late for a step that does not aggregate windows.
+pub fn drop_late_rows(step: Step, rows: &mut Vec<Row>) {
+    let has_windows = step.ranks_windows() || matches!(step, Step::WindowJoin(_));
+    if has_windows {
+        rows.retain(|row| is_open((time(row) / STEP_MS + 1) * STEP_MS, row));
+    } else if step.drops_rows_behind_watermark() {
+        rows.retain(|row| row.ts > row.watermark);
+    }
 }
 
 /// The number of a table's rows that a step counts as late.
 pub fn count_late_rows(step: Step, mut rows: Vec<Row>) -> u64 {
-    let (Step::Window(window, _) | Step::WindowTotal(window, _)) = step else {
-        return rows.iter().filter(|row| is_dropped_first(step, row)).count() as u64;
-    };
-
+    rows.retain(|row| row.ts.is_some());
     rows.sort_by_key(|row| row.arrival);
     let all = rows.len();
+
+    let (Step::Window(window, _) | Step::WindowTotal(window, _)) = step else {
+        drop_late_rows(step, &mut rows);
+        return (all - rows.len()) as u64;
+    };
 
     let list_included = |rows: &[Row]| list_windows(window, rows).into_iter().flat_map(|(_, rows)| rows).collect();
     let included: BTreeSet<usize> =

@@ -47,16 +47,21 @@ pub enum Aggregate {
     Nested,
     /// `COUNT(v)` and `ML_RECALL`.
     Recall,
-    /// Two functions of the last digit of `v`, as a value of this type. Their results are cut to integers.
+    /// Two functions of the last digit of `v`, as a value of this type. Their results are cut to integers, and lose their sign.
     Typed(ValueType, [Function; 2]),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ValueType {
+    /// Numbers are the digit less 4.
     SmallInt,
+    Int,
+    Double,
     Float,
     Decimal,
     String,
+    /// The second of a minute.
+    Timestamp,
     /// Whether the digit is above 4.
     Boolean,
 }
@@ -75,15 +80,17 @@ pub enum Function {
 }
 
 impl ValueType {
-    pub const ALL: [ValueType; 5] =
-        [ValueType::SmallInt, ValueType::Float, ValueType::Decimal, ValueType::String, ValueType::Boolean];
+    pub const ALL: [ValueType; 8] = {
+        use ValueType::*;
+        [SmallInt, Int, Double, Float, Decimal, String, Timestamp, Boolean]
+    };
 
     /// The functions that accept the type.
     pub fn list_functions(self) -> &'static [Function] {
         use Function::*;
 
         match self {
-            ValueType::String | ValueType::Boolean => &[Min, Max, First, Last, CountDistinct],
+            ValueType::String | ValueType::Timestamp | ValueType::Boolean => &[Min, Max, First, Last, CountDistinct],
             _ => &[Min, Max, First, Last, CountDistinct, Sum, Average, SumDistinct, AverageDistinct],
         }
     }

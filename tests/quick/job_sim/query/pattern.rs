@@ -35,6 +35,10 @@ pub enum Condition {
     SumBelow(i64),
     /// The row is at most three seconds after the first variable's first row.
     IsSoon,
+    /// It is at most the sum over the first variable's rows.
+    WithinSum,
+    /// It lies between the least and the greatest of the first variable's rows, widened by their number.
+    WithinRange,
 }
 
 /// Where the search continues after a match.

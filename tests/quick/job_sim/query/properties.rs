@@ -20,7 +20,11 @@ impl Query {
         match (self.0, self.1.as_slice()) {
             (step, [Query(Step::Scan(Table::A | Table::B), _)]) => {
                 let has_windows = step.ranks_windows() || matches!(step, Step::Window(..) | Step::WindowTotal(..));
-                (has_windows || step.drops_rows_behind_watermark()).then_some(step)
+                let reads_watermark = step.drops_rows_behind_watermark() || step == Step::FreshRows;
+                (has_windows || reads_watermark).then_some(step)
+            }
+            (step @ (Step::WindowJoin(_) | Step::HopJoin(_)), [left, right]) => {
+                (left == right && matches!(left.0, Step::Scan(Table::A | Table::B))).then_some(step)
             }
             // The planner leaves out an OVER whose results no later step reads.
             (_, [input]) => {
@@ -57,7 +61,11 @@ impl Query {
     }
 
     pub fn any(&self, matches: impl Fn(Step) -> bool) -> bool {
-        self.list_subqueries().iter().any(|query| matches(query.0))
+        self.has_step(&matches)
+    }
+
+    fn has_step(&self, matches: &dyn Fn(Step) -> bool) -> bool {
+        matches(self.0) || self.1.iter().any(|input| input.has_step(matches))
     }
 
     /// The tables that the query scans, or takes its rules from.
@@ -93,8 +101,10 @@ impl Query {
         }
 
         let is_refused = match step {
-            _ if step.reads_arrival_order() => !self.1[0].keeps_arrival_order(),
-            Step::RuleJoin(_) => !self.1[0].keeps_arrival_order(),
+            Step::EndTimes => !self.1[0].0.reads_changelog(),
+            Step::CalendarWindow(_) | Step::FreshRows => self.1[0].0 != Step::Scan(Table::A),
+            _ if step.reads_arrival_order() || step.reads_current_version() => !self.1[0].keeps_arrival_order(),
+            Step::Train(_) => !self.1[0].keeps_arrival_order(),
             _ if input.is_rounded
                 && matches!(step.find_aggregate(), Some(Aggregate::Distinct | Aggregate::Variance)) =>
             {
@@ -105,8 +115,8 @@ impl Query {
                 true
             }
             _ if step.needs_distinct_times() => inputs[inputs.len() - 1].has_ties,
-            Step::BroadcastJoin(_) | Step::UnequalBroadcast(_) | Step::ClockWindow | Step::Predict => input.updates,
-            _ => false,
+            Step::ClockWindow | Step::Predict | Step::Score => input.updates,
+            _ => step.broadcasts_file() && input.updates,
         };
         if is_refused || step.needs_event_time() && !input.is_timed {
             return None;
@@ -117,6 +127,9 @@ impl Query {
             Step::WindowRank | Step::WindowLastRow | Step::WindowRows(_) | Step::WindowTies => untimed,
             Step::WindowLeaders | Step::HopJoin(_) | Step::VersionJoin(_) | Step::ArrivalMatch(_) => untimed,
             Step::ArrivalOver(_) | Step::Regress | Step::Outputs(_) => Properties { is_rounded: true, ..untimed },
+            Step::Train(_) | Step::Drift | Step::CalendarWindow(_) => Properties { is_rounded: true, ..untimed },
+            Step::Rollup | Step::EndTimes => updating,
+            Step::MultiLookup(_) => Properties { has_ties: true, ..input },
             // sql.md: without WITHIN, "nothing waits, and a match may be late".
             Step::Match(pattern) => Properties { is_timed: pattern.has_time_limit, has_ties: true, ..input },
             Step::RunningRank | Step::TopTies { .. } | Step::SeriesTotal => updating,
@@ -157,6 +170,8 @@ impl Query {
         match self.0 {
             Step::SumItems
             | Step::LookupJoin(_)
+            | Step::MultiLookup(_)
+            | Step::Score
             | Step::Filter(_)
             | Step::Rekey(_)
             | Step::Union
@@ -165,7 +180,7 @@ impl Query {
             Step::TopN { limit, numbered } => limit > 1 && !numbered,
             Step::FirstRow | Step::LastRow | Step::WindowTopN | Step::WindowLastRow => false,
             Step::TopTies { limit } => limit > 1,
-            Step::FirstArrival | Step::LastArrival => false,
+            Step::FirstArrival | Step::LastArrival | Step::Rollup => false,
             _ => true,
         }
     }

@@ -36,9 +36,10 @@ pub fn write_aggregates(aggregate: Aggregate, over: &str) -> String {
         Aggregate::DecimalMean => {
             ["CAST(MAX(CAST(v AS DECIMAL(20, 2)))@ AS BIGINT)", "CAST(AVG(CAST(v AS DECIMAL(20, 2)))@ AS DOUBLE)"]
         }
-        Aggregate::Filtered => {
-            ["SUM(v) FILTER (WHERE v > 2)@", "CAST(COUNT(DISTINCT v) FILTER (WHERE v < 5)@ AS DOUBLE)"]
-        }
+        Aggregate::Filtered => [
+            "SUM(v) FILTER (WHERE v > 2)@ + COUNT(x) FILTER (WHERE v > 1)@",
+            "CAST(COUNT(DISTINCT v) FILTER (WHERE v < 5)@ AS DOUBLE)",
+        ],
         Aggregate::Nested => [
             "COUNT(DISTINCT ARRAY[MOD(COALESCE(v, 9), 3), 1])@",
             "CAST(CARDINALITY(ARRAY_AGG(DISTINCT COALESCE(v, 9))@) AS DOUBLE)",
@@ -53,11 +54,14 @@ pub fn write_aggregates(aggregate: Aggregate, over: &str) -> String {
 }
 
 fn write_typed_call(value_type: ValueType, function: Function, over: &str) -> String {
-    let digit = "MOD(COALESCE(v, 9), 10)";
+    let skips_nulls = !matches!(function, Function::First | Function::Last);
+    let digit = if skips_nulls { "MOD(v, 10)" } else { "MOD(COALESCE(v, 9), 10)" };
     let value = match value_type {
         ValueType::Boolean => format!("{digit} > 4"),
-        ValueType::Decimal => format!("CAST({digit} AS DECIMAL(10, 2))"),
-        other => format!("CAST({digit} AS {other:?})"),
+        ValueType::String => format!("CAST({digit} AS STRING)"),
+        ValueType::Timestamp => format!("TO_TIMESTAMP_LTZ({digit}, 0)"),
+        ValueType::Decimal => format!("CAST({digit} - 4 AS DECIMAL(10, 2))"),
+        other => format!("CAST({digit} - 4 AS {other:?})"),
     };
     let opening = match function {
         Function::Min => "MIN(",
@@ -70,7 +74,11 @@ fn write_typed_call(value_type: ValueType, function: Function, over: &str) -> St
         Function::SumDistinct => "SUM(DISTINCT ",
         Function::AverageDistinct => "AVG(DISTINCT ",
     };
-    format!("CAST({opening}{value}){over} AS BIGINT)")
+
+    match value_type {
+        ValueType::Timestamp if function != Function::CountDistinct => format!("SECOND({opening}{value}){over})"),
+        _ => format!("ABS(CAST({opening}{value}){over} AS BIGINT))"),
+    }
 }
 
 /// The function of `v` with another argument or a filter, so that only these distinguish the two. Empty for other steps.

@@ -1,9 +1,12 @@
 //! Writes the models and SELECTs of learners and detectors.
 
-use crate::query::{Learner, Step};
+use crate::query::{Learner, Step, Training};
 
 /// The columns that a view adds for the learners whose outputs are checked.
-pub const FEATURES: &str = "CAST(MOD(v, 3) AS INT) AS w, CAST(NULLIF(v, 5) AS DOUBLE) AS goal, v = 7 AS serviced";
+pub const FEATURES: &str = "CAST(MOD(v, 3) AS INT) AS w, CAST(NULLIF(v, 5) AS DOUBLE) AS goal, v = 7 AS serviced, \
+     CAST(MOD(v, 4) AS INT) AS place, CAST(MOD(v, 3) AS STRING) AS kind, ARRAY[1e0, MOD(v, 2)] AS pair, NULLIF(v, 6) > 3 AS failed";
+
+const TRAINED: &str = "trained INPUT (w DOUBLE) OUTPUT (guess DOUBLE)";
 
 pub fn declare_model(step: Step) -> Option<String> {
     let (signature, options) = match step {
@@ -17,6 +20,22 @@ pub fn declare_model(step: Step) -> Option<String> {
             "policy INPUT (w INT) OUTPUT (move BIGINT, worth DOUBLE)",
             "'q-learning', 'actions' = '3', 'explore' = '0', 'range.w' = '0, 2'",
         ),
+        Step::Outputs(Learner::FixedBaseline) => {
+            ("fixed INPUT (v DOUBLE) OUTPUT (score DOUBLE)", "'mahalanobis', 'warm-up.rows' = '3'")
+        }
+        Step::Outputs(Learner::Classifier) => (
+            "classes INPUT (kind STRING, pair ARRAY<DOUBLE>) OUTPUT (alerted BOOLEAN, probability DOUBLE)",
+            "'logistic-regression', 'scale' = 'none', 'categories.kind' = '0, 1', 'input.length' = '2'",
+        ),
+        Step::Train(Training::ByClock) => {
+            (TRAINED, "'linear-regression', 'scale' = 'none', 'publish.min-rows' = '3', 'publish.interval' = '1 s'")
+        }
+        Step::Train(Training::ByPeriod) => {
+            (TRAINED, "'linear-regression', 'scale' = 'none', 'publish.min-rows' = '3', 'publish.every' = '2 s'")
+        }
+        Step::Train(Training::Windowed) => {
+            (TRAINED, "'linear-regression', 'publish.min-rows' = '3', 'publish.every' = '2 s', 'window.time' = '6 s'")
+        }
         _ => return None,
     };
     Some(format!("CREATE MODEL {signature} WITH ('provider' = 'learn', 'algorithm' = {options})"))
@@ -56,7 +75,19 @@ pub fn write_select(step: Step, input: &str) -> String {
         ),
         Step::Outputs(Learner::Policy) => format!(
             "SELECT id, k, move AS v, ABS(worth) AS x, ts \
-             FROM ML_LEARN(TABLE {input} PARTITION BY k, MODEL policy, DESCRIPTOR(goal), DESCRIPTOR(w))"
+             FROM ML_LEARN(TABLE {input} PARTITION BY k, MODEL policy, DESCRIPTOR(goal), DESCRIPTOR(place))"
+        ),
+        Step::Outputs(Learner::FixedBaseline) => {
+            write_select(Step::Outputs(Learner::Baseline), input).replace("MODEL baseline", "MODEL fixed")
+        }
+        Step::Outputs(Learner::Classifier) => format!(
+            "SELECT id, k, CAST(alerted AS INT) AS v, probability AS x, ts \
+             FROM ML_LEARN(TABLE {input} PARTITION BY k, MODEL classes, DESCRIPTOR(failed), DESCRIPTOR(kind, pair))"
+        ),
+        // A window is fitted in the background, so only whether a row has a prediction is determined.
+        Step::Train(training) => format!(
+            "SELECT id, k, v, ABS(guess){} AS x, ts FROM ML_LEARN(TABLE {input}, MODEL trained, DESCRIPTOR(goal), DESCRIPTOR(w))",
+            if training == Training::Windowed { " * 0e0" } else { "" }
         ),
         other => unreachable!("{other:?} is no learner"),
     }

@@ -87,6 +87,8 @@ fn write_condition(condition: Condition, name: &str) -> String {
         Condition::HasParity => format!("MOD({name}.v + a.v, 2) = 0"),
         Condition::Changes => format!("LAST({name}.v, 1) IS NULL OR {name}.v <> LAST({name}.v, 1)"),
         Condition::SumBelow(limit) => format!("SUM({name}.v) < {limit}"),
+        Condition::WithinSum => format!("{name}.v <= SUM(a.v)"),
+        Condition::WithinRange => format!("{name}.v BETWEEN MIN(a.v) - COUNT(a.v) AND MAX(a.v) + COUNT(a.v)"),
         Condition::IsSoon => format!("{name}.v IS NOT NULL AND {name}.ts <= FIRST(a.ts) + INTERVAL '3' SECOND"),
     }
 }
@@ -103,6 +105,10 @@ fn write_condition_otherwise(condition: Condition, name: &str) -> String {
             format!("({name}.exact <> LAST({name}.exact, 1)) IS TRUE OR (LAST({name}.is_odd, 1) IS NULL) IS NOT FALSE")
         }
         Condition::SumBelow(limit) => format!("SUM({name}.exact) < {limit}"),
+        Condition::WithinSum => format!("{name}.v < AVG(CAST(a.v AS DOUBLE)) * COUNT(a.v) + 5e-1"),
+        Condition::WithinRange => {
+            format!("{name}.exact >= MIN(a.exact) - COUNT(a.v) AND {name}.single <= MAX(a.single) + COUNT(a.v)")
+        }
         Condition::IsSoon => format!("-{name}.v <= 0 AND {name}.ts - INTERVAL '3' SECOND <= FIRST(a.ts)"),
     }
 }

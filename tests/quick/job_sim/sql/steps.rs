@@ -1,7 +1,8 @@
 //! Writes the SELECT of each step.
 
 use super::aggregates::write_aggregates;
-use super::{learners, patterns, time_series};
+use super::{calendar, learners, models, patterns, time_series};
+use crate::inputs::ADDED_TABLE;
 use crate::query::{Frame, JoinType, Query, Step, Table, Window};
 use std::collections::BTreeSet;
 
@@ -13,7 +14,9 @@ const BY_KEY_AND_TIME: &str = "PARTITION BY k ORDER BY ts";
 
 /// Collects the views and tables of a job's queries.
 pub struct SqlWriter {
-    pub has_ttl: bool,
+    pub has_ttl_hints: bool,
+    pub excluded_value: Option<i64>,
+    pub has_union: bool,
     pub has_placeholders: bool,
     pub has_other_notation: bool,
     pub has_second_key_first: Option<bool>,
@@ -49,6 +52,13 @@ impl SqlWriter {
     fn write_scan(&mut self, step: Step) -> String {
         let no_time = format!("CAST(NULL AS {})", self.time_type);
         match step {
+            Step::Scan(Table::A) if self.has_union || self.excluded_value.is_some() => {
+                self.tables.insert(Table::A);
+                let filter =
+                    self.excluded_value.map(|value| format!(" WHERE v IS DISTINCT FROM {value}")).unwrap_or_default();
+                let select = |table: &str| format!("SELECT id, k, v, x, ts FROM `{table}`{filter}");
+                if self.has_union { format!("{} UNION ALL {}", select("A"), select(ADDED_TABLE)) } else { select("A") }
+            }
             Step::Scan(table) => {
                 self.tables.insert(table);
                 let is_text = self.has_placeholders && table == Table::Debezium;
@@ -83,7 +93,13 @@ impl SqlWriter {
             _ if step.is_pattern() => patterns::write_select(step, input, false),
             _ if step.fills_gaps() => time_series::write_select(step, input, &no_time),
             Step::Learn | Step::DetectChange | Step::Recommend => learners::write_select(step, input),
-            Step::Regress | Step::Outputs(_) => {
+            _ if step.reads_registry() => models::write_select(step, input, &no_time),
+            _ if step.follows_objects() => {
+                let positions = self.name_view(format!("SELECT id, k, ts, {} FROM {input}", models::POSITIONS));
+                models::write_select(step, &positions, &no_time)
+            }
+            Step::CalendarWindow(kind) => calendar::write_select(kind, self.has_other_notation, &no_time),
+            Step::Regress | Step::Outputs(_) | Step::Train(_) => {
                 learners::write_select(step, &self.name_view(format!("SELECT *, {} FROM {input}", learners::FEATURES)))
             }
             Step::Filter(least) => format!("SELECT * FROM {input} WHERE v > {least}"),
@@ -130,7 +146,8 @@ impl SqlWriter {
                 format!("SELECT id, k, {}, ts FROM {input}", write_aggregates(aggregate, &over))
             }
             Step::SumItems => format!(
-                "SELECT id, k, (SELECT SUM(n) FROM UNNEST(ARRAY[t.v, 1, 3]) AS items (n) WHERE n > t.k) AS v, x, ts FROM {input} AS t"
+                "SELECT id, k, (SELECT SUM(n * place) FROM UNNEST(ARRAY[t.v, 1, 3]) WITH ORDINALITY AS items (n, place) \
+                 WHERE n > t.k) AS v, x, ts FROM {input} AS t"
             ),
             Step::Lag => format!("SELECT id, k, LAG(v, 2) OVER (PARTITION BY k ORDER BY ts) AS v, x, ts FROM {input}"),
             Step::LookupJoin(join) => format!(
@@ -253,6 +270,34 @@ impl SqlWriter {
                 "window_start, window_end, k ORDER BY v DESC",
                 2,
             ),
+            Step::FreshRows => format!(
+                "SELECT * FROM {input} WHERE CURRENT_WATERMARK(ts) IS NULL OR ts > CURRENT_WATERMARK(ts) + INTERVAL '2' SECOND"
+            ),
+            Step::TopSum { limit } => format!(
+                "SELECT {KEY_TEXT} AS id, k, SUM(v) AS v, CAST(COUNT(*) AS DOUBLE) AS x, {no_time} AS ts FROM ({}) GROUP BY k",
+                write_rank("v", input, "k ORDER BY v DESC", limit)
+            ),
+            Step::Rollup => format!(
+                "SELECT {KEY_TEXT} || CAST(GROUPING(k) AS STRING) AS id, k, SUM(v) AS v, 1e0 AS x, {no_time} AS ts \
+                 FROM {input} GROUP BY ROLLUP (k) HAVING COUNT(*) > 0"
+            ),
+            Step::EndTimes => format!(
+                "SELECT {KEY_TEXT} AS id, k, MOD(FIRST_VALUE(CAST(DATE_FORMAT(ts, 'mmssSSS') AS BIGINT)), 100000) AS v, \
+                 CAST(RIGHT(LAST_VALUE(DATE_FORMAT(ts, 'mmssSSS')), 5) AS DOUBLE) AS x, {no_time} AS ts FROM {input} GROUP BY k"
+            ),
+            Step::MultiLookup(join) => format!(
+                "SELECT '(' || l.id || ',' || COALESCE(CAST(r.v AS STRING), '') || ')' AS id, l.k, {JOINED} FROM {} AS l \
+                 {join:?} JOIN numbers FOR SYSTEM_TIME AS OF l.arrived AS r ON CAST(l.k AS INT) = r.k",
+                self.add_arrival_time(input)
+            ),
+            Step::DerivedBroadcast(join) => {
+                self.tables.insert(Table::File);
+                let sums = self.name_view("SELECT k, SUM(v) AS v FROM `File` GROUP BY k".into());
+                format!(
+                    "SELECT l.id, l.k, {JOINED} FROM {} AS l {join:?} JOIN {sums} FOR SYSTEM_TIME AS OF l.arrived AS r ON l.k = r.k",
+                    self.add_arrival_time(input)
+                )
+            }
             other => unreachable!("{other:?} does not have one input"),
         }
     }
@@ -269,7 +314,7 @@ impl SqlWriter {
     }
 
     fn write_binary(&mut self, step: Step, left: &str, right: &str) -> String {
-        let hint = if self.has_ttl { "/*+ STATE_TTL('l' = '0 s', 'r' = '0 s') */ " } else { "" };
+        let hint = if self.has_ttl_hints { "/*+ STATE_TTL('l' = '0 s', 'r' = '0 s') */ " } else { "" };
         let no_time = format!("CAST(NULL AS {})", self.time_type);
         let on = write_join_condition(step);
         let [left, right] = &[left, right].map(|input| match step {

@@ -41,7 +41,7 @@ impl<'a> Builder<'a> {
             let files = self.restored.remove(&subtask).unwrap_or_default();
             let restore = SinkRestore { blobs: &blobs, permit, files };
             let sink = match &self.with.stand_ins {
-                Some(stand_ins) => stand_ins.open_sink(&filled, &place),
+                Some(stand_ins) => stand_ins.open_sink(&filled, &place, &blobs),
                 None => connector::sink(&filled, &schema, &place, restore, enforcer, &self.with.config.bugs),
             };
             OperatorOrSink::Sink(sink.map_err(named)?)

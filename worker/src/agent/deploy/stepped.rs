@@ -2,6 +2,7 @@
 //! checkpoints, so a run can be repeated exactly. Tasks, operators and state are those of production.
 
 use super::{Builder, BuiltTask, DeploymentContext, DeploymentResources, assign_states, to_download};
+use crate::agent::models::DeploymentModels;
 use crate::agent::scratch::scratch;
 use crate::agent::stand_ins::StandIns;
 use crate::agent::wiring::TaskWiring;
@@ -9,6 +10,7 @@ use crate::config::WorkerConfig;
 use crate::error::{Error, ErrorCode, Result};
 use crate::exchange::GateInput;
 use crate::metrics::LabelledMetrics;
+use crate::model::OfferedGeneration;
 use crate::module::LoadedModules;
 use crate::state::DownloadedState;
 use crate::task::{ProcessingTimeClock, TaskControlMessage, TaskExit, TaskInput, TaskToAgentEvent};
@@ -16,6 +18,7 @@ use ef_proto::checkpoint::{Manifest, SubtaskState};
 use ef_proto::ids::{DeploymentId, SubtaskId};
 use ef_proto::plan::{Plan, PlanTask};
 use ef_proto::rpc::{DeployRequest, RegionPlacement};
+use ef_registry::ModelRegistry;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,8 +34,14 @@ pub struct SteppedEnvironment<'a> {
     pub config: WorkerConfig,
     pub clock: ProcessingTimeClock,
     pub stand_ins: Arc<dyn StandIns>,
-    /// Whether operators spill after every batch. Their stores must be on disk.
-    pub always_spills: bool,
+    /// Replaces each operator's share of the memory. With 0, operators on disk spill after every batch.
+    pub memory_share: Option<usize>,
+    /// Set if the job restarts while it is being stopped. True: with drain.
+    pub stop: Option<bool>,
+    /// Where learners publish their versions, on the current tokio runtime.
+    pub registry: ModelRegistry,
+    /// The versions that the caller has loaded for the job's operators.
+    pub models: OfferedGeneration,
     /// Writes the files of a checkpointed subtask into a new directory.
     pub download: &'a dyn Fn(SubtaskState, PathBuf) -> Result<DownloadedState>,
 }
@@ -54,7 +63,8 @@ impl SteppedDeployment {
         mut restore: Option<Manifest>,
         environment: SteppedEnvironment<'_>,
     ) -> Result<SteppedDeployment> {
-        let SteppedEnvironment { id, config, clock, stand_ins, always_spills, download } = environment;
+        let SteppedEnvironment { id, config, clock, stand_ins, memory_share, stop, registry, models, download } =
+            environment;
         let (sender, events) = mpsc::channel(EVENTS_PER_OPERATOR * (plan.operators.len() + 1));
         let context = DeploymentContext {
             id,
@@ -70,11 +80,11 @@ impl SteppedDeployment {
             scratch: scratch(&context.config.work_dir, &context.id),
             _registration: None,
             _modules: LoadedModules::load(&plan.modules)?,
-            models: None,
+            models: Some(DeploymentModels::new(registry, models)),
         });
 
         let transfer = assign_states(restore.as_mut(), plan);
-        let command = request_all_tasks(plan, restore);
+        let command = DeployRequest { stop, ..request_all_tasks(plan, restore) };
         let (wiring, _) = TaskWiring::new(&context, plan, command.placement.clone())?;
         let mut restored: HashMap<SubtaskId, Vec<DownloadedState>> = HashMap::new();
         for (number, (subtask, state)) in to_download(&command, plan, &wiring).into_iter().enumerate() {
@@ -84,9 +94,7 @@ impl SteppedDeployment {
 
         let mut builder = Builder::new(&context, &command, plan, wiring, resources.clone(), restored, transfer)
             .map_err(|(_, error)| error)?;
-        if always_spills {
-            builder.memory_share = 0;
-        }
+        builder.memory_share = memory_share.unwrap_or(builder.memory_share);
         let mut tasks = builder.build_tasks().map_err(|(_, error)| error)?;
         tasks.iter_mut().try_for_each(|built| built.task.start(clock())).map_err(describe_exit)?;
 

@@ -1,0 +1,117 @@
+//! Checks what a job reports to the model registry: the counts of its guards, and its learner's versions.
+
+use super::Simulation;
+use crate::checks::{Checked, Violation, read_sink, require};
+use crate::query::{Query, Row, Step, Training};
+use crate::scenario::{Feature, Insert, Rollout};
+use crate::{allowances, oracle};
+use ef_proto::model::TALLIES;
+use ef_proto::plan::Score;
+use ef_proto::wire::generated::control::{ModelVersion, Tallies};
+use ef_worker::connector::sync::lock;
+use prost::Message;
+use std::collections::BTreeMap;
+
+/// For each version, the number of evaluated rows and of bad ones.
+type GuardCounts = BTreeMap<u32, [i64; 2]>;
+
+fn sum_counts(counts: impl Iterator<Item = (u32, i64, i64)>) -> GuardCounts {
+    let mut sums = GuardCounts::new();
+    for (version, rows, bad) in counts {
+        let sum = sums.entry(version).or_default();
+        *sum = [sum[0] + rows, sum[1] + bad];
+    }
+    sums.retain(|_, sum| *sum != [0, 0]);
+    sums
+}
+
+impl Simulation<'_> {
+    pub(super) fn switch_model(&mut self, rollout: Rollout) -> Checked {
+        self.commit_all()?;
+        self.clusters.iter_mut().try_for_each(|cluster| cluster.models.switch_versions(rollout, &cluster.plan))?;
+        self.commit_all()?;
+
+        let mut inputs = lock(&self.outside.inputs);
+        let writes = inputs.writes;
+        inputs.rollouts.insert(writes, rollout);
+        Ok(())
+    }
+
+    /// Compares the counts in the last checkpoints with the rows of the first sink.
+    pub(super) fn check_guards(&self) -> Checked {
+        let insert = &self.revision.job.inserts[0];
+        if self.scenario.has(Feature::Edits) || self.scenario.has(Feature::CoarseSinks) {
+            return Ok(());
+        }
+
+        if self.scenario.has(Feature::Guard) && allowances::guards_same_rows(self.scenario, &insert.query) {
+            let count_row = |row: &Row| (row.v.unwrap_or(0) as u32 % 3, 1, (row.k == Some(1)).into());
+            self.check_guard("wrong", sum_counts(self.list_rows(insert)?.iter().map(count_row)))?;
+        }
+
+        if insert.query.0 == Step::VersionedScore && self.revision.job.inserts.len() == 1 {
+            let mut versions = Vec::new();
+            for row in self.list_rows(insert)?.iter().filter(|row| row.v.is_some()) {
+                let Rollout { champion, percent } =
+                    lock(&self.outside.inputs).read_rollout(row.id.parse().expect("a write"));
+                versions.extend((percent != Some(100)).then_some(champion));
+                versions.extend(percent.map(|_| champion + 1));
+            }
+            self.check_guard(Score::ERRORS, sum_counts(versions.iter().map(|version| (*version, 1, 0))))?;
+            self.check_guard("alerts", sum_counts(versions.iter().map(|version| (*version, 1, 1))))?;
+        }
+        Ok(())
+    }
+
+    fn check_guard(&self, guard: &str, expected: GuardCounts) -> Checked {
+        let operators =
+            self.clusters.iter().flat_map(|cluster| &cluster.manifest).flat_map(|manifest| &manifest.operators);
+        let blobs =
+            operators.flat_map(|state| &state.subtasks).filter_map(|subtask| subtask.blob.strip_prefix(TALLIES));
+        let tallies = blobs.flat_map(|blob| Tallies::decode(blob).expect("counts").tallies);
+
+        let found = sum_counts(
+            tallies.filter(|tally| tally.guard == guard).map(|tally| (tally.version, tally.rows, tally.bad)),
+        );
+        require(found == expected, Violation::Result, || format!("the guard `{guard}` has {found:?}, not {expected:?}"))
+    }
+
+    fn list_rows(&self, insert: &Insert) -> Checked<Vec<Row>> {
+        Ok(read_sink(&lock(&self.outside.committed), insert, self.revision.job.omits_x)?
+            .into_values()
+            .flatten()
+            .collect())
+    }
+
+    /// learning.md: the versions are the same, "byte for byte, […] at any speed, and after a crash".
+    pub(super) fn check_versions(&mut self) -> Checked {
+        let insert = &self.scenario.job.inserts[0];
+        let Query(Step::Train(training), _) = insert.query else { return Ok(()) };
+        if self.scenario.has(Feature::CoarseSinks) || allowances::depends_on_timing(self.scenario, &insert.query) {
+            return Ok(());
+        }
+
+        let rows = self.list_rows(insert)?;
+        let versions = self.clusters.last_mut().expect("the cloud").collect_versions()?;
+        let plain_versions = self.run_plainly(insert)?.collect_versions()?;
+
+        let compared = if training == Training::ByClock { 1 } else { usize::MAX };
+        let list_digests = |versions: &[ModelVersion]| -> Vec<String> {
+            versions.iter().rev().take(compared).map(|version| version.sha256.clone()).collect()
+        };
+        require(list_digests(&versions) == list_digests(&plain_versions), Violation::Result, || {
+            "the published versions differ from those of a run without faults".into()
+        })?;
+
+        if training == Training::ByClock {
+            let learned: Vec<usize> = versions.iter().map(|version| version.metrics["rows"] as usize).collect();
+            let labels = rows.iter().filter(|row| oracle::has_label(row)).count();
+            let is_right = learned.is_sorted_by(|a, b| a < b) && learned.last().unwrap_or(&0) == &labels;
+            return require(is_right, Violation::Result, || format!("versions have {learned:?} of {labels} rows"));
+        }
+
+        let found: Vec<i64> = versions.iter().map(|version| version.window_end_ms).collect();
+        let expected = oracle::list_version_times(training, &rows);
+        require(found == expected, Violation::Result, || format!("versions end at {found:?}, not at {expected:?}"))
+    }
+}

@@ -1,0 +1,161 @@
+//! The simulated source: replayable partitions, whose messages the real formats decode.
+
+use crate::connectors::{OutsideSystems, wrap_batch};
+use crate::inputs::Inputs;
+use crate::planning::Location;
+use arrow_array::{Int8Array, Int64Array};
+use ef_proto::connector::SourceConnector;
+use ef_proto::connector::kafka_source::ROW_KIND;
+use ef_proto::plan;
+use ef_proto::schema::RowKind;
+use ef_worker::connector::sync::lock;
+use ef_worker::connector::{PartitionTimes, PollResult, Source, SubtaskContext};
+use ef_worker::error::{Error, Result};
+use ef_worker::format::{self, RowDecoder};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use serde::{Deserialize, Serialize};
+use std::sync::{Arc, Mutex};
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct PartitionPosition {
+    partition: usize,
+    offset: usize,
+    watermark: Option<i64>,
+}
+
+struct ScriptedSource {
+    plan: plan::Source,
+    topic: String,
+    inputs: Arc<Mutex<Inputs>>,
+    positions: Vec<PartitionPosition>,
+    stores_watermarks: bool,
+    closes_idle_partitions: bool,
+    closed_partitions: usize,
+    decoder: Box<dyn RowDecoder>,
+    random: SmallRng,
+    polls: usize,
+}
+
+pub fn open_topic(
+    outside: &OutsideSystems,
+    topic: String,
+    source: &plan::Source,
+    subtask: &SubtaskContext,
+    positions: &[Vec<u8>],
+) -> Result<Box<dyn Source>> {
+    let decode = |position: &Vec<u8>| serde_json::from_slice::<Vec<PartitionPosition>>(position).expect("a position");
+    let restored: Vec<PartitionPosition> = positions.iter().flat_map(decode).collect();
+    let resume = |partition| {
+        restored.iter().copied().find(|position| position.partition == partition).unwrap_or(PartitionPosition {
+            partition,
+            offset: 0,
+            watermark: None,
+        })
+    };
+    let partitions = match outside.location {
+        Location::Gateway(number) => number..number + 1,
+        _ => 0..lock(&outside.inputs).messages[&topic].len(),
+    };
+
+    Ok(Box::new(ScriptedSource {
+        positions: partitions.skip(subtask.index as usize).step_by(subtask.parallelism as usize).map(resume).collect(),
+        stores_watermarks: outside.stores_watermarks,
+        decoder: format::decoder(source.format.as_ref().expect("a format"), &source.decoded_and_metadata().0)?,
+        plan: source.clone(),
+        inputs: outside.inputs.clone(),
+        random: SmallRng::seed_from_u64(outside.seed + subtask.incarnation),
+        polls: 0,
+        closes_idle_partitions: outside.closes_idle_partitions && !source.connector.is_bounded(),
+        closed_partitions: 0,
+        topic,
+    }))
+}
+
+impl PartitionTimes for ScriptedSource {
+    fn save_watermarks(&mut self, watermarks: &[i64]) {
+        self.positions
+            .iter_mut()
+            .zip(watermarks)
+            .for_each(|(position, watermark)| position.watermark = Some(*watermark));
+    }
+
+    fn closes_idle_partitions(&self) -> bool {
+        self.closes_idle_partitions
+    }
+
+    fn restored_watermark(&self, lane: usize) -> Option<i64> {
+        self.positions[lane].watermark
+    }
+}
+
+impl Source for ScriptedSource {
+    fn partition_times(&mut self) -> Option<&mut dyn PartitionTimes> {
+        if self.stores_watermarks || self.closes_idle_partitions { Some(self) } else { None }
+    }
+
+    fn set_waker(&mut self, _waker: std::task::Waker) -> bool {
+        true
+    }
+
+    fn poll(&mut self, _watermarks: &[i64]) -> Result<PollResult> {
+        self.polls += 1;
+        if self.polls <= self.positions.len() {
+            return Ok(PollResult::Opened(self.polls - 1));
+        }
+        if self.polls == 1 && !self.bounded() {
+            return Ok(PollResult::Idle);
+        }
+
+        let inputs = lock(&self.inputs);
+        let partitions = &inputs.messages[&self.topic];
+        let is_file = matches!(self.plan.connector, SourceConnector::Filesystem(_));
+        let withheld = usize::from(is_file && inputs.is_file_slow);
+        let has_messages =
+            |lane: &usize| self.positions[*lane].offset + withheld < partitions[self.positions[*lane].partition].len();
+        let ready: Vec<usize> = (0..self.positions.len()).filter(has_messages).collect();
+        if ready.is_empty() {
+            let has_ended = is_file && withheld == 0 || inputs.is_closed || self.bounded() && self.positions.is_empty();
+            let closes = has_ended && self.bounded() || self.closes_idle_partitions;
+            if closes && self.closed_partitions < self.positions.len() {
+                self.closed_partitions += 1;
+                return Ok(PollResult::Closed(self.closed_partitions - 1));
+            }
+            return Ok(if has_ended { PollResult::End } else { PollResult::Wait(10) });
+        }
+        if std::mem::take(&mut self.closed_partitions) > 0 {
+            return Ok(PollResult::Opened(0));
+        }
+
+        let lane = ready[self.random.random_range(0..ready.len())];
+        let PartitionPosition { partition, offset, .. } = &mut self.positions[lane];
+        let unread = &partitions[*partition][*offset..];
+        let mut offsets = Vec::new();
+        let mut kinds = Vec::new();
+        for message in &unread[..self.random.random_range(1..=unread.len() - withheld)] {
+            let decoded = self.decoder.decode_record(message.json.as_bytes(), &mut Default::default());
+            for _ in 0..decoded.map_err(|error| Error::invalid(error.to_string()))? {
+                offsets.push(*offset as i64);
+                kinds.push(if message.is_tombstone { RowKind::Delete } else { RowKind::Insert } as i8);
+            }
+            *offset += 1;
+        }
+
+        let mut columns = self.decoder.take()?.columns().to_vec();
+        for (position, key) in &self.plan.metadata {
+            match key.as_str() {
+                ROW_KIND => columns.insert(*position, Arc::new(Int8Array::from(kinds.clone()))),
+                _ => columns.insert(*position, Arc::new(Int64Array::from(offsets.clone()))),
+            }
+        }
+        Ok(wrap_batch(lane, &self.plan.physical, columns))
+    }
+
+    fn position(&self) -> Result<Vec<u8>> {
+        Ok(serde_json::to_vec(&self.positions).expect("plain data"))
+    }
+
+    fn bounded(&self) -> bool {
+        self.plan.connector.is_bounded()
+    }
+}
