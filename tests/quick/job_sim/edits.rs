@@ -1,9 +1,13 @@
 //! What the manual promises when a job's SQL changes.
 
+mod refusals;
+
 use crate::query::{Aggregate, JoinType, Query, Step, Table};
 use crate::scenario::{Edit, Insert, Job};
 use ef_proto::plan::{OperatorKind, Plan};
 use ef_proto::state_transfer::StateTransfer;
+
+pub use refusals::must_refuse;
 
 /// What a sink must hold at the end.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -88,7 +92,7 @@ fn is_nested_aggregation(query: &Query) -> bool {
 /// Whether state.md promises that the query keeps its state if a table is added to a `UNION ALL` that it reads, or removed.
 fn survives_union(query: &Query) -> bool {
     let keeps_state = |step: Step| {
-        step.pairs_rows()
+        step.pairs_rows() && !step.is_interval_join()
             || matches!(step, Step::Scan(_) | Step::Filter(_) | Step::Group(_) | Step::Window(..) | Step::Over(..))
             || matches!(step, Step::TopN { .. } | Step::FirstRow | Step::LastRow)
     };

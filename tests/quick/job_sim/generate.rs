@@ -1,11 +1,12 @@
 //! Generates a scenario from a seed.
 
+mod edits;
 mod events;
 mod features;
 mod steps;
 
 use crate::allowances;
-use crate::query::{Aggregate, JoinType, Query, Step, Table};
+use crate::query::{JoinType, Query, Step, Table};
 use crate::scenario::{Edit, Feature, Insert, Job, Scenario, TimeType};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -213,6 +214,9 @@ impl Generator {
                 self.reads_only_file = true;
                 inputs.push(self.generate_query(depth));
                 self.reads_only_file = false;
+                if self.random.random_bool(0.4) {
+                    self.toggle_filter(&mut inputs[1]);
+                }
             }
 
             let query = Query(step, inputs);
@@ -220,45 +224,6 @@ impl Generator {
                 return query;
             }
         }
-    }
-
-    /// Redraws the arguments of one step, or puts a filter after it.
-    fn mutate(&mut self, query: &mut Query) {
-        if !query.1.is_empty() && self.random.random() {
-            let input = self.random.random_range(0..query.1.len());
-            return self.mutate(&mut query.1[input]);
-        }
-        if self.random.random_bool(0.25) {
-            *query = Query(Step::Filter(self.pick(&[2, 4])), vec![query.clone()]);
-            return;
-        }
-
-        loop {
-            let step = if query.1.is_empty() { self.pick_scan() } else { self.pick_step() };
-            if std::mem::discriminant(&step) == std::mem::discriminant(&query.0) {
-                query.0 = step;
-                return;
-            }
-        }
-    }
-
-    /// One of the INSERTs so far, with a similar query.
-    fn vary_insert(&mut self) -> Insert {
-        loop {
-            let mut insert = self.pick(&self.inserts.clone());
-            self.mutate(&mut insert.query);
-            if self.accepts(&insert.query) && (!insert.upserts || insert.query.is_keyed_by_id()) {
-                return insert;
-            }
-        }
-    }
-
-    /// The first query with a further step, if that is accepted.
-    fn extend_first_query(&mut self) -> Query {
-        let first = self.inserts[0].query.clone();
-        let step = self.pick_step();
-        let extended = Query(step, vec![first.clone(); step.count_inputs()]);
-        if self.accepts(&extended) { extended } else { first }
     }
 
     fn add_insert(&mut self) -> Insert {
@@ -293,60 +258,5 @@ impl Generator {
             Insert { sink: self.inserts.len(), upserts, has_extra_aggregate: self.uses(Feature::Edits, 0.5), query };
         self.inserts.push(insert.clone());
         insert
-    }
-
-    fn generate_edits(&mut self, job: &Job) -> VecDeque<Edit> {
-        if self.features.contains(&Feature::InputEdits) {
-            // A table that is added a second time would be read again.
-            let mut edits = VecDeque::from([Edit::ToggleUnion, Edit::ChangeExcludedValue, Edit::ChangeExcludedValue]);
-            edits.rotate_left(self.pick(&[0, 0, 1, 2]));
-            return edits;
-        }
-
-        let count = if self.uses(Feature::Edits, 1.0) { self.pick(&[1, 2, 3]) } else { 0 };
-        (0..count).map(|_| self.generate_edit(job)).collect()
-    }
-
-    fn generate_edit(&mut self, job: &Job) -> Edit {
-        // Edits that change nothing in most jobs.
-        let special_edits = [
-            (Edit::ChangeZone, job.zone_hours.is_some()),
-            (Edit::ChangeModule, self.has_step(|step| step == Step::Function)),
-            (
-                Edit::ChangeAggregateFilter,
-                self.has_step(|step| matches!(step, Step::Group(Aggregate::Count) | Step::Window(_, Aggregate::Count))),
-            ),
-            (
-                Edit::OmitX,
-                self.inserts.len() == 1
-                    && self.has_step(|step| matches!(step, Step::Join(_) | Step::FilteredJoin(_) | Step::TopN { .. })),
-            ),
-            (Edit::ReorderKeys, job.has_second_key_first.is_some()),
-        ];
-        for (edit, applies) in special_edits {
-            if applies && self.random.random_bool(0.3) {
-                return edit;
-            }
-        }
-
-        if self.uses(Feature::Dimensions, 0.5) {
-            return Edit::Put(self.add_insert());
-        }
-
-        match self.random.random_range(0..15) {
-            0 if self.features.contains(&Feature::OneStep) => Edit::ChangeComputedKey,
-            0..=2 if !self.features.contains(&Feature::OneStep) => Edit::Put(self.add_insert()),
-            1..=4 | 13 => {
-                let insert = self.vary_insert();
-                self.inserts.push(insert.clone());
-                Edit::Put(insert)
-            }
-            14 => self.pick(&[Edit::ToggleOptions, Edit::ReorderColumns]),
-            5 => self.pick(&[Edit::Reverse, Edit::RemoveFirst]),
-            6 | 7 => Edit::ToggleExtraAggregate,
-            8 => Edit::ReorderAggregates,
-            9 | 10 => Edit::OmitX,
-            _ => self.pick(&[Edit::WidenValues, Edit::ChangeComputedKey, Edit::ChangeFile]),
-        }
     }
 }

@@ -299,7 +299,10 @@ impl Scenario {
                 && inputs[0].keeps_arrival_order()
                 && inputs[0].any(|step| step == Step::Scan(Table::A))
         };
-        self.has(Feature::LateTable) && self.job.inserts.iter().any(|insert| aggregates_table(&insert.query))
+        // A hinted scan is a table of its own, which would need a window too.
+        self.has(Feature::LateTable)
+            && !self.job.any(|step| matches!(step, Step::HintedScan(_)))
+            && self.job.inserts.iter().any(|insert| aggregates_table(&insert.query))
     }
 
     pub fn idle_timeout_ms(&self) -> Option<i64> {

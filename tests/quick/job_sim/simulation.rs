@@ -6,7 +6,9 @@ mod registry;
 use crate::checks::{Checked, Failure, Violation, read_sink, require};
 use crate::cluster::{Cluster, TICK_MS};
 use crate::connectors::OutsideSystems;
-use crate::edits::{AcceptedEdit, Expectation, SinkHistory, find_refiltered_rows, must_accept, resets_state};
+use crate::edits::{
+    AcceptedEdit, Expectation, SinkHistory, find_refiltered_rows, must_accept, must_refuse, resets_state,
+};
 use crate::planning::{Location, Revision};
 use crate::query::{Query, Row, Step, Table};
 use crate::results::SinkCheck;
@@ -299,6 +301,9 @@ impl<'a> Simulation<'a> {
             has_warning |= cluster.manifest.is_none() && !plan.operators.is_empty();
             plans.push(plan);
         }
+
+        let is_allowed = consents_to_loss || has_stale_sink || !must_refuse(&old_job, edit);
+        require(is_allowed, Violation::Edit, || "an edit that spoils results was accepted".into())?;
 
         let writes = lock(&self.outside.inputs).writes;
         let accepted = AcceptedEdit { old: &old_job, new: &job, has_warning, writes };

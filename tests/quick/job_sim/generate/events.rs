@@ -118,7 +118,7 @@ impl Generator {
             if self.uses(Feature::ShortPauses, 4.0 * once) {
                 events.push(Event::Pause(self.pick(&[1, 2, 2, 4])));
             } else if !self.features.contains(&Feature::ShortPauses) && self.uses(Feature::Pauses, 2.0 * once) {
-                events.push(Event::Pause(self.pick(&[2, 4, 7])));
+                events.push(Event::Pause(self.pick(&[2, 2, 4, 4, 7, 12])));
             }
             if self.uses(Feature::Backlog, 2.0 * once) {
                 events.push(Event::Outage(self.pick(&[6, 12])));

@@ -67,6 +67,9 @@ impl Generator {
             ]);
         }
 
+        if self.uses(Feature::Bursts, 0.15) {
+            return Match(self.pick_pattern());
+        }
         if self.uses(Feature::TimedSteps, 0.7) {
             let windows = Window(window, aggregate);
             return self.pick(&[

@@ -8,6 +8,7 @@ use crate::error::Result;
 use crate::frame::BATCH_ROWS;
 use crate::operator::OperatorContext;
 use crate::operator::group_set::KeyGroupSet;
+use ef_proto::features::CLUSTER;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -19,7 +20,8 @@ impl WindowAggregateOperator {
     #[inline]
     pub(super) fn is_on_disk(&self, (end, start): SliceSpan) -> bool {
         let slices = || self.panes.range(slices_between(start, end));
-        cfg!(any(test, feature = "rocksdb"))
+        // Small runtimes leave this code out. Other builds without RocksDB may have a simulated disk.
+        (CLUSTER || cfg!(feature = "rocksdb"))
             && !self.fits_in_memory
             && slices().nth(SLICES_MAX).is_none()
             && slices().any(|(_, pane)| pane.spilled)
