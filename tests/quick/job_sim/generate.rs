@@ -242,7 +242,11 @@ impl Generator {
                 () => self.generate_query(depth),
             };
             if query.is_local() && self.uses(Feature::SiteSinks, 0.8) && !self.features.contains(&Feature::Ttl) {
-                query = Query(Step::BroadcastJoin(self.pick(&[JoinType::Inner, JoinType::Left])), vec![query]);
+                let joined =
+                    Query(Step::BroadcastJoin(self.pick(&[JoinType::Inner, JoinType::Left])), vec![query.clone()]);
+                if self.accepts(&joined) {
+                    query = joined;
+                }
             }
             if query.list_tables().iter().any(|table| *table != Table::File)
                 && (!needs_exact_backlog || allowances::accepts_backlog(&query))

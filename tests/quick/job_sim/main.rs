@@ -51,6 +51,10 @@ fn every_seed_gives_exact_results() {
     let mut coverage = Coverage::default();
     let mut failed_seeds = Vec::new();
     for seed in seeds {
+        if seed.is_multiple_of(1_000) {
+            println!("at seed {seed}");
+        }
+
         let scenario = generate_scenario(seed);
         match simulate(&scenario) {
             Ok(outcome) => coverage.record(&scenario, &outcome.first_plans),
