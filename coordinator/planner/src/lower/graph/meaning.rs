@@ -176,6 +176,9 @@ impl MeaningBuilder<'_> {
             // A learner stores no rows either. Its results depend on what it has learned, and not on the other columns.
             kind if wording::appends_columns(kind) => each(&|flow| {
                 let what = &meaning.expect("it has state").what;
+                if matches!(kind, OperatorKind::Track(_)) {
+                    flow.from = brief(format!("{what} of {}", flow.from));
+                }
                 flow.columns.extend(matches!(kind, OperatorKind::Figures(_)).then(|| wording::IS_INPUT_ROW.into()));
 
                 let added = node.schema.fields.iter().skip(flow.columns.len());

@@ -226,11 +226,14 @@ pub fn describe_condition(join: &Join, names: &[Vec<String>]) -> BTreeSet<String
 }
 
 /// Whether the operator stores no rows, but passes each on at once with further columns: the results of a model that it
-/// learns, or the partial results of time-series aggregates.
+/// learns, the partial results of time-series aggregates, or the tracks of its objects.
 pub fn appends_columns(kind: &OperatorKind) -> bool {
     matches!(
         kind,
-        OperatorKind::Change(_) | OperatorKind::Figures(_) | OperatorKind::Learn(Learn { federation: None, .. })
+        OperatorKind::Change(_)
+            | OperatorKind::Figures(_)
+            | OperatorKind::Track(_)
+            | OperatorKind::Learn(Learn { federation: None, .. })
     )
 }
 
@@ -240,6 +243,7 @@ pub fn describe_appender(kind: &OperatorKind, names: &[String], input: &Schema) 
     let columns: Vec<&mut usize> = match &mut kind {
         OperatorKind::Figures(series) => return describe_time_series(series, names, input),
         OperatorKind::Learn(learn) => learn.args.iter_mut().chain(&mut learn.label).chain(&mut learn.keys).collect(),
+        OperatorKind::Track(track) => track.keys.iter_mut().chain([&mut track.time, &mut track.objects]).collect(),
         OperatorKind::Change(change) => change.keys.iter_mut().chain([&mut change.value]).collect(),
         _ => Vec::new(),
     };
