@@ -54,17 +54,19 @@ impl<'a> Builder<'a> {
 
     /// The greatest watermark that a source subtask had reached. After a rescale, it may have any partition.
     fn find_restored_watermark(&self, source: &PlanOperator, index: u32) -> Option<i64> {
-        // A new time column resets the operators that use it, and the old column's watermark would make its rows late.
-        let keeps_event_time = |operator: &&PlanOperator| {
+        let state = self.restored_state(source.id)?;
+        let is_rescaled = state.parallelism != source.parallelism;
+        state.subtasks.iter().filter(|old| is_rescaled || old.index == index).filter_map(|old| old.watermark).max()
+    }
+
+    /// Whether an operator downstream of a source continues with state by event time. A new time column resets these, and the
+    /// old column's watermark would make its rows late.
+    fn keeps_event_time(&self, source: OperatorId) -> bool {
+        self.plan.downstream(source).iter().any(|operator| {
             operator.kind.has_state()
                 && matches!(operator.kind.about().facts().time, Some(TimeDomain::Event { .. }))
                 && self.restored_state(operator.id).is_some()
-        };
-        let state =
-            self.restored_state(source.id).filter(|_| self.plan.downstream(source.id).iter().any(keeps_event_time))?;
-
-        let is_rescaled = state.parallelism != source.parallelism;
-        state.subtasks.iter().filter(|old| is_rescaled || old.index == index).filter_map(|old| old.watermark).max()
+        })
     }
 
     /// Whether a source must read its whole table before it takes a checkpoint. A barrier would end a broadcast join's wait for
@@ -106,7 +108,17 @@ impl<'a> Builder<'a> {
         };
         let calc = Calc { filter: None, project: source.project.clone() };
         let mut event_time = SourceEventTime::new((self.plan, op.id), source, reader.as_mut(), parked)?;
-        event_time.restore_watermark(self.find_restored_watermark(op, subtask.index));
+
+        let watermark = self.find_restored_watermark(op, subtask.index);
+        if watermark.is_some() {
+            event_time.record_restart();
+        }
+        if self.keeps_event_time(op.id) {
+            event_time.restore_watermark(watermark);
+        } else if self.plan.downstream(op.id).iter().any(|operator| operator.kind.is_bridge()) {
+            event_time.restore_newest_time(watermark);
+        }
+
         let (gate, _) = self.wiring.take_gate(subtask);
         Ok(SourceTask {
             subtask,

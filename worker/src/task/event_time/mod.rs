@@ -166,8 +166,13 @@ impl SourceEventTime {
         self.restore_newest_time(watermark);
     }
 
+    /// Records that partitions had watermarks before a restart, also if these are not restored.
+    pub fn record_restart(&mut self) {
+        self.partitions.is_restarted = true;
+    }
+
     /// Derives the time of the newest row from a restored watermark, because the input may end without another row.
-    fn restore_newest_time(&mut self, watermark: Option<i64>) {
+    pub fn restore_newest_time(&mut self, watermark: Option<i64>) {
         let watermark = watermark.filter(|watermark| !matches!(*watermark, i64::MIN | END_OF_TIME));
         if let Some(newest_ms) = &mut self.newest_ms
             && let Some(watermark) = watermark
