@@ -196,5 +196,7 @@ upgrade-test: test-binaries
 SEEDS ?= 100000
 YEARS ?= 1000
 sim: rocksdb
+	EDGEFLOW_SIM_SEEDS=$(SEEDS) EDGEFLOW_SIM_FROM=$$(date +%s)000 \
+	$(CARGO) test --release --package ef-tiers --features vision --test job_sim -- --nocapture every_seed
 	EDGEFLOW_SIM_SEEDS=$(SEEDS) EDGEFLOW_SIM_HISTORIES=$(SEEDS) EDGEFLOW_SIM_YEARS=$(YEARS) EDGEFLOW_SIM_FROM=$$(date +%s)000 \
-	$(ROCKSDB) $(CARGO) test --release --package ef-tiers --features full --tests -- --nocapture every_seed
+	$(ROCKSDB) $(CARGO) test --release --package ef-tiers --features full --test sim --test promises -- --nocapture every_seed

@@ -113,7 +113,12 @@ pub fn guards_same_rows(scenario: &Scenario, query: &Query) -> bool {
 /// catches up with its last batch after one second". In `batch` mode it never does.
 pub fn may_have_late_rows(scenario: &Scenario) -> bool {
     let pauses = scenario.events.iter().any(|event| matches!(event, Event::Pause(_)));
-    scenario.has(Feature::LateRows) && (!waits_for_all_rows(scenario) || pauses && !scenario.has(Feature::BatchMode))
+    scenario.has(Feature::LateRows) && (!waits_for_all_rows(scenario) || pauses && catches_up(scenario))
+}
+
+fn catches_up(scenario: &Scenario) -> bool {
+    let is_scanned = scenario.has(Feature::Prescan) && scenario.has(Feature::StoredWatermarks);
+    !scenario.has(Feature::BatchMode) && !is_scanned
 }
 
 fn waits_for_all_rows(scenario: &Scenario) -> bool {
@@ -153,7 +158,10 @@ pub fn has_exact_lateness(scenario: &Scenario, query: &Query) -> bool {
         && matches!(step, Step::Window(window, _) if window != Window::Session)
         && (scenario.has(Feature::StoredWatermarks) || !scenario.has_restarts());
     let is_in_lockstep = scenario.has(Feature::Lockstep) && !scenario.events.contains(&Event::Kill);
-    let has_one_channel = scenario.is_serial() && step.count_inputs() == 1;
+    // Over bounded input, a task first waits for the subtasks without rows to end.
+    let ends_empty_channels =
+        scenario.has(Feature::StreamingMode) && scenario.partitions == 1 && !scenario.has_restarts();
+    let has_one_channel = (scenario.is_serial() || ends_empty_channels) && step.count_inputs() == 1;
     let has_one_watermark = !scenario.has(Feature::Tiers)
         && if scenario.partitions == 1 {
             has_one_channel || is_in_lockstep
@@ -166,16 +174,17 @@ pub fn has_exact_lateness(scenario: &Scenario, query: &Query) -> bool {
 
 /// event-time.md: "a partition without rows holds back the watermark: event time stalls until its next row". After a restart,
 /// that is true of every partition and subtask.
-/// "EdgeFlow needs at least five rows to detect a slow clock".
+/// "EdgeFlow needs at least five rows to detect a slow clock", and the watermark follows only the rows from then on.
 pub fn may_lag(scenario: &Scenario, query: &Query, silent_ms: i64, rows: usize) -> bool {
     let keeps_watermark = scenario.is_serial()
         && (scenario.partitions == 1 || scenario.has(Feature::StoredWatermarks) && !scenario.has(Feature::Tiers));
+    let has_disorder = scenario.has(Feature::Disorder) || scenario.has(Feature::WatermarkTies);
     let has_small_batches = scenario.has(Feature::Lockstep) && !scenario.has(Feature::Bursts);
-    let has_caught_up =
-        has_small_batches && silent_ms >= 1_000 && !scenario.has(Feature::BatchMode) && !scenario.has_restarts();
+    let has_caught_up = has_small_batches && silent_ms >= 1_000 && catches_up(scenario) && !scenario.has_restarts();
 
     waits_for_all_rows(scenario) && !has_caught_up
-        || scenario.has(Feature::SlowClock) && (rows < 5 || scenario.has_restarts())
+        || may_hold_late_rows(scenario)
+        || scenario.has(Feature::SlowClock) && (rows < 5 || scenario.has_restarts() || has_disorder)
         || scenario.has_restarts() && !(keeps_watermark && query.list_tables().len() == 1)
 }
 
@@ -200,4 +209,9 @@ pub fn drops_null_times(query: &Query) -> bool {
 /// table to a `UNION ALL` that the site sends as one stream".
 pub fn may_refuse(scenario: &Scenario, edit: &Edit) -> bool {
     scenario.has(Feature::Guard) || scenario.has(Feature::Tiers) && *edit == Edit::ToggleUnion
+}
+
+/// A bounded source holds a late row back from all queries, until its other partitions have closed the row's window too.
+pub fn may_hold_late_rows(scenario: &Scenario) -> bool {
+    scenario.has(Feature::Bounded) && scenario.has(Feature::LateRows) && scenario.partitions > 1
 }

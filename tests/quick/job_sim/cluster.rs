@@ -69,6 +69,7 @@ impl Cluster {
             spills: scenario.has(Feature::Spilling),
             stores_watermarks: scenario.has(Feature::StoredWatermarks),
             closes_idle_partitions: scenario.has(Feature::MonitoredFile) && scenario.partitions == 1,
+            prescans: scenario.has(Feature::Prescan),
             rejected_value: scenario.has(Feature::OtherNotation).then_some(0),
             links: Arc::default(),
             location: Location::Cloud,

@@ -32,6 +32,7 @@ pub struct OutsideSystems {
     pub spills: bool,
     pub stores_watermarks: bool,
     pub closes_idle_partitions: bool,
+    pub prescans: bool,
     /// See [`SimulatedLookup::rejected_value`].
     pub rejected_value: Option<i64>,
     pub links: Links,

@@ -45,6 +45,7 @@ fn list_features(scenario: &Scenario) -> BTreeSet<String> {
         features.insert(match event {
             Event::Edit(Edit::Put(insert)) if scenario.job.find_insert(insert.sink).is_some() => "ChangeQuery".into(),
             Event::Edit(Edit::Put(_)) => "AddInsert".into(),
+            Event::Edit(Edit::Both(_)) => "TwoEdits".into(),
             Event::Edit(edit) => format!("{edit:?}"),
             Event::Restart { stops: true, .. } => "Stop".into(),
             Event::Restart { parallelism, .. } if *parallelism != scenario.parallelism => "Rescale".into(),

@@ -124,6 +124,7 @@ pub fn must_accept(old: &Job, edit: &Edit) -> bool {
         Edit::Reverse | Edit::ToggleOptions => true,
         Edit::ChangeExcludedValue => old.inserts.iter().all(|insert| survives_filter(&insert.query)),
         Edit::ToggleUnion => old.inserts.iter().all(|insert| survives_union(&insert.query)),
+        Edit::Both(edits) => must_accept(old, &edits[0]) && must_accept(&old.apply_edit(&edits[0]), &edits[1]),
         Edit::ChangeModule => !old.inserts.iter().any(|insert| calls_function(&insert.query, true)),
         Edit::ReorderKeys => old.inserts.iter().all(|insert| stores_no_rows(&insert.query)),
         Edit::Put(insert) if changes_only_join_filters(old, insert) => true,
@@ -336,7 +337,9 @@ impl AcceptedEdit<'_> {
             && !query.any(|step| matches!(step, Step::Distinct | Step::FirstArrival | Step::CounterIncrease { .. }))
             && !(changes_module && calls_function(query, false))
             && !self.has_warning;
+        let has_applied_module = |query: &&Query| query.0 == Step::Function && is_bounded(query);
         match previous {
+            _ if changes_module && query.list_subqueries().iter().any(has_applied_module) => Expectation::Unknown,
             Some(previous) if is_untouched => previous,
             Some(Expectation::AllRows) if claims_all_rows => Expectation::AllRows,
             _ if is_enrichment(query) && previous != Some(Expectation::Unknown) => Expectation::RowsSince(self.writes),

@@ -170,7 +170,7 @@ impl Generator {
             Step::RuleJoin(_) => !self.has_any(&[Ttl, SlowClock]),
             Step::VersionJoin(_) | Step::FreshRows => !self.has_any(&[SlowClock]),
             Step::Track | Step::Crossings => cfg!(feature = "vision"),
-            _ => step.count_inputs() < 2 || !self.has_any(&[SlowClock]),
+            _ => step.count_inputs() < 2 && !step.fills_gaps() || !self.has_any(&[SlowClock]),
         }
     }
 

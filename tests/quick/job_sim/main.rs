@@ -31,6 +31,7 @@ use checks::Failure;
 use coverage::Coverage;
 use ef_tests::seed::read_number;
 use generate::generate_scenario;
+use query::Step;
 use scenario::Scenario;
 use shrink::FailingScenario;
 use simulation::simulate;
@@ -96,6 +97,10 @@ fn saved_scenarios_give_exact_results() {
     let mut failures = Vec::new();
     for path in paths {
         let scenario: Scenario = serde_json::from_slice(&std::fs::read(&path).expect("a file")).expect("a scenario");
+        if scenario.job.any(Step::follows_objects) && !cfg!(feature = "vision") {
+            println!("left to `make test-full`: {}", path.display());
+            continue;
+        }
         failures.extend(simulate(&scenario).err().map(|failure| format!("{}: {failure:?}", path.display())));
     }
     assert!(failures.is_empty(), "{failures:#?}");

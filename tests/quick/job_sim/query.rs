@@ -388,7 +388,11 @@ impl Step {
     }
 
     pub fn sorts_by_time(self) -> bool {
-        self.drops_rows_behind_watermark() || matches!(self, Step::Over(..) | Step::TemporalJoin(_))
+        self.drops_rows_behind_watermark()
+            || matches!(
+                self,
+                Step::Over(..) | Step::TemporalJoin(_) | Step::Train(Training::ByPeriod | Training::Windowed)
+            )
     }
 
     /// Whether every row that is older than the watermark is late.
@@ -401,7 +405,6 @@ impl Step {
                     | Step::Numbering
                     | Step::Ranking
                     | Step::MixedFrames
-                    | Step::Train(Training::ByPeriod | Training::Windowed)
                     | Step::Over(Frame::Unbounded | Frame::AllRows, _)
             )
     }

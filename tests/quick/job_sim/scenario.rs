@@ -103,6 +103,8 @@ pub enum Feature {
     Skew,
     /// Many rows have the time of the watermark, or one next to it.
     WatermarkTies,
+    /// Bounded sources scan their input first, as those of files do, and find that an old row may follow until the end.
+    Prescan,
 }
 
 /// The type of the column `ts`.
@@ -286,6 +288,8 @@ pub enum Edit {
     ChangeAggregateFilter,
     ChangeExcludedValue,
     ToggleUnion,
+    /// Two edits in one revision. Neither adds or removes a query or a table.
+    Both(Box<[Edit; 2]>),
 }
 
 impl Scenario {
@@ -297,6 +301,7 @@ impl Scenario {
         let aggregates_table = |Query(step, inputs): &Query| {
             matches!(step, Step::Window(..) | Step::WindowTotal(..))
                 && inputs[0].keeps_arrival_order()
+                && !inputs[0].any(|step| step == Step::SumItems)
                 && inputs[0].any(|step| step == Step::Scan(Table::A))
         };
         // A hinted scan is a table of its own, which would need a window too.
@@ -376,6 +381,7 @@ impl Job {
             Edit::ChangeZone => job.zone_hours = job.zone_hours.map(|hours| hours + 1),
             Edit::ChangeAggregateFilter => job.filter_offset += 1,
             Edit::ChangeExcludedValue => job.excluded_value = Some(job.excluded_value.map_or(5, |value| value - 1)),
+            Edit::Both(edits) => job = job.apply_edit(&edits[0]).apply_edit(&edits[1]),
             Edit::ToggleUnion => job.has_union ^= true,
             Edit::ChangeModule => job.module += 1,
             Edit::ToggleOptions => job.has_more_options ^= true,

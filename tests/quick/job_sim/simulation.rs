@@ -308,7 +308,11 @@ impl<'a> Simulation<'a> {
         let writes = lock(&self.outside.inputs).writes;
         let accepted = AcceptedEdit { old: &old_job, new: &job, has_warning, writes };
         for insert in &job.inserts {
-            let history = accepted.update_history(insert, self.histories.get(&insert.sink));
+            let mut history = accepted.update_history(insert, self.histories.get(&insert.sink));
+            // A new filter may leave a key idle.
+            if self.scenario.has(Feature::Ttl) && !history.earlier_inputs.is_empty() {
+                history.expectation = Expectation::Unknown;
+            }
             self.histories.insert(insert.sink, history);
         }
         for removed in old_job.inserts.iter().filter(|old| job.find_insert(old.sink).is_none()) {
@@ -342,6 +346,9 @@ impl<'a> Simulation<'a> {
             && !self.scenario.has(Feature::FutureRows)
             && self.revision.job.inserts.iter().any(|insert| fires_in_pause(&insert.query));
         self.check_timeliness()?;
+        if allowances::may_hold_late_rows(self.scenario) {
+            return Ok(());
+        }
         if pauses {
             self.pause(LAST_PAUSE_SECONDS)?;
             self.commit_all()?;
@@ -404,7 +411,9 @@ impl<'a> Simulation<'a> {
     fn run_plainly(&self, insert: &Insert) -> Checked<Cluster> {
         let job = Job { inserts: vec![insert.clone()], ..self.revision.job.clone() };
         let mut scenario = self.scenario.clone();
-        scenario.features.retain(|feature| !matches!(feature, Feature::Tiers | Feature::Spilling | Feature::Guard));
+        scenario.features.retain(|feature| {
+            !matches!(feature, Feature::Tiers | Feature::Spilling | Feature::Guard | Feature::LateTable)
+        });
         let mut cluster = Cluster::new(&scenario, Revision::new(job).plan(&scenario, 1, Location::Cloud)?);
         cluster.outside.inputs = self.outside.inputs.clone();
 

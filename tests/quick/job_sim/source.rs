@@ -9,7 +9,7 @@ use ef_proto::connector::kafka_source::ROW_KIND;
 use ef_proto::plan;
 use ef_proto::schema::RowKind;
 use ef_worker::connector::sync::lock;
-use ef_worker::connector::{PartitionTimes, PollResult, Source, SubtaskContext};
+use ef_worker::connector::{EventTimeExtractor, PartitionTimes, PollResult, Source, SubtaskContext};
 use ef_worker::error::{Error, Result};
 use ef_worker::format::{self, RowDecoder};
 use rand::rngs::SmallRng;
@@ -32,6 +32,8 @@ struct ScriptedSource {
     stores_watermarks: bool,
     closes_idle_partitions: bool,
     closed_partitions: usize,
+    prescans: bool,
+    has_scanned: bool,
     decoder: Box<dyn RowDecoder>,
     random: SmallRng,
     polls: usize,
@@ -68,11 +70,26 @@ pub fn open_topic(
         polls: 0,
         closes_idle_partitions: outside.closes_idle_partitions && !source.connector.is_bounded(),
         closed_partitions: 0,
+        prescans: outside.prescans,
+        has_scanned: false,
         topic,
     }))
 }
 
 impl PartitionTimes for ScriptedSource {
+    fn look_ahead(&mut self, _times: &mut dyn EventTimeExtractor) -> Result<bool> {
+        self.has_scanned = self.random.random();
+        Ok(self.has_scanned)
+    }
+
+    fn sees_ahead(&self) -> bool {
+        self.prescans
+    }
+
+    fn least_ahead(&self, _lane: usize) -> Option<i64> {
+        (self.prescans && self.has_scanned).then_some(0)
+    }
+
     fn save_watermarks(&mut self, watermarks: &[i64]) {
         self.positions
             .iter_mut()

@@ -71,6 +71,13 @@ impl Generator {
     }
 
     fn generate_edit(&mut self, job: &Job) -> Edit {
+        if self.uses(Feature::Aggregations, 0.25) {
+            let of_keys = job.has_second_key_first.map(|_| Edit::ReorderKeys);
+            let of_columns = self.pick(&[Edit::WidenValues, Edit::ReorderColumns]);
+            let of_results = self.pick(&[Edit::ToggleExtraAggregate, Edit::ReorderAggregates, Edit::OmitX]);
+            return Edit::Both(Box::new([of_keys.unwrap_or(of_columns), of_results]));
+        }
+
         // Edits that change nothing in most jobs.
         let special_edits = [
             (Edit::ChangeZone, job.zone_hours.is_some()),

@@ -63,12 +63,14 @@ const FEATURES: &[(Feature, f64)] = &[
     (Aggregations, 0.14),
     (TimedSteps, 0.1),
     (Skew, 0.4),
+    (Prescan, 0.5),
     (WatermarkTies, 0.12),
 ];
 
 /// Where the first feature is on, the second is more likely, because they share code.
 const AFFINITIES: &[(Feature, Feature)] = &[
     (StreamingMode, LateRows),
+    (Prescan, LateRows),
     (LateRows, Restarts),
     (TimedSteps, IdleTimeout),
     (WatermarkTies, Ties),
@@ -102,6 +104,8 @@ const EXCLUSIONS: &[(Feature, &[Feature])] = &[
 const REQUIREMENTS: &[(Feature, Feature)] = &[
     (Placeholders, KeyOnlyChanges),
     (BatchMode, Bounded),
+    (Prescan, Bounded),
+    (Prescan, StoredWatermarks),
     (StreamingMode, Bounded),
     (Backlog, IdleTimeout),
     (Region, Tiers),

@@ -101,7 +101,8 @@ impl Query {
         }
 
         let is_refused = match step {
-            Step::EndTimes => !self.1[0].0.reads_changelog(),
+            // The table of upserts keeps no order among the keys of a batch.
+            Step::EndTimes => self.1[0].0 != Step::Scan(Table::Debezium),
             Step::CalendarWindow(_) | Step::FreshRows => self.1[0].0 != Step::Scan(Table::A),
             _ if step.reads_arrival_order() || step.reads_current_version() => !self.1[0].keeps_arrival_order(),
             Step::Train(_) => !self.1[0].keeps_arrival_order(),
