@@ -66,7 +66,8 @@ pub struct SubtaskState {
     #[serde(default)]
     pub contents: Option<StateSummary>,
     /// The greatest watermark of a source's partitions. A source that stores their watermarks with its position has it only if
-    /// time-series functions may need it. For a window Top-N, an interval join or a temporal join, the watermark that it has reached.
+    /// time-series functions may need it. For a window Top-N, an interval join or a temporal join, the watermark that it
+    /// has reached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watermark: Option<i64>,
 }
